@@ -11,7 +11,6 @@ use std::time::{Duration, Instant, SystemTime};
 
 use chinwag_client::admin::RingChange;
 use clap::Parser;
-
 use cluster::TestCluster;
 use turnover::{KEYS, TurnoverResults, replace_all_nodes};
 
@@ -97,17 +96,18 @@ async fn replace(keys: usize) -> Result<String, BenchError> {
     let before = loopback_bytes()?;
     let mut streamed_after = None;
     client
+        .admin()
         .change_ring(RingChange { join: vec!["d".into()], leave: vec!["a".into()], ..RingChange::default() })
         .await?;
     let status = loop {
-        let status = client.status().await?;
+        let status = client.admin().status().await?;
         streamed_after = streamed_after.or_else(|| (status.moved == status.moving).then(|| start.elapsed()));
-        if status.under_way.is_empty() {
+        if status.in_progress.is_empty() {
             break status;
         }
         tokio::time::sleep(Duration::from_millis(250)).await;
     };
-    let keys_moved = status.members.last().and_then(|it| it.holds).map_or(0, |it| it.keys);
+    let keys_moved = status.members.last().and_then(|it| it.usage).map_or(0, |it| it.keys);
     let sent = (loopback_bytes()? - before) as f64;
     let payload_bytes =
         (0..keys).map(|index| load::key(index).len() + load::VALUE_BYTES).sum::<usize>() as f64;

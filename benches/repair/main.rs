@@ -17,11 +17,10 @@ use std::time::Duration;
 
 use chinwag_client::Client;
 use clap::Parser;
-use tokio::time::{Instant, sleep};
-
 use cluster::TestCluster;
 use load::BackgroundLoad;
 use measure::{ExchangeTraffic, MeasurementWindow, PhaseStats};
+use tokio::time::{Instant, sleep};
 
 #[path = "../../tests/it/cluster.rs"]
 #[expect(
@@ -219,7 +218,7 @@ async fn stored_keys(node: &Client) -> Result<u64, BenchError> {
 
 /// Returns the (partition, peer) pairs that a node has found equal since it started.
 async fn equal_pairs(node: &Client) -> Result<BTreeSet<(u16, String)>, BenchError> {
-    let pairs = node.anti_entropy(None).await?;
-    let equal = pairs.into_iter().filter(|it| it.clean_ago_ms.is_some());
-    Ok(equal.map(|pair| (pair.partition, pair.member)).collect())
+    let pairs = node.admin().anti_entropy(None).await?;
+    let equal = pairs.into_iter().filter(|it| it.in_sync_ago_ms.is_some());
+    Ok(equal.map(|pair| (pair.partition, pair.peer)).collect())
 }

@@ -99,9 +99,9 @@ impl ExchangeTraffic {
         let mut moved = Self::default();
         for &node in nodes {
             let client = cluster.client(&[node]);
-            let pairs = client.anti_entropy(None).await;
+            let pairs = client.admin().anti_entropy(None).await;
             client.close().await;
-            for pair in pairs?.iter().filter(|pair| node == WIPED_NODE || pair.member == WIPED_NODE) {
+            for pair in pairs?.iter().filter(|pair| node == WIPED_NODE || pair.peer == WIPED_NODE) {
                 let AntiEntropyStatus { exchanges, bytes, keys_sent, keys_received, .. } = pair;
                 moved.exchanges += exchanges;
                 moved.bytes += bytes;

@@ -54,7 +54,7 @@ impl PolicyArgs {
     }
 
     async fn read(&self) -> Result<AccessPolicy, CliError> {
-        self.with_client(Client::access_policy).await?.map_err(read_failed)
+        self.with_client(async |client| client.admin().access_policy().await).await?.map_err(read_failed)
     }
 
     /// Sends a change, and prints `summary` if it succeeds. The outcome is undecided if a node has not confirmed

@@ -163,16 +163,16 @@ impl BucketCommand {
         match self {
             Self::Create { kind, n, limits, request } => {
                 let settings = BucketSettings { kind, n, ..limits.settings() };
-                request.send(async |client| client.create_bucket(settings).await).await
+                request.send(async |client| client.admin().create_bucket(settings).await).await
             }
             Self::Set { limits, request } => {
-                request.send(async |client| client.set_bucket(limits.settings()).await).await
+                request.send(async |client| client.admin().set_bucket(limits.settings()).await).await
             }
-            Self::List(request) => request.send(Client::buckets).await,
+            Self::List(request) => request.send(async |client| client.admin().buckets().await).await,
             Self::Copy(command) => command.run().await,
             Self::Delete { name, yes: false, .. } => Err(UnconfirmedDeleteError(name).into()),
             Self::Delete { name, yes: true, request } => {
-                request.send(async |client| client.delete_bucket(name).await).await
+                request.send(async |client| client.admin().delete_bucket(name).await).await
             }
         }
     }

@@ -85,7 +85,7 @@ async fn every_request_is_checked_against_every_role_on_every_protocol() {
     for (name, grant, meets) in ROLES {
         if let Some(grant) = grant {
             let grants = BUCKETS.map(|bucket| grant.replace('B', bucket).parse().unwrap());
-            root.set_role(name, grants.into()).await.unwrap();
+            root.admin().set_role(name, grants.into()).await.unwrap();
         }
         let mut role =
             TestRole { name, token: create_token(&cluster, name, name).await, meets, faults: Vec::new() };
@@ -93,13 +93,14 @@ async fn every_request_is_checked_against_every_role_on_every_protocol() {
         check_http(&cluster, &mut role, &openapi).await;
         // The QUIC samples may have recreated a bucket without its number.
         for (db, name) in (0..).zip(BUCKETS) {
-            root.set_bucket(BucketSettings {
-                name: name.to_owned(),
-                db: Some(db),
-                ..BucketSettings::default()
-            })
-            .await
-            .unwrap();
+            root.admin()
+                .set_bucket(BucketSettings {
+                    name: name.to_owned(),
+                    db: Some(db),
+                    ..BucketSettings::default()
+                })
+                .await
+                .unwrap();
         }
         check_resp(&cluster, &mut role);
         faults.extend(role.faults);

@@ -240,7 +240,7 @@ impl TestCluster {
         let mut entries = Vec::new();
         let mut after = None;
         loop {
-            let page = client.dump(after).await.expect("a member shows what it holds");
+            let page = client.admin().dump(after).await.expect("a member shows what it holds");
             entries.extend(page.entries);
             after = page.next;
             if after.is_none() {
@@ -295,9 +295,9 @@ impl TestCluster {
         let running = self.running();
         let client = self.client(&[&running[0]]);
         wait_until("nothing is under way", async || {
-            let status = client.status().await.map_err(|error| error.to_string())?;
-            let responding = status.members.iter().filter(|it| it.holds.is_some()).count();
-            satisfied(responding == running.len() && status.under_way.is_empty(), status)
+            let status = client.admin().status().await.map_err(|error| error.to_string())?;
+            let responding = status.members.iter().filter(|it| it.usage.is_some()).count();
+            satisfied(responding == running.len() && status.in_progress.is_empty(), status)
         })
         .await;
         client.close().await;

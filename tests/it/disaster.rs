@@ -23,8 +23,8 @@ fn rename_directory(cluster: &TestCluster, node: &str, suffix: &str) {
 /// Waits until the status of `node` has warnings that contain all of `texts`.
 pub(crate) async fn wait_for_warnings(cluster: &TestCluster, node: &str, texts: &[&str]) {
     wait_until("status warns", async || {
-        let status = cluster.client(&[node]).status().await.map_err(|error| error.to_string())?;
-        satisfied(texts.iter().all(|text| status.obstacles.join("\n").contains(text)), status.obstacles)
+        let status = cluster.client(&[node]).admin().status().await.map_err(|error| error.to_string())?;
+        satisfied(texts.iter().all(|text| status.warnings.join("\n").contains(text)), status.warnings)
     })
     .await;
 }
@@ -146,7 +146,15 @@ async fn status_does_not_suggest_removing_nodes_that_may_have_the_only_copy() {
     cluster.kill("b");
     wait_for_warnings(&cluster, "a", &["keep its data directory"]).await;
     assert!(
-        !cluster.client(&["a"]).status().await.unwrap().obstacles.concat().contains("chinwag cluster remove")
+        !cluster
+            .client(&["a"])
+            .admin()
+            .status()
+            .await
+            .unwrap()
+            .warnings
+            .concat()
+            .contains("chinwag cluster remove")
     );
 }
 

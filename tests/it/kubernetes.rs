@@ -94,9 +94,12 @@ async fn four_pods() -> (TestCluster, FakeApi) {
 async fn wait_for_members(cluster: &TestCluster, count: usize) {
     let client = cluster.client(&["db-0"]);
     wait_until("the cluster has the expected size", async || {
-        let status = client.status().await.map_err(|error| error.to_string())?;
+        let status = client.admin().status().await.map_err(|error| error.to_string())?;
         let all_own_partitions = status.members.iter().all(|member| member.partitions > 0);
-        satisfied(status.members.len() == count && all_own_partitions && status.under_way.is_empty(), status)
+        satisfied(
+            status.members.len() == count && all_own_partitions && status.in_progress.is_empty(),
+            status,
+        )
     })
     .await;
 }
@@ -162,6 +165,6 @@ async fn zone_comes_from_the_label_of_the_machine() {
 
     cluster.add("db-0", &["--zone-label", "rack"]).await;
     wait_for_members(&cluster, 1).await;
-    let status = cluster.client(&["db-0"]).status().await.unwrap();
+    let status = cluster.client(&["db-0"]).admin().status().await.unwrap();
     assert_eq!(status.members[0].zone.as_deref(), Some("east"));
 }

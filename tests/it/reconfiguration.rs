@@ -49,9 +49,9 @@ async fn waiting_node_owns_nothing_until_it_replaces_a_member() {
     let plan = cluster.run("b", &["cluster", "replace", "a", "d", "--dry-run", "--json"]).await.json();
     assert_eq!(
         plan["moves"][1],
-        serde_json::json!({ "member": "d", "gains": 256, "loses": 0, "keys": 1, "bytes": 2 })
+        serde_json::json!({ "member": "d", "partitions_in": 256, "partitions_out": 0, "keys": 1, "bytes": 2 })
     );
-    assert_eq!(status_column(&cluster, "d", "standing").await, ["member", "member", "member", "waiting"]);
+    assert_eq!(status_column(&cluster, "d", "status").await, ["member", "member", "member", "waiting"]);
     assert_eq!(cluster.run("d", &["get", "k", "--raw"]).await.text(), "v", "it asks the owners");
 
     cluster.run("a", &["cluster", "replace", "a", "d"]).await.text();

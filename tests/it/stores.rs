@@ -100,7 +100,7 @@ async fn measuring_a_running_cluster_leaves_its_keys_alone() {
     let answered = |level: usize| summary["levels"][level]["stale"]["n"].as_u64().unwrap();
     assert!(answered(0) > 50 && answered(1) > 50, "{summary}");
     // Only tombstones remain of the experiment's writes.
-    let stored = client.dump(None).await.unwrap().entries;
+    let stored = client.admin().dump(None).await.unwrap().entries;
     let values = stored.iter().flat_map(|entry| entry.versions.iter().filter_map(|(_, value)| value.clone()));
     assert_eq!(values.collect::<Vec<_>>(), ["not the experiment's"]);
 }

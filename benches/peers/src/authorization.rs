@@ -32,8 +32,8 @@ async fn create_credential(cluster: &Cluster, grant_count: usize) -> Result<Clie
     let grants =
         prefixes.map(|prefix| format!("write:default/{prefix}").parse()).collect::<Result<_, _>>()?;
     let administrator = cluster.client(cluster.addresses[0])?;
-    administrator.set_role(&name, grants).await?;
+    administrator.admin().set_role(&name, grants).await?;
     let settings = CredentialSettings { name: name.clone(), roles: [name.clone()].into(), lifetime: None };
-    let (token, _) = administrator.create_credential(settings, CredentialKind::Token).await?;
+    let (token, _) = administrator.admin().create_credential(settings, CredentialKind::Token).await?;
     cluster.token_identity(&name, &token.context("the credential has no token")?)
 }

@@ -115,7 +115,10 @@ impl Cluster {
                         "some nodes have not joined the \
                         ring"
                     );
-                    ensure!(client.status().await?.under_way.is_empty(), "a rebalance is in progress");
+                    ensure!(
+                        client.admin().status().await?.in_progress.is_empty(),
+                        "a rebalance is in progress"
+                    );
                     Ok(())
                 })
                 .await?;
@@ -135,7 +138,7 @@ impl Cluster {
         cluster.kind = TargetKind::Registers;
         let bucket =
             BucketSettings { name: "r".to_owned(), kind: Some(BucketKind::Register), ..Default::default() };
-        cluster.client(cluster.addresses[0])?.create_bucket(bucket).await?;
+        cluster.client(cluster.addresses[0])?.admin().create_bucket(bucket).await?;
         Ok(cluster)
     }
 

@@ -18,6 +18,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use admin::AdminClient;
 use bytes::Bytes;
 use chinwag_protocol::auth::Principal;
 use chinwag_protocol::frame::CallError;
@@ -25,8 +26,8 @@ use chinwag_protocol::ids::client_initial_id;
 use chinwag_protocol::metrics::Metric;
 use chinwag_protocol::tls::{DialError, TlsError, TlsIdentity, certificate_rejection};
 use chinwag_protocol::wire::{
-    AntiEntropyStatus, Consistency, DumpPage, ErrorResponse, LocateResponse, MemberInfo, RepairReport,
-    RepairScope, Request, RequestHandler, RequestOptions, Response, RingInfo, WatchCursor, WatchResponse,
+    Consistency, ErrorResponse, LocateResponse, MemberInfo, Request, RequestHandler, RequestOptions,
+    Response, RingInfo, WatchCursor, WatchResponse,
 };
 use chinwag_protocol::{codec, socket};
 pub use error::{RequestError, SetupError, UnknownCause};
@@ -52,8 +53,6 @@ pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 const TIMEOUT_MAX: Duration = Duration::from_millis(u32::MAX as u64);
 /// How long the client waits for a response after the coordinator's own timeout has expired.
 const RESPONSE_GRACE: Duration = Duration::from_millis(500);
-/// Long, because a repair may transfer a node's entire data set.
-const REPAIR_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A client of a chinwag cluster. Clones share their connections, and requests on one connection run
 /// concurrently.
@@ -383,20 +382,6 @@ impl Client {
         }
     }
 
-    /// Returns one page of the keys that the contact node stores locally. Pass `None` for the first page, and
-    /// then each page's `next`.
-    ///
-    /// # Errors
-    /// [`RequestError::Invalid`] if `after` is not a page cursor, or another [`RequestError`] if the node
-    /// cannot read its store or does not respond within the client's timeout (5 s by default). Nothing was
-    /// changed.
-    pub async fn dump(&self, after: Option<Bytes>) -> Result<DumpPage, RequestError> {
-        match self.send(Request::Dump { after }, self.timeout).await? {
-            Response::Dump(page) => Ok(page),
-            other => Err(unexpected_response(other)),
-        }
-    }
-
     /// Returns one page of a backup of the contact node's store, and the cursor of the next page, if any.
     /// Pass `None` for the first page.
     ///
@@ -407,43 +392,6 @@ impl Client {
     pub async fn backup(&self, after: Option<Bytes>) -> Result<(Bytes, Option<Bytes>), RequestError> {
         match self.send(Request::Backup { after }, self.timeout).await? {
             Response::Backup { page, next } => Ok((page, next)),
-            other => Err(unexpected_response(other)),
-        }
-    }
-
-    /// Makes the contact node run one round of anti-entropy with each peer that shares a partition with it,
-    /// and waits for the result. The timeout is 10 minutes, whatever the client's timeout is.
-    ///
-    /// # Errors
-    /// [`RequestError::Unavailable`] if the node has not joined the cluster, or another [`RequestError`] if
-    /// it fails or does not respond in time. An interrupted repair keeps the progress that it made, and is
-    /// safe to repeat.
-    pub async fn repair(&self) -> Result<RepairReport, RequestError> {
-        self.repair_within(RepairScope::default()).await
-    }
-
-    /// Runs a [repair](Self::repair) that is limited to one peer or to a range of partitions. The default
-    /// scope covers all peers and partitions. The timeout is 10 minutes.
-    ///
-    /// # Errors
-    /// The errors of [`repair`](Self::repair), and [`RequestError::Invalid`] if `scope` names an unknown peer
-    /// or partition.
-    pub async fn repair_within(&self, scope: RepairScope) -> Result<RepairReport, RequestError> {
-        match self.send(Request::Repair(scope), REPAIR_TIMEOUT).await? {
-            Response::Repair(report) => Ok(report),
-            other => Err(unexpected_response(other)),
-        }
-    }
-
-    /// Returns when the contact node's Merkle trees last matched those of each peer, for one partition or,
-    /// given `None`, for all.
-    ///
-    /// # Errors
-    /// [`RequestError`] if no node responds within the client's timeout (5 s by default). Nothing was
-    /// changed.
-    pub async fn anti_entropy(&self, partition: Option<u16>) -> Result<Vec<AntiEntropyStatus>, RequestError> {
-        match self.send(Request::AntiEntropy { partition }, self.timeout).await? {
-            Response::AntiEntropy(pairs) => Ok(pairs),
             other => Err(unexpected_response(other)),
         }
     }

@@ -22,7 +22,7 @@
 //! A [`Session`] provides session guarantees, such as read-your-writes and monotonic reads, whichever node
 //! serves each request. In a bucket of kind `register`, each key is linearizable: see [`Client::cas`].
 //! [`Client::list`] lists keys, and a [`Watch`] follows their changes. [`Client::lock`] acquires a
-//! distributed lock.
+//! distributed lock. [`Client::admin`] has the requests for operators.
 //!
 //! A write that times out may still have been applied. It fails with [`RequestError::Unknown`], never with an
 //! error that claims that nothing was changed.
@@ -50,10 +50,11 @@ pub use chinwag_protocol::{
     wire,
 };
 pub use client::{
-    Apply, ApplyResult, ChangeBatch, ChangeCursor, Client, CursorError, Get, GetResult, KeyEntry, KeyPage,
-    LEASE_DEFAULT, LEASE_RANGE, Lease, LeaseLost, List, LockError, LockRequest, LockWaitReason, MergeError,
-    Put, PutResult, RegisterChange, RegisterError, RequestError, Session, SessionToken, SessionTokenError,
-    SetupError, Sibling, TIMEOUT_DEFAULT, UnknownCause, UpdateError, Watch, backup,
+    AdminClient, Apply, ApplyResult, ChangeBatch, ChangeCursor, Client, CursorError, Get, GetResult,
+    KeyEntry, KeyPage, LEASE_DEFAULT, LEASE_RANGE, Lease, LeaseLost, List, LockError, LockRequest,
+    LockWaitReason, MergeError, Put, PutResult, RegisterChange, RegisterError, RequestError, Session,
+    SessionToken, SessionTokenError, SetupError, Sibling, TIMEOUT_DEFAULT, UnknownCause, UpdateError, Watch,
+    backup,
 };
 pub use context::{Context, ContextError};
 pub use system::ClientIdentity;

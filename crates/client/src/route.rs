@@ -224,7 +224,7 @@ mod tests {
             state: MemberState::Alive,
             incarnation: 0,
             generation: 0,
-            refuses_writes: None,
+            rejects_writes: None,
         };
         (0..count).map(member).collect()
     }

@@ -157,12 +157,12 @@ impl NodeService {
         let view = self.peers.view();
         let mut infos = Vec::new();
         for (node, member) in view.listed() {
-            let refuses_writes = if node == self.peers.me {
+            let rejects_writes = if node == self.peers.me {
                 self.store.admit().err().map(|error| error.to_string())
             } else {
                 self.peers.write_rejection_reason(node)
             };
-            infos.push(MemberInfo { refuses_writes, ..member.info.clone() });
+            infos.push(MemberInfo { rejects_writes, ..member.info.clone() });
         }
         infos.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         infos

@@ -13,7 +13,7 @@ use crate::staleness::StaleReads;
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ClusterStatus {
     /// The name of the node that served the request.
-    pub member: String,
+    pub node: String,
     /// The cluster's id, in hexadecimal. Not set before the cluster's first configuration is decided.
     pub cluster: Option<String>,
     /// The epoch of the cluster's configuration, which increases by one with each reconfiguration.
@@ -28,9 +28,9 @@ pub struct ClusterStatus {
     pub under_replicated: u64,
     /// Human-readable descriptions of the changes in progress. Empty when every member owns its share and
     /// stores no other partitions.
-    pub under_way: Vec<String>,
-    /// Human-readable descriptions of problems that block changes until an operator acts.
-    pub obstacles: Vec<String>,
+    pub in_progress: Vec<String>,
+    /// Human-readable descriptions of problems that need an operator's attention. Some block ring changes.
+    pub warnings: Vec<String>,
     /// The reasons why the node that served the request should not be stopped now. Empty if it is safe to
     /// stop.
     pub unsafe_to_stop: Vec<String>,
@@ -48,7 +48,7 @@ pub struct MemberStatus {
     /// The node's name.
     pub name: String,
     /// The node's relation to the cluster.
-    pub standing: NodeStatus,
+    pub status: NodeStatus,
     /// Whether the node votes on configuration changes.
     pub is_voter: bool,
     /// The node's failure domain, if it has one.
@@ -59,7 +59,7 @@ pub struct MemberStatus {
     /// replication factor.
     pub partitions: u64,
     /// The amount of data that the node stores. Not set if the node did not respond.
-    pub holds: Option<NodeUsage>,
+    pub usage: Option<NodeUsage>,
 }
 
 /// The amount of data that a node stores.
@@ -129,7 +129,7 @@ pub struct RebalancePlan {
     /// One entry for each member that gains or loses partitions, sorted by name.
     pub moves: Vec<MemberMove>,
     /// The partitions in which acknowledged writes may be lost.
-    pub endangered: Vec<u16>,
+    pub partitions_at_risk: Vec<u16>,
 }
 
 /// One member's part of a rebalance plan.
@@ -140,10 +140,10 @@ pub struct MemberMove {
     pub member: String,
     /// The number of partitions that the member gains. A partition counts once for each replication factor in
     /// use.
-    pub gains: u64,
+    pub partitions_in: u64,
     /// The number of partitions that the member loses. A partition counts once for each replication factor in
     /// use.
-    pub loses: u64,
+    pub partitions_out: u64,
     /// The number of keys in the partitions that the member gains.
     pub keys: u64,
     /// The size of those keys and their values in bytes, estimated from a sample.

@@ -84,7 +84,7 @@ pub struct StaleReads {
     /// The bucket's name.
     pub bucket: String,
     /// The consistency level: a name such as `one` or `local_quorum`, or a number of replicas.
-    pub level: String,
+    pub consistency: String,
     /// The numbers of fresh, stale and unverified reads.
     pub verdicts: FreshnessCounts,
 }

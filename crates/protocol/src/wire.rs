@@ -321,7 +321,7 @@ pub struct MemberInfo {
     pub generation: u64,
     /// The reason why the member rejects writes, such as a full disk, if the responding node knows of one.
     /// The member still serves reads.
-    pub refuses_writes: Option<String>,
+    pub rejects_writes: Option<String>,
 }
 
 /// A watcher's position in one node's sequence of membership changes. It is valid only for that node and
@@ -496,11 +496,11 @@ pub struct AntiEntropyStatus {
     /// The replica group's replication factor.
     pub n: u8,
     /// The peer's name.
-    pub member: String,
+    pub peer: String,
     /// The time since the two Merkle trees were last compared, in milliseconds, if they ever were.
     pub compared_ago_ms: Option<u64>,
     /// The time since the two Merkle trees were last found equal, in milliseconds, if they ever were.
-    pub clean_ago_ms: Option<u64>,
+    pub in_sync_ago_ms: Option<u64>,
     /// The number of exchanges that this node started for the replica group.
     pub exchanges: u64,
     /// The bytes that those exchanges transferred, in both directions.
@@ -533,7 +533,7 @@ pub struct RepairReport {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepairFailure {
     /// The peer's name.
-    pub member: String,
+    pub peer: String,
     /// The number of partitions that should have been compared.
     pub partitions: u64,
     /// A human-readable description of the failure.

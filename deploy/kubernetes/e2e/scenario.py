@@ -93,8 +93,8 @@ def check_healthy(replicas):
     assert not any("deletionTimestamp" in pod["metadata"] for pod in pods), "a pod is terminating"
     status = json.loads(chinwag("status --json"))  # Version 0.1.1 has no `cluster status`.
     assert len(status["members"]) == replicas, status
-    assert not (status["under_way"] or status["under_replicated"] or status["obstacles"]), status
-    assert all(member["holds"] and member["holds"]["hints"] == 0 for member in status["members"]), status
+    assert not (status["in_progress"] or status["under_replicated"] or status["warnings"]), status
+    assert all(member["usage"] and member["usage"]["hints"] == 0 for member in status["members"]), status
     return status
 
 
@@ -195,7 +195,7 @@ class Scenario:
         helm(f"{SMALL_PODS},image.tag=new,replicas=3,{features}")
         status = eventually(lambda: check_healthy(3))
         assert all(
-            member["zone"] == "east" and not member["holds"]["keys"] for member in status["members"]
+            member["zone"] == "east" and not member["usage"]["keys"] for member in status["members"]
         ), status
         chinwag("cluster restore -", stdin=backup)
 

@@ -106,7 +106,7 @@ impl CredentialCommand {
             Self::List(policy) => list(&policy).await.map(|()| Exit::Success),
             Self::Revoke { name, policy } => {
                 let summary = format!("revoked credential {name}");
-                policy.change(summary, async |client| client.revoke_credential(&name).await).await
+                policy.change(summary, async |client| client.admin().revoke_credential(&name).await).await
             }
         }
     }
@@ -119,7 +119,7 @@ impl CreateCommand {
             CredentialSettings { name: name.clone(), roles: role.into_iter().collect(), lifetime: expires };
         let kind = if certificate { CredentialKind::Certificate } else { CredentialKind::Token };
         let created =
-            policy.with_client(async |client| client.create_credential(settings, kind).await).await?;
+            policy.with_client(async |client| client.admin().create_credential(settings, kind).await).await?;
         let (token, report) = created.map_err(|error| {
             if error.nothing_changed() { admin_failed(error) } else { CreationUnknown(error).into() }
         })?;

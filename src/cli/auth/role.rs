@@ -58,12 +58,16 @@ impl RoleCommand {
         match self {
             Self::Set { name, grants, policy } => {
                 policy
-                    .change(format!("set role {name}"), async |client| client.set_role(&name, grants).await)
+                    .change(format!("set role {name}"), async |client| {
+                        client.admin().set_role(&name, grants).await
+                    })
                     .await
             }
             Self::Delete { name, policy } => {
                 policy
-                    .change(format!("deleted role {name}"), async |client| client.delete_role(&name).await)
+                    .change(format!("deleted role {name}"), async |client| {
+                        client.admin().delete_role(&name).await
+                    })
                     .await
             }
             Self::List(policy) => list(&policy).await.map(|()| Exit::Success),

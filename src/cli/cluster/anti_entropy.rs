@@ -50,7 +50,7 @@ impl AntiEntropyCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
         let Self::Status(command) = self;
         let client = command.connection.first_node_client()?;
-        let response = client.anti_entropy(command.partition).await;
+        let response = client.admin().anti_entropy(command.partition).await;
         client.close().await;
         let pairs = response.map_err(read_failed)?;
         if command.output.json {
@@ -86,9 +86,9 @@ fn render_pairs(pairs: &[AntiEntropyStatus]) -> String {
             let mut row = vec![
                 pair.partition.to_string(),
                 pair.n.to_string(),
-                pair.member.clone(),
+                pair.peer.clone(),
                 format_age(pair.compared_ago_ms),
-                format_age(pair.clean_ago_ms),
+                format_age(pair.in_sync_ago_ms),
             ];
             row.extend(cost_cells(pair));
             row
@@ -100,12 +100,13 @@ fn render_pairs(pairs: &[AntiEntropyStatus]) -> String {
 fn render_summary(pairs: &[AntiEntropyStatus]) -> String {
     let mut members: BTreeMap<&str, (usize, AntiEntropyStatus)> = BTreeMap::new();
     for pair in pairs {
-        match members.get_mut(pair.member.as_str()) {
-            None => drop(members.insert(&pair.member, (1, pair.clone()))),
+        match members.get_mut(pair.peer.as_str()) {
+            None => drop(members.insert(&pair.peer, (1, pair.clone()))),
             Some((count, sum)) => {
                 *count += 1;
                 // `None` means "never equal", which is older than any time.
-                sum.clean_ago_ms = sum.clean_ago_ms.zip(pair.clean_ago_ms).map(|(one, two)| one.max(two));
+                sum.in_sync_ago_ms =
+                    sum.in_sync_ago_ms.zip(pair.in_sync_ago_ms).map(|(one, two)| one.max(two));
                 sum.exchanges += pair.exchanges;
                 sum.round_trips += pair.round_trips;
                 sum.bytes += pair.bytes;
@@ -118,7 +119,7 @@ fn render_summary(pairs: &[AntiEntropyStatus]) -> String {
     let rows: Vec<_> = members
         .into_iter()
         .map(|(member, (count, sum))| {
-            let mut row = vec![member.to_owned(), count.to_string(), format_age(sum.clean_ago_ms)];
+            let mut row = vec![member.to_owned(), count.to_string(), format_age(sum.in_sync_ago_ms)];
             row.extend(cost_cells(&sum));
             row
         })
@@ -140,9 +141,9 @@ fn to_json(pair: &AntiEntropyStatus) -> Json {
     json!({
         "partition": pair.partition,
         "n": pair.n,
-        "member": pair.member,
+        "peer": pair.peer,
         "compared_ago_ms": pair.compared_ago_ms,
-        "equal_ago_ms": pair.clean_ago_ms,
+        "in_sync_ago_ms": pair.in_sync_ago_ms,
         "exchanges": pair.exchanges,
         "round_trips": pair.round_trips,
         "bytes": pair.bytes,
@@ -155,13 +156,13 @@ fn to_json(pair: &AntiEntropyStatus) -> Json {
 mod tests {
     use super::*;
 
-    fn pair(partition: u16, clean_ago_ms: Option<u64>) -> AntiEntropyStatus {
+    fn pair(partition: u16, in_sync_ago_ms: Option<u64>) -> AntiEntropyStatus {
         AntiEntropyStatus {
             partition,
             n: 3,
-            member: "b".to_owned(),
+            peer: "b".to_owned(),
             compared_ago_ms: Some(1234),
-            clean_ago_ms,
+            in_sync_ago_ms,
             exchanges: 2,
             bytes: 1500,
             round_trips: 5,
@@ -187,6 +188,6 @@ mod tests {
             "partition  n  peer  last compared  last in sync  exchanges  round trips  bytes  keys sent  keys received\n        \
              7  3  b              1.2s         never          2            5   1500          3              1\n"
         );
-        assert_eq!(to_json(&pair(7, None))["equal_ago_ms"], Json::Null);
+        assert_eq!(to_json(&pair(7, None))["in_sync_ago_ms"], Json::Null);
     }
 }

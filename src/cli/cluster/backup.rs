@@ -4,23 +4,22 @@
 mod error;
 mod report;
 
-pub(crate) use error::TransferFailure;
-pub(crate) use report::{progress_callback, warn_if_degraded};
-
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, IsTerminal as _, Read, Write};
 use std::path::{Path, PathBuf};
 
 use chinwag_client::Consistency;
 use chinwag_client::backup::{BackupManifest, ClusterBackupReader, RestoreId, RestoreOptions};
+pub(crate) use error::TransferFailure;
+use error::{BackupIoError, ensure_complete};
+use report::{describe, warn_of_gaps, warn_of_superseded_credentials};
+pub(crate) use report::{progress_callback, warn_if_degraded};
 
 use crate::cli::connection::{ConnectionArgs, OutputArgs};
 use crate::cli::failure::{CliError, Exit};
 use crate::cli::output;
 use crate::cli::signals::shutdown_signal;
 use crate::cli::store::backup::{BackupCommandError, ensure_absent, parent_directory, sync_parent_directory};
-use error::{BackupIoError, ensure_complete};
-use report::{describe, warn_of_gaps, warn_of_superseded_credentials};
 
 /// The file name that stands for standard input or standard output.
 const STREAM: &str = "-";
@@ -155,7 +154,7 @@ impl ClusterBackupCommand {
 
     async fn write(&self, out: impl Write) -> Result<BackupManifest, CliError> {
         let client = self.connection.client()?.consistency(self.consistency);
-        let manifest = client.backup_cluster(BufWriter::new(out), progress_callback()).await;
+        let manifest = client.admin().backup_cluster(BufWriter::new(out), progress_callback()).await;
         client.close().await;
         Ok(manifest.map_err(TransferFailure::Unchanged)?)
     }
@@ -185,7 +184,8 @@ impl ClusterRestoreCommand {
         let only =
             self.bucket.as_ref().map(|from| (from.clone(), self.into.as_ref().unwrap_or(from).clone()));
         let restoring = async {
-            let plan = client.plan_restore(backup, RestoreOptions { only, resume: self.resume }).await;
+            let plan =
+                client.admin().plan_restore(backup, RestoreOptions { only, resume: self.resume }).await;
             let plan = plan.map_err(TransferFailure::Unchanged)?;
             warn_of_superseded_credentials(plan.superseded_credentials());
             for name in plan.buckets_with_other_settings() {

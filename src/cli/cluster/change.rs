@@ -140,7 +140,7 @@ impl DecommissionCommand {
             if how.connection.is_first_ambiguous() {
                 return Err(AmbiguousNodeError(how.connection.first_address().to_owned()).into());
             }
-            leave.push(client.status().await.map_err(read_failed)?.member);
+            leave.push(client.admin().status().await.map_err(read_failed)?.node);
         }
         how.run(client, RingChange { leave, ..RingChange::default() }).await
     }
@@ -158,8 +158,8 @@ impl ReplaceCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
         let client = self.how.connection.client()?;
         let data_is_lost = self.consent.data_is_lost;
-        let ClusterStatus { members, .. } = client.status().await.map_err(read_failed)?;
-        let is_running = members.iter().any(|member| member.name == self.old && member.holds.is_some());
+        let ClusterStatus { members, .. } = client.admin().status().await.map_err(read_failed)?;
+        let is_running = members.iter().any(|member| member.name == self.old && member.usage.is_some());
         let mut change = RingChange { join: vec![self.new], data_is_lost, ..RingChange::default() };
         if is_running { &mut change.leave } else { &mut change.remove }.push(self.old);
         self.how.run(client, change).await
@@ -170,8 +170,11 @@ impl RingChangeArgs {
     async fn run(&self, client: Client, change: RingChange) -> Result<Exit, CliError> {
         let mut staying = client.members().await.map_err(read_failed)?;
         staying.retain(|member| member.state == MemberState::Alive && !change.leave.contains(&member.name));
-        let plan =
-            client.change_ring(RingChange { dry_run: self.dry_run, ..change }).await.map_err(admin_failed)?;
+        let plan = client
+            .admin()
+            .change_ring(RingChange { dry_run: self.dry_run, ..change })
+            .await
+            .map_err(admin_failed)?;
         if self.output.json {
             output::print_json(&json!(plan))?;
         } else {
@@ -199,11 +202,11 @@ impl RingChangeArgs {
 
 fn render(plan: &RebalancePlan) -> String {
     use Align::{Left, Right};
-    let row = |MemberMove { member, gains, loses, keys, bytes }: &MemberMove| {
+    let row = |MemberMove { member, partitions_in, partitions_out, keys, bytes }: &MemberMove| {
         vec![
             member.clone(),
-            loses.to_string(),
-            gains.to_string(),
+            partitions_out.to_string(),
+            partitions_in.to_string(),
             keys.to_string(),
             ByteSize(*bytes).to_string(),
         ]
@@ -219,12 +222,12 @@ fn render(plan: &RebalancePlan) -> String {
         [] => "no partitions need to move\n".to_owned(),
         moves => table(&headings, &moves.iter().map(row).collect::<Vec<_>>()),
     };
-    if !plan.endangered.is_empty() {
+    if !plan.partitions_at_risk.is_empty() {
         let range = |run: &[u16]| {
             if run.len() == 1 { run[0].to_string() } else { format!("{}-{}", run[0], run[run.len() - 1]) }
         };
         let ranges: Vec<String> =
-            plan.endangered.chunk_by(|a, b| a.checked_add(1) == Some(*b)).map(range).collect();
+            plan.partitions_at_risk.chunk_by(|a, b| a.checked_add(1) == Some(*b)).map(range).collect();
         out += &format!(
             "acknowledged writes may be lost in partitions {}\nto find the partition of a key, run \
              `chinwag cluster ring --key KEY`\n",

@@ -42,7 +42,7 @@ async fn print_all(client: &Client, as_json: bool) -> Result<(), CliError> {
     let mut out = BufWriter::new(io::stdout());
     let mut after = None;
     loop {
-        let page = client.dump(after.clone()).await.map_err(read_failed)?;
+        let page = client.admin().dump(after.clone()).await.map_err(read_failed)?;
         if !as_json && after.is_none() {
             out.write_all(HEADINGS.as_bytes()).map_err(StdoutError)?;
         }

@@ -161,7 +161,7 @@ pub(crate) fn render(members: &[MemberInfo]) -> String {
     };
     let mut out = table(&headings, &members.iter().map(row).collect::<Vec<_>>());
     for member in members {
-        if let Some(reason) = &member.refuses_writes {
+        if let Some(reason) = &member.rejects_writes {
             out.push_str(&format!("{} rejects writes: {reason}\n", member.name));
         }
     }
@@ -176,7 +176,7 @@ fn to_json(members: &[MemberInfo]) -> Json {
             "state": member.state.to_string(),
             "incarnation": member.incarnation,
             "generation": member.generation,
-            "refuses_writes": member.refuses_writes,
+            "rejects_writes": member.rejects_writes,
         })
     };
     json!({ "members": members.iter().map(object).collect::<Vec<_>>() })
@@ -195,7 +195,7 @@ mod tests {
             state,
             incarnation,
             generation: 1,
-            refuses_writes: None,
+            rejects_writes: None,
         };
         vec![member("a", 7001, MemberState::Alive, 0), member("west-2", 17002, MemberState::Suspect, 12)]
     }
@@ -239,7 +239,7 @@ mod tests {
             to_json(&members())["members"][1],
             json!({
                 "name": "west-2", "address": "127.0.0.1:17002", "state": "suspect", "incarnation": 12, "generation": 1,
-                "refuses_writes": null,
+                "rejects_writes": null,
             })
         );
     }
@@ -247,8 +247,8 @@ mod tests {
     #[test]
     fn member_rejecting_writes_is_listed_with_reason() {
         let mut members = members();
-        members[1].refuses_writes = Some("the disk of /data is full".to_owned());
+        members[1].rejects_writes = Some("the disk of /data is full".to_owned());
         assert!(render(&members).ends_with("1\nwest-2 rejects writes: the disk of /data is full\n"));
-        assert_eq!(to_json(&members)["members"][1]["refuses_writes"], "the disk of /data is full");
+        assert_eq!(to_json(&members)["members"][1]["rejects_writes"], "the disk of /data is full");
     }
 }

@@ -55,10 +55,10 @@ impl RecoverCommand {
             return self.recover_registers().await;
         }
         let client = self.connection.first_node_client()?;
-        let mut status = client.recover(true).await.map_err(admin_failed)?;
+        let mut status = client.admin().recover(true).await.map_err(admin_failed)?;
         output::print(&format!("{VOTER_RECOVERY_WARNING}\n\n"))?;
         if self.yes {
-            status = client.recover(false).await.map_err(admin_failed)?;
+            status = client.admin().recover(false).await.map_err(admin_failed)?;
         }
         client.close().await;
         output::print(&status::render(&status))?;
@@ -67,7 +67,7 @@ impl RecoverCommand {
 
     async fn recover_registers(&self) -> Result<Exit, CliError> {
         let client = self.connection.client()?;
-        let partitions = client.salvage_registers(!self.yes).await;
+        let partitions = client.admin().salvage_registers(!self.yes).await;
         client.close().await;
         let count @ 1.. = partitions.map_err(admin_failed)?.len() else {
             output::print_stderr(

@@ -77,11 +77,16 @@ impl RepairCommand {
         let (first, last) = self.partition.map_or((0, last), |partition| (partition, partition));
         let peers: BTreeSet<String> = match &self.with {
             Some(peer) => [peer.clone()].into(),
-            None => client.anti_entropy(self.partition).await?.into_iter().map(|pair| pair.member).collect(),
+            None => {
+                client.admin().anti_entropy(self.partition).await?.into_iter().map(|pair| pair.peer).collect()
+            }
         };
         if peers.is_empty() {
             // Let the node decide whether having no peers to repair with is an error.
-            return client.repair_within(RepairScope { with: None, partitions: Some((first, last)) }).await;
+            return client
+                .admin()
+                .repair_within(RepairScope { with: None, partitions: Some((first, last)) })
+                .await;
         }
         let total = (u64::from(last - first) + 1) * peers.len() as u64;
         let run = RepairRun {
@@ -129,7 +134,7 @@ impl RepairRun<'_> {
                 self.last.min(from.saturating_add(PARTITIONS_PER_REQUEST - 1))
             };
             let scope = RepairScope { with: Some(peer.to_owned()), partitions: Some((from, to)) };
-            let report = self.client.repair_within(scope).await?;
+            let report = self.client.admin().repair_within(scope).await?;
             if let Some(failed) = report.failed.first().filter(|_| combined.failed.is_empty()) {
                 self.progress.println(&format!("warning: cannot repair with {peer}: {}", failed.reason));
             }
@@ -153,7 +158,7 @@ fn merge_report(combined: &mut RepairReport, report: RepairReport) {
     combined.keys_sent += report.keys_sent;
     combined.keys_received += report.keys_received;
     for failed in report.failed {
-        match combined.failed.iter_mut().find(|known| known.member == failed.member) {
+        match combined.failed.iter_mut().find(|known| known.peer == failed.peer) {
             Some(known) => known.partitions += failed.partitions,
             None => combined.failed.push(failed),
         }
@@ -169,18 +174,18 @@ fn render(report: &RepairReport) -> String {
     ];
     let exchanges = report.exchanges.to_string();
     let mut out = table(&[(&exchanges, Align::Right), ("exchanges", Align::Left)], &rows);
-    for RepairFailure { member, partitions, reason } in &report.failed {
+    for RepairFailure { peer, partitions, reason } in &report.failed {
         let partitions =
             text::counted(usize::try_from(*partitions).unwrap_or(usize::MAX), "partition", "partitions");
-        out.push_str(&format!("{partitions} not compared with {member}: {reason}\n"));
+        out.push_str(&format!("{partitions} not compared with {peer}: {reason}\n"));
     }
     out
 }
 
 fn to_json(report: &RepairReport) -> Json {
     let failed = |failure: &RepairFailure| {
-        let RepairFailure { member, partitions, reason } = failure;
-        json!({ "member": member, "partitions": partitions, "reason": reason })
+        let RepairFailure { peer, partitions, reason } = failure;
+        json!({ "peer": peer, "partitions": partitions, "reason": reason })
     };
     json!({
         "exchanges": report.exchanges,
@@ -196,7 +201,7 @@ mod tests {
     use super::*;
 
     fn not_compared(partitions: u64) -> RepairFailure {
-        RepairFailure { member: "c".to_owned(), partitions, reason: "it is down".to_owned() }
+        RepairFailure { peer: "c".to_owned(), partitions, reason: "it is down".to_owned() }
     }
 
     fn report() -> RepairReport {
@@ -222,7 +227,7 @@ mod tests {
     fn json_has_all_report_fields() {
         let expected = json!({
             "exchanges": 3, "partitions_differed": 2, "keys_sent": 1000, "keys_received": 14,
-            "failed": [{"member": "c", "partitions": 7, "reason": "it is down"}],
+            "failed": [{"peer": "c", "partitions": 7, "reason": "it is down"}],
         });
         assert_eq!(to_json(&report()), expected);
     }

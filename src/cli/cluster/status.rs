@@ -62,7 +62,7 @@ impl StatusCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
         let client = self.connection.first_node_client()?;
         if self.ready {
-            let ready = client.ready().await;
+            let ready = client.admin().ready().await;
             client.close().await;
             ready.map_err(read_failed)?;
             return output::print("ready\n").map(|()| Exit::Success);
@@ -72,7 +72,7 @@ impl StatusCommand {
         } else if self.until_safe {
             poll_until(&client, |it| Some(it.unsafe_to_stop.clone()).filter(|it| !it.is_empty())).await
         } else {
-            client.status().await
+            client.admin().status().await
         };
         client.close().await;
         let status = status.map_err(read_failed)?;
@@ -88,12 +88,12 @@ impl StatusCommand {
 /// Waits until the configuration has reached at least `epoch` and no change is in progress.
 pub(super) async fn wait_until_stable(client: &Client, epoch: u64) -> Result<ClusterStatus, RequestError> {
     poll_until(client, |status| {
-        (!status.under_way.is_empty() || status.epoch < epoch).then(|| changes_in_progress(status))
+        (!status.in_progress.is_empty() || status.epoch < epoch).then(|| changes_in_progress(status))
     })
     .await
 }
 
-/// Polls the status until `pending_reasons` returns `None`. Shows progress, and prints each obstacle once.
+/// Polls the status until `pending_reasons` returns `None`. Shows progress, and prints each warning once.
 async fn poll_until(
     client: &Client,
     pending_reasons: impl Fn(&ClusterStatus) -> Option<Vec<String>>,
@@ -102,16 +102,15 @@ async fn poll_until(
     let mut reported = BTreeSet::new();
     let mut failures = 0;
     let outcome = loop {
-        match client.status().await {
+        match client.admin().status().await {
             Ok(status) => {
                 let Some(reasons) = pending_reasons(&status) else { break Ok(status) };
                 failures = 0;
                 let done = (100 * status.moved).checked_div(status.moving).unwrap_or(100);
                 progress.show(done, &reasons.join("; "));
-                for obstacle in
-                    status.obstacles.into_iter().filter(|obstacle| reported.insert(obstacle.clone()))
+                for warning in status.warnings.into_iter().filter(|warning| reported.insert(warning.clone()))
                 {
-                    progress.println(&format!("warning: {obstacle}"));
+                    progress.println(&format!("warning: {warning}"));
                 }
             }
             Err(error) if failures == FAILURES_MAX => break Err(error),
@@ -126,7 +125,7 @@ async fn poll_until(
 fn changes_in_progress(status: &ClusterStatus) -> Vec<String> {
     let copied =
         (status.moving > 0).then(|| format!("{} of {} partitions streamed", status.moved, status.moving));
-    copied.into_iter().chain(status.under_way.iter().cloned()).collect()
+    copied.into_iter().chain(status.in_progress.iter().cloned()).collect()
 }
 
 pub(super) fn render(status: &ClusterStatus) -> String {
@@ -147,7 +146,7 @@ pub(super) fn render(status: &ClusterStatus) -> String {
     ];
     let members = table(&headings, &status.members.iter().map(row).collect::<Vec<_>>());
     let mut lines = Vec::new();
-    let stop = format!("safe to stop {}", status.member);
+    let stop = format!("safe to stop {}", status.node);
     let mut list = |name: &str, items: Vec<String>, otherwise: Option<&str>| {
         let otherwise = otherwise.filter(|_| items.is_empty()).map(str::to_owned);
         let names = std::iter::once(name).chain(std::iter::repeat("")).map(str::to_owned);
@@ -165,11 +164,11 @@ pub(super) fn render(status: &ClusterStatus) -> String {
         status
             .staleness
             .iter()
-            .map(|entry| format!("{} at {}: {}", entry.bucket, entry.level, entry.verdicts))
+            .map(|entry| format!("{} at {}: {}", entry.bucket, entry.consistency, entry.verdicts))
             .collect(),
         None,
     );
-    list("warnings", status.obstacles.clone(), None);
+    list("warnings", status.warnings.clone(), None);
     let (verdict, reasons) = if status.unsafe_to_stop.is_empty() {
         ("yes, but", &status.stop_warnings)
     } else {
@@ -183,12 +182,12 @@ fn row(member: &MemberStatus) -> Vec<String> {
     let or_dash = |cell: Option<String>| cell.unwrap_or_else(|| "-".to_owned());
     vec![
         member.name.clone(),
-        format!("{}{}", member.standing, if member.is_voter { ", voter" } else { "" }),
-        if member.holds.is_some() { "yes" } else { "no" }.to_owned(),
+        format!("{}{}", member.status, if member.is_voter { ", voter" } else { "" }),
+        if member.usage.is_some() { "yes" } else { "no" }.to_owned(),
         or_dash(member.zone.clone()),
         member.weight.to_string(),
         member.partitions.to_string(),
-        or_dash(member.holds.map(|it| it.keys.to_string())),
-        or_dash(member.holds.map(|it| it.hints.to_string())),
+        or_dash(member.usage.map(|it| it.keys.to_string())),
+        or_dash(member.usage.map(|it| it.hints.to_string())),
     ]
 }

@@ -5,8 +5,6 @@ mod job;
 mod processes;
 mod supervisor;
 
-pub(crate) use supervisor::LockHelperCommand;
-
 use std::ffi::OsString;
 use std::io;
 use std::time::Duration;
@@ -14,6 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_client::{Client, LEASE_RANGE, Lease, LeaseLost, LockError, LockWaitReason, RequestError};
+use job::Job;
+pub(crate) use supervisor::LockHelperCommand;
 use tokio::time::{Instant, timeout_at};
 
 use crate::cli::connection::ConnectionArgs;
@@ -21,7 +21,6 @@ use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output;
 use crate::cli::output::text::readable;
 use crate::cli::request::{admin_failed, read_failed};
-use job::Job;
 
 const DEFAULT_BUCKET: &str = "locks";
 
@@ -182,14 +181,14 @@ fn exit_of(code: Option<i32>, signal: Option<i32>) -> Exit {
 }
 
 async fn ensure_default_bucket(client: &Client) -> Result<(), CliError> {
-    if !client.buckets().await.map_err(read_failed)?.iter().any(|it| it.name == DEFAULT_BUCKET) {
+    if !client.admin().buckets().await.map_err(read_failed)?.iter().any(|it| it.name == DEFAULT_BUCKET) {
         output::print_stderr(&format!("creating the bucket {DEFAULT_BUCKET}"));
         let bucket = BucketSettings {
             name: DEFAULT_BUCKET.to_owned(),
             kind: Some(BucketKind::Register),
             ..BucketSettings::default()
         };
-        client.create_bucket(bucket).await.map_err(admin_failed)?;
+        client.admin().create_bucket(bucket).await.map_err(admin_failed)?;
     }
     Ok(())
 }

@@ -156,7 +156,7 @@ impl GatewayCommand {
             authorizer,
         });
         output::print(&format!("gateway serves {urls}\n"))?;
-        if let Err(error) = client.ready().await {
+        if let Err(error) = client.admin().ready().await {
             tracing::warn!(%error, "the cluster is not ready; each request will try to connect again");
         }
         while let action @ (ServerAction::Reload | ServerAction::Refresh) = signals.next().await {

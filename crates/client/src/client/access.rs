@@ -9,7 +9,9 @@ use chinwag_protocol::auth::{
 };
 use chinwag_protocol::wire::{Request, Response};
 
-use super::{Client, RequestError, SetupError, Transport, bind_connections, unexpected_response};
+use super::{
+    AdminClient, Client, RequestError, SetupError, Transport, bind_connections, unexpected_response,
+};
 use crate::system::{self, ClientIdentity, ConnectConfig};
 
 /// Longer than the time for which a node waits for its peers' copies of the policy and for their confirmations.
@@ -53,14 +55,16 @@ impl Client {
     pub(super) fn authorize(&self, request: &Request) -> Result<(), RequestError> {
         Ok(self.principal.as_ref().map_or(Ok(()), |principal| principal.authorize(request))?)
     }
+}
 
+impl AdminClient<'_> {
     /// Returns the roles and credentials that the reachable nodes know. The timeout is 10 s.
     ///
     /// # Errors
     /// [`RequestError::Unavailable`] if the contact node cannot confirm that its policy is current, or another
     /// [`RequestError`] if no node serves the request.
-    pub async fn access_policy(&self) -> Result<AccessPolicy, RequestError> {
-        match self.send(Request::Access(AccessRequest::Read), POLICY_TIMEOUT).await? {
+    pub async fn access_policy(self) -> Result<AccessPolicy, RequestError> {
+        match self.client.send(Request::Access(AccessRequest::Read), POLICY_TIMEOUT).await? {
             Response::Access(AccessResponse::Policy(policy)) => Ok(Arc::unwrap_or_clone(policy)),
             other => Err(unexpected_response(other)),
         }
@@ -69,12 +73,12 @@ impl Client {
     /// Returns the contact node's own copy of the policy, or `None` if that copy has the fingerprint `known`.
     ///
     /// # Errors
-    /// The errors of [`Client::access_policy`].
+    /// The errors of [`Self::access_policy`].
     pub async fn poll_access_policy(
-        &self,
+        self,
         known: Option<Fingerprint>,
     ) -> Result<Option<PolledPolicy>, RequestError> {
-        match self.send(Request::Access(AccessRequest::Poll(known)), self.timeout).await? {
+        match self.client.send(Request::Access(AccessRequest::Poll(known)), self.client.timeout).await? {
             Response::Access(AccessResponse::Polled(polled)) => Ok(Some(polled)),
             Response::Access(AccessResponse::Unmodified) => Ok(None),
             other => Err(unexpected_response(other)),
@@ -90,15 +94,15 @@ impl Client {
     ///   that its policy is current. Nothing was changed.
     /// - [`RequestError::Unknown`] or [`RequestError::Internal`]: the change may have been applied. A retry is
     ///   safe.
-    pub async fn set_role(&self, name: &str, grants: Vec<Grant>) -> Result<PolicyChangeReport, RequestError> {
+    pub async fn set_role(self, name: &str, grants: Vec<Grant>) -> Result<PolicyChangeReport, RequestError> {
         self.change_policy(PolicyChange::SetRole(name.to_owned(), grants)).await
     }
 
     /// Deletes a role that no active credential has.
     ///
     /// # Errors
-    /// The errors of [`Client::set_role`].
-    pub async fn delete_role(&self, name: &str) -> Result<PolicyChangeReport, RequestError> {
+    /// The errors of [`Self::set_role`].
+    pub async fn delete_role(self, name: &str) -> Result<PolicyChangeReport, RequestError> {
         self.change_policy(PolicyChange::DeleteRole(name.to_owned())).await
     }
 
@@ -106,9 +110,9 @@ impl Client {
     /// process and cannot be retrieved later.
     ///
     /// # Errors
-    /// The errors of [`Client::set_role`]. If the outcome is unknown, revoke the credential before a retry.
+    /// The errors of [`Self::set_role`]. If the outcome is unknown, revoke the credential before a retry.
     pub async fn create_credential(
-        &self,
+        self,
         settings: CredentialSettings,
         kind: CredentialKind,
     ) -> Result<(Option<AccessToken>, PolicyChangeReport), RequestError> {
@@ -123,7 +127,7 @@ impl Client {
     /// # Errors
     /// [`RequestError::Invalid`] if the credential does not exist, or another [`RequestError`] if no node serves
     /// the request within 10 s. A retry is safe.
-    pub async fn revoke_credential(&self, name: &str) -> Result<PolicyChangeReport, RequestError> {
+    pub async fn revoke_credential(self, name: &str) -> Result<PolicyChangeReport, RequestError> {
         self.change_policy(PolicyChange::RevokeCredential(name.to_owned())).await
     }
 
@@ -131,16 +135,16 @@ impl Client {
     /// in effect.
     ///
     /// # Errors
-    /// The errors of [`Client::set_role`].
+    /// The errors of [`Self::set_role`].
     pub async fn import_access_policy(
-        &self,
+        self,
         policy: AccessPolicy,
     ) -> Result<PolicyChangeReport, RequestError> {
         self.change_policy(PolicyChange::Import(policy)).await
     }
 
-    async fn change_policy(&self, change: PolicyChange) -> Result<PolicyChangeReport, RequestError> {
-        match self.send(Request::Access(AccessRequest::Change(change)), POLICY_TIMEOUT).await? {
+    async fn change_policy(self, change: PolicyChange) -> Result<PolicyChangeReport, RequestError> {
+        match self.client.send(Request::Access(AccessRequest::Change(change)), POLICY_TIMEOUT).await? {
             Response::Access(AccessResponse::Changed(report)) => Ok(report),
             other => Err(unexpected_response(other)),
         }

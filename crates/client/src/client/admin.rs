@@ -2,22 +2,50 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use chinwag_protocol::admin::{BucketSettings, ClusterStatus, RebalancePlan, RingChange};
-use chinwag_protocol::wire::{Request, Response};
+use chinwag_protocol::wire::{AntiEntropyStatus, DumpPage, RepairReport, RepairScope, Request, Response};
 
 use super::{Client, RequestError, unexpected_response};
 
 /// Longer than the time that a node spends on trying to commit a reconfiguration.
 const RECONFIGURATION_TIMEOUT: Duration = Duration::from_secs(30);
+/// Long, because a repair may transfer a node's entire data set.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The administrative requests of a [`Client`]: the cluster's status, ring changes, buckets, repairs, roles,
+/// credentials and [backups](crate::backup). They use the client's connections, identity and timeout.
+#[derive(Debug, Clone, Copy)]
+#[must_use]
+pub struct AdminClient<'a> {
+    pub(super) client: &'a Client,
+}
 
 impl Client {
+    /// Returns the administrative requests of this client.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use chinwag_client::admin::{BucketKind, BucketSettings};
+    /// # async fn example(client: chinwag_client::Client) -> Result<(), chinwag_client::RequestError> {
+    /// let kind = Some(BucketKind::Typed);
+    /// client.admin().create_bucket(BucketSettings { name: "carts".into(), kind, ..Default::default() }).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub const fn admin(&self) -> AdminClient<'_> {
+        AdminClient { client: self }
+    }
+}
+
+impl AdminClient<'_> {
     /// Returns the cluster's status, which the contact node collects from all members.
     ///
     /// # Errors
     /// [`RequestError`] if no node responds within the client's timeout (5 s by default). Nothing was
     /// changed.
-    pub async fn status(&self) -> Result<ClusterStatus, RequestError> {
-        self.request_status(Request::Status, self.timeout).await
+    pub async fn status(self) -> Result<ClusterStatus, RequestError> {
+        self.request_status(Request::Status, self.client.timeout).await
     }
 
     /// Checks that the contact node has joined the cluster and has confirmed that its configuration is
@@ -26,8 +54,8 @@ impl Client {
     /// # Errors
     /// [`RequestError::Unavailable`] with the reason if the node is not ready, or another [`RequestError`] if
     /// no node responds within the client's timeout (5 s by default).
-    pub async fn ready(&self) -> Result<(), RequestError> {
-        self.send(Request::Ready, self.timeout).await.map(drop)
+    pub async fn ready(self) -> Result<(), RequestError> {
+        self.client.send(Request::Ready, self.client.timeout).await.map(drop)
     }
 
     /// Joins, decommissions or removes members in one reconfiguration, and returns the rebalance plan. The
@@ -38,8 +66,8 @@ impl Client {
     /// - [`RequestError::Invalid`]: the change is not possible; the message gives the reason.
     /// - [`RequestError::Unavailable`]: no majority of the voters is reachable.
     /// - [`RequestError::Unknown`]: the voters did not decide in time, and may still do so. A retry is safe.
-    pub async fn change_ring(&self, change: RingChange) -> Result<RebalancePlan, RequestError> {
-        match self.send(Request::ChangeRing(change), RECONFIGURATION_TIMEOUT).await? {
+    pub async fn change_ring(self, change: RingChange) -> Result<RebalancePlan, RequestError> {
+        match self.client.send(Request::ChangeRing(change), RECONFIGURATION_TIMEOUT).await? {
             Response::Plan(plan) => Ok(plan),
             other => Err(unexpected_response(other)),
         }
@@ -52,7 +80,7 @@ impl Client {
     /// # Errors
     /// [`RequestError::Invalid`] if a majority of the voters is reachable or the node is not a member, or
     /// another [`RequestError`] if the node fails or does not respond in time.
-    pub async fn recover(&self, dry_run: bool) -> Result<ClusterStatus, RequestError> {
+    pub async fn recover(self, dry_run: bool) -> Result<ClusterStatus, RequestError> {
         self.request_status(Request::Recover { dry_run }, RECONFIGURATION_TIMEOUT).await
     }
 
@@ -66,8 +94,8 @@ impl Client {
     /// # Errors
     /// [`RequestError::Unknown`] if a replica does not respond, or another [`RequestError`] if the contact
     /// node does not. Some registers may have been recovered; a retry is safe.
-    pub async fn salvage_registers(&self, dry_run: bool) -> Result<Vec<u16>, RequestError> {
-        match self.send(Request::Salvage { dry_run }, RECONFIGURATION_TIMEOUT).await? {
+    pub async fn salvage_registers(self, dry_run: bool) -> Result<Vec<u16>, RequestError> {
+        match self.client.send(Request::Salvage { dry_run }, RECONFIGURATION_TIMEOUT).await? {
             Response::Salvage(partitions) => Ok(partitions),
             other => Err(unexpected_response(other)),
         }
@@ -78,8 +106,8 @@ impl Client {
     /// # Errors
     /// [`RequestError`] if no node serves the request within the client's timeout (5 s by default). Nothing
     /// was changed.
-    pub async fn buckets(&self) -> Result<Vec<BucketSettings>, RequestError> {
-        self.request_buckets(Request::Buckets, self.timeout).await
+    pub async fn buckets(self) -> Result<Vec<BucketSettings>, RequestError> {
+        self.request_buckets(Request::Buckets, self.client.timeout).await
     }
 
     /// Creates a bucket, and returns the settings of all buckets. Settings that are `None` get their
@@ -89,7 +117,7 @@ impl Client {
     /// # Errors
     /// [`RequestError::Invalid`] if a setting is invalid or the bucket exists with other settings. The other
     /// errors are those of [`change_ring`](Self::change_ring).
-    pub async fn create_bucket(&self, bucket: BucketSettings) -> Result<Vec<BucketSettings>, RequestError> {
+    pub async fn create_bucket(self, bucket: BucketSettings) -> Result<Vec<BucketSettings>, RequestError> {
         self.request_buckets(Request::CreateBucket(bucket), RECONFIGURATION_TIMEOUT).await
     }
 
@@ -99,7 +127,7 @@ impl Client {
     /// # Errors
     /// [`RequestError::Invalid`] if a setting is invalid or the bucket does not exist. The other errors are
     /// those of [`change_ring`](Self::change_ring).
-    pub async fn set_bucket(&self, bucket: BucketSettings) -> Result<Vec<BucketSettings>, RequestError> {
+    pub async fn set_bucket(self, bucket: BucketSettings) -> Result<Vec<BucketSettings>, RequestError> {
         self.request_buckets(Request::SetBucket(bucket), RECONFIGURATION_TIMEOUT).await
     }
 
@@ -112,27 +140,78 @@ impl Client {
     /// before 0.2.0. [`RequestError::Unavailable`] if a quorum of some key's replicas does not respond, and
     /// [`RequestError::Unknown`] if such a quorum stops responding during the deletion. The other errors are
     /// those of [`change_ring`](Self::change_ring).
-    pub async fn delete_bucket(&self, name: impl Into<String>) -> Result<Vec<BucketSettings>, RequestError> {
+    pub async fn delete_bucket(self, name: impl Into<String>) -> Result<Vec<BucketSettings>, RequestError> {
         self.request_buckets(Request::DeleteBucket(name.into()), RECONFIGURATION_TIMEOUT).await
     }
 
+    /// Returns one page of the keys that the contact node stores locally. Pass `None` for the first page, and
+    /// then each page's `next`.
+    ///
+    /// # Errors
+    /// [`RequestError::Invalid`] if `after` is not a page cursor, or another [`RequestError`] if the node
+    /// cannot read its store or does not respond within the client's timeout (5 s by default). Nothing was
+    /// changed.
+    pub async fn dump(self, after: Option<Bytes>) -> Result<DumpPage, RequestError> {
+        match self.client.send(Request::Dump { after }, self.client.timeout).await? {
+            Response::Dump(page) => Ok(page),
+            other => Err(unexpected_response(other)),
+        }
+    }
+
+    /// Makes the contact node run one round of anti-entropy with each peer that shares a partition with it,
+    /// and waits for the result. The timeout is 10 minutes, whatever the client's timeout is.
+    ///
+    /// # Errors
+    /// [`RequestError::Unavailable`] if the node has not joined the cluster, or another [`RequestError`] if
+    /// it fails or does not respond in time. An interrupted repair keeps the progress that it made, and is
+    /// safe to repeat.
+    pub async fn repair(self) -> Result<RepairReport, RequestError> {
+        self.repair_within(RepairScope::default()).await
+    }
+
+    /// Runs a [repair](Self::repair) that is limited to one peer or to a range of partitions. The default
+    /// scope covers all peers and partitions. The timeout is 10 minutes.
+    ///
+    /// # Errors
+    /// The errors of [`repair`](Self::repair), and [`RequestError::Invalid`] if `scope` names an unknown peer
+    /// or partition.
+    pub async fn repair_within(self, scope: RepairScope) -> Result<RepairReport, RequestError> {
+        match self.client.send(Request::Repair(scope), REPAIR_TIMEOUT).await? {
+            Response::Repair(report) => Ok(report),
+            other => Err(unexpected_response(other)),
+        }
+    }
+
+    /// Returns when the contact node's Merkle trees last matched those of each peer, for one partition or,
+    /// given `None`, for all.
+    ///
+    /// # Errors
+    /// [`RequestError`] if no node responds within the client's timeout (5 s by default). Nothing was
+    /// changed.
+    pub async fn anti_entropy(self, partition: Option<u16>) -> Result<Vec<AntiEntropyStatus>, RequestError> {
+        match self.client.send(Request::AntiEntropy { partition }, self.client.timeout).await? {
+            Response::AntiEntropy(pairs) => Ok(pairs),
+            other => Err(unexpected_response(other)),
+        }
+    }
+
     async fn request_status(
-        &self,
+        self,
         request: Request,
         timeout: Duration,
     ) -> Result<ClusterStatus, RequestError> {
-        match self.send(request, timeout).await? {
+        match self.client.send(request, timeout).await? {
             Response::Status(status) => Ok(*status),
             other => Err(unexpected_response(other)),
         }
     }
 
     async fn request_buckets(
-        &self,
+        self,
         request: Request,
         timeout: Duration,
     ) -> Result<Vec<BucketSettings>, RequestError> {
-        match self.send(request, timeout).await? {
+        match self.client.send(request, timeout).await? {
             Response::Buckets(buckets) => Ok(buckets),
             other => Err(unexpected_response(other)),
         }

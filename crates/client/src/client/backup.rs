@@ -10,11 +10,11 @@
 //! use chinwag_client::backup::{ClusterBackupReader, RestoreOptions};
 //!
 //! # async fn example(old: Client, new: Client) -> Result<(), Box<dyn std::error::Error>> {
-//! let manifest = old.backup_cluster(File::create("cluster.backup")?, |_progress| ()).await?;
+//! let manifest = old.admin().backup_cluster(File::create("cluster.backup")?, |_progress| ()).await?;
 //! assert!(manifest.is_complete());
 //!
 //! let backup = ClusterBackupReader::new(File::open("cluster.backup")?)?;
-//! new.plan_restore(backup, RestoreOptions::default()).await?.run(|_progress| ()).await?;
+//! new.admin().plan_restore(backup, RestoreOptions::default()).await?.run(|_progress| ()).await?;
 //! # Ok(())
 //! # }
 //! ```
@@ -33,11 +33,11 @@ use chinwag_protocol::auth::AccessPolicy;
 pub use chinwag_protocol::bulk::{Bucket, BucketCatalog};
 pub use error::{BackupFileError, TransferError};
 pub use file::{BackupHeader, BackupManifest, BucketContents, ClusterBackupReader};
-pub use restore::{RestoreId, RestoreIdError, RestoreOptions, RestorePlan, SupersededCredentials};
-
-use super::{Client, RequestError};
 use file::{ClusterBackupWriter, KeyChunk};
+pub use restore::{RestoreId, RestoreIdError, RestoreOptions, RestorePlan, SupersededCredentials};
 use transfer::{BucketImport, PartitionExport, check_target};
+
+use super::{AdminClient, RequestError};
 
 /// The progress of a backup, restore or copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,12 +57,12 @@ impl<'a> TransferProgress<'a> {
     }
 }
 
-impl Client {
+impl AdminClient<'_> {
     /// Writes a backup of the whole cluster to `out`, and returns a description of its contents. The writes to
     /// `out` block the task. `on_progress` is called after each page of keys.
     ///
     /// Each partition is read from all its reachable replicas, which must meet the client's [consistency
-    /// level](Self::consistency) (a quorum by default). The backup is not a point-in-time snapshot.
+    /// level](crate::Client::consistency) (a quorum by default). The backup is not a point-in-time snapshot.
     ///
     /// The backup continues if a partition has too few replicas, or if a bucket is deleted meanwhile. The
     /// affected partitions are recorded as missing, so **check [`BackupManifest::is_complete`]**.
@@ -71,14 +71,14 @@ impl Client {
     /// [`TransferError::Request`] if a request keeps failing for the client's timeout, or
     /// [`TransferError::Write`]. The output is then truncated, and readers reject it.
     pub async fn backup_cluster(
-        &self,
+        self,
         out: impl Write,
         mut on_progress: impl FnMut(TransferProgress<'_>),
     ) -> Result<BackupManifest, TransferError> {
         let header = BackupHeader {
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            consistency: self.consistency,
-            catalog: self.catalog().await?,
+            consistency: self.client.consistency,
+            catalog: self.client.catalog().await?,
             access_policy: match self.policy_for_backup().await {
                 Err(error @ RequestError::Unavailable(_)) => Err(error.to_string()),
                 policy => Ok(policy?),
@@ -86,12 +86,12 @@ impl Client {
         };
         let mut writer = ClusterBackupWriter::new(out, &header)?;
         let mut contents = Vec::new();
-        let mut retry_for = self.timeout;
+        let mut retry_for = self.client.timeout;
         for (index, bucket) in header.catalog.buckets.iter().enumerate() {
             let mut found = BucketContents::default();
             let mut partitions = header.catalog.parameters.partitions.iter().map(|it| it.0);
             while let Some(partition) = partitions.next() {
-                let mut export = PartitionExport::new(self, bucket, partition);
+                let mut export = PartitionExport::new(self.client, bucket, partition);
                 loop {
                     let page = match export.next_page(retry_for).await {
                         Ok(Some(page)) => page,
@@ -102,7 +102,7 @@ impl Client {
                             retry_for = Duration::ZERO;
                             break;
                         }
-                        Err(RequestError::Invalid(_)) if self.is_deleted(bucket).await? => {
+                        Err(RequestError::Invalid(_)) if self.client.is_deleted(bucket).await? => {
                             for unread in partitions.by_ref().chain([partition]) {
                                 found
                                     .missing
@@ -124,9 +124,9 @@ impl Client {
     }
 
     /// Reads the roles and credentials. At consistency level `one`, the contact node's own copy suffices.
-    async fn policy_for_backup(&self) -> Result<AccessPolicy, RequestError> {
+    async fn policy_for_backup(self) -> Result<AccessPolicy, RequestError> {
         match self.access_policy().await {
-            Err(error @ RequestError::Unavailable(_)) if self.consistency == Consistency::One => {
+            Err(error @ RequestError::Unavailable(_)) if self.client.consistency == Consistency::One => {
                 self.poll_access_policy(None).await?.map(|it| Arc::unwrap_or_clone(it.policy)).ok_or(error)
             }
             result => result,
@@ -143,20 +143,20 @@ impl Client {
     /// After [`TransferError::Request`], `to` may hold some of the keys: delete it and start again. After any
     /// other error, nothing was changed.
     pub async fn copy_bucket(
-        &self,
+        self,
         from: &str,
         to: &str,
         mut on_progress: impl FnMut(TransferProgress<'_>),
     ) -> Result<BucketContents, TransferError> {
-        let catalog = self.catalog().await?;
+        let catalog = self.client.catalog().await?;
         let find = |name: &str| catalog.bucket(name).ok_or_else(|| TransferError::NoBucket(name.to_owned()));
         let source = find(from)?;
         let target = find(to)?;
-        check_target(self, &catalog, source, target).await?;
-        let mut import = BucketImport::prepare(self, from, target.clone(), catalog.nonce).await?;
+        check_target(self.client, &catalog, source, target).await?;
+        let mut import = BucketImport::prepare(self.client, from, target.clone(), catalog.nonce).await?;
         let mut copied = BucketContents::default();
         for partition in catalog.parameters.partitions.iter().map(|it| it.0) {
-            let mut export = PartitionExport::new(self, source, partition);
+            let mut export = PartitionExport::new(self.client, source, partition);
             while let Some(page) = export.next_complete_page().await? {
                 copied.record(partition, &page);
                 import.write(page.keys).await?;

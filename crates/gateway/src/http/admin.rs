@@ -167,25 +167,28 @@ fn name(call: &ApiCall) -> String {
 }
 
 async fn current_definition(call: &ApiCall) -> Result<BucketDefinition, Problem> {
-    BucketDefinition::find(call.client().buckets().await.map_err(Problem::from_read_error)?, &name(call))
+    BucketDefinition::find(
+        call.client().admin().buckets().await.map_err(Problem::from_read_error)?,
+        &name(call),
+    )
 }
 
 async fn create_bucket(call: ApiCall) -> HandlerResult {
     let settings = call.json::<BucketDefinition>()?.into_settings(name(&call));
-    let buckets = call.client().create_bucket(settings).await.map_err(change_failed)?;
+    let buckets = call.client().admin().create_bucket(settings).await.map_err(change_failed)?;
     Ok(json(&BucketDefinition::find(buckets, &name(&call))?))
 }
 
 async fn set_bucket(call: ApiCall) -> HandlerResult {
     let settings = call.json::<BucketDefinition>()?.into_settings(name(&call));
-    match call.client().set_bucket(settings).await {
+    match call.client().admin().set_bucket(settings).await {
         Ok(buckets) => Ok(json(&BucketDefinition::find(buckets, &name(&call))?)),
         Err(error) => Err(bucket_change_failed(&call, error).await),
     }
 }
 
 async fn delete_bucket(call: ApiCall) -> HandlerResult {
-    if let Err(error) = call.client().delete_bucket(name(&call)).await {
+    if let Err(error) = call.client().admin().delete_bucket(name(&call)).await {
         return Err(bucket_change_failed(&call, error).await);
     }
     call.gateway.forget_bucket_kind(&name(&call));
@@ -200,7 +203,7 @@ async fn change_ring(call: ApiCall, nodes: fn(&mut RingChange) -> &mut Vec<Strin
         ..RingChange::default()
     };
     nodes(&mut change).push(name(&call));
-    Ok(json(&call.client().change_ring(change).await.map_err(change_failed)?))
+    Ok(json(&call.client().admin().change_ring(change).await.map_err(change_failed)?))
 }
 
 /// Like [`change_failed`], but reports a bucket that does not exist with its own code.

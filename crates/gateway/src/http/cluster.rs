@@ -38,7 +38,7 @@ pub(crate) async fn members(call: ApiCall) -> HandlerResult {
 }
 
 pub(crate) async fn buckets(call: ApiCall) -> HandlerResult {
-    let buckets = call.client().buckets().await.map_err(Problem::from_read_error)?;
+    let buckets = call.client().admin().buckets().await.map_err(Problem::from_read_error)?;
     let bucket =
         |settings: BucketSettings| Some(Bucket { name: settings.name, kind: settings.kind?, n: settings.n? });
     Ok(json(&Buckets { buckets: buckets.into_iter().filter_map(bucket).collect() }))
@@ -51,7 +51,7 @@ pub(crate) async fn ring(call: ApiCall) -> HandlerResult {
 }
 
 pub(crate) async fn status(call: ApiCall) -> HandlerResult {
-    Ok(json(&call.client().status().await.map_err(Problem::from_read_error)?))
+    Ok(json(&call.client().admin().status().await.map_err(Problem::from_read_error)?))
 }
 
 pub(crate) async fn metrics(call: ApiCall) -> HandlerResult {
@@ -67,7 +67,7 @@ pub(crate) async fn metrics(call: ApiCall) -> HandlerResult {
 /// This endpoint needs no token, so it does not reveal why the node is not ready.
 pub(crate) async fn ready(call: ApiCall) -> HandlerResult {
     let can_authenticate = !call.gateway.needs_token || call.gateway.settings.authorizer.policy().is_ok();
-    Ok(if can_authenticate && call.client().ready().await.is_ok() {
+    Ok(if can_authenticate && call.client().admin().ready().await.is_ok() {
         "ready\n".into_response()
     } else {
         (StatusCode::SERVICE_UNAVAILABLE, "not ready\n").into_response()

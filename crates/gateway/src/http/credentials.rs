@@ -141,21 +141,21 @@ pub(crate) const REVOKE: Route = Route {
 };
 
 async fn list_roles(call: ApiCall) -> HandlerResult {
-    let policy = call.client().access_policy().await.map_err(Problem::from_read_error)?;
+    let policy = call.client().admin().access_policy().await.map_err(Problem::from_read_error)?;
     Ok(json(&Roles { roles: policy.roles().collect() }))
 }
 
 async fn set_role(call: ApiCall) -> HandlerResult {
     let RoleDefinition { grants } = call.json()?;
-    respond(call.client().set_role(&call.path_segment(NAME_SEGMENT), grants).await)
+    respond(call.client().admin().set_role(&call.path_segment(NAME_SEGMENT), grants).await)
 }
 
 async fn delete_role(call: ApiCall) -> HandlerResult {
-    respond(call.client().delete_role(&call.path_segment(NAME_SEGMENT)).await)
+    respond(call.client().admin().delete_role(&call.path_segment(NAME_SEGMENT)).await)
 }
 
 async fn list(call: ApiCall) -> HandlerResult {
-    let policy = call.client().access_policy().await.map_err(Problem::from_read_error)?;
+    let policy = call.client().admin().access_policy().await.map_err(Problem::from_read_error)?;
     let now_ms = call.gateway.settings.authorizer.now_ms();
     Ok(json(&Credentials { credentials: policy.credentials(now_ms).collect() }))
 }
@@ -163,7 +163,7 @@ async fn list(call: ApiCall) -> HandlerResult {
 async fn create(call: ApiCall) -> HandlerResult {
     let NewCredential { name, roles, kind, expires_in_seconds } = call.json()?;
     let settings = CredentialSettings { name, roles, lifetime: expires_in_seconds.map(Duration::from_secs) };
-    let created = call.client().create_credential(settings, kind.unwrap_or_default()).await;
+    let created = call.client().admin().create_credential(settings, kind.unwrap_or_default()).await;
     let (token, report) =
         created.map_err(|error| failed(error, "revoke the credential, and then create it again"))?;
     let body = CreatedCredential { token: token.as_ref().map(AccessToken::expose), report };
@@ -171,7 +171,7 @@ async fn create(call: ApiCall) -> HandlerResult {
 }
 
 async fn revoke(call: ApiCall) -> HandlerResult {
-    respond(call.client().revoke_credential(&call.path_segment(NAME_SEGMENT)).await)
+    respond(call.client().admin().revoke_credential(&call.path_segment(NAME_SEGMENT)).await)
 }
 
 fn respond(result: Result<PolicyChangeReport, RequestError>) -> HandlerResult {

@@ -51,7 +51,7 @@ impl DatabaseCache {
     ) -> CommandResult<Arc<Database>> {
         let is_known = self.0.lock().contains_key(&number);
         let fetch_deadline = if is_known { deadline.min(Instant::now() + REFRESH_TIMEOUT) } else { deadline };
-        if let Err(error) = self.update(client.buckets(), fetch_deadline).await {
+        if let Err(error) = self.update(client.admin().buckets(), fetch_deadline).await {
             // The key's replicas may be reachable although the contact node is not.
             self.0.lock().get_mut(&number).ok_or(error)?.expires_at = Instant::now() + CACHE_LIFETIME;
         }
@@ -62,7 +62,7 @@ impl DatabaseCache {
                 db: Some(0),
                 ..BucketSettings::default()
             };
-            let created = self.update(client.create_bucket(bucket), deadline).await;
+            let created = self.update(client.admin().create_bucket(bucket), deadline).await;
             created.map_err(|error| {
                 error.context(format!("cannot create bucket `{DEFAULT_BUCKET}` for database 0"))
             })?;
@@ -76,7 +76,7 @@ impl DatabaseCache {
 
     /// Asks the cluster for all databases.
     pub(super) async fn all(&self, client: &Client) -> CommandResult<Vec<Arc<Database>>> {
-        self.update(client.buckets(), Instant::now() + COMMAND_TIMEOUT).await?;
+        self.update(client.admin().buckets(), Instant::now() + COMMAND_TIMEOUT).await?;
         Ok(self.0.lock().values().map(|cached| cached.database.clone()).collect())
     }
 

@@ -67,7 +67,8 @@ impl PolicyFollower {
 
     async fn poll(&mut self) -> Result<(), RequestError> {
         let started_at = Instant::now();
-        let Ok(response) = timeout(POLL_TIMEOUT, self.client.poll_access_policy(self.known)).await else {
+        let Ok(response) = timeout(POLL_TIMEOUT, self.client.admin().poll_access_policy(self.known)).await
+        else {
             // The next poll connects to the first node that responds.
             self.client.close().await;
             return Err(RequestError::Unavailable(format!("no node responded within {POLL_TIMEOUT:?}")));

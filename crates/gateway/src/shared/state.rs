@@ -88,7 +88,7 @@ impl GatewayState {
             }
             None => None,
         };
-        let fetching = Box::pin(client.buckets());
+        let fetching = Box::pin(client.admin().buckets());
         let buckets = match expired {
             None => fetching.await?,
             Some(kind) => match timeout(KIND_REFRESH_TIMEOUT, fetching).await {

@@ -66,12 +66,12 @@ impl Simulation {
         self.configuration().is_ok_and(|newest| newest.is_current_member(self.nodes[name].config.name.id()))
     }
 
-    fn admin_client(&self) -> Result<Client, Failure> {
+    fn operator_client(&self) -> Result<Client, Failure> {
         Ok(Client::in_process(self.best_informed_node()?.in_process()))
     }
 
     async fn change_ring(&self, change: RingChange) -> Result<(), Failure> {
-        self.admin_client()?.change_ring(change).await?;
+        self.operator_client()?.admin().change_ring(change).await?;
         Ok(())
     }
 
@@ -99,8 +99,8 @@ impl Simulation {
         }
         let mut reasons = self.ring_obstacles();
         if reasons.is_empty() {
-            let status = self.admin_client()?.status().await?;
-            reasons = [status.obstacles, status.under_way].concat();
+            let status = self.operator_client()?.admin().status().await?;
+            reasons = [status.warnings, status.in_progress].concat();
             reasons.extend(removal.err().map(|failure| failure.message));
         }
         let reasons = or_else(reasons.join("; "), "the nodes report no reason");
@@ -133,15 +133,18 @@ impl Simulation {
                     .iter()
                     .any(|(node, disk)| node == voter && configuration.is_voter(*node, *disk))
         };
-        let admin = self.admin_client()?;
+        let operator = self.operator_client()?;
         if 2 * configuration.voters().filter(is_lost).count() >= configuration.voters().count() {
-            let status = admin.recover(false).await?;
+            let status = operator.admin().recover(false).await?;
             self.output.print(&format!(
                 "a majority of the voters is lost; recovered the cluster on {}",
-                status.member
+                status.node
             ));
         }
-        admin.change_ring(RingChange { remove, data_is_lost: true, ..RingChange::default() }).await?;
+        operator
+            .admin()
+            .change_ring(RingChange { remove, data_is_lost: true, ..RingChange::default() })
+            .await?;
         Ok(())
     }
 
@@ -187,14 +190,14 @@ impl Simulation {
 
     async fn repair(&self, node: &str, peer: Option<String>) -> Result<String, Failure> {
         let client = Client::in_process(self.running_node(node)?.in_process());
-        let report = client.repair_within(RepairScope { with: peer, partitions: None }).await?;
+        let report = client.admin().repair_within(RepairScope { with: peer, partitions: None }).await?;
         let summary =
             format!("{node} sent {} and received {}", counted(report.keys_sent, "key"), report.keys_received);
         if report.failed.is_empty() {
             return Ok(summary);
         }
         let failures =
-            report.failed.iter().map(|it| format!("the repair with {} failed: {}", it.member, it.reason));
+            report.failed.iter().map(|it| format!("the repair with {} failed: {}", it.peer, it.reason));
         Err(FailureCode::Incomplete.because(format!("{summary}; {}", join(failures, "; "))))
     }
 
@@ -214,7 +217,7 @@ impl Simulation {
                 .with_hint("give the bucket its own `n=`"));
         }
         self.traffic.lock().names.add_bucket(&name);
-        self.admin_client()?.create_bucket(settings).await?;
+        self.operator_client()?.admin().create_bucket(settings).await?;
         self.await_ring(&format!("the announcement of bucket {name}")).await?;
         Ok(format!("created bucket {name}"))
     }

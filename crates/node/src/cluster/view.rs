@@ -159,7 +159,7 @@ impl ClusterView {
                 state: member.state(),
                 incarnation: member.incarnation().get(),
                 generation: record.generation.get(),
-                refuses_writes: None,
+                rejects_writes: None,
             };
             let is_shadowed = member.id() != membership.id()
                 && live_at.get(&record.address).is_some_and(|&live| live > usize::from(member.is_live()));
@@ -474,7 +474,7 @@ pub(crate) mod tests {
                 state,
                 incarnation: 0,
                 generation: 1,
-                refuses_writes: None,
+                rejects_writes: None,
             },
             is_unconfirmed: false,
             down_since: None,

@@ -21,7 +21,7 @@ impl StalenessCounts {
             self.0.entry((location.key.bucket, level)).or_insert_with(|| {
                 let reads = StaleReads {
                     bucket: location.bucket.name.clone(),
-                    level: level.to_string(),
+                    consistency: level.to_string(),
                     verdicts: FreshnessCounts::default(),
                 };
                 (reads, Histogram::default())
@@ -43,7 +43,9 @@ impl StalenessCounts {
     pub(crate) fn ages(&self) -> Vec<MetricSample> {
         self.0
             .values()
-            .flat_map(|(reads, ages)| ages.samples(&[("bucket", &reads.bucket), ("level", &reads.level)]))
+            .flat_map(|(reads, ages)| {
+                ages.samples(&[("bucket", &reads.bucket), ("level", &reads.consistency)])
+            })
             .collect()
     }
 }

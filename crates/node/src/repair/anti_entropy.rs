@@ -21,9 +21,8 @@ use rand::RngExt;
 use rand::seq::IndexedRandom;
 use tokio::time::{sleep, timeout};
 
-use super::RepairService;
 use super::exchange::{ExchangeError, ExchangeOutcome};
-use super::{reclamation, scrubber};
+use super::{RepairService, reclamation, scrubber};
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::PeerResponse;
 use crate::cluster::{PEER_TIMEOUT, RootComparison, RpcError};
@@ -156,7 +155,7 @@ pub(crate) async fn repair(
             let partitions: BTreeSet<u16> = groups.iter().map(|group| group.partition).collect();
             let member = repair.peers.view().name(other);
             let partitions = partitions.len() as u64;
-            report.failed.push(RepairFailure { member, partitions, reason: error.to_string() });
+            report.failed.push(RepairFailure { peer: member, partitions, reason: error.to_string() });
         }
     }
     reclamation::reclaim_expired(repair).await;

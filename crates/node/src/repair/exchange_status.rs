@@ -96,9 +96,9 @@ impl ExchangeStatus {
             .map(|((group, peer), pair)| AntiEntropyStatus {
                 partition: group.partition,
                 n: group.n,
-                member: name(*peer),
+                peer: name(*peer),
                 compared_ago_ms: ago(pair.last_compared),
-                clean_ago_ms: ago(pair.last_in_sync),
+                in_sync_ago_ms: ago(pair.last_in_sync),
                 exchanges: pair.exchanges,
                 bytes: pair.totals.bytes,
                 round_trips: pair.totals.round_trips,
@@ -144,7 +144,7 @@ mod tests {
             (Some(0), Some(60))
         );
         let status = pairs.status(vec![PAIR, NEVER], None, |it| it.0.to_string());
-        assert_eq!(status.iter().map(|it| it.clean_ago_ms).collect::<Vec<_>>(), [Some(0), None]);
+        assert_eq!(status.iter().map(|it| it.in_sync_ago_ms).collect::<Vec<_>>(), [Some(0), None]);
         let status = pairs.status(vec![NEVER], None, |it| it.0.to_string());
         assert_eq!(status.len(), 1, "the other has another owner now");
     }

@@ -29,12 +29,12 @@ impl NodeService {
             let newest = &view.configuration;
             let change = to_configuration_change(view, request)?;
             let next = newest.next(&change, reports).map_err(invalid)?;
-            let endangered = newest.partitions_at_risk(&change.remove, reports).into_iter().collect();
-            planned = Some((next.as_ref().unwrap_or(newest).clone(), endangered, reports.clone()));
+            let partitions_at_risk = newest.partitions_at_risk(&change.remove, reports).into_iter().collect();
+            planned = Some((next.as_ref().unwrap_or(newest).clone(), partitions_at_risk, reports.clone()));
             Ok(next.filter(|_| !request.dry_run))
         };
         self.topology.decide(&mut proposal_fn).await?;
-        let Some((next, endangered, reports)) = planned else { return Ok(RebalancePlan::default()) };
+        let Some((next, partitions_at_risk, reports)) = planned else { return Ok(RebalancePlan::default()) };
         let usage = reports.into_keys().map(|node| async move {
             if node == self.peers.me {
                 return Some(self.storage_usage());
@@ -44,7 +44,7 @@ impl NodeService {
         Ok(RebalancePlan {
             epoch: next.id().epoch(),
             moves: plan_moves(&next, join_all(usage).await.into_iter().flatten()),
-            endangered,
+            partitions_at_risk,
         })
     }
 
@@ -196,11 +196,14 @@ fn plan_moves(next: &ClusterConfiguration, usage: impl Iterator<Item = StorageUs
         let (keys, bytes) = largest.get(&group).copied().unwrap_or_default();
         for (id, member) in placement.write_replicas().filter_map(|id| next.members().get_key_value(&id)) {
             if !placement.replicas().contains(id) {
-                moves.entry(&member.name).or_default().loses += 1;
+                moves.entry(&member.name).or_default().partitions_out += 1;
             } else if !placement.read_replicas().contains(id) {
                 let entry = moves.entry(&member.name).or_default();
-                (entry.gains, entry.keys, entry.bytes) =
-                    (entry.gains + 1, entry.keys.saturating_add(keys), entry.bytes.saturating_add(bytes));
+                (entry.partitions_in, entry.keys, entry.bytes) = (
+                    entry.partitions_in + 1,
+                    entry.keys.saturating_add(keys),
+                    entry.bytes.saturating_add(bytes),
+                );
             }
         }
     }

@@ -84,7 +84,7 @@ fn staleness(service: &NodeService, metrics: &mut Vec<Metric>) {
             ("unverified", reads.verdicts.unverified),
         ];
         counts_by_verdict.map(|(verdict, count)| {
-            sample(&[("bucket", &reads.bucket), ("level", &reads.level), ("verdict", verdict)], count)
+            sample(&[("bucket", &reads.bucket), ("level", &reads.consistency), ("verdict", verdict)], count)
         })
     });
     metrics.push(catalog::READS.with_samples(samples.collect()));

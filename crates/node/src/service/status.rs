@@ -97,9 +97,11 @@ impl NodeService {
             .flatten()
             .chain(self.coordinator.staleness(StalenessCounts::reads))
         {
-            *sums.entry((reads.bucket, reads.level)).or_default() += reads.verdicts;
+            *sums.entry((reads.bucket, reads.consistency)).or_default() += reads.verdicts;
         }
-        sums.into_iter().map(|((bucket, level), verdicts)| StaleReads { bucket, level, verdicts }).collect()
+        sums.into_iter()
+            .map(|((bucket, consistency), verdicts)| StaleReads { bucket, consistency, verdicts })
+            .collect()
     }
 }
 
@@ -149,7 +151,7 @@ impl StatusSnapshot<'_> {
             }
         }
         ClusterStatus {
-            member: self.view.name(me),
+            node: self.view.name(me),
             cluster: self.newest.id().cluster_id().map(|it| format!("{it:016x}")),
             epoch: self.newest.id().epoch(),
             members,
@@ -158,8 +160,8 @@ impl StatusSnapshot<'_> {
             under_replicated: self.partitions(|group, placement| {
                 self.serving_replicas(group, placement).count() < usize::from(group.n)
             }),
-            under_way: self.in_progress(),
-            obstacles: self.warnings(),
+            in_progress: self.in_progress(),
+            warnings: self.warnings(),
             unsafe_to_stop: self.unsafe_to_stop(me),
             stop_warnings: self.lost_zone_quorums(me, ZoneShortage::Permanent),
             staleness,
@@ -182,7 +184,7 @@ impl StatusSnapshot<'_> {
         };
         MemberStatus {
             name: self.view.name(id),
-            standing: status,
+            status,
             is_voter: self.newest.voters().any(|it| it == id),
             zone: member
                 .and_then(|it| it.zone.as_ref())
@@ -190,7 +192,7 @@ impl StatusSnapshot<'_> {
                 .map(ToString::to_string),
             weight: member.map(|it| it.weight).or_else(|| report?.weight).map_or(1, NonZeroU16::get),
             partitions,
-            holds: report
+            usage: report
                 .or_else(|| self.diverged.get(&id))
                 .map(|it| NodeUsage { keys: it.keys, hints: it.hints }),
         }

@@ -18,7 +18,7 @@ const HOUR_MS: i64 = 3_600_000;
 
 async fn back_up(client: &Client) -> (Vec<u8>, BackupManifest) {
     let mut file = Vec::new();
-    let manifest = client.backup_cluster(&mut file, |_| ()).await.unwrap();
+    let manifest = client.admin().backup_cluster(&mut file, |_| ()).await.unwrap();
     (file, manifest)
 }
 
@@ -27,7 +27,7 @@ async fn restore(
     file: &[u8],
     options: RestoreOptions,
 ) -> Result<BackupManifest, TransferError> {
-    client.plan_restore(ClusterBackupReader::new(file)?, options).await?.run(|_| ()).await
+    client.admin().plan_restore(ClusterBackupReader::new(file)?, options).await?.run(|_| ()).await
 }
 
 fn key_counts(manifest: &BackupManifest) -> Vec<(&str, usize)> {
@@ -45,7 +45,8 @@ async fn restore_into_another_ring_keeps_siblings_settings_and_expiry() {
     delete(&old, "k1").await;
     let cache = source.create("cache", BucketKind::Lww, Some(1)).await;
     let ttl = Some(Duration::from_mins(60));
-    old.set_bucket(BucketSettings { name: "cache".to_owned(), ttl, ..BucketSettings::default() })
+    old.admin()
+        .set_bucket(BucketSettings { name: "cache".to_owned(), ttl, ..BucketSettings::default() })
         .await
         .unwrap();
     until_converged(&Vec::from_iter(source.nodes.values())).await;
@@ -56,7 +57,7 @@ async fn restore_into_another_ring_keeps_siblings_settings_and_expiry() {
     let target = SmallCluster::start("xy", 2, 8, HOUR_MS - 60_000).await;
     let new = target.client();
     assert_eq!(restore(&new, &file, RestoreOptions::default()).await.unwrap(), manifest);
-    assert_eq!(new.buckets().await.unwrap(), old.buckets().await.unwrap());
+    assert_eq!(new.admin().buckets().await.unwrap(), old.admin().buckets().await.unwrap());
     for key in (0..KEYS).map(|number| format!("k{number}")) {
         assert_eq!(values(&new, &key).await, values(&old, &key).await);
     }
@@ -72,7 +73,7 @@ async fn restore_keeps_counters_sets_hashes_and_their_expiry() {
     let source = SmallCluster::start("abc", 3, 2, 0).await;
     let old = source.create("typed", BucketKind::Typed, None).await;
     let settings = BucketSettings { name: "typed".to_owned(), db: Some(2), ..BucketSettings::default() };
-    old.set_bucket(settings).await.unwrap();
+    old.admin().set_bucket(settings).await.unwrap();
     until_converged(&Vec::from_iter(source.nodes.values())).await;
     for (name, node) in &source.nodes {
         let coordinator = client(node).bucket("typed");
@@ -88,7 +89,7 @@ async fn restore_keeps_counters_sets_hashes_and_their_expiry() {
     let target = SmallCluster::start("x", 1, 1, 0).await;
     let new = target.client().bucket("typed");
     restore(&new, &file, RestoreOptions::default()).await.unwrap();
-    assert_eq!(new.buckets().await.unwrap()[1].db, Some(2));
+    assert_eq!(new.admin().buckets().await.unwrap()[1].db, Some(2));
     for key in ["counter", "hash", "set"] {
         assert_eq!(new.get(key).await.unwrap().into_value(), old.get(key).await.unwrap().into_value());
     }
@@ -157,7 +158,7 @@ async fn resumed_restore_adds_no_siblings_and_keeps_later_changes() {
     let target = SmallCluster::start("x", 1, 2, 0).await;
     let new = target.client();
     let truncated = ClusterBackupReader::new(&file[..file.len() - 100]).unwrap();
-    let plan = new.plan_restore(truncated, RestoreOptions::default()).await.unwrap();
+    let plan = new.admin().plan_restore(truncated, RestoreOptions::default()).await.unwrap();
     let resume = RestoreOptions { only: None, resume: Some(plan.id().to_string().parse().unwrap()) };
     assert!(matches!(plan.run(|_| ()).await, Err(TransferError::File(_))));
     assert!(values(&new.bucket("last"), "large").await.is_empty());
@@ -176,7 +177,7 @@ async fn resumed_restore_adds_no_siblings_and_keeps_later_changes() {
     new.bucket("last").delete("large", None).await.unwrap();
     let options = RestoreOptions { only: Some(("last".to_owned(), "last".to_owned())), resume: None };
     assert!(matches!(restore(&new, &file, options.clone()).await, Err(TransferError::HasTombstones(_))));
-    new.delete_bucket("last").await.unwrap();
+    new.admin().delete_bucket("last").await.unwrap();
     restore(&new, &file, options).await.unwrap();
     assert_eq!(values(&new.bucket("last"), "large").await.len(), 1);
 }
@@ -188,7 +189,7 @@ async fn values_of_the_maximum_size_span_several_pages() {
         cluster.client().put(format!("k{number}"), vec![number; 1 << 20]).await.unwrap();
     }
     let copy = cluster.create("copy", BucketKind::Siblings, None).await;
-    assert_eq!(copy.copy_bucket("default", "copy", |_| ()).await.unwrap().keys, 20);
+    assert_eq!(copy.admin().copy_bucket("default", "copy", |_| ()).await.unwrap().keys, 20);
     assert_eq!(copy.get("k19").await.unwrap().siblings[0].value, vec![19; 1 << 20]);
 }
 

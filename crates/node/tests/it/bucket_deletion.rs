@@ -27,7 +27,7 @@ async fn node_that_was_down_drops_a_deleted_bucket_whose_name_was_reused() {
     until("a stores a hint", || records(&cluster, 'a', Hints) == 1).await;
 
     for name in ["carts", "locks", "locks"] {
-        carts.delete_bucket(name).await.unwrap();
+        carts.admin().delete_bucket(name).await.unwrap();
     }
     assert!(matches!(carts.get("k0").await, Err(RequestError::Invalid(_))));
     let counts =
@@ -38,7 +38,7 @@ async fn node_that_was_down_drops_a_deleted_bucket_whose_name_was_reused() {
 
     cluster.start_nodes("c").await;
     let returned = client(&cluster.nodes[&'c']).consistency(Consistency::All);
-    assert_eq!(returned.repair().await.unwrap().failed, []);
+    assert_eq!(returned.admin().repair().await.unwrap().failed, []);
     assert_eq!(values(&returned.bucket("carts"), "k0").await, ["new"]);
     assert!(values(&returned.bucket("carts"), "k1").await.is_empty());
     assert_eq!(values(&returned, "k0").await, ["other bucket"]);
@@ -46,7 +46,7 @@ async fn node_that_was_down_drops_a_deleted_bucket_whose_name_was_reused() {
         "abc".chars().all(|node| counts(&cluster, node) == [2, 2, 0, 0])
     })
     .await;
-    assert_eq!(returned.repair().await.unwrap().partitions_differed, 0);
+    assert_eq!(returned.admin().repair().await.unwrap().partitions_differed, 0);
     assert_eq!(returned.bucket("locks").read("lock").await.unwrap(), None);
     assert!(returned.bucket("locks").write("lock", "new").await.unwrap() > version);
 }
@@ -54,21 +54,25 @@ async fn node_that_was_down_drops_a_deleted_bucket_whose_name_was_reused() {
 #[tokio::test]
 async fn replication_factors_of_deleted_buckets_do_not_restrict_the_cluster() {
     let mut cluster = SmallCluster::start("abcde", 3, 8, 0).await;
-    let admin = cluster.client();
+    let operator = cluster.client();
     cluster.create("wide", BucketKind::Siblings, Some(5)).await.put("k", "v").await.unwrap();
     cluster.create("narrow", BucketKind::Register, Some(1)).await.write("k", "v").await.unwrap();
     let leave = RingChange { leave: vec!["e".to_owned()], ..RingChange::default() };
-    assert!(matches!(admin.change_ring(leave.clone()).await, Err(RequestError::Invalid(_))));
-    admin.delete_bucket("wide").await.unwrap();
-    admin.delete_bucket("narrow").await.unwrap();
+    assert!(matches!(operator.admin().change_ring(leave.clone()).await, Err(RequestError::Invalid(_))));
+    operator.admin().delete_bucket("wide").await.unwrap();
+    operator.admin().delete_bucket("narrow").await.unwrap();
 
-    admin.change_ring(leave).await.unwrap();
+    operator.admin().change_ring(leave).await.unwrap();
     until("e has left", || cluster.nodes[&'a'].configuration().current_members().count() == 4).await;
     cluster.stop('e').await;
     cluster.stop('d').await;
-    admin.change_ring(RingChange { remove: vec!["d".to_owned()], ..RingChange::default() }).await.unwrap();
+    operator
+        .admin()
+        .change_ring(RingChange { remove: vec!["d".to_owned()], ..RingChange::default() })
+        .await
+        .unwrap();
     cluster.start_nodes("").await;
-    assert_eq!(admin.status().await.unwrap().under_replicated, 0);
+    assert_eq!(operator.admin().status().await.unwrap().under_replicated, 0);
     let narrow = cluster.create("narrow", BucketKind::Register, Some(1)).await;
     for number in 0..30 {
         narrow.write(format!("k{number}"), "v").await.unwrap();

@@ -53,7 +53,7 @@ async fn dump(node: &Node) -> Vec<DumpEntry> {
     let mut entries = Vec::new();
     let mut after = None;
     loop {
-        let page = client.dump(after).await.unwrap();
+        let page = client.admin().dump(after).await.unwrap();
         entries.extend(page.entries);
         after = page.next;
         if after.is_none() {
@@ -73,7 +73,7 @@ async fn repair_until_equal(nodes: &[&Node]) {
         assert!(round < ROUNDS_MAX, "{ROUNDS_MAX} rounds were not enough");
         let mut differed = 0;
         for node in nodes {
-            let report = client(node).repair().await.unwrap();
+            let report = client(node).admin().repair().await.unwrap();
             assert_eq!(report.failed, []);
             differed += report.partitions_differed;
         }
@@ -303,7 +303,7 @@ async fn expired_value_reads_as_deleted_and_is_not_resurrected() {
     // value.
     repair_until_equal(&[&a, &b, &c]).await;
     for node in [&a, &b, &c] {
-        client(node).repair().await.unwrap();
+        client(node).admin().repair().await.unwrap();
         assert_eq!(stored_keys(node, "sessions").await, BTreeSet::from(["renewed".into()]));
     }
     c.crash().await;
@@ -420,7 +420,7 @@ async fn buckets_can_have_more_than_8_replicas() {
             n: Some(N),
             ..BucketSettings::default()
         };
-        client(nodes[0]).create_bucket(settings).await.unwrap();
+        client(nodes[0]).admin().create_bucket(settings).await.unwrap();
     }
     until_converged(&nodes).await;
 

@@ -72,10 +72,10 @@ async fn measure_repair(keys: impl Iterator<Item = (Vec<u8>, MissingOn)>) -> Rep
     let b = start(config("b", &[&a]), Arc::new(two_engine.reopen())).await;
     until_converged(&[&a, &b]).await;
     let at_a = client(&a);
-    let report = at_a.repair().await.unwrap();
+    let report = at_a.admin().repair().await.unwrap();
     assert_eq!(report.failed, []);
     assert!(dump_all(&at_a).await == dump_all(&client(&b)).await, "nothing is hidden");
-    let pairs = at_a.anti_entropy(None).await.unwrap();
+    let pairs = at_a.admin().anti_entropy(None).await.unwrap();
     for node in [a, b] {
         node.shutdown().await.unwrap();
     }

@@ -54,7 +54,7 @@ fn copy(engine: &MemoryEngine) -> MemoryEngine {
 async fn repair_all(nodes: &[Node]) {
     for _ in 0..ROUNDS {
         for node in nodes {
-            assert_eq!(client(node).repair().await.unwrap().failed, []);
+            assert_eq!(client(node).admin().repair().await.unwrap().failed, []);
         }
     }
 }

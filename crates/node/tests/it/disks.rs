@@ -121,7 +121,7 @@ fn index(name: &str) -> usize {
 fn write_rejection(nodes: &[Node], observer: usize, about: usize) -> Option<String> {
     let name = ["a", "b", "c", "d"][about];
     let info: Option<MemberInfo> = nodes[observer].members().into_iter().find(|it| it.name == name);
-    info.unwrap().refuses_writes
+    info.unwrap().rejects_writes
 }
 
 #[tokio::test]
@@ -239,14 +239,18 @@ async fn node_with_full_disk_can_start_vote_and_be_decommissioned() {
     until_converged(&nodes.iter().collect::<Vec<_>>()).await;
     let full = client(&nodes[3]);
     assert!(
-        full.status()
+        full.admin()
+            .status()
             .await
             .unwrap()
-            .obstacles
+            .warnings
             .iter()
             .any(|it| it.starts_with("b blocks rebalancing: the disk of /full is full"))
     );
-    full.change_ring(RingChange { leave: vec!["b".to_owned()], ..RingChange::default() }).await.unwrap();
+    full.admin()
+        .change_ring(RingChange { leave: vec!["b".to_owned()], ..RingChange::default() })
+        .await
+        .unwrap();
     until("it has left", || nodes[3].configuration().current_members().count() == 3).await;
 }
 
@@ -256,7 +260,7 @@ fn node_reports_only_durable_state() {
         tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
             let (nodes, disks) = cluster().await;
             disks[3].set(SILENT);
-            client(&nodes[0]).status().await.unwrap().members[3].holds.is_some()
+            client(&nodes[0]).admin().status().await.unwrap().members[3].usage.is_some()
         })
     };
     assert!(!reports() && SafetyRule::PersistBeforeReport.with_disabled(reports));

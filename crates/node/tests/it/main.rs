@@ -49,7 +49,7 @@ pub(crate) async fn dump_all(client: &Client) -> BTreeMap<Bytes, DumpEntry> {
     let mut all = BTreeMap::new();
     let mut after = None;
     loop {
-        let page = client.dump(after).await.unwrap();
+        let page = client.admin().dump(after).await.unwrap();
         all.extend(page.entries.into_iter().map(|entry| (entry.key.clone(), entry)));
         match page.next {
             Some(next) => after = Some(next),
@@ -72,7 +72,7 @@ async fn one_anti_entropy_round_reconciles_a_thousand_differing_keys() {
     let at_b = client(&b);
     assert_eq!((dump_all(&at_a).await.len(), dump_all(&at_b).await.len()), (650, 650));
 
-    let report = at_a.repair().await.unwrap();
+    let report = at_a.admin().repair().await.unwrap();
 
     assert_eq!(report.failed, []);
     let of_a = dump_all(&at_a).await;
@@ -83,7 +83,7 @@ async fn one_anti_entropy_round_reconciles_a_thousand_differing_keys() {
     let siblings = at_b.get("both-7").consistency(Consistency::All).await.unwrap().siblings;
     assert_eq!(siblings.len(), 2, "values written without knowing of each other are siblings");
 
-    let again = at_b.repair().await.unwrap();
+    let again = at_b.admin().repair().await.unwrap();
     assert_eq!((again.keys_sent, again.keys_received), (0, 0), "a second round finds nothing to repair");
     for node in [a, b] {
         node.shutdown().await.unwrap();
@@ -99,15 +99,16 @@ async fn repair_reports_unreachable_peers_and_rejects_invalid_requests() {
     // Without its only voter, the cluster cannot join new nodes.
     let c = start(quiet_config("c", 2, &[&b]), Arc::new(MemoryEngine::new())).await;
     until("b knows that a has left", || b.members()[0].state == MemberState::Left).await;
-    let report = client(&b).repair().await.unwrap();
+    let report = client(&b).admin().repair().await.unwrap();
     let [failed] = &report.failed[..] else { panic!("{report:?}") };
     assert_eq!(
-        (&*failed.member, &*failed.reason, failed.partitions),
+        (&*failed.peer, &*failed.reason, failed.partitions),
         ("a", "the peer has left the cluster", 256)
     );
-    let result = client(&b).repair_within(RepairScope { with: Some("b".to_owned()), partitions: None }).await;
+    let result =
+        client(&b).admin().repair_within(RepairScope { with: Some("b".to_owned()), partitions: None }).await;
     assert!(result.unwrap_err().to_string().contains("no peer named b"));
-    assert!(client(&c).repair().await.unwrap_err().to_string().contains("has not joined"));
+    assert!(client(&c).admin().repair().await.unwrap_err().to_string().contains("has not joined"));
     for node in [b, c] {
         node.shutdown().await.unwrap();
     }
@@ -123,7 +124,7 @@ fn no_task_is_left_after_shutdown() {
         let client = cluster_client(&a);
         let written = client.put("key", "value").consistency(Consistency::All).await.unwrap();
         assert_eq!(written.replicas.len(), 2);
-        client.repair().await.unwrap();
+        client.admin().repair().await.unwrap();
         client.close().await;
         drop(client);
         Node::shutdown(a).await.unwrap();

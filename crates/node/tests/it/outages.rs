@@ -105,6 +105,6 @@ async fn anti_entropy_covers_a_ring_with_many_partitions() {
     let a = start(config("a", &[]), Arc::new(engine.reopen())).await;
     let b = start(config("b", &[&a]), memory()).await;
     until_converged(&[&a, &b]).await;
-    let report = client(&a).repair().await.unwrap();
+    let report = client(&a).admin().repair().await.unwrap();
     assert_eq!(report.keys_sent, 1, "{report:?}");
 }

@@ -56,7 +56,7 @@ impl SmallCluster {
     pub(crate) async fn create(&self, name: &str, kind: BucketKind, n: Option<u8>) -> Client {
         let settings =
             BucketSettings { name: name.to_owned(), kind: Some(kind), n, ..BucketSettings::default() };
-        self.client().create_bucket(settings).await.unwrap();
+        self.client().admin().create_bucket(settings).await.unwrap();
         self.client().bucket(name)
     }
 }

@@ -431,7 +431,7 @@ impl NodeSupervisor for Cluster {
         self.ring_changes.spawn(async move {
             for client in clients.iter().cycle().skip(first).take(RING_CHANGE_RETRY.0) {
                 let before = replicas.settled_without(&change.remove);
-                let error = client.change_ring(change.clone()).await.err()?.to_string();
+                let error = client.admin().change_ring(change.clone()).await.err()?.to_string();
                 if error.contains("--data-is-lost")
                     && before.is_some()
                     && before == replicas.settled_without(&change.remove)

@@ -135,7 +135,11 @@ async fn create_buckets(cluster: &mut Cluster, plan: &SwarmPlan) -> Result<(), S
     for kind in features::MERGING_KINDS.into_iter().chain(register) {
         let settings =
             BucketSettings { name: kind.to_string(), kind: Some(kind), ..BucketSettings::default() };
-        cluster.clients()[&plan.victim].create_bucket(settings).await.map_err(SwarmViolation::of_cluster)?;
+        cluster.clients()[&plan.victim]
+            .admin()
+            .create_bucket(settings)
+            .await
+            .map_err(SwarmViolation::of_cluster)?;
     }
     wait_for(cluster, unfinished_recovery).await
 }

@@ -203,7 +203,7 @@ impl Target for Client {
         let mut keys = ReplicaDump::new();
         let mut after = None;
         loop {
-            let page = self.dump(after).await.ok()?;
+            let page = self.admin().dump(after).await.ok()?;
             for entry in page.entries.into_iter().filter(|it| it.hint_for.is_none()) {
                 let key = String::from_utf8_lossy(&entry.key).into_owned();
                 keys.entry(key).or_default().extend(entry.versions.into_iter().map(|(dot, value)| {

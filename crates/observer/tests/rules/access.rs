@@ -9,16 +9,16 @@ use crate::test_cluster::{ALL, ScriptedCluster};
 fn a_node_with_a_new_disk_does_not_assume_an_empty_policy() {
     virtual_time_runtime().block_on(async {
         let mut cluster = ScriptedCluster::new(false).await;
-        cluster.client('a').ready().await.unwrap();
-        cluster.client('1').set_role("shop", Vec::new()).await.unwrap();
+        cluster.client('a').admin().ready().await.unwrap();
+        cluster.client('1').admin().set_role("shop", Vec::new()).await.unwrap();
         cluster.partition("a", ALL);
         cluster.wipe("a").await;
         cluster.node('a').authorizer().policy().unwrap_err();
-        let revoked = cluster.client('a').revoke_credential("app").await;
+        let revoked = cluster.client('a').admin().revoke_credential("app").await;
         assert!(matches!(revoked, Err(RequestError::Unavailable(_))), "{revoked:?}");
 
         cluster.partition_only("", "").await;
-        cluster.client('a').ready().await.unwrap();
+        cluster.client('a').admin().ready().await.unwrap();
         assert!(!cluster.node('a').authorizer().policy().unwrap().is_empty());
     });
 }
@@ -27,9 +27,9 @@ fn a_node_with_a_new_disk_does_not_assume_an_empty_policy() {
 fn a_voter_with_a_new_disk_does_not_confirm_an_old_policy() {
     virtual_time_runtime().block_on(async {
         let mut cluster = ScriptedCluster::new(false).await;
-        cluster.client('1').set_role("shop", Vec::new()).await.unwrap();
+        cluster.client('1').admin().set_role("shop", Vec::new()).await.unwrap();
         cluster.crash("abcdef45").await;
-        cluster.client('1').delete_role("shop").await.unwrap();
+        cluster.client('1').admin().delete_role("shop").await.unwrap();
         let current = cluster.node('1').authorizer().policy().unwrap();
         cluster.crash("12").await;
         cluster.wipe("3").await;

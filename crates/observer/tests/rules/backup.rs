@@ -13,13 +13,13 @@ use crate::test_cluster::{ALL, ScriptedCluster};
 
 async fn back_up(client: &Client) -> (Vec<u8>, BackupManifest) {
     let mut file = Vec::new();
-    let manifest = client.backup_cluster(&mut file, |_| ()).await.unwrap();
+    let manifest = client.admin().backup_cluster(&mut file, |_| ()).await.unwrap();
     (file, manifest)
 }
 
 async fn restore(client: &Client, file: &[u8], only: Option<(&str, &str)>) {
     let options = RestoreOptions { only: only.map(|(from, to)| (from.into(), to.into())), resume: None };
-    let plan = client.plan_restore(ClusterBackupReader::new(file).unwrap(), options).await.unwrap();
+    let plan = client.admin().plan_restore(ClusterBackupReader::new(file).unwrap(), options).await.unwrap();
     plan.run(|_| ()).await.unwrap();
 }
 
@@ -55,13 +55,13 @@ async fn backup_at_level_one_saves_an_unsynchronized_replica_as_incomplete() {
 #[tokio::test(start_paused = true)]
 async fn backup_saves_the_other_buckets_if_one_is_deleted_meanwhile() {
     let cluster = ScriptedCluster::new(false).await;
-    let admin = cluster.client('1');
+    let operator = cluster.client('1');
     assert!(cluster.put('a', All).await);
     // The deletion is decided while the backup reads the earlier buckets.
     for number in 0..10 {
-        admin.create_bucket(bucket(&format!("b{number}"), BucketKind::Siblings)).await.unwrap();
+        operator.admin().create_bucket(bucket(&format!("b{number}"), BucketKind::Siblings)).await.unwrap();
     }
-    let ((_, manifest), deleted) = tokio::join!(back_up(&admin), admin.delete_bucket("b9"));
+    let ((_, manifest), deleted) = tokio::join!(back_up(&operator), operator.admin().delete_bucket("b9"));
     deleted.unwrap();
     assert!(contents(&manifest, "b9").missing[&0].contains("deleted"));
     assert_eq!(contents(&manifest, "default").keys, 1);
@@ -70,37 +70,41 @@ async fn backup_saves_the_other_buckets_if_one_is_deleted_meanwhile() {
 #[tokio::test(start_paused = true)]
 async fn restore_keeps_the_settings_of_existing_buckets() {
     let cluster = ScriptedCluster::new(false).await;
-    let admin = cluster.client('1');
+    let operator = cluster.client('1');
     let with_ttl = |name, seconds| BucketSettings {
         ttl: Some(Duration::from_secs(seconds)),
         ..bucket(name, BucketKind::Siblings)
     };
-    admin.create_bucket(with_ttl("cache", 60)).await.unwrap();
-    admin.set_bucket(with_ttl("default", 60)).await.unwrap();
-    let (file, _) = back_up(&admin).await;
+    operator.admin().create_bucket(with_ttl("cache", 60)).await.unwrap();
+    operator.admin().set_bucket(with_ttl("default", 60)).await.unwrap();
+    let (file, _) = back_up(&operator).await;
 
-    admin.create_bucket(BucketSettings { siblings_max: Some(7), ..with_ttl("archive", 0) }).await.unwrap();
-    admin.set_bucket(with_ttl("cache", 0)).await.unwrap();
-    let settings = admin.set_bucket(with_ttl("default", 90)).await.unwrap();
+    operator
+        .admin()
+        .create_bucket(BucketSettings { siblings_max: Some(7), ..with_ttl("archive", 0) })
+        .await
+        .unwrap();
+    operator.admin().set_bucket(with_ttl("cache", 0)).await.unwrap();
+    let settings = operator.admin().set_bucket(with_ttl("default", 90)).await.unwrap();
     for only in [Some(("cache", "archive")), None] {
-        restore(&admin, &file, only).await;
-        assert_eq!(admin.buckets().await.unwrap(), settings);
+        restore(&operator, &file, only).await;
+        assert_eq!(operator.admin().buckets().await.unwrap(), settings);
     }
 
     // A full restore configures the default bucket if that bucket is as in a new cluster.
-    admin.set_bucket(with_ttl("default", 0)).await.unwrap();
+    operator.admin().set_bucket(with_ttl("default", 0)).await.unwrap();
     for (only, ttl) in [(Some(("cache", "default")), None), (None, Some(Duration::from_secs(60)))] {
-        restore(&admin, &file, only).await;
-        assert_eq!(admin.buckets().await.unwrap().pop().unwrap().ttl, ttl);
+        restore(&operator, &file, only).await;
+        assert_eq!(operator.admin().buckets().await.unwrap().pop().unwrap().ttl, ttl);
     }
 }
 
 /// Runs backups and restores of a counter and a register side by side, and starts `operation` among them.
-async fn transfer_during(admin: &Client, name: &str, operation: impl Future<Output = ()>) {
-    let (file, _) = back_up(admin).await;
+async fn transfer_during(operator: &Client, name: &str, operation: impl Future<Output = ()>) {
+    let (file, _) = back_up(operator).await;
     let backing_up = async {
         for _ in 0..8 {
-            let (_, manifest) = back_up(admin).await;
+            let (_, manifest) = back_up(operator).await;
             let keys = ["counters", "locks"].map(|bucket| contents(&manifest, bucket).keys);
             assert!(manifest.is_complete() && keys == [1, 1], "{name}: {manifest:?}");
         }
@@ -108,8 +112,8 @@ async fn transfer_during(admin: &Client, name: &str, operation: impl Future<Outp
     let targets = [1, 2, 3].map(|round| ["counters", "locks"].map(|from| format!("{name}-{from}-{round}")));
     let restoring = async {
         for [counters, locks] in &targets {
-            restore(admin, &file, Some(("counters", counters))).await;
-            restore(admin, &file, Some(("locks", locks))).await;
+            restore(operator, &file, Some(("counters", counters))).await;
+            restore(operator, &file, Some(("locks", locks))).await;
         }
     };
     let operating = async {
@@ -118,55 +122,56 @@ async fn transfer_during(admin: &Client, name: &str, operation: impl Future<Outp
     };
     tokio::join!(Box::pin(backing_up), Box::pin(restoring), Box::pin(operating));
     for [counters, locks] in &targets {
-        assert_eq!(admin.bucket(counters).increment("key", 1).await.unwrap(), 6, "{name}");
-        assert_eq!(admin.bucket(locks).read("key").await.unwrap().unwrap().value, "value", "{name}");
-        admin.delete_bucket(counters).await.unwrap();
-        admin.delete_bucket(locks).await.unwrap();
+        assert_eq!(operator.bucket(counters).increment("key", 1).await.unwrap(), 6, "{name}");
+        assert_eq!(operator.bucket(locks).read("key").await.unwrap().unwrap().value, "value", "{name}");
+        operator.admin().delete_bucket(counters).await.unwrap();
+        operator.admin().delete_bucket(locks).await.unwrap();
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn backups_and_restores_succeed_during_other_operations() {
     let mut cluster = ScriptedCluster::new(false).await;
-    let admin = &cluster.client('2');
-    admin.create_bucket(bucket("counters", BucketKind::Typed)).await.unwrap();
-    admin.create_bucket(bucket("locks", BucketKind::Register)).await.unwrap();
-    admin.bucket("counters").increment("key", 5).await.unwrap();
-    admin.bucket("locks").write("key", "value").await.unwrap();
+    let operator = &cluster.client('2');
+    operator.admin().create_bucket(bucket("counters", BucketKind::Typed)).await.unwrap();
+    operator.admin().create_bucket(bucket("locks", BucketKind::Register)).await.unwrap();
+    operator.bucket("counters").increment("key", 5).await.unwrap();
+    operator.bucket("locks").write("key", "value").await.unwrap();
 
     let limit = BucketSettings { value_bytes_max: Some(100), ..bucket("counters", BucketKind::Typed) };
-    transfer_during(admin, "set", async { drop(admin.set_bucket(limit).await.unwrap()) }).await;
-    transfer_during(admin, "repair", async { drop(cluster.client('a').repair().await.unwrap()) }).await;
-    transfer_during(admin, "partition", cluster.partition_only("a", ALL)).await;
-    transfer_during(admin, "heal", cluster.partition_only("", "")).await;
-    transfer_during(admin, "decommission", cluster.leave("ab")).await;
-    transfer_during(admin, "crash", cluster.crash("c")).await;
+    transfer_during(operator, "set", async { drop(operator.admin().set_bucket(limit).await.unwrap()) }).await;
+    transfer_during(operator, "repair", async { drop(cluster.client('a').admin().repair().await.unwrap()) })
+        .await;
+    transfer_during(operator, "partition", cluster.partition_only("a", ALL)).await;
+    transfer_during(operator, "heal", cluster.partition_only("", "")).await;
+    transfer_during(operator, "decommission", cluster.leave("ab")).await;
+    transfer_during(operator, "crash", cluster.crash("c")).await;
     cluster.disks.remove(&'c');
-    transfer_during(admin, "new-disk", Box::pin(cluster.start("c"))).await;
+    transfer_during(operator, "new-disk", Box::pin(cluster.start("c"))).await;
     cluster.crash("d").await;
-    transfer_during(admin, "remove", cluster.change("", "", "d")).await;
+    transfer_during(operator, "remove", cluster.change("", "", "d")).await;
     cluster.disks.remove(&'d');
     cluster.start_without_settling("d").await;
     sleep(Duration::from_secs(3)).await;
-    transfer_during(admin, "join", cluster.change("d", "", "")).await;
+    transfer_during(operator, "join", cluster.change("d", "", "")).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn concurrent_restores_into_one_bucket_do_not_double_a_counter() {
     let cluster = ScriptedCluster::new(false).await;
-    let admin = cluster.client('1');
-    admin.create_bucket(bucket("counters", BucketKind::Typed)).await.unwrap();
-    admin.bucket("counters").increment("key", 5).await.unwrap();
-    let (file, _) = back_up(&admin).await;
+    let operator = cluster.client('1');
+    operator.admin().create_bucket(bucket("counters", BucketKind::Typed)).await.unwrap();
+    operator.bucket("counters").increment("key", 5).await.unwrap();
+    let (file, _) = back_up(&operator).await;
     let plan = async |resume| {
         let options = RestoreOptions { only: Some(("counters".into(), "copy".into())), resume };
-        admin.plan_restore(ClusterBackupReader::new(&file[..]).unwrap(), options).await
+        operator.admin().plan_restore(ClusterBackupReader::new(&file[..]).unwrap(), options).await
     };
     let [first, second, late] = [plan(None).await, plan(None).await, plan(None).await].map(Result::unwrap);
     let (first, second) = tokio::join!(first.run(|_| ()), second.run(|_| ()));
     let late_id = late.id();
     let late = late.run(|_| ()).await;
-    assert_eq!(admin.bucket("copy").increment("key", 1).await.unwrap(), 6);
+    assert_eq!(operator.bucket("copy").increment("key", 1).await.unwrap(), 6);
     assert!(first.is_ok() != second.is_ok() && late.is_err());
     assert!(plan(Some(late_id)).await.is_err());
 }

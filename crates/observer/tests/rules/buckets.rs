@@ -16,14 +16,14 @@ pub(crate) fn bucket(name: &str, kind: BucketKind) -> BucketSettings {
 #[tokio::test(start_paused = true)]
 async fn bucket_does_not_change_while_a_quorum_of_its_replicas_is_unreachable() {
     let cluster = ScriptedCluster::new(false).await;
-    let admin = cluster.client('1');
+    let operator = cluster.client('1');
     let cache = |ttl| BucketSettings { ttl: Some(ttl), ..bucket("cache", BucketKind::Siblings) };
-    admin.create_bucket(cache(Duration::from_secs(3600))).await.unwrap();
-    admin.create_bucket(bucket("locks", BucketKind::Register)).await.unwrap();
+    operator.admin().create_bucket(cache(Duration::from_secs(3600))).await.unwrap();
+    operator.admin().create_bucket(bucket("locks", BucketKind::Register)).await.unwrap();
     let mut file = Vec::new();
-    admin.backup_cluster(&mut file, |_| ()).await.unwrap();
+    operator.admin().backup_cluster(&mut file, |_| ()).await.unwrap();
     let backup = ClusterBackupReader::new(&file[..]).unwrap();
-    let restore = admin.plan_restore(backup, RestoreOptions::default()).await.unwrap();
+    let restore = operator.admin().plan_restore(backup, RestoreOptions::default()).await.unwrap();
 
     cluster.partition_only("ab", "cdef12345").await;
     let Err(TransferError::Request(restore_error)) = restore.run(|_| ()).await else {
@@ -31,9 +31,9 @@ async fn bucket_does_not_change_while_a_quorum_of_its_replicas_is_unreachable() 
     };
     for error in [
         restore_error,
-        admin.set_bucket(cache(Duration::ZERO)).await.unwrap_err(),
-        admin.delete_bucket("cache").await.unwrap_err(),
-        admin.delete_bucket("locks").await.unwrap_err(),
+        operator.admin().set_bucket(cache(Duration::ZERO)).await.unwrap_err(),
+        operator.admin().delete_bucket("cache").await.unwrap_err(),
+        operator.admin().delete_bucket("locks").await.unwrap_err(),
     ] {
         assert!(matches!(&error, RequestError::Unavailable(why) if why.contains("(a, b)")), "{error}");
     }
@@ -41,17 +41,17 @@ async fn bucket_does_not_change_while_a_quorum_of_its_replicas_is_unreachable() 
     cluster.client('a').bucket("locks").write("key", "value").await.unwrap();
 
     cluster.partition_only("a", "bcdef12345").await;
-    assert!(admin.bucket("cache").get("key").await.unwrap().exists());
-    assert!(admin.bucket("locks").read("key").await.unwrap().is_some());
-    admin.delete_bucket("cache").await.unwrap();
+    assert!(operator.bucket("cache").get("key").await.unwrap().exists());
+    assert!(operator.bucket("locks").read("key").await.unwrap().is_some());
+    operator.admin().delete_bucket("cache").await.unwrap();
     cluster.client('a').bucket("cache").put("key", "value").await.unwrap_err();
 }
 
 #[tokio::test(start_paused = true)]
 async fn name_is_not_reused_until_the_replicas_know_of_the_deletion() {
     let cluster = ScriptedCluster::new(false).await;
-    let admin = cluster.client('1');
-    let create = async || admin.create_bucket(bucket("carts", BucketKind::Siblings)).await;
+    let operator = cluster.client('1');
+    let create = async || operator.admin().create_bucket(bucket("carts", BucketKind::Siblings)).await;
     create().await.unwrap();
     let partitioning = async {
         // The frozen disks keep the replicas from adopting a decision that is already in flight.
@@ -62,12 +62,12 @@ async fn name_is_not_reused_until_the_replicas_know_of_the_deletion() {
         cluster.partition_only("ab", "cdef12345").await;
         cluster.freeze_disks("");
     };
-    let (deleted, ()) = tokio::join!(admin.delete_bucket("carts"), partitioning);
+    let (deleted, ()) = tokio::join!(operator.admin().delete_bucket("carts"), partitioning);
     assert!(matches!(deleted, Err(RequestError::Unknown(_))), "{deleted:?}");
-    admin.delete_bucket("carts").await.unwrap_err();
+    operator.admin().delete_bucket("carts").await.unwrap_err();
     assert!(matches!(create().await, Err(RequestError::Unavailable(_))));
 
     cluster.partition_only("", "").await;
-    admin.delete_bucket("carts").await.unwrap();
+    operator.admin().delete_bucket("carts").await.unwrap();
     create().await.unwrap();
 }

@@ -25,7 +25,7 @@ impl ScriptedCluster {
     pub(crate) async fn create_bucket(&self, kind: BucketKind, ttl: Option<Duration>) {
         let settings =
             BucketSettings { name: "bucket".to_owned(), kind: Some(kind), ttl, ..Default::default() };
-        self.client('1').create_bucket(settings).await.unwrap();
+        self.client('1').admin().create_bucket(settings).await.unwrap();
         self.partition_only("", "").await;
     }
 }
@@ -159,7 +159,7 @@ async fn a_repair_tries_unreachable_peers_concurrently() {
         let cluster = ScriptedCluster::new(false).await;
         cluster.partition("a", unreachable);
         let began = Instant::now();
-        let report = cluster.client('a').repair().await.unwrap();
+        let report = cluster.client('a').admin().repair().await.unwrap();
         durations.push(began.elapsed());
         assert_eq!(report.failed.len(), unreachable.len(), "{report:?}");
     }

@@ -21,7 +21,6 @@ use std::time::Duration;
 use chinwag_client::Consistency::{All, One, Quorum};
 use chinwag_client::admin::{BucketSettings, NodeStatus};
 use chinwag_safety::SafetyRule;
-
 use test_cluster::{ALL, ScriptedCluster};
 
 /// Asserts that `goes_wrong` returns false with all rules enabled, and true with any one of `rules` disabled.
@@ -46,7 +45,7 @@ async fn is_purged_without(cluster: &ScriptedCluster, owner: &str) -> bool {
     cluster.partition(owner, "abcd");
     let b = cluster.client('b');
     b.delete("key", b.get("key").await.unwrap().context).await.unwrap();
-    b.repair().await.unwrap();
+    b.admin().repair().await.unwrap();
     cluster.node('b').tombstones() == 0
 }
 
@@ -95,7 +94,7 @@ async fn removed_node_rejoins_with_a_new_disk_and_an_unchanged_generation() {
 
         rounds_with_unchanged_generation += usize::from(generation(&cluster).await == first_generation);
         let status = cluster.status().await;
-        let is_member = status.members.iter().any(|it| it.name == "f" && it.standing == NodeStatus::Member);
+        let is_member = status.members.iter().any(|it| it.name == "f" && it.status == NodeStatus::Member);
         assert!(is_member, "{status:?}");
     }
     assert_ne!(rounds_with_unchanged_generation, 0);
@@ -269,11 +268,12 @@ fn concurrent_configuration_changes_are_all_applied() {
         let create = async |node: char| {
             cluster
                 .client(node)
+                .admin()
                 .create_bucket(BucketSettings { name: node.into(), ..BucketSettings::default() })
                 .await
                 .ok()
         };
         tokio::join!(create('a'), create('b'), create('c'));
-        cluster.client('1').buckets().await.unwrap().len() != 4
+        cluster.client('1').admin().buckets().await.unwrap().len() != 4
     });
 }

@@ -25,7 +25,7 @@ fn assert_rules_needed(rules: &[SafetyRule], goes_wrong: impl AsyncFn(&mut Scrip
             kind: Some(BucketKind::Register),
             ..BucketSettings::default()
         };
-        cluster.client('1').create_bucket(bucket).await.unwrap();
+        cluster.client('1').admin().create_bucket(bucket).await.unwrap();
         cluster.partition_only("", "").await;
         goes_wrong(cluster).await
     });
@@ -230,9 +230,12 @@ fn wiped_acceptor_does_not_vote_until_state_transfer_in_a_new_epoch() {
         cluster.wipe("b").await;
         assert_eq!(cluster.finds_register('c').await, None);
         assert!(
-            cluster.status().await.under_way.iter().any(|it| it.starts_with("b is copying the registers"))
+            cluster.status().await.in_progress.iter().any(|it| it.starts_with("b is copying the registers"))
         );
-        assert!(cluster.client('1').salvage_registers(false).await.unwrap().is_empty(), "a may come back");
+        assert!(
+            cluster.client('1').admin().salvage_registers(false).await.unwrap().is_empty(),
+            "a may come back"
+        );
         cluster.start("a").await;
         cluster.partition("a", ALL);
         assert!(cluster.finds_register('c').await == Some(true) && cluster.epoch() > epoch);
@@ -257,9 +260,9 @@ fn lost_majority_blocks_reads_until_an_operator_accepts_the_loss() {
     play(async |cluster| {
         cluster.write_without("").await;
         cluster.wipe("ab").await;
-        assert!(cluster.status().await.obstacles.iter().any(|it| it.contains("recover --registers")));
+        assert!(cluster.status().await.warnings.iter().any(|it| it.contains("recover --registers")));
         for (dry_run, expected) in [(true, None), (false, Some(true))] {
-            assert_eq!(cluster.client('1').salvage_registers(dry_run).await.unwrap(), [0]);
+            assert_eq!(cluster.client('1').admin().salvage_registers(dry_run).await.unwrap(), [0]);
             assert_eq!(cluster.finds_register('a').await, expected);
         }
     });
@@ -273,7 +276,7 @@ fn recovery_uses_the_copies_of_removed_nodes_that_have_returned() {
             cluster.crash(removed).await;
             cluster.change("", "", removed).await;
             cluster.start("a").await;
-            assert_eq!(cluster.client('1').salvage_registers(false).await.unwrap(), [0]);
+            assert_eq!(cluster.client('1').admin().salvage_registers(false).await.unwrap(), [0]);
             cluster.partition_only("", "").await;
             assert_eq!(cluster.finds_register('d').await, Some(true), "{removed}");
             assert_eq!(cluster.disks[&'a'].all(ColumnFamily::Registers), []);
@@ -290,7 +293,7 @@ fn recovery_raises_versions_above_those_that_the_surviving_copy_has_missed() {
         let issued = [f.write("key", "lost").await.unwrap(), f.write("lost key", "lost").await.unwrap()];
         cluster.wipe("ab").await;
         cluster.partition_only("", "").await;
-        cluster.client('1').salvage_registers(false).await.unwrap();
+        cluster.client('1').admin().salvage_registers(false).await.unwrap();
         cluster.partition_only("b", ALL).await;
         let c = cluster.registers('c');
         let survivor = c.read("key").await.unwrap().unwrap();
@@ -386,7 +389,7 @@ fn corruption_at_two_owners_loses_only_records_corrupt_at_both() {
         cluster.partition("e", "bc");
         cluster.registers('e').read("both").await.unwrap_err();
         cluster.partition_only("", "").await;
-        assert_eq!(cluster.client('1').salvage_registers(false).await.unwrap(), [0]);
+        assert_eq!(cluster.client('1').admin().salvage_registers(false).await.unwrap(), [0]);
         assert_eq!(cluster.registers('a').read("both").await.unwrap(), None);
         assert_eq!(cluster.finds_register('a').await, Some(true));
     });

@@ -221,7 +221,7 @@ async fn dependency_on_no_node_is_reported_lost_until_the_loss_is_accepted() {
 async fn tombstone_is_kept_until_its_dependencies_are_stable() {
     let cluster = ScriptedCluster::new(false).await;
     let settings = BucketSettings { name: "two".to_owned(), n: Some(2), ..BucketSettings::default() };
-    cluster.client('1').create_bucket(settings).await.unwrap();
+    cluster.client('1').admin().create_bucket(settings).await.unwrap();
     cluster.partition_only("c", "ab").await;
     let two = cluster.plain('a').bucket("two");
     let token = cluster.token_after_write('a', "photo").await;
@@ -229,7 +229,7 @@ async fn tombstone_is_kept_until_its_dependencies_are_stable() {
     two.resume(token).delete("hidden", context).await.unwrap();
     let tombstones = async || {
         for _ in 0..3 {
-            two.repair().await.unwrap();
+            two.admin().repair().await.unwrap();
             sleep(Duration::from_secs(5)).await;
         }
         cluster.node('a').tombstones()

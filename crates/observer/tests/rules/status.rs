@@ -28,7 +28,7 @@ async fn start(cluster: &mut SimCluster, names: &[&str], n: u8, has_zones: bool)
 }
 
 async fn status(cluster: &SimCluster, name: &str) -> ClusterStatus {
-    Client::in_process(cluster.node(name).unwrap().in_process()).status().await.unwrap()
+    Client::in_process(cluster.node(name).unwrap().in_process()).admin().status().await.unwrap()
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn status_reports_secrets_that_were_rotated_separately() {
                 node.set_secret(secret).unwrap();
             }
             let status = status(&cluster, "e1").await;
-            assert_eq!(status.obstacles.concat().contains("secret differs"), differs, "{status:?}");
+            assert_eq!(status.warnings.concat().contains("secret differs"), differs, "{status:?}");
             assert_eq!(status.unsafe_to_stop.is_empty(), is_safe, "{status:?}");
         }
     });
@@ -107,7 +107,7 @@ fn zones_apply_once_all_members_have_one() {
             cluster.kill(name).await.unwrap();
             start(&mut cluster, &[name], 2, true).await;
             let status = status(&cluster, name).await;
-            assert_eq!(status.obstacles.concat().contains("zones do not apply"), name != "e1", "{status:?}");
+            assert_eq!(status.warnings.concat().contains("zones do not apply"), name != "e1", "{status:?}");
         }
         let after = cluster.node("e1").unwrap().configuration();
         for (_, placement) in after.placements() {

@@ -126,13 +126,14 @@ impl ScriptedCluster {
     }
 
     pub(crate) async fn status(&self) -> chinwag_client::admin::ClusterStatus {
-        self.client('1').status().await.unwrap()
+        self.client('1').admin().status().await.unwrap()
     }
 
     /// Requests a ring change, and lets it proceed as far as it can.
     pub(crate) async fn change(&self, join: &str, leave: &str, remove: &str) {
         let [join, leave, remove] = [join, leave, remove].map(names);
         self.client('1')
+            .admin()
             .change_ring(RingChange { join, leave, remove, data_is_lost: true, dry_run: false })
             .await
             .unwrap();

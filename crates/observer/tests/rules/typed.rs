@@ -55,8 +55,8 @@ async fn changes_on_both_sides_of_a_network_partition_merge() {
 
         cluster.partition_only("", "").await;
         if !hinted_handoff {
-            cluster.client('b').repair().await.unwrap();
-            cluster.client('c').repair().await.unwrap();
+            cluster.client('b').admin().repair().await.unwrap();
+            cluster.client('c').admin().repair().await.unwrap();
         }
         cluster.leave("c").await;
         for node in ['a', 'b', 'd'] {
@@ -136,7 +136,7 @@ async fn a_typed_write_in_a_session_observes_the_sessions_earlier_writes() {
 async fn the_dependencies_of_an_increment_outlast_later_increments() {
     let cluster = ScriptedCluster::with_typed_bucket(false).await;
     let photos = BucketSettings { name: "photos".to_owned(), n: Some(2), ..BucketSettings::default() };
-    cluster.client('1').create_bucket(photos).await.unwrap();
+    cluster.client('1').admin().create_bucket(photos).await.unwrap();
     cluster.partition_only("", "").await;
     cluster.partition_only("a", ALL).await;
     let mut writer = cluster.client('a').bucket("photos").consistency(One).session(Guarantees::CAUSAL);
@@ -161,7 +161,7 @@ async fn a_key_with_its_own_ttl_expires_in_gets_listings_and_watches() {
     for kind in [BucketKind::Siblings, BucketKind::Lww, BucketKind::Typed] {
         let settings =
             BucketSettings { name: kind.to_string(), kind: Some(kind), ..BucketSettings::default() };
-        cluster.client('1').create_bucket(settings).await.unwrap();
+        cluster.client('1').admin().create_bucket(settings).await.unwrap();
         cluster.partition_only("", "").await;
         let client = cluster.client('f').bucket(kind.name());
         client.put("lasting", "value").await.unwrap();
@@ -208,7 +208,7 @@ async fn operations_require_a_typed_bucket_and_conditions_require_its_setting() 
         loose_conditions: Some(true),
         ..Default::default()
     };
-    let bucket = client.set_bucket(loose).await.unwrap().remove(0);
+    let bucket = client.admin().set_bucket(loose).await.unwrap().remove(0);
     assert_eq!((bucket.kind, bucket.db, bucket.siblings_max), (Some(BucketKind::Typed), Some(3), Some(1024)));
     assert_eq!(
         client.apply("n", [TypedOp::GetDelete]).await.unwrap().replies,

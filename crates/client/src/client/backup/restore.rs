@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::file::BackupItem;
 use super::transfer::{BucketImport, check_target};
 use super::{BackupManifest, ClusterBackupReader, TransferError, TransferProgress};
-use crate::Client;
+use crate::{AdminClient, Client};
 
 /// The options of a restore. The default restores everything.
 #[derive(Debug, Clone, Default)]
@@ -89,7 +89,7 @@ pub struct SupersededCredentials {
     pub in_cluster: Vec<String>,
 }
 
-impl Client {
+impl<'a> AdminClient<'a> {
     /// Checks that `backup` can be restored into this cluster: each of its buckets must either not exist, or be
     /// empty and of the same kind, and its roles must not conflict with the cluster's. See the [module
     /// documentation](super) for an example.
@@ -97,10 +97,10 @@ impl Client {
     /// # Errors
     /// See [`TransferError`]. Nothing was changed.
     pub async fn plan_restore<R: Read>(
-        &self,
+        self,
         backup: ClusterBackupReader<R>,
         RestoreOptions { only, resume }: RestoreOptions,
-    ) -> Result<RestorePlan<'_, R>, TransferError> {
+    ) -> Result<RestorePlan<'a, R>, TransferError> {
         let source = &backup.header().catalog;
         if resume.is_some_and(|id| id != RestoreId::new(id.nonce, source)) {
             return Err(TransferError::WrongRestoreId);
@@ -108,7 +108,7 @@ impl Client {
         if let Some((name, _)) = only.as_ref().filter(|(name, _)| source.bucket(name).is_none()) {
             return Err(TransferError::NotInBackup(name.clone()));
         }
-        let catalog = self.catalog().await?;
+        let catalog = self.client.catalog().await?;
         let id = resume.unwrap_or_else(|| RestoreId::new(catalog.nonce, source));
         let mut targets = BTreeMap::new();
         let mut default_settings = None;
@@ -128,7 +128,7 @@ impl Client {
             let existing = catalog.bucket(&target.name);
             target.lifecycle.last_import = existing.and_then(|it| it.lifecycle.last_import);
             if let Some(existing) = existing.filter(|it| it.lifecycle.last_import != Some(id.nonce)) {
-                check_target(self, &catalog, bucket, existing).await?;
+                check_target(self.client, &catalog, bucket, existing).await?;
             }
             let settings = mutable_settings(&target);
             match existing.map(mutable_settings).filter(|existing| *existing != settings) {
@@ -149,7 +149,7 @@ impl Client {
         };
         let only = only.map(|(from, _)| from);
         Ok(RestorePlan {
-            client: self,
+            client: self.client,
             backup,
             id,
             only,
@@ -163,7 +163,7 @@ impl Client {
 
     /// Tries the import on a copy of the cluster's policy, so that a conflict is found before any key is written.
     async fn check_policy_import(
-        &self,
+        self,
         imported: &AccessPolicy,
         now_ms: u64,
     ) -> Result<SupersededCredentials, TransferError> {
@@ -222,7 +222,7 @@ impl<R: Read> RestorePlan<'_, R> {
     ) -> Result<BackupManifest, TransferError> {
         let source = self.backup.header().catalog.clone();
         if let Some(settings) = self.default_settings {
-            self.client.set_bucket(settings).await?;
+            self.client.admin().set_bucket(settings).await?;
         }
         let mut imports = BTreeMap::new();
         for (index, target) in self.targets {
@@ -253,7 +253,7 @@ impl<R: Read> RestorePlan<'_, R> {
         }
         // The policy comes last, because it may revoke the credential that runs this restore.
         if let Some(policy) = self.policy {
-            self.client.import_access_policy(policy).await?;
+            self.client.admin().import_access_policy(policy).await?;
         }
         Ok(manifest)
     }

@@ -18,18 +18,18 @@ export function showVerdict(severity, title, details) {
 
 /** Returns the severity, title and details of the cluster's overall state. */
 export function assess(status, ring, { failed }) {
-  if (!status.cluster) return ["warning", "Starting", [...status.under_way, ...status.obstacles]];
-  const responding = new Set(status.members.filter(({ holds }) => holds).map(({ name }) => name));
+  if (!status.cluster) return ["warning", "Starting", [...status.in_progress, ...status.warnings]];
+  const responding = new Set(status.members.filter(({ usage }) => usage).map(({ name }) => name));
   const lacksQuorum = (owners) => owners.filter((owner) => responding.has(ring.members[owner])).length <= ring.n / 2;
   const withoutQuorum = ring.owners.filter(lacksQuorum).length;
   const problems = [
     withoutQuorum > 0 && `${withoutQuorum} partitions have no quorum of primary replicas`,
-    ...status.members.map(({ name, holds }) => !holds && `${name} is not responding`),
+    ...status.members.map(({ name, usage }) => !usage && `${name} is not responding`),
     status.under_replicated > 0 && `${status.under_replicated} partitions are under-replicated`,
     failed > FAILURES_MAX && `${percent(failed)} of the requests are failing`,
-    ...status.obstacles,
+    ...status.warnings,
   ].filter(Boolean);
-  const details = [...problems, ...status.under_way];
+  const details = [...problems, ...status.in_progress];
   if (withoutQuorum > 0) return ["bad", "Critical", details];
   if (problems.length) return ["warning", "Degraded", details];
   if (details.length) return ["busy", "Rebalancing", details];
@@ -57,28 +57,28 @@ function showRing(ring, states) {
   $("ring").replaceChildren(...paths, svgElement("text", { y: -2 }, `${partitions} partitions`), svgElement("text", { y: 13 }, `N = ${ring.n}`));
 }
 
-function nodeRow({ name, zone, standing, partitions, holds }, ring, states) {
+function nodeRow({ name, zone, status, partitions, usage }, ring, states) {
   const swatch = element("span", { className: "swatch" });
   if (ring.members.includes(name)) swatch.style.background = ringColor(ring.members.indexOf(name));
-  const state = states.get(name) === "alive" && !holds ? "not responding" : states.get(name) ?? "unknown";
-  const severity = { alive: standing === "member" ? "good" : "busy", suspect: "warning" }[state] ?? "bad";
+  const state = states.get(name) === "alive" && !usage ? "not responding" : states.get(name) ?? "unknown";
+  const severity = { alive: status === "member" ? "good" : "busy", suspect: "warning" }[state] ?? "bad";
   return [
     element("span", {}, swatch, name, zone ? element("small", {}, ` ${zone}`) : ""),
-    colored(severity, standing === "member" ? state : `${state}, ${standing}`),
+    colored(severity, status === "member" ? state : `${state}, ${status}`),
     count(partitions),
-    count(holds?.keys),
-    count(holds?.hints),
+    count(usage?.keys),
+    count(usage?.hints),
   ];
 }
 
-function stalenessRow({ bucket, level, verdicts: { fresh, stale, unverified, oldest_ms } }) {
+function stalenessRow({ bucket, consistency, verdicts: { fresh, stale, unverified, oldest_ms } }) {
   const reads = fresh + stale + unverified;
-  return [`${bucket}, ${level}`, count(reads), percent(stale / reads), stale ? duration(oldest_ms) : "–", percent(unverified / reads)];
+  return [`${bucket}, ${consistency}`, count(reads), percent(stale / reads), stale ? duration(oldest_ms) : "–", percent(unverified / reads)];
 }
 
 export function showCluster(status, ring, members) {
   const states = new Map(members.map(({ name, state }) => [name, state]));
-  $("about").textContent = `cluster ${status.cluster ?? "not yet formed"}, epoch ${status.epoch}, reported by ${status.member}`;
+  $("about").textContent = `cluster ${status.cluster ?? "not yet formed"}, epoch ${status.epoch}, reported by ${status.node}`;
   $("rebalance").hidden = !status.moving;
   $("streamed").textContent = `${count(status.moved)} of ${count(status.moving)} partitions streamed`;
   Object.assign($("progress"), { max: status.moving || 1, value: status.moved });

@@ -114,14 +114,14 @@ impl Fixture {
         self.cluster.clients()[node].bucket(bucket_of(kind))
     }
 
-    fn admin(&self) -> &Client {
+    fn operator(&self) -> &Client {
         &self.cluster.clients()[COORDINATOR]
     }
 
     async fn create_bucket(&self, name: &str, kind: BucketKind, n: Option<u8>) {
         let settings =
             BucketSettings { name: name.to_owned(), kind: Some(kind), n, ..BucketSettings::default() };
-        self.admin().create_bucket(settings).await.unwrap();
+        self.operator().admin().create_bucket(settings).await.unwrap();
     }
 
     /// Replaces the value of every key in every bucket.
@@ -170,7 +170,7 @@ impl Fixture {
         self.cluster.crash(node).await.unwrap();
         let is_gone = |state| matches!(state, MemberState::Down | MemberState::Left);
         let is_down = async |fixture: &Self| {
-            let members = fixture.admin().members().await.unwrap();
+            let members = fixture.operator().members().await.unwrap();
             members.iter().all(|member| member.name != node || is_gone(member.state))
         };
         self.wait_for("the crash is noticed", is_down).await;
@@ -183,7 +183,11 @@ impl Fixture {
     async fn wait_for(&self, what: &str, is_true: impl AsyncFn(&Self) -> bool) {
         let deadline = Instant::now() + DEADLINE;
         while !is_true(self).await {
-            assert!(Instant::now() < deadline, "not in time: {what}; {:#?}", self.admin().status().await);
+            assert!(
+                Instant::now() < deadline,
+                "not in time: {what}; {:#?}",
+                self.operator().admin().status().await
+            );
             sleep(Duration::from_millis(250)).await;
         }
     }
@@ -191,10 +195,11 @@ impl Fixture {
     async fn settle(&self) {
         let is_settled = async |fixture: &Self| {
             let is_fully_replicated = fixture
+                .operator()
                 .admin()
                 .status()
                 .await
-                .is_ok_and(|status| status.under_way.is_empty() && status.under_replicated == 0);
+                .is_ok_and(|status| status.in_progress.is_empty() && status.under_replicated == 0);
             is_fully_replicated
                 && fixture.cluster.replicas().unsettled().is_empty()
                 && fixture.cluster.not_seen_alive().is_empty()
@@ -204,13 +209,13 @@ impl Fixture {
 
     /// Returns the number of hints on one node, or on all.
     async fn hints(&self, node: Option<&str>) -> u64 {
-        let members = self.admin().status().await.unwrap().members;
+        let members = self.operator().admin().status().await.unwrap().members;
         let members = members.iter().filter(|member| node.is_none_or(|node| node == member.name));
-        members.filter_map(|member| member.holds).map(|usage| usage.hints).sum()
+        members.filter_map(|member| member.usage).map(|usage| usage.hints).sum()
     }
 
     async fn change_ring(&self, change: AdminChange) {
-        self.admin().change_ring(change).await.unwrap();
+        self.operator().admin().change_ring(change).await.unwrap();
     }
 
     async fn apply(&mut self, operation: NodeOperation) {
@@ -222,8 +227,8 @@ impl Fixture {
                 self.fault(DiskFault::Damage { damage: FileCorruption::Delete, file, distinct: false });
                 self.start(SUBJECT).await;
                 let is_reported = async |fixture: &Self| {
-                    let obstacles = fixture.admin().status().await.unwrap().obstacles;
-                    obstacles.iter().any(|obstacle| obstacle.starts_with("node1 found corrupt data"))
+                    let warnings = fixture.operator().admin().status().await.unwrap().warnings;
+                    warnings.iter().any(|warning| warning.starts_with("node1 found corrupt data"))
                 };
                 self.wait_for("status reports the corruption", is_reported).await;
             }
@@ -257,8 +262,9 @@ impl Fixture {
                 self.stop(SUBJECT).await;
                 self.start(ABSENT).await;
                 let removal = AdminChange { remove: subject(), ..AdminChange::default() };
-                let is_removed =
-                    async |fixture: &Self| fixture.admin().change_ring(removal.clone()).await.is_ok();
+                let is_removed = async |fixture: &Self| {
+                    fixture.operator().admin().change_ring(removal.clone()).await.is_ok()
+                };
                 self.wait_for("the removal is accepted once the absent node votes again", is_removed).await;
                 if matches!(operation, NodeOperation::ReturnAfterRemoval) {
                     self.start(SUBJECT).await;
@@ -299,8 +305,8 @@ impl Fixture {
     }
 
     async fn subject_status(&self) -> Option<NodeStatus> {
-        let members = self.admin().status().await.ok()?.members;
-        members.into_iter().find(|member| member.name == SUBJECT).map(|member| member.standing)
+        let members = self.operator().admin().status().await.ok()?.members;
+        members.into_iter().find(|member| member.name == SUBJECT).map(|member| member.status)
     }
 
     async fn back_up(&self) -> Vec<u8> {
@@ -320,7 +326,7 @@ impl Fixture {
     async fn replica_counts(&self) -> BTreeMap<(String, Bytes), usize> {
         let mut counts = BTreeMap::new();
         for (node, _) in self.cluster.replicas().nodes().into_iter().filter(|(_, is_running)| *is_running) {
-            let page = self.cluster.clients()[&node].dump(None).await.unwrap();
+            let page = self.cluster.clients()[&node].admin().dump(None).await.unwrap();
             for entry in page.entries.into_iter().filter(|entry| entry.hint_for.is_none()) {
                 let new = if entry.bucket == bucket_of(BucketKind::Typed) { "string new" } else { "new" };
                 let is_new =
@@ -339,7 +345,7 @@ impl Fixture {
                     operation,
                     NodeOperation::Salvage(_) | NodeOperation::Rollback | NodeOperation::Removal
                 ) {
-                    self.cluster.clients()[ABSENT].repair().await.unwrap();
+                    self.cluster.clients()[ABSENT].admin().repair().await.unwrap();
                 }
                 let is_replicated =
                     async |fixture: &Self| fixture.replica_counts().await.into_values().eq([3; 3 * KEYS]);
@@ -361,7 +367,7 @@ impl Fixture {
                 self.settle().await;
             }
             StoredState::Configuration => {
-                let status = self.admin().status().await.unwrap();
+                let status = self.operator().admin().status().await.unwrap();
                 let voters: Vec<_> =
                     status.members.into_iter().filter(|it| it.is_voter).map(|it| it.name).collect();
                 let others = voters.iter().filter(|name| ![SUBJECT, COORDINATOR].contains(&name.as_str()));
@@ -374,7 +380,7 @@ impl Fixture {
                     self.start(node).await;
                 }
                 self.settle().await;
-                assert_eq!(self.admin().buckets().await.unwrap().len(), BucketKind::ALL.len() + 1);
+                assert_eq!(self.operator().admin().buckets().await.unwrap().len(), BucketKind::ALL.len() + 1);
             }
             StoredState::Index => {
                 for kind in BucketKind::ALL {
@@ -471,13 +477,13 @@ fn removed_node_with_last_register_replica_is_not_reported_deletable() {
         }
         fixture.stop(SUBJECT).await;
         let removal = AdminChange { remove: vec![SUBJECT.to_owned()], ..AdminChange::default() };
-        assert!(fixture.admin().change_ring(removal.clone()).await.is_err());
+        assert!(fixture.operator().admin().change_ring(removal.clone()).await.is_err());
         fixture.change_ring(AdminChange { data_is_lost: true, ..removal }).await;
         fixture.start(SUBJECT).await;
         fixture.cluster.wait_until(Instant::now() + DEADLINE).await.unwrap();
         assert!(!fixture.cluster.is_decommissioned(SUBJECT));
 
-        fixture.admin().salvage_registers(false).await.unwrap();
+        fixture.operator().admin().salvage_registers(false).await.unwrap();
         fixture
             .wait_for("the loss is accepted", async |fixture| fixture.cluster.is_decommissioned(SUBJECT))
             .await;
@@ -514,7 +520,7 @@ fn rolled_back_voter_takes_new_storage_id_without_registers() {
         fixture.fault(DiskFault::Snapshot);
         fixture.create_bucket("voted-on", BucketKind::Lww, None).await;
         fixture.cluster.wait_until(Instant::now() + Duration::from_secs(3)).await.unwrap();
-        let epoch = async |fixture: &Fixture| fixture.admin().status().await.unwrap().epoch;
+        let epoch = async |fixture: &Fixture| fixture.operator().admin().status().await.unwrap().epoch;
         let before = epoch(&fixture).await;
         fixture.stop(SUBJECT).await;
         fixture.start(SUBJECT).await;

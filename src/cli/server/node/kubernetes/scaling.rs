@@ -134,17 +134,17 @@ impl StatefulPod {
     /// removal that could lose writes that a quorum acknowledged.
     async fn remove_vanished_members(&self, node: &Client) -> Result<(), ScalingError> {
         let wanted = self.wanted_ordinals().await?;
-        if self.ordinal != wanted.start || node.ready().await.is_err() {
+        if self.ordinal != wanted.start || node.admin().ready().await.is_err() {
             return Ok(());
         }
         let n = highest_replication_factor(node).await?;
         let mut remove = Vec::new();
-        for member in node.status().await?.members {
+        for member in node.admin().status().await?.members {
             let termination =
                 ordinal_in(&self.set, &member.name).map(|ordinal| Termination::of(ordinal, &wanted, n));
             if termination == Some(Termination::ScaleDown)
-                && member.standing != NodeStatus::Waiting
-                && member.holds.is_none()
+                && member.status != NodeStatus::Waiting
+                && member.usage.is_none()
                 && !self.pod_exists(&member.name).await?
             {
                 remove.push(member.name);
@@ -152,7 +152,7 @@ impl StatefulPod {
         }
         if !remove.is_empty() {
             let members = remove.join(", ");
-            node.change_ring(RingChange { remove, ..RingChange::default() }).await?;
+            node.admin().change_ring(RingChange { remove, ..RingChange::default() }).await?;
             tracing::warn!(%members, "removed members from the cluster, because a scale-down deleted \
                 their pods before they were decommissioned");
         }
@@ -201,9 +201,9 @@ impl StatefulPod {
             Ok(wanted) if wanted.is_empty() => return Ok(DrainState::Done),
             wanted => wanted?,
         };
-        let status = node.status().await?;
-        let own = status.members.iter().find(|member| member.name == status.member);
-        let is_leaving = match own.map(|member| member.standing) {
+        let status = node.admin().status().await?;
+        let own = status.members.iter().find(|member| member.name == status.node);
+        let is_leaving = match own.map(|member| member.status) {
             Some(NodeStatus::Leaving | NodeStatus::Gone) => true,
             Some(NodeStatus::Joining | NodeStatus::Member) => false,
             Some(NodeStatus::Waiting | NodeStatus::Foreign) | None => return Ok(DrainState::Done),
@@ -213,7 +213,9 @@ impl StatefulPod {
             Termination::Restart => Ok(restart_state(&status)),
             Termination::ScaleDown if is_leaving => Ok(DrainState::Decommissioning),
             Termination::ScaleDown => {
-                node.change_ring(RingChange { leave: vec![status.member], ..RingChange::default() }).await?;
+                node.admin()
+                    .change_ring(RingChange { leave: vec![status.node], ..RingChange::default() })
+                    .await?;
                 Ok(DrainState::Decommissioning)
             }
             Termination::Suspension => {
@@ -254,7 +256,7 @@ impl Drop for ScalingTask {
 
 /// A restart waits until the node is safe to stop, unless the cluster is so small that it never will be.
 fn restart_state(status: &ClusterStatus) -> DrainState {
-    let may_improve = !status.under_way.is_empty() || status.members.iter().any(|it| it.holds.is_none());
+    let may_improve = !status.in_progress.is_empty() || status.members.iter().any(|it| it.usage.is_none());
     if may_improve && !status.unsafe_to_stop.is_empty() {
         DrainState::Blocked(status.unsafe_to_stop.join("; "))
     } else {
@@ -263,7 +265,7 @@ fn restart_state(status: &ClusterStatus) -> DrainState {
 }
 
 async fn highest_replication_factor(node: &Client) -> Result<u8, RequestError> {
-    Ok(node.buckets().await?.iter().filter_map(|bucket| bucket.n).max().unwrap_or(1))
+    Ok(node.admin().buckets().await?.iter().filter_map(|bucket| bucket.n).max().unwrap_or(1))
 }
 
 /// Returns the ordinal of `pod`, if the StatefulSet `set` could have a pod of that name.

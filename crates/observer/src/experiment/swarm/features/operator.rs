@@ -17,7 +17,7 @@ pub(super) async fn recreate_bucket(case: &mut Case<'_>) -> CaseResult {
         kind: Some(case.pick(&MERGING_KINDS)),
         ..BucketSettings::default()
     };
-    let create = async |client: Client| client.create_bucket(settings.clone()).await;
+    let create = async |client: Client| client.admin().create_bucket(settings.clone()).await;
     if case.send("create the bucket", create).await.is_err() {
         return Ok(());
     }
@@ -25,7 +25,10 @@ pub(super) async fn recreate_bucket(case: &mut Case<'_>) -> CaseResult {
     let old =
         case.write(&bucket, "put the old key", async |client| client.put(bucket.clone(), "old").await).await;
     case.pause(PAUSE).await;
-    if case.send("delete the bucket", async |client| client.delete_bucket(&bucket).await).await.is_err()
+    if case
+        .send("delete the bucket", async |client| client.admin().delete_bucket(&bucket).await)
+        .await
+        .is_err()
         || case.send("create the bucket again", create).await.is_err()
     {
         return Ok(());
@@ -50,20 +53,22 @@ pub(super) async fn recreate_bucket(case: &mut Case<'_>) -> CaseResult {
 pub(super) async fn revoke(case: &mut Case<'_>) -> CaseResult {
     let name = case.name.clone();
     let create = async |client: Client| {
-        client.set_role(&name, vec!["monitor".parse().expect("the grant is valid")]).await?;
+        client.admin().set_role(&name, vec!["monitor".parse().expect("the grant is valid")]).await?;
         let settings =
             CredentialSettings { name: name.clone(), roles: [name.clone()].into(), lifetime: None };
-        client.create_credential(settings, CredentialKind::Certificate).await
+        client.admin().create_credential(settings, CredentialKind::Certificate).await
     };
     if case.send("create the credential", create).await.is_err() {
         return Ok(());
     }
     case.pause(PAUSE).await;
-    let Ok(report) = case.send("revoke", async |client| client.revoke_credential(&name).await).await else {
+    let Ok(report) = case.send("revoke", async |client| client.admin().revoke_credential(&name).await).await
+    else {
         return Ok(());
     };
     let is_accepted = async |client: Client| {
-        let policy = client.poll_access_policy(None).await?.map(|polled| polled.policy).unwrap_or_default();
+        let policy =
+            client.admin().poll_access_policy(None).await?.map(|polled| polled.policy).unwrap_or_default();
         let credential = policy.credentials(0).find(|credential| credential.name == name);
         Ok::<_, RequestError>(
             credential.is_some_and(|credential| credential.status == CredentialStatus::Active),
@@ -97,7 +102,8 @@ pub(super) async fn back_up_and_restore(case: &mut Case<'_>) -> CaseResult {
     let mut collection = Collection::new(case, kind);
     collection.add_several(case, 3).await;
     let mut file = Vec::new();
-    let backup = case.send("back up", async |client| client.backup_cluster(&mut file, |_| ()).await).await;
+    let backup =
+        case.send("back up", async |client| client.admin().backup_cluster(&mut file, |_| ()).await).await;
     if !backup.is_ok_and(|manifest| manifest.is_complete()) {
         return Ok(());
     }
@@ -105,7 +111,7 @@ pub(super) async fn back_up_and_restore(case: &mut Case<'_>) -> CaseResult {
     let mut resume = None;
     let mut restore = async |client: Client| {
         let options = RestoreOptions { only: Some((collection.bucket().to_owned(), target.clone())), resume };
-        let plan = client.plan_restore(ClusterBackupReader::new(&file[..])?, options).await?;
+        let plan = client.admin().plan_restore(ClusterBackupReader::new(&file[..])?, options).await?;
         resume = Some(plan.id());
         plan.run(|_| ()).await
     };
@@ -125,17 +131,17 @@ pub(super) async fn administer(case: &mut Case<'_>) -> CaseResult {
     };
     let requests = async |client: Client| {
         let results = [
-            client.status().await.err(),
+            client.admin().status().await.err(),
             client.members().await.err(),
             client.ring().await.err(),
             client.locate("key").await.err(),
             client.metrics().await.err(),
-            client.dump(None).await.err(),
-            client.anti_entropy(None).await.err(),
-            client.buckets().await.err(),
-            client.set_bucket(bucket.clone()).await.err(),
-            client.repair().await.err(),
-            client.ready().await.err(),
+            client.admin().dump(None).await.err(),
+            client.admin().anti_entropy(None).await.err(),
+            client.admin().buckets().await.err(),
+            client.admin().set_bucket(bucket.clone()).await.err(),
+            client.admin().repair().await.err(),
+            client.admin().ready().await.err(),
         ];
         results.into_iter().flatten().max_by_key(is_malformed).map_or(Ok(()), Err)
     };
