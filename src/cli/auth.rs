@@ -7,7 +7,6 @@ pub(crate) mod secret;
 
 use chinwag_client::auth::{AccessPolicy, PolicyChangeReport};
 use chinwag_client::{Client, RequestError};
-use serde_json::json;
 
 use crate::cli::connection::{ConnectionArgs, OutputArgs};
 use crate::cli::failure::{CliError, Exit};
@@ -67,7 +66,7 @@ impl PolicyArgs {
         let report = self.with_client(request).await?.map_err(admin_failed)?;
         warn_if_unconfirmed(&report);
         if self.output.json {
-            output::print_json(&json!(report))?;
+            output::print_json(&report)?;
         } else {
             output::print(&format!("{summary}\n"))?;
         }

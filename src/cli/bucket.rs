@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_client::{Client, RequestError};
+use chinwag_gateway::documents::BucketList;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use serde_json::{Value as Json, json};
 
 use crate::cli::connection::{ConnectionArgs, OutputArgs};
 use crate::cli::failure::{CliError, Diagnostic, Exit};
@@ -187,9 +187,9 @@ impl BucketRequestArgs {
         let client = self.connection.client()?;
         let buckets = request(&client).await;
         client.close().await;
-        let buckets: Vec<Json> = buckets.map_err(admin_failed)?.iter().map(to_json).collect();
+        let buckets = buckets.map_err(admin_failed)?;
         if self.output.json {
-            output::print_json(&json!({ "buckets": buckets }))?;
+            output::print_json(&BucketList::from(buckets))?;
         } else {
             output::print(&render(&buckets))?;
         }
@@ -197,20 +197,7 @@ impl BucketRequestArgs {
     }
 }
 
-fn to_json(settings: &BucketSettings) -> Json {
-    json!({
-        "name": settings.name,
-        "kind": settings.kind,
-        "n": settings.n,
-        "ttl": settings.ttl.map(|ttl| humantime::format_duration(ttl).to_string()),
-        "value_bytes_max": settings.value_bytes_max,
-        "siblings_max": settings.siblings_max,
-        "db": settings.db,
-        "loose_conditions": settings.loose_conditions.unwrap_or(false),
-    })
-}
-
-fn render(buckets: &[Json]) -> String {
+fn render(buckets: &[BucketSettings]) -> String {
     use Align::{Left, Right};
     let mut headings = vec![
         ("name", Left),
@@ -220,15 +207,25 @@ fn render(buckets: &[Json]) -> String {
         ("value-bytes-max", Right),
         ("siblings-max", Right),
     ];
-    if buckets.iter().any(|bucket| bucket["db"].is_number() || bucket["loose_conditions"] == true) {
+    if buckets.iter().any(|bucket| bucket.db.is_some() || bucket.loose_conditions == Some(true)) {
         headings.extend([("db", Right), ("loose-conditions", Left)]);
     }
-    let cell = |value: &Json| match value {
-        Json::Null => "-".to_owned(),
-        Json::String(text) => text.clone(),
-        number => number.to_string(),
+    let row = |bucket: &BucketSettings| {
+        let cells = [
+            bucket.name.clone(),
+            or_dash(bucket.kind),
+            or_dash(bucket.n),
+            or_dash(bucket.ttl.map(humantime::format_duration)),
+            or_dash(bucket.value_bytes_max),
+            or_dash(bucket.siblings_max),
+            or_dash(bucket.db),
+            bucket.loose_conditions.unwrap_or(false).to_string(),
+        ];
+        cells[..headings.len()].to_vec()
     };
-    let row =
-        |bucket: &Json| headings.iter().map(|(name, _)| cell(&bucket[name.replace('-', "_")])).collect();
     table(&headings, &buckets.iter().map(row).collect::<Vec<_>>())
+}
+
+fn or_dash(setting: Option<impl ToString>) -> String {
+    setting.map_or_else(|| "-".to_owned(), |setting| setting.to_string())
 }

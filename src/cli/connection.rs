@@ -74,7 +74,7 @@ impl BucketArgs {
 pub(crate) struct OutputArgs {
     /// Print JSON
     ///
-    /// Binary data is base64-encoded, in fields whose names end in `_base64`.
+    /// Data that is not UTF-8 is printed as an object with the field `base64`.
     #[arg(long, help_heading = None)]
     pub(crate) json: bool,
 }

@@ -1,6 +1,7 @@
 //! Output helpers: results go to standard output, and diagnostics to standard error.
 
 pub(crate) mod progress;
+pub(crate) mod stored_key;
 pub(crate) mod table;
 pub(crate) mod text;
 
@@ -9,7 +10,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use serde_json::Value;
+use serde::Serialize;
 use tempfile::NamedTempFile;
 
 use crate::cli::failure::{CliError, Diagnostic};
@@ -55,8 +56,13 @@ fn write(bytes: &[u8]) -> io::Result<()> {
 }
 
 /// Prints one JSON document, followed by a newline.
-pub(crate) fn print_json(document: &Value) -> Result<(), CliError> {
-    print(&format!("{document}\n"))
+pub(crate) fn print_json(document: &impl Serialize) -> Result<(), CliError> {
+    print(&json_line(document))
+}
+
+/// Formats a document as one line of JSON, including the newline.
+pub(crate) fn json_line(document: &impl Serialize) -> String {
+    serde_json::to_string(document).expect("every map in a document has string keys") + "\n"
 }
 
 /// Creates a temporary file in the directory of `path`, to be renamed to `path` once it is complete.

@@ -130,7 +130,7 @@ async fn after_all_nodes_are_restored_no_version_or_fencing_token_is_issued_agai
 
     assert!(token(&cluster).await > issued[1]);
     let read = cluster.run("b", &["get", "register", "--bucket", "locks", "--json"]).await.json();
-    assert!(read["value"] == "first" && read["version"].as_u64() > Some(2), "{read}");
+    assert!(read["siblings"][0]["value"] == "first" && read["version"].as_u64() > Some(2), "{read}");
     cluster.run("c", &["put", "register", "third", "--bucket", "locks"]).await.text();
     let stale = cluster
         .run("a", &["register", "cas", "register", "x", "--if-version", "2", "--bucket", "locks"])

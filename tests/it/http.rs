@@ -122,6 +122,24 @@ pub(crate) async fn run_console_blocks(page: &str, cluster: &TestCluster, proxy:
 }
 
 #[tokio::test]
+async fn the_command_line_and_the_http_api_return_the_same_documents() {
+    let cluster = single_node_with_http(&[]).await;
+    cluster.run("a", &["bucket", "set", "lww", "--ttl", "1h"]).await.text();
+    for value in [&b"tea"[..], b"\xff"] {
+        cluster.client(&["a"]).put("cart", value).await.unwrap();
+    }
+    for ([command, argument], path) in [
+        (["get", "cart"], "buckets/default/keys/cart"),
+        (["bucket", "list"], "buckets"),
+        (["cluster", "ring"], "ring"),
+        (["cluster", "members"], "members"),
+    ] {
+        let served = curl(&format!("{}/v1/{path}", cluster.url("a")), &[]).await.json();
+        assert_eq!(cluster.run("a", &[command, argument, "--json"]).await.json(), served, "{path}");
+    }
+}
+
+#[tokio::test]
 async fn standalone_gateway_serves_binary_keys_over_tls_with_a_token() {
     let cluster = single_node_with_http(&[]).await;
     let [chain, key] = write_certificate(&cluster, 2099);
@@ -160,7 +178,7 @@ async fn standalone_gateway_serves_binary_keys_over_tls_with_a_token() {
     assert_eq!(request(&["-X", "PUT", "-d", ""]).await.text(), "");
     let siblings =
         request(&["-H", "Accept: multipart/mixed;q=0.5, application/json"]).await.json()["siblings"].take();
-    assert_eq!((&siblings[0]["value_base64"], &siblings[1]["value"]), (&json!("/g=="), &json!("")));
+    assert_eq!((&siblings[0]["value"]["base64"], &siblings[1]["value"]), (&json!("/g=="), &json!("")));
     let parts = request(&["-H", "Accept: multipart/mixed", "-w", "%{content_type}"]).await.stdout;
     let parts = String::from_utf8_lossy(&parts);
     let boundary = parts.rsplit_once("boundary=").unwrap().1;

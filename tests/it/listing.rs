@@ -134,7 +134,8 @@ async fn event_stream_and_watch_command_resume_from_a_cursor() {
     };
     let (_, cursor) = Process::spawn_until_output(&mut events("A: a"), "id: ").await;
     cluster.client(&["a"]).bucket("lww").put("k", "v").await.unwrap();
-    let change_event = r#"data: {"reset":false,"listing":false,"entries":[{"key":"k","values":["v"]}]"#;
+    let change_event =
+        r#"data: {"reset":false,"listing":false,"entries":[{"key":"k","siblings":[{"value":"v"}]}]"#;
     for expected_text in [change_event, r#""entries":[]"#] {
         Process::spawn_until_output(&mut events(&format!("Last-Event-ID: {cursor}")), expected_text).await;
     }

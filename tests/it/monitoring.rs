@@ -138,7 +138,7 @@ async fn bench_measures_gets_and_puts_and_stops_on_time_or_on_sigint() {
     let report = cluster.run("b", &all).await.json();
     for kind in ["get", "put"] {
         let of_kind = &report[kind];
-        assert!(of_kind["answered"].as_u64() > Some(0) && of_kind["failed"] == 0, "{report}");
+        assert!(of_kind["succeeded"].as_u64() > Some(0) && of_kind["failed"] == 0, "{report}");
         assert!(
             of_kind["max_ms"].as_f64() > Some(0.0)
                 && of_kind["max_ms"].as_f64() >= of_kind["p99_ms"].as_f64()
@@ -147,14 +147,18 @@ async fn bench_measures_gets_and_puts_and_stops_on_time_or_on_sigint() {
     let few = [&all[..], &["--rate", "20", "--reads", "100"]].concat();
     let report = cluster.run("b", &few).await.json();
     // The count is the number of requests that were scheduled within the duration, however long they took.
-    assert_eq!((&report["get"]["answered"], &report["put"]["answered"]), (&6.into(), &0.into()), "{report}");
+    assert_eq!(
+        (&report["get"]["succeeded"], &report["put"]["succeeded"]),
+        (&6.into(), &0.into()),
+        "{report}"
+    );
     assert!(report["get"]["p50_ms"].as_f64() > Some(0.0), "{report}");
     assert!(report["get"]["p99_ms"].is_null() && report["put"]["max_ms"].is_null(), "{report}");
     // More concurrent puts than a key may have siblings, and no get that would merge them.
     let crowded =
         "cluster bench --json --records 1 --read-percent 0 --clients 150 --rate 500000 --duration 1ms";
     let report = cluster.run("b", &Vec::from_iter(crowded.split(' '))).await.json();
-    assert_eq!((&report["put"]["answered"], &report["put"]["failed"]), (&500.into(), &0.into()), "{report}");
+    assert_eq!((&report["put"]["succeeded"], &report["put"]["failed"]), (&500.into(), &0.into()), "{report}");
     wait_until("all keys are there, and no others", async || {
         let keys = cluster.dump("a").await.len();
         satisfied(keys == 50, keys)

@@ -47,7 +47,7 @@ async fn register_stays_consistent_across_crash_restart_and_join() {
 
     assert_eq!(
         run_in_register_bucket(&cluster, "a", "get leader --json").await.json(),
-        json!({"key": "leader", "value": "kim", "version": 6, "siblings": [{"value": "kim"}]})
+        json!({"key": "leader", "version": 6, "siblings": [{"value": "kim"}]})
     );
     assert_eq!(run_in_register_bucket(&cluster, "a", "get leader --raw").await.text(), "kim");
     run_in_register_bucket(&cluster, "a", "put leader x --context YQ")

@@ -26,7 +26,7 @@ async fn documented_commands_run_as_written() {
     }
 
     let cart = run(&cluster, "get cart --bucket shop --json").await.json();
-    assert_eq!(cart["fields"], json!([{ "name": "tea", "value": "3" }]));
+    assert_eq!(cart["fields"], json!({ "tea": "3" }));
     assert!(cart["ttl_ms"].is_u64(), "{cart}");
     let mut watch = chinwag();
     watch.args(["watch", "cart", "--bucket", "shop", "--connect", &cluster.address("a").to_string()]);

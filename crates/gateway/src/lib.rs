@@ -3,8 +3,9 @@
 //!
 //! `server` accepts connections. `http` serves the HTTP API and the dashboard, and `resp` serves the Redis
 //! protocol. The two do not use each other. `shared` has their certificate, authentication, limits and metrics.
+//! [`documents`] defines the JSON that the HTTP API shares with the command line.
 
-mod documents;
+pub mod documents;
 mod http;
 mod resp;
 mod server;

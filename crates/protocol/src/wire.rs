@@ -414,7 +414,6 @@ impl fmt::Display for MemberChangeKind {
 
 /// The placement of a bucket's partitions, as known to the responding node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RingInfo {
     /// The partitioner: `md5` or `byte-ordered`.
     pub partitioner: String,

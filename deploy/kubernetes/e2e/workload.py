@@ -91,7 +91,8 @@ class Workload(threading.Thread):
                 "POST", f"{BUCKET}/batch/get?consistency=all", json.dumps(batch), JSON
             )
             for key, result in zip(batch, json.loads(body), strict=True):
-                values = result.get("values")
+                assert "error" not in result, f"{key}: {result}"
+                values = [sibling["value"] for sibling in result["siblings"]]
                 was_deleted_since = values == [] and key not in self.contexts
                 assert values == expected[key] or was_deleted_since, (
                     f"{key}: expected {expected[key]}: {result}"

@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use chinwag_client::RequestError;
 use chinwag_client::auth::{AccessToken, CredentialInfo, CredentialKind, CredentialSettings};
+use chinwag_gateway::documents::{CreatedCredential, CredentialList};
 use chinwag_node::WallClock;
 use chinwag_node::runtime::SystemClock;
 use serde_json::{Value as Json, json};
@@ -126,9 +127,7 @@ impl CreateCommand {
         warn_if_unconfirmed(&report);
         let token = token.as_ref().map(AccessToken::expose);
         if policy.output.json {
-            return output::print_json(
-                &json!({ "token": token, "unconfirmed_nodes": report.unconfirmed_nodes }),
-            );
+            return output::print_json(&CreatedCredential { token, report });
         }
         output::print_stderr(&format!("created credential {name}"));
         token.map_or(Ok(()), |token| output::print(&format!("{token}\n")))
@@ -139,7 +138,7 @@ async fn list(policy: &PolicyArgs) -> Result<(), CliError> {
     let now_ms = SystemClock.now().as_millis().try_into().unwrap_or(u64::MAX);
     let credentials: Vec<_> = policy.read().await?.credentials(now_ms).collect();
     if policy.output.json {
-        return output::print_json(&json!({ "credentials": credentials }));
+        return output::print_json(&CredentialList { credentials });
     }
     let word = |value: Json| value.as_str().unwrap_or_default().to_owned();
     let row = |credential: CredentialInfo| {

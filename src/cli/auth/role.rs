@@ -1,7 +1,7 @@
 //! `chinwag auth role`: the named sets of grants that credentials have.
 
 use chinwag_client::auth::{Grant, RoleInfo};
-use serde_json::json;
+use chinwag_gateway::documents::RoleList;
 
 use super::PolicyArgs;
 use crate::cli::failure::{CliError, Exit};
@@ -78,7 +78,7 @@ impl RoleCommand {
 async fn list(policy: &PolicyArgs) -> Result<(), CliError> {
     let roles: Vec<_> = policy.read().await?.roles().collect();
     if policy.output.json {
-        return output::print_json(&json!({ "roles": roles }));
+        return output::print_json(&RoleList { roles });
     }
     let row = |role: RoleInfo| {
         let grants: Vec<_> = role.grants.iter().map(Grant::to_string).collect();

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use chinwag_client::wire::AntiEntropyStatus;
-use serde_json::{Value as Json, json};
 
 use crate::cli::connection::{ConnectionArgs, OutputArgs};
 use crate::cli::failure::{CliError, Exit};
@@ -54,7 +53,7 @@ impl AntiEntropyCommand {
         client.close().await;
         let pairs = response.map_err(read_failed)?;
         if command.output.json {
-            output::print_json(&Json::Array(pairs.iter().map(to_json).collect()))?;
+            output::print_json(&pairs)?;
         } else if command.all || command.partition.is_some() {
             output::print(&render_pairs(&pairs))?;
         } else {
@@ -137,23 +136,10 @@ fn format_age(millis: Option<u64>) -> String {
     millis.map_or_else(|| "never".to_owned(), |millis| format!("{:?}", rounded(millis)))
 }
 
-fn to_json(pair: &AntiEntropyStatus) -> Json {
-    json!({
-        "partition": pair.partition,
-        "n": pair.n,
-        "peer": pair.peer,
-        "compared_ago_ms": pair.compared_ago_ms,
-        "in_sync_ago_ms": pair.in_sync_ago_ms,
-        "exchanges": pair.exchanges,
-        "round_trips": pair.round_trips,
-        "bytes": pair.bytes,
-        "keys_sent": pair.keys_sent,
-        "keys_received": pair.keys_received,
-    })
-}
-
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value as Json, json};
+
     use super::*;
 
     fn pair(partition: u16, in_sync_ago_ms: Option<u64>) -> AntiEntropyStatus {
@@ -188,6 +174,6 @@ mod tests {
             "partition  n  peer  last compared  last in sync  exchanges  round trips  bytes  keys sent  keys received\n        \
              7  3  b              1.2s         never          2            5   1500          3              1\n"
         );
-        assert_eq!(to_json(&pair(7, None))["in_sync_ago_ms"], Json::Null);
+        assert_eq!(json!(pair(7, None))["in_sync_ago_ms"], Json::Null);
     }
 }

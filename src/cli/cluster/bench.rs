@@ -12,7 +12,8 @@ use chinwag_load::{
     Arrivals, KeyChoice, Load, LoadGenerator, LoadSession, LoadStats, OperationStats, ValueContents,
 };
 use parking_lot::Mutex;
-use serde_json::{Value as Json, json};
+use serde::Serialize;
+use serde_json::json;
 use tokio::time::{Instant, interval};
 
 use crate::cli::connection::{BucketArgs, ConnectionArgs, ConsistencyArgs, OutputArgs};
@@ -139,8 +140,8 @@ impl BenchCommand {
         if self.output.json {
             output::print_json(&json!({
                 "seconds": stats.elapsed.as_secs_f64(),
-                "get": to_json(&stats.gets, stats.elapsed),
-                "put": to_json(&stats.puts, stats.elapsed),
+                "get": BenchDocument::new(&stats.gets, stats.elapsed),
+                "put": BenchDocument::new(&stats.puts, stats.elapsed),
             }))?;
         } else {
             output::print(&render(&stats))?;
@@ -275,16 +276,30 @@ fn latency_ms(stats: &OperationStats, quantile: f64) -> Option<f64> {
     supports_quantile(stats.succeeded(), quantile).then(|| stats.latency_ms_at(quantile))
 }
 
-fn to_json(stats: &OperationStats, elapsed: Duration) -> Json {
-    json!({
-        "answered": stats.succeeded(),
-        "failed": stats.failed(),
-        "per_second": stats.per_second(elapsed),
-        "p50_ms": latency_ms(stats, 0.5),
-        "p99_ms": latency_ms(stats, 0.99),
-        "p999_ms": latency_ms(stats, 0.999),
-        "max_ms": latency_ms(stats, 1.0),
-    })
+/// The JSON output for one type of request.
+#[derive(Serialize)]
+struct BenchDocument {
+    succeeded: u64,
+    failed: u64,
+    per_second: f64,
+    p50_ms: Option<f64>,
+    p99_ms: Option<f64>,
+    p999_ms: Option<f64>,
+    max_ms: Option<f64>,
+}
+
+impl BenchDocument {
+    fn new(stats: &OperationStats, elapsed: Duration) -> Self {
+        Self {
+            succeeded: stats.succeeded(),
+            failed: stats.failed(),
+            per_second: stats.per_second(elapsed),
+            p50_ms: latency_ms(stats, 0.5),
+            p99_ms: latency_ms(stats, 0.99),
+            p999_ms: latency_ms(stats, 0.999),
+            max_ms: latency_ms(stats, 1.0),
+        }
+    }
 }
 
 fn render(stats: &LoadStats) -> String {

@@ -5,7 +5,6 @@ use bytesize::ByteSize;
 use chinwag_client::Client;
 use chinwag_client::admin::{ClusterStatus, MemberMove, RebalancePlan, RingChange};
 use chinwag_client::wire::MemberState;
-use serde_json::json;
 
 use super::status;
 use crate::cli::connection::{ConnectionArgs, OutputArgs};
@@ -176,7 +175,7 @@ impl RingChangeArgs {
             .await
             .map_err(admin_failed)?;
         if self.output.json {
-            output::print_json(&json!(plan))?;
+            output::print_json(&plan)?;
         } else {
             output::print(&render(&plan))?;
         }

@@ -4,12 +4,12 @@ use std::io::{self, BufWriter, Write};
 
 use chinwag_client::wire::{DumpEntry, WireDot};
 use chinwag_client::{Client, RequestError};
-use serde_json::{Map, Value as Json, json};
 
 use crate::cli::connection::{ConnectionArgs, OutputArgs};
 use crate::cli::failure::{CliError, Exit};
-use crate::cli::output::StdoutError;
+use crate::cli::output::stored_key::{StoredKeyDocument, VersionDocument};
 use crate::cli::output::text::{self, readable};
+use crate::cli::output::{StdoutError, json_line};
 use crate::cli::request::read_failed;
 
 /// Print all data stored on one node
@@ -46,8 +46,8 @@ async fn print_all(client: &Client, as_json: bool) -> Result<(), CliError> {
         if !as_json && after.is_none() {
             out.write_all(HEADINGS.as_bytes()).map_err(StdoutError)?;
         }
-        for entry in &page.entries {
-            let text = if as_json { format!("{}\n", to_json(entry)) } else { render(entry) };
+        for entry in page.entries {
+            let text = if as_json { json_line(&StoredKeyDocument::from(entry)) } else { render(&entry) };
             out.write_all(text.as_bytes()).map_err(StdoutError)?;
         }
         out.flush().map_err(StdoutError)?;
@@ -86,30 +86,21 @@ fn render(entry: &DumpEntry) -> String {
     out
 }
 
-fn to_json(entry: &DumpEntry) -> Json {
-    let version = |(dot, value): &(WireDot, Option<bytes::Bytes>)| {
-        let mut object = Map::new();
-        match value {
-            Some(value) => text::insert_bytes(&mut object, "value", value),
-            None => {
-                object.insert("deleted".to_owned(), json!(true));
-            }
-        }
-        object.insert("dot".to_owned(), json!(text::dot(*dot)));
-        Json::Object(object)
-    };
-    let mut object = text::object_with_key(&entry.key);
-    object.insert("bucket".to_owned(), json!(entry.bucket));
-    object.insert("partition".to_owned(), json!(entry.partition));
-    object.insert("versions".to_owned(), entry.versions.iter().map(version).collect());
-    if let Some(node) = &entry.hint_for {
-        object.insert("hint_for".to_owned(), json!(node));
+impl From<DumpEntry> for StoredKeyDocument {
+    fn from(DumpEntry { bucket, key, partition, hint_for, versions }: DumpEntry) -> Self {
+        let version = |(dot, value): (WireDot, Option<bytes::Bytes>)| match value {
+            Some(value) => VersionDocument::Value { dot: text::dot(dot), value: value.into() },
+            None => VersionDocument::Tombstone { dot: text::dot(dot), deleted: true },
+        };
+        let versions = versions.into_iter().map(version).collect();
+        Self { bucket, key: key.into(), partition: Some(partition), hint_for, versions }
     }
-    Json::Object(object)
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     fn entry(hint_for: Option<&str>) -> DumpEntry {
@@ -138,7 +129,7 @@ mod tests {
             "key": "cart", "bucket": "default", "partition": 63,
             "versions": [{"value": "2 x tea", "dot": "00000000000000ab:7"}, {"deleted": true, "dot": "00000000000000cd:1"}],
         });
-        assert_eq!(to_json(&entry(None)), expected);
-        assert_eq!(to_json(&entry(Some("d")))["hint_for"], "d");
+        assert_eq!(json!(StoredKeyDocument::from(entry(None))), expected);
+        assert_eq!(json!(StoredKeyDocument::from(entry(Some("d"))))["hint_for"], "d");
     }
 }

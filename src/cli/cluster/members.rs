@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use chinwag_client::wire::{MemberChange, MemberInfo, WatchCursor, WatchResponse, WatchUpdate};
 use chinwag_client::{Client, DialError, RequestError};
+use chinwag_gateway::documents::MemberList;
 use serde_json::{Value as Json, json};
 use tokio::time::sleep;
 
@@ -60,7 +61,7 @@ impl MembersCommand {
         client.close().await;
         let members = response.map_err(read_failed)?;
         if self.output.json {
-            output::print_json(&to_json(&members))?;
+            output::print_json(&MemberList { members })?;
         } else {
             output::print(&render(&members))?;
         }
@@ -105,7 +106,9 @@ async fn watch_changes(client: &Client, as_json: bool) -> Result<(), CliError> {
 /// Formats a membership update for printing.
 fn render_update(update: &WatchUpdate, as_json: bool) -> String {
     match update {
-        WatchUpdate::Snapshot(members) if as_json => format!("{}\n", to_json(members)),
+        WatchUpdate::Snapshot(members) if as_json => {
+            output::json_line(&MemberList { members: members.clone() })
+        }
         WatchUpdate::Snapshot(members) => render(members),
         WatchUpdate::Changes(changes) => changes
             .iter()
@@ -168,20 +171,6 @@ pub(crate) fn render(members: &[MemberInfo]) -> String {
     out
 }
 
-fn to_json(members: &[MemberInfo]) -> Json {
-    let object = |member: &MemberInfo| {
-        json!({
-            "name": member.name,
-            "address": member.address.to_string(),
-            "state": member.state.to_string(),
-            "incarnation": member.incarnation,
-            "generation": member.generation,
-            "rejects_writes": member.rejects_writes,
-        })
-    };
-    json!({ "members": members.iter().map(object).collect::<Vec<_>>() })
-}
-
 #[cfg(test)]
 mod tests {
     use chinwag_client::wire::{MemberChangeKind, MemberState};
@@ -236,7 +225,7 @@ mod tests {
     #[test]
     fn json_has_all_member_fields() {
         assert_eq!(
-            to_json(&members())["members"][1],
+            json!(MemberList { members: members() })["members"][1],
             json!({
                 "name": "west-2", "address": "127.0.0.1:17002", "state": "suspect", "incarnation": 12, "generation": 1,
                 "rejects_writes": null,
@@ -249,6 +238,9 @@ mod tests {
         let mut members = members();
         members[1].rejects_writes = Some("the disk of /data is full".to_owned());
         assert!(render(&members).ends_with("1\nwest-2 rejects writes: the disk of /data is full\n"));
-        assert_eq!(to_json(&members)["members"][1]["rejects_writes"], "the disk of /data is full");
+        assert_eq!(
+            json!(MemberList { members })["members"][1]["rejects_writes"],
+            "the disk of /data is full"
+        );
     }
 }

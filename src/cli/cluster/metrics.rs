@@ -1,7 +1,10 @@
 //! `chinwag cluster metrics`: prints one node's metrics.
 
-use chinwag_client::metrics::{Metric, prometheus_text};
-use serde_json::{Map, Value as Json, json};
+use std::collections::BTreeMap;
+
+use chinwag_client::metrics::{Metric, MetricSample, prometheus_text};
+use serde::Serialize;
+use serde_json::{Number, json};
 
 use crate::cli::connection::{ConnectionArgs, OutputArgs};
 use crate::cli::failure::{CliError, Exit};
@@ -30,7 +33,8 @@ impl MetricsCommand {
         client.close().await;
         let metrics = response.map_err(read_failed)?;
         if self.output.json {
-            output::print_json(&to_json(&metrics))?;
+            let documents: Vec<_> = metrics.iter().map(MetricDocument::from).collect();
+            output::print_json(&json!({ "metrics": documents }))?;
         } else {
             output::print(&prometheus_text(&metrics))?;
         }
@@ -38,27 +42,37 @@ impl MetricsCommand {
     }
 }
 
-/// Converts the metrics to JSON, one object per metric.
-fn to_json(metrics: &[Metric]) -> Json {
-    let object = |metric: &Metric| {
-        let sample = |sample: &chinwag_client::metrics::MetricSample| {
-            let labels: Map<String, Json> =
-                sample.labels.iter().map(|(name, value)| (name.clone(), json!(value))).collect();
-            json!({ "labels": labels, "value": metric.display_value(sample).parse::<Json>().ok() })
+#[derive(Serialize)]
+struct MetricDocument {
+    name: String,
+    help: String,
+    kind: &'static str,
+    samples: Vec<SampleDocument>,
+}
+
+#[derive(Serialize)]
+struct SampleDocument {
+    labels: BTreeMap<String, String>,
+    value: Option<Number>,
+}
+
+impl From<&Metric> for MetricDocument {
+    fn from(metric: &Metric) -> Self {
+        let sample = |sample: &MetricSample| SampleDocument {
+            labels: sample.labels.iter().cloned().collect(),
+            value: metric.display_value(sample).parse().ok(),
         };
-        json!({
-            "name": metric.display_name(),
-            "help": metric.help,
-            "kind": metric.kind.name(),
-            "samples": metric.samples.iter().map(sample).collect::<Vec<_>>(),
-        })
-    };
-    json!({ "metrics": metrics.iter().map(object).collect::<Vec<_>>() })
+        Self {
+            name: metric.display_name(),
+            help: metric.help.clone(),
+            kind: metric.kind.name(),
+            samples: metric.samples.iter().map(sample).collect(),
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use chinwag_client::metrics::MetricSample;
 
     use chinwag_client::metrics::MetricKind;
 
@@ -70,8 +84,8 @@ mod tests {
             [("a_milliseconds", MetricKind::Gauge, 1500), ("a_seconds", MetricKind::Histogram, 1_500_000)]
         {
             let samples = vec![MetricSample { labels: Vec::new(), value }];
-            let shown = &to_json(&[Metric { name: name.to_owned(), help: String::new(), kind, samples }])["metrics"]
-                [0];
+            let metric = Metric { name: name.to_owned(), help: String::new(), kind, samples };
+            let shown = json!(MetricDocument::from(&metric));
             assert_eq!((&shown["name"], &shown["samples"][0]["value"]), (&json!("a_seconds"), &json!(1.5)));
         }
     }
@@ -86,7 +100,7 @@ mod tests {
             samples: vec![MetricSample { labels, value: 3 }],
         };
         assert_eq!(
-            to_json(&[metric])["metrics"][0],
+            json!(MetricDocument::from(&metric)),
             json!({
                 "name": "chinwag_membership_members", "help": "Members.", "kind": "gauge",
                 "samples": [{ "labels": { "state": "alive" }, "value": 3 }],

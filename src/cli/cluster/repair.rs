@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use chinwag_client::wire::{RepairFailure, RepairReport, RepairScope};
 use chinwag_client::{Client, RequestError};
 use futures_util::future::try_join_all;
-use serde_json::{Value as Json, json};
 
 use crate::cli::connection::{ConnectionArgs, OutputArgs};
 use crate::cli::failure::{CliError, Exit};
@@ -57,7 +56,7 @@ impl RepairCommand {
         client.close().await;
         let report = repaired.map_err(read_failed)?;
         if self.output.json {
-            output::print_json(&to_json(&report))?;
+            output::print_json(&report)?;
         } else {
             output::print(&render(&report))?;
         }
@@ -182,22 +181,10 @@ fn render(report: &RepairReport) -> String {
     out
 }
 
-fn to_json(report: &RepairReport) -> Json {
-    let failed = |failure: &RepairFailure| {
-        let RepairFailure { peer, partitions, reason } = failure;
-        json!({ "peer": peer, "partitions": partitions, "reason": reason })
-    };
-    json!({
-        "exchanges": report.exchanges,
-        "partitions_differed": report.partitions_differed,
-        "keys_sent": report.keys_sent,
-        "keys_received": report.keys_received,
-        "failed": report.failed.iter().map(failed).collect::<Vec<_>>(),
-    })
-}
-
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     fn not_compared(partitions: u64) -> RepairFailure {
@@ -229,7 +216,7 @@ mod tests {
             "exchanges": 3, "partitions_differed": 2, "keys_sent": 1000, "keys_received": 14,
             "failed": [{"peer": "c", "partitions": 7, "reason": "it is down"}],
         });
-        assert_eq!(to_json(&report()), expected);
+        assert_eq!(json!(report()), expected);
     }
 
     #[test]

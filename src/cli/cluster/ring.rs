@@ -4,7 +4,9 @@ use std::ffi::OsString;
 
 use bytes::Bytes;
 use chinwag_client::wire::{LocateResponse, RingInfo};
-use serde_json::{Value as Json, json};
+use chinwag_gateway::documents::{JsonBytes, OwnerRange, RingDocument};
+use serde::Serialize;
+use serde_json::json;
 
 use crate::cli::connection::{BucketArgs, ConnectionArgs, OutputArgs};
 use crate::cli::failure::{CliError, Diagnostic, Exit};
@@ -60,16 +62,16 @@ impl RingCommand {
             let response = client.locate(key.clone()).await;
             client.close().await;
             let location = response.map_err(read_failed)?;
-            (render_location(&location), location_to_json(&key, &location))
+            (render_location(&location), json!(LocationDocument::new(key, location)))
         } else {
             let response = client.ring().await;
             client.close().await;
             let ring = response.map_err(read_failed)?;
             if self.key_ranges {
                 let ranges = key_ranges(&ring).ok_or(KeysNotIntegersError)?;
-                (render_keys(&ranges, ring.n), json!({ "keys": ranges_to_json(&ranges) }))
+                (render_keys(&ranges, ring.n), json!({ "keys": ranges }))
             } else {
-                (render(&ring), ring_to_json(&ring))
+                (render(&ring), json!(RingDocument::from(&ring)))
             }
         };
         if self.output.json {
@@ -81,14 +83,6 @@ impl RingCommand {
     }
 }
 
-/// A range of adjacent partitions or keys that have the same owners.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct OwnerRange {
-    first: usize,
-    last: usize,
-    owners: Vec<String>,
-}
-
 /// Formats the ring: a summary, then one line per range of partitions.
 pub(crate) fn render(ring: &RingInfo) -> String {
     let summary = format!(
@@ -98,8 +92,7 @@ pub(crate) fn render(ring: &RingInfo) -> String {
         text::counted(ring.n.into(), "replica", "replicas"),
         ring.partitioner
     );
-    let ranges =
-        merge_ranges((0..ring.owners.len()).map(|partition| (partition, owners_of(ring, partition))));
+    let ranges = RingDocument::from(ring).partitions;
     let row = |range: &OwnerRange| vec![range_label(range), range.owners.join(", ")];
     let rows: Vec<_> = ranges.iter().map(row).collect();
     summary + &table(&[("partitions", Align::Left), ("owners", Align::Left)], &rows)
@@ -147,52 +140,24 @@ fn key_ranges(ring: &RingInfo) -> Option<Vec<OwnerRange>> {
     }
     // A key is the first byte of its position, and partitions are equal slices of the positions.
     let partition_of = |key: usize| key * ring.owners.len() / INTEGER_KEYS;
-    Some(merge_ranges((0..INTEGER_KEYS).map(|key| (key, owners_of(ring, partition_of(key))))))
+    Some(OwnerRange::group(ring, (0..INTEGER_KEYS).map(partition_of)))
 }
 
-fn merge_ranges(entries: impl Iterator<Item = (usize, Vec<String>)>) -> Vec<OwnerRange> {
-    let mut ranges: Vec<OwnerRange> = Vec::new();
-    for (index, owners) in entries {
-        match ranges.last_mut() {
-            Some(range) if range.owners == owners => range.last = index,
-            _ => ranges.push(OwnerRange { first: index, last: index, owners }),
-        }
+/// The JSON output of `--key`.
+#[derive(Serialize)]
+struct LocationDocument {
+    key: JsonBytes,
+    partition: u16,
+    /// The position on the ring, in hexadecimal.
+    position: String,
+    owners: Vec<String>,
+    fallbacks: Vec<String>,
+}
+
+impl LocationDocument {
+    fn new(key: Bytes, LocateResponse { position, partition, owners, fallbacks }: LocateResponse) -> Self {
+        Self { key: key.into(), partition, position: format!("{position:032x}"), owners, fallbacks }
     }
-    ranges
-}
-
-/// Returns the names of a partition's owners. The response is untrusted input, so an index that is out of
-/// range is shown as `?`.
-fn owners_of(ring: &RingInfo, partition: usize) -> Vec<String> {
-    let name = |&index: &u16| ring.members.get(usize::from(index)).map_or("?", String::as_str).to_owned();
-    ring.owners.get(partition).map(|owners| owners.iter().map(name).collect()).unwrap_or_default()
-}
-
-fn ring_to_json(ring: &RingInfo) -> Json {
-    let ranges =
-        merge_ranges((0..ring.owners.len()).map(|partition| (partition, owners_of(ring, partition))));
-    json!({
-        "partitioner": ring.partitioner,
-        "n": ring.n,
-        "integer_keys": ring.integer_keys,
-        "members": ring.members,
-        "partitions": ranges_to_json(&ranges),
-    })
-}
-
-fn ranges_to_json(ranges: &[OwnerRange]) -> Vec<Json> {
-    let object =
-        |range: &OwnerRange| json!({ "first": range.first, "last": range.last, "owners": range.owners });
-    ranges.iter().map(object).collect()
-}
-
-fn location_to_json(key: &[u8], location: &LocateResponse) -> Json {
-    let mut object = text::object_with_key(key);
-    object.insert("partition".to_owned(), json!(location.partition));
-    object.insert("position".to_owned(), json!(format!("{:032x}", location.position)));
-    object.insert("owners".to_owned(), json!(location.owners));
-    object.insert("fallbacks".to_owned(), json!(location.fallbacks));
-    Json::Object(object)
 }
 
 #[cfg(test)]
@@ -252,7 +217,7 @@ mod tests {
              partitions  owners\n0-1         a, b\n2           b, a\n3           a, b\n"
         );
         assert_eq!(
-            ring_to_json(&ring)["partitions"],
+            json!(RingDocument::from(&ring))["partitions"],
             json!([
                 {"first": 0, "last": 1, "owners": ["a", "b"]},
                 {"first": 2, "last": 2, "owners": ["b", "a"]},
@@ -282,6 +247,6 @@ mod tests {
             render_location(&location),
             "partition  63\nposition   3f000000000000000000000000000000\nowners     a, b\nfallbacks  none\n"
         );
-        assert_eq!(location_to_json(b"63", &location)["key"], "63");
+        assert_eq!(json!(LocationDocument::new("63".into(), location))["key"], "63");
     }
 }

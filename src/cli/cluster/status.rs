@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use chinwag_client::admin::{ClusterStatus, MemberStatus};
 use chinwag_client::{Client, RequestError};
-use serde_json::json;
 use tokio::time::sleep;
 
 use crate::cli::connection::{ConnectionArgs, OutputArgs};
@@ -77,7 +76,7 @@ impl StatusCommand {
         client.close().await;
         let status = status.map_err(read_failed)?;
         if self.output.json {
-            output::print_json(&json!(status))?;
+            output::print_json(&status)?;
         } else {
             output::print(&render(&status))?;
         }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use chinwag_client::typed::ValueType;
 use chinwag_client::wire::{CausalMetadata, WireDot};
 use chinwag_client::{GetResult, RequestError, Sibling};
-use serde_json::{Value as Json, json};
+use chinwag_gateway::documents::KeyDocument;
 
 use super::session::SessionArgs;
 use super::{register, typed};
@@ -129,7 +129,7 @@ impl GetCommand {
             return Err(GetCommandError::RawCollection(collection.value_type()).into());
         }
         match value.siblings.as_slice() {
-            _ if self.output.json => output::print_json(&to_json(&key, &value))?,
+            _ if self.output.json => output::print_json(&KeyDocument::from_get(key, value.clone()))?,
             _ if !value.exists() => {
                 output::print_stderr(&format!("{} has no value", text::readable(&key)));
                 if self.metadata {
@@ -192,40 +192,10 @@ fn format_covered(metadata: &CausalMetadata) -> String {
     if parts.is_empty() { "nothing".to_owned() } else { parts.join(", ") }
 }
 
-fn to_json(key: &[u8], value: &GetResult) -> Json {
-    let mut object = text::object_with_key(key);
-    object.insert("siblings".to_owned(), value.siblings.iter().map(sibling_to_json).collect());
-    typed::insert_collection(&mut object, value.collection.as_ref());
-    if let Some(ttl) = value.ttl {
-        object
-            .insert("ttl_ms".to_owned(), json!(u64::try_from(ttl.remaining.as_millis()).unwrap_or(u64::MAX)));
-    }
-    object.insert("context".to_owned(), json!(value.context.to_string()));
-    if let Some(metadata) = &value.metadata {
-        object.insert("evidence".to_owned(), metadata_to_json(metadata));
-    }
-    object.extend(value.staleness.map(|staleness| ("staleness".to_owned(), json!(staleness.to_string()))));
-    Json::Object(object)
-}
-
-fn sibling_to_json(sibling: &Sibling) -> Json {
-    let mut object = text::object_with_value(&sibling.value);
-    object.insert("dot".to_owned(), json!(text::dot(sibling.dot)));
-    Json::Object(object)
-}
-
-fn metadata_to_json(metadata: &CausalMetadata) -> Json {
-    let texts = |dots: &[WireDot]| dots.iter().map(|&dot| text::dot(dot)).collect::<Vec<_>>();
-    json!({
-        "vv": texts(&metadata.vv),
-        "dots": texts(&metadata.dots),
-        "tombstones": texts(&metadata.tombstones),
-        "replicas": metadata.replicas,
-    })
-}
-
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     fn value(values: &[&str]) -> GetResult {
@@ -287,13 +257,13 @@ mod tests {
             "key": "cart",
             "siblings": [{"value": "tea", "dot": "00000000000000ab:1"}],
             "context": "Y29udGV4dA",
-            "evidence": {
-                "vv": ["00000000000000ab:3", "00000000000000cd:1"],
-                "dots": ["00000000000000cd:9"],
+            "metadata": {
+                "version_vector": ["00000000000000ab:3", "00000000000000cd:1"],
+                "extra_dots": ["00000000000000cd:9"],
                 "tombstones": [],
                 "replicas": ["a", "b"],
             },
         });
-        assert_eq!(to_json(b"cart", &value), expected);
+        assert_eq!(json!(KeyDocument::from_get("cart".into(), value)), expected);
     }
 }

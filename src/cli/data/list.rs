@@ -5,7 +5,8 @@ use std::num::NonZeroUsize;
 
 use bytes::Bytes;
 use chinwag_client::{Client, Consistency, PAGE_KEYS_MAX};
-use serde_json::Value as Json;
+use chinwag_gateway::documents::JsonBytes;
+use serde_json::json;
 
 use crate::cli::connection::{BucketArgs, ConnectionArgs, OutputArgs};
 use crate::cli::failure::{CliError, Exit};
@@ -71,7 +72,7 @@ impl ListCommand {
         let mut incomplete = None;
         let line = |key: &Bytes| {
             if self.output.json {
-                format!("{}\n", Json::Object(text::object_with_key(key)))
+                output::json_line(&json!({ "key": JsonBytes::from(key.clone()) }))
             } else {
                 format!("{}\n", text::readable(key))
             }

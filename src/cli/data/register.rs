@@ -7,8 +7,9 @@ use bytes::Bytes;
 use chinwag_client::{
     Expectation, OperationId, RegisterError, RegisterVersion, RequestError, VersionedValue,
 };
+use chinwag_gateway::documents::{JsonBytes, KeyDocument};
 use clap::ArgGroup;
-use serde_json::{Value as Json, json};
+use serde::Serialize;
 
 use super::lock::LockCommand;
 use super::session::SessionArgs;
@@ -248,7 +249,7 @@ impl ResolveCommand {
                 return print_change(&key, Ok(version), &self.register.output);
             }
             None if self.register.output.json => {
-                output::print_json(&with_applied(to_json(&key, None), false))?
+                output::print_json(&RegisterChangeDocument::new(&key, Some(false)))?
             }
             None => output::print_stderr("the operation was not applied, and never will be"),
         }
@@ -279,18 +280,13 @@ impl RegisterChangeArgs {
 
 /// Prints the result of reading a register, and returns the matching exit status.
 pub(crate) fn print_read(
-    key: &[u8],
+    key: &Bytes,
     found: Option<&VersionedValue>,
     raw: bool,
     format: &OutputArgs,
 ) -> Result<Exit, CliError> {
     match found {
-        _ if format.json => {
-            let mut document = to_json(key, found);
-            // Scripts can use the field `siblings` with every bucket kind.
-            document["siblings"] = found.iter().map(|found| text::object_with_value(&found.value)).collect();
-            output::print_json(&document)?;
-        }
+        _ if format.json => output::print_json(&KeyDocument::from_register(key.clone(), found.cloned()))?,
         Some(versioned) if raw => output::print_bytes(&versioned.value)?,
         _ => print_value(key, found)?,
     }
@@ -299,26 +295,29 @@ pub(crate) fn print_read(
 
 /// Prints the result of a register change, and returns the matching exit status.
 pub(crate) fn print_change(
-    key: &[u8],
+    key: &Bytes,
     result: Result<RegisterVersion, RegisterError>,
     format: &OutputArgs,
 ) -> Result<Exit, CliError> {
-    let mut document = to_json(key, None);
+    let mut document = RegisterChangeDocument::new(key, Some(result.is_ok()));
     match result {
         Ok(version) if format.json => {
-            document["version"] = json!(version);
-            print_write_result(&format!("{}\n", with_applied(document, true)))
+            document.version = Some(version);
+            print_write_result(&output::json_line(&document))
         }
         Ok(version) => print_write_result(&fields(&[("version", version.to_string())])),
         Err(RegisterError::Mismatch { current }) if format.json => {
-            output::print_json(&with_applied(to_json(key, current.as_ref()), false)).map(|()| Exit::Violation)
+            (document.value, document.version) =
+                current.map(|current| (current.value.into(), current.version)).unzip();
+            output::print_json(&document).map(|()| Exit::Violation)
         }
         Err(RegisterError::Mismatch { current }) => {
             output::print_stderr("compare-and-set mismatch: the register was not changed");
             print_value(key, current.as_ref()).map(|()| Exit::Violation)
         }
         Err(error @ RegisterError::Unknown { id, .. }) if format.json => {
-            document["operation"] = json!(id.to_string());
+            document.applied = None;
+            document.operation = Some(id.to_string());
             output::print_json(&document).ok();
             Err(error.into())
         }
@@ -342,16 +341,25 @@ fn print_value(key: &[u8], current: Option<&VersionedValue>) -> Result<(), CliEr
     output::print(&fields(&[("value", text::readable(value).into_owned()), ("version", version.to_string())]))
 }
 
-fn to_json(key: &[u8], current: Option<&VersionedValue>) -> Json {
-    let mut object = text::object_with_key(key);
-    if let Some(VersionedValue { value, version }) = current {
-        text::insert_bytes(&mut object, "value", value);
-        object.insert("version".to_owned(), json!(version));
-    }
-    Json::Object(object)
+/// The JSON output of a register change.
+#[derive(Serialize)]
+struct RegisterChangeDocument {
+    key: JsonBytes,
+    /// `None` if the outcome is unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    applied: Option<bool>,
+    /// The current value, after a mismatch.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<JsonBytes>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<RegisterVersion>,
+    /// The id with which an unknown outcome can be resolved.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    operation: Option<String>,
 }
 
-fn with_applied(mut document: Json, is_applied: bool) -> Json {
-    document["applied"] = json!(is_applied);
-    document
+impl RegisterChangeDocument {
+    fn new(key: &Bytes, applied: Option<bool>) -> Self {
+        Self { key: key.clone().into(), applied, value: None, version: None, operation: None }
+    }
 }

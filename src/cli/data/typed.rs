@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_client::RequestError;
 use chinwag_client::typed::{Expiry, Ttl, TypedOp, TypedValue};
+use chinwag_gateway::documents::OperationDocument;
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
-use serde_json::{Map, Value as Json, json};
 
 use super::session::SessionArgs;
 use super::write::print_write_result;
@@ -214,10 +214,7 @@ impl TypedRequestArgs {
         let result = applied.integer().map_err(TypedRequestError)?;
 
         if self.output.json {
-            let mut object = text::object_with_key(&key);
-            object.insert("result".to_owned(), json!(result));
-            object.insert("replicas".to_owned(), json!(applied.replicas));
-            print_write_result(&format!("{}\n", Json::Object(object)))?;
+            print_write_result(&output::json_line(&OperationDocument { result }))?;
         } else if !is_expire {
             print_write_result(&format!("{result}\n"))?;
         } else if result == 0 {
@@ -263,21 +260,4 @@ pub(super) fn value_rows(value: &TypedValue) -> Vec<(String, String)> {
         TypedValue::Set(members) => members.iter().map(|member| row("member", member)).collect(),
         TypedValue::Hash(fields) => fields.iter().map(field).collect(),
     }
-}
-
-/// Adds the `members` of a set or the `fields` of a hash to a JSON object.
-pub(super) fn insert_collection(object: &mut Map<String, Json>, collection: Option<&TypedValue>) {
-    let field = |(name, value): (&Bytes, &Bytes)| {
-        let mut field = text::object_with_value(value);
-        text::insert_bytes(&mut field, "name", name);
-        field
-    };
-    let (name, items) = match collection {
-        None | Some(TypedValue::String(_)) => return,
-        Some(TypedValue::Set(members)) => {
-            ("members", members.iter().map(|it| text::object_with_value(it)).collect())
-        }
-        Some(TypedValue::Hash(fields)) => ("fields", fields.iter().map(field).collect()),
-    };
-    object.insert(name.to_owned(), items);
 }

@@ -3,8 +3,8 @@
 use std::ffi::OsString;
 
 use bytes::Bytes;
-use chinwag_client::{ChangeBatch, ChangeCursor, Consistency, KeyEntry, KeySelector, Watch};
-use serde_json::{Value as Json, json};
+use chinwag_client::{ChangeCursor, Consistency, KeyEntry, KeySelector, Watch};
+use chinwag_gateway::documents::ChangesDocument;
 
 use super::typed;
 use crate::cli::connection::{BucketArgs, ConnectionArgs, OutputArgs};
@@ -92,12 +92,13 @@ async fn print_all(
                          values again",
                     );
                 }
+                let cursor = changes.cursor.clone();
                 output::print_chunk(&if as_json {
-                    format!("{}\n", to_json(&changes))
+                    output::json_line(&ChangesDocument::from(changes))
                 } else {
                     changes.entries.iter().map(render_entry).collect()
                 })?;
-                *printed = Some(changes.cursor);
+                *printed = Some(cursor);
             }
             Err(error) if error.is_retryable() && printed.is_some() => {
                 output::print_stderr(&format!("warning: {error}; retrying"))
@@ -111,24 +112,4 @@ fn render_entry(KeyEntry { key, values, collection, .. }: &KeyEntry) -> String {
     let elements = collection.iter().flat_map(typed::value_rows).map(|(_label, element)| element.into());
     Vec::from_iter([key].into_iter().chain(values).map(|it| text::readable(it)).chain(elements)).join("\t")
         + "\n"
-}
-
-fn to_json(ChangeBatch { is_reset, entries, cursor }: &ChangeBatch) -> Json {
-    let entry = |entry: &KeyEntry| {
-        let mut object = text::object_with_key(&entry.key);
-        object.insert(
-            "siblings".to_owned(),
-            entry.values.iter().map(|value| text::object_with_value(value)).collect(),
-        );
-        typed::insert_collection(&mut object, entry.collection.as_ref());
-        object.extend(entry.context.as_ref().map(|it| ("context".to_owned(), json!(it.to_string()))));
-        object.extend(entry.version.map(|it| ("version".to_owned(), json!(it))));
-        object
-    };
-    json!({
-        "reset": is_reset,
-        "listing": cursor.is_listing(),
-        "entries": Json::from_iter(entries.iter().map(entry)),
-        "cursor": cursor.to_string(),
-    })
 }

@@ -6,8 +6,8 @@ use std::io::{self, Read};
 use bytes::Bytes;
 use chinwag_client::typed::Expiry;
 use chinwag_client::{Context, OperationId, PutResult, RegisterError, RequestError};
+use chinwag_gateway::documents::WriteDocument;
 use chinwag_protocol::codec::MESSAGE_BYTES_MAX;
-use serde_json::{Value as Json, json};
 
 use super::register;
 use super::session::{Requester, SessionArgs, SessionFile};
@@ -245,8 +245,12 @@ fn read_value(input: impl Read) -> Result<Bytes, WriteCommandError> {
     Ok(value.into())
 }
 
-fn print_result(key: &[u8], put_result: &PutResult, format: &OutputArgs) -> Result<Exit, CliError> {
-    let text = if format.json { format!("{}\n", to_json(key, put_result)) } else { render(put_result) };
+fn print_result(key: &Bytes, put_result: &PutResult, format: &OutputArgs) -> Result<Exit, CliError> {
+    let text = if format.json {
+        output::json_line(&WriteDocument::new(key.clone(), put_result.clone()))
+    } else {
+        render(put_result)
+    };
     print_write_result(&text)
 }
 
@@ -264,16 +268,10 @@ fn render(put_result: &PutResult) -> String {
     fields(&rows)
 }
 
-fn to_json(key: &[u8], put_result: &PutResult) -> Json {
-    let mut object = text::object_with_key(key);
-    object.insert("dot".to_owned(), json!(text::dot(put_result.dot)));
-    object.insert("replicas".to_owned(), json!(put_result.replicas));
-    object.insert("context".to_owned(), json!(put_result.context.to_string()));
-    Json::Object(object)
-}
-
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     fn put_result() -> PutResult {
@@ -293,7 +291,7 @@ mod tests {
         let expected = json!({
             "key": "cart", "dot": "00000000000000ab:7", "replicas": ["a", "c"], "context": "Y29udGV4dA",
         });
-        assert_eq!(to_json(b"cart", &put_result()), expected);
+        assert_eq!(json!(WriteDocument::new("cart".into(), put_result())), expected);
     }
 
     #[test]

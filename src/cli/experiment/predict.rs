@@ -107,7 +107,7 @@ impl PredictCommand {
             ));
         }
         if self.json {
-            output::print_json(&documents.into())?;
+            output::print_json(&documents)?;
         } else {
             output::print(&text)?;
         }

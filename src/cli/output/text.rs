@@ -1,11 +1,9 @@
-//! Formatting of bytes, dots and counts, for terminals and for JSON. Performs no I/O.
+//! Formatting of bytes, dots and counts for terminals. Performs no I/O.
 
 use std::borrow::Cow;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use chinwag_client::wire::WireDot;
-use serde_json::{Map, Value, json};
+use chinwag_gateway::documents::format_dot;
 
 /// Formats bytes for a terminal. Plain text is unchanged; anything else is quoted and escaped, so that a
 /// stored value can neither control the terminal nor be mistaken for a missing value.
@@ -29,36 +27,13 @@ fn affects_terminal(c: char) -> bool {
 }
 
 /// Formats a dot, which identifies a version on every replica, as `actor:seq`.
-pub(crate) fn dot((actor, seq): WireDot) -> String {
-    format!("{actor:016x}:{seq}")
+pub(crate) fn dot(dot: WireDot) -> String {
+    format_dot(dot).to_string()
 }
 
 /// Formats a count with the singular or plural noun: `1 key`, `2 keys`.
 pub(crate) fn counted(count: usize, one: &str, many: &str) -> String {
     format!("{count} {}", if count == 1 { one } else { many })
-}
-
-/// Inserts bytes into a JSON object: under `name` if they are UTF-8, and otherwise in base64 under `name`
-/// with the suffix `_base64`.
-pub(crate) fn insert_bytes(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => object.insert(name.to_owned(), json!(text)),
-        Err(_not_text) => object.insert(format!("{name}_base64"), json!(STANDARD.encode(bytes))),
-    };
-}
-
-/// Returns a JSON object whose only field holds `key`.
-pub(crate) fn object_with_key(key: &[u8]) -> Map<String, Value> {
-    let mut object = Map::new();
-    insert_bytes(&mut object, "key", key);
-    object
-}
-
-/// Returns a JSON object whose only field holds `value`.
-pub(crate) fn object_with_value(value: &[u8]) -> Map<String, Value> {
-    let mut object = Map::new();
-    insert_bytes(&mut object, "value", value);
-    object
 }
 
 #[cfg(test)]
@@ -86,13 +61,6 @@ mod tests {
         ] {
             assert_eq!(readable(bytes), shown);
         }
-    }
-
-    #[test]
-    fn json_names_the_encoding_of_bytes() {
-        let mut object = object_with_key(b"cart");
-        insert_bytes(&mut object, "value", b"\xff\x00");
-        assert_eq!(Value::Object(object), json!({"key": "cart", "value_base64": "/wA="}));
     }
 
     #[test]

@@ -14,9 +14,9 @@ use serde_json::{Map, Value as Json, json};
 use tokio::time::Instant;
 
 use crate::cli::failure::{CliError, Diagnostic, Exit};
-use crate::cli::output::StdoutError;
+use crate::cli::output::stored_key::{StoredKeyDocument, VersionDocument};
 use crate::cli::output::table::{Align, fields, table};
-use crate::cli::output::{self, text};
+use crate::cli::output::{self, StdoutError, text};
 
 /// The progress bar appears once a scan has taken this long.
 const BAR_AFTER: Duration = Duration::from_secs(2);
@@ -154,7 +154,7 @@ fn render_faults(inspection: &Inspection) -> String {
 }
 
 fn faults_json(inspection: &Inspection) -> Json {
-    let fault = |fault: &chinwag_node::storage::InspectionFault| json!({ "table": fault.family.map_or("files", ColumnFamily::name), "place": fault.location, "reason": fault.reason });
+    let fault = |fault: &chinwag_node::storage::InspectionFault| json!({ "table": fault.family.map_or("files", ColumnFamily::name), "location": fault.location, "reason": fault.reason });
     json!({
         "records": record_count(inspection),
         "fault_count": inspection.fault_count,
@@ -279,17 +279,17 @@ pub(super) fn dump(data: &Path) -> Result<Exit, CliError> {
     let mut out = BufWriter::new(io::stdout().lock());
     let mut written = Ok(());
     store.visit(|item| {
-        let line = match item {
+        let document = match item {
             InspectedRecord::State { group: tree, key, state } => {
-                key_to_json(&metadata, key, state, tree.map(|group| group.partition), None)
+                key_document(&metadata, key, state, tree.map(|group| group.partition), None)
             }
             InspectedRecord::Hint { target: it, key, state } => {
-                key_to_json(&metadata, key, state, None, Some(hint_target_name(*it, &metadata)))
+                key_document(&metadata, key, state, None, Some(hint_target_name(*it, &metadata)))
             }
             InspectedRecord::Other => return,
         };
         if written.is_ok() {
-            written = writeln!(out, "{line}");
+            written = out.write_all(output::json_line(&document).as_bytes());
         }
     })?;
     written.and_then(|()| out.flush()).map_err(StdoutError)?;
@@ -302,41 +302,29 @@ pub(super) fn dump(data: &Path) -> Result<Exit, CliError> {
     Ok(Exit::Violation)
 }
 
-/// Converts one key to JSON, in the format of `chinwag cluster dump --json`.
-fn key_to_json(
+fn key_document(
     metadata: &NodeMetadata,
     key: &StoreKey,
     state: &KeyState,
     partition: Option<u16>,
     hint_for: Option<String>,
-) -> Json {
+) -> StoredKeyDocument {
     let version = |sibling: &chinwag_node::storage::StoredSibling| {
-        let mut object = Map::new();
-        match &sibling.content {
-            Content::Value(value) => text::insert_bytes(&mut object, "value", value),
-            Content::Typed(element) => {
-                object.insert("element".to_owned(), json!(element.to_string()));
-            }
-            Content::Tombstone => {
-                object.insert("deleted".to_owned(), json!(true));
-            }
-            Content::Expiring { value, expires_at_ms: expires_at } => {
-                text::insert_bytes(&mut object, "value", value);
-                object.insert("expires_at_ms".to_owned(), json!(expires_at));
+        let dot = text::dot((sibling.dot.actor.0, sibling.dot.seq));
+        match sibling.content.clone() {
+            Content::Value(value) => VersionDocument::Value { dot, value: value.into() },
+            Content::Typed(element) => VersionDocument::Typed { dot, element: element.to_string() },
+            Content::Tombstone => VersionDocument::Tombstone { dot, deleted: true },
+            Content::Expiring { value, expires_at_ms } => {
+                VersionDocument::Expiring { dot, value: value.into(), expires_at_ms }
             }
         }
-        object.insert("dot".to_owned(), json!(text::dot((sibling.dot.actor.0, sibling.dot.seq))));
-        Json::Object(object)
     };
-    let mut object = text::object_with_key(&metadata.display(&key.key));
-    let bucket = metadata.buckets.get(&key.bucket).cloned();
-    object.insert("bucket".to_owned(), json!(bucket.unwrap_or_else(|| format!("{:08x}", key.bucket.0))));
-    if let Some(partition) = partition {
-        object.insert("partition".to_owned(), json!(partition));
+    StoredKeyDocument {
+        bucket: metadata.buckets.get(&key.bucket).cloned().unwrap_or_else(|| format!("{:08x}", key.bucket.0)),
+        key: bytes::Bytes::from(metadata.display(&key.key)).into(),
+        partition,
+        hint_for,
+        versions: state.siblings().iter().map(version).collect(),
     }
-    object.insert("versions".to_owned(), state.siblings().iter().map(version).collect());
-    if let Some(node) = hint_for {
-        object.insert("hint_for".to_owned(), json!(node));
-    }
-    Json::Object(object)
 }

@@ -4,7 +4,6 @@ An operation yields a request, a long poll or a delay in seconds. The driver per
 the response or the transport error back into the generator.
 """
 
-import base64
 import copy
 import json
 import random
@@ -305,10 +304,7 @@ def get(self: BaseClient, key: Data) -> Operation[Entry]:
         return Entry(key, [], members=members, fields=fields, ttl=ttl)
     values = [response.content] if response.status_code == 200 else []
     if response.status_code == 300:
-        values = [
-            sibling["value"].encode() if "value" in sibling else base64.b64decode(sibling["value_base64"])
-            for sibling in response.json()["siblings"]
-        ]
+        values = [decode(sibling["value"]) for sibling in response.json()["siblings"]]
     receipt = _parse_receipt(response)
     return Entry(key, values, receipt.context, receipt.version, ttl=ttl)
 
@@ -423,7 +419,7 @@ def put_many(
         )
         for item in puts
     ]
-    return _batch(self, "batch/put", items, lambda item: Receipt(item["context"]))
+    return _batch(self, "batch/put", items, lambda item: Receipt(item.get("context")))
 
 
 def _batch(
@@ -548,7 +544,7 @@ def _path_segment(data: Data) -> str:
 def _parse_entry(item: dict[str, Any]) -> Entry:
     return Entry(
         decode(item["key"]),
-        [decode(value) for value in item["values"]],
+        [decode(sibling["value"]) for sibling in item["siblings"]],
         item.get("context"),
         item.get("version"),
         *_parse_collection(item),

@@ -1,68 +1,16 @@
 //! The administrative endpoints for buckets and nodes. All of them are idempotent.
 
-use std::time::Duration;
-
 use axum_core::response::IntoResponse;
 use chinwag_client::RequestError;
-use chinwag_client::admin::{BucketKind, BucketSettings, RebalancePlan, RingChange};
-use chinwag_protocol::wire::{N_MAX, VALUE_BYTES_LIMIT};
+use chinwag_client::admin::{BucketSettings, RebalancePlan, RingChange};
 use hyper::http::StatusCode;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
 use super::call::{Access, ApiCall, HandlerResult, NAME_SEGMENT};
 use super::parameters::{FLAG_SCHEMA, Parameter, ParameterLocation, parameter};
 use super::problem::{Code, Problem};
 use super::response::json;
 use super::route::{ResponseSpec, Route, json_of};
-
-/// The settings of a bucket. A request may omit any field, which keeps the current value or selects the default.
-#[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct BucketDefinition {
-    /// How concurrent writes are resolved. The default is `siblings`. It cannot be changed later.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    kind: Option<BucketKind>,
-    /// The replication factor, 1 to 15. The default is the cluster's. It cannot be changed later.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(range(min = 1, max = N_MAX))]
-    n: Option<u8>,
-    /// The time to live of future writes, in milliseconds. The default is 0, which means no expiry.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    ttl_ms: Option<u64>,
-    /// The maximum size of a value in bytes, up to 2 MiB. The default is each node's own limit.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(range(min = 1, max = VALUE_BYTES_LIMIT))]
-    value_bytes_max: Option<usize>,
-    /// The maximum number of siblings of a key (100 by default), or of elements of a typed key (1,024).
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(range(min = 1, max = usize::MAX))]
-    siblings_max: Option<usize>,
-    /// The database number with which Redis clients select the bucket. By default, there is none.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    db: Option<u32>,
-    /// Whether a typed bucket accepts conditional writes, although several concurrent ones may succeed. The
-    /// default is false.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    loose_conditions: Option<bool>,
-}
-
-impl BucketDefinition {
-    fn into_settings(self, name: String) -> BucketSettings {
-        let Self { kind, n, ttl_ms, value_bytes_max, siblings_max, db, loose_conditions } = self;
-        let ttl = ttl_ms.map(Duration::from_millis);
-        BucketSettings { name, kind, n, ttl, value_bytes_max, siblings_max, db, loose_conditions }
-    }
-
-    /// Returns the definition of the bucket `name` among `buckets`.
-    fn find(buckets: Vec<BucketSettings>, name: &str) -> Result<Self, Problem> {
-        let found = buckets.into_iter().find(|bucket| bucket.name == name);
-        let BucketSettings { name: _, kind, n, ttl, value_bytes_max, siblings_max, db, loose_conditions } =
-            found.ok_or_else(|| Problem::new(Code::NoBucket, format!("bucket {name:?} does not exist")))?;
-        let ttl_ms = ttl.map(|ttl| ttl.as_millis().try_into().unwrap_or(u64::MAX));
-        Ok(Self { kind, n, ttl_ms, value_bytes_max, siblings_max, db, loose_conditions })
-    }
-}
+use crate::documents::BucketDocument;
 
 const BUCKET: Parameter = parameter(
     ParameterLocation::Path,
@@ -88,16 +36,16 @@ pub(crate) const GET_BUCKET: Route = Route {
     access: Access::BucketAdmin,
     parameters: &[BUCKET],
     body: None,
-    responses: &[ResponseSpec(200, "The bucket's settings.", &[json_of::<BucketDefinition>()], &[])],
+    responses: &[ResponseSpec(200, "The bucket's settings.", &[json_of::<BucketDocument>()], &[])],
     problems: &[Code::NoBucket, Code::Unavailable],
-    handler: |call| Box::pin(async move { Ok(json(&current_definition(&call).await?)) }),
+    handler: |call| Box::pin(async move { Ok(json(&current_settings(&call).await?)) }),
 };
 
 pub(crate) const CREATE_BUCKET: Route = Route {
     id: "create_bucket",
     summary: "Create a bucket, unless it exists with the same settings",
     method: "PUT",
-    body: Some(json_of::<BucketDefinition>()),
+    body: Some(json_of::<BucketDocument>()),
     problems: &[Code::NoBucket, Code::Refused, Code::Unavailable, Code::Unknown],
     handler: |call| Box::pin(create_bucket(call)),
     ..GET_BUCKET
@@ -107,7 +55,7 @@ pub(crate) const SET_BUCKET: Route = Route {
     id: "set_bucket",
     summary: "Change a bucket's settings",
     method: "PATCH",
-    body: Some(json_of::<BucketDefinition>()),
+    body: Some(json_of::<BucketDocument>()),
     handler: |call| Box::pin(set_bucket(call)),
     ..CREATE_BUCKET
 };
@@ -166,23 +114,32 @@ fn name(call: &ApiCall) -> String {
     call.path_segment(NAME_SEGMENT).into_owned()
 }
 
-async fn current_definition(call: &ApiCall) -> Result<BucketDefinition, Problem> {
-    BucketDefinition::find(
-        call.client().admin().buckets().await.map_err(Problem::from_read_error)?,
-        &name(call),
-    )
+fn requested_settings(call: &ApiCall) -> Result<BucketSettings, Problem> {
+    call.json::<BucketDocument>()?.into_settings(name(call)).ok_or_else(|| {
+        Problem::new(Code::Refused, "the body and the path name different buckets")
+            .with_hint("remove the field `name`")
+    })
+}
+
+fn find_bucket(buckets: Vec<BucketSettings>, name: &str) -> Result<BucketDocument, Problem> {
+    let found = buckets.into_iter().find(|bucket| bucket.name == name).map(BucketDocument::from);
+    found.ok_or_else(|| Problem::new(Code::NoBucket, format!("bucket {name:?} does not exist")))
+}
+
+async fn current_settings(call: &ApiCall) -> Result<BucketDocument, Problem> {
+    find_bucket(call.client().admin().buckets().await.map_err(Problem::from_read_error)?, &name(call))
 }
 
 async fn create_bucket(call: ApiCall) -> HandlerResult {
-    let settings = call.json::<BucketDefinition>()?.into_settings(name(&call));
+    let settings = requested_settings(&call)?;
     let buckets = call.client().admin().create_bucket(settings).await.map_err(change_failed)?;
-    Ok(json(&BucketDefinition::find(buckets, &name(&call))?))
+    Ok(json(&find_bucket(buckets, &name(&call))?))
 }
 
 async fn set_bucket(call: ApiCall) -> HandlerResult {
-    let settings = call.json::<BucketDefinition>()?.into_settings(name(&call));
+    let settings = requested_settings(&call)?;
     match call.client().admin().set_bucket(settings).await {
-        Ok(buckets) => Ok(json(&BucketDefinition::find(buckets, &name(&call))?)),
+        Ok(buckets) => Ok(json(&find_bucket(buckets, &name(&call))?)),
         Err(error) => Err(bucket_change_failed(&call, error).await),
     }
 }
@@ -209,7 +166,7 @@ async fn change_ring(call: ApiCall, nodes: fn(&mut RingChange) -> &mut Vec<Strin
 /// Like [`change_failed`], but reports a bucket that does not exist with its own code.
 async fn bucket_change_failed(call: &ApiCall, error: RequestError) -> Problem {
     if matches!(error, RequestError::Invalid(_))
-        && let Err(problem @ Problem { code: Code::NoBucket, .. }) = current_definition(call).await
+        && let Err(problem @ Problem { code: Code::NoBucket, .. }) = current_settings(call).await
     {
         return problem;
     }

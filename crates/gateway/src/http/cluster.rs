@@ -1,53 +1,29 @@
 //! Handlers that do not concern keys: cluster status, Prometheus metrics, health checks and the dashboard.
 
 use axum_core::response::{IntoResponse, Response};
-use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_client::metrics::prometheus_text;
-use chinwag_client::wire::MemberInfo;
 use hyper::http::StatusCode;
 use hyper::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE};
-use schemars::JsonSchema;
-use serde::Serialize;
 
 use super::call::{ApiCall, HandlerResult};
 use super::problem::Problem;
 use super::response::json;
-
-/// The membership list of the node that served the request, sorted by name.
-#[derive(Debug, Serialize, JsonSchema)]
-pub(crate) struct Members {
-    members: Vec<MemberInfo>,
-}
-
-/// The buckets, sorted by name.
-#[derive(Debug, Serialize, JsonSchema)]
-pub(crate) struct Buckets {
-    buckets: Vec<Bucket>,
-}
-
-#[derive(Debug, Serialize, JsonSchema)]
-struct Bucket {
-    name: String,
-    kind: BucketKind,
-    /// The replication factor.
-    n: u8,
-}
+use crate::documents::{BucketList, MemberList, RingDocument};
 
 pub(crate) async fn members(call: ApiCall) -> HandlerResult {
-    Ok(json(&Members { members: call.client().members().await.map_err(Problem::from_read_error)? }))
+    Ok(json(&MemberList { members: call.client().members().await.map_err(Problem::from_read_error)? }))
 }
 
 pub(crate) async fn buckets(call: ApiCall) -> HandlerResult {
     let buckets = call.client().admin().buckets().await.map_err(Problem::from_read_error)?;
-    let bucket =
-        |settings: BucketSettings| Some(Bucket { name: settings.name, kind: settings.kind?, n: settings.n? });
-    Ok(json(&Buckets { buckets: buckets.into_iter().filter_map(bucket).collect() }))
+    Ok(json(&BucketList::from(buckets)))
 }
 
 pub(crate) async fn ring(call: ApiCall) -> HandlerResult {
     let bucket = call.query("bucket")?.unwrap_or_else(|| "default".to_owned());
     call.bucket_kind(&bucket, &call.client()).await?;
-    Ok(json(&call.client().bucket(bucket).ring().await.map_err(Problem::from_read_error)?))
+    let ring = call.client().bucket(bucket).ring().await.map_err(Problem::from_read_error)?;
+    Ok(json(&RingDocument::from(&ring)))
 }
 
 pub(crate) async fn status(call: ApiCall) -> HandlerResult {

@@ -5,30 +5,17 @@ use std::time::Duration;
 
 use axum_core::response::IntoResponse;
 use chinwag_client::RequestError;
-use chinwag_client::auth::{
-    AccessToken, CredentialInfo, CredentialKind, CredentialSettings, Grant, PolicyChangeReport, RoleInfo,
-};
+use chinwag_client::auth::{AccessToken, CredentialKind, CredentialSettings, Grant, PolicyChangeReport};
 use hyper::http::StatusCode;
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::call::{Access, ApiCall, HandlerResult, NAME_SEGMENT};
 use super::parameters::{ParameterLocation, parameter};
 use super::problem::{Code, Problem};
 use super::response::json;
 use super::route::{ResponseSpec, Route, json_of};
-
-/// The built-in roles, followed by the other roles in the order of their names.
-#[derive(Debug, Serialize, JsonSchema)]
-struct Roles {
-    roles: Vec<RoleInfo>,
-}
-
-/// All credentials, including the expired and revoked ones, sorted by name.
-#[derive(Debug, Serialize, JsonSchema)]
-struct Credentials {
-    credentials: Vec<CredentialInfo>,
-}
+use crate::documents::{CreatedCredential, CredentialList, RoleList};
 
 /// The definition of a role.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -56,15 +43,6 @@ struct NewCredential {
     expires_in_seconds: Option<u64>,
 }
 
-/// A new credential.
-#[derive(Debug, Serialize, JsonSchema)]
-struct CreatedCredential {
-    /// The credential's token, which cannot be retrieved later; null for a certificate.
-    token: Option<String>,
-    #[serde(flatten)]
-    report: PolicyChangeReport,
-}
-
 pub(crate) const LIST_ROLES: Route = Route {
     id: "list_roles",
     summary: "List the roles",
@@ -73,7 +51,7 @@ pub(crate) const LIST_ROLES: Route = Route {
     access: Access::Admin,
     parameters: &[],
     body: None,
-    responses: &[ResponseSpec(200, "The roles and their grants.", &[json_of::<Roles>()], &[])],
+    responses: &[ResponseSpec(200, "The roles and their grants.", &[json_of::<RoleList>()], &[])],
     problems: &[Code::Refused, Code::Unavailable],
     handler: |call| Box::pin(list_roles(call)),
 };
@@ -116,7 +94,7 @@ pub(crate) const LIST: Route = Route {
     id: "list_credentials",
     summary: "List the credentials",
     path: "/v1/admin/credentials",
-    responses: &[ResponseSpec(200, "The credentials, without tokens.", &[json_of::<Credentials>()], &[])],
+    responses: &[ResponseSpec(200, "The credentials, without tokens.", &[json_of::<CredentialList>()], &[])],
     handler: |call| Box::pin(list(call)),
     ..LIST_ROLES
 };
@@ -142,7 +120,7 @@ pub(crate) const REVOKE: Route = Route {
 
 async fn list_roles(call: ApiCall) -> HandlerResult {
     let policy = call.client().admin().access_policy().await.map_err(Problem::from_read_error)?;
-    Ok(json(&Roles { roles: policy.roles().collect() }))
+    Ok(json(&RoleList { roles: policy.roles().collect() }))
 }
 
 async fn set_role(call: ApiCall) -> HandlerResult {
@@ -157,7 +135,7 @@ async fn delete_role(call: ApiCall) -> HandlerResult {
 async fn list(call: ApiCall) -> HandlerResult {
     let policy = call.client().admin().access_policy().await.map_err(Problem::from_read_error)?;
     let now_ms = call.gateway.settings.authorizer.now_ms();
-    Ok(json(&Credentials { credentials: policy.credentials(now_ms).collect() }))
+    Ok(json(&CredentialList { credentials: policy.credentials(now_ms).collect() }))
 }
 
 async fn create(call: ApiCall) -> HandlerResult {

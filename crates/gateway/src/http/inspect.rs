@@ -5,16 +5,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use chinwag_client::metrics::{Metric, MetricSample};
-use chinwag_client::wire::{MemberInfo, MemberState, WireDot};
+use chinwag_client::wire::{MemberInfo, MemberState};
 use chinwag_client::{Client, GetResult, RequestError};
 use futures_util::future::join_all;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::call::{ApiCall, HandlerResult};
-use super::keys::{client_for, format_dot};
+use super::keys::client_for;
 use super::problem::Problem;
 use super::response::json;
+use crate::documents::format_dots;
 
 /// The timeout for the request to each node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -87,13 +88,12 @@ impl NodeCounters {
 
 impl ReplicaVersions {
     fn from_get(result: GetResult) -> Option<Self> {
-        let format = |dots: Vec<WireDot>| dots.into_iter().map(|dot| format_dot(dot).to_string()).collect();
         let metadata = result.metadata?;
         Some(Self {
-            siblings: format(result.siblings.iter().map(|sibling| sibling.dot).collect()),
-            tombstones: format(metadata.tombstones),
-            version_vector: format(metadata.vv),
-            extra_dots: format(metadata.dots),
+            siblings: format_dots(result.siblings.iter().map(|sibling| sibling.dot).collect()),
+            tombstones: format_dots(metadata.tombstones),
+            version_vector: format_dots(metadata.vv),
+            extra_dots: format_dots(metadata.dots),
         })
     }
 }

@@ -1,17 +1,16 @@
 //! Handlers for `GET`, `PUT` and `DELETE` of one key, for each kind of bucket.
 
-use std::fmt::{self, Display};
+use std::fmt::Display;
 use std::io::Write as _;
 use std::str::FromStr;
 use std::time::Duration;
 
 use axum_core::response::{IntoResponse, Response};
 use base64::Engine as _;
-use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use chinwag_client::admin::BucketKind;
 use chinwag_client::typed::{Expiry, TypedValue, ValueType};
-use chinwag_client::wire::WireDot;
 use chinwag_client::{
     Client, Context, Expectation, GetResult, OperationId, RegisterError, RegisterVersion, Session,
     TIMEOUT_DEFAULT,
@@ -19,13 +18,12 @@ use chinwag_client::{
 use hyper::http::header::{ACCEPT, CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
 use hyper::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use ring::digest;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::call::{ApiCall, HandlerResult};
 use super::problem::{Code, Problem};
 use super::response::json;
-use crate::documents::{Collection, remaining_ms};
+use crate::documents::{Collection, KeyDocument, format_dot, remaining_ms};
 
 const CONTEXT: HeaderName = HeaderName::from_static("chinwag-context");
 pub(crate) const SESSION: HeaderName = HeaderName::from_static("chinwag-session");
@@ -38,27 +36,6 @@ const TTL_MS: HeaderName = HeaderName::from_static("chinwag-ttl-ms");
 const TYPE: HeaderName = HeaderName::from_static("chinwag-type");
 /// Longer timeouts are clamped to this value.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
-
-/// Values that were written concurrently. A put with the context replaces them all.
-#[derive(Debug, Serialize, JsonSchema)]
-pub(crate) struct Siblings {
-    siblings: Vec<Sibling>,
-    /// The causal context, as in the Chinwag-Context header.
-    context: String,
-}
-
-/// One concurrent value.
-#[derive(Debug, Serialize, JsonSchema)]
-struct Sibling {
-    /// The dot that identifies this version on every replica: the id of its coordinator, and a counter.
-    dot: String,
-    /// The value, if it is valid UTF-8.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value: Option<String>,
-    /// The value in base64, if it is not valid UTF-8.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value_base64: Option<String>,
-}
 
 /// The client and the optional session through which a request is sent.
 pub(crate) struct BucketClient {
@@ -198,7 +175,10 @@ pub(crate) async fn get(call: &ApiCall) -> HandlerResult {
             response
         }
         _ if prefers_multipart(call) => (StatusCode::MULTIPLE_CHOICES, multipart(&result)).into_response(),
-        _ => (StatusCode::MULTIPLE_CHOICES, json(&Siblings::from_get(&result))).into_response(),
+        _ => {
+            let document = KeyDocument::from_get(call.key()?, result.clone());
+            (StatusCode::MULTIPLE_CHOICES, json(&document)).into_response()
+        }
     };
     if let Some(value_type) = value_type {
         set_header(&mut response, TYPE, value_type);
@@ -427,20 +407,6 @@ fn opaque_header<T: FromStr>(call: &ApiCall, name: &HeaderName) -> Result<Option
     })
 }
 
-impl Siblings {
-    fn from_get(result: &GetResult) -> Self {
-        let sibling = |source: &chinwag_client::Sibling| {
-            let value = str::from_utf8(&source.value).ok().map(str::to_owned);
-            Sibling {
-                dot: format_dot(source.dot).to_string(),
-                value_base64: value.is_none().then(|| STANDARD.encode(&source.value)),
-                value,
-            }
-        };
-        Self { siblings: result.siblings.iter().map(sibling).collect(), context: result.context.to_string() }
-    }
-}
-
 /// Returns true if `Accept` lists `multipart/mixed`, and does not give JSON a greater weight.
 fn prefers_multipart(call: &ApiCall) -> bool {
     let weight = |wanted: &str| {
@@ -486,10 +452,6 @@ fn raw_response(value: Bytes) -> Response {
 
 fn no_value() -> Response {
     Problem::new(Code::NoValue, "key not found").into_response()
-}
-
-pub(crate) fn format_dot((actor, seq): WireDot) -> impl Display {
-    fmt::from_fn(move |f| write!(f, "{actor:016x}:{seq}"))
 }
 
 fn set_header(response: &mut Response, name: HeaderName, value: impl Display) {

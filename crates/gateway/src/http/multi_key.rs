@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum_core::body::Body;
 use axum_core::response::IntoResponse;
 use chinwag_client::auth::Permission;
-use chinwag_client::{Client, ContextError, CursorError, KeySelector, PAGE_KEYS_MAX, Watch};
+use chinwag_client::{Client, ContextError, CursorError, KeyEntry, KeySelector, PAGE_KEYS_MAX, Watch};
 use futures_util::{StreamExt, stream};
 use hyper::http::HeaderName;
 use hyper::http::header::{ACCEPT, CONTENT_TYPE};
@@ -17,7 +17,7 @@ use super::call::{ApiCall, HandlerResult};
 use super::keys::{DurationParameter, SESSION, client_for};
 use super::problem::{Code, Problem};
 use super::response::json;
-use crate::documents::{Collection, Data, remaining_ms};
+use crate::documents::{ChangesDocument, JsonBytes, KeyDocument, WriteDocument};
 
 pub(crate) const EVENT_STREAM: &str = "text/event-stream";
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
@@ -35,48 +35,14 @@ const BATCH_GET_BYTES: usize = 4 << 20;
 /// One page of a listing: keys that have a value, in byte order.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct Page {
-    keys: Vec<Data>,
+    keys: Vec<JsonBytes>,
     /// The `after` parameter for the next page. It is null on the last page, and only there.
-    next: Option<Data>,
+    next: Option<JsonBytes>,
     /// Whether enough replicas of every partition responded.
     complete: bool,
     /// The reason why the page is incomplete.
     #[serde(skip_serializing_if = "Option::is_none")]
     detail: Option<String>,
-}
-
-/// A key and its values.
-#[derive(Debug, Serialize, JsonSchema)]
-pub(crate) struct Entry {
-    key: Data,
-    /// The values: none if the key is absent, a set or a hash, and several if it has siblings.
-    values: Vec<Data>,
-    #[serde(flatten)]
-    collection: Collection,
-    /// The milliseconds until the key expires. Only a batch get reports this field.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    ttl_ms: Option<u64>,
-    /// The causal context, as in the Chinwag-Context header.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    context: Option<String>,
-    /// A register's ETag, without the quotes.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    version: Option<u64>,
-}
-
-impl From<chinwag_client::KeyEntry> for Entry {
-    fn from(
-        chinwag_client::KeyEntry { key, values, context, version, collection }: chinwag_client::KeyEntry,
-    ) -> Self {
-        Self {
-            key: key.into(),
-            values: values.into_iter().map(Data::from).collect(),
-            context: context.map(|it| it.to_string()),
-            version,
-            collection: collection.map(Collection::from).unwrap_or_default(),
-            ttl_ms: None,
-        }
-    }
 }
 
 /// Up to 1,000 requests.
@@ -88,17 +54,10 @@ pub(crate) struct Batch<T>(#[schemars(length(max = BATCH_KEYS_MAX))] Vec<T>);
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Put {
-    key: Data,
-    value: Data,
+    key: JsonBytes,
+    value: JsonBytes,
     /// The causal context, as in the Chinwag-Context header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    context: Option<String>,
-}
-
-/// The result of a put.
-#[derive(Debug, Serialize, JsonSchema)]
-pub(crate) struct Written {
-    /// The causal context, as in the Chinwag-Context header; null in a last-writer-wins bucket.
     context: Option<String>,
 }
 
@@ -109,29 +68,6 @@ pub(crate) struct Written {
 pub(crate) enum Item<T> {
     Done(T),
     Failed { error: Problem },
-}
-
-/// A batch of changes that a watch reports.
-#[derive(Debug, Serialize, JsonSchema)]
-pub(crate) struct Changes {
-    /// If true, discard all earlier state: every key that has a value is reported again.
-    reset: bool,
-    /// Whether the listing that follows the last reset has more keys to come.
-    listing: bool,
-    entries: Vec<Entry>,
-    /// The position from which to resume, on any node.
-    cursor: String,
-}
-
-impl From<chinwag_client::ChangeBatch> for Changes {
-    fn from(chinwag_client::ChangeBatch { is_reset, entries, cursor }: chinwag_client::ChangeBatch) -> Self {
-        Self {
-            reset: is_reset,
-            listing: cursor.is_listing(),
-            entries: entries.into_iter().map(Entry::from).collect(),
-            cursor: cursor.to_string(),
-        }
-    }
 }
 
 /// Returns a client for the request's bucket. Fails if the bucket does not exist or the request has a
@@ -174,8 +110,8 @@ pub(crate) async fn list(call: ApiCall) -> HandlerResult {
         .await
         .map_err(Problem::from_read_error)?;
     Ok(json(&Page {
-        keys: page.keys.into_iter().map(Data::from).collect(),
-        next: page.next.map(Data::from),
+        keys: page.keys.into_iter().map(JsonBytes::from).collect(),
+        next: page.next.map(JsonBytes::from),
         complete: page.incomplete.is_none(),
         detail: page.incomplete,
     }))
@@ -184,7 +120,7 @@ pub(crate) async fn list(call: ApiCall) -> HandlerResult {
 pub(crate) async fn get(call: ApiCall) -> HandlerResult {
     let keys = parse_batch(&call)?;
     let client = sessionless_client(&call).await?;
-    let keys = keys.into_iter().map(Data::into_bytes).collect::<Result<Vec<_>, _>>()?;
+    let keys = keys.into_iter().map(JsonBytes::into_bytes).collect::<Result<Vec<_>, _>>()?;
     let mut items = Vec::new();
     let mut bytes = 0;
     for chunk in keys.chunks(BATCH_GET_CONCURRENCY) {
@@ -193,10 +129,8 @@ pub(crate) async fn get(call: ApiCall) -> HandlerResult {
             items.push(match value {
                 _ if bytes >= BATCH_GET_BYTES => break,
                 Ok(value) => {
-                    let ttl_ms = value.ttl.map(remaining_ms);
-                    let entry = chinwag_client::KeyEntry::from_get(key.clone(), value);
-                    bytes += entry.value_bytes();
-                    Item::Done(Entry { ttl_ms, ..Entry::from(entry) })
+                    bytes += KeyEntry::from_get(key.clone(), value.clone()).value_bytes();
+                    Item::Done(KeyDocument::from_get(key.clone(), value))
                 }
                 Err(error) => Item::Failed { error: Problem::from_read_error(error) },
             });
@@ -220,10 +154,9 @@ pub(crate) async fn put(call: ApiCall) -> HandlerResult {
         Ok((key.into_bytes()?, value.into_bytes()?, context))
     };
     let puts = puts.into_iter().map(decode).collect::<Result<Vec<_>, Problem>>()?;
-    let items = client.put_many(puts).await.into_iter().map(|result| match result {
-        Ok(written) => Item::Done(Written {
-            context: (!written.context.is_empty()).then(|| written.context.to_string()),
-        }),
+    let keys: Vec<_> = puts.iter().map(|(key, _, _)| key.clone()).collect();
+    let items = keys.into_iter().zip(client.put_many(puts).await).map(|(key, result)| match result {
+        Ok(written) => Item::Done(WriteDocument::new(key, written)),
         Err(error) => Item::Failed { error: Problem::from_write_error(error) },
     });
     Ok(json(&Vec::from_iter(items)))
@@ -266,7 +199,7 @@ pub(crate) async fn watch(call: ApiCall) -> HandlerResult {
     Ok(([(CONTENT_TYPE, EVENT_STREAM), (ACCEL_BUFFERING, "no")], Body::from_stream(events)).into_response())
 }
 
-async fn poll(call: &ApiCall, watch: &mut Watch, wait: Duration) -> Result<Changes, Problem> {
+async fn poll(call: &ApiCall, watch: &mut Watch, wait: Duration) -> Result<ChangesDocument, Problem> {
     let changes = tokio::select! {
         biased;
         denial = call.principal.invalidated() => return Err(denial.into()),
@@ -276,12 +209,12 @@ async fn poll(call: &ApiCall, watch: &mut Watch, wait: Duration) -> Result<Chang
     call.principal.require("watch", Permission::Authenticated)?;
     changes
         .ok_or_else(|| Problem::new(Code::Unavailable, "this gateway is shutting down"))?
-        .map(Changes::from)
+        .map(ChangesDocument::from)
         .map_err(Problem::from_read_error)
 }
 
 /// Formats a server-sent event, as specified in the HTML standard.
-fn format_event(changes: &Result<Changes, Problem>) -> String {
+fn format_event(changes: &Result<ChangesDocument, Problem>) -> String {
     let (field, data) = match changes {
         Ok(changes) => (format!("id: {}", changes.cursor), serde_json::to_string(changes)),
         Err(problem) => ("event: problem".to_owned(), serde_json::to_string(problem)),

@@ -7,7 +7,6 @@ use std::sync::{Arc, LazyLock};
 use axum_core::extract::Request;
 use axum_core::response::IntoResponse;
 use chinwag_client::admin::ClusterStatus;
-use chinwag_client::wire::RingInfo;
 use hyper::http::Method;
 use hyper::http::header::ALLOW;
 
@@ -20,7 +19,9 @@ use super::problem::{Code, Problem};
 use super::response::json;
 use super::route::{Handler, MediaType, ResponseSpec, Route, json_of};
 use super::{admin, cluster, credentials, inspect, multi_key, openapi};
-use crate::documents::Data;
+use crate::documents::{
+    BucketList, ChangesDocument, JsonBytes, KeyDocument, MemberList, RingDocument, WriteDocument,
+};
 use crate::shared::limits::ClientIp;
 use crate::shared::state::GatewayState;
 
@@ -103,7 +104,7 @@ const WATCH: Route = Route {
         200,
         "One batch of changes or, with `Accept: text/event-stream`, a stream with one server-sent event \
          per batch.",
-        &[json_of::<multi_key::Changes>(), MediaType(multi_key::EVENT_STREAM, None)],
+        &[json_of::<ChangesDocument>(), MediaType(multi_key::EVENT_STREAM, None)],
         &[],
     )],
     handler: |call| Box::pin(multi_key::watch(call)),
@@ -116,11 +117,11 @@ const BATCH_GET: Route = Route {
     method: "POST",
     path: "/v1/buckets/{bucket}/batch/get",
     parameters: &[BUCKET, CONSISTENCY, TIMEOUT, STRICT],
-    body: Some(json_of::<multi_key::Batch<Data>>()),
+    body: Some(json_of::<multi_key::Batch<JsonBytes>>()),
     responses: &[ResponseSpec(
         200,
         "One result or error per key, in request order.",
-        &[json_of::<Vec<multi_key::Item<multi_key::Entry>>>()],
+        &[json_of::<Vec<multi_key::Item<KeyDocument>>>()],
         &[],
     )],
     handler: |call| Box::pin(multi_key::get(call)),
@@ -136,7 +137,7 @@ const BATCH_PUT: Route = Route {
     responses: &[ResponseSpec(
         200,
         "One result or error per key, in request order.",
-        &[json_of::<Vec<multi_key::Item<multi_key::Written>>>()],
+        &[json_of::<Vec<multi_key::Item<WriteDocument>>>()],
         &[],
     )],
     handler: |call| Box::pin(multi_key::put(call)),
@@ -196,19 +197,14 @@ pub(crate) static ROUTES: &[Route] = &[
         "buckets",
         "/v1/buckets",
         Access::Cluster,
-        &[ResponseSpec(200, "The list of buckets", &[json_of::<cluster::Buckets>()], &[])],
+        &[ResponseSpec(200, "The list of buckets", &[json_of::<BucketList>()], &[])],
         |call| Box::pin(cluster::buckets(call)),
     ),
     simple_get(
         "members",
         "/v1/members",
         Access::Cluster,
-        &[ResponseSpec(
-            200,
-            "The cluster's members and their liveness",
-            &[json_of::<cluster::Members>()],
-            &[],
-        )],
+        &[ResponseSpec(200, "The cluster's members and their liveness", &[json_of::<MemberList>()], &[])],
         |call| Box::pin(cluster::members(call)),
     ),
     Route {
@@ -218,7 +214,7 @@ pub(crate) static ROUTES: &[Route] = &[
             "ring",
             "/v1/ring",
             Access::Cluster,
-            &[ResponseSpec(200, "The replicas of each partition", &[json_of::<RingInfo>()], &[])],
+            &[ResponseSpec(200, "The replicas of each partition", &[json_of::<RingDocument>()], &[])],
             |call| Box::pin(cluster::ring(call)),
         )
     },

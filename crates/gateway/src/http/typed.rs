@@ -11,7 +11,7 @@ use super::call::{ApiCall, HandlerResult};
 use super::keys::{BucketClient, TtlParameter};
 use super::problem::{Code, Problem};
 use super::response::json;
-use crate::documents::{Data, HashFields};
+use crate::documents::{HashFields, JsonBytes, OperationDocument};
 
 /// One operation, or a list of operations that are applied in order and as one write.
 #[derive(Debug, JsonSchema)]
@@ -51,16 +51,16 @@ pub(crate) enum TypedOperation {
         by: Option<i64>,
         /// The field of a hash that holds the counter. By default, the key itself is the counter.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        field: Option<Data>,
+        field: Option<JsonBytes>,
     },
     /// Adds members to a set. The result is the number of members that were new.
-    AddMembers { members: Vec<Data> },
+    AddMembers { members: Vec<JsonBytes> },
     /// Removes members from a set. The result is the number of members that were present.
-    RemoveMembers { members: Vec<Data> },
+    RemoveMembers { members: Vec<JsonBytes> },
     /// Sets fields of a hash. The result is the number of fields that were new.
     SetFields { fields: HashFields },
     /// Removes fields from a hash. The result is the number of fields that were present.
-    RemoveFields { fields: Vec<Data> },
+    RemoveFields { fields: Vec<JsonBytes> },
     /// Changes the key's expiry. The result is 1, or 0 if the key does not exist.
     Expire {
         /// The time to live, such as `30m`, or `off` for no expiry.
@@ -83,11 +83,13 @@ fn whole_number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<i64
 
 impl TypedOperation {
     fn decode(self) -> Result<TypedOp, Problem> {
-        let all = |items: Vec<Data>| items.into_iter().map(Data::into_bytes).collect::<Result<_, _>>();
+        let all =
+            |items: Vec<JsonBytes>| items.into_iter().map(JsonBytes::into_bytes).collect::<Result<_, _>>();
         Ok(match self {
-            Self::Increment { by, field } => {
-                TypedOp::Increment { field: field.map(Data::into_bytes).transpose()?, by: by.unwrap_or(1) }
-            }
+            Self::Increment { by, field } => TypedOp::Increment {
+                field: field.map(JsonBytes::into_bytes).transpose()?,
+                by: by.unwrap_or(1),
+            },
             Self::AddMembers { members } => TypedOp::AddMembers(all(members)?),
             Self::RemoveMembers { members } => TypedOp::RemoveMembers(all(members)?),
             Self::SetFields { fields } => TypedOp::SetFields(fields.decode()?),
@@ -101,10 +103,7 @@ impl TypedOperation {
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(untagged)]
 pub(crate) enum OperationResult {
-    One {
-        /// The new value of a counter, or a count.
-        result: i64,
-    },
+    One(OperationDocument),
     List {
         /// One item for each operation. A failed operation does not stop the others.
         results: Vec<ListedResult>,
@@ -165,5 +164,5 @@ pub(crate) async fn apply(call: ApiCall) -> HandlerResult {
         return Err(Problem::new(Code::WrongType, error.to_string()));
     }
     let result = applied.integer().map_err(Problem::from_write_error)?;
-    Ok(bucket_client.with_session(json(&OperationResult::One { result })))
+    Ok(bucket_client.with_session(json(&OperationResult::One(OperationDocument { result }))))
 }

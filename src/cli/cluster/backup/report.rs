@@ -5,10 +5,11 @@ use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytesize::ByteSize;
+use chinwag_client::admin::BucketKind;
 use chinwag_client::backup::{
     BackupHeader, BackupManifest, BucketContents, SupersededCredentials, TransferProgress,
 };
-use serde_json::{Value as Json, json};
+use serde::Serialize;
 
 use crate::cli::connection::OutputArgs;
 use crate::cli::output;
@@ -74,7 +75,11 @@ pub(super) fn warn_of_superseded_credentials(superseded: &SupersededCredentials)
 
 /// Describes the backup at `path`, as text or as one line of JSON.
 pub(super) fn describe(manifest: &BackupManifest, path: &Path, format: &OutputArgs) -> String {
-    if format.json { format!("{}\n", to_json(manifest, path)) } else { to_text(manifest, path) }
+    if format.json {
+        output::json_line(&BackupDocument::new(manifest, path))
+    } else {
+        to_text(manifest, path)
+    }
 }
 
 fn started_at(header: &BackupHeader) -> String {
@@ -91,32 +96,57 @@ fn policy_counts(header: &BackupHeader) -> Option<(usize, usize)> {
     ))
 }
 
-fn to_json(manifest: &BackupManifest, path: &Path) -> Json {
-    let header = &manifest.header;
-    let buckets = manifest.buckets().map(|(bucket, contents)| {
-        json!({
-            "name": bucket.name,
-            "kind": bucket.kind,
-            "n": bucket.replication_factor(header.catalog.parameters.n).get(),
-            "keys": contents.keys,
-            "bytes": contents.bytes,
-            "missing_partitions": Vec::from_iter(contents.missing.keys()),
-            "degraded_partitions": contents.degraded,
-        })
-    });
-    let (roles, credentials) = policy_counts(header).unzip();
-    json!({
-        "path": path.display().to_string(),
-        "complete": manifest.is_complete(),
-        "cluster": format!("{:016x}", header.catalog.cluster),
-        "started_at": started_at(header),
-        "version": header.version,
-        "consistency": header.consistency.to_string(),
-        "partitions": header.catalog.parameters.partitions.count(),
-        "roles": roles,
-        "credentials": credentials,
-        "buckets": Json::from_iter(buckets),
-    })
+#[derive(Serialize)]
+struct BackupDocument {
+    path: String,
+    complete: bool,
+    cluster: String,
+    started_at: String,
+    version: String,
+    consistency: String,
+    partitions: u32,
+    roles: Option<usize>,
+    credentials: Option<usize>,
+    buckets: Vec<BackedUpBucket>,
+}
+
+#[derive(Serialize)]
+struct BackedUpBucket {
+    name: String,
+    kind: BucketKind,
+    n: u8,
+    keys: u64,
+    bytes: u64,
+    missing_partitions: Vec<u16>,
+    degraded_partitions: BTreeSet<u16>,
+}
+
+impl BackupDocument {
+    fn new(manifest: &BackupManifest, path: &Path) -> Self {
+        let header = &manifest.header;
+        let buckets = manifest.buckets().map(|(bucket, contents)| BackedUpBucket {
+            name: bucket.name.clone(),
+            kind: bucket.kind,
+            n: bucket.replication_factor(header.catalog.parameters.n).get(),
+            keys: contents.keys,
+            bytes: contents.bytes,
+            missing_partitions: contents.missing.keys().copied().collect(),
+            degraded_partitions: contents.degraded.clone(),
+        });
+        let (roles, credentials) = policy_counts(header).unzip();
+        Self {
+            path: path.display().to_string(),
+            complete: manifest.is_complete(),
+            cluster: format!("{:016x}", header.catalog.cluster),
+            started_at: started_at(header),
+            version: header.version.clone(),
+            consistency: header.consistency.to_string(),
+            partitions: header.catalog.parameters.partitions.count(),
+            roles,
+            credentials,
+            buckets: buckets.collect(),
+        }
+    }
 }
 
 fn to_text(manifest: &BackupManifest, path: &Path) -> String {

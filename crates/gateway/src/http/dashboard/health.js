@@ -8,6 +8,9 @@ const FAILURES_MAX = 0.01;
 /** The colors of the ring identify nodes. They avoid red, yellow and green, which indicate health. */
 const ringColor = (index) => `hsl(${190 + (index * 68) % 110} 55% ${[42, 70, 56][index % 3]}%)`;
 
+/** Returns the names of each partition's owners, in ring order. */
+const preferenceLists = (ring) => ring.partitions.flatMap(({ first, last, owners }) => Array(last - first + 1).fill(owners));
+
 export function showVerdict(severity, title, details) {
   $("health").className = severity;
   // A screen reader announces every assignment.
@@ -20,8 +23,8 @@ export function showVerdict(severity, title, details) {
 export function assess(status, ring, { failed }) {
   if (!status.cluster) return ["warning", "Starting", [...status.in_progress, ...status.warnings]];
   const responding = new Set(status.members.filter(({ usage }) => usage).map(({ name }) => name));
-  const lacksQuorum = (owners) => owners.filter((owner) => responding.has(ring.members[owner])).length <= ring.n / 2;
-  const withoutQuorum = ring.owners.filter(lacksQuorum).length;
+  const lacksQuorum = (owners) => owners.filter((owner) => responding.has(owner)).length <= ring.n / 2;
+  const withoutQuorum = preferenceLists(ring).filter(lacksQuorum).length;
   const problems = [
     withoutQuorum > 0 && `${withoutQuorum} partitions have no quorum of primary replicas`,
     ...status.members.map(({ name, usage }) => !usage && `${name} is not responding`),
@@ -37,17 +40,17 @@ export function assess(status, ring, { failed }) {
 }
 
 function showRing(ring, states) {
-  const partitions = ring.owners.length;
+  const partitions = preferenceLists(ring).length;
   const width = 48 / ring.n;
   const arcs = ring.members.map(() => "");
-  ring.owners.forEach((owners, partition) => owners.forEach((owner, rank) => {
+  preferenceLists(ring).forEach((owners, partition) => owners.forEach((owner, rank) => {
     const radius = 98 - (rank + 0.5) * width;
     const point = (offset) => {
       const angle = 2 * Math.PI * (partition + offset) / partitions;
       return `${(radius * Math.sin(angle)).toFixed(2)},${(-radius * Math.cos(angle)).toFixed(2)}`;
     };
     // Draw each partition as two arcs, because a single SVG arc cannot form a full circle.
-    arcs[owner] += `M${point(0)}` + [0.5, 1].map((offset) => `A${radius},${radius} 0 0 1 ${point(offset)}`).join("");
+    arcs[ring.members.indexOf(owner)] += `M${point(0)}` + [0.5, 1].map((offset) => `A${radius},${radius} 0 0 1 ${point(offset)}`).join("");
   }));
   const paths = ring.members.map((name, index) => svgElement(
     "path",

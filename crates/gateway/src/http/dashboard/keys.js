@@ -38,7 +38,7 @@ async function valuesOf(response) {
   if (response.status === 404) return [];
   if (response.status === 300) {
     const { siblings } = await response.json();
-    return siblings.map(({ dot, value, value_base64 }) => ({ label: `dot ${dot}`, bytes: bytesOf(value ?? { base64: value_base64 }) }));
+    return siblings.map(({ dot, value }) => ({ label: `dot ${dot}`, bytes: bytesOf(value) }));
   }
   const dot = response.headers.get("Chinwag-Dot");
   const version = response.headers.get("ETag")?.match(/\d+/);

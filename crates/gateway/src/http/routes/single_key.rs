@@ -1,6 +1,6 @@
 //! The routes that read or change one key.
 
-use crate::documents::Collection;
+use crate::documents::{Collection, KeyDocument};
 use crate::http::call::Access;
 use crate::http::parameters::{
     BUCKET, CONSISTENCY, CONTEXT, ETAG, FLAG_SCHEMA, KEY, KEY_IN_QUERY, Parameter, ParameterLocation,
@@ -164,7 +164,7 @@ pub(super) const GET: Route = Route {
         ResponseSpec(
             300,
             "The key has several concurrent values (siblings).",
-            &[json_of::<keys::Siblings>(), MediaType("multipart/mixed", None)],
+            &[json_of::<KeyDocument>(), MediaType("multipart/mixed", None)],
             &[CONTEXT, SESSION, STALENESS, TTL_MS],
         ),
         ResponseSpec(304, "The register's version matches If-None-Match.", &[], &[SESSION, ETAG]),

@@ -1,0 +1,186 @@
+//! The documents for reads, writes and watches of keys.
+
+use bytes::Bytes;
+use chinwag_client::wire::CausalMetadata;
+use chinwag_client::{ChangeBatch, Context, GetResult, KeyEntry, PutResult, Sibling, VersionedValue};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::value::{Collection, JsonBytes, format_dot, format_dots, remaining_ms};
+
+/// A key and its values, in any kind of bucket.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct KeyDocument {
+    key: JsonBytes,
+    /// The values: none if the key is absent, a set or a hash, and several after concurrent writes.
+    siblings: Vec<SiblingDocument>,
+    #[serde(flatten)]
+    collection: Collection,
+    /// The milliseconds until the key expires. A watch does not report this field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ttl_ms: Option<u64>,
+    /// The causal context, if the bucket uses one. A put with this context replaces all the siblings.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    context: Option<String>,
+    /// A register's version, which is its ETag without the quotes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<u64>,
+    /// The causal metadata, if it was requested.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    metadata: Option<MetadataDocument>,
+    /// The result of the staleness check, if it was requested.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    staleness: Option<String>,
+}
+
+/// One value of a key.
+#[derive(Debug, Serialize, JsonSchema)]
+struct SiblingDocument {
+    /// The dot that identifies this version on every replica. Registers and watches have no dots.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    dot: Option<String>,
+    value: JsonBytes,
+}
+
+/// The causal metadata of a read. Each dot has the form `ACTOR:COUNTER`.
+#[derive(Debug, Serialize, JsonSchema)]
+struct MetadataDocument {
+    /// For each actor, the dot up to which the causal context covers all dots.
+    version_vector: Vec<String>,
+    /// The dots that the causal context covers beyond the version vector.
+    extra_dots: Vec<String>,
+    /// The dots of the tombstones and expired values.
+    tombstones: Vec<String>,
+    /// The replicas whose responses were merged.
+    replicas: Vec<String>,
+}
+
+impl KeyDocument {
+    /// Describes the result of a get of `key`.
+    pub fn from_get(key: Bytes, result: GetResult) -> Self {
+        let sibling = |Sibling { dot, value }| SiblingDocument {
+            dot: Some(format_dot(dot).to_string()),
+            value: value.into(),
+        };
+        Self {
+            key: key.into(),
+            siblings: result.siblings.into_iter().map(sibling).collect(),
+            collection: result.collection.map(Collection::from).unwrap_or_default(),
+            ttl_ms: result.ttl.map(remaining_ms),
+            context: format_context(&result.context),
+            version: None,
+            metadata: result.metadata.map(MetadataDocument::from),
+            staleness: result.staleness.map(|staleness| staleness.to_string()),
+        }
+    }
+
+    /// Describes the register `key`. `current` is `None` if the register has no value.
+    pub fn from_register(key: Bytes, current: Option<VersionedValue>) -> Self {
+        let (value, version) = current.map(|current| (current.value, current.version)).unzip();
+        KeyEntry { key, values: Vec::from_iter(value), version, context: None, collection: None }.into()
+    }
+}
+
+impl From<KeyEntry> for KeyDocument {
+    fn from(KeyEntry { key, values, context, version, collection }: KeyEntry) -> Self {
+        Self {
+            key: key.into(),
+            siblings: values
+                .into_iter()
+                .map(|value| SiblingDocument { dot: None, value: value.into() })
+                .collect(),
+            collection: collection.map(Collection::from).unwrap_or_default(),
+            ttl_ms: None,
+            context: context.as_ref().and_then(format_context),
+            version,
+            metadata: None,
+            staleness: None,
+        }
+    }
+}
+
+impl From<CausalMetadata> for MetadataDocument {
+    fn from(CausalMetadata { vv, dots, tombstones, replicas }: CausalMetadata) -> Self {
+        Self {
+            version_vector: format_dots(vv),
+            extra_dots: format_dots(dots),
+            tombstones: format_dots(tombstones),
+            replicas,
+        }
+    }
+}
+
+/// The result of a put or a delete.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct WriteDocument {
+    key: JsonBytes,
+    /// The dot that identifies the new version.
+    dot: String,
+    /// The replicas that had stored the write when the response was sent.
+    replicas: Vec<String>,
+    /// The causal context for the next write, if the bucket uses one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    context: Option<String>,
+}
+
+impl WriteDocument {
+    /// Describes the result of a write of `key`.
+    pub fn new(key: Bytes, PutResult { context, dot, replicas }: PutResult) -> Self {
+        Self {
+            key: key.into(),
+            dot: format_dot(dot).to_string(),
+            replicas,
+            context: format_context(&context),
+        }
+    }
+}
+
+/// The result of an operation on a counter, a set or a hash.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct OperationDocument {
+    /// The new value of a counter, or a count.
+    pub result: i64,
+}
+
+/// A batch of changes that a watch reports.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct ChangesDocument {
+    /// If true, discard all earlier state: every key that has a value is reported again.
+    reset: bool,
+    /// Whether the listing that follows the last reset has more keys to come.
+    listing: bool,
+    entries: Vec<KeyDocument>,
+    /// The position from which to resume, on any node.
+    pub cursor: String,
+}
+
+impl From<ChangeBatch> for ChangesDocument {
+    fn from(ChangeBatch { is_reset, entries, cursor }: ChangeBatch) -> Self {
+        Self {
+            reset: is_reset,
+            listing: cursor.is_listing(),
+            entries: entries.into_iter().map(KeyDocument::from).collect(),
+            cursor: cursor.to_string(),
+        }
+    }
+}
+
+fn format_context(context: &Context) -> Option<String> {
+    (!context.is_empty()).then(|| context.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn bytes_that_are_not_utf8_are_encoded_in_base64() {
+        let current = VersionedValue { value: Bytes::from_static(b"\xff\x00"), version: 3 };
+        assert_eq!(
+            json!(KeyDocument::from_register("cart".into(), Some(current))),
+            json!({"key": "cart", "siblings": [{"value": {"base64": "/wA="}}], "version": 3})
+        );
+    }
+}
