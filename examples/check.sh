@@ -16,6 +16,9 @@ expect() {
 
 expect '^greeting = hello$' embedded_node
 expect '^one: [1-9].*strict_quorum: 0 of [1-9]' experiment
+stale='^R=1: [1-9].*R=3: 0 of [1-9]'
+expect "$stale.*runs: 12 simulated, 0 from" sweep
+expect "$stale.*runs: 0 simulated, 12 from" sweep
 
 chinwag auth secret new --out cluster.secret
 mkfifo announcement

@@ -16,19 +16,17 @@ mod file;
 mod format;
 mod live;
 pub(crate) mod merge;
-pub(crate) mod observe;
-mod parallel;
 pub(crate) mod predict;
 mod probe;
 pub(crate) mod report;
 mod run;
-mod run_directory;
 mod runs;
 mod settings;
 pub(crate) mod soak;
 mod source;
 pub(crate) mod sweep;
 mod threshold;
+mod treatments;
 mod violation;
 
 use std::io;
@@ -36,14 +34,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use chinwag_history::metrics::{MetricsSettings, measure};
 use chinwag_node::runtime::SystemClock;
 use chinwag_observer::experiment::{
     Experiment, ExperimentError, ExperimentResults, ExternalStoreError, HistoryStorage, SystemUnderTest,
 };
 use chinwag_observer::failure_detection::FailureDetectorStats;
 use chinwag_observer::spec::{InvalidSetting, SpecError};
-use chinwag_observer::summary::{RepairTotals, RunDetails, RunSummary};
+use chinwag_observer::summary::{RepairTotals, RunSummary};
 use chinwag_observer::table::table;
 use tempfile::TempDir;
 
@@ -127,32 +124,6 @@ fn cpu_time() -> Option<Duration> {
     let fields = stat.rsplit(')').next()?.split_whitespace();
     let ticks: u32 = fields.skip(11).take(2).map_while(|ticks| ticks.parse::<u32>().ok()).sum();
     Some(TICK * ticks)
-}
-
-/// Builds the summary of a run. `command` is the command line that repeats the run.
-pub(crate) fn summarize(results: &ExperimentResults, treatment: String, command: String) -> RunSummary {
-    let about = RunDetails {
-        treatment,
-        command,
-        program: concat!("chinwag ", env!("CARGO_PKG_VERSION")).to_owned(),
-        leader: results.leader.clone(),
-        converged_after_ms: results.converged_after.map(|it| it.as_secs_f64() * 1000.0),
-        violations: results.violations.clone(),
-        unsent: results.unsent,
-        load: results.load,
-        repairs: RepairTotals::of(results.activity.values()),
-        exchanges: results.exchanges.clone(),
-        divergence: results.divergence.clone(),
-        convergence: results.convergence.clone(),
-        queues: results.queues.clone(),
-        faults: results.faults.clone(),
-        region_bytes: results.region_bytes.clone(),
-        failure_detector: results.failure_detector.clone(),
-        sessions: results.sessions.clone(),
-        linearizability: results.linearizability,
-        bounds_only_counters: results.bounds_only_counters,
-    };
-    RunSummary::new(&results.history, measure(&results.compact_history, &MetricsSettings::default()), about)
 }
 
 /// Returns the most severe exit status of any treatment.

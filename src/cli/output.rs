@@ -5,13 +5,9 @@ pub(crate) mod stored_key;
 pub(crate) mod table;
 pub(crate) mod text;
 
-use std::fs::Permissions;
 use std::io::{self, Write};
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
 
 use serde::Serialize;
-use tempfile::NamedTempFile;
 
 use crate::cli::failure::{CliError, Diagnostic};
 
@@ -63,13 +59,6 @@ pub(crate) fn print_json(document: &impl Serialize) -> Result<(), CliError> {
 /// Formats a document as one line of JSON, including the newline.
 pub(crate) fn json_line(document: &impl Serialize) -> String {
     serde_json::to_string(document).expect("every map in a document has string keys") + "\n"
-}
-
-/// Creates a temporary file in the directory of `path`, to be renamed to `path` once it is complete.
-pub(crate) fn temp_file_beside(path: &Path) -> io::Result<NamedTempFile> {
-    let folder = path.parent().filter(|folder| *folder != Path::new("")).unwrap_or_else(|| Path::new("."));
-    // Temporary files are private by default, but these outputs are not secret.
-    tempfile::Builder::new().permissions(Permissions::from_mode(0o644)).tempfile_in(folder)
 }
 
 /// Prints a line on standard error. Ignores write errors.

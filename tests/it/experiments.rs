@@ -24,9 +24,11 @@ async fn results_of_a_level_do_not_depend_on_the_other_levels() {
                 nemesis = { quiet = '1s', crash = { per_minute = 60, mean = '300ms' } }";
     std::fs::write(directory.path().join("far.toml"), text).unwrap();
     run(&directory, "experiment run far.toml --consistency one --out alone").await.text();
-    let together =
-        run(&directory, "experiment run far.toml --consistency strict_quorum,one --out together --json")
-            .await;
+    let together = run(
+        &directory,
+        "experiment run far.toml --consistency strict_quorum,one --jobs 2 --out together --json",
+    )
+    .await;
     for file in ["history.jsonl", "summary.json", "report.html"] {
         let alone = std::fs::read(only_run(&directory, "alone").join(file)).unwrap();
         let listed = std::fs::read(only_run(&directory, "together").join("one").join(file)).unwrap();
@@ -123,4 +125,19 @@ async fn interrupted_experiment_keeps_its_finished_runs() {
     wait_until("the command has exited", async || satisfied(process.try_wait().is_some(), ())).await;
     assert!(exists("one/history.jsonl") && exists("one/report.html"));
     assert!(!exists("all") && !exists("summary.json"));
+}
+
+#[tokio::test]
+async fn simulated_treatments_run_at_once_and_leave_no_files_when_interrupted() {
+    let directory = TempDir::new().unwrap();
+    let line = "experiment run --duration 1h --consistency one,quorum --jobs 2 --out .";
+    let mut process = Process::spawn(chinwag().current_dir(&directory).args(line.split(' ')));
+    let runs = || std::fs::read_dir(&directory).unwrap().map(|run| run.unwrap().path());
+    let has_started = |treatment| runs().any(|run| run.join(treatment).join("history.jsonl").exists());
+    wait_until("both runs have started", async || satisfied(has_started("one") && has_started("quorum"), ()))
+        .await;
+    Command::new("kill").args(["-INT", &process.id().to_string()]).status().unwrap();
+    wait_until("the command has exited", async || satisfied(process.try_wait().is_some(), ())).await;
+    assert_eq!(process.try_wait().unwrap().code(), Some(2));
+    assert_eq!(runs().next(), None);
 }

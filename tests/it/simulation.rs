@@ -69,7 +69,7 @@ fn multi_seed_results_are_reported_as_json() {
     command.args(["experiment", "run", STORM, "--seeds", "1..1", "--nodes", "3", "--rate", "5", "--json"]);
     let output = command.output().expect("the binary under test can be started");
     let report: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one JSON document");
-    assert_eq!((&report["runs"], &report["broken"]), (&2.into(), &serde_json::json!([])), "{report}");
+    assert_eq!((&report["runs"], &report["failures"]), (&2.into(), &serde_json::json!([])), "{report}");
     assert!(report["stale"]["n"].as_u64() > Some(0), "{report}");
 }
 
@@ -87,7 +87,7 @@ fn two_calm_minutes_leave_anti_entropy_nothing_to_repair() {
     command.args(["--read-repair", "off", "--hinted-handoff", "off", "--consistency", "mixed"]);
     let output = command.output().expect("the binary under test can be started");
     let report: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one JSON document");
-    assert_eq!(report["broken"], serde_json::json!([]), "{report}");
+    assert_eq!(report["failures"], serde_json::json!([]), "{report}");
     let repairs = &report["repairs"];
     for mechanism in ["by_reads", "hints_delivered", "keys_by_anti_entropy"] {
         assert_eq!(repairs[mechanism], 0, "{mechanism}: {repairs}");

@@ -139,7 +139,7 @@ async fn advise_picks_the_cheapest_sufficient_configuration_or_exits_with_5() {
     workspace.run(&format!("{advise} --rate 5"), 2, &["--rate", "chinwag experiment sweep"]).await;
     workspace.run(&format!("{advise} --kind register"), 2, &["registers"]).await;
     workspace.run(&format!("{advise} --precision 10%"), 2, &["too coarse"]).await;
-    workspace.run("advise x.toml --fresh 90% --within 1ms --copies 6", 2, &["the cluster has 5"]).await;
+    workspace.run("advise x.toml --fresh 90% --within 1ms --only 6,1,1", 2, &["the cluster has 5"]).await;
     let none = workspace.run(&format!("{advise} --only 3,1,1"), 5, &["runs: 0 simulated"]).await;
     assert_eq!(none.json()["meets"], json!(false));
 }

@@ -1,6 +1,6 @@
 //! The quorum advisor: finds the cheapest N, R and W for which a target fraction of reads is fresh a given
 //! time after a write. Each candidate is first predicted from observed message delays and then simulated; the
-//! measurement decides.
+//! measurement decides. [`BatchRunner::advise`](crate::batch::BatchRunner::advise) runs the search.
 //!
 //! Candidates are ordered by replication factor, then by R + W, then by predicted latency. Quorums larger
 //! than needed to overlap (R + W = N + 1) are not considered. Only primaries count towards a quorum, because
@@ -40,12 +40,14 @@ const TRIALS: usize = 100_000;
 pub struct AdviceQuery {
     /// The fraction of reads that must be fresh, strictly between 0 and 1.
     pub target_freshness: f64,
-    /// The delay between the acknowledgement of a write and the read that probes for it. Must be
-    /// shorter than the experiment's duration.
+    /// The delay between the acknowledgement of a write and the read that probes for it. Must be at most
+    /// half of the experiment's duration.
     pub read_delay: Duration,
     /// The topology, faults, bucket kind and repair mechanisms. Each candidate replaces N, R and W. Probes replace
     /// the workload, except for its routing, value sizes and session guarantees.
     pub spec: ExperimentSpec,
+    /// If set, the only candidate to try, as `[N, R, W]`. R + W must be at most N + 1.
+    pub only: Option<[u8; 3]>,
     /// If set, each candidate gets seeds until its fraction of fresh reads is known this precisely, instead of a
     /// fixed number of [probes](Self::probes). Only a precision below `1 - target_freshness` can show the target.
     pub precision: Option<Precision>,
@@ -128,6 +130,18 @@ pub fn fitted_latency(delays: &DelaySamples) -> Latency {
 }
 
 impl AdviceQuery {
+    /// Returns the freshness target as a percentage, rounded to remove floating-point noise.
+    #[must_use]
+    pub fn target_percent(&self) -> f64 {
+        (self.target_freshness * 1e8).round() / 1e6
+    }
+
+    /// Returns the replication factor at which the search starts.
+    #[must_use]
+    pub fn min_replication_factor(&self) -> u8 {
+        self.only.map_or_else(|| self.spec.replication.replication_factor().get(), |[n, ..]| n)
+    }
+
     /// Returns the largest replication factor that the cluster allows.
     #[must_use]
     pub fn max_replication_factor(&self) -> u8 {

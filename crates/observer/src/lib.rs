@@ -7,9 +7,11 @@
 //! simulated cluster and records a history, which `chinwag-history` checks. [`failure_detection`]
 //! evaluates the failure detector. [`summary`] collects all results in one serializable record, which
 //! [`table`] and [`report`] render for people and [`formats`] exports to other programs. [`sweep`] and
-//! [`advise`] make many runs, and [`compare`] tests the differences between runs.
+//! [`advise`] plan and evaluate many runs, [`batch`] simulates them in parallel, and [`results`] writes and
+//! reads their files. [`compare`] tests the differences between runs.
 
 pub mod advise;
+pub mod batch;
 pub mod compare;
 mod estimates;
 pub mod experiment;
@@ -19,6 +21,7 @@ pub mod overview;
 mod regions;
 pub mod registers;
 pub mod report;
+pub mod results;
 pub mod sessions;
 pub mod spec;
 pub mod summary;

@@ -1,5 +1,5 @@
 //! Parameter sweeps: simulates the configurations of a [`SweepGrid`](crate::spec::SweepGrid), and compares
-//! their results. The caller decides where to store the results and how many simulations to run at once.
+//! their results. [`BatchRunner::sweep`](crate::batch::BatchRunner::sweep) runs a whole sweep in parallel.
 //!
 //! Every configuration runs on clusters of its own, with the same sequence of seeds (common random numbers). A
 //! seed determines the clients' operations and, as far as the settings allow, the packet faults and the crashes.

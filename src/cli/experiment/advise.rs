@@ -7,15 +7,15 @@ use std::time::Duration;
 use chinwag_history::predict::{DelaySamples, LatencyFit};
 use chinwag_node::membership::N_MAX;
 use chinwag_observer::advise::{AdviceQuery, CandidateResult, QuorumCandidate, fitted_latency};
-use chinwag_observer::spec::{ExperimentFile, Precision, SamplingPlan};
-use chinwag_observer::sweep::SimulationError;
+use chinwag_observer::batch::AdviceError;
+use chinwag_observer::results::{DEFAULT_RUNS_DIRECTORY, RunFile};
+use chinwag_observer::spec::{ExperimentFile, SamplingPlan};
 use serde_json::json;
 
-use super::batch::{TrialArgs, TrialRunner};
+use super::batch::{TrialArgs, print_totals, with_progress};
 use super::check::{CheckError, read_history};
 use super::file;
-use super::parallel::run_outside_runtime;
-use super::runs::{DEFAULT_RUNS_DIRECTORY, RunFile, locate};
+use super::runs::locate;
 use super::settings::{SettingsArgs, quote};
 use crate::cli::connection::OutputArgs;
 use crate::cli::failure::{CliError, Diagnostic, Exit};
@@ -88,11 +88,6 @@ pub(crate) struct AdviseCommand {
     #[arg(long, value_name = "RUN", num_args = 0..=1, default_missing_value = DEFAULT_RUNS_DIRECTORY)]
     from: Option<PathBuf>,
 
-    /// The name of --n in version 0.1
-    #[arg(long, hide = true, conflicts_with = "n")]
-    #[arg(value_parser = clap::value_parser!(u8).range(1..=i64::from(N_MAX)))]
-    copies: Option<u8>,
-
     /// Evaluate only this combination of N, R and W, e.g. 3,1,2
     #[arg(long, value_name = "N,R,W", value_parser = parse_choice)]
     only: Option<[u8; 3]>,
@@ -139,35 +134,28 @@ fn parse_choice(text: &str) -> Result<[u8; 3], ParseChoiceError> {
     choice.filter(|choice| (1..=N_MAX).contains(&choice[0]) && is_useful(choice)).ok_or(ParseChoiceError)
 }
 
-/// The inputs allow no advice. No candidate was simulated.
 #[derive(Debug, thiserror::Error)]
-enum AdviseError {
-    #[error(
-        "--{0} does not apply to advise, which chooses the quorum sizes and generates the workload itself"
-    )]
-    UnsupportedFlag(&'static str),
-    #[error("a replication factor of {n} needs {n} nodes, but the cluster has {nodes}")]
-    TooFewNodes { n: u8, nodes: u8 },
-    #[error("registers are always linearizable, and have no R or W to choose")]
-    Registers,
-    #[error("--within must not be more than half of the experiment's duration of {0}")]
-    DelayTooLong(humantime::Duration),
-    #[error("cannot predict staleness, because the run recorded no message delays between nodes")]
-    NoDelays,
-    #[error("a precision of {precision} is too coarse to show that {target_percent}% of reads are fresh")]
-    CoarsePrecision { precision: Precision, target_percent: f64 },
+#[error("--{0} does not apply to advise, which chooses the quorum sizes and generates the workload itself")]
+struct UnsupportedFlagError(&'static str);
+
+impl Diagnostic for UnsupportedFlagError {
+    fn hint(&self) -> Option<String> {
+        Some(
+            "evaluate one choice with --only N,R,W, or any workload with `chinwag experiment sweep`"
+                .to_owned(),
+        )
+    }
 }
 
-impl Diagnostic for AdviseError {
+impl Diagnostic for AdviceError {
     fn hint(&self) -> Option<String> {
         let hint = match self {
-            Self::UnsupportedFlag(_) => {
-                "evaluate one choice with --only N,R,W, or any workload with `chinwag experiment sweep`"
-            }
+            Self::InvalidTarget(_) | Self::Predict(_) => return None,
+            Self::Batch(error) => return error.hint(),
             Self::TooFewNodes { .. } => "raise --nodes, or lower --n",
             Self::Registers => "use a bucket of the kind siblings or lww",
             Self::CoarsePrecision { .. } => "set --precision below the difference between --fresh and 100%",
-            Self::DelayTooLong(_) => "raise --duration",
+            Self::DelayTooLong(_) => "raise --duration, or lower --within",
             Self::NoDelays => {
                 "use an experiment, or a run of `chinwag experiment run`, with at least two connected nodes"
             }
@@ -176,25 +164,23 @@ impl Diagnostic for AdviseError {
     }
 }
 
-impl Diagnostic for SimulationError {}
-
 impl AdviseCommand {
-    pub(crate) async fn run(mut self) -> Result<Exit, CliError> {
+    pub(crate) fn run(mut self) -> Result<Exit, CliError> {
         if let Some(name) = unsupported_flags().find(|name| self.settings.has(name)) {
-            return Err(AdviseError::UnsupportedFlag(name).into());
+            return Err(UnsupportedFlagError(name).into());
         }
         self.experiment = self.from.take_if(|from| file::is_scenario(from)).or(self.experiment);
         // The printed command must name this run, because the latest run changes.
         self.from =
             self.from.map(|from| locate(&from, RunFile::History)).transpose().map_err(CheckError::from)?;
         let (query, delays) = self.build_query()?;
-        let mut runner = TrialRunner::new(&self.trials)?;
-        let tried = self.search(&query, &delays, &mut runner).await?;
-        runner.print_totals();
+        let mut runner = self.trials.runner()?;
+        let tried = with_progress(|on_event| runner.advise(&query, delays, on_event))?;
+        print_totals(&runner);
         let nodes = query.spec.shape().names().len();
         let chosen = tried.last().filter(|result| result.meets);
         if self.output.json {
-            let command = chosen.map(|result| self.replay_command(&result.candidate));
+            let command = chosen.map(|result| self.replay_command(&query, &result.candidate));
             let meets = chosen.is_some();
             output::print_json(
                 &json!({ "nodes": nodes, "tried": tried, "meets": meets, "command": command }),
@@ -210,28 +196,22 @@ impl AdviseCommand {
         Ok(exit_status(&tried))
     }
 
-    /// Returns the advisor's query and the message delays to predict from.
-    fn build_query(&self) -> Result<(AdviceQuery, DelaySamples), CliError> {
-        let samples = |operations: &[_]| {
-            Some(DelaySamples::from_operations(operations))
-                .filter(|it| !it.is_empty())
-                .ok_or(AdviseError::NoDelays)
-        };
+    /// Returns the advisor's query, and the message delays to predict from unless the advisor is to measure them.
+    fn build_query(&self) -> Result<(AdviceQuery, Option<DelaySamples>), CliError> {
         if let Some(path) = &self.experiment {
-            let query = self.resolve(file::load(path)?)?;
-            // The delays must not depend on the candidates, and measuring them requires several replicas per key.
-            let n = query.max_replication_factor().min(3);
-            let trial = run_outside_runtime(|| query.configuration([n, 1, 1]).simulate_traced(1))?;
-            return Ok((query, samples(&trial.history.operations)?));
+            return Ok((self.resolve(file::load(path)?)?, None));
         }
         let delays = match &self.from {
-            Some(path) => samples(&read_history(path)?.operations)?,
+            Some(path) => DelaySamples::from_operations(&read_history(path)?.operations),
             None => DelaySamples::from_fit(&LatencyFit::published()[0], 1),
         };
+        if delays.is_empty() {
+            return Err(AdviceError::NoDelays.into());
+        }
         let latency =
             toml::Value::try_from(fitted_latency(&delays)).expect("a latency has a TOML representation");
         let file = ExperimentFile::parse("fitted delays", "duration = '60s'")?;
-        Ok((self.resolve(file.with_default("links.latency", latency))?, delays))
+        Ok((self.resolve(file.with_default("links.latency", latency))?, Some(delays)))
     }
 
     fn resolve(&self, mut file: ExperimentFile) -> Result<AdviceQuery, CliError> {
@@ -242,69 +222,29 @@ impl AdviseCommand {
         overrides.extend(self.trials.overrides());
         let spec = file.resolve(&overrides)?;
         let SamplingPlan { precision, max_seeds, .. } = file.sampling_plan(&overrides)?;
-        let target_percent = self.target_percent();
-        if let Some(precision) = precision.filter(|precision| target_percent + precision.points() >= 100.0) {
-            return Err(AdviseError::CoarsePrecision { precision, target_percent }.into());
-        }
-        if spec.kind().has_registers() {
-            return Err(AdviseError::Registers.into());
-        }
-        if self.within > spec.scenario.duration() / 2 {
-            return Err(AdviseError::DelayTooLong(spec.scenario.duration().into()).into());
-        }
-        let query =
-            AdviceQuery { target_freshness: self.fresh, read_delay: self.within, spec, precision, max_seeds };
-        let n = self.min_replication_factor(&query);
-        let nodes = query.max_replication_factor();
-        if n > nodes { Err(AdviseError::TooFewNodes { n, nodes }.into()) } else { Ok(query) }
-    }
-
-    fn min_replication_factor(&self, query: &AdviceQuery) -> u8 {
-        self.only
-            .map(|[n, ..]| n)
-            .or(self.copies)
-            .unwrap_or_else(|| query.spec.replication.replication_factor().get())
-    }
-
-    /// Simulates the candidates, cheapest first, until one meets the target.
-    async fn search(
-        &self,
-        query: &AdviceQuery,
-        delays: &DelaySamples,
-        runner: &mut TrialRunner,
-    ) -> Result<Vec<CandidateResult>, CliError> {
-        let mut tried = Vec::new();
-        for n in self.min_replication_factor(query)..=query.max_replication_factor() {
-            let mut candidates = query.candidates(n, delays)?;
-            candidates.retain(|candidate| self.only.is_none_or(|only| only == [n, candidate.r, candidate.w]));
-            for candidate in candidates {
-                let configuration = query.configuration([n, candidate.r, candidate.w]);
-                let measured = runner.measure([configuration], &|runs| query.next_batch(runs)).await?;
-                let result = query.evaluate(candidate, &measured[0]);
-                let is_last = result.meets || self.only.is_some();
-                tried.push(result);
-                if is_last {
-                    return Ok(tried);
-                }
-            }
-        }
-        Ok(tried)
-    }
-
-    /// Returns the freshness target as a percentage, rounded to remove floating-point noise.
-    fn target_percent(&self) -> f64 {
-        (self.fresh * 1e8).round() / 1e6
+        Ok(AdviceQuery {
+            target_freshness: self.fresh,
+            read_delay: self.within,
+            spec,
+            only: self.only,
+            precision,
+            max_seeds,
+        })
     }
 
     /// Returns the command line that repeats the simulation of one candidate.
-    fn replay_command(&self, QuorumCandidate { n, r, w, .. }: &QuorumCandidate) -> String {
+    fn replay_command(
+        &self,
+        query: &AdviceQuery,
+        QuorumCandidate { n, r, w, .. }: &QuorumCandidate,
+    ) -> String {
         let within = humantime::format_duration(self.within).to_string().replace(' ', "");
         let source = match (&self.experiment, &self.from) {
             (Some(path), _) => format!(" {}", quote(&path.to_string_lossy())),
             (None, Some(path)) => format!(" --from {}", quote(&path.to_string_lossy())),
             (None, None) => String::new(),
         };
-        let fresh = self.target_percent();
+        let fresh = query.target_percent();
         format!(
             "chinwag experiment advise{source} --fresh {fresh}% --within {within}{} --only {n},{r},{w}",
             self.settings.flags() + &self.trials.flags()
@@ -313,7 +253,7 @@ impl AdviseCommand {
 
     fn recommendation(&self, query: &AdviceQuery, chosen: Option<&CandidateResult>) -> String {
         let within = humantime::format_duration(self.within);
-        let target = format!("{} % of reads fresh {within} after a write", self.target_percent());
+        let target = format!("{} % of reads fresh {within} after a write", query.target_percent());
         let Some(CandidateResult { candidate, .. }) = chosen else {
             return format!("No choice was shown to keep {target}.\n");
         };
@@ -328,7 +268,7 @@ impl AdviseCommand {
         format!(
             "N={n} R={r} W={w} with strict quorums (--strict) keeps {target}.\n{caveat}{}\nTo repeat this measurement: {}\n",
             fault_tolerance([n, r, w]),
-            self.replay_command(candidate)
+            self.replay_command(query, candidate)
         )
     }
 }
@@ -444,8 +384,14 @@ mod tests {
     fn table_marks_timeouts_and_a_precision_that_was_not_reached() {
         let spec = ExperimentFile::parse("x.toml", "").unwrap().resolve(&[]).unwrap();
         let precision = "1%".parse().ok();
-        let query =
-            AdviceQuery { target_freshness: 0.9, read_delay: Duration::ZERO, spec, precision, max_seeds: 20 };
+        let query = AdviceQuery {
+            target_freshness: 0.9,
+            read_delay: Duration::ZERO,
+            spec,
+            only: None,
+            precision,
+            max_seeds: 20,
+        };
         let candidate =
             query.candidates(1, &DelaySamples::from_fit(&LatencyFit::published()[0], 1)).unwrap()[0];
         let read_service =

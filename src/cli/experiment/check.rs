@@ -12,10 +12,11 @@ use chinwag_history::check::{
 use chinwag_history::compact::CompactHistory;
 use chinwag_history::history::{DataModel, History, HistoryReadError};
 use chinwag_history::import::{self, FileInterpretation, ImportError, ImportedFile};
+use chinwag_observer::results::{DEFAULT_RUNS_DIRECTORY, LocateRunError, RunFile, temp_file_beside};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
-use super::runs::{DEFAULT_RUNS_DIRECTORY, LocateRunError, RunFile, locate};
+use super::runs::locate;
 use super::source;
 use super::source::OpenInputError;
 use crate::cli::failure::{CliError, Diagnostic, Exit};
@@ -236,7 +237,7 @@ impl CheckCommand {
         let is_parquet = path.extension().is_some_and(|extension| extension == "parquet");
         let reads = ReadTable::new(history, settings);
         let write = || {
-            let mut file = output::temp_file_beside(path)?;
+            let mut file = temp_file_beside(path)?;
             if is_parquet {
                 write_parquet(&reads, file.as_file_mut())?;
             } else {

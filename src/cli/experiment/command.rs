@@ -1,13 +1,13 @@
 //! `chinwag experiment`: the list of subcommands.
 
-use super::{advise, check, compare, explain, export, merge, observe, predict, probe, report, soak, sweep};
+use super::{advise, check, compare, explain, export, merge, predict, probe, report, run, soak, sweep};
 use crate::cli::block_on;
 use crate::cli::failure::{CliError, Exit};
 
 /// Run experiments with injected faults, and analyze their results
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum ExperimentCommand {
-    Run(observe::ObserveCommand),
+    Run(run::RunCommand),
     Sweep(sweep::SweepCommand),
     Advise(advise::AdviseCommand),
     Soak(soak::SoakCommand),
@@ -25,9 +25,9 @@ impl ExperimentCommand {
     pub(crate) fn run(self) -> Result<Exit, CliError> {
         match self {
             Self::Run(command) => block_on(command.run()),
-            Self::Sweep(command) => block_on(command.run()),
-            Self::Advise(command) => block_on(command.run()),
-            Self::Soak(command) => block_on(command.run()),
+            Self::Sweep(command) => command.run(),
+            Self::Advise(command) => command.run(),
+            Self::Soak(command) => command.run(),
             Self::Probe(command) => block_on(command.run()),
             Self::Merge(command) => command.run(),
             Self::Report(command) => command.run(),

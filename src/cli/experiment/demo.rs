@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::file;
-use super::run::{RunArgs, RunMode};
+use super::treatments::{RunArgs, RunMode};
 use crate::cli::failure::{CliError, Exit};
 
 /// Compare three consistency levels under a crash and a network partition

@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal as _};
 use std::time::{Duration, Instant};
 
 use chinwag_observer::experiment::ExperimentProgress;
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use super::live::{LiveView, phase};
 use crate::cli::output;
@@ -19,6 +19,48 @@ pub(crate) enum ProgressMode {
     Nothing,
     Progress,
     LiveView,
+}
+
+/// The progress output of several runs, which may be simulated at the same time.
+#[derive(Debug)]
+pub(crate) struct RunDisplays {
+    pub(crate) mode: ProgressMode,
+    bars: MultiProgress,
+    visible_from: Instant,
+}
+
+impl RunDisplays {
+    pub(crate) fn new(mode: ProgressMode) -> Self {
+        Self { mode, bars: MultiProgress::new(), visible_from: Instant::now() + PROGRESS_DELAY }
+    }
+
+    /// Prints a permanent line above the progress bars.
+    pub(crate) fn announce(&self, line: Option<&str>) {
+        if let Some(line) = line.filter(|_| self.mode != ProgressMode::Nothing) {
+            self.bars.suspend(|| output::print_stderr(line));
+        }
+    }
+
+    /// Creates the display for the simulation `label` of the scenario `name`. Progress bars appear only after two
+    /// seconds, and only on a terminal: for an unattended simulation, the results are enough.
+    pub(crate) fn simulated(&self, name: &str, label: &str) -> ExperimentDisplay {
+        match self.mode {
+            ProgressMode::LiveView => ExperimentDisplay::live(self.mode, name),
+            ProgressMode::Progress if io::stderr().is_terminal() => {
+                let bar = self.bars.add(new_progress_bar().with_prefix(format!("{label} ")));
+                ExperimentDisplay::Bar { bar, visible_from: self.visible_from }
+            }
+            ProgressMode::Progress | ProgressMode::Nothing => ExperimentDisplay::Nothing,
+        }
+    }
+}
+
+/// Erases and hides the bars, because interrupted simulations update them until the process exits.
+impl Drop for RunDisplays {
+    fn drop(&mut self) {
+        self.bars.clear().ok();
+        self.bars.set_draw_target(ProgressDrawTarget::hidden());
+    }
 }
 
 /// The progress output of one experiment.
@@ -53,18 +95,6 @@ impl ExperimentDisplay {
                 output::print_stderr(STARTING);
                 Self::Lines { phase: String::new() }
             }
-        }
-    }
-
-    /// Creates the display for a simulation. The progress bar appears only after two seconds, and only on a
-    /// terminal: for an unattended simulation, the results are enough.
-    pub(crate) fn simulated(mode: ProgressMode, name: &str) -> Self {
-        match mode {
-            ProgressMode::LiveView => Self::live(mode, name),
-            ProgressMode::Progress if io::stderr().is_terminal() => {
-                Self::Bar { bar: new_progress_bar(), visible_from: Instant::now() + PROGRESS_DELAY }
-            }
-            ProgressMode::Progress | ProgressMode::Nothing => Self::Nothing,
         }
     }
 
@@ -107,6 +137,6 @@ impl Drop for ExperimentDisplay {
 }
 
 fn new_progress_bar() -> ProgressBar {
-    let style = ProgressStyle::with_template("{bar:30} {msg}");
+    let style = ProgressStyle::with_template("{prefix}{bar:20} {wide_msg}");
     ProgressBar::new(0).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
 }

@@ -6,11 +6,11 @@ use chinwag_history::explain::{
     NotStaleError, StaleReadExplanation, explain, format_stale_reads, worst_stale_reads,
 };
 use chinwag_history::history::{DataModel, History, Operation};
+use chinwag_observer::results::DEFAULT_RUNS_DIRECTORY;
 use clap::Args;
 use serde_json::json;
 
 use super::check::read_history;
-use super::runs::DEFAULT_RUNS_DIRECTORY;
 use crate::cli::failure::{CliError, Exit};
 use crate::cli::output;
 

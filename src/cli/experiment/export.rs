@@ -4,9 +4,10 @@ use std::fs::File;
 use std::io::{self, BufRead};
 use std::path::{Path, PathBuf};
 
+use chinwag_observer::results::{DEFAULT_RUNS_DIRECTORY, LocateRunError, RunFile};
 use clap::Args;
 
-use super::runs::{DEFAULT_RUNS_DIRECTORY, LocateRunError, RunFile, locate};
+use super::runs::locate;
 use super::source;
 use super::source::OpenInputError;
 use crate::cli::failure::{CliError, Diagnostic, Exit};
@@ -88,7 +89,7 @@ fn export_to(history: &Path, file: &Path) -> Result<u64, ExportCommandError> {
     let path = |path: &Path| path.display().to_string();
     let write_error = |source| ExportCommandError::Write { path: path(file), source };
     let source = source::open(history)?;
-    let mut temporary = output::temp_file_beside(file).map_err(write_error)?;
+    let mut temporary = chinwag_observer::results::temp_file_beside(file).map_err(write_error)?;
     let count = export(source, temporary.as_file_mut())
         .map_err(|source| ExportCommandError::Export { path: path(history), source })?;
     temporary.persist(file).map_err(|error| write_error(error.error))?;

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use chinwag_history::predict::{
     ComparisonSettings, FreshAfter, LatencyFit, MeasuredDelays, PbsPrediction, PredictError, predict,
 };
+use chinwag_observer::results::DEFAULT_RUNS_DIRECTORY;
 use clap::Args;
 
 use super::check::read_history;
-use super::runs::DEFAULT_RUNS_DIRECTORY;
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output;
 use crate::cli::output::table::{Align, table};

@@ -2,10 +2,11 @@
 
 use std::path::PathBuf;
 
+use chinwag_observer::results::{DEFAULT_RUNS_DIRECTORY, report_page};
+
 use super::exit_for_summaries;
 use super::format::ResultsFormat;
-use super::run_directory::report_page;
-use super::runs::{DEFAULT_RUNS_DIRECTORY, read_summaries};
+use super::runs::read_summaries;
 use super::threshold::ThresholdArgs;
 use crate::cli::failure::{CliError, Exit};
 use crate::cli::output;

@@ -1,260 +1,171 @@
-//! Runs each treatment of an experiment with one seed, saves the results and prints them. `demo` and `observe`
-//! share this code.
-//!
-//! Treatments run one after another, each on a new cluster with new clients, so that they compete neither for
-//! keys nor, in real time, for the CPU.
+//! `chinwag experiment run`: runs an experiment, simulated or on real sockets, for one seed or many.
 
-use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use chinwag_observer::experiment::{
-    Experiment, ExperimentResults, ExternalStoreError, HistoryStorage, SystemUnderTest,
-};
-use chinwag_observer::overview::overview;
-use chinwag_observer::sessions::GuaranteeOutcome;
-use chinwag_observer::spec::ExperimentSpec;
-use serde_json::Value as Json;
+use chinwag_history::invariants::bounds_only_note;
+use chinwag_observer::results::{MultiSeedSummary, TreatmentStaleness};
+use chinwag_observer::spec::{ExperimentFile, ExperimentSpec, Override, SeedRange};
 
-use super::display::{ExperimentDisplay, ProgressMode};
+use super::batch::with_progress;
 use super::external_target::{ExternalTarget, LoadedStore};
-use super::format::ResultsOutputArgs;
-use super::parallel::run_outside_runtime;
-use super::run_directory::RunDirectory;
-use super::runs::DEFAULT_RUNS_DIRECTORY;
-use super::settings::{SettingsArgs, quote};
-use super::threshold::ThresholdArgs;
-use super::violation::{describe_seed, describe_violation, replay_command, shrink_into};
-use super::{
-    ExperimentCommandError, data_directory, describe_details, exit_for_summaries, local_system, run_live,
-    summarize,
-};
+use super::treatments::{RunArgs, RunMode};
+use super::violation::replay_command;
+use super::{ExperimentCommandError, describe_failure_detection, describe_repairs, file};
+use crate::cli::auth::identity::IdentityArgs;
 use crate::cli::failure::{CliError, Exit};
 use crate::cli::output;
-use crate::cli::signals::shutdown_signal;
 
-/// The system that an experiment runs on.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum RunMode<'a> {
-    Simulated,
-    Live,
-    /// Another store, or a running cluster.
-    External(&'a LoadedStore<'a>),
-}
-
-/// Formats the flag of `observe` that selects the mode.
-impl fmt::Display for RunMode<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Simulated => f.write_str("--sim"),
-            Self::Live => f.write_str("--live"),
-            Self::External(loaded) => write!(f, "--store {}", quote(&loaded.target.to_string())),
-        }
-    }
-}
-
-/// The flags that `demo` and `observe` share.
+/// Run an experiment and report stale reads, failed requests and latency
+///
+/// EXPERIMENT defines the topology, the replication, the workload and the faults (see docs/reference/experiments.md). Flags
+/// override the file. Each consistency level runs separately, with the same seed and faults.
+///
+/// By default, the nodes' real code runs on a simulated network, disks and clocks, as fast as the CPU allows.
+/// A simulation is deterministic: the same seed produces the same packets, which you can verify with the
+/// trace hash that --verbose prints. With --guarantee, each run is repeated without session guarantees, so
+/// that you can compare the results.
+///
+/// Exits with 5 if an invariant was violated.
 #[derive(Debug, clap::Args)]
-pub(crate) struct RunArgs {
-    /// Random seed for the workload, the faults and the nodes [default: the file's seed]
-    #[arg(long)]
-    seed: Option<u64>,
+#[command(mut_arg("secret", |arg| arg.hide_short_help(true)))]
+#[command(after_long_help = "Examples:
+  # Compare two consistency levels under a network partition
+  chinwag experiment run halves --consistency one,quorum
 
-    /// Do not search for a smaller experiment that violates the same invariant
-    #[arg(long, hide_short_help = true)]
-    no_shrink: bool,
+  # Simulate five nodes with 1% packet loss
+  chinwag experiment run --nodes 5 --set links.drop=0.01
+
+  # Fail a CI job if too many reads are stale
+  chinwag experiment run quickstart --consistency quorum --fail-if 'stale.rate > 1%'")]
+pub(crate) struct RunCommand {
+    /// TOML file, or the name of a built-in experiment
+    #[arg(value_name = "EXPERIMENT", default_value = "quiet", long_help = format!(
+        "Experiment to run: a TOML file or the name of a built-in experiment ({})",
+        file::built_in_names()
+    ))]
+    file: PathBuf,
+
+    /// Run a deterministic simulation (the default)
+    #[arg(long, conflicts_with = "live", hide_short_help = true)]
+    sim: bool,
+
+    /// Run in real time, on this machine's sockets and disks
+    #[arg(long, conflicts_with = "seeds")]
+    live: bool,
+
+    /// Run the scenario in real time against another store
+    ///
+    /// `redis`, `valkey`, `etcd`, `postgres`, `mongodb`, `nats` or `garage` starts a local cluster of that
+    /// store. `exec:PROGRAM` runs your own adapter. An adapter defines its own consistency levels. By
+    /// default, the experiment compares all of them.
+    ///
+    /// A URL selects a store that is already running, and requires a scenario without faults. Examples are
+    /// `chinwag://HOST:PORT`, `redis://HOST:PORT,HOST:PORT` (primary first) and
+    /// `postgres://USER:PASSWORD@HOST:PORT,HOST:PORT/DATABASE`.
+    #[arg(long, value_name = "STORE")]
+    #[arg(conflicts_with_all = ["sim", "live", "seeds", "live_view"], hide_short_help = true)]
+    store: Option<ExternalTarget>,
 
     #[command(flatten)]
-    pub(crate) settings: SettingsArgs,
+    identity: IdentityArgs,
+
+    /// Simulate a count or an inclusive range of seeds, e.g. 200 or 101..200, and report the seeds that violate an
+    /// invariant
+    #[arg(long, value_name = "SEEDS", conflicts_with_all = ["seed", "verbose", "fail_if", "format", "live_view"])]
+    seeds: Option<SeedRange>,
 
     #[command(flatten)]
-    pub(crate) output: ResultsOutputArgs,
-
-    /// Also print all statistics of each run
-    #[arg(short, long, hide_short_help = true)]
-    verbose: bool,
-
-    /// Directory in which each run creates a subdirectory for its results
-    #[arg(long, value_name = "DIR", default_value = DEFAULT_RUNS_DIRECTORY, hide_short_help = true)]
-    out: PathBuf,
-
-    #[command(flatten)]
-    thresholds: ThresholdArgs,
+    run: RunArgs,
 }
 
-impl RunArgs {
-    /// Runs the treatments of `spec`, which was read from `file`.
-    pub(crate) async fn run(
+impl RunCommand {
+    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        let file = file::load(&self.file)?;
+        let spec = self.resolve(&file)?;
+        if file.has_sweep() {
+            output::print_stderr(
+                "note: the [sweep] table is ignored; `chinwag experiment sweep` runs its combinations",
+            );
+        }
+        if let Some(seeds) = self.seeds {
+            return self.run_many(&spec, seeds);
+        }
+        if let Some(target) = &self.store {
+            return target
+                .with_store(Some(&self.identity), async |loaded| self.run_on_store(spec, loaded).await)
+                .await;
+        }
+        self.run.run(&self.file, &spec, if self.live { RunMode::Live } else { RunMode::Simulated }).await
+    }
+
+    async fn run_on_store(
         &self,
-        file: &Path,
-        spec: &ExperimentSpec,
-        mode: RunMode<'_>,
+        mut spec: ExperimentSpec,
+        loaded: &LoadedStore<'_>,
     ) -> Result<Exit, CliError> {
-        let running = Box::pin(self.run_treatments(file, spec, mode));
-        // A simulation blocks this task and starts no processes, so signals keep their default action.
-        // An external store has its own signal handling.
-        if !matches!(mode, RunMode::Live) {
-            return running.await;
+        if spec.replication.levels.is_empty() && spec.replication.r.is_none() {
+            spec.replication.levels = loaded.store.default_levels().into_iter().map(Into::into).collect();
         }
-        tokio::select! {
-            biased;
-            _ = shutdown_signal() => Err(ExperimentCommandError::Interrupted.into()),
-            exit = running => exit,
-        }
+        self.run.run(&self.file, &spec, RunMode::External(loaded)).await
     }
 
-    async fn run_treatments(
-        &self,
-        file: &Path,
-        spec: &ExperimentSpec,
-        mode: RunMode<'_>,
-    ) -> Result<Exit, CliError> {
-        let seed = self.seed.unwrap_or(spec.scenario.seed);
-        let treatments = spec.treatments();
-        let format = self.output.format();
-        self.thresholds.validate()?;
-        format.map_or(Ok(()), |format| format.check_treatments(treatments.len()))?;
-        let experiments = treatments.iter().map(|treatment| mode.experiment(treatment, seed));
-        let experiments: Vec<Experiment> = experiments.collect::<Result<_, _>>()?;
-
-        let mut directory = RunDirectory::create(&self.out, &treatments)?;
-        let mut summaries = Vec::new();
-        let mut details = String::new();
-        let mut first_failure = None;
-        for (treatment, experiment) in treatments.iter().zip(experiments) {
-            let name = treatment.treatment_name();
-            if treatments.len() > 1 {
-                self.announce(&format!("run {} of {}: {name}", summaries.len() + 1, treatments.len()));
-            }
-            let results = self.run_treatment(experiment, mode, directory.history(&name)).await;
-            if let Err(ExperimentCommandError::Store(
-                ExternalStoreError::AdapterFailed { .. } | ExternalStoreError::UnreadableReplica { .. },
-            )) = results
-            {
-                directory.keep_history(&name);
-            }
-            let results = results?;
-            let command = replay_command(mode, file, seed, &self.settings, treatment);
-            let summary = summarize(&results, name, command.clone());
-            if self.verbose {
-                details.push_str(&describe_details(&results, &summary));
-            }
-            directory.write_treatment(&summary)?;
-            summaries.push(summary);
-            if let Some(violation) = describe_violation(&results) {
-                first_failure
-                    .get_or_insert_with(|| (treatment, describe_seed(seed, &violation, &command), results));
-            }
+    fn resolve(&self, file: &ExperimentFile) -> Result<ExperimentSpec, CliError> {
+        let mut overrides = self.run.settings.overrides();
+        let Some(store) = &self.store else { return Ok(file.resolve(&overrides)?) };
+        if store.is_already_running() && self.run.settings.has("nodes") {
+            return Err(ExperimentCommandError::StoreMembers.into());
         }
-        let report = directory.finish(&summaries)?;
-        output::print(&match format {
-            Some(format) => format.render(&summaries)?,
-            None => format!("{details}{}Report: {}\n", overview(&summaries), report.display()),
-        })?;
-
-        if let Some((treatment, description, results)) = first_failure {
-            self.print_message(&description)?;
-            if matches!(mode, RunMode::Simulated) && !self.no_shrink {
-                let shrunk =
-                    run_outside_runtime(|| shrink_into(directory.path(), treatment, seed, &results))?;
-                self.print_message(&shrunk.unwrap_or_default())?;
-            }
-        }
-        self.thresholds.apply(&summaries, exit_for_summaries(&summaries))
+        overrides.extend(store.node_count().map(|nodes| Override::new("--store", "nodes", u32::from(nodes))));
+        Ok(file.resolve_for_external_store(&overrides)?)
     }
 
-    /// Runs one treatment. A run with session guarantees is repeated without them, for comparison.
-    async fn run_treatment(
-        &self,
-        mut experiment: Experiment,
-        mode: RunMode<'_>,
-        storage: HistoryStorage,
-    ) -> Result<ExperimentResults, ExperimentCommandError> {
-        let progress = self.output.progress_mode();
-        let mut results = mode.run(experiment.clone(), storage, progress).await?;
-        if let Some((sessions, guarantees)) =
-            results.sessions.as_mut().zip(experiment.workload.guarantees.take())
-        {
-            self.announce("repeating the run without session guarantees");
-            let scratch = data_directory()?;
-            let storage = HistoryStorage::File(scratch.path().join("history"));
-            let baseline = mode.run(experiment, storage, progress).await?;
-            sessions.without = Some(GuaranteeOutcome::of(&baseline.compact_history, guarantees));
-        }
-        Ok(results)
+    /// Simulates every treatment with every seed.
+    fn run_many(&self, spec: &ExperimentSpec, seeds: SeedRange) -> Result<Exit, CliError> {
+        let runner = self.run.workers.runner()?;
+        let replay = |treatment: &ExperimentSpec, seed| {
+            replay_command(RunMode::Simulated, &self.file, seed, &self.run.settings, treatment)
+        };
+        let totals = match self.run.output.format() {
+            Some(_) => runner.verify_seeds(spec, seeds, &replay, &mut |_| {}),
+            None => with_progress(|on_event| runner.verify_seeds(spec, seeds, &replay, on_event)),
+        };
+        self.report_seeds(&totals?)
     }
 
-    fn announce(&self, text: &str) {
-        if self.output.progress_mode() != ProgressMode::Nothing {
-            output::print_stderr(text);
+    /// Prints the combined results of all seeds: as JSON, or as a report for each failing seed followed by
+    /// totals.
+    fn report_seeds(&self, totals: &MultiSeedSummary) -> Result<Exit, CliError> {
+        let MultiSeedSummary {
+            runs,
+            failures,
+            treatments,
+            repairs,
+            failure_detector,
+            sessions,
+            linearizability,
+            ..
+        } = totals;
+        let mut text: String = failures.iter().map(ToString::to_string).collect();
+        text.push_str(&format!("{runs} runs, {} violated an invariant", failures.len()));
+        for TreatmentStaleness { treatment, stale } in treatments {
+            let prefix = if treatments.len() == 1 { ";".to_owned() } else { format!("\n{treatment}:") };
+            text.push_str(&format!("{prefix} {} of {} reads stale: {stale}", stale.count, stale.n));
         }
-    }
-
-    /// Prints `text` on standard output, or on standard error if standard output is reserved for a
-    /// machine-readable document.
-    fn print_message(&self, text: &str) -> Result<(), CliError> {
-        if self.output.format().is_some() {
-            output::print_stderr(text.trim_end());
-            return Ok(());
+        text.push('\n');
+        text.extend(linearizability.map(|verdict| format!("{verdict}\n")));
+        text.extend(bounds_only_note(totals.bounds_only_counters).map(|note| format!("Note: {note}\n")));
+        text.extend(sessions.as_ref().map(|told| format!("Session guarantees: {}\n", told.describe())));
+        text.push_str(&format!("{}\n", describe_repairs(*repairs)));
+        text.push_str(&describe_failure_detection(failure_detector));
+        if self.run.output.format().is_some() {
+            output::print_json(
+                &serde_json::to_value(totals).expect("every map of the totals has string keys"),
+            )?;
+        } else {
+            output::print(&text)?;
         }
-        output::print(text)
-    }
-}
-
-impl RunMode<'_> {
-    /// Builds a treatment's experiment, and checks that the system supports it.
-    fn experiment(self, treatment: &ExperimentSpec, seed: u64) -> Result<Experiment, ExperimentCommandError> {
-        let mut experiment = treatment.experiment(seed)?;
-        experiment.configuration["simulated"] = matches!(self, Self::Simulated).into();
-        if let Self::External(LoadedStore { target, store, .. }) = self {
-            experiment.check_support(store)?;
-            describe_store(target, &mut experiment.configuration);
-        }
-        Ok(experiment)
-    }
-
-    async fn run(
-        self,
-        experiment: Experiment,
-        storage: HistoryStorage,
-        progress: ProgressMode,
-    ) -> Result<ExperimentResults, ExperimentCommandError> {
-        match self {
-            Self::Simulated => run_outside_runtime(|| {
-                let mut display = ExperimentDisplay::simulated(progress, &experiment.scenario.name);
-                let results = experiment.simulate_into(storage, &mut |progress| display.show(&progress));
-                Ok(results?)
-            }),
-            Self::Live => {
-                let data = data_directory()?;
-                run_live(experiment, local_system(&data), storage, progress).await
-            }
-            Self::External(loaded) => {
-                let (context, _data) = loaded.new_context()?;
-                let system = SystemUnderTest::ExternalStore { store: loaded.store.clone(), context };
-                run_live(experiment, system, storage, progress).await
-            }
-        }
-    }
-}
-
-/// Replaces the chinwag-specific settings in a run's recorded configuration with the name of the external
-/// store.
-fn describe_store(store: &ExternalTarget, configuration: &mut Json) {
-    const CHINWAG_SETTINGS: [&str; 8] = [
-        "preset",
-        "n",
-        "kind",
-        "durability",
-        "read_repair",
-        "hinted_handoff",
-        "anti_entropy_ms",
-        "primaries",
-    ];
-    if let Json::Object(settings) = configuration {
-        settings.retain(|name, _| !CHINWAG_SETTINGS.contains(&name.as_str()));
-        if store.is_already_running() && store.node_count().is_none() {
-            settings.remove("members");
-        }
-        settings.insert("store".to_owned(), Json::String(store.to_string()));
+        let exit_if_passed =
+            if linearizability.is_none_or(|it| it.is_decided()) { Exit::Success } else { Exit::Undecided };
+        Ok(if totals.failures.is_empty() { exit_if_passed } else { Exit::Violation })
     }
 }

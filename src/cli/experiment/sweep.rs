@@ -3,19 +3,14 @@
 
 use std::path::{Path, PathBuf};
 
-use chinwag_observer::report::{SweepInfo, sweep_report};
+use chinwag_observer::results::{
+    DEFAULT_RUNS_DIRECTORY, Shard, ShardResults, ShardWriter, SweepReport, check_writable,
+};
 use chinwag_observer::spec::{Override, SeedRange, SweepGrid};
-use chinwag_observer::sweep::{SweepResults, SweepRow, SweepRun, SweepSummary};
-use rand::SeedableRng as _;
-use rand::rngs::StdRng;
-use rand::seq::SliceRandom as _;
-use serde::{Deserialize, Serialize};
-use serde_json::json;
+use chinwag_observer::sweep::{SweepRow, SweepSummary};
 
-use super::batch::{Shard, ShardWriter, TrialArgs, TrialRunner, check_writable, write_atomically};
+use super::batch::{TrialArgs, print_totals, with_progress};
 use super::file;
-use super::merge::ShardResults;
-use super::runs::DEFAULT_RUNS_DIRECTORY;
 use super::settings::{SettingsArgs, quote};
 use crate::cli::connection::OutputArgs;
 use crate::cli::failure::{CliError, Exit};
@@ -78,17 +73,8 @@ pub(crate) struct SweepCommand {
     settings: SettingsArgs,
 }
 
-/// The results of a sweep or of one shard, and the inputs that the report quotes.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct SweepReport {
-    name: String,
-    command: String,
-    file_text: String,
-    results: SweepResults,
-}
-
 impl SweepCommand {
-    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+    pub(crate) fn run(self) -> Result<Exit, CliError> {
         let file = file::load(&self.sweep)?;
         let mut overrides = self.settings.overrides();
         overrides.extend(self.seeds.map(|seeds| Override::new("--seeds", "sweep.seeds", seeds.to_string())));
@@ -97,40 +83,20 @@ impl SweepCommand {
         let name = self.sweep.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         let directory = output_directory(self.out.as_deref(), &name);
         check_writable(&directory)?;
-        let specs = grid.points.iter().map(|point| &point.spec);
-        let plan = json!({ "command": "sweep", "axes": grid.axes, "sampling": grid.sampling });
-        let writer = self.shard.map(|shard| ShardWriter::new(shard, &directory, specs, &plan)).transpose()?;
+        let writer = self.shard.map(|shard| ShardWriter::for_sweep(shard, &directory, &grid)).transpose()?;
         print_notes(&grid);
 
-        let results = self.simulate(&grid).await?;
+        let shard = self.shard.unwrap_or(Shard::WHOLE);
+        let mut runner = self.trials.runner()?;
+        let results = with_progress(|on_event| runner.sweep(&grid, shard, on_event))?;
+        print_totals(&runner);
         let report =
             SweepReport { name, command: self.replay_command(), file_text: file.text().to_owned(), results };
-        let Some(writer) = writer else { return report.publish(Some(&directory), &self.output) };
-        output::print_stderr(&format!(
-            "Shard {} is complete. {}",
-            writer.shard,
-            report.results.describe_sampling()
-        ));
-        let path = writer.write(ShardResults::Sweep(report))?;
+        let Some(writer) = writer else { return publish(&report, Some(&directory), &self.output) };
+        output::print_stderr(&format!("Shard {shard} is complete. {}", report.results.describe_sampling()));
+        let path = writer.write(&ShardResults::Sweep(report))?;
         output::print(&format!("{}\n", path.display()))?;
         Ok(Exit::Success)
-    }
-
-    async fn simulate(&self, grid: &SweepGrid) -> Result<SweepResults, CliError> {
-        // The cost of a configuration varies along the axes. A fixed shuffle balances the shards, and makes the
-        // first runs a fair basis for the time remaining.
-        let mut shuffled = Vec::from_iter(0..grid.points.len());
-        shuffled.shuffle(&mut StdRng::seed_from_u64(0));
-        let indexes: Vec<usize> = self.shard.unwrap_or(Shard::WHOLE).select(shuffled).collect();
-
-        let configurations = indexes.iter().map(|&index| grid.configuration(&grid.points[index]));
-        let rule = |runs: &[SweepRun]| {
-            grid.sampling.next_batch(&Vec::from_iter(runs.iter().map(SweepRun::stale_rate)))
-        };
-        let mut runner = TrialRunner::new(&self.trials)?;
-        let measured = runner.measure(configurations, &rule).await?;
-        runner.print_totals();
-        Ok(SweepResults::new(grid, indexes.into_iter().zip(measured)))
     }
 
     /// Returns the command line of the whole sweep, with only the flags that affect its results.
@@ -141,42 +107,24 @@ impl SweepCommand {
     }
 }
 
-impl SweepReport {
-    /// Adds the results of another shard of the same sweep.
-    pub(super) fn merge(&mut self, shard: Self) {
-        self.results.extend(shard.results.points);
+/// Writes the result files of a complete sweep, and prints its tables.
+pub(super) fn publish(
+    report: &SweepReport,
+    out: Option<&Path>,
+    format: &OutputArgs,
+) -> Result<Exit, CliError> {
+    let mut text = describe(&SweepSummary::of(&report.results)) + "\n";
+    for path in report.write(&output_directory(out, &report.name))? {
+        text += &format!("{}\n", path.display());
     }
-
-    /// Writes the result files of a complete sweep, and prints its tables.
-    pub(super) fn publish(&self, out: Option<&Path>, format: &OutputArgs) -> Result<Exit, CliError> {
-        let summary = SweepSummary::of(&self.results);
-        let info = SweepInfo {
-            name: &self.name,
-            command: &self.command,
-            file: &self.file_text,
-            program: concat!("chinwag ", env!("CARGO_PKG_VERSION")),
-        };
-        let lines = self.results.to_json_lines();
-        let files = [
-            ("results.jsonl", &lines),
-            ("results.csv", &self.results.to_csv()),
-            ("report.html", &sweep_report(&summary, info)),
-        ];
-        let mut text = describe(&summary) + "\n";
-        for (name, contents) in files {
-            let path = output_directory(out, &self.name).join(name);
-            write_atomically(&path, contents)?;
-            text += &format!("{}\n", path.display());
-        }
-        output::print(if format.json { &lines } else { &text })?;
-        if self.results.imprecise_count() == 0 {
-            return Ok(Exit::Success);
-        }
-        output::print_stderr(
-            "undecided: precision not reached\nhint: raise --max-seeds, and check that every configuration has successful reads",
-        );
-        Ok(Exit::Undecided)
+    output::print(&if format.json { report.results.to_json_lines() } else { text })?;
+    if report.results.imprecise_count() == 0 {
+        return Ok(Exit::Success);
     }
+    output::print_stderr(
+        "undecided: precision not reached\nhint: raise --max-seeds, and check that every configuration has successful reads",
+    );
+    Ok(Exit::Undecided)
 }
 
 fn output_directory(out: Option<&Path>, name: &str) -> PathBuf {

@@ -1,17 +1,19 @@
-//! Reporting of invariant violations in experiments: a description, the command that replays the run, and the
-//! smallest scenario found that still violates the invariant.
+//! Reporting of invariant violations in experiments: the command that replays the run, and the smallest scenario
+//! found that still violates the invariant.
 
 use std::path::Path;
 
 use chinwag_fuzz_net::Scenario;
-use chinwag_history::invariants::Invariant;
+use chinwag_observer::batch::{BatchError, BatchRunner};
 use chinwag_observer::experiment::{Experiment, ExperimentResults};
+use chinwag_observer::results::ResultFileError;
 use chinwag_observer::spec::ExperimentSpec;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::ExperimentCommandError;
-use super::run::RunMode;
 use super::settings::{SettingsArgs, quote};
+use super::treatments::RunMode;
+use crate::cli::failure::CliError;
 use crate::cli::output;
 
 /// The maximum number of simulations spent on shrinking an experiment.
@@ -27,100 +29,62 @@ pub(crate) fn replay_command(
     settings: &SettingsArgs,
     treatment: &ExperimentSpec,
 ) -> String {
-    observe_command(mode, file, seed) + &settings.with("consistency", treatment.treatment()).flags()
+    run_command(mode, file, seed) + &settings.with("consistency", treatment.treatment()).flags()
 }
 
-fn observe_command(mode: RunMode<'_>, file: &Path, seed: u64) -> String {
+fn run_command(mode: RunMode<'_>, file: &Path, seed: u64) -> String {
     format!("chinwag experiment run {} {mode} --seed {seed}", quote(&file.to_string_lossy()))
-}
-
-/// Formats the report for a failing seed. `violation` comes from [`describe_violation`], and `command`
-/// replays the run.
-pub(crate) fn describe_seed(seed: u64, violation: &str, command: &str) -> String {
-    format!("seed {seed} failed: {violation}\n  replay: {command}\n")
-}
-
-/// Describes the first violated invariant in one line. Returns `None` if all invariants held.
-pub(crate) fn describe_violation(results: &ExperimentResults) -> Option<String> {
-    let invariant = primary_invariant(results)?;
-    let violation = results.violations.iter().find(|violation| violation.invariant == invariant);
-    let description = violation.map_or("the replicas did not converge in time", |it| it.what.as_str());
-    let key = violation.map(|it| it.key.as_str()).filter(|key| !key.is_empty());
-    let key_suffix = key.map(|key| format!(" (key {key})")).unwrap_or_default();
-    Some(format!("{}: {description}{key_suffix}", invariant_name(invariant)))
-}
-
-/// Returns the name that an invariant has in a run's summary.
-fn invariant_name(invariant: Invariant) -> String {
-    serde_json::to_value(invariant)
-        .ok()
-        .and_then(|json| json.as_str().map(str::to_owned))
-        .unwrap_or_else(|| format!("{invariant:?}"))
-}
-
-/// Returns the invariant to report: the first one violated, or convergence if there was no other violation.
-fn primary_invariant(results: &ExperimentResults) -> Option<Invariant> {
-    results
-        .violations
-        .first()
-        .map(|it| it.invariant)
-        .or_else(|| results.violated_invariants().first().copied())
 }
 
 /// Shrinks a failing run: simulates `treatment` with ever fewer faults and less load, and writes the smallest
 /// experiment that violates the same invariant into `directory`.
 ///
 /// Returns a report with the command that replays that experiment, or `None` if `results` contains no
-/// violation. Blocks until the simulations finish, and must not be called from within a tokio runtime.
+/// violation or the user interrupts the search.
 pub(crate) fn shrink_into(
+    runner: &BatchRunner,
     directory: &Path,
     treatment: &ExperimentSpec,
     seed: u64,
     results: &ExperimentResults,
-) -> Result<Option<String>, ExperimentCommandError> {
-    let Some(invariant) = primary_invariant(results) else { return Ok(None) };
-    let experiment = treatment.experiment(seed)?;
+) -> Result<Option<String>, CliError> {
+    let experiment = treatment.experiment(seed).map_err(ExperimentCommandError::from)?;
     let before =
         ExperimentSize::new(&experiment.scenario, experiment.workload.sessions, experiment.workload.rate);
     let bar = progress_bar();
-    let shrunk = experiment.shrink(
-        |smaller| {
-            // A convergence timeout is weaker evidence than observed divergence, so it does not reproduce a
-            // recorded violation.
-            let has_violation =
-                |it: &ExperimentResults| it.violations.iter().any(|it| it.invariant == invariant);
-            if has_violation(results) {
-                has_violation(smaller)
-            } else {
-                smaller.violated_invariants().contains(&invariant)
-            }
-        },
-        SHRINK_RUNS_MAX,
-        |runs, smallest| {
+    let shrunk = runner.shrink(experiment, results, SHRINK_RUNS_MAX, {
+        let bar = bar.clone();
+        move |runs, smallest| {
             bar.set_position(runs.try_into().unwrap_or(u64::MAX));
             let Experiment { scenario, workload, .. } = smallest;
             let size = ExperimentSize::new(scenario, workload.sessions, workload.rate);
             bar.set_message(format!("still fails with {}", size.out_of(&before)));
-        },
-    );
+        }
+    });
     bar.finish_and_clear();
+    if let Err(BatchError::Interrupted { .. }) = shrunk {
+        output::print_stderr("shrinking was interrupted; no smaller scenario was written");
+        return Ok(None);
+    }
+    let Some(shrunk) = shrunk? else { return Ok(None) };
     let file = directory.join(SHRUNK_FILE);
     let mut smallest = ExperimentSpec { scenario: shrunk.scenario.clone(), ..treatment.clone() };
     smallest.workload.sessions = shrunk.sessions;
     smallest.workload.rate = shrunk.rate;
     std::fs::write(&file, smallest.to_toml())
-        .map_err(|source| ExperimentCommandError::Write { path: file.clone(), source })?;
+        .map_err(|source| ResultFileError::Write { path: file.clone(), source })?;
     let after = ExperimentSize::new(&shrunk.scenario, shrunk.sessions, shrunk.rate);
     Ok(Some(format!(
         "after {} shrinking runs, the violation also occurs with {}: {}\n  replay: {}\n",
         shrunk.runs,
         after.out_of(&before),
         file.display(),
-        observe_command(RunMode::Simulated, &file, seed),
+        run_command(RunMode::Simulated, &file, seed),
     )))
 }
 
 /// The size of an experiment, in the dimensions that shrinking reduces.
+#[derive(Clone, Copy)]
 struct ExperimentSize {
     faults: usize,
     sessions: u32,
@@ -164,7 +128,7 @@ fn progress_bar() -> ProgressBar {
 mod tests {
     use std::time::Duration;
 
-    use chinwag_history::invariants::InvariantViolation;
+    use chinwag_history::invariants::{Invariant, InvariantViolation};
     use chinwag_observer::spec::ExperimentFile;
 
     use super::*;
@@ -185,7 +149,7 @@ mod tests {
         "#;
         let spec = ExperimentFile::parse("brief.toml", text).unwrap().resolve(&[]).unwrap();
         let mut results = spec.experiment(7).unwrap().simulate(&mut |_| {}).unwrap();
-        assert_eq!(describe_violation(&results), None);
+        assert_eq!(results.describe_violation(), None);
         results.violations.extend(invariant.map(|invariant| InvariantViolation {
             invariant,
             key: "k".to_owned(),
@@ -198,12 +162,12 @@ mod tests {
     #[test]
     fn violation_report_names_invariant_and_key() {
         let (spec, mut results) = experiment_violating(Some(Invariant::AcknowledgedWriteKept));
-        let violation = describe_violation(&results).unwrap();
+        let violation = results.describe_violation().unwrap();
         assert_eq!(violation, "acknowledged_write_kept: a value is gone (key k)");
         let settings = SettingsArgs::default().with("nodes", 8);
         let command = replay_command(RunMode::Simulated, Path::new("a.toml"), 7, &settings, &spec);
         assert_eq!(
-            describe_seed(7, &violation, &command),
+            results.failure(7, command).unwrap().to_string(),
             format!(
                 "seed 7 failed: {violation}\n  replay: chinwag experiment run a.toml --sim --seed 7 --nodes 8 --consistency one\n"
             )
@@ -211,20 +175,21 @@ mod tests {
 
         results.violations.clear();
         results.converged_after = None;
-        assert_eq!(describe_violation(&results).unwrap(), "converged: the replicas did not converge in time");
+        assert_eq!(results.describe_violation().unwrap(), "converged: the replicas did not converge in time");
         results.converged_after = Some(Duration::ZERO);
-        assert_eq!(describe_violation(&results), None);
+        assert_eq!(results.describe_violation(), None);
     }
 
     #[test]
     fn unshrinkable_scenario_is_written_unchanged() {
         let (spec, results) = experiment_violating(Some(Invariant::DotUnique));
         let directory = tempfile::tempdir().unwrap();
-        let text = shrink_into(directory.path(), &spec, 7, &results).unwrap().unwrap();
+        let text =
+            shrink_into(&BatchRunner::default(), directory.path(), &spec, 7, &results).unwrap().unwrap();
         let file = directory.path().join(SHRUNK_FILE);
         assert!(
             text.contains("2 of 2 faults, 2 of 2 clients")
-                && text.contains(&observe_command(RunMode::Simulated, &file, 7)),
+                && text.contains(&run_command(RunMode::Simulated, &file, 7)),
             "{text}"
         );
         let written = super::super::file::load(&file).unwrap().resolve(&[]).unwrap();
@@ -233,7 +198,7 @@ mod tests {
 
         let (spec, results) = experiment_violating(None);
         let empty = tempfile::tempdir().unwrap();
-        assert_eq!(shrink_into(empty.path(), &spec, 7, &results).unwrap(), None);
+        assert_eq!(shrink_into(&BatchRunner::default(), empty.path(), &spec, 7, &results).unwrap(), None);
         assert_eq!(std::fs::read_dir(empty.path()).unwrap().count(), 0);
     }
 }

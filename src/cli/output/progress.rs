@@ -18,7 +18,6 @@ const TICK: Duration = Duration::from_secs(1);
 /// Reports the progress of an operation that may take minutes.
 pub(crate) struct ProgressReporter {
     bar: ProgressBar,
-    started: Instant,
     next_line: Cell<Instant>,
 }
 
@@ -29,12 +28,7 @@ impl ProgressReporter {
         let bar =
             ProgressBar::new(total.max(1)).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
         bar.enable_steady_tick(TICK);
-        let now = Instant::now();
-        Self { bar, started: now, next_line: (now + FIRST_LINE_DELAY).into() }
-    }
-
-    pub(crate) fn elapsed(&self) -> Duration {
-        self.started.elapsed()
+        Self { bar, next_line: (Instant::now() + FIRST_LINE_DELAY).into() }
     }
 
     /// Updates the number of units done and the status message.

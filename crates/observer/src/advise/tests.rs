@@ -18,6 +18,7 @@ fn query(target_freshness: f64) -> AdviceQuery {
         target_freshness,
         read_delay: Duration::ZERO,
         spec: file.unwrap().resolve(&[]).unwrap(),
+        only: None,
         precision: None,
         max_seeds: 1000,
     }

@@ -1,45 +1,52 @@
 //! Atomic, checksummed result files, and the identity of the build that wrote them.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io::{self, Write as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tempfile::NamedTempFile;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
-
-use crate::cli::failure::Diagnostic;
-use crate::cli::output::temp_file_beside;
 
 /// A result file cannot be read or written.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ResultFileError {
+pub enum ResultFileError {
+    /// A file or directory cannot be read.
     #[error("cannot read {}: {source}", path.display())]
-    Read { path: PathBuf, source: io::Error },
+    Read {
+        /// The file or directory.
+        path: PathBuf,
+        /// The underlying error.
+        source: io::Error,
+    },
+    /// A file or directory cannot be written.
     #[error("cannot write {}: {source}", path.display())]
-    Write { path: PathBuf, source: io::Error },
+    Write {
+        /// The file or directory.
+        path: PathBuf,
+        /// The underlying error.
+        source: io::Error,
+    },
+    /// The file is incomplete or was modified.
     #[error("{} has no valid checksum", .0.display())]
     Corrupt(PathBuf),
+    /// The file is intact, but another version wrote it.
     #[error("{} has an unknown format: {source}", path.display())]
-    Format { path: PathBuf, source: serde_json::Error },
-    #[error("cannot read the chinwag executable to identify its build: {0}")]
+    Format {
+        /// The file.
+        path: PathBuf,
+        /// The underlying error.
+        source: serde_json::Error,
+    },
+    /// The running executable, whose hash identifies the build, cannot be read.
+    #[error("cannot read the executable to identify its build: {0}")]
     Executable(#[source] io::Error),
 }
 
-impl Diagnostic for ResultFileError {
-    fn hint(&self) -> Option<String> {
-        let hint = match self {
-            Self::Corrupt(_) => "if this is a shard file, copy it again or run its shard again",
-            Self::Format { .. } => "use the version of chinwag that wrote the file",
-            Self::Write { .. } => "choose a writable directory with --out",
-            Self::Read { .. } | Self::Executable(_) => return None,
-        };
-        Some(hint.to_owned())
-    }
-}
-
 /// Returns a hash of the running executable. A version number would not change when the code is edited.
-pub(super) fn build_id() -> Result<String, ResultFileError> {
+pub(crate) fn build_id() -> Result<String, ResultFileError> {
     let mut hasher = Xxh3::new();
     // On Linux, this link leads to the running executable even after its file was replaced.
     File::open("/proc/self/exe")
@@ -50,18 +57,31 @@ pub(super) fn build_id() -> Result<String, ResultFileError> {
 }
 
 /// Returns a 128-bit hash of `text` in hexadecimal.
-pub(super) fn fingerprint(text: &str) -> String {
+pub(crate) fn fingerprint(text: &str) -> String {
     format!("{:032x}", xxh3_128(text.as_bytes()))
 }
 
 /// Creates an output directory and checks that it accepts files, so that a long run does not fail at its end.
-pub(crate) fn check_writable(directory: &Path) -> Result<(), ResultFileError> {
+///
+/// # Errors
+/// [`ResultFileError::Write`] if a file or directory cannot be written.
+pub fn check_writable(directory: &Path) -> Result<(), ResultFileError> {
     let created = fs::create_dir_all(directory).and_then(|()| tempfile::tempfile_in(directory));
     created.map(drop).map_err(|source| ResultFileError::Write { path: directory.to_owned(), source })
 }
 
+/// Creates a temporary file in the directory of `path`, to be renamed to `path` once it is complete.
+///
+/// # Errors
+/// If the directory does not exist or is not writable.
+pub fn temp_file_beside(path: &Path) -> io::Result<NamedTempFile> {
+    let folder = path.parent().filter(|folder| *folder != Path::new("")).unwrap_or_else(|| Path::new("."));
+    // Temporary files are private by default, but these outputs are not secret.
+    tempfile::Builder::new().permissions(Permissions::from_mode(0o644)).tempfile_in(folder)
+}
+
 /// Creates or replaces a file, and creates its directory. No other process sees a partial file.
-pub(crate) fn write_atomically(path: &Path, text: &str) -> Result<(), ResultFileError> {
+pub(super) fn write_atomically(path: &Path, text: &str) -> Result<(), ResultFileError> {
     let write = || -> io::Result<()> {
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
         let mut file = temp_file_beside(path)?;
@@ -74,13 +94,13 @@ pub(crate) fn write_atomically(path: &Path, text: &str) -> Result<(), ResultFile
 
 /// Writes two lines: the checksum of the second line, and `value` as JSON. The file is not synced, because the
 /// checksum detects the effects of a power failure, and results can be simulated again.
-pub(super) fn write_checksummed(path: &Path, value: &impl Serialize) -> Result<(), ResultFileError> {
+pub(crate) fn write_checksummed(path: &Path, value: &impl Serialize) -> Result<(), ResultFileError> {
     let json = serde_json::to_string(value).expect("results have a JSON representation") + "\n";
     write_atomically(path, &format!("{}\n{json}", fingerprint(&json)))
 }
 
 /// Reads a file that [`write_checksummed`] wrote.
-pub(super) fn read_checksummed<T: DeserializeOwned>(path: &Path) -> Result<T, ResultFileError> {
+pub(crate) fn read_checksummed<T: DeserializeOwned>(path: &Path) -> Result<T, ResultFileError> {
     let bytes = fs::read(path).map_err(|source| ResultFileError::Read { path: path.to_owned(), source })?;
     match String::from_utf8_lossy(&bytes).split_once('\n') {
         Some((checksum, json)) if checksum == fingerprint(json) => serde_json::from_str(json)

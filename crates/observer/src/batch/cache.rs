@@ -1,13 +1,12 @@
 //! The cache of simulation results, with one file per run: `BUILD/CONFIGURATION-SEED`.
 //!
 //! The cache needs no locks. Files appear atomically, and processes that simulate the same run write the same
-//! bytes. A failure of the cache costs time, but never fails a command.
+//! bytes. A failure of the cache costs time, but never fails a batch.
 
 use std::path::{Path, PathBuf};
 
-use chinwag_observer::sweep::{RunSamples, TrialConfiguration};
-
-use super::files::{ResultFileError, build_id, fingerprint, read_checksummed, write_checksummed};
+use crate::results::files::{ResultFileError, build_id, fingerprint, read_checksummed, write_checksummed};
+use crate::sweep::{RunSamples, TrialConfiguration};
 
 /// Identifies a configuration in the cache.
 pub(super) struct CacheKey(String);
@@ -18,15 +17,21 @@ impl CacheKey {
     }
 }
 
-/// The cached results of the running build.
-pub(super) struct RunCache {
+/// The cached results of the running build, which is identified by the hash of the executable. Several
+/// processes can share a cache, and its directory can be deleted at any time.
+#[derive(Debug)]
+pub struct RunCache {
     directory: PathBuf,
     is_writable: bool,
 }
 
 impl RunCache {
-    pub(super) fn open(root: &Path) -> Result<Self, ResultFileError> {
-        Ok(Self { directory: root.join(build_id()?), is_writable: true })
+    /// Opens the cache in the directory `root`, which is created when the first result is stored.
+    ///
+    /// # Errors
+    /// [`ResultFileError::Executable`] if the build cannot be identified.
+    pub fn open(root: impl AsRef<Path>) -> Result<Self, ResultFileError> {
+        Ok(Self { directory: root.as_ref().join(build_id()?), is_writable: true })
     }
 
     /// Returns the results of a run, or `None` if its entry is absent, unreadable or corrupt.

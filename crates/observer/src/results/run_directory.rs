@@ -9,36 +9,39 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use chinwag_history::history::History;
-use chinwag_observer::compare::{ComparedRun, Comparison};
-use chinwag_observer::experiment::HistoryStorage;
-use chinwag_observer::formats::json;
-use chinwag_observer::report::{comparison_report, report};
-use chinwag_observer::spec::ExperimentSpec;
-use chinwag_observer::summary::RunSummary;
 
-use super::ExperimentCommandError;
+use super::files::ResultFileError;
 use super::runs::RunFile;
-use crate::cli::output;
+use crate::compare::{ComparedRun, Comparison};
+use crate::experiment::HistoryStorage;
+use crate::formats::json;
+use crate::report::{comparison_report, report};
+use crate::spec::ExperimentSpec;
+use crate::summary::RunSummary;
 
 const REPORT_FILE: &str = "report.html";
 
 /// The directory for one run's results. Dropping it deletes the files of the treatments that did not finish.
 #[derive(Debug)]
-pub(crate) struct RunDirectory {
+pub struct RunDirectory {
     path: PathBuf,
-    has_subdirectories: bool,
+    treatment_count: usize,
     /// The directories of the treatments whose results are not written yet.
     unfinished: Vec<PathBuf>,
 }
 
 impl RunDirectory {
-    /// Creates a directory in `parent` that is named after the current time.
-    pub(crate) fn create(
+    /// Creates a directory in `parent` that is named after the time at which the run `started`.
+    ///
+    /// # Errors
+    /// [`ResultFileError::Write`] if a file or directory cannot be written.
+    pub fn create(
         parent: &Path,
         treatments: &[ExperimentSpec],
-    ) -> Result<Self, ExperimentCommandError> {
-        let path = create_timestamped(parent).map_err(write_error(parent))?;
-        let mut directory = Self { path, has_subdirectories: treatments.len() > 1, unfinished: Vec::new() };
+        started: SystemTime,
+    ) -> Result<Self, ResultFileError> {
+        let path = create_timestamped(parent, started).map_err(write_error(parent))?;
+        let mut directory = Self { path, treatment_count: treatments.len(), unfinished: Vec::new() };
         for treatment in treatments {
             let path = directory.of_treatment(&treatment.treatment_name());
             fs::create_dir_all(&path).map_err(write_error(&path))?;
@@ -47,38 +50,45 @@ impl RunDirectory {
         Ok(directory)
     }
 
-    pub(crate) fn path(&self) -> &Path {
+    /// Returns the path of the directory.
+    pub fn path(&self) -> &Path {
         &self.path
     }
 
     /// Returns the destination to which a treatment's history is streamed during the run.
-    pub(crate) fn history(&self, treatment: &str) -> HistoryStorage {
+    pub fn history(&self, treatment: &str) -> HistoryStorage {
         HistoryStorage::File(self.of_treatment(treatment).join(RunFile::History.name()))
     }
 
-    /// Keeps the history of a treatment that failed, if the treatment got far enough to have one.
-    pub(crate) fn keep_history(&mut self, treatment: &str) {
+    /// Keeps the history of a treatment that failed, and returns its path. Returns `None` if the treatment did
+    /// not get far enough to have a history.
+    pub fn keep_history(&mut self, treatment: &str) -> Option<PathBuf> {
         let path = self.of_treatment(treatment);
-        let history = path.join(RunFile::History.name());
-        if history.exists() {
-            self.unfinished.retain(|unfinished| *unfinished != path);
-            output::print_stderr(&format!("The history up to the failure is in {}.", history.display()));
-        }
+        let history = Some(path.join(RunFile::History.name())).filter(|history| history.exists())?;
+        self.unfinished.retain(|unfinished| *unfinished != path);
+        Some(history)
+    }
+
+    /// Returns true if the files of some treatments are kept, while other treatments have not finished.
+    pub fn has_partial_results(&self) -> bool {
+        (1..self.treatment_count).contains(&self.unfinished.len())
     }
 
     /// Writes a history that was recorded in memory.
-    pub(crate) fn write_history(
-        &self,
-        treatment: &str,
-        history: &History,
-    ) -> Result<(), ExperimentCommandError> {
+    ///
+    /// # Errors
+    /// [`ResultFileError::Write`] if a file or directory cannot be written.
+    pub fn write_history(&self, treatment: &str, history: &History) -> Result<(), ResultFileError> {
         let path = self.of_treatment(treatment).join(RunFile::History.name());
         let write = || history.write(fs::File::create_new(&path)?)?.flush();
         write().map_err(write_error(&path))
     }
 
     /// Writes the summary and the report of one treatment, whose files are kept from now on.
-    pub(crate) fn write_treatment(&mut self, summary: &RunSummary) -> Result<(), ExperimentCommandError> {
+    ///
+    /// # Errors
+    /// [`ResultFileError::Write`] if a file or directory cannot be written.
+    pub fn write_treatment(&mut self, summary: &RunSummary) -> Result<(), ResultFileError> {
         let path = self.of_treatment(&summary.treatment);
         write_results(&path, std::slice::from_ref(summary))?;
         self.unfinished.retain(|unfinished| *unfinished != path);
@@ -86,15 +96,18 @@ impl RunDirectory {
     }
 
     /// Writes the summary and the report that cover all treatments, and returns the report's path.
-    pub(crate) fn finish(&self, summaries: &[RunSummary]) -> Result<PathBuf, ExperimentCommandError> {
-        if self.has_subdirectories {
+    ///
+    /// # Errors
+    /// [`ResultFileError::Write`] if a file or directory cannot be written.
+    pub fn finish(&self, summaries: &[RunSummary]) -> Result<PathBuf, ResultFileError> {
+        if self.treatment_count > 1 {
             write_results(&self.path, summaries)?;
         }
         Ok(self.path.join(REPORT_FILE))
     }
 
     fn of_treatment(&self, name: &str) -> PathBuf {
-        if self.has_subdirectories { self.path.join(name) } else { self.path.clone() }
+        if self.treatment_count > 1 { self.path.join(name) } else { self.path.clone() }
     }
 }
 
@@ -103,15 +116,13 @@ impl Drop for RunDirectory {
         for path in &self.unfinished {
             fs::remove_dir_all(path).ok();
         }
-        let has_results = fs::remove_dir(&self.path).is_err() && self.path.exists();
-        if has_results && !self.unfinished.is_empty() {
-            output::print_stderr(&format!("The results so far are in {}.", self.path.display()));
-        }
+        // This fails if the directory has results.
+        fs::remove_dir(&self.path).ok();
     }
 }
 
 /// Renders the report of a single treatment, or the comparison of several.
-pub(crate) fn report_page(summaries: &[RunSummary]) -> String {
+pub fn report_page(summaries: &[RunSummary]) -> String {
     if let [summary] = summaries {
         return report(summary);
     }
@@ -125,7 +136,7 @@ pub(crate) fn report_page(summaries: &[RunSummary]) -> String {
 }
 
 /// Writes the summary last, because readers take a directory with a summary as complete.
-fn write_results(directory: &Path, summaries: &[RunSummary]) -> Result<(), ExperimentCommandError> {
+fn write_results(directory: &Path, summaries: &[RunSummary]) -> Result<(), ResultFileError> {
     for (name, text) in [(REPORT_FILE, report_page(summaries)), (RunFile::Summary.name(), json(summaries))] {
         let path = directory.join(name);
         fs::write(&path, text).map_err(write_error(&path))?;
@@ -134,9 +145,9 @@ fn write_results(directory: &Path, summaries: &[RunSummary]) -> Result<(), Exper
 }
 
 /// Further runs that start within the same second get a numeric suffix.
-fn create_timestamped(parent: &Path) -> io::Result<PathBuf> {
+fn create_timestamped(parent: &Path, started: SystemTime) -> io::Result<PathBuf> {
     fs::create_dir_all(parent)?;
-    let name = humantime::format_rfc3339_seconds(SystemTime::now()).to_string().replace(':', "-");
+    let name = humantime::format_rfc3339_seconds(started).to_string().replace(':', "-");
     let mut path = parent.join(&name);
     let mut number = 1;
     loop {
@@ -148,6 +159,6 @@ fn create_timestamped(parent: &Path) -> io::Result<PathBuf> {
     }
 }
 
-fn write_error(path: &Path) -> impl FnOnce(io::Error) -> ExperimentCommandError {
-    move |source| ExperimentCommandError::Write { path: path.to_owned(), source }
+fn write_error(path: &Path) -> impl FnOnce(io::Error) -> ResultFileError {
+    move |source| ResultFileError::Write { path: path.to_owned(), source }
 }

@@ -4,7 +4,6 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use chinwag_observer::spec::ExperimentSpec;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -12,29 +11,36 @@ use serde_json::{Value, json};
 use super::files::{
     ResultFileError, build_id, check_writable, fingerprint, read_checksummed, write_checksummed,
 };
+use super::soak::SoakReport;
+use super::sweep::SweepReport;
+use crate::spec::{ExperimentSpec, SeedRange, SweepGrid};
 
 /// The largest number of shards.
 const SHARDS_MAX: usize = 100_000;
 const EXTENSION: &str = "shard";
 
-/// One of several shares of the work. Indexes start at 0, like those of a Kubernetes Indexed Job.
+/// One of several shares of the work. Indexes start at 0, like those of a Kubernetes Indexed Job. A shard is
+/// parsed from the text `INDEX/COUNT`, such as `0/4`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Shard {
-    pub(crate) index: usize,
-    pub(crate) count: usize,
+pub struct Shard {
+    pub(super) index: usize,
+    pub(super) count: usize,
 }
 
+/// A [`Shard`] cannot be parsed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum ParseShardError {
+pub enum ParseShardError {
+    /// The text is not two valid numbers with a slash between them.
     #[error("expected INDEX/COUNT, such as 0/4, where COUNT is from 1 to {SHARDS_MAX}")]
     Malformed,
+    /// The index is not below the count. The variant holds the last valid shard.
     #[error("the shard index is too high: shards are numbered from 0, so the last one is {0}")]
     IndexTooHigh(Shard),
 }
 
 impl Shard {
     /// All of the work.
-    pub(crate) const WHOLE: Self = Self { index: 0, count: 1 };
+    pub const WHOLE: Self = Self { index: 0, count: 1 };
 
     /// Returns this shard's items. The shards take turns.
     pub(crate) fn select<I: IntoIterator>(self, items: I) -> impl Iterator<Item = I::Item> {
@@ -42,7 +48,7 @@ impl Shard {
     }
 
     /// Returns true if `path` has the extension of shard files.
-    pub(crate) fn is_file_name(path: &Path) -> bool {
+    pub(super) fn is_file_name(path: &Path) -> bool {
         path.extension().is_some_and(|extension| extension == EXTENSION)
     }
 }
@@ -67,35 +73,68 @@ impl fmt::Display for Shard {
     }
 }
 
+/// The results in a shard file.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ShardResults {
+    /// The results of a sweep.
+    Sweep(SweepReport),
+    /// The results of a soak run.
+    Soak(SoakReport),
+}
+
 /// The results of a shard. The file is written only after the shard has finished.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct ShardFile<T> {
-    pub(crate) shard: Shard,
+pub(super) struct ShardFile<T> {
+    pub(super) shard: Shard,
     /// The version of chinwag.
-    pub(crate) version: String,
+    pub(super) version: String,
     /// A description of the whole job and of the build, which is equal in all shards that belong together.
-    pub(crate) job: Value,
-    pub(crate) results: T,
+    pub(super) job: Value,
+    pub(super) results: T,
 }
 
 impl<T: DeserializeOwned> ShardFile<T> {
-    pub(crate) fn read(path: &Path) -> Result<Self, ResultFileError> {
+    pub(super) fn read(path: &Path) -> Result<Self, ResultFileError> {
         read_checksummed(path)
     }
 }
 
-/// Writes a [`ShardFile`]. The writer is created before the simulations, so that an error wastes no work.
+/// Writes a shard file. The writer is created before the simulations, so that an error wastes no work.
 #[derive(Debug)]
-pub(crate) struct ShardWriter {
-    pub(crate) shard: Shard,
+pub struct ShardWriter {
+    shard: Shard,
     job: Value,
     path: PathBuf,
 }
 
 impl ShardWriter {
+    /// Creates the writer for one shard of the sweep `grid`. The file will be `INDEX-of-COUNT.shard` in `directory`.
+    ///
+    /// # Errors
+    /// [`ResultFileError`] if `directory` is not writable, or the build cannot be identified.
+    pub fn for_sweep(shard: Shard, directory: &Path, grid: &SweepGrid) -> Result<Self, ResultFileError> {
+        let plan = json!({ "command": "sweep", "axes": grid.axes, "sampling": grid.sampling });
+        Self::new(shard, directory, grid.points.iter().map(|point| &point.spec), &plan)
+    }
+
+    /// Creates the writer for one shard of a soak run. `seeds` are those of all shards together.
+    ///
+    /// # Errors
+    /// See [`for_sweep`](Self::for_sweep).
+    pub fn for_soak(
+        shard: Shard,
+        directory: &Path,
+        treatments: &[ExperimentSpec],
+        seeds: SeedRange,
+    ) -> Result<Self, ResultFileError> {
+        let plan = json!({ "command": "soak", "seeds": seeds.to_string() });
+        Self::new(shard, directory, treatments.iter(), &plan)
+    }
+
     /// Identifies the build, and checks that `directory` is writable. `configurations` are those of the whole job,
     /// and `plan` has the job's other parameters.
-    pub(crate) fn new<'a>(
+    fn new<'a>(
         shard: Shard,
         directory: &Path,
         configurations: impl Iterator<Item = &'a ExperimentSpec>,
@@ -119,7 +158,10 @@ impl ShardWriter {
     }
 
     /// Writes the file, and returns its path.
-    pub(crate) fn write(self, results: impl Serialize) -> Result<PathBuf, ResultFileError> {
+    ///
+    /// # Errors
+    /// [`ResultFileError::Write`] if a file or directory cannot be written.
+    pub fn write(self, results: &ShardResults) -> Result<PathBuf, ResultFileError> {
         let Self { shard, job, path } = self;
         write_checksummed(
             &path,

@@ -1,0 +1,333 @@
+//! Runs each treatment of an experiment with one seed, saves the results and prints them. `demo` and
+//! `experiment run` share this code.
+//!
+//! Each treatment has a new cluster with new clients. Simulated treatments run in parallel. In real time,
+//! treatments run one after another, so that they do not compete for the CPU.
+
+use std::fmt;
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use chinwag_observer::batch::{BatchError, BatchRunner, PlannedSimulation};
+use chinwag_observer::experiment::{
+    Experiment, ExperimentResults, ExternalStoreError, HistoryStorage, SystemUnderTest,
+};
+use chinwag_observer::overview::overview;
+use chinwag_observer::results::{DEFAULT_RUNS_DIRECTORY, FailingSeed, RunDirectory};
+use chinwag_observer::sessions::GuaranteeOutcome;
+use chinwag_observer::spec::ExperimentSpec;
+use chinwag_observer::summary::RunSummary;
+use serde_json::Value as Json;
+
+use super::batch::WorkerArgs;
+use super::display::{ProgressMode, RunDisplays};
+use super::external_target::{ExternalTarget, LoadedStore};
+use super::format::ResultsOutputArgs;
+use super::settings::{SettingsArgs, quote};
+use super::threshold::ThresholdArgs;
+use super::violation::{replay_command, shrink_into};
+use super::{
+    ExperimentCommandError, data_directory, describe_details, exit_for_summaries, local_system, run_live,
+};
+use crate::cli::failure::{CliError, Exit};
+use crate::cli::output;
+use crate::cli::signals::shutdown_signal;
+
+/// The system that an experiment runs on.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum RunMode<'a> {
+    Simulated,
+    Live,
+    /// Another store, or a running cluster.
+    External(&'a LoadedStore<'a>),
+}
+
+/// Formats the flag of `experiment run` that selects the mode.
+impl fmt::Display for RunMode<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Simulated => f.write_str("--sim"),
+            Self::Live => f.write_str("--live"),
+            Self::External(loaded) => write!(f, "--store {}", quote(&loaded.target.to_string())),
+        }
+    }
+}
+
+/// The flags that `demo` and `experiment run` share.
+#[derive(Debug, clap::Args)]
+pub(crate) struct RunArgs {
+    /// Random seed for the workload, the faults and the nodes [default: the file's seed]
+    #[arg(long)]
+    seed: Option<u64>,
+
+    /// Do not search for a smaller experiment that violates the same invariant
+    #[arg(long, hide_short_help = true)]
+    no_shrink: bool,
+
+    #[command(flatten)]
+    pub(crate) settings: SettingsArgs,
+
+    #[command(flatten)]
+    pub(crate) output: ResultsOutputArgs,
+
+    /// Also print all statistics of each run
+    #[arg(short, long, hide_short_help = true)]
+    verbose: bool,
+
+    /// Directory in which each run creates a subdirectory for its results
+    #[arg(long, value_name = "DIR", default_value = DEFAULT_RUNS_DIRECTORY, hide_short_help = true)]
+    out: PathBuf,
+
+    #[command(flatten)]
+    thresholds: ThresholdArgs,
+
+    #[command(flatten)]
+    pub(crate) workers: WorkerArgs,
+}
+
+/// A treatment, or its repetition without session guarantees.
+struct PlannedRun {
+    label: String,
+    /// The line to print when the run starts.
+    announcement: Option<String>,
+    experiment: Experiment,
+    storage: HistoryStorage,
+}
+
+/// The results of all treatments.
+#[derive(Default)]
+struct TreatmentResults<'a> {
+    summaries: Vec<RunSummary>,
+    /// The output of `--verbose`.
+    details: String,
+    first_failure: Option<(&'a ExperimentSpec, FailingSeed, ExperimentResults)>,
+}
+
+/// The runs whose results have not been collected yet, in their planned order.
+enum PendingRuns<'a> {
+    Simulated(Box<dyn Iterator<Item = Result<ExperimentResults, BatchError>> + 'a>),
+    RealTime { runs: std::vec::IntoIter<PlannedRun>, mode: RunMode<'a>, displays: RunDisplays },
+}
+
+impl RunArgs {
+    /// Runs the treatments of `spec`, which was read from `file`.
+    pub(crate) async fn run(
+        &self,
+        file: &Path,
+        spec: &ExperimentSpec,
+        mode: RunMode<'_>,
+    ) -> Result<Exit, CliError> {
+        let running = Box::pin(self.run_treatments(file, spec, mode));
+        // Simulations and external stores have their own signal handling.
+        if !matches!(mode, RunMode::Live) {
+            return running.await;
+        }
+        tokio::select! {
+            biased;
+            _ = shutdown_signal() => Err(ExperimentCommandError::Interrupted.into()),
+            exit = running => exit,
+        }
+    }
+
+    async fn run_treatments(
+        &self,
+        file: &Path,
+        spec: &ExperimentSpec,
+        mode: RunMode<'_>,
+    ) -> Result<Exit, CliError> {
+        let seed = self.seed.unwrap_or(spec.scenario.seed);
+        let treatments = spec.treatments();
+        let format = self.output.format();
+        self.thresholds.validate()?;
+        format.map_or(Ok(()), |format| format.check_treatments(treatments.len()))?;
+        let experiments = treatments.iter().map(|treatment| mode.experiment(treatment, seed));
+        let experiments: Vec<Experiment> = experiments.collect::<Result<_, _>>()?;
+
+        let runner = matches!(mode, RunMode::Simulated).then(|| self.runner()).transpose()?;
+        let has_baselines = experiments.iter().any(|experiment| experiment.workload.guarantees.is_some());
+        let scratch = has_baselines.then(data_directory).transpose()?;
+        let mut directory = RunDirectory::create(&self.out, &treatments, SystemTime::now())?;
+        let runs = plan_runs(&treatments, experiments, &directory, scratch.as_ref().map(AsRef::as_ref));
+        let displays = RunDisplays::new(self.output.progress_mode());
+        let pending = match &runner {
+            Some(runner) => PendingRuns::simulated(runner, runs, displays),
+            None => PendingRuns::RealTime { runs: runs.into_iter(), mode, displays },
+        };
+        let replay = |treatment: &ExperimentSpec| replay_command(mode, file, seed, &self.settings, treatment);
+        let collected = self.collect(pending, &treatments, seed, replay, &mut directory).await;
+        if directory.has_partial_results() {
+            output::print_stderr(&format!("The results so far are in {}.", directory.path().display()));
+        }
+        let TreatmentResults { summaries, details, first_failure } = collected?;
+        let report = directory.finish(&summaries)?;
+        output::print(&match format {
+            Some(format) => format.render(&summaries)?,
+            None => format!("{details}{}Report: {}\n", overview(&summaries), report.display()),
+        })?;
+
+        if let Some((treatment, failure, results)) = first_failure {
+            self.print_message(&failure.to_string())?;
+            if let Some(runner) = runner.as_ref().filter(|_| !self.no_shrink) {
+                let shrunk = shrink_into(runner, directory.path(), treatment, seed, &results)?;
+                self.print_message(&shrunk.unwrap_or_default())?;
+            }
+        }
+        self.thresholds.apply(&summaries, exit_for_summaries(&summaries))
+    }
+
+    /// Returns the runner for simulated treatments. The live view can show only one run at a time.
+    fn runner(&self) -> Result<BatchRunner, CliError> {
+        let runner = self.workers.runner()?;
+        let has_live_view = self.output.progress_mode() == ProgressMode::LiveView;
+        Ok(if has_live_view { runner.with_jobs(NonZeroUsize::MIN) } else { runner })
+    }
+
+    /// Waits for the runs of each treatment in turn, and saves the treatment's results in `directory`.
+    async fn collect<'a>(
+        &self,
+        mut pending: PendingRuns<'_>,
+        treatments: &'a [ExperimentSpec],
+        seed: u64,
+        replay: impl Fn(&ExperimentSpec) -> String,
+        directory: &mut RunDirectory,
+    ) -> Result<TreatmentResults<'a>, CliError> {
+        let mut collected = TreatmentResults::default();
+        for treatment in treatments {
+            let mut results = pending.next(directory).await?;
+            if let Some(guarantees) = treatment.workload.sessions_guarantee {
+                let baseline = pending.next(directory).await?;
+                if let Some(sessions) = &mut results.sessions {
+                    sessions.without = Some(GuaranteeOutcome::of(&baseline.compact_history, guarantees));
+                }
+            }
+            let summary = results.summarize(treatment.treatment_name(), replay(treatment));
+            if self.verbose {
+                collected.details.push_str(&describe_details(&results, &summary));
+            }
+            directory.write_treatment(&summary)?;
+            collected.summaries.push(summary);
+            if let Some(failure) = results.failure(seed, replay(treatment)) {
+                collected.first_failure.get_or_insert((treatment, failure, results));
+            }
+        }
+        Ok(collected)
+    }
+
+    /// Prints `text` on standard output, or on standard error if standard output is reserved for a
+    /// machine-readable document.
+    fn print_message(&self, text: &str) -> Result<(), CliError> {
+        if self.output.format().is_some() {
+            output::print_stderr(text.trim_end());
+            return Ok(());
+        }
+        output::print(text)
+    }
+}
+
+impl RunMode<'_> {
+    /// Builds a treatment's experiment, and checks that the system supports it.
+    fn experiment(self, treatment: &ExperimentSpec, seed: u64) -> Result<Experiment, ExperimentCommandError> {
+        let mut experiment = treatment.experiment(seed)?;
+        experiment.configuration["simulated"] = matches!(self, Self::Simulated).into();
+        if let Self::External(LoadedStore { target, store, .. }) = self {
+            experiment.check_support(store)?;
+            describe_store(target, &mut experiment.configuration);
+        }
+        Ok(experiment)
+    }
+}
+
+/// Lists the runs of `treatments`. A run with session guarantees is followed by a baseline without them, whose
+/// history goes to the directory `scratch`.
+fn plan_runs(
+    treatments: &[ExperimentSpec],
+    experiments: Vec<Experiment>,
+    directory: &RunDirectory,
+    scratch: Option<&Path>,
+) -> Vec<PlannedRun> {
+    let count = treatments.len();
+    let mut runs = Vec::new();
+    for (index, (treatment, mut experiment)) in treatments.iter().zip(experiments).enumerate() {
+        let name = treatment.treatment_name();
+        runs.push(PlannedRun {
+            label: name.clone(),
+            announcement: (count > 1).then(|| format!("run {} of {count}: {name}", index + 1)),
+            experiment: experiment.clone(),
+            storage: directory.history(&name),
+        });
+        if let Some((_, scratch)) = experiment.workload.guarantees.take().zip(scratch) {
+            runs.push(PlannedRun {
+                label: format!("{name} (baseline)"),
+                announcement: Some("repeating the run without session guarantees".to_owned()),
+                experiment,
+                storage: HistoryStorage::File(scratch.join(name)),
+            });
+        }
+    }
+    runs
+}
+
+impl<'a> PendingRuns<'a> {
+    fn simulated(runner: &'a BatchRunner, runs: Vec<PlannedRun>, displays: RunDisplays) -> Self {
+        let width = runs.iter().map(|run| run.label.len()).max().unwrap_or(0);
+        let simulations =
+            runs.into_iter().map(move |PlannedRun { label, announcement, experiment, storage }| {
+                displays.announce(announcement.as_deref());
+                let mut display = displays.simulated(&experiment.scenario.name, &format!("{label:width$}"));
+                let on_progress = Box::new(move |progress| display.show(&progress));
+                PlannedSimulation { label, experiment, storage, on_progress }
+            });
+        Self::Simulated(Box::new(runner.simulate(simulations)))
+    }
+
+    /// Waits for the results of the next run. If an external store fails, keeps the history in `directory`.
+    async fn next(&mut self, directory: &mut RunDirectory) -> Result<ExperimentResults, CliError> {
+        let (run, mode, displays) = match self {
+            Self::Simulated(results) => return Ok(results.next().expect("the run was planned")?),
+            Self::RealTime { runs, mode, displays } => {
+                (runs.next().expect("the run was planned"), mode, displays)
+            }
+        };
+        let PlannedRun { label, announcement, experiment, storage } = run;
+        displays.announce(announcement.as_deref());
+        let results = if let RunMode::External(loaded) = mode {
+            let (context, _data) = loaded.new_context()?;
+            let system = SystemUnderTest::ExternalStore { store: loaded.store.clone(), context };
+            run_live(experiment, system, storage, displays.mode).await
+        } else {
+            let data = data_directory()?;
+            run_live(experiment, local_system(&data), storage, displays.mode).await
+        };
+        if let Err(ExperimentCommandError::Store(
+            ExternalStoreError::AdapterFailed { .. } | ExternalStoreError::UnreadableReplica { .. },
+        )) = results
+            && let Some(history) = directory.keep_history(&label)
+        {
+            output::print_stderr(&format!("The history up to the failure is in {}.", history.display()));
+        }
+        Ok(results?)
+    }
+}
+
+/// Replaces the chinwag-specific settings in a run's recorded configuration with the name of the external
+/// store.
+fn describe_store(store: &ExternalTarget, configuration: &mut Json) {
+    const CHINWAG_SETTINGS: [&str; 8] = [
+        "preset",
+        "n",
+        "kind",
+        "durability",
+        "read_repair",
+        "hinted_handoff",
+        "anti_entropy_ms",
+        "primaries",
+    ];
+    if let Json::Object(settings) = configuration {
+        settings.retain(|name, _| !CHINWAG_SETTINGS.contains(&name.as_str()));
+        if store.is_already_running() && store.node_count().is_none() {
+            settings.remove("members");
+        }
+        settings.insert("store".to_owned(), Json::String(store.to_string()));
+    }
+}
