@@ -21,6 +21,7 @@ mod server;
 mod signals;
 mod store;
 pub(crate) mod syntax;
+mod unoptimized;
 mod values;
 
 use self::data::{console, get, list, lock, register, typed, watch, write};

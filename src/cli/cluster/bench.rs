@@ -18,11 +18,11 @@ use tokio::time::{Instant, interval};
 
 use crate::cli::connection::{BucketArgs, ConnectionArgs, ConsistencyArgs, OutputArgs};
 use crate::cli::failure::{CliError, Exit, RandomnessError, SignalError};
-use crate::cli::output;
 use crate::cli::output::progress::ProgressReporter;
 use crate::cli::output::table::{Align, table};
 use crate::cli::request::{read_failed, write_failed};
 use crate::cli::signals::shutdown_signal;
+use crate::cli::{output, unoptimized};
 
 /// Measure a cluster's throughput and latency
 ///
@@ -118,6 +118,7 @@ impl BenchCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
         let generator = LoadGenerator::new(self.load.to_load(getrandom::u64().map_err(RandomnessError)?));
         let clients = self.connect().await?;
+        unoptimized::warn_before_measurement();
         let mut measuring = pin!(self.measure(&generator, &clients));
         let result = tokio::select! {
             biased;

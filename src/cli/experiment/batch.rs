@@ -7,10 +7,10 @@ use chinwag_observer::batch::{BatchError, BatchEvent, BatchRunner, RunCache, Run
 use chinwag_observer::spec::{Override, Precision};
 
 use crate::cli::failure::{Diagnostic, SignalError};
-use crate::cli::output;
 use crate::cli::output::progress::ProgressReporter;
 use crate::cli::signals::shutdown_flag;
 use crate::cli::values::positive_count;
+use crate::cli::{output, unoptimized};
 
 /// The resolution of the progress bar.
 const PROGRESS_STEPS: u32 = 1000;
@@ -24,8 +24,9 @@ pub(crate) struct WorkerArgs {
 }
 
 impl WorkerArgs {
-    /// Returns a runner that a shutdown signal interrupts.
+    /// Returns a runner that a shutdown signal interrupts. Warns if the build is unoptimized.
     pub(crate) fn runner(&self) -> Result<BatchRunner, SignalError> {
+        unoptimized::warn_before_simulation();
         let runner = BatchRunner::default().with_interrupt(shutdown_flag().map_err(SignalError)?);
         Ok(match self.jobs {
             Some(jobs) => runner.with_jobs(jobs),

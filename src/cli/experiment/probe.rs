@@ -20,7 +20,7 @@ use super::ExperimentCommandError;
 use super::external_target::{ExternalTarget, LoadedStore};
 use crate::cli::auth::identity::IdentityArgs;
 use crate::cli::failure::{CliError, Diagnostic, Exit};
-use crate::cli::output;
+use crate::cli::{output, unoptimized};
 
 /// The number of scrapes that are served at once, and the time that each may take.
 const CONCURRENT_SCRAPES: usize = 16;
@@ -97,6 +97,7 @@ impl ProbeCommand {
         let listen_error = |source| ProbeError::Listen(self.listen, source);
         let listener = TcpListener::bind(self.listen).await.map_err(listen_error)?;
         let address = listener.local_addr().map_err(listen_error)?;
+        unoptimized::warn_before_measurement();
         output::print(&format!("Serving metrics at http://{address}/metrics\n"))?;
 
         let probe = ContinuousProbe {

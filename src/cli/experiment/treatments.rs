@@ -31,8 +31,8 @@ use super::{
     ExperimentCommandError, data_directory, describe_details, exit_for_summaries, local_system, run_live,
 };
 use crate::cli::failure::{CliError, Exit};
-use crate::cli::output;
 use crate::cli::signals::shutdown_signal;
+use crate::cli::{output, unoptimized};
 
 /// The system that an experiment runs on.
 #[derive(Debug, Clone, Copy)]
@@ -144,7 +144,12 @@ impl RunArgs {
         let experiments = treatments.iter().map(|treatment| mode.experiment(treatment, seed));
         let experiments: Vec<Experiment> = experiments.collect::<Result<_, _>>()?;
 
-        let runner = matches!(mode, RunMode::Simulated).then(|| self.runner()).transpose()?;
+        let runner = if matches!(mode, RunMode::Simulated) {
+            Some(self.runner()?)
+        } else {
+            unoptimized::warn_before_measurement();
+            None
+        };
         let has_baselines = experiments.iter().any(|experiment| experiment.workload.guarantees.is_some());
         let scratch = has_baselines.then(data_directory).transpose()?;
         let mut directory = RunDirectory::create(&self.out, &treatments, SystemTime::now())?;

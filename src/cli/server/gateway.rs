@@ -13,8 +13,8 @@ use rustix::process::{Resource, getrlimit};
 use crate::cli::connection::ConnectionArgs;
 use crate::cli::failure::{CliError, Diagnostic, Exit, SignalError};
 use crate::cli::log::{LogFormat, Logger};
-use crate::cli::output;
 use crate::cli::signals::{ServerAction, ServerSignals};
+use crate::cli::{output, unoptimized};
 
 /// The highest default of `--connections-max`. A container may have a practically unlimited number of files.
 const DEFAULT_CONNECTIONS_MAX: usize = 10_000;
@@ -138,6 +138,7 @@ impl GatewayCommand {
             self.log_format.unwrap_or_default(),
             self.log_file.as_deref(),
         )?;
+        unoptimized::warn_in_log();
         let addresses = addresses(Some(self.http), self.resp);
         let listener =
             GatewayListener::bind(&addresses, self.http_cert.as_deref().zip(self.http_key.as_deref()))?;

@@ -40,6 +40,7 @@ use crate::cli::log::Logger;
 use crate::cli::signals::ServerSignals;
 use crate::cli::store::backup::persist_client_address;
 use crate::cli::store::inspect::START_EMPTY_HINT;
+use crate::cli::unoptimized;
 
 /// Run a cluster node
 ///
@@ -214,6 +215,7 @@ impl NodeCommand {
             settings.log_format.unwrap_or_default(),
             settings.log_file.as_deref(),
         )?;
+        unoptimized::warn_in_log();
         let secret_file = secret::ReloadableSecret::read(
             settings.secret.as_deref().unwrap_or_else(|| Path::new("cluster.secret")),
         )?;

@@ -1,0 +1,30 @@
+//! Warnings about an unoptimized build, such as that of `cargo run`. In other builds, these functions do nothing.
+
+use super::output;
+
+/// `cfg!(debug_assertions)` would also be true in the test profile, which is optimized.
+const IS_UNOPTIMIZED: bool = matches!(env!("CHINWAG_OPT_LEVEL").as_bytes(), b"0");
+const HINT: &str = "for an optimized build, use `cargo install --path .` or `cargo run --release`";
+
+/// Warns before simulations, whose results do not depend on the program's speed.
+pub(crate) fn warn_before_simulation() {
+    warn("simulations take several times longer, with the same results");
+}
+
+/// Warns before a measurement in real time.
+pub(crate) fn warn_before_measurement() {
+    warn("the measured latency, throughput and staleness are not representative");
+}
+
+/// Writes the warning to a server's log.
+pub(crate) fn warn_in_log() {
+    if IS_UNOPTIMIZED {
+        tracing::warn!(hint = HINT, "this build is unoptimized, and serves requests slowly");
+    }
+}
+
+fn warn(consequence: &str) {
+    if IS_UNOPTIMIZED {
+        output::print_stderr(&format!("warning: this build is unoptimized, so {consequence}\nhint: {HINT}"));
+    }
+}
