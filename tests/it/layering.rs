@@ -9,8 +9,9 @@ use crate::documentation::files;
 /// The allowed dependencies, as (crate, crates that it may depend on).
 const CRATE_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("chinwag", &["gateway", "lab", "observer", "history", "load", "node", "client", "protocol", "fuzz-net"]),
-    ("lab", &["observer", "node", "client", "protocol", "consensus", "fuzz-net"]),
-    ("observer", &["history", "node", "client", "protocol", "fuzz-net", "safety"]),
+    ("lab", &["sim", "node", "client", "protocol", "consensus", "fuzz-net"]),
+    ("observer", &["sim", "history", "node", "client", "protocol", "fuzz-net", "safety"]),
+    ("sim", &["node", "client", "protocol", "fuzz-net", "safety"]),
     ("gateway", &["client", "protocol"]),
     ("history", &[]),
     ("load", &[]),
@@ -172,10 +173,10 @@ fn gateway_protocols_are_independent_and_have_no_import_cycles() {
 /// The modules of `observer::experiment`, from the lowest layer to the highest. A module may use only the modules
 /// of lower layers.
 const EXPERIMENT_LAYERS: &[&[&str]] = &[
-    &["disks", "error", "live_stats", "placement", "regions", "time"],
+    &["error", "live_stats", "placement", "regions", "time"],
     &["divergence", "events", "tracing"],
-    &["recorder", "testbed"],
-    &["sim_cluster", "target"],
+    &["recorder"],
+    &["target"],
     &["convergence", "routing", "typed"],
     &["cluster", "results"],
     &["deployment", "registers", "session", "watches"],
@@ -211,7 +212,7 @@ fn experiment_modules_use_only_lower_layers() {
 }
 
 #[test]
-fn only_the_observer_enables_seeded_handshakes() {
+fn only_the_simulator_enables_seeded_handshakes() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     for (name, _) in CRATE_DEPENDENCIES {
         let manifest = match *name {
@@ -220,7 +221,7 @@ fn only_the_observer_enables_seeded_handshakes() {
         };
         let text = std::fs::read_to_string(manifest).expect("every crate has a manifest");
         let turns_on = text.contains("\"pinned\"");
-        assert_eq!(turns_on, *name == "observer", "{name}");
+        assert_eq!(turns_on, *name == "sim", "{name}");
     }
 }
 
@@ -239,5 +240,5 @@ fn only_the_simulated_testbed_refers_to_seeded_handshakes() {
             users.extend(code.contains("pinned::").then(|| path.strip_prefix(root).unwrap().to_owned()));
         }
     }
-    assert_eq!(users, [Path::new("crates/observer/src/experiment/testbed.rs")]);
+    assert_eq!(users, [Path::new("crates/sim/src/testbed.rs")]);
 }

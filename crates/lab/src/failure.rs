@@ -2,7 +2,7 @@
 
 use chinwag_client::{RegisterError, RequestError};
 use chinwag_node::storage::ReadError;
-use chinwag_observer::experiment::ClusterError;
+use chinwag_sim::ClusterError;
 
 use crate::text::{key_values, utf8};
 

@@ -12,7 +12,7 @@
 //! ```
 //!
 //! In reading order: `language` parses a line into a command, `session` passes the command to `simulation`,
-//! and `simulation` executes it on a [`SimCluster`](chinwag_observer::experiment::SimCluster). `messages` records
+//! and `simulation` executes it on a [`SimCluster`](chinwag_sim::SimCluster). `messages` records
 //! and holds the nodes' messages, which `diagram` draws. `script`, `check` and `lesson` handle whole files.
 //! `web` shows a lab in a browser.
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use chinwag_observer::experiment::virtual_time_runtime;
+use chinwag_sim::virtual_time_runtime;
 use serde::Serialize;
 use tokio::runtime::Runtime;
 

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use chinwag_node::membership::{KeySpace, NodeId, Preset};
 use chinwag_node::topology::StorageId;
-use chinwag_observer::experiment::SimCluster;
+use chinwag_sim::SimCluster;
 use clients::LabClient;
 use network::Network;
 use nodes::LabNode;

@@ -3,14 +3,13 @@
 //! traces of the nodes' messages, and observing does not change the cluster's state.
 //!
 //! In reading order: `launch` starts the system under test, which is a `deployment`: a cluster in this
-//! process (`in_process`, `cluster`, `sim_cluster`, `testbed`) or an external store (`stores`). `runner` runs
+//! process (`in_process`, `cluster`, the crate `chinwag_sim`) or an external store (`stores`). `runner` runs
 //! the experiment on that deployment, and `driver` sends the workload's operations. `swarm` tests all
 //! features against all faults on the same kind of cluster.
 
 mod cluster;
 mod convergence;
 mod deployment;
-mod disks;
 mod divergence;
 mod driver;
 mod error;
@@ -29,11 +28,9 @@ mod routing;
 mod runner;
 mod session;
 mod shrink;
-mod sim_cluster;
 mod stores;
 mod swarm;
 mod target;
-mod testbed;
 mod time;
 mod tracing;
 mod trial;
@@ -43,7 +40,7 @@ mod watches;
 
 pub use cluster::{ClusterPlan, ClusterShape};
 pub use driver::{DriverConfig, PreloadedRecords, drive, preload};
-pub use error::{AdapterFault, ClusterError, ExperimentError, ExternalStoreError};
+pub use error::{AdapterFault, ExperimentError, ExternalStoreError};
 pub use launch::{Experiment, SystemUnderTest};
 pub use live_stats::LevelStats;
 pub use probe::{ContinuousProbe, ProbeMetrics};
@@ -51,14 +48,12 @@ pub use recorder::{HistoryStorage, Recorder};
 pub use registers::RegisterClient;
 pub use results::{ExperimentProgress, ExperimentResults};
 pub use shrink::{ShrunkExperiment, shrink};
-pub use sim_cluster::SimCluster;
 pub use stores::{
     AdapterProgram, BuiltInDriver, ConformanceResult, ConformanceVerdict, ExternalStore, ParseStoreUrlError,
     StoreContext, StoreUrl,
 };
 pub use swarm::{SwarmCoverage, SwarmFault, SwarmFeature, SwarmRun};
 pub use target::{NodeClient, OperationFailure, ReplicaDump, SessionHandle, Target};
-pub use time::virtual_time_runtime;
 pub use trial::Trial;
 pub use typed::WorkloadDataType;
 pub use validation::{MAX_READ_DELAY_MS, ModelValidation, ReadSchedule};

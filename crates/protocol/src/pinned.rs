@@ -5,7 +5,7 @@
 //! However, the shared secret is public and signatures are not verified, so the handshake protects nothing.
 //!
 //! Real nodes and clients cannot be made to use these handshakes. No setting selects this module, and only the
-//! observer may refer to it. The only key exchange here has a private group id, so a handshake with a real
+//! simulator may refer to it. The only key exchange here has a private group id, so a handshake with a real
 //! endpoint fails in either direction.
 
 use std::sync::Arc;

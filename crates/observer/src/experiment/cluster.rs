@@ -6,6 +6,7 @@ mod plan;
 mod supervisor;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_client::wire::MemberChange;
@@ -13,6 +14,7 @@ use chinwag_client::{Client, admin};
 use chinwag_fuzz_net::{ClockOffset, DiskFault, FaultTable, NodeSupervisor, RingAction};
 use chinwag_node::membership::Name;
 use chinwag_node::{Config, CrashReport, Node, NodeActivity, QueueLoad, RepairConfig, RepairLogEntry};
+use chinwag_sim::{ClusterError, SimCluster, Testbed};
 use futures_util::FutureExt as _;
 pub use plan::{ClusterPlan, ClusterShape};
 use rand::RngExt as _;
@@ -21,11 +23,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::divergence::ReplicaInspector;
-use super::error::ClusterError;
 use super::regions::set_latencies;
-use super::sim_cluster::SimCluster;
-use super::testbed::Testbed;
-use super::tracing::TraceResolver;
+use super::tracing::{TraceCollector, TraceResolver};
 use crate::failure_detection::NodeRun;
 use crate::summary::{ExchangeRecord, QueuePeak};
 
@@ -42,6 +41,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(super) struct Cluster {
     plan: ClusterPlan,
     nodes: SimCluster,
+    /// Collects the trace events that the nodes report. `None` if requests are not traced.
+    traces: Option<Arc<TraceCollector>>,
     /// The latest start of each node.
     starts: BTreeMap<String, NodeStart>,
     clients: BTreeMap<String, Client>,
@@ -84,12 +85,21 @@ impl Cluster {
     /// formed. Live nodes bootstrap their cluster, with the first as the gossip seed of the others.
     ///
     /// `seed` determines the cluster secret and all of the nodes' randomness. After an error, the nodes that
-    /// were already started run until the runtime is dropped.
-    pub(super) async fn start(plan: ClusterPlan, testbed: Testbed, seed: u64) -> Result<Self, ClusterError> {
+    /// were already started run until the runtime is dropped. Requests are traced if `traces` is given.
+    pub(super) async fn start(
+        plan: ClusterPlan,
+        mut testbed: Testbed,
+        traces: Option<Arc<TraceCollector>>,
+        seed: u64,
+    ) -> Result<Self, ClusterError> {
+        if let Some(traces) = &traces {
+            testbed = testbed.with_tracer(traces.clone());
+        }
         set_latencies(testbed.table(), &plan.regions);
         let mut cluster = Self {
             plan,
             nodes: SimCluster::on_testbed(testbed, seed),
+            traces,
             starts: BTreeMap::new(),
             clients: BTreeMap::new(),
             crashed_activity: BTreeMap::new(),
@@ -101,7 +111,7 @@ impl Cluster {
             ring_changes: JoinSet::new(),
             supervisor: Supervisor::default(),
         };
-        if cluster.nodes.testbed.is_simulated() {
+        if cluster.nodes.testbed().is_simulated() {
             cluster.start_formed().await?;
         } else {
             for name in cluster.plan.shape.names() {
@@ -143,17 +153,13 @@ impl Cluster {
     }
 
     /// Returns a resolver for the traces of coordinator-to-replica requests, for a history that begins at
-    /// `zero`. Returns `None` if the testbed collects no traces.
+    /// `zero`. Returns `None` if requests are not traced.
     pub(super) fn trace_resolver(&self, zero: Instant) -> Option<TraceResolver> {
         let names = self.plan.shape.names().into_iter().map(|name| (name.id(), name)).collect();
         let key_space = self.plan.shape.key_space();
-        Some(TraceResolver {
-            collector: self.nodes.testbed.traces()?,
-            zero,
-            names,
-            key_space,
-            table: self.nodes.testbed.table_with_packet_log(),
-        })
+        let collector = self.traces.clone()?;
+        self.network().enable_packet_log();
+        Some(TraceResolver { collector, zero, names, key_space, table: self.network().clone() })
     }
 
     /// Returns each node's activity counters, summed over all its runs.
@@ -426,7 +432,7 @@ impl NodeSupervisor for Cluster {
         let RingAction { join, leave, remove } = change.clone();
         let change = admin::RingChange { join, leave, remove, ..admin::RingChange::default() };
         let clients: Vec<Client> = self.nodes.running().map(|(name, _)| self.clients[name].clone()).collect();
-        let first = self.nodes.rng.random_range(0..=clients.len());
+        let first = self.nodes.rng().random_range(0..=clients.len());
         let replicas = self.replicas.clone();
         self.ring_changes.spawn(async move {
             for client in clients.iter().cycle().skip(first).take(RING_CHANGE_RETRY.0) {
@@ -451,11 +457,11 @@ impl NodeSupervisor for Cluster {
 
     fn disk_fault(&mut self, node: &str, fault: DiskFault) -> Result<bool, ClusterError> {
         self.supervisor.record_fault(node, fault);
-        self.nodes.testbed.disk_fault(node, fault)
+        self.nodes.disk_fault(node, fault)
     }
 
     async fn wait_until(&mut self, deadline: Instant) -> Result<(), ClusterError> {
-        if self.nodes.testbed.has_faulty_disks() {
+        if self.nodes.testbed().has_faulty_disks() {
             return self.supervise_until(deadline).await;
         }
         sleep_until(deadline).await;
@@ -472,12 +478,10 @@ impl NodeSupervisor for Cluster {
         if !self.starts.contains_key(node) || self.nodes.node(node).is_some() {
             return Err(not_restartable());
         }
-        let address = self.nodes.address(node);
         match self.start_node(&name).await {
             Ok(()) => {}
-            Err(error) if self.nodes.testbed.has_faulty_disks() => {
-                self.nodes.testbed.kill_engine(node);
-                self.nodes.testbed.wait_until_released(node, address).await;
+            Err(error) if self.nodes.testbed().has_faulty_disks() => {
+                self.nodes.clean_up_failed_start(node).await;
                 self.supervisor.schedule_start(node, error.to_string());
             }
             Err(error) => return Err(error),

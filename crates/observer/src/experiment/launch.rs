@@ -8,6 +8,7 @@ use std::sync::Arc;
 use chinwag_fuzz_net::{FaultTable, Scenario};
 use chinwag_history::history::HistoryHeader;
 use chinwag_node::{BucketKind, WallClock};
+use chinwag_sim::{Testbed, virtual_time_runtime};
 
 use super::cluster::{Cluster, ClusterPlan};
 use super::error::{ExperimentError, ExternalStoreError};
@@ -19,8 +20,7 @@ use super::runner::Runner;
 use super::stores::{
     Adapter, ExternalDeployment, ExternalStore, RunLevels, StoreContext, StorePlan, StoreTask,
 };
-use super::testbed::Testbed;
-use super::time::virtual_time_runtime;
+use super::tracing::TraceCollector;
 use crate::workload::Workload;
 
 /// The system that an experiment runs against.
@@ -86,11 +86,11 @@ impl Experiment {
         match system {
             SystemUnderTest::Live { directory, clock } => {
                 let testbed = Testbed::live(table, directory, clock);
-                Box::pin(self.run_on_testbed(testbed, storage, on_progress)).await
+                Box::pin(self.run_on_testbed(testbed, Some(Arc::default()), storage, on_progress)).await
             }
             SystemUnderTest::Simulated => {
                 let testbed = Testbed::for_scenario(&self.scenario, self.seed)?;
-                Box::pin(self.run_on_testbed(testbed, storage, on_progress)).await
+                Box::pin(self.run_on_testbed(testbed, Some(Arc::default()), storage, on_progress)).await
             }
             SystemUnderTest::ExternalStore { store, context } => {
                 let levels = self.adapt_to(&store)?;
@@ -130,6 +130,7 @@ impl Experiment {
     pub(super) async fn run_on_testbed(
         self,
         testbed: Testbed,
+        traces: Option<Arc<TraceCollector>>,
         storage: HistoryStorage,
         on_progress: &mut dyn FnMut(ExperimentProgress),
     ) -> Result<ExperimentResults, ExperimentError> {
@@ -137,8 +138,8 @@ impl Experiment {
         let seed = self.seed;
         let mut runner = self.into_runner(testbed.table().clone(), storage, on_progress)?;
         // A sample reads the disks, and may thus find corruption. A replay must find it at the same time.
-        runner.samples_divergence = testbed.traces().is_some() || testbed.has_faulty_disks();
-        let cluster = Cluster::start(plan, testbed, seed).await?;
+        runner.samples_divergence = traces.is_some() || testbed.has_faulty_disks();
+        let cluster = Cluster::start(plan, testbed, traces, seed).await?;
         if cluster.plan().has_registers() {
             runner.run(InProcessDeployment::new(cluster, RegisterClient)).await
         } else if cluster.plan().kind.is_typed() {
@@ -207,8 +208,8 @@ impl Experiment {
             return self.simulate(&mut |_| {});
         }
         let untraced = virtual_time_runtime().block_on(async {
-            let testbed = Testbed::for_scenario(&self.scenario, self.seed)?.without_traces();
-            Box::pin(self.clone().run_on_testbed(testbed, HistoryStorage::Memory, &mut |_| {})).await
+            let testbed = Testbed::for_scenario(&self.scenario, self.seed)?;
+            Box::pin(self.clone().run_on_testbed(testbed, None, HistoryStorage::Memory, &mut |_| {})).await
         })?;
         if untraced.violations.is_empty() {
             return Ok(untraced);

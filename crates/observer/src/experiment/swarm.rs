@@ -19,6 +19,7 @@ use std::time::Duration;
 use case::{Case, SwarmState};
 use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_fuzz_net::{FaultTable, NodeSupervisor as _};
+use chinwag_sim::{ClusterError, Disks, Testbed, virtual_time_runtime};
 pub use coverage::SwarmCoverage;
 use faults::FaultInjector;
 use futures_util::future::try_join_all;
@@ -29,10 +30,6 @@ use rand::rngs::StdRng;
 use tokio::time::Instant;
 
 use super::cluster::Cluster;
-use super::disks::Disks;
-use super::error::ClusterError;
-use super::testbed::Testbed;
-use super::time::virtual_time_runtime;
 
 /// How long a cluster without faults may take to reach a state.
 const RECOVERY_TIMEOUT: Duration = Duration::from_mins(5);
@@ -77,15 +74,15 @@ impl SwarmRun {
     /// ```no_run
     /// let run = chinwag_observer::experiment::SwarmRun::simulate(1)?;
     /// assert_eq!(run.violation, None);
-    /// # Ok::<_, chinwag_observer::experiment::ClusterError>(())
+    /// # Ok::<_, chinwag_sim::ClusterError>(())
     /// ```
     pub fn simulate(seed: u64) -> Result<Self, ClusterError> {
         virtual_time_runtime().block_on(async {
             let mut rng = StdRng::seed_from_u64(seed);
             let plan = SwarmPlan::draw(&mut rng);
             let disks = Disks::new(plan.disk_settings(), seed).map_err(ClusterError::TempDirectory)?;
-            let testbed = Testbed::simulated_with(FaultTable::new(seed), disks).without_traces();
-            let mut cluster = Box::pin(Cluster::start(plan.cluster.clone(), testbed, seed)).await?;
+            let testbed = Testbed::simulated_with(FaultTable::new(seed), disks);
+            let mut cluster = Box::pin(Cluster::start(plan.cluster.clone(), testbed, None, seed)).await?;
             let state = SwarmState::new(plan, cluster.clients().clone());
             let violation = Box::pin(run(&mut cluster, &state, rng)).await.err();
             Ok(state.finish(violation))

@@ -4,10 +4,12 @@
 
 use std::cell::RefCell;
 use std::convert::identity;
+use std::sync::Arc;
 
 use chinwag_fuzz_net::FaultTable;
 use chinwag_history::compact::CompactHistory;
 use chinwag_history::history::History;
+use chinwag_sim::{Testbed, virtual_time_runtime};
 
 use super::cluster::Cluster;
 use super::deployment::Deployment;
@@ -19,8 +21,7 @@ use super::launch::Experiment;
 use super::recorder::{HistoryStorage, Recorder};
 use super::registers::RegisterClient;
 use super::runner::{play_and_record, prepare};
-use super::testbed::Testbed;
-use super::time::virtual_time_runtime;
+use super::tracing::TraceCollector;
 
 /// The clients' observations in a [lightweight simulation](Experiment::simulate_trial).
 #[derive(Debug)]
@@ -44,7 +45,7 @@ impl Experiment {
     /// # Panics
     /// If called from within a tokio runtime, or if no runtime can be created.
     pub fn simulate_trial(self) -> Result<Trial, ExperimentError> {
-        self.simulate_trial_on(Testbed::without_traces)
+        self.simulate_trial_on(None)
     }
 
     /// Like [`simulate_trial`](Self::simulate_trial), but also records when each replica received and answered
@@ -56,14 +57,14 @@ impl Experiment {
     /// # Panics
     /// See [`simulate_trial`](Self::simulate_trial).
     pub fn simulate_traced_trial(self) -> Result<Trial, ExperimentError> {
-        self.simulate_trial_on(identity)
+        self.simulate_trial_on(Some(Arc::default()))
     }
 
-    fn simulate_trial_on(self, customize: fn(Testbed) -> Testbed) -> Result<Trial, ExperimentError> {
+    fn simulate_trial_on(self, traces: Option<Arc<TraceCollector>>) -> Result<Trial, ExperimentError> {
         virtual_time_runtime().block_on(async {
-            let testbed = customize(Testbed::for_scenario(&self.scenario, self.seed)?);
+            let testbed = Testbed::for_scenario(&self.scenario, self.seed)?;
             let table = testbed.table().clone();
-            let cluster = Cluster::start(self.cluster.clone(), testbed, self.seed).await?;
+            let cluster = Cluster::start(self.cluster.clone(), testbed, traces, self.seed).await?;
             if self.cluster.has_registers() {
                 Box::pin(self.run_trial(InProcessDeployment::new(cluster, RegisterClient), &table)).await
             } else if self.cluster.kind.is_typed() {

@@ -18,6 +18,7 @@ use std::time::Duration;
 use chinwag_client::{Client, RequestError};
 use chinwag_fuzz_net::{FaultTable, Latency, LinkFaults, NodeSelector};
 use chinwag_history::history::{ConsistencyLevel, History, HistoryHeader, Operation, OperationKind};
+use chinwag_sim::{Testbed, virtual_time_runtime};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::JoinSet;
@@ -28,8 +29,6 @@ use super::error::ExperimentError;
 use super::routing::Router;
 use super::session::ClientSession;
 use super::target::NodeClient;
-use super::testbed::Testbed;
-use super::time::virtual_time_runtime;
 use crate::workload::{ContextSource, PlannedOperation};
 
 /// The number of nodes: the key's primaries and the readers.
@@ -100,12 +99,13 @@ impl ModelValidation {
             hinted_handoff: false,
             ..ClusterPlan::new(shape)
         };
-        let cluster = Cluster::start(plan, Testbed::simulated(table.clone()), self.seed).await?;
+        let cluster =
+            Cluster::start(plan, Testbed::simulated(table.clone()), Some(Arc::default()), self.seed).await?;
         let roles = NodeRoles::assign(&cluster).await.map_err(ExperimentError::Ring)?;
         self.set_links(&table, &roles);
         let start = Instant::now();
         let mut operations = self.drive(&cluster, &roles, start).await;
-        let resolver = cluster.trace_resolver(start).expect("a testbed collects traces by default");
+        let resolver = cluster.trace_resolver(start).expect("requests are traced");
         operations.iter_mut().for_each(|operation| resolver.attach_spans(operation));
         cluster.shutdown().await;
         let header = HistoryHeader { seed: Some(self.seed), ..HistoryHeader::default() };

@@ -6,11 +6,11 @@ use std::time::Duration;
 use chinwag_fuzz_net::{DiskFault, IoFaultKind, NodeSupervisor as _};
 use chinwag_node::storage::DiskOptions;
 use chinwag_node::{Node, NodeFailure};
+use chinwag_sim::ClusterError;
 use futures_util::FutureExt as _;
 use tokio::time::{Instant, sleep_until};
 
 use super::Cluster;
-use crate::experiment::error::ClusterError;
 
 /// How often the nodes are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

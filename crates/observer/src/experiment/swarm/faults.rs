@@ -6,6 +6,7 @@ use chinwag_fuzz_net::{
     ClockOffset, DiskFault, DiskFile, FileCorruption, IoFaultKind, LinkFaults, NodeSelector,
     NodeSupervisor as _, RingAction,
 };
+use chinwag_sim::ClusterError;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -15,7 +16,6 @@ use super::SwarmFault;
 use super::case::SwarmState;
 use super::plan::{LONG_OUTAGE, START_PERIOD, pick};
 use crate::experiment::cluster::Cluster;
-use crate::experiment::error::ClusterError;
 
 /// The most episodes at one time.
 const EPISODES_MAX: usize = 3;

@@ -14,6 +14,7 @@ use chinwag_fuzz_net::{FaultTable, Scenario};
 use chinwag_history::history::ConsistencyLevel;
 use chinwag_history::invariants::Invariant;
 use chinwag_node::{Environment, WallClock};
+use chinwag_sim::{Testbed, virtual_time_runtime};
 use engine::{
     AltersContext, CommitsLate, Defect, DefectiveEngine, DropsSibling, DropsWrites, HidesHints,
     InventsValues, KeepsSuperseded, LeaksTasks,
@@ -23,8 +24,6 @@ use super::super::cluster::{ClusterPlan, ClusterShape};
 use super::super::launch::Experiment;
 use super::super::recorder::HistoryStorage;
 use super::super::results::ExperimentResults;
-use super::super::testbed::{EnvironmentHook, Testbed};
-use super::super::time::virtual_time_runtime;
 use crate::workload::{Workload, WorkloadKeys};
 
 /// Four seconds of writes, then a restart. An engine's defects show only after the restart, because until
@@ -71,9 +70,11 @@ fn simulate(
     hook: impl Fn(&str, Environment) -> Environment + Send + Sync + 'static,
 ) -> ExperimentResults {
     virtual_time_runtime().block_on(async {
-        let mut testbed = Testbed::simulated(FaultTable::new(experiment.seed));
-        testbed.environment_hook = EnvironmentHook(Box::new(hook));
-        Box::pin(experiment.run_on_testbed(testbed, HistoryStorage::Memory, &mut |_| {})).await.unwrap()
+        let testbed = Testbed::simulated(FaultTable::new(experiment.seed)).with_environment_hook(hook);
+        let traces = Some(Arc::default());
+        Box::pin(experiment.run_on_testbed(testbed, traces, HistoryStorage::Memory, &mut |_| {}))
+            .await
+            .unwrap()
     })
 }
 

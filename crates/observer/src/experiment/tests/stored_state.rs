@@ -18,12 +18,10 @@ use chinwag_fuzz_net::{
 };
 use chinwag_node::storage::{BackupPage, BackupWriter, ColumnFamily, restore_backup};
 use chinwag_protocol::codec;
+use chinwag_sim::{Disks, Testbed, virtual_time_runtime};
 use tokio::time::{Instant, sleep};
 
 use crate::experiment::cluster::{Cluster, ClusterPlan, ClusterShape};
-use crate::experiment::disks::Disks;
-use crate::experiment::testbed::Testbed;
-use crate::experiment::time::virtual_time_runtime;
 
 /// The node that the operation is applied to.
 const SUBJECT: &str = "node1";
@@ -99,14 +97,14 @@ impl Fixture {
     /// replica.
     async fn new() -> Self {
         let mut disks = Disks::new(Some(DiskSettings::default()), 1).unwrap();
-        let data = disks.data_directory(SUBJECT);
+        let data = disks.data_directory(SUBJECT).unwrap();
         let plan = ClusterPlan {
             anti_entropy: None,
             read_repair: false,
             ..ClusterPlan::new(ClusterShape::Nodes(5))
         };
         let cluster =
-            Cluster::start(plan, Testbed::simulated_with(FaultTable::new(1), disks), 1).await.unwrap();
+            Cluster::start(plan, Testbed::simulated_with(FaultTable::new(1), disks), None, 1).await.unwrap();
         Self { cluster, data, watches: Vec::new() }
     }
 

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use chinwag_fuzz_net::{FaultTable, NodeSupervisor as _};
 use chinwag_node::BucketKind;
+use chinwag_sim::Testbed;
 
 use super::*;
-use crate::experiment::testbed::Testbed;
 use crate::experiment::{ClusterPlan, ClusterShape};
 
 async fn start(nodes: u16, kind: BucketKind) -> Cluster {
     let plan = ClusterPlan { kind, ..ClusterPlan::new(ClusterShape::Nodes(nodes)) };
-    Cluster::start(plan, Testbed::simulated(FaultTable::new(1)), 1).await.unwrap()
+    Cluster::start(plan, Testbed::simulated(FaultTable::new(1)), None, 1).await.unwrap()
 }
 
 /// Returns the mean number of open connections of a node, and the mean number of requests that it has sent.

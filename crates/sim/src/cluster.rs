@@ -7,26 +7,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_client::{Client, ClusterSecret};
-use chinwag_fuzz_net::{ClockOffset, FaultTable};
+use chinwag_fuzz_net::{ClockOffset, DiskFault, FaultTable};
 use chinwag_node::{Config, CrashReport, Environment, Node};
 use futures_util::future::join_all;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::error::ClusterError;
-use super::testbed::Testbed;
+use crate::error::ClusterError;
+use crate::testbed::Testbed;
 
 /// Complete nodes with a simulated network, simulated clocks and in-memory disks. The same seed and the same
 /// calls give the same run, packet for packet.
 ///
-/// A cluster must be created and used within a [`virtual_time_runtime`](super::time::virtual_time_runtime).
+/// A cluster must be created and used within a [`virtual_time_runtime`](crate::virtual_time_runtime).
 /// Simulated time passes while the caller awaits something, such as a request or `tokio::time::sleep`.
 ///
 /// # Examples
 /// ```
 /// use chinwag_client::Consistency;
 /// use chinwag_node::{Config, membership::Name};
-/// use chinwag_observer::experiment::{SimCluster, virtual_time_runtime};
+/// use chinwag_sim::{SimCluster, virtual_time_runtime};
 ///
 /// virtual_time_runtime().block_on(async {
 ///     let mut cluster = SimCluster::new(1);
@@ -42,8 +42,8 @@ use super::testbed::Testbed;
 /// ```
 #[derive(Debug)]
 pub struct SimCluster {
-    pub(super) testbed: Testbed,
-    pub(super) rng: StdRng,
+    testbed: Testbed,
+    rng: StdRng,
     secret: ClusterSecret,
     addresses: BTreeMap<String, SocketAddr>,
     /// The running nodes. An observer holds a strong reference only during one inspection.
@@ -57,14 +57,24 @@ impl SimCluster {
     /// # Panics
     /// Panics if called outside a tokio runtime.
     pub fn new(seed: u64) -> Self {
-        Self::on_testbed(Testbed::simulated(FaultTable::new(seed)).without_traces(), seed)
+        Self::on_testbed(Testbed::simulated(FaultTable::new(seed)), seed)
     }
 
     /// Creates a cluster on `testbed`, which may have disks that can fail, or this machine's sockets.
-    pub(super) fn on_testbed(testbed: Testbed, seed: u64) -> Self {
+    pub fn on_testbed(testbed: Testbed, seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let secret = ClusterSecret::from_bytes(rng.random());
         Self { testbed, rng, secret, addresses: BTreeMap::new(), nodes: BTreeMap::new() }
+    }
+
+    /// Returns the testbed that the nodes run on.
+    pub const fn testbed(&self) -> &Testbed {
+        &self.testbed
+    }
+
+    /// Returns the cluster's random number generator. A draw changes the seeds of the nodes that start later.
+    pub const fn rng(&mut self) -> &mut StdRng {
+        &mut self.rng
     }
 
     /// Returns the table through which links are cut, delayed and made lossy.
@@ -94,7 +104,9 @@ impl SimCluster {
         self.nodes.get(name).map(Arc::as_ref)
     }
 
-    pub(super) fn shared_node(&self, name: &str) -> Option<&Arc<Node>> {
+    /// Like [`node`](Self::node), but returns a handle from which a weak reference can be made. Stopping the
+    /// node panics while another strong reference exists.
+    pub fn shared_node(&self, name: &str) -> Option<&Arc<Node>> {
         self.nodes.get(name)
     }
 
@@ -137,7 +149,10 @@ impl SimCluster {
     }
 
     /// Starts the first nodes as a cluster that has already formed. See [`Node::start_formed`].
-    pub(super) async fn start_formed(&mut self, configs: Vec<Config>) -> Result<(), ClusterError> {
+    ///
+    /// # Errors
+    /// Fails if a configuration is invalid, or if a disk cannot be opened.
+    pub async fn start_formed(&mut self, configs: Vec<Config>) -> Result<(), ClusterError> {
         let names: Vec<String> = configs.iter().map(|config| config.name.to_string()).collect();
         let mut nodes = Vec::new();
         for (name, mut config) in names.iter().zip(configs) {
@@ -161,7 +176,10 @@ impl SimCluster {
     }
 
     /// Like [`kill`](Self::kill), but leaves it to the caller to disconnect the node from the network.
-    pub(super) async fn crash(&mut self, name: &str) -> Result<CrashReport, ClusterError> {
+    ///
+    /// # Errors
+    /// Fails if the node is not running.
+    pub async fn crash(&mut self, name: &str) -> Result<CrashReport, ClusterError> {
         let node =
             self.nodes.remove(name).ok_or_else(|| ClusterError::NoSuchNode(name.to_owned(), "crashed"))?;
         let address = node.address();
@@ -184,6 +202,22 @@ impl SimCluster {
         self.testbed.kill_engine(name);
         self.testbed.wait_until_released(name, address).await;
         Ok(())
+    }
+
+    /// Releases the engine, the tasks and the sockets that a failed start has left, so that the node can be
+    /// started again.
+    pub async fn clean_up_failed_start(&mut self, name: &str) {
+        let address = self.address(name);
+        self.testbed.kill_engine(name);
+        self.testbed.wait_until_released(name, address).await;
+    }
+
+    /// Applies `fault` to a node's disk. Returns false if the testbed's disks cannot fail.
+    ///
+    /// # Errors
+    /// Fails if the node's files cannot be changed.
+    pub fn disk_fault(&mut self, name: &str, fault: DiskFault) -> Result<bool, ClusterError> {
+        self.testbed.disk_fault(name, fault)
     }
 
     /// Deletes everything that a stopped node has stored.

@@ -1,9 +1,6 @@
 //! Tests of the reconfiguration rules. For each rule, the shortest schedule that fails without it is run on
 //! complete nodes, once with the rule and once without.
 
-// This makes the lints treat the helper functions as test code.
-#![cfg(test)]
-
 mod access;
 mod backup;
 mod buckets;
@@ -11,7 +8,6 @@ mod guarantees;
 mod registers;
 mod sessions;
 mod status;
-mod swarm;
 mod test_cluster;
 mod typed;
 mod voters;

@@ -1,9 +1,9 @@
 //! Tests of the access policy on nodes that have lost their disks.
 
 use chinwag_client::RequestError;
-use chinwag_observer::experiment::virtual_time_runtime;
+use chinwag_sim::virtual_time_runtime;
 
-use crate::test_cluster::{ALL, ScriptedCluster};
+use super::test_cluster::{ALL, ScriptedCluster};
 
 #[test]
 fn a_node_with_a_new_disk_does_not_assume_an_empty_policy() {

@@ -19,7 +19,7 @@ use chinwag_node::storage::{
 };
 use chinwag_node::topology::MovePhase;
 use chinwag_node::{Config, Node, RepairConfig};
-use chinwag_observer::experiment::SimCluster;
+use chinwag_sim::SimCluster;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 

@@ -8,7 +8,7 @@ use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_client::{Client, Guarantees, RequestError, Session, SessionToken};
 use tokio::time::sleep;
 
-use crate::test_cluster::{ALL, ScriptedCluster};
+use super::test_cluster::{ALL, ScriptedCluster};
 
 /// The maximum size of a session token without dependencies.
 const MAX_EMPTY_TOKEN_BYTES: usize = 36;

@@ -8,7 +8,7 @@ use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_client::{Client, Consistency, KeySelector, Watch};
 use tokio::time::{Instant, sleep};
 
-use crate::test_cluster::{ALL, ScriptedCluster};
+use super::test_cluster::{ALL, ScriptedCluster};
 
 const TTL: Duration = Duration::from_secs(5);
 

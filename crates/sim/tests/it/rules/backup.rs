@@ -8,8 +8,8 @@ use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_client::backup::{BackupManifest, BucketContents, ClusterBackupReader, RestoreOptions};
 use tokio::time::sleep;
 
-use crate::buckets::bucket;
-use crate::test_cluster::{ALL, ScriptedCluster};
+use super::buckets::bucket;
+use super::test_cluster::{ALL, ScriptedCluster};
 
 async fn back_up(client: &Client) -> (Vec<u8>, BackupManifest) {
     let mut file = Vec::new();

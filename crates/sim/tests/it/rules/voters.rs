@@ -2,8 +2,8 @@
 
 use chinwag_client::admin::BucketKind;
 
-use crate::buckets::bucket;
-use crate::test_cluster::ScriptedCluster;
+use super::buckets::bucket;
+use super::test_cluster::ScriptedCluster;
 
 #[tokio::test(start_paused = true)]
 async fn two_configurations_of_one_epoch_are_reported_and_neither_replaces_the_other() {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use chinwag_fuzz_net::{DiskDurability, DiskFault, DiskFile, DiskSettings, FileCorruption, IoFaultKind};
@@ -15,14 +16,17 @@ use tempfile::TempDir;
 
 /// The disks of all nodes of a simulation.
 #[derive(Debug)]
-pub(super) enum Disks {
+pub struct Disks(pub(crate) DiskKind);
+
+#[derive(Debug)]
+pub(crate) enum DiskKind {
     InMemory(BTreeMap<String, Arc<MemoryEngine>>),
     Faulty(Box<FaultyDisks>),
 }
 
 /// Simulated disks in a temporary directory.
 #[derive(Debug)]
-pub(super) struct FaultyDisks {
+pub(crate) struct FaultyDisks {
     disks: BTreeMap<String, SimulatedDisk>,
     /// The replicated records that have been corrupted so far, by node.
     corrupted: BTreeMap<String, CorruptedRecords>,
@@ -33,15 +37,23 @@ pub(super) struct FaultyDisks {
 }
 
 impl Disks {
+    /// Creates in-memory engines, which never fail.
+    pub const fn in_memory() -> Self {
+        Self(DiskKind::InMemory(BTreeMap::new()))
+    }
+
     /// Creates simulated disks with `settings`, whose faults are determined by `seed`. Without settings, the
     /// nodes use in-memory engines.
-    pub(super) fn new(settings: Option<DiskSettings>, seed: u64) -> io::Result<Self> {
-        let Some(settings) = settings else { return Ok(Self::InMemory(BTreeMap::new())) };
+    ///
+    /// # Errors
+    /// Fails if the temporary directory for the disks cannot be created.
+    pub fn new(settings: Option<DiskSettings>, seed: u64) -> io::Result<Self> {
+        let Some(settings) = settings else { return Ok(Self::in_memory()) };
         let durability = match settings.durability {
             DiskDurability::Buffered => Durability::Buffered,
             DiskDurability::Fsync => Durability::Fsync,
         };
-        Ok(Self::Faulty(Box::new(FaultyDisks {
+        Ok(Self(DiskKind::Faulty(Box::new(FaultyDisks {
             disks: BTreeMap::new(),
             corrupted: BTreeMap::new(),
             options: DiskOptions {
@@ -51,25 +63,25 @@ impl Disks {
             },
             rng: StdRng::seed_from_u64(seed),
             directory: tempfile::Builder::new().prefix("chinwag-disks-").tempdir()?,
-        })))
+        }))))
     }
 
     /// Opens the engine of a starting node. The engine's disk work runs on `runtime`, and therefore pauses
     /// with the node.
-    pub(super) fn open(
+    pub(crate) fn open(
         &mut self,
         node: &str,
         runtime: &dyn quinn::Runtime,
     ) -> Result<Arc<dyn Engine>, EngineOpenError> {
-        match self {
-            Self::InMemory(engines) => {
+        match &mut self.0 {
+            DiskKind::InMemory(engines) => {
                 // The reopened engine keeps the data of the previous process, whose handle can no longer
                 // write.
                 let engine = Arc::new(engines.get(node).map_or_else(MemoryEngine::new, |it| it.reopen()));
                 engines.insert(node.to_owned(), engine.clone());
                 Ok(engine)
             }
-            Self::Faulty(disks) => {
+            DiskKind::Faulty(disks) => {
                 let options = disks.options;
                 let (engine, workers) = disks.disk(node).open(&options)?;
                 runtime.spawn(Box::pin(workers));
@@ -78,25 +90,24 @@ impl Disks {
         }
     }
 
-    /// Returns the data directory of a node that has a simulated disk.
-    #[cfg(test)]
-    pub(super) fn data_directory(&mut self, node: &str) -> std::path::PathBuf {
-        let Self::Faulty(disks) = self else { panic!("an in-memory engine has no directory") };
-        disks.disk(node).data()
+    /// Returns the data directory of a node, or `None` if the engines are in memory.
+    pub fn data_directory(&mut self, node: &str) -> Option<PathBuf> {
+        let DiskKind::Faulty(disks) = &mut self.0 else { return None };
+        Some(disks.disk(node).data())
     }
 
     /// Stops a node's engine immediately, without flushing queued writes.
-    pub(super) fn kill(&mut self, node: &str) {
-        if let Self::Faulty(disks) = self {
+    pub(crate) fn kill(&mut self, node: &str) {
+        if let DiskKind::Faulty(disks) = &mut self.0 {
             disks.disk(node).kill();
         }
     }
 
     /// Removes everything that a stopped node has stored.
-    pub(super) fn wipe(&mut self, node: &str) -> io::Result<()> {
-        match self {
-            Self::InMemory(engines) => drop(engines.remove(node)),
-            Self::Faulty(disks) => disks.disk(node).wipe()?,
+    pub(crate) fn wipe(&mut self, node: &str) -> io::Result<()> {
+        match &mut self.0 {
+            DiskKind::InMemory(engines) => drop(engines.remove(node)),
+            DiskKind::Faulty(disks) => disks.disk(node).wipe()?,
         }
         Ok(())
     }
@@ -104,7 +115,7 @@ impl Disks {
 
 impl FaultyDisks {
     /// Applies `fault` to a node's disk.
-    pub(super) fn apply(&mut self, node: &str, fault: DiskFault) -> io::Result<()> {
+    pub(crate) fn apply(&mut self, node: &str, fault: DiskFault) -> io::Result<()> {
         match fault {
             DiskFault::PowerLoss => self.disk(node).lose_power(),
             DiskFault::Snapshot => self.disk(node).snapshot(),

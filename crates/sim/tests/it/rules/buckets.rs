@@ -7,7 +7,7 @@ use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_client::backup::{ClusterBackupReader, RestoreOptions, TransferError};
 use tokio::time::sleep;
 
-use crate::test_cluster::ScriptedCluster;
+use super::test_cluster::ScriptedCluster;
 
 pub(crate) fn bucket(name: &str, kind: BucketKind) -> BucketSettings {
     BucketSettings { name: name.to_owned(), kind: Some(kind), ..BucketSettings::default() }

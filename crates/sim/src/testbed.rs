@@ -1,4 +1,4 @@
-//! The testbed: the environment that an experiment's nodes run in. It is either this machine's sockets and
+//! The testbed: the environment that a cluster's nodes run in. It is either this machine's sockets and
 //! disks behind a fault injector, or a simulated network with simulated disks. The nodes run the same code in
 //! both; only their injected environment differs, and only this module builds it.
 
@@ -16,7 +16,7 @@ use chinwag_fuzz_net::{
     ClockOffset, DiskFault, FaultTable, FaultySocket, Scenario, SimNet, SimRuntime, SimSocket,
 };
 use chinwag_node::storage::{DiskEngine, DiskOptions, Engine};
-use chinwag_node::{Environment, SocketFactory, UdpSockets, WallClock};
+use chinwag_node::{Environment, RequestTracer, SocketFactory, UdpSockets, WallClock};
 use chinwag_protocol::ids::{SeededIds, initial_id_provider};
 use chinwag_protocol::pinned;
 use rand::RngExt as _;
@@ -24,9 +24,8 @@ use rand::rngs::StdRng;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
-use super::disks::Disks;
-use super::error::ClusterError;
-use super::tracing::TraceCollector;
+use crate::disks::{DiskKind, Disks};
+use crate::error::ClusterError;
 
 /// How often a condition is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -46,36 +45,30 @@ const SIMULATED_PORT: u16 = 7000;
 /// that knew the previous generation.
 const SIMULATED_GOSSIP_PORT: u16 = 7100;
 
-/// The network, disks and clocks that an experiment's nodes run on.
+/// The network, disks and clocks that a cluster's nodes run on.
 #[derive(Debug)]
-pub(super) struct Testbed {
+pub struct Testbed {
     kind: TestbedKind,
     table: FaultTable,
-    pub(super) true_time: Arc<dyn WallClock>,
+    pub(crate) true_time: Arc<dyn WallClock>,
     /// Each node's wall clock, by node name. A clock shows the true time unless the scenario skews it.
     clocks: BTreeMap<String, Arc<SkewedClock>>,
-    /// Collects the request traces that the nodes report. `None` if requests are not traced.
-    traces: Option<Arc<TraceCollector>>,
-    /// Modifies each node's environment last. Tests use it to break one mechanism on purpose.
-    #[cfg(test)]
-    pub(super) environment_hook: EnvironmentHook,
+    /// Receives the trace events of all nodes. `None` if requests are not traced.
+    tracer: Option<Arc<dyn RequestTracer>>,
+    environment_hook: EnvironmentHook,
 }
 
-/// A test hook that modifies the environment of a node, given the node's name.
-#[cfg(test)]
-pub(super) struct EnvironmentHook(pub(super) Box<EnvironmentHookFn>);
+/// A function that modifies the environment of a node, given the node's name.
+struct EnvironmentHook(Box<EnvironmentHookFn>);
 
-#[cfg(test)]
-pub(super) type EnvironmentHookFn = dyn Fn(&str, Environment) -> Environment + Send + Sync;
+type EnvironmentHookFn = dyn Fn(&str, Environment) -> Environment + Send + Sync;
 
-#[cfg(test)]
 impl Default for EnvironmentHook {
     fn default() -> Self {
         Self(Box::new(|_, environment| environment))
     }
 }
 
-#[cfg(test)]
 impl std::fmt::Debug for EnvironmentHook {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("EnvironmentHook")
@@ -98,17 +91,17 @@ enum TestbedKind {
 
 impl Testbed {
     /// Creates a testbed on this machine. Each node gets a data directory below `directory`.
-    pub(super) fn live(table: FaultTable, directory: PathBuf, true_time: Arc<dyn WallClock>) -> Self {
+    pub fn live(table: FaultTable, directory: PathBuf, true_time: Arc<dyn WallClock>) -> Self {
         Self::new(TestbedKind::Live { directory }, table, true_time)
     }
 
     /// Creates a testbed with a simulated network. The current tokio runtime's clock must be paused.
-    pub(super) fn simulated(table: FaultTable) -> Self {
-        Self::simulated_with(table, Disks::InMemory(BTreeMap::new()))
+    pub fn simulated(table: FaultTable) -> Self {
+        Self::simulated_with(table, Disks::in_memory())
     }
 
     /// Like [`simulated`](Self::simulated), with the given disks.
-    pub(super) fn simulated_with(table: FaultTable, disks: Disks) -> Self {
+    pub fn simulated_with(table: FaultTable, disks: Disks) -> Self {
         let tasks_before = Handle::current().metrics().num_alive_tasks();
         let net = SimNet::new(table.clone());
         let kind = TestbedKind::Simulated { net, runtime: SimRuntime::new(), disks, tasks_before };
@@ -117,7 +110,10 @@ impl Testbed {
     }
 
     /// Creates the simulated network and disks that `scenario` needs.
-    pub(super) fn for_scenario(scenario: &Scenario, seed: u64) -> Result<Self, ClusterError> {
+    ///
+    /// # Errors
+    /// Fails if the temporary directory for the disks cannot be created.
+    pub fn for_scenario(scenario: &Scenario, seed: u64) -> Result<Self, ClusterError> {
         let disks = Disks::new(scenario.disk(), seed).map_err(ClusterError::TempDirectory)?;
         let testbed = Self::simulated_with(FaultTable::new(seed), disks);
         if let TestbedKind::Simulated { net, .. } = &testbed.kind
@@ -128,12 +124,25 @@ impl Testbed {
         Ok(testbed)
     }
 
-    /// Turns off the collection of request traces and packet outcomes, which changes no packet.
-    pub(super) fn without_traces(self) -> Self {
-        Self { traces: None, ..self }
+    /// Makes all nodes report their trace events to `tracer`. By default, requests are not traced. Tracing
+    /// changes no packet.
+    #[must_use]
+    pub fn with_tracer(self, tracer: Arc<dyn RequestTracer>) -> Self {
+        Self { tracer: Some(tracer), ..self }
     }
 
-    pub(super) const fn is_simulated(&self) -> bool {
+    /// Passes the name and the environment of every starting node through `hook`. Tests use the hook to break
+    /// one mechanism on purpose.
+    #[must_use]
+    pub fn with_environment_hook(
+        self,
+        hook: impl Fn(&str, Environment) -> Environment + Send + Sync + 'static,
+    ) -> Self {
+        Self { environment_hook: EnvironmentHook(Box::new(hook)), ..self }
+    }
+
+    /// Returns true if the network is simulated.
+    pub const fn is_simulated(&self) -> bool {
         matches!(self.kind, TestbedKind::Simulated { .. })
     }
 
@@ -143,14 +152,13 @@ impl Testbed {
             table,
             true_time,
             clocks: BTreeMap::new(),
-            traces: Some(Arc::default()),
-            #[cfg(test)]
+            tracer: None,
             environment_hook: EnvironmentHook::default(),
         }
     }
 
     /// Returns the listen address for the node with this number.
-    pub(super) fn listen_address(&self, number: u16) -> SocketAddr {
+    pub(crate) fn listen_address(&self, number: u16) -> SocketAddr {
         match self.kind {
             TestbedKind::Live { .. } => SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
             TestbedKind::Simulated { .. } => {
@@ -161,7 +169,7 @@ impl Testbed {
     }
 
     /// Returns the gossip address for the node that listens at `listen`.
-    pub(super) fn gossip_address(&self, listen: SocketAddr) -> Option<SocketAddr> {
+    pub(crate) fn gossip_address(&self, listen: SocketAddr) -> Option<SocketAddr> {
         match self.kind {
             TestbedKind::Live { .. } => None,
             TestbedKind::Simulated { .. } => Some(SocketAddr::new(listen.ip(), SIMULATED_GOSSIP_PORT)),
@@ -169,7 +177,7 @@ impl Testbed {
     }
 
     /// Builds the environment for a starting node.
-    pub(super) fn environment(&mut self, node: &str, rng: &mut StdRng) -> Result<Environment, ClusterError> {
+    pub(crate) fn environment(&mut self, node: &str, rng: &mut StdRng) -> Result<Environment, ClusterError> {
         let seed = rng.random();
         let clock = self.clock_of(node);
         let (sockets, runtime, tls, engine): (Arc<dyn SocketFactory>, Arc<dyn quinn::Runtime>, _, _) =
@@ -200,16 +208,14 @@ impl Testbed {
             tls,
             engine,
             seed,
-            tracer: self.traces.clone().map(|traces| traces as _),
+            tracer: self.tracer.clone(),
             message_tap: None,
         };
-        #[cfg(test)]
-        let environment = (self.environment_hook.0)(node, environment);
-        Ok(environment)
+        Ok((self.environment_hook.0)(node, environment))
     }
 
     /// Creates a client for each node in `addresses`, by node name. All clients share one socket.
-    pub(super) fn clients<'a>(
+    pub(crate) fn clients<'a>(
         &self,
         secret: &ClusterSecret,
         addresses: impl Iterator<Item = (&'a String, SocketAddr)>,
@@ -240,7 +246,7 @@ impl Testbed {
     }
 
     /// Makes sure that a crashed node's tasks and sockets are released.
-    pub(super) async fn wait_until_released(&self, node: &str, address: SocketAddr) {
+    pub(crate) async fn wait_until_released(&self, node: &str, address: SocketAddr) {
         match &self.kind {
             TestbedKind::Live { .. } => {
                 // QUIC's tasks release the socket with a short delay, and a restart needs the same port.
@@ -258,14 +264,14 @@ impl Testbed {
 
     /// Suspends a simulated node, including its timers, for `lasting`. A live node shares this process with
     /// the others and keeps running; the fault table delays its packets instead.
-    pub(super) fn pause(&self, node: &str, lasting: Duration) {
+    pub(crate) fn pause(&self, node: &str, lasting: Duration) {
         if let TestbedKind::Simulated { runtime, .. } = &self.kind {
             runtime.pause(node, lasting);
         }
     }
 
     /// Ends all pauses of a node.
-    pub(super) fn resume(&self, node: &str) {
+    pub(crate) fn resume(&self, node: &str) {
         if let TestbedKind::Simulated { runtime, .. } = &self.kind {
             runtime.resume(node);
         }
@@ -274,7 +280,7 @@ impl Testbed {
     /// Waits for all tasks of a simulation to end, after the nodes and clients were stopped. Returns the
     /// number of tasks still running at the timeout, by node. Tasks that belong to no node are counted under
     /// the empty name.
-    pub(super) async fn leaked_tasks(self) -> BTreeMap<String, usize> {
+    pub(crate) async fn leaked_tasks(self) -> BTreeMap<String, usize> {
         let TestbedKind::Simulated { net, runtime, tasks_before, .. } = self.kind else {
             return BTreeMap::new();
         };
@@ -293,7 +299,7 @@ impl Testbed {
     }
 
     /// Deletes everything that a crashed node had stored.
-    pub(super) fn lose_disk(&mut self, node: &str) -> Result<(), ClusterError> {
+    pub(crate) fn lose_disk(&mut self, node: &str) -> Result<(), ClusterError> {
         let wiped = match &mut self.kind {
             TestbedKind::Live { directory } => std::fs::remove_dir_all(directory.join(node)),
             TestbedKind::Simulated { disks, .. } => disks.wipe(node),
@@ -302,13 +308,13 @@ impl Testbed {
     }
 
     /// Returns true if the nodes have simulated disks that can fail.
-    pub(super) const fn has_faulty_disks(&self) -> bool {
-        matches!(self.kind, TestbedKind::Simulated { disks: Disks::Faulty(_), .. })
+    pub const fn has_faulty_disks(&self) -> bool {
+        matches!(self.kind, TestbedKind::Simulated { disks: Disks(DiskKind::Faulty(_)), .. })
     }
 
     /// Applies `fault` to a node's disk. Returns false if the disks cannot fail.
-    pub(super) fn disk_fault(&mut self, node: &str, fault: DiskFault) -> Result<bool, ClusterError> {
-        let TestbedKind::Simulated { disks: Disks::Faulty(disks), .. } = &mut self.kind else {
+    pub(crate) fn disk_fault(&mut self, node: &str, fault: DiskFault) -> Result<bool, ClusterError> {
+        let TestbedKind::Simulated { disks: Disks(DiskKind::Faulty(disks)), .. } = &mut self.kind else {
             return Ok(false);
         };
         disks.apply(node, fault).map_err(|source| ClusterError::Disk { member: node.to_owned(), source })?;
@@ -316,34 +322,23 @@ impl Testbed {
     }
 
     /// Stops the disk work of a simulated node that is crashing.
-    pub(super) fn kill_engine(&mut self, node: &str) {
+    pub(crate) fn kill_engine(&mut self, node: &str) {
         if let TestbedKind::Simulated { disks, .. } = &mut self.kind {
             disks.kill(node);
         }
     }
 
     /// Returns the fault table of all links.
-    pub(super) const fn table(&self) -> &FaultTable {
+    pub const fn table(&self) -> &FaultTable {
         &self.table
     }
 
-    /// Returns the collector of request traces, if requests are traced.
-    pub(super) fn traces(&self) -> Option<Arc<TraceCollector>> {
-        self.traces.clone()
-    }
-
-    /// Starts logging the outcome of every packet, and returns the fault table.
-    pub(super) fn table_with_packet_log(&self) -> FaultTable {
-        self.table.enable_packet_log();
-        self.table.clone()
-    }
-
-    pub(super) fn set_clock(&mut self, node: &str, offset: ClockOffset) {
+    pub(crate) fn set_clock(&mut self, node: &str, offset: ClockOffset) {
         self.clock_of(node).offset_nanos.store(offset.as_nanos(), Relaxed);
     }
 
     /// Returns the hash of all traffic on a simulated network.
-    pub(super) fn trace_hash(&self) -> Option<String> {
+    pub(crate) fn trace_hash(&self) -> Option<String> {
         match &self.kind {
             TestbedKind::Live { .. } => None,
             TestbedKind::Simulated { net, .. } => Some(net.trace_hash()),

@@ -9,8 +9,8 @@ use chinwag_client::{Client, Guarantees, KeySelector, RequestError};
 use chinwag_safety::SafetyRule;
 use tokio::time::sleep;
 
-use crate::assert_rules_needed;
-use crate::test_cluster::{ALL, ScriptedCluster};
+use super::assert_rules_needed;
+use super::test_cluster::{ALL, ScriptedCluster};
 
 const TTL: Duration = Duration::from_secs(5);
 

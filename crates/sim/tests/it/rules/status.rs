@@ -7,10 +7,10 @@ use chinwag_client::admin::ClusterStatus;
 use chinwag_client::metrics::prometheus_text;
 use chinwag_node::Config;
 use chinwag_node::membership::{Name, Partitions, ReplicationFactor};
-use chinwag_observer::experiment::{SimCluster, virtual_time_runtime};
+use chinwag_sim::{SimCluster, virtual_time_runtime};
 use tokio::time::sleep;
 
-use crate::test_cluster::ScriptedCluster;
+use super::test_cluster::ScriptedCluster;
 
 const NODES: [&str; 6] = ["e1", "e2", "e3", "w1", "w2", "w3"];
 

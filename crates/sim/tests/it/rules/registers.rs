@@ -12,14 +12,14 @@ use chinwag_node::topology::{MovePhase, ReplicaGroup};
 use chinwag_safety::SafetyRule;
 use tokio::time::sleep;
 
-use crate::test_cluster::{ALL, ScriptedCluster};
+use super::test_cluster::{ALL, ScriptedCluster};
 
 /// The virtual time within which a deleted register is garbage-collected.
 const GC_TIME: Duration = Duration::from_secs(120);
 
-/// Like [`crate::assert_rules_needed`], but first creates a bucket of registers.
+/// Like [`super::assert_rules_needed`], but first creates a bucket of registers.
 fn assert_rules_needed(rules: &[SafetyRule], goes_wrong: impl AsyncFn(&mut ScriptedCluster) -> bool) {
-    crate::assert_rules_needed(rules, async |cluster| {
+    super::assert_rules_needed(rules, async |cluster| {
         let bucket = BucketSettings {
             name: "r".to_owned(),
             kind: Some(BucketKind::Register),

@@ -1,0 +1,6 @@
+//! Tests that run whole simulations through the public interface.
+
+// This makes the lints treat the helper functions as test code.
+#![cfg(test)]
+
+mod swarm;

@@ -1,0 +1,18 @@
+//! Runs complete chinwag nodes in one process, with a simulated network, simulated clocks and simulated disks.
+//! Time is virtual, and the same seed gives the same run. Experiments, `chinwag lab` and the replication tests
+//! are built on this crate.
+//!
+//! Start at [`SimCluster`], which starts, kills and pauses nodes, and has an example. A [`Testbed`] builds
+//! the environment of each node, and [`Disks`] selects the storage engine.
+
+mod cluster;
+mod disks;
+mod error;
+mod testbed;
+mod time;
+
+pub use cluster::SimCluster;
+pub use disks::Disks;
+pub use error::ClusterError;
+pub use testbed::Testbed;
+pub use time::virtual_time_runtime;

@@ -1,0 +1,6 @@
+//! Tests of complete nodes and their clients, in virtual time.
+
+// This makes the lints treat the helper functions as test code.
+#![cfg(test)]
+
+mod rules;
