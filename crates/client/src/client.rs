@@ -157,6 +157,20 @@ impl Client {
         )))
     }
 
+    /// Like [`Client::with_quic`], but the client learns the ring and routes by key, as described at
+    /// [`Client::new`].
+    ///
+    /// # Errors
+    /// [`SetupError::NoAddress`] if `addresses` is empty.
+    pub fn with_quic_and_routing(
+        endpoint: quinn::Endpoint,
+        config: quinn::ClientConfig,
+        addresses: &[SocketAddr],
+    ) -> Result<Self, SetupError> {
+        let connections = ConnectionManager::new(endpoint, config, addresses, true)?;
+        Ok(Self::with_transport(Transport::Quic(connections.into())))
+    }
+
     /// Creates a client of a node that runs in this process. Its defaults are those of [`Client::new`].
     pub fn in_process(node: Arc<dyn RequestHandler>) -> Self {
         Self::with_transport(Transport::InProcess(node))

@@ -3,16 +3,19 @@
 //! are built on this crate.
 //!
 //! Start at [`SimCluster`], which starts, kills and pauses nodes, and has an example. A [`Testbed`] builds
-//! the environment of each node, and [`Disks`] selects the storage engine.
+//! the environment of each node, and [`Disks`] selects the storage engine. A [`DefectiveEngine`] makes an
+//! engine misbehave.
 
 mod cluster;
 mod disks;
+mod engine;
 mod error;
 mod testbed;
 mod time;
 
 pub use cluster::SimCluster;
 pub use disks::Disks;
+pub use engine::{DefectiveEngine, EngineDefect};
 pub use error::ClusterError;
 pub use testbed::Testbed;
 pub use time::virtual_time_runtime;

@@ -39,6 +39,8 @@ const TASK_EXIT_TIMEOUT: Duration = Duration::from_secs(3600);
 const TASK_EXIT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The wall time at which every simulation begins.
 const SIMULATED_START: Duration = Duration::from_secs(1_800_000_000);
+/// The address of all simulated clients.
+const SIMULATED_CLIENT_IP: Ipv4Addr = Ipv4Addr::new(10, 255, 0, 1);
 /// The port on which a simulated node accepts clients and peers.
 const SIMULATED_PORT: u16 = 7000;
 /// The gossip port of a simulated node. It stays the same across restarts, which is the harder case for peers
@@ -158,7 +160,7 @@ impl Testbed {
     }
 
     /// Returns the listen address for the node with this number.
-    pub(crate) fn listen_address(&self, number: u16) -> SocketAddr {
+    pub fn listen_address(&self, number: u16) -> SocketAddr {
         match self.kind {
             TestbedKind::Live { .. } => SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
             TestbedKind::Simulated { .. } => {
@@ -176,8 +178,11 @@ impl Testbed {
         }
     }
 
-    /// Builds the environment for a starting node.
-    pub(crate) fn environment(&mut self, node: &str, rng: &mut StdRng) -> Result<Environment, ClusterError> {
+    /// Builds the environment for a starting node, with seeds that are drawn from `rng`.
+    ///
+    /// # Errors
+    /// Fails if the node's disk cannot be opened.
+    pub fn environment(&mut self, node: &str, rng: &mut StdRng) -> Result<Environment, ClusterError> {
         let seed = rng.random();
         let clock = self.clock_of(node);
         let (sockets, runtime, tls, engine): (Arc<dyn SocketFactory>, Arc<dyn quinn::Runtime>, _, _) =
@@ -221,14 +226,48 @@ impl Testbed {
         addresses: impl Iterator<Item = (&'a String, SocketAddr)>,
         rng: &mut StdRng,
     ) -> Result<BTreeMap<String, Client>, ClusterError> {
+        let (endpoint, identity) = self.client_endpoint(None, secret, rng)?;
+        let client = |(name, address): (&String, SocketAddr)| {
+            let mut config = client::quic_config(&identity)?;
+            config.initial_dst_cid_provider(initial_id_provider(rng));
+            Ok((name.clone(), Client::with_quic(endpoint.clone(), config, &[address])?))
+        };
+        addresses.map(client).collect()
+    }
+
+    /// Creates a QUIC endpoint and its configuration, for [`Client::with_quic`]. On a simulated network, the
+    /// endpoint belongs to a host called `name`, whose links can fail like those of a node.
+    ///
+    /// # Errors
+    /// Fails if the socket or the certificate cannot be created.
+    pub fn client_host(
+        &self,
+        name: &str,
+        secret: &ClusterSecret,
+        rng: &mut StdRng,
+    ) -> Result<(quinn::Endpoint, quinn::ClientConfig), ClusterError> {
+        let (endpoint, identity) = self.client_endpoint(Some(name), secret, rng)?;
+        let mut config = client::quic_config(&identity)?;
+        config.initial_dst_cid_provider(initial_id_provider(rng));
+        Ok((endpoint, config))
+    }
+
+    fn client_endpoint(
+        &self,
+        host: Option<&str>,
+        secret: &ClusterSecret,
+        rng: &mut StdRng,
+    ) -> Result<(quinn::Endpoint, TlsIdentity), ClusterError> {
         let identity = TlsIdentity::mint(secret, EndpointKind::Client, rng.random(), self.true_time.now())?;
-        let (endpoint, identity) = match &self.kind {
+        Ok(match &self.kind {
             TestbedKind::Live { .. } => {
                 (quinn::Endpoint::client(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?, identity)
             }
             TestbedKind::Simulated { net, runtime, .. } => {
-                let socket =
-                    net.bind_client(SocketAddr::from((Ipv4Addr::new(10, 255, 0, 1), SIMULATED_PORT)))?;
+                let socket = match host {
+                    Some(host) => net.bind((SIMULATED_CLIENT_IP, 0).into(), host)?,
+                    None => net.bind_client((SIMULATED_CLIENT_IP, SIMULATED_PORT).into())?,
+                };
                 let reset_key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &rng.random::<[u8; 32]>());
                 let mut config = quinn::EndpointConfig::new(Arc::new(reset_key));
                 config.rng_seed(Some(rng.random())).cid_generator(SeededIds::factory(rng));
@@ -236,13 +275,7 @@ impl Testbed {
                 let endpoint = quinn::Endpoint::new_with_abstract_socket(config, None, socket, runtime)?;
                 (endpoint, identity.with_tls(pinned::tls(rng.random(), SIMULATED_START)))
             }
-        };
-        let client = |(name, address): (&String, SocketAddr)| {
-            let mut config = client::quic_config(&identity)?;
-            config.initial_dst_cid_provider(initial_id_provider(rng));
-            Ok((name.clone(), Client::with_quic(endpoint.clone(), config, &[address])?))
-        };
-        addresses.map(client).collect()
+        })
     }
 
     /// Makes sure that a crashed node's tasks and sockets are released.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use chinwag_client::client::quic_config;
 use chinwag_client::wire::MemberState;
 use chinwag_client::{Client, ClusterSecret, EndpointKind, TlsEnvironment, TlsIdentity};
-use chinwag_node::membership::{Name, ReplicationFactor, Tokens};
+use chinwag_node::membership::{Name, ReplicationFactor};
 use chinwag_node::storage::Engine;
 use chinwag_node::{Config, Environment, Node, UdpSockets, WallClock};
 use rustls::pki_types::UnixTime;
@@ -87,15 +87,6 @@ pub(crate) fn quiet_config(name: &str, n: u8, seeds: &[&Node]) -> Config {
     config
 }
 
-/// Like `quiet_config`, but with `a` and `b` as static initial members. Neither streams data at startup, so
-/// their stores stay as different as the test made them.
-pub(crate) fn two_node_config(name: &str, n: u8, seeds: &[&Node]) -> Config {
-    Config {
-        initial_members: ["a", "b"].map(|member| (Name::new(member).unwrap(), Tokens::default())).into(),
-        ..quiet_config(name, n, seeds)
-    }
-}
-
 pub(crate) async fn start(config: Config, engine: Arc<dyn Engine>) -> Node {
     start_with_clock(config, engine, Arc::new(TestClock)).await
 }
@@ -112,7 +103,7 @@ pub(crate) async fn start_with_clock(
     Node::start(config, &secret(), environment).await.unwrap()
 }
 
-pub(crate) fn environment_with(engine: Arc<dyn Engine>) -> Environment {
+fn environment_with(engine: Arc<dyn Engine>) -> Environment {
     Environment {
         sockets: Arc::new(UdpSockets),
         runtime: Arc::new(quinn::TokioRuntime),

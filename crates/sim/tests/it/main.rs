@@ -3,4 +3,6 @@
 // This makes the lints treat the helper functions as test code.
 #![cfg(test)]
 
+mod replication;
 mod rules;
+mod support;

@@ -17,14 +17,13 @@ use std::time::Duration;
 use chinwag_client::Consistency::{All, One, Quorum};
 use chinwag_client::admin::{BucketSettings, NodeStatus};
 use chinwag_safety::SafetyRule;
+use chinwag_sim::virtual_time_runtime;
 use test_cluster::{ALL, ScriptedCluster};
 
 /// Asserts that `goes_wrong` returns false with all rules enabled, and true with any one of `rules` disabled.
 fn assert_rules_needed(rules: &[SafetyRule], goes_wrong: impl AsyncFn(&mut ScriptedCluster) -> bool) {
     let play = || {
-        let runtime =
-            tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
-        runtime.block_on(async {
+        virtual_time_runtime().block_on(async {
             goes_wrong(&mut ScriptedCluster::new(rules == [SafetyRule::RerouteHints]).await).await
         })
     };

@@ -14,10 +14,10 @@ use chinwag_fuzz_net::{FaultTable, Scenario};
 use chinwag_history::history::ConsistencyLevel;
 use chinwag_history::invariants::Invariant;
 use chinwag_node::{Environment, WallClock};
-use chinwag_sim::{Testbed, virtual_time_runtime};
+use chinwag_sim::{DefectiveEngine, EngineDefect, Testbed, virtual_time_runtime};
 use engine::{
-    AltersContext, CommitsLate, Defect, DefectiveEngine, DropsSibling, DropsWrites, HidesHints,
-    InventsValues, KeepsSuperseded, LeaksTasks,
+    AltersContext, CommitsLate, DropsSibling, DropsWrites, HidesHints, InventsValues, KeepsSuperseded,
+    LeaksTasks,
 };
 
 use super::super::cluster::{ClusterPlan, ClusterShape};
@@ -81,11 +81,14 @@ fn simulate(
 /// Returns a hook that gives the engine of the named node the defect `defect`.
 fn with_defect(
     target: &'static str,
-    defect: impl Defect + Clone + 'static,
+    defect: impl EngineDefect + Clone + 'static,
 ) -> impl Fn(&str, Environment) -> Environment + Send + Sync {
     move |node, environment| match node == target {
         true => Environment {
-            engine: Arc::new(DefectiveEngine { inner: environment.engine.clone(), defect: defect.clone() }),
+            engine: Arc::new(DefectiveEngine {
+                inner: environment.engine.clone(),
+                defect: Arc::new(defect.clone()),
+            }),
             ..environment
         },
         false => environment,

@@ -13,6 +13,7 @@ use chinwag_safety::SafetyRule;
 use tokio::time::sleep;
 
 use super::test_cluster::{ALL, ScriptedCluster};
+use crate::support::DiskState;
 
 /// The virtual time within which a deleted register is garbage-collected.
 const GC_TIME: Duration = Duration::from_secs(120);
@@ -78,7 +79,7 @@ impl ScriptedCluster {
     }
 
     fn stall(&self, nodes: &str, suffix: &'static str) {
-        nodes.chars().for_each(|node| *self.disks[&node].stalls_at.lock() = Some(suffix));
+        nodes.chars().for_each(|node| self.disks[&node].set(DiskState::HangsAt(suffix)));
     }
 
     /// Makes a write that only `a` accepts, and whose outcome the client does not learn. `a` stays
@@ -101,7 +102,7 @@ impl ScriptedCluster {
             disk.all(ColumnFamily::Registers).into_iter().nth_back(index).unwrap().0,
             "rot",
         );
-        disk.commit(batch).wait().unwrap();
+        disk.records.commit(batch).wait().unwrap();
     }
 
     fn epoch(&self) -> u64 {

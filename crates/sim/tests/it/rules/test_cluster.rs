@@ -4,24 +4,18 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use bytes::Bytes;
 use chinwag_client::admin::RingChange;
 use chinwag_client::{Client, Consistency};
 use chinwag_fuzz_net::NodeSelector;
 use chinwag_node::membership::{Name, Partitions, Position, Tokens};
-use chinwag_node::storage::{
-    AdmissionError, CloseError, ColumnFamily, Commit, Engine, EngineHealth, MemoryEngine, ReadError,
-    RecordPage, WriteBatch,
-};
 use chinwag_node::topology::MovePhase;
 use chinwag_node::{Config, Node, RepairConfig};
 use chinwag_sim::SimCluster;
-use parking_lot::Mutex;
 use tokio::time::sleep;
+
+use crate::support::{DiskState, TestDisk};
 
 pub(crate) const ALL: &str = "abcdef12345";
 const VOTERS: &str = "12345";
@@ -76,10 +70,9 @@ impl ScriptedCluster {
             config.seeds = VOTERS.chars().map(address).collect();
             config.repair =
                 RepairConfig { read_repair: false, hinted_handoff: self.hinted_handoff, anti_entropy: None };
-            let records = self.disks.get(&node).map_or_else(MemoryEngine::new, |it| it.records.reopen());
-            let disk = TestDisk::new(records);
+            let disk = self.disks.get(&node).map_or_else(Arc::default, |it| it.reopen());
             self.disks.insert(node, disk.clone());
-            self.nodes.start_with(config, |environment| environment.engine = disk).await.unwrap();
+            self.nodes.start_with(config, |environment| environment.engine = disk.engine()).await.unwrap();
         }
     }
 
@@ -100,7 +93,9 @@ impl ScriptedCluster {
     /// Makes the disks of exactly these nodes reject all writes, so that the nodes cannot adopt a new
     /// configuration.
     pub(crate) fn freeze_disks(&self, nodes: &str) {
-        self.disks.iter().for_each(|(node, disk)| disk.rejects_all.store(nodes.contains(*node), Relaxed));
+        for (node, disk) in &self.disks {
+            disk.set(if nodes.contains(*node) { DiskState::Frozen } else { DiskState::Healthy });
+        }
     }
 
     /// Blocks all links between two sets of nodes, in addition to the links that are already blocked.
@@ -173,75 +168,5 @@ impl ScriptedCluster {
 
     pub(crate) async fn misses(&self, coordinator: char, level: Consistency) -> bool {
         self.finds(coordinator, level).await == Some(false)
-    }
-}
-
-#[derive(Debug)]
-pub(crate) struct TestDisk {
-    records: MemoryEngine,
-    rejects_all: AtomicBool,
-    /// If set, the sync of a record whose raw key has this suffix never completes, and neither does any later
-    /// commit.
-    pub(crate) stalls_at: Mutex<Option<&'static str>>,
-    is_stalled: AtomicBool,
-}
-
-impl TestDisk {
-    fn new(records: MemoryEngine) -> Arc<Self> {
-        Arc::new(Self {
-            records,
-            rejects_all: false.into(),
-            stalls_at: Mutex::default(),
-            is_stalled: false.into(),
-        })
-    }
-
-    pub(crate) fn all(&self, table: ColumnFamily) -> RecordPage {
-        self.scan(table, b"", None, usize::MAX).unwrap()
-    }
-
-    pub(crate) fn snapshot(&self) -> Arc<Self> {
-        let copy = Self::new(MemoryEngine::new());
-        let mut batch = WriteBatch::default();
-        for table in ColumnFamily::ALL {
-            self.all(table).into_iter().for_each(|(raw_key, record)| batch.put(table, raw_key, record));
-        }
-        copy.commit(batch).wait().unwrap();
-        copy
-    }
-}
-
-impl Engine for TestDisk {
-    fn get(&self, table: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
-        self.records.get(table, key)
-    }
-
-    fn scan(
-        &self,
-        table: ColumnFamily,
-        from: &[u8],
-        to: Option<&[u8]>,
-        limit: usize,
-    ) -> Result<RecordPage, ReadError> {
-        self.records.scan(table, from, to, limit)
-    }
-
-    fn admit(&self) -> Result<(), AdmissionError> {
-        if self.rejects_all.load(Relaxed) { Err(AdmissionError::Closed) } else { self.records.admit() }
-    }
-
-    fn commit(&self, batch: WriteBatch) -> Commit {
-        let is_at = |end: &str| batch.changes().any(|(_, raw_key, _)| raw_key.ends_with(end.as_bytes()));
-        self.is_stalled.fetch_or(batch.is_synced() && self.stalls_at.lock().is_some_and(is_at), Relaxed);
-        let commit = self.records.commit(batch);
-        if self.is_stalled.load(Relaxed) { Commit::pending().1 } else { commit }
-    }
-
-    fn health(&self) -> EngineHealth {
-        self.records.health()
-    }
-
-    fn close(&self) -> Result<(), CloseError> {
-        self.records.close()
     }
 }

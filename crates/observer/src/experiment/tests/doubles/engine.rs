@@ -1,6 +1,5 @@
-//! A storage engine wrapper that injects one defect.
+//! Defects of a storage engine.
 
-use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -8,90 +7,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_node::storage::{
-    Actor, AdmissionError, CloseError, ColumnFamily, Commit, Content, Dot, DotSet, Engine, EngineHealth,
-    KeyState, MemoryEngine, ReadError, RecordPage, Store, StoreKey, StoreOptions, StoredSibling, TreeKey,
-    WriteBatch,
+    Actor, ColumnFamily, Commit, Content, Dot, DotSet, Engine, KeyState, MemoryEngine, Store, StoreKey,
+    StoreOptions, StoredSibling, TreeKey, WriteBatch,
 };
-
-/// A deliberate defect of an engine. The default methods behave correctly.
-pub(super) trait Defect: Debug + Send + Sync {
-    /// Returns the record to write under a raw key instead of `record`. `None` leaves the stored record
-    /// unchanged.
-    fn rewrite(&self, _inner: &dyn Engine, _raw_key: &Bytes, record: &Bytes) -> Option<Bytes> {
-        Some(record.clone())
-    }
-
-    /// Wraps the commit of a batch that writes keys.
-    fn commit(&self, commit: Commit) -> Commit {
-        commit
-    }
-
-    /// Returns true if scans of `_table` should return nothing.
-    fn hides(&self, _table: ColumnFamily) -> bool {
-        false
-    }
-}
-
-/// An engine with one defect.
-#[derive(Debug)]
-pub(super) struct DefectiveEngine<L> {
-    pub(super) inner: Arc<dyn Engine>,
-    pub(super) defect: L,
-}
-
-impl<L: Defect> Engine for DefectiveEngine<L> {
-    fn get(&self, table: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
-        self.inner.get(table, key)
-    }
-
-    fn scan(
-        &self,
-        table: ColumnFamily,
-        from: &[u8],
-        to: Option<&[u8]>,
-        limit: usize,
-    ) -> Result<RecordPage, ReadError> {
-        if self.defect.hides(table) { Ok(RecordPage::new()) } else { self.inner.scan(table, from, to, limit) }
-    }
-
-    fn admit(&self) -> Result<(), AdmissionError> {
-        self.inner.admit()
-    }
-
-    fn commit(&self, batch: WriteBatch) -> Commit {
-        let mut altered = WriteBatch::default();
-        for (table, key, record) in batch.changes() {
-            match record {
-                Some(record) if table == ColumnFamily::Keys => {
-                    if let Some(record) =
-                        self.defect.rewrite(&*self.inner, &Bytes::copy_from_slice(key), record)
-                    {
-                        altered.put(table, key, record);
-                    }
-                }
-                Some(record) => altered.put(table, key, record.clone()),
-                None => altered.remove(table, key),
-            }
-        }
-        let writes_keys = batch.changes().any(|(table, ..)| table == ColumnFamily::Keys);
-        let commit = self.inner.commit(altered);
-        if writes_keys { self.defect.commit(commit) } else { commit }
-    }
-
-    fn health(&self) -> EngineHealth {
-        self.inner.health()
-    }
-
-    fn close(&self) -> Result<(), CloseError> {
-        self.inner.close()
-    }
-}
+use chinwag_sim::EngineDefect;
 
 /// Acknowledges every fifth write without storing it.
 #[derive(Debug, Clone, Default)]
 pub(super) struct DropsWrites(Arc<AtomicU64>);
 
-impl Defect for DropsWrites {
+impl EngineDefect for DropsWrites {
     fn rewrite(&self, _: &dyn Engine, _: &Bytes, record: &Bytes) -> Option<Bytes> {
         (self.0.fetch_add(1, Relaxed) % 5 != 4).then(|| record.clone())
     }
@@ -101,7 +26,7 @@ impl Defect for DropsWrites {
 #[derive(Debug, Clone, Default)]
 pub(super) struct InventsValues(Arc<AtomicU64>);
 
-impl Defect for InventsValues {
+impl EngineDefect for InventsValues {
     fn rewrite(&self, _: &dyn Engine, raw_key: &Bytes, record: &Bytes) -> Option<Bytes> {
         let (key, mut state) = decode_record(raw_key, record);
         let dot = Dot::new(Actor(1), 1 + self.0.fetch_add(1, Relaxed));
@@ -114,7 +39,7 @@ impl Defect for InventsValues {
 #[derive(Debug, Clone)]
 pub(super) struct KeepsSuperseded;
 
-impl Defect for KeepsSuperseded {
+impl EngineDefect for KeepsSuperseded {
     fn rewrite(&self, inner: &dyn Engine, raw_key: &Bytes, record: &Bytes) -> Option<Bytes> {
         let (key, state) = decode_record(raw_key, record);
         let old = inner
@@ -133,7 +58,7 @@ impl Defect for KeepsSuperseded {
 #[derive(Debug, Clone)]
 pub(super) struct DropsSibling;
 
-impl Defect for DropsSibling {
+impl EngineDefect for DropsSibling {
     fn rewrite(&self, _: &dyn Engine, raw_key: &Bytes, record: &Bytes) -> Option<Bytes> {
         let (key, state) = decode_record(raw_key, record);
         let [first, rest @ ..] = state.siblings() else { return Some(record.clone()) };
@@ -154,7 +79,7 @@ impl Defect for DropsSibling {
 #[derive(Debug, Clone)]
 pub(super) struct AltersContext;
 
-impl Defect for AltersContext {
+impl EngineDefect for AltersContext {
     fn rewrite(&self, _: &dyn Engine, raw_key: &Bytes, record: &Bytes) -> Option<Bytes> {
         let (key, mut state) = decode_record(raw_key, record);
         let [one, other] = [1, 2].map(|actor| Dot::new(Actor(actor), 1));
@@ -177,7 +102,7 @@ impl Defect for AltersContext {
 #[derive(Debug, Clone)]
 pub(super) struct HidesHints;
 
-impl Defect for HidesHints {
+impl EngineDefect for HidesHints {
     fn hides(&self, table: ColumnFamily) -> bool {
         table == ColumnFamily::Hints
     }
@@ -187,8 +112,11 @@ impl Defect for HidesHints {
 #[derive(Debug, Clone)]
 pub(super) struct CommitsLate;
 
-impl Defect for CommitsLate {
-    fn commit(&self, commit: Commit) -> Commit {
+impl EngineDefect for CommitsLate {
+    fn commit(&self, batch: &WriteBatch, commit: Commit) -> Commit {
+        if !writes_keys(batch) {
+            return commit;
+        }
         let (complete, late) = Commit::pending();
         tokio::spawn(async move {
             tokio::time::sleep(Duration::from_secs(3)).await;
@@ -203,11 +131,17 @@ impl Defect for CommitsLate {
 #[derive(Debug, Clone)]
 pub(super) struct LeaksTasks;
 
-impl Defect for LeaksTasks {
-    fn commit(&self, commit: Commit) -> Commit {
-        tokio::spawn(std::future::pending::<()>());
+impl EngineDefect for LeaksTasks {
+    fn commit(&self, batch: &WriteBatch, commit: Commit) -> Commit {
+        if writes_keys(batch) {
+            tokio::spawn(std::future::pending::<()>());
+        }
         commit
     }
+}
+
+fn writes_keys(batch: &WriteBatch) -> bool {
+    batch.changes().any(|(table, ..)| table == ColumnFamily::Keys)
 }
 
 /// Builds a state in which the given versions, in order, are all concurrent.

@@ -5,17 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_client::Consistency;
-use chinwag_merkle::TreeKey;
-use chinwag_node::Node;
 use chinwag_node::membership::{Name, NodeId, Partitioner};
 use chinwag_node::storage::{
     Actor, BucketId, ColumnFamily, Content, Dot, DotSet, Engine, KeyState, MemoryEngine, Store, StoreKey,
-    StoreOptions, WriteBatch,
+    StoreOptions, TreeKey, WriteBatch,
 };
 
 use super::dump_all;
-use super::support::{
-    ManualClock, client, quiet_config, start, start_with_clock, two_node_config, until, until_converged,
+use crate::support::{
+    ManualClock, TestNet, TestNode, client, quiet_config, two_node_config, until, until_converged,
 };
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
@@ -51,7 +49,7 @@ fn copy(engine: &MemoryEngine) -> MemoryEngine {
     copy
 }
 
-async fn repair_all(nodes: &[Node]) {
+async fn repair_all(nodes: &[TestNode]) {
     for _ in 0..ROUNDS {
         for node in nodes {
             assert_eq!(client(node).admin().repair().await.unwrap().failed, []);
@@ -59,20 +57,21 @@ async fn repair_all(nodes: &[Node]) {
     }
 }
 
-async fn assert_empty(nodes: &[Node]) {
+async fn assert_empty(nodes: &[TestNode]) {
     for node in nodes {
         assert_eq!(dump_all(&client(node)).await.keys().collect::<Vec<_>>(), Vec::<&bytes::Bytes>::new());
         assert_eq!(node.tombstones(), 0);
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn deleted_keys_are_purged_and_never_resurrected() {
+    let net = TestNet::new();
     let disks = NAMES.map(|_| MemoryEngine::new());
-    let mut nodes: Vec<Node> = Vec::new();
+    let mut nodes: Vec<TestNode> = Vec::new();
     for (name, disk) in NAMES.iter().zip(&disks) {
-        let seeds: Vec<&Node> = nodes.first().into_iter().collect();
-        nodes.push(start(quiet_config(name, 3, &seeds), Arc::new(disk.reopen())).await);
+        let seeds: Vec<&TestNode> = nodes.first().into_iter().collect();
+        nodes.push(net.start(quiet_config(name, 3, &seeds), Arc::new(disk.reopen())).await);
     }
     until_converged(&nodes.iter().collect::<Vec<_>>()).await;
     let at_a = client(&nodes[0]);
@@ -103,9 +102,9 @@ async fn deleted_keys_are_purged_and_never_resurrected() {
     store.close().unwrap();
     nodes.remove(3).crash().await;
     nodes.remove(1).crash().await;
-    let b = start(quiet_config("b", 3, &[&nodes[0]]), Arc::new(old.reopen())).await;
+    let b = net.start(quiet_config("b", 3, &[&nodes[0]]), Arc::new(old.reopen())).await;
     assert!(!dump_all(&client(&b)).await.is_empty(), "the copy has the values");
-    let d = start(quiet_config("d", 3, &[&nodes[0]]), Arc::new(hints.reopen())).await;
+    let d = net.start(quiet_config("d", 3, &[&nodes[0]]), Arc::new(hints.reopen())).await;
     nodes.extend([b, d]);
     until_converged(&nodes.iter().collect::<Vec<_>>()).await;
     until("the old hints are delivered", || nodes.iter().all(|node| node.deliverable_hints() == 0)).await;
@@ -121,8 +120,9 @@ async fn deleted_keys_are_purged_and_never_resurrected() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn hints_are_delivered_to_the_current_primaries() {
+    let net = TestNet::new();
     let disk = MemoryEngine::new();
     let options = StoreOptions { n: 1, ..StoreOptions::new(TreeKey::new([0; 16]), 77, 1) };
     let store = Store::open(Arc::new(disk.reopen()), &options).unwrap();
@@ -133,8 +133,8 @@ async fn hints_are_delivered_to_the_current_primaries() {
         store.store_hint(target, &store_key(&key(number)), &state, 1).unwrap().commit.await.unwrap();
     }
     store.close().unwrap();
-    let a = start(two_node_config("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
-    let b = start(two_node_config("b", 1, &[&a]), Arc::new(disk.reopen())).await;
+    let a = net.start(two_node_config("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
+    let b = net.start(two_node_config("b", 1, &[&a]), Arc::new(disk.reopen())).await;
     until_converged(&[&a, &b]).await;
     until("no hint is left", || b.activity().hints_delivered == KEYS as u64).await;
     let of_a = dump_all(&client(&a)).await;
@@ -149,21 +149,22 @@ async fn hints_are_delivered_to_the_current_primaries() {
     assert_eq!(of_a.len() + of_b.len(), KEYS);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn tombstone_is_kept_while_a_primary_cannot_compute_its_root() {
+    let net = TestNet::new();
     let clock = ManualClock::off_by(0);
     let disk = MemoryEngine::new();
-    let config = |name, seeds: &[&Node]| {
+    let config = |name, seeds: &[&TestNode]| {
         let mut config = quiet_config(name, 2, seeds);
         config.repair.hinted_handoff = false;
         config
     };
     let mut often = config("a", &[]);
     often.repair.anti_entropy = Some(Duration::from_millis(100));
-    let a = start_with_clock(often, Arc::new(MemoryEngine::new()), clock.clone()).await;
+    let a = net.start_with_clock(often, Arc::new(MemoryEngine::new()), clock.clone()).await;
     // Two nodes with different clocks have no majority, so each uses its own.
     let ahead = || ManualClock::off_by(60_000);
-    let b = start_with_clock(config("b", &[&a]), Arc::new(disk.reopen()), ahead()).await;
+    let b = net.start_with_clock(config("b", &[&a]), Arc::new(disk.reopen()), ahead()).await;
     until_converged(&[&a, &b]).await;
     let at_a = client(&a);
     let written = at_a.put("k", "v").consistency(Consistency::All).await.unwrap();
@@ -172,7 +173,7 @@ async fn tombstone_is_kept_while_a_primary_cannot_compute_its_root() {
 
     // Node b can compute roots only for cutoffs in the last 20 seconds, and by its clock a's cutoffs are much
     // older.
-    let b = start_with_clock(config("b", &[&a]), Arc::new(disk.reopen()), ahead()).await;
+    let b = net.start_with_clock(config("b", &[&a]), Arc::new(disk.reopen()), ahead()).await;
     until_converged(&[&a, &b]).await;
     clock.advance(Duration::from_secs(15));
     let before = a.activity().exchanges;

@@ -5,29 +5,29 @@ use std::sync::Arc;
 use chinwag_client::Consistency::{EachQuorum, LocalOne, LocalQuorum};
 use chinwag_client::wire::MemberState;
 use chinwag_client::{Guarantees, RequestError};
-use chinwag_node::Node;
 use chinwag_node::membership::{Name, Partitions};
 use chinwag_node::storage::MemoryEngine;
 
-use super::support::{client, cluster_client, quiet_config, start, until, until_converged};
+use crate::support::{TestNet, TestNode, client, cluster_client, quiet_config, until, until_converged};
 
-async fn start_cluster(n: u8, names: &[&str]) -> Vec<Node> {
-    let mut nodes: Vec<Node> = Vec::new();
+async fn start_cluster(n: u8, names: &[&str]) -> Vec<TestNode> {
+    let net = TestNet::new();
+    let mut nodes: Vec<TestNode> = Vec::new();
     for name in names {
         let mut config = quiet_config(name, n, &Vec::from_iter(nodes.first()));
         config.parameters.partitions = Partitions::new(8).unwrap();
         config.placement.zone = Name::new(&name[..1]).ok();
-        nodes.push(start(config, Arc::new(MemoryEngine::new())).await);
+        nodes.push(net.start(config, Arc::new(MemoryEngine::new())).await);
     }
     until_converged(&Vec::from_iter(&nodes)).await;
     nodes
 }
 
 /// Stops the last node, and waits until the other nodes know of that.
-async fn stop_last(nodes: &mut Vec<Node>) {
-    nodes.pop().unwrap().shutdown().await.unwrap();
+async fn stop_last(nodes: &mut Vec<TestNode>) {
+    nodes.pop().unwrap().shutdown().await;
     let running =
-        |node: &Node| node.members().iter().filter(|member| member.state != MemberState::Left).count();
+        |node: &TestNode| node.members().iter().filter(|member| member.state != MemberState::Left).count();
     until("the node has left", || nodes.iter().all(|node| running(node) == nodes.len())).await;
 }
 
@@ -47,7 +47,7 @@ fn assert_unavailable<T: std::fmt::Debug>(result: &Result<T, RequestError>, word
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn local_levels_work_right_after_the_other_zone_crashes() {
     let mut nodes = start_cluster(6, &["e1", "e2", "e3", "e4", "w1", "w2", "w3"]).await;
     let local = |node| client(node).consistency(LocalQuorum).strict(true);
@@ -74,7 +74,7 @@ async fn local_levels_work_right_after_the_other_zone_crashes() {
     assert_eq!((page.keys.len(), page.incomplete), (keys().count(), None));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn fallbacks_and_clients_stay_in_their_zone() {
     let mut nodes = start_cluster(4, &["e1", "e2", "e3", "w1", "w2", "w3"]).await;
     let by_contact = cluster_client(&nodes[5]).consistency(LocalQuorum);
@@ -98,7 +98,7 @@ async fn fallbacks_and_clients_stay_in_their_zone() {
     assert!(page.incomplete.unwrap().contains("in zone w"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn zone_without_a_replica_rejects_local_levels() {
     let nodes = start_cluster(1, &["e1", "w1"]).await;
     let is_in_east = client(&nodes[0]).locate("key").await.unwrap().owners == ["e1"];

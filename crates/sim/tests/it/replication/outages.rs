@@ -3,16 +3,13 @@
 use std::sync::Arc;
 
 use chinwag_client::Consistency;
-use chinwag_merkle::TreeKey;
 use chinwag_node::membership::{Partitions, Preset, ReplicationFactor};
 use chinwag_node::storage::{
-    BucketId, ColumnFamily, Content, DotSet, Engine, MemoryEngine, Store, StoreKey, StoreOptions,
+    BucketId, ColumnFamily, Content, DotSet, Engine, MemoryEngine, Store, StoreKey, StoreOptions, TreeKey,
 };
-use chinwag_node::{Config, Node, StartError};
+use chinwag_node::{Config, StartError};
 
-use super::support::{
-    client, environment_with, quiet_config, secret, start, two_node_config, until_converged,
-};
+use crate::support::{TestNet, TestNode, client, quiet_config, two_node_config, until_converged};
 
 fn memory() -> Arc<MemoryEngine> {
     Arc::new(MemoryEngine::new())
@@ -24,28 +21,31 @@ fn options(partitions: u32) -> StoreOptions {
 
 /// Returns the settings of a node of the four-node preset. Key 10 has the primaries replica0, replica1 and
 /// replica2, and the fallback replica3.
-fn preset(index: usize, seeds: &[&Node]) -> Config {
+fn preset(index: usize, seeds: &[&TestNode]) -> Config {
     let name = Preset::FourNode.members()[index].0.clone();
     quiet_config(name.as_str(), 3, seeds).with_preset(Preset::FourNode).unwrap()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn node_joins_when_its_seed_is_supplied_later() {
-    let a = start(quiet_config("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
-    let b =
-        start(Config { more_seeds: true, ..quiet_config("b", 1, &[]) }, Arc::new(MemoryEngine::new())).await;
+    let net = TestNet::new();
+    let a = net.start(quiet_config("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
+    let b = net
+        .start(Config { more_seeds: true, ..quiet_config("b", 1, &[]) }, Arc::new(MemoryEngine::new()))
+        .await;
     assert_eq!(b.members().len(), 1);
     b.join(vec![Some(a.address())]).await;
     until_converged(&[&a, &b]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn failed_start_leaves_the_data_directory_unchanged() {
+    let net = TestNet::new();
     let engine = MemoryEngine::new();
     let mut config = quiet_config("a", 1, &[]);
-    let a = start(config.clone(), Arc::new(engine.reopen())).await;
+    let a = net.start(config.clone(), Arc::new(engine.reopen())).await;
     client(&a).put("k", "v").await.unwrap();
-    a.shutdown().await.unwrap();
+    a.shutdown().await;
     let metadata = |engine: &MemoryEngine| {
         let store = Store::open(Arc::new(engine.reopen()), &options(256)).unwrap();
         let metadata = ["founding", "members"].map(|name| store.metadata(name).unwrap());
@@ -54,28 +54,17 @@ async fn failed_start_leaves_the_data_directory_unchanged() {
     };
     let before = metadata(&engine);
     config.parameters.n = ReplicationFactor::new(2).unwrap();
-    let result = Node::start(config, &secret(), environment_with(Arc::new(engine.reopen()))).await;
-    assert!(matches!(result, Err(StartError::ParameterMismatch(_))));
+    let error = net.start_error(config, Arc::new(engine.reopen())).await;
+    assert!(matches!(error, StartError::ParameterMismatch(_)));
     assert_eq!(metadata(&engine), before);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn crashed_node_writes_nothing_more() {
-    for _ in 0..10 {
-        if let Some(hints) = hints_after_a_crash().await {
-            assert_eq!(hints, 0, "hints were parked by a member that had crashed");
-            return;
-        }
-    }
-    panic!("each time the hint was parked before the crash");
-}
-
-/// Returns the number of hints stored by a node that crashed while it waited for a dead peer. Returns `None`
-/// if the write to that peer had already failed, as can happen on a busy machine.
-async fn hints_after_a_crash() -> Option<usize> {
+    let net = TestNet::new();
     let engine = MemoryEngine::new();
-    let a = start(preset(0, &[]), Arc::new(engine.reopen())).await;
-    let b = start(preset(1, &[&a]), memory()).await;
+    let a = net.start(preset(0, &[]), Arc::new(engine.reopen())).await;
+    let b = net.start(preset(1, &[&a]), memory()).await;
     until_converged(&[&a, &b]).await;
     b.crash().await;
     // Let the connection close first, so that the write below dials a closed port, which takes a while to
@@ -84,15 +73,16 @@ async fn hints_after_a_crash() -> Option<usize> {
     client(&a).put("10", "v").consistency(Consistency::One).await.unwrap();
     let stored_hints =
         |engine: &MemoryEngine| engine.reopen().scan(ColumnFamily::Hints, &[], None, 10).unwrap().len();
-    let had_failed = stored_hints(&engine) > 0;
+    assert_eq!(stored_hints(&engine), 0, "the write to the dead peer is still in flight");
     a.crash().await;
-    (!had_failed).then(|| stored_hints(&engine))
+    assert_eq!(stored_hints(&engine), 0, "a node stored hints after its crash");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn anti_entropy_covers_a_ring_with_many_partitions() {
+    let net = TestNet::new();
     let partitions = 32_768;
-    let config = |name, seeds: &[&Node]| {
+    let config = |name, seeds: &[&TestNode]| {
         let mut config = two_node_config(name, 3, seeds);
         config.parameters.partitions = Partitions::new(partitions).unwrap();
         config
@@ -102,8 +92,8 @@ async fn anti_entropy_covers_a_ring_with_many_partitions() {
     let last = StoreKey::new(BucketId::DEFAULT, u128::MAX, "k");
     store.put(&last, &DotSet::EMPTY, Content::Value("v".into()), 0).unwrap().commit.await.unwrap();
     store.close().unwrap();
-    let a = start(config("a", &[]), Arc::new(engine.reopen())).await;
-    let b = start(config("b", &[&a]), memory()).await;
+    let a = net.start(config("a", &[]), Arc::new(engine.reopen())).await;
+    let b = net.start(config("b", &[&a]), memory()).await;
     until_converged(&[&a, &b]).await;
     let report = client(&a).admin().repair().await.unwrap();
     assert_eq!(report.keys_sent, 1, "{report:?}");

@@ -12,11 +12,10 @@ use chinwag_client::wire::DumpEntry;
 use chinwag_client::{Client, Consistency, RequestError};
 use chinwag_node::membership::ReplicationFactor;
 use chinwag_node::storage::MemoryEngine;
-use chinwag_node::{Bucket, BucketKind, Buckets, Config, Node, SIBLINGS_MAX, StartError};
+use chinwag_node::{Bucket, BucketKind, Buckets, Config, SIBLINGS_MAX, StartError};
+use tokio::time::Instant;
 
-use super::support::{
-    ManualClock, client, environment_with, quiet_config, secret, start, start_with_clock, until_converged,
-};
+use crate::support::{ManualClock, TIMEOUT, TestNet, TestNode, client, quiet_config, until_converged};
 
 const KEYS: usize = 30;
 /// More repair rounds than the nodes need to converge and to learn that they have.
@@ -48,7 +47,7 @@ fn at_least(count: u8) -> Consistency {
     Consistency::Count(NonZeroU8::new(count).unwrap())
 }
 
-async fn dump(node: &Node) -> Vec<DumpEntry> {
+async fn dump(node: &TestNode) -> Vec<DumpEntry> {
     let client = client(node);
     let mut entries = Vec::new();
     let mut after = None;
@@ -63,12 +62,12 @@ async fn dump(node: &Node) -> Vec<DumpEntry> {
 }
 
 /// Returns the keys of `bucket` that `node` stores.
-async fn stored_keys(node: &Node, bucket: &str) -> BTreeSet<Bytes> {
+async fn stored_keys(node: &TestNode, bucket: &str) -> BTreeSet<Bytes> {
     dump(node).await.into_iter().filter(|it| it.bucket == bucket).map(|it| it.key).collect()
 }
 
 /// Runs repairs on all nodes until their Merkle trees and replica clocks are equal.
-async fn repair_until_equal(nodes: &[&Node]) {
+async fn repair_until_equal(nodes: &[&TestNode]) {
     for round in 0.. {
         assert!(round < ROUNDS_MAX, "{ROUNDS_MAX} rounds were not enough");
         let mut differed = 0;
@@ -94,16 +93,17 @@ async fn owned_keys(at: &Client, name: &str) -> BTreeSet<Bytes> {
     owned
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn each_bucket_is_stored_and_repaired_on_n_nodes() {
+    let net = TestNet::new();
     let buckets = bucket_table([bucket_with_n("wide", 4), bucket_with_n("narrow", 1)]);
-    let config = |name, seeds: &[&Node]| with_buckets(&buckets, quiet_config(name, 2, seeds));
-    let a = start(config("a", &[]), memory()).await;
-    let b = start(config("b", &[&a]), memory()).await;
-    let c = start(config("c", &[&a]), memory()).await;
-    let d = start(config("d", &[&a]), memory()).await;
+    let config = |name, seeds: &[&TestNode]| with_buckets(&buckets, quiet_config(name, 2, seeds));
+    let a = net.start(config("a", &[]), memory()).await;
+    let b = net.start(config("b", &[&a]), memory()).await;
+    let c = net.start(config("c", &[&a]), memory()).await;
+    let d = net.start(config("d", &[&a]), memory()).await;
     until_converged(&[&a, &b, &c, &d]).await;
-    let at = |node: &Node, bucket: &str| client(node).bucket(bucket);
+    let at = |node: &TestNode, bucket: &str| client(node).bucket(bucket);
     for number in 0..KEYS {
         for (bucket, copies) in [("default", 2), ("wide", 4), ("narrow", 1)] {
             let put = at(&a, bucket).put(format!("k{number}"), bucket).consistency(Consistency::All).await;
@@ -125,7 +125,7 @@ async fn each_bucket_is_stored_and_repaired_on_n_nodes() {
     // After a disk loss, the node regains exactly the keys that it owns under each bucket's N and that
     // another replica has.
     d.crash().await;
-    let d = start_with_clock(config("d", &[&a]), memory(), ManualClock::off_by(5000)).await;
+    let d = net.start_with_clock(config("d", &[&a]), memory(), ManualClock::off_by(5000)).await;
     until_converged(&[&a, &b, &c, &d]).await;
     repair_until_equal(&[&a, &b, &c, &d]).await;
     for (bucket, has_other_replicas) in [("default", true), ("wide", true), ("narrow", false)] {
@@ -142,13 +142,14 @@ async fn each_bucket_is_stored_and_repaired_on_n_nodes() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lww_converges_despite_clock_skew() {
+    let net = TestNet::new();
     let buckets = bucket_table([lww()]);
-    let config = |name, seeds: &[&Node]| with_buckets(&buckets, quiet_config(name, 3, seeds));
-    let a = start_with_clock(config("a", &[]), memory(), ManualClock::off_by(400)).await;
-    let b = start_with_clock(config("b", &[&a]), memory(), ManualClock::off_by(0)).await;
-    let c = start_with_clock(config("c", &[&a]), memory(), ManualClock::off_by(-400)).await;
+    let config = |name, seeds: &[&TestNode]| with_buckets(&buckets, quiet_config(name, 3, seeds));
+    let a = net.start_with_clock(config("a", &[]), memory(), ManualClock::off_by(400)).await;
+    let b = net.start_with_clock(config("b", &[&a]), memory(), ManualClock::off_by(0)).await;
+    let c = net.start_with_clock(config("c", &[&a]), memory(), ManualClock::off_by(-400)).await;
     let nodes = [&a, &b, &c];
     until_converged(&nodes).await;
     let clients = nodes.map(|node| client(node).bucket("seen"));
@@ -188,9 +189,11 @@ async fn lww_converges_despite_clock_skew() {
 }
 
 /// Waits until some sample of the metric `name` satisfies `predicate`.
-async fn until_metric(node: &Node, name: &str, predicate: impl Fn(&MetricSample) -> bool) {
+async fn until_metric(node: &TestNode, name: &str, predicate: impl Fn(&MetricSample) -> bool) {
     let client = client(node);
+    let deadline = Instant::now() + TIMEOUT;
     loop {
+        assert!(Instant::now() < deadline, "{name} never had the expected value");
         let metrics = client.metrics().await.unwrap();
         let metric = metrics.iter().find(|it| it.name == name).unwrap();
         if metric.samples.iter().any(&predicate) {
@@ -201,21 +204,22 @@ async fn until_metric(node: &Node, name: &str, predicate: impl Fn(&MetricSample)
 }
 
 /// Waits until all `nodes` know cluster time.
-async fn until_cluster_time_is_known(nodes: &[&Node]) {
+async fn until_cluster_time_is_known(nodes: &[&TestNode]) {
     for node in nodes {
         until_metric(node, "chinwag_clock_agreed", |it| it.value == 1).await;
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn node_with_skewed_clock_timestamps_writes_with_cluster_time() {
+    let net = TestNet::new();
     let buckets = bucket_table([lww()]);
-    let config = |name, seeds: &[&Node]| with_buckets(&buckets, quiet_config(name, 3, seeds));
-    let a = start(config("a", &[]), memory()).await;
-    let b = start(config("b", &[&a]), memory()).await;
+    let config = |name, seeds: &[&TestNode]| with_buckets(&buckets, quiet_config(name, 3, seeds));
+    let a = net.start(config("a", &[]), memory()).await;
+    let b = net.start(config("b", &[&a]), memory()).await;
     until_converged(&[&a, &b]).await;
     until_cluster_time_is_known(&[&a, &b]).await;
-    let ahead = start_with_clock(config("c", &[&a]), memory(), ManualClock::off_by(3_600_000)).await;
+    let ahead = net.start_with_clock(config("c", &[&a]), memory(), ManualClock::off_by(3_600_000)).await;
     until_converged(&[&a, &b, &ahead]).await;
     let [at_a, at_ahead] = [&a, &ahead].map(|node| client(node).bucket("seen"));
     at_ahead.put("k", "at the one ahead").consistency(Consistency::All).await.unwrap();
@@ -225,7 +229,7 @@ async fn node_with_skewed_clock_timestamps_writes_with_cluster_time() {
         let got = client(node).bucket("seen").get("k").consistency(Consistency::One).local(true).await;
         assert_eq!(got.unwrap().siblings[0].value, "now");
     }
-    // The metrics name the skewed node. The test clocks do not advance, so all of them lag slightly.
+    // The metrics name the skewed node.
     let is_reported = |sample: &MetricSample| {
         let labels: Vec<&str> = sample.labels.iter().map(|(_, value)| value.as_str()).collect();
         labels == ["c", "ahead"] && sample.value.abs_diff(3_600_000) < 600_000
@@ -235,24 +239,25 @@ async fn node_with_skewed_clock_timestamps_writes_with_cluster_time() {
 
 /// A node accepts writes while it is alone and its clock is an hour ahead. Its clock is then corrected, and
 /// it joins the others.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn writes_with_future_timestamps_do_not_undo_acknowledged_writes() {
+    let net = TestNet::new();
     let buckets = bucket_table([lww()]);
-    let config = |name, seeds: &[&Node]| with_buckets(&buckets, quiet_config(name, 3, seeds));
+    let config = |name, seeds: &[&TestNode]| with_buckets(&buckets, quiet_config(name, 3, seeds));
     let disk = memory();
-    let alone = start_with_clock(config("c", &[]), disk.clone(), ManualClock::off_by(3_600_000)).await;
+    let alone = net.start_with_clock(config("c", &[]), disk.clone(), ManualClock::off_by(3_600_000)).await;
     for key in ["written", "deleted", "frozen"] {
         client(&alone).bucket("seen").put(key, "future").consistency(Consistency::One).await.unwrap();
     }
-    alone.shutdown().await.unwrap();
+    alone.shutdown().await;
 
-    let a = start(config("a", &[]), memory()).await;
-    let b = start(config("b", &[&a]), memory()).await;
+    let a = net.start(config("a", &[]), memory()).await;
+    let b = net.start(config("b", &[&a]), memory()).await;
     until_converged(&[&a, &b]).await;
     let at_a = client(&a).bucket("seen");
     at_a.put("written", "now").await.unwrap();
     at_a.delete("deleted", None).await.unwrap();
-    let c = start(config("c", &[&a]), Arc::new(disk.reopen())).await;
+    let c = net.start(config("c", &[&a]), Arc::new(disk.reopen())).await;
     let nodes = [&a, &b, &c];
     until_converged(&nodes).await;
     until_cluster_time_is_known(&nodes).await;
@@ -267,14 +272,15 @@ async fn writes_with_future_timestamps_do_not_undo_acknowledged_writes() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn expired_value_reads_as_deleted_and_is_not_resurrected() {
+    let net = TestNet::new();
     let buckets = bucket_table([Bucket { ttl: Some(TTL), ..Bucket::new("sessions") }]);
-    let config = |name, seeds: &[&Node]| with_buckets(&buckets, quiet_config(name, 3, seeds));
+    let config = |name, seeds: &[&TestNode]| with_buckets(&buckets, quiet_config(name, 3, seeds));
     let clocks = [0, 300, -300].map(ManualClock::off_by);
-    let a = start_with_clock(config("a", &[]), memory(), clocks[0].clone()).await;
-    let b = start_with_clock(config("b", &[&a]), memory(), clocks[1].clone()).await;
-    let c = start_with_clock(config("c", &[&a]), memory(), clocks[2].clone()).await;
+    let a = net.start_with_clock(config("a", &[]), memory(), clocks[0].clone()).await;
+    let b = net.start_with_clock(config("b", &[&a]), memory(), clocks[1].clone()).await;
+    let c = net.start_with_clock(config("c", &[&a]), memory(), clocks[2].clone()).await;
     until_converged(&[&a, &b, &c]).await;
     let sessions = client(&a).bucket("sessions");
     for key in ["ends", "renewed"] {
@@ -307,7 +313,7 @@ async fn expired_value_reads_as_deleted_and_is_not_resurrected() {
         assert_eq!(stored_keys(node, "sessions").await, BTreeSet::from(["renewed".into()]));
     }
     c.crash().await;
-    let c = start_with_clock(config("c", &[&a]), memory(), clocks[2].clone()).await;
+    let c = net.start_with_clock(config("c", &[&a]), memory(), clocks[2].clone()).await;
     until_converged(&[&a, &b, &c]).await;
     repair_until_equal(&[&a, &b, &c]).await;
     for node in [&a, &b, &c] {
@@ -317,11 +323,12 @@ async fn expired_value_reads_as_deleted_and_is_not_resurrected() {
     assert_eq!(client(&c).get("for ever").await.unwrap().siblings.len(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_that_violate_bucket_rules_are_rejected_with_a_reason() {
+    let net = TestNet::new();
     let small = Bucket { value_bytes_max: Some(3), siblings_max: Some(2), ..Bucket::new("small") };
     let config = with_buckets(&bucket_table([lww(), small]), quiet_config("a", 1, &[]));
-    let a = start(config, memory()).await;
+    let a = net.start(config, memory()).await;
     let default = client(&a);
     let seen = client(&a).bucket("seen");
     let small = client(&a).bucket("small");
@@ -366,15 +373,16 @@ async fn requests_that_violate_bucket_rules_are_rejected_with_a_reason() {
     assert_eq!(small.get("k").await.unwrap().siblings.len(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn node_settings_cannot_change_existing_buckets() {
+    let net = TestNet::new();
     let engine = MemoryEngine::new();
     let config = |buckets| with_buckets(&buckets, quiet_config("a", 3, &[]));
     let first = config(bucket_table([bucket_with_n("carts", 2)]));
     let put_and_stop = async |config: &Config, bucket: &str| {
-        let a = start(config.clone(), Arc::new(engine.reopen())).await;
+        let a = net.start(config.clone(), Arc::new(engine.reopen())).await;
         client(&a).bucket(bucket).put("k", "v").consistency(Consistency::One).await.unwrap();
-        a.shutdown().await.unwrap();
+        a.shutdown().await;
     };
     put_and_stop(&first, "default").await;
     put_and_stop(&first, "carts").await;
@@ -392,9 +400,7 @@ async fn node_settings_cannot_change_existing_buckets() {
             "bucket `default`",
         ),
     ] {
-        let result =
-            Node::start(config(buckets), &secret(), environment_with(Arc::new(engine.reopen()))).await;
-        let error = result.map(drop).unwrap_err();
+        let error = net.start_error(config(buckets), Arc::new(engine.reopen())).await;
         assert!(
             matches!(error, StartError::Bucket { .. }) && error.to_string().contains(expected_message),
             "{error}"
@@ -403,15 +409,16 @@ async fn node_settings_cannot_change_existing_buckets() {
     put_and_stop(&config(Buckets::default()), "carts").await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn buckets_can_have_more_than_8_replicas() {
     const N: u8 = 9;
-    let mut nodes = vec![start(quiet_config("n0", 3, &[]), memory()).await];
+    let net = TestNet::new();
+    let mut nodes = vec![net.start(quiet_config("n0", 3, &[]), memory()).await];
     for number in 1..N {
         let config = quiet_config(&format!("n{number}"), 3, &[&nodes[0]]);
-        nodes.push(start(config, memory()).await);
+        nodes.push(net.start(config, memory()).await);
     }
-    let nodes: Vec<&Node> = nodes.iter().collect();
+    let nodes: Vec<&TestNode> = nodes.iter().collect();
     until_converged(&nodes).await;
     for kind in [BucketKind::Siblings, BucketKind::Register] {
         let settings = BucketSettings {

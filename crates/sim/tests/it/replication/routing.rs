@@ -1,20 +1,16 @@
 //! Tests that clients route requests to the primaries of their keys, and fail over when one stops.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use chinwag_client::wire::MemberState;
 use chinwag_client::{Client, Consistency, RequestError};
-use chinwag_node::Node;
 use chinwag_node::storage::MemoryEngine;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use super::support::{client, cluster_client, quiet_config, start, until, until_converged};
+use crate::support::{TIMEOUT, TestNet, TestNode, cluster_client, quiet_config, until, until_converged};
 
 const KEYS: usize = 100;
-/// A generous timeout: the awaited events take milliseconds, but the machine may be busy.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn keys() -> impl Iterator<Item = String> {
     (0..KEYS).map(|number| format!("key{number}"))
@@ -46,7 +42,7 @@ async fn owned_first_by(client: &Client, name: &str) -> Option<String> {
     None
 }
 
-fn has_left(node: &Node, name: &str) -> bool {
+fn has_left(node: &TestNode, name: &str) -> bool {
     node.members().iter().any(|it| it.name == name && it.state == MemberState::Left)
 }
 
@@ -62,12 +58,13 @@ async fn warm_up(client: &Client, clients: &[Client]) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn client_routes_to_primaries_and_fails_over_when_one_stops() {
-    let mut nodes: Vec<Node> = Vec::new();
+    let net = TestNet::new();
+    let mut nodes: Vec<TestNode> = Vec::new();
     for name in ["a", "b", "c", "d", "e", "f"] {
-        let seeds: Vec<&Node> = nodes.first().into_iter().collect();
-        nodes.push(start(quiet_config(name, 3, &seeds), Arc::new(MemoryEngine::new())).await);
+        let seeds: Vec<&TestNode> = nodes.first().into_iter().collect();
+        nodes.push(net.start(quiet_config(name, 3, &seeds), Arc::new(MemoryEngine::new())).await);
     }
     until_converged(&nodes.iter().collect::<Vec<_>>()).await;
     let clients: Vec<Client> = nodes.iter().map(client).collect();
@@ -109,7 +106,7 @@ async fn client_routes_to_primaries_and_fails_over_when_one_stops() {
 
     let last = nodes.pop().unwrap();
     let key = owned_first_by(&clients[0], "f").await.expect("it has its share of the keys");
-    last.shutdown().await.unwrap();
+    last.shutdown().await;
     // Read first, because a write in flight when its connection closes would have an unknown outcome.
     for key in keys() {
         assert_eq!(application.get(key).await.unwrap().siblings[0].value, "second");

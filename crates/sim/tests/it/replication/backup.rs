@@ -10,7 +10,7 @@ use chinwag_node::storage::{Content, DotSet};
 
 use super::engine_with;
 use super::small_cluster::{SmallCluster, delete, values};
-use super::support::{client, start, two_node_config, until_converged};
+use crate::support::{TestNet, client, two_node_config, until_converged};
 
 /// More keys than two pages hold.
 const KEYS: usize = 600;
@@ -34,9 +34,10 @@ fn key_counts(manifest: &BackupManifest) -> Vec<(&str, usize)> {
     manifest.buckets().map(|(bucket, found)| (bucket.name.as_str(), found.keys.try_into().unwrap())).collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn restore_into_another_ring_keeps_siblings_settings_and_expiry() {
-    let source = SmallCluster::start("abc", 2, 2, 0).await;
+    let net = TestNet::new();
+    let source = SmallCluster::start(&net, "abc", 2, 2, 0).await;
     let old = source.client();
     for number in 0..KEYS {
         old.put(format!("k{number}"), number.to_string()).await.unwrap();
@@ -54,7 +55,7 @@ async fn restore_into_another_ring_keeps_siblings_settings_and_expiry() {
     let (file, manifest) = back_up(&old).await;
     assert_eq!(key_counts(&manifest), [("cache", 1), ("default", KEYS - 1)]);
 
-    let target = SmallCluster::start("xy", 2, 8, HOUR_MS - 60_000).await;
+    let target = SmallCluster::start(&net, "xy", 2, 8, HOUR_MS - 60_000).await;
     let new = target.client();
     assert_eq!(restore(&new, &file, RestoreOptions::default()).await.unwrap(), manifest);
     assert_eq!(new.admin().buckets().await.unwrap(), old.admin().buckets().await.unwrap());
@@ -68,9 +69,10 @@ async fn restore_into_another_ring_keeps_siblings_settings_and_expiry() {
     assert!(values(&new.bucket("cache"), "session").await.is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn restore_keeps_counters_sets_hashes_and_their_expiry() {
-    let source = SmallCluster::start("abc", 3, 2, 0).await;
+    let net = TestNet::new();
+    let source = SmallCluster::start(&net, "abc", 3, 2, 0).await;
     let old = source.create("typed", BucketKind::Typed, None).await;
     let settings = BucketSettings { name: "typed".to_owned(), db: Some(2), ..BucketSettings::default() };
     old.admin().set_bucket(settings).await.unwrap();
@@ -86,7 +88,7 @@ async fn restore_keeps_counters_sets_hashes_and_their_expiry() {
     old.expire("set", Expiry::After(Duration::from_secs(3600))).await.unwrap();
     let (file, _) = back_up(&old).await;
 
-    let target = SmallCluster::start("x", 1, 1, 0).await;
+    let target = SmallCluster::start(&net, "x", 1, 1, 0).await;
     let new = target.client().bucket("typed");
     restore(&new, &file, RestoreOptions::default()).await.unwrap();
     assert_eq!(new.admin().buckets().await.unwrap()[1].db, Some(2));
@@ -95,32 +97,34 @@ async fn restore_keeps_counters_sets_hashes_and_their_expiry() {
     }
     assert_eq!(new.increment("counter", 1).await.unwrap(), 31);
 
-    let later = SmallCluster::start("x", 1, 1, 2 * HOUR_MS).await;
+    let later = SmallCluster::start(&net, "x", 1, 1, 2 * HOUR_MS).await;
     let expired = later.client().bucket("typed");
     restore(&expired, &file, RestoreOptions::default()).await.unwrap();
     assert!(expired.get("hash").await.unwrap().exists());
     assert!(!expired.get("set").await.unwrap().exists());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn backup_merges_replicas_that_differ() {
+    let net = TestNet::new();
     let keys = |step, value| (0..KEYS).step_by(step).map(move |number| (format!("k{number}"), value));
-    let a = start(two_node_config("a", 2, &[]), engine_with(1, keys(2, "a"))).await;
-    let b = start(two_node_config("b", 2, &[&a]), engine_with(2, keys(3, "b"))).await;
+    let a = net.start(two_node_config("a", 2, &[]), engine_with(1, keys(2, "a"))).await;
+    let b = net.start(two_node_config("b", 2, &[&a]), engine_with(2, keys(3, "b"))).await;
     until_converged(&[&a, &b]).await;
     let (file, manifest) = back_up(&client(&a).consistency(Consistency::One)).await;
     assert_eq!(key_counts(&manifest), [("default", KEYS * 2 / 3)]);
 
     // The dots of 256 partitions would collide in one partition if the restore kept them.
-    let target = SmallCluster::start("x", 1, 1, 0).await;
+    let target = SmallCluster::start(&net, "x", 1, 1, 0).await;
     restore(&target.client(), &file, RestoreOptions::default()).await.unwrap();
     assert_eq!(key_counts(&back_up(&target.client()).await.1), key_counts(&manifest));
     assert_eq!(values(&target.client(), "k6").await, ["a", "b"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn register_versions_never_go_backwards_across_a_restore() {
-    let source = SmallCluster::start("abc", 3, 1, HOUR_MS).await;
+    let net = TestNet::new();
+    let source = SmallCluster::start(&net, "abc", 3, 1, HOUR_MS).await;
     let old = source.create("locks", BucketKind::Register, None).await;
     source.create("other", BucketKind::Register, None).await.write("k", "v").await.unwrap();
     for number in 0..KEYS {
@@ -131,7 +135,7 @@ async fn register_versions_never_go_backwards_across_a_restore() {
     let overwritten = old.write("k0", "after the backup").await.unwrap();
     let created = old.write("late", "after the backup").await.unwrap();
 
-    let target = SmallCluster::start("x", 1, 4, 0).await;
+    let target = SmallCluster::start(&net, "x", 1, 4, 0).await;
     let new = target.create("locks", BucketKind::Register, None).await;
     restore(&new, &file, RestoreOptions::default()).await.unwrap();
     let restored = new.read("k0").await.unwrap().unwrap();
@@ -146,16 +150,17 @@ async fn register_versions_never_go_backwards_across_a_restore() {
     assert!(error.to_string().contains("would go backwards"), "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn resumed_restore_adds_no_siblings_and_keeps_later_changes() {
-    let source = SmallCluster::start("a", 1, 4, 0).await;
+    let net = TestNet::new();
+    let source = SmallCluster::start(&net, "a", 1, 4, 0).await;
     for key in ["kept", "deleted", "overwritten"] {
         source.client().put(key, "old").await.unwrap();
     }
     source.create("last", BucketKind::Lww, None).await.put("large", "x".repeat(200)).await.unwrap();
     let (file, _) = back_up(&source.client()).await;
 
-    let target = SmallCluster::start("x", 1, 2, 0).await;
+    let target = SmallCluster::start(&net, "x", 1, 2, 0).await;
     let new = target.client();
     let truncated = ClusterBackupReader::new(&file[..file.len() - 100]).unwrap();
     let plan = new.admin().plan_restore(truncated, RestoreOptions::default()).await.unwrap();
@@ -182,9 +187,10 @@ async fn resumed_restore_adds_no_siblings_and_keeps_later_changes() {
     assert_eq!(values(&new.bucket("last"), "large").await.len(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn values_of_the_maximum_size_span_several_pages() {
-    let cluster = SmallCluster::start("a", 1, 1, 0).await;
+    let net = TestNet::new();
+    let cluster = SmallCluster::start(&net, "a", 1, 1, 0).await;
     for number in 0..20 {
         cluster.client().put(format!("k{number}"), vec![number; 1 << 20]).await.unwrap();
     }
@@ -193,9 +199,10 @@ async fn values_of_the_maximum_size_span_several_pages() {
     assert_eq!(copy.get("k19").await.unwrap().siblings[0].value, vec![19; 1 << 20]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn oversized_key_is_named_and_does_not_keep_other_keys_out_of_a_backup() {
-    let cluster = SmallCluster::start("ab", 2, 1, 0).await;
+    let net = TestNet::new();
+    let cluster = SmallCluster::start(&net, "ab", 2, 1, 0).await;
     for number in 0..5 {
         cluster.client().put(format!("k{number}"), "small").await.unwrap();
     }
@@ -208,9 +215,10 @@ async fn oversized_key_is_named_and_does_not_keep_other_keys_out_of_a_backup() {
     assert!(reason.contains(&format!("\"{}\" is too large", key.key.escape_ascii())), "{reason}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn verification_detects_every_truncation_and_flipped_bit() {
-    let cluster = SmallCluster::start("a", 1, 2, 0).await;
+    let net = TestNet::new();
+    let cluster = SmallCluster::start(&net, "a", 1, 2, 0).await;
     cluster.client().put("key", "value").await.unwrap();
     let (file, manifest) = back_up(&cluster.client()).await;
     let verify = |bytes: &[u8]| ClusterBackupReader::new(bytes).and_then(ClusterBackupReader::verify);

@@ -1,31 +1,33 @@
 //! A cluster with few partitions and a manual clock, whose nodes can stop and return with their data.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_client::Client;
 use chinwag_client::admin::{BucketKind, BucketSettings};
-use chinwag_node::Node;
 use chinwag_node::membership::Partitions;
 use chinwag_node::storage::MemoryEngine;
 
-use super::support::{ManualClock, client, quiet_config, start_with_clock, until_converged};
+use crate::support::{ManualClock, TestNet, TestNode, client, quiet_config, until_converged};
 
 pub(crate) struct SmallCluster {
-    pub(crate) nodes: BTreeMap<char, Node>,
+    pub(crate) nodes: BTreeMap<char, TestNode>,
     pub(crate) engines: BTreeMap<char, Arc<MemoryEngine>>,
     pub(crate) clock: Arc<ManualClock>,
+    net: Rc<TestNet>,
     partitions: u32,
     n: u8,
 }
 
 impl SmallCluster {
-    /// Starts one node for each letter of `names`, with a clock that is `ahead_ms` ahead of the test time. There
+    /// Starts one node for each letter of `names`, with a clock that is `ahead_ms` ahead of the true time. There
     /// is no anti-entropy or read repair.
-    pub(crate) async fn start(names: &str, n: u8, partitions: u32, ahead_ms: i64) -> Self {
+    pub(crate) async fn start(net: &Rc<TestNet>, names: &str, n: u8, partitions: u32, ahead_ms: i64) -> Self {
         let clock = ManualClock::off_by(ahead_ms);
-        let mut cluster = Self { nodes: BTreeMap::new(), engines: BTreeMap::new(), clock, partitions, n };
+        let mut cluster =
+            Self { net: net.clone(), nodes: BTreeMap::new(), engines: BTreeMap::new(), clock, partitions, n };
         cluster.start_nodes(names).await;
         cluster
     }
@@ -38,13 +40,13 @@ impl SmallCluster {
             config.repair.read_repair = false;
             let engine = Arc::new(self.engines.get(&name).map_or_else(MemoryEngine::new, |old| old.reopen()));
             self.engines.insert(name, engine.clone());
-            self.nodes.insert(name, start_with_clock(config, engine, self.clock.clone()).await);
+            self.nodes.insert(name, self.net.start_with_clock(config, engine, self.clock.clone()).await);
         }
         until_converged(&Vec::from_iter(self.nodes.values())).await;
     }
 
     pub(crate) async fn stop(&mut self, name: char) {
-        self.nodes.remove(&name).unwrap().shutdown().await.unwrap();
+        self.nodes.remove(&name).unwrap().shutdown().await;
     }
 
     /// Returns a client of the first running node.

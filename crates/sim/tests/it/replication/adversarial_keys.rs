@@ -2,17 +2,15 @@
 //! anti-entropy nor make it expensive to find.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use chinwag_merkle::TreeKey;
+use chinwag_node::Config;
 use chinwag_node::membership::{Partitioner, Partitions};
-use chinwag_node::storage::{BucketId, Content, DotSet, MemoryEngine, Store, StoreKey, StoreOptions};
-use chinwag_node::{Config, Node};
+use chinwag_node::storage::{
+    BucketId, Content, DotSet, MemoryEngine, Store, StoreKey, StoreOptions, TreeKey,
+};
 
 use super::dump_all;
-use super::support::{
-    ManualClock, client, quiet_config, start, start_with_clock, two_node_config, until_converged,
-};
+use crate::support::{TestNet, TestNode, client, two_node_config, until_converged};
 
 /// The number of keys written by honest clients.
 const HONEST: u64 = 8_000;
@@ -23,7 +21,7 @@ const CHOSEN: u64 = 10_000;
 /// A single partition, so that one exchange covers all keys.
 const PARTITIONS: u32 = 1;
 
-fn config(name: &str, seeds: &[&Node]) -> Config {
+fn config(name: &str, seeds: &[&TestNode]) -> Config {
     let mut config = two_node_config(name, 2, seeds);
     config.parameters.partitions = Partitions::new(PARTITIONS).unwrap();
     config.parameters.partitioner = Partitioner::ByteOrdered;
@@ -55,6 +53,7 @@ struct RepairCost {
 /// Starts two nodes whose data differs only in the keys that one of them lacks, and measures the round that
 /// reconciles them.
 async fn measure_repair(keys: impl Iterator<Item = (Vec<u8>, MissingOn)>) -> RepairCost {
+    let net = TestNet::new();
     let (one, one_engine) = store(1);
     let (two, two_engine) = store(2);
     for (key, lacks) in keys {
@@ -68,8 +67,8 @@ async fn measure_repair(keys: impl Iterator<Item = (Vec<u8>, MissingOn)>) -> Rep
     }
     one.close().unwrap();
     two.close().unwrap();
-    let a = start(config("a", &[]), Arc::new(one_engine.reopen())).await;
-    let b = start(config("b", &[&a]), Arc::new(two_engine.reopen())).await;
+    let a = net.start(config("a", &[]), Arc::new(one_engine.reopen())).await;
+    let b = net.start(config("b", &[&a]), Arc::new(two_engine.reopen())).await;
     until_converged(&[&a, &b]).await;
     let at_a = client(&a);
     let report = at_a.admin().repair().await.unwrap();
@@ -77,7 +76,7 @@ async fn measure_repair(keys: impl Iterator<Item = (Vec<u8>, MissingOn)>) -> Rep
     assert!(dump_all(&at_a).await == dump_all(&client(&b)).await, "nothing is hidden");
     let pairs = at_a.admin().anti_entropy(None).await.unwrap();
     for node in [a, b] {
-        node.shutdown().await.unwrap();
+        node.shutdown().await;
     }
     RepairCost {
         bytes: pairs.iter().map(|it| it.bytes).sum(),
@@ -100,7 +99,7 @@ fn honest() -> impl Iterator<Item = (Vec<u8>, MissingOn)> {
     })
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn colliding_keys_hide_no_difference_and_barely_raise_repair_cost() {
     let baseline = measure_repair(honest()).await;
     assert_eq!(baseline.states, HONEST / LACKED_ONE_IN);
@@ -125,7 +124,7 @@ async fn colliding_keys_hide_no_difference_and_barely_raise_repair_cost() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn operator_repair_finds_every_difference() {
     // One exchange misses about one in 20,000 differences, so a single exchange would fail this test in three
     // runs out of four.
@@ -135,25 +134,4 @@ async fn operator_repair_finds_every_difference() {
         (scattered_key(key), lacks)
     });
     measure_repair(keys).await;
-}
-
-#[tokio::test]
-async fn certificate_is_renewed_after_a_month() {
-    let clock = ManualClock::off_by(0);
-    let node =
-        start_with_clock(quiet_config("a", 1, &[]), Arc::new(MemoryEngine::new()), clock.clone()).await;
-    let expires = async || {
-        let metrics = client(&node).metrics().await.unwrap();
-        metrics.iter().find(|it| it.name == "chinwag_certificate_expiry_timestamp_seconds").unwrap().samples
-            [0]
-        .value
-    };
-    let before = expires().await;
-    // The wall clocks of this test do not follow tokio's clock.
-    clock.advance(Duration::from_secs(60));
-    tokio::time::pause();
-    tokio::time::advance(Duration::from_hours(31 * 24)).await;
-    tokio::time::resume();
-    assert!(expires().await >= before + 60);
-    node.shutdown().await.unwrap();
 }

@@ -5,16 +5,17 @@ use chinwag_client::{Consistency, RequestError};
 use chinwag_node::storage::{ColumnFamily, Engine as _};
 
 use super::small_cluster::{SmallCluster, values};
-use super::support::{client, until};
+use crate::support::{TestNet, client, until};
 
 fn records(cluster: &SmallCluster, node: char, family: ColumnFamily) -> usize {
     cluster.engines[&node].scan(family, b"", None, usize::MAX).unwrap().len()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn node_that_was_down_drops_a_deleted_bucket_whose_name_was_reused() {
     use ColumnFamily::{Hints, Index, Keys, Registers};
-    let mut cluster = SmallCluster::start("abc", 3, 4, 0).await;
+    let net = TestNet::new();
+    let mut cluster = SmallCluster::start(&net, "abc", 3, 4, 0).await;
     let carts = cluster.create("carts", BucketKind::Siblings, None).await;
     let locks = cluster.create("locks", BucketKind::Register, None).await;
     let version = locks.write("lock", "old").await.unwrap();
@@ -51,9 +52,10 @@ async fn node_that_was_down_drops_a_deleted_bucket_whose_name_was_reused() {
     assert!(returned.bucket("locks").write("lock", "new").await.unwrap() > version);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn replication_factors_of_deleted_buckets_do_not_restrict_the_cluster() {
-    let mut cluster = SmallCluster::start("abcde", 3, 8, 0).await;
+    let net = TestNet::new();
+    let mut cluster = SmallCluster::start(&net, "abcde", 3, 8, 0).await;
     let operator = cluster.client();
     cluster.create("wide", BucketKind::Siblings, Some(5)).await.put("k", "v").await.unwrap();
     cluster.create("narrow", BucketKind::Register, Some(1)).await.write("k", "v").await.unwrap();

@@ -1,113 +1,28 @@
 //! Tests of nodes whose disks are full, stalled or broken, and of how their peers react.
 
-use std::fmt;
-use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_client::admin::RingChange;
 use chinwag_client::wire::{MemberChangeKind, MemberInfo};
 use chinwag_client::{Consistency, RequestError};
-use chinwag_node::storage::{
-    AdmissionError, CloseError, ColumnFamily, Commit, Engine, EngineHealth, MemoryEngine, ReadError,
-    RecordPage, WriteBatch,
-};
-use chinwag_node::{Node, NodeFailure};
+use chinwag_node::NodeFailure;
+use chinwag_node::storage::MemoryEngine;
 use chinwag_safety::SafetyRule;
+use chinwag_sim::virtual_time_runtime;
 
-use super::support::{client, quiet_config, start, until, until_converged};
-
-type Finish = Box<dyn FnOnce() + Send>;
-
-/// An in-memory engine that simulates disk faults.
-#[derive(Default)]
-struct FaultyEngine {
-    memory: MemoryEngine,
-    state: AtomicU8,
-    /// The callbacks that complete the pending writes.
-    waiting: Mutex<Vec<Finish>>,
-}
-
-const HEALTHY: u8 = 0;
-const FULL: u8 = 1;
-const STALLED: u8 = 2;
-const BROKEN: u8 = 3;
-/// The disk accepts writes but never completes them.
-const SILENT: u8 = 4;
-
-impl FaultyEngine {
-    fn set(&self, state: u8) {
-        self.state.store(state, Ordering::Relaxed);
-        if state != SILENT {
-            self.waiting.lock().unwrap().drain(..).for_each(|finish| finish());
-        }
-    }
-
-    fn has_pending_writes(&self) -> bool {
-        !self.waiting.lock().unwrap().is_empty()
-    }
-}
-
-impl fmt::Debug for FaultyEngine {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("FaultyEngine").field("state", &self.state).finish_non_exhaustive()
-    }
-}
-
-fn full() -> AdmissionError {
-    AdmissionError::NoSpace { directory: std::path::Path::new("/full").into(), free: 0, needed: 1 << 20 }
-}
-
-impl Engine for FaultyEngine {
-    fn get(&self, table: ColumnFamily, key: &[u8]) -> Result<Option<bytes::Bytes>, ReadError> {
-        self.memory.get(table, key)
-    }
-    fn scan(
-        &self,
-        table: ColumnFamily,
-        from: &[u8],
-        to: Option<&[u8]>,
-        limit: usize,
-    ) -> Result<RecordPage, ReadError> {
-        self.memory.scan(table, from, to, limit)
-    }
-    fn admit(&self) -> Result<(), AdmissionError> {
-        if self.has_pending_writes() {
-            return Err(AdmissionError::Stalled { directory: std::path::Path::new("/silent").into() });
-        }
-        if self.state.load(Ordering::Relaxed) == FULL { Err(full()) } else { self.memory.admit() }
-    }
-    fn commit(&self, batch: WriteBatch) -> Commit {
-        let commit = self.memory.commit(batch);
-        if self.state.load(Ordering::Relaxed) != SILENT {
-            return commit;
-        }
-        let (finish, commit) = Commit::pending();
-        self.waiting.lock().unwrap().push(Box::new(finish));
-        commit
-    }
-    fn health(&self) -> EngineHealth {
-        match self.state.load(Ordering::Relaxed) {
-            FULL => EngineHealth::NoSpace { reason: full().to_string() },
-            STALLED => EngineHealth::Stalled { waiting: 3, stalled_for: Duration::from_secs(31) },
-            BROKEN => EngineHealth::Poisoned { reason: "/data: input/output error".to_owned() },
-            _ => EngineHealth::Healthy,
-        }
-    }
-    fn close(&self) -> Result<(), CloseError> {
-        self.memory.close()
-    }
-}
+use crate::support::{DiskState, TestDisk, TestNet, TestNode, client, quiet_config, until, until_converged};
 
 /// Starts four nodes, each with its own disk, so that every key has three primaries and one fallback.
-async fn cluster() -> (Vec<Node>, Vec<Arc<FaultyEngine>>) {
-    let mut nodes: Vec<Node> = Vec::new();
+async fn cluster() -> (Vec<TestNode>, Vec<Arc<TestDisk>>) {
+    let net = TestNet::new();
+    let mut nodes: Vec<TestNode> = Vec::new();
     let mut disks = Vec::new();
     for name in ["a", "b", "c", "d"] {
-        let disk = Arc::new(FaultyEngine::default());
+        let disk = Arc::new(TestDisk::default());
         disks.push(disk.clone());
-        let seeds: Vec<&Node> = nodes.first().into_iter().collect();
-        let node = start(quiet_config(name, 3, &seeds), disk).await;
+        let seeds: Vec<&TestNode> = nodes.first().into_iter().collect();
+        let node = net.start(quiet_config(name, 3, &seeds), disk.engine()).await;
         nodes.push(node);
     }
     until_converged(&nodes.iter().collect::<Vec<_>>()).await;
@@ -118,20 +33,20 @@ fn index(name: &str) -> usize {
     ["a", "b", "c", "d"].iter().position(|it| *it == name).unwrap()
 }
 
-fn write_rejection(nodes: &[Node], observer: usize, about: usize) -> Option<String> {
+fn write_rejection(nodes: &[TestNode], observer: usize, about: usize) -> Option<String> {
     let name = ["a", "b", "c", "d"][about];
     let info: Option<MemberInfo> = nodes[observer].members().into_iter().find(|it| it.name == name);
     info.unwrap().rejects_writes
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn writes_skip_a_full_node_which_catches_up_once_it_has_space() {
     let (nodes, disks) = cluster().await;
     let located = client(&nodes[0]).locate("k").await.unwrap();
     let first = index(&located.owners[0]);
     let second = index(&located.owners[1]);
     client(&nodes[first]).put("k", "before").consistency(Consistency::All).await.unwrap();
-    disks[second].set(FULL);
+    disks[second].set(DiskState::Full);
 
     // The first write detects the full disk. Later writes use a fallback without waiting.
     let result = client(&nodes[first]).put("k", "one").await.unwrap();
@@ -154,22 +69,19 @@ async fn writes_skip_a_full_node_which_catches_up_once_it_has_space() {
     assert_eq!(got.siblings.len(), 1);
     client(&nodes[second]).put("k", "four").await.unwrap();
 
-    disks[second].set(HEALTHY);
+    disks[second].set(DiskState::Healthy);
     until("it is given writes again", || write_rejection(&nodes, first, second).is_none()).await;
-    let mut seen = 0;
-    while seen < 4 {
-        seen = client(&nodes[second]).get("k").local(true).await.unwrap().siblings.len();
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    until("the hints are delivered", || nodes[second].versions("k").unwrap().len() >= 4).await;
+    let seen = client(&nodes[second]).get("k").local(true).await.unwrap().siblings.len();
     assert_eq!(seen, 4, "hints brought it up to date, with what was acknowledged and nothing else");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_do_not_wait_for_a_stalled_disk() {
     let (nodes, disks) = cluster().await;
     let located = client(&nodes[0]).locate("k").await.unwrap();
     let silent = index(&located.owners[0]);
-    disks[silent].set(SILENT);
+    disks[silent].set(DiskState::Silent);
 
     let long_timeout = client(&nodes[silent]).with_timeout(Duration::from_secs(600));
     let failed = long_timeout.put("k", "one").await.unwrap_err();
@@ -178,18 +90,18 @@ async fn requests_do_not_wait_for_a_stalled_disk() {
     let result = long_timeout.put("k", "two").consistency(Consistency::All).await.unwrap();
     assert!(!result.replicas.contains(&located.owners[0]), "{result:?}");
 
-    disks[silent].set(HEALTHY);
+    disks[silent].set(DiskState::Healthy);
     let is_given_writes = || write_rejection(&nodes, (silent + 1) % 4, silent).is_none();
     until("it is given writes again", is_given_writes).await;
     let got = long_timeout.get("k").consistency(Consistency::All).await.unwrap();
     assert_eq!(got.siblings.len(), 2, "what it was asked to store is there once it answers");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn write_is_rejected_without_effect_when_all_primaries_are_full() {
     let (nodes, disks) = cluster().await;
     client(&nodes[0]).put("k", "v").consistency(Consistency::All).await.unwrap();
-    disks.iter().for_each(|disk| disk.set(FULL));
+    disks.iter().for_each(|disk| disk.set(DiskState::Full));
     for node in &nodes {
         let result = client(node).put("k", "w").await;
         let Err(RequestError::Unavailable(message)) = result else { panic!("{result:?}") };
@@ -199,23 +111,24 @@ async fn write_is_rejected_without_effect_when_all_primaries_are_full() {
     assert_eq!(got.siblings.len(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stalled_or_broken_disk_fails_the_node_with_the_reason() {
+    let net = TestNet::new();
     for (state, expected) in [
-        (STALLED, "the disk is stalled: 3 writes are pending, and none has completed for 31 s"),
-        (BROKEN, "input/output error"),
+        (DiskState::Stalled, "the disk is stalled: 3 writes are pending, and none has completed for 31 s"),
+        (DiskState::Broken, "input/output error"),
     ] {
-        let disk = Arc::new(FaultyEngine::default());
-        let node = start(quiet_config("a", 1, &[]), disk.clone()).await;
-        let other = start(quiet_config("b", 1, &[&node]), Arc::new(MemoryEngine::new())).await;
+        let disk = Arc::new(TestDisk::default());
+        let node = net.start(quiet_config("a", 1, &[]), disk.engine()).await;
+        let other = net.start(quiet_config("b", 1, &[&node]), Arc::new(MemoryEngine::new())).await;
         until_converged(&[&node, &other]).await;
-        disk.set(FULL);
+        disk.set(DiskState::Full);
         let healthy = tokio::time::timeout(Duration::from_secs(2), node.failure()).await;
         assert!(healthy.is_err(), "a full disk is no reason to stop: {healthy:?}");
         disk.set(state);
         let NodeFailure::Store(reason) = node.failure().await else { panic!("the store fails") };
         assert!(reason.contains(expected), "{reason}");
-        node.shutdown().await.unwrap();
+        node.shutdown().await;
         until("the other one is told", || other.membership_changes().len() > 1).await;
         let kinds: Vec<_> = other.membership_changes().into_iter().map(|(_, it)| it.kind).collect();
         assert_eq!(
@@ -226,16 +139,17 @@ async fn stalled_or_broken_disk_fails_the_node_with_the_reason() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn node_with_full_disk_can_start_vote_and_be_decommissioned() {
     let (mut nodes, disks) = cluster().await;
     for key in 0..20 {
         client(&nodes[0]).put(format!("key{key}"), "v").consistency(Consistency::All).await.unwrap();
     }
     nodes.remove(1).crash().await;
-    let disk = FaultyEngine { memory: disks[1].memory.reopen(), ..FaultyEngine::default() };
-    disk.set(FULL);
-    nodes.push(start(quiet_config("b", 3, &[&nodes[0]]), Arc::new(disk)).await);
+    let disk = disks[1].reopen();
+    disk.set(DiskState::Full);
+    let net = nodes[0].net.clone();
+    nodes.push(net.start(quiet_config("b", 3, &[&nodes[0]]), disk.engine()).await);
     until_converged(&nodes.iter().collect::<Vec<_>>()).await;
     let full = client(&nodes[3]);
     assert!(
@@ -257,9 +171,9 @@ async fn node_with_full_disk_can_start_vote_and_be_decommissioned() {
 #[test]
 fn node_reports_only_durable_state() {
     let reports = || {
-        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        virtual_time_runtime().block_on(async {
             let (nodes, disks) = cluster().await;
-            disks[3].set(SILENT);
+            disks[3].set(DiskState::Silent);
             client(&nodes[0]).admin().status().await.unwrap().members[3].usage.is_some()
         })
     };

@@ -1,0 +1,204 @@
+//! Test helpers that start nodes and clients on a simulated network. Unlike with a `SimCluster`, a test owns its
+//! nodes, their engines and their clocks, and can run several clusters side by side.
+
+mod disk;
+
+use std::cell::{Cell, RefCell};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::ops::Deref;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use chinwag_client::wire::MemberState;
+use chinwag_client::{Client, ClusterSecret};
+use chinwag_fuzz_net::FaultTable;
+use chinwag_node::membership::{Name, ReplicationFactor, Tokens};
+use chinwag_node::storage::Engine;
+use chinwag_node::{Config, Environment, Node, StartError, WallClock};
+use chinwag_sim::Testbed;
+pub(crate) use disk::{DiskState, TestDisk};
+use rand::SeedableRng as _;
+use rand::rngs::StdRng;
+use tokio::time::{Instant, sleep};
+
+/// The virtual time after which a test stops waiting for a condition.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+/// The name of the clients' host in the fault table.
+pub(crate) const CLIENT_HOST: &str = "client";
+
+/// A simulated network. It needs a runtime whose clock is paused.
+pub(crate) struct TestNet {
+    testbed: RefCell<Testbed>,
+    rng: RefCell<StdRng>,
+    /// The number of node starts so far. Each start gets a new address.
+    starts: Cell<u16>,
+}
+
+impl TestNet {
+    pub(crate) fn new() -> Rc<Self> {
+        let testbed = Testbed::simulated(FaultTable::new(1));
+        Rc::new(Self { testbed: testbed.into(), rng: StdRng::seed_from_u64(1).into(), starts: 0.into() })
+    }
+
+    pub(crate) async fn start(self: &Rc<Self>, config: Config, engine: Arc<dyn Engine>) -> TestNode {
+        self.start_with_clock(config, engine, ManualClock::off_by(0)).await
+    }
+
+    /// Starts a node with its own wall clock.
+    pub(crate) async fn start_with_clock(
+        self: &Rc<Self>,
+        config: Config,
+        engine: Arc<dyn Engine>,
+        clock: Arc<ManualClock>,
+    ) -> TestNode {
+        self.try_start(config, engine, clock).await.unwrap()
+    }
+
+    /// Returns the error of a start that must fail.
+    pub(crate) async fn start_error(self: &Rc<Self>, config: Config, engine: Arc<dyn Engine>) -> StartError {
+        self.try_start(config, engine, ManualClock::off_by(0)).await.map(drop).unwrap_err()
+    }
+
+    async fn try_start(
+        self: &Rc<Self>,
+        mut config: Config,
+        engine: Arc<dyn Engine>,
+        manual: Arc<ManualClock>,
+    ) -> Result<TestNode, StartError> {
+        config.listen = self.testbed.borrow().listen_address(self.starts.replace(self.starts.get() + 1));
+        let base =
+            self.testbed.borrow_mut().environment(config.name.as_str(), &mut self.rng.borrow_mut()).unwrap();
+        let clock = Arc::new(NodeClock { true_time: base.clock, manual });
+        let node = Box::pin(Node::start(config, &secret(), Environment { clock, engine, ..base })).await?;
+        Ok(TestNode { node, net: self.clone() })
+    }
+
+    fn client_host(&self) -> (quinn::Endpoint, quinn::ClientConfig) {
+        self.testbed.borrow().client_host(CLIENT_HOST, &secret(), &mut self.rng.borrow_mut()).unwrap()
+    }
+}
+
+/// A running node, and the network that it is on.
+pub(crate) struct TestNode {
+    node: Node,
+    pub(crate) net: Rc<TestNet>,
+}
+
+impl TestNode {
+    pub(crate) async fn crash(self) {
+        self.node.crash().await;
+    }
+
+    /// Stops the node gracefully, and asserts that it stopped without an error.
+    pub(crate) async fn shutdown(self) {
+        self.node.shutdown().await.unwrap();
+    }
+}
+
+impl Deref for TestNode {
+    type Target = Node;
+
+    fn deref(&self) -> &Node {
+        &self.node
+    }
+}
+
+/// The setting of a wall clock that has an offset from the true time, and that the test can advance.
+#[derive(Debug)]
+pub(crate) struct ManualClock {
+    offset_ms: i64,
+    advanced_ms: AtomicU64,
+}
+
+impl ManualClock {
+    /// Creates a clock that is `millis` ahead of the true time, or behind it if `millis` is negative.
+    pub(crate) fn off_by(millis: i64) -> Arc<Self> {
+        Arc::new(Self { offset_ms: millis, advanced_ms: 0.into() })
+    }
+
+    /// Lets time pass as if the machine had been suspended, so that cluster time advances too.
+    pub(crate) fn advance(&self, by: Duration) {
+        self.advanced_ms.fetch_add(by.as_millis().try_into().unwrap(), Ordering::Relaxed);
+    }
+}
+
+#[derive(Debug)]
+struct NodeClock {
+    true_time: Arc<dyn WallClock>,
+    manual: Arc<ManualClock>,
+}
+
+impl WallClock for NodeClock {
+    fn now(&self) -> Duration {
+        let time = self.true_time.now() + self.time_suspended();
+        let offset = Duration::from_millis(self.manual.offset_ms.unsigned_abs());
+        if self.manual.offset_ms < 0 { time - offset } else { time + offset }
+    }
+
+    fn time_suspended(&self) -> Duration {
+        Duration::from_millis(self.manual.advanced_ms.load(Ordering::Relaxed))
+    }
+}
+
+fn secret() -> ClusterSecret {
+    ClusterSecret::from_bytes([5; 32])
+}
+
+/// Returns node settings with background anti-entropy disabled. The listen address is assigned at the start.
+pub(crate) fn quiet_config(name: &str, n: u8, seeds: &[&TestNode]) -> Config {
+    let mut config = Config::new(Name::new(name).unwrap(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
+    config.parameters.n = ReplicationFactor::new(n).unwrap();
+    config.seeds = seeds.iter().map(|it| it.address()).collect();
+    config.repair.anti_entropy = None;
+    config
+}
+
+/// Like `quiet_config`, but with `a` and `b` as static initial members. Neither streams data at startup, so
+/// their stores stay as different as the test made them.
+pub(crate) fn two_node_config(name: &str, n: u8, seeds: &[&TestNode]) -> Config {
+    Config {
+        initial_members: ["a", "b"].map(|member| (Name::new(member).unwrap(), Tokens::default())).into(),
+        ..quiet_config(name, n, seeds)
+    }
+}
+
+/// Returns a client that sends requests only to `node`.
+pub(crate) fn client(node: &TestNode) -> Client {
+    let (endpoint, config) = node.net.client_host();
+    Client::with_quic(endpoint, config, &[node.address()]).unwrap()
+}
+
+/// Returns a client that discovers the whole cluster through `node`, as an application's client does.
+pub(crate) fn cluster_client(node: &TestNode) -> Client {
+    let (endpoint, config) = node.net.client_host();
+    Client::with_quic_and_routing(endpoint, config, &[node.address()]).unwrap()
+}
+
+/// Waits until all `nodes` consider each other alive and the ring is stable.
+pub(crate) async fn until_converged(nodes: &[&TestNode]) {
+    let alive = |node: &TestNode| {
+        let members = node.members();
+        members.iter().filter(|it| it.state == MemberState::Alive).count() == nodes.len()
+    };
+    until("the members know each other", || nodes.iter().all(|node| alive(node))).await;
+    let is_stable = |node: &&TestNode| {
+        let configuration = node.configuration();
+        // A minority of the static initial members cannot decide a configuration.
+        let can_decide = 2 * nodes.len() > configuration.voters().count();
+        let is_decided = configuration.id().epoch() > 0 && node.is_stable();
+        configuration == nodes[0].configuration()
+            && configuration.active_members().count() >= nodes.len()
+            && (is_decided || !can_decide)
+    };
+    until("the ring is settled", || nodes.iter().all(is_stable)).await;
+}
+
+pub(crate) async fn until(what: &str, condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
+    while !condition() {
+        assert!(Instant::now() < deadline, "waited in vain until {what}");
+        sleep(Duration::from_millis(5)).await;
+    }
+}
