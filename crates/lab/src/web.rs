@@ -9,8 +9,6 @@ mod guide;
 mod page;
 mod recording;
 mod server;
-#[cfg(test)]
-mod tests;
 
 pub use guide::LabGuide;
 pub use recording::{LabRecording, RecordingError};

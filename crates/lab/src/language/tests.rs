@@ -2,7 +2,6 @@
 
 use super::help::{FIRST_SCRIPT, help, topics};
 use super::{Parser, table};
-use crate::Lab;
 
 fn parser() -> Parser {
     let mut parser = Parser::default();
@@ -10,18 +9,6 @@ fn parser() -> Parser {
         parser.parse(line).unwrap();
     }
     parser
-}
-
-#[test]
-fn every_example_runs_without_an_error() {
-    for command in table::commands().filter(|it| !["lesson", "save", "quit"].contains(&it.name)) {
-        let mut lab = Lab::new();
-        for line in FIRST_SCRIPT.lines().chain(command.example.lines()) {
-            let output = lab.execute(line).unwrap();
-            assert!(!output.text.contains("error ("), "{line}: {}", output.text);
-            assert_eq!(output.unmet_expectation, None, "{line}");
-        }
-    }
 }
 
 #[test]

@@ -10,7 +10,7 @@ use crate::session::{CommandOutput, Lab};
 use crate::simulation::LabSnapshot;
 
 /// The number of messages of each topic that a frame keeps. A `settle` can send thousands.
-pub(super) const MESSAGES_PER_TOPIC_MAX: usize = 40;
+const MESSAGES_PER_TOPIC_MAX: usize = 40;
 /// The size of the frames as JSON at which a recording accepts no more commands.
 const RECORDING_MIB_MAX: usize = 128;
 /// The commands with which the page starts if the user has chosen no lesson or script.

@@ -2,6 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "test helpers fail by panicking")]
 
+mod web;
+
 use std::path::Path;
 use std::time::Duration;
 
@@ -44,6 +46,26 @@ fn lessons_ask_for_predictions_and_pass() {
 }
 
 #[test]
+fn every_example_runs_without_an_error() {
+    fn code_block(section: &str) -> &str {
+        section.split("```").nth(1).unwrap().trim_start_matches("text\n")
+    }
+    let page = reference_page();
+    let (introduction, commands) = page.split_once("\n### ").unwrap();
+    for section in commands.split("\n### ") {
+        if ["lesson", "save", "quit"].contains(&section.lines().next().unwrap()) {
+            continue;
+        }
+        let mut lab = Lab::new();
+        for line in code_block(introduction).lines().chain(code_block(section).lines()) {
+            let output = lab.execute(line).unwrap();
+            assert!(!output.text.contains("error ("), "{line}: {}", output.text);
+            assert_eq!(output.unmet_expectation, None, "{line}");
+        }
+    }
+}
+
+#[test]
 fn generated_pages_are_current() {
     let docs = Path::new(CRATE).join("../../docs");
     let summary = std::fs::read_to_string(docs.join("SUMMARY.md")).unwrap();
@@ -64,7 +86,7 @@ fn generated_pages_are_current() {
 fn long_script_is_deterministic_and_unaffected_by_snapshots() {
     let mut plain = Lab::new();
     let mut watched = Lab::new();
-    for line in include_str!("churn.lab").lines() {
+    for line in include_str!("../churn.lab").lines() {
         let output = plain.execute(line).unwrap();
         assert_eq!(output.unmet_expectation, None, "{line}");
         assert_eq!(watched.execute(line).unwrap(), output, "{line}");
