@@ -3,6 +3,7 @@
 // This makes the lints treat the helper functions as test code.
 #![cfg(test)]
 
+mod failover;
 mod replication;
 mod rules;
 mod support;

@@ -8,7 +8,6 @@ mod deletes;
 mod disks;
 mod outages;
 mod routing;
-mod small_cluster;
 mod zones;
 
 use std::collections::BTreeMap;

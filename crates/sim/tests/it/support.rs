@@ -2,6 +2,7 @@
 //! nodes, their engines and their clocks, and can run several clusters side by side.
 
 mod disk;
+mod small_cluster;
 
 use std::cell::{Cell, RefCell};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -21,6 +22,7 @@ use chinwag_sim::Testbed;
 pub(crate) use disk::{DiskState, TestDisk};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
+pub(crate) use small_cluster::{SmallCluster, delete, values};
 use tokio::time::{Instant, sleep};
 
 /// The virtual time after which a test stops waiting for a condition.
@@ -73,6 +75,17 @@ impl TestNet {
         let clock = Arc::new(NodeClock { true_time: base.clock, manual });
         let node = Box::pin(Node::start(config, &secret(), Environment { clock, engine, ..base })).await?;
         Ok(TestNode { node, net: self.clone() })
+    }
+
+    /// Returns the table through which links are blocked. Hosts have the names of their nodes.
+    pub(crate) fn faults(&self) -> FaultTable {
+        self.testbed.borrow().table().clone()
+    }
+
+    /// Returns a client that routes by key, and whose possible contact nodes are at `addresses`.
+    pub(crate) fn routing_client(&self, addresses: &[SocketAddr]) -> Client {
+        let (endpoint, config) = self.client_host();
+        Client::with_quic_and_routing(endpoint, config, addresses).unwrap()
     }
 
     fn client_host(&self) -> (quinn::Endpoint, quinn::ClientConfig) {
@@ -172,8 +185,7 @@ pub(crate) fn client(node: &TestNode) -> Client {
 
 /// Returns a client that discovers the whole cluster through `node`, as an application's client does.
 pub(crate) fn cluster_client(node: &TestNode) -> Client {
-    let (endpoint, config) = node.net.client_host();
-    Client::with_quic_and_routing(endpoint, config, &[node.address()]).unwrap()
+    node.net.routing_client(&[node.address()])
 }
 
 /// Waits until all `nodes` consider each other alive and the ring is stable.

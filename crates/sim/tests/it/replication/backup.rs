@@ -9,8 +9,7 @@ use chinwag_client::{Client, Consistency};
 use chinwag_node::storage::{Content, DotSet};
 
 use super::engine_with;
-use super::small_cluster::{SmallCluster, delete, values};
-use crate::support::{TestNet, client, two_node_config, until_converged};
+use crate::support::{SmallCluster, TestNet, client, delete, two_node_config, until_converged, values};
 
 /// More keys than two pages hold.
 const KEYS: usize = 600;

@@ -4,8 +4,7 @@ use chinwag_client::admin::{BucketKind, RingChange};
 use chinwag_client::{Consistency, RequestError};
 use chinwag_node::storage::{ColumnFamily, Engine as _};
 
-use super::small_cluster::{SmallCluster, values};
-use crate::support::{TestNet, client, until};
+use crate::support::{SmallCluster, TestNet, client, until, values};
 
 fn records(cluster: &SmallCluster, node: char, family: ColumnFamily) -> usize {
     cluster.engines[&node].scan(family, b"", None, usize::MAX).unwrap().len()

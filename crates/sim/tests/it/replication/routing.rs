@@ -8,7 +8,9 @@ use chinwag_node::storage::MemoryEngine;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use crate::support::{TIMEOUT, TestNet, TestNode, cluster_client, quiet_config, until, until_converged};
+use crate::support::{
+    TIMEOUT, TestNet, TestNode, client, cluster_client, quiet_config, until, until_converged,
+};
 
 const KEYS: usize = 100;
 

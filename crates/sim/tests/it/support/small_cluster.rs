@@ -10,13 +10,13 @@ use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_node::membership::Partitions;
 use chinwag_node::storage::MemoryEngine;
 
-use crate::support::{ManualClock, TestNet, TestNode, client, quiet_config, until_converged};
+use super::{ManualClock, TestNet, TestNode, client, quiet_config, until_converged};
 
 pub(crate) struct SmallCluster {
     pub(crate) nodes: BTreeMap<char, TestNode>,
     pub(crate) engines: BTreeMap<char, Arc<MemoryEngine>>,
     pub(crate) clock: Arc<ManualClock>,
-    net: Rc<TestNet>,
+    pub(crate) net: Rc<TestNet>,
     partitions: u32,
     n: u8,
 }
