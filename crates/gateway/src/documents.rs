@@ -1,5 +1,5 @@
-//! The JSON documents that both the HTTP API and the command line's `--json` produce. A response that needs no
-//! conversion, such as [`ClusterStatus`](chinwag_client::admin::ClusterStatus), is its own document.
+//! The JSON documents that both the HTTP API and the command line's `--json` produce. A response that needs
+//! no conversion, such as [`ClusterStatus`](chinwag_client::admin::ClusterStatus), is its own document.
 //!
 //! ```no_run
 //! use chinwag_gateway::documents::KeyDocument;

@@ -1,9 +1,9 @@
 //! The HTTP front end.
 //!
-//! Start reading at `routes`, the table of endpoints, from which `openapi` generates the API document. `route`
-//! defines the table's entries. `connection` serves one connection, and `call` validates each request. The
-//! handlers are in `keys`, `typed`, `multi_key`, `cluster`, `inspect`, `admin` and `credentials`, and `problem`
-//! defines their errors.
+//! Start reading at `routes`, the table of endpoints, from which `openapi` generates the API document.
+//! `route` defines the table's entries. `connection` serves one connection, and `call` validates each
+//! request. The handlers are in `keys`, `typed`, `multi_key`, `cluster`, `inspect`, `admin` and
+//! `credentials`, and `problem` defines their errors.
 
 mod admin;
 mod call;

@@ -2,8 +2,8 @@
 //! either of the node in whose process it runs or of a remote cluster. It stores no data of its own.
 //!
 //! `server` accepts connections. `http` serves the HTTP API and the dashboard, and `resp` serves the Redis
-//! protocol. The two do not use each other. `shared` has their certificate, authentication, limits and metrics.
-//! [`documents`] defines the JSON that the HTTP API shares with the command line.
+//! protocol. The two do not use each other. `shared` has their certificate, authentication, limits and
+//! metrics. [`documents`] defines the JSON that the HTTP API shares with the command line.
 
 pub mod documents;
 mod http;

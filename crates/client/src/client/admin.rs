@@ -29,7 +29,8 @@ impl Client {
     /// # use chinwag_client::admin::{BucketKind, BucketSettings};
     /// # async fn example(client: chinwag_client::Client) -> Result<(), chinwag_client::RequestError> {
     /// let kind = Some(BucketKind::Typed);
-    /// client.admin().create_bucket(BucketSettings { name: "carts".into(), kind, ..Default::default() }).await?;
+    /// let carts = BucketSettings { name: "carts".into(), kind, ..Default::default() };
+    /// client.admin().create_bucket(carts).await?;
     /// # Ok(())
     /// # }
     /// ```
