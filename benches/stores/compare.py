@@ -49,7 +49,7 @@ class Case(NamedTuple):
 
 def was_overloaded(run: Run) -> bool:
     load = run.summary["load"]
-    return bool(load["behind"] > MAX_LATE_SHARE * load["free"])
+    return bool(load["behind"] > MAX_LATE_SHARE * load["idle"])
 
 
 def measure(chinwag: Chinwag, flags: str, resume: bool, case: Case) -> Run:
@@ -73,7 +73,7 @@ def row(*cells: str) -> str:
 
 def result_row(case: Case, run: Run) -> str:
     summary = run.summary
-    succeeded = summary["operations"] - summary["errors"] - summary["unknown"]
+    succeeded = summary["operations"] - summary["rejected"] - summary["unknown"]
     low, high = run.stale_interval()
     medians = [summary["service_time"][kind]["p50_ms"] for kind in ("reads", "writes")]
     return row(

@@ -135,7 +135,7 @@ pub(crate) fn exit_for_summaries(summaries: &[RunSummary]) -> Exit {
 /// or the linearizability check was undecided.
 fn exit_for_summary(summary: &RunSummary) -> Exit {
     let invariants_held = summary.violations.is_empty() && summary.converged_after_ms.is_some();
-    let answered = summary.operations.saturating_sub(summary.unknown + summary.errors);
+    let answered = summary.operations.saturating_sub(summary.unknown + summary.rejected);
     match (invariants_held, answered) {
         (false, _) => Exit::Violation,
         (true, 0) => {
@@ -170,18 +170,18 @@ pub(crate) fn describe_details(results: &ExperimentResults, summary: &RunSummary
 
 /// Formats the number of repairs by each mechanism, without a trailing newline.
 pub(crate) fn describe_repairs(repairs: RepairTotals) -> String {
-    let RepairTotals { by_reads, hints_delivered, keys_by_anti_entropy, rounds } = repairs;
+    let RepairTotals { read_repairs, hints_delivered, keys_by_anti_entropy, rounds } = repairs;
     format!(
-        "Repairs: {by_reads} read repairs, {hints_delivered} hints delivered, {keys_by_anti_entropy} keys \
+        "Repairs: {read_repairs} read repairs, {hints_delivered} hints delivered, {keys_by_anti_entropy} keys \
          by anti-entropy in {rounds} rounds"
     )
 }
 
 /// Formats the failure detector's statistics as one line.
 pub(crate) fn describe_failure_detection(stats: &FailureDetectorStats) -> String {
-    let false_positives = stats.wrongly_down.len();
+    let false_positives = stats.false_positives.len();
     let mut text = format!("Failure detector: {false_positives} false positives");
-    if let Some(after) = stats.one_view_after_ms {
+    if let Some(after) = stats.converged_after_ms {
         text.push_str(&format!("; membership converged {after:.0} ms after the last heal"));
     }
     if let Some(after) = stats.restart_known_after_ms {

@@ -49,12 +49,12 @@ async fn only_delayed_replicas_are_stale_in_both_data_models() {
         let summary: Value = serde_json::from_str(output.text()).unwrap();
         assert_eq!(summary["model"], model);
         assert_eq!(summary["configuration"]["store_version"], "1.2");
-        assert_eq!(summary["configuration"]["write_level"], "async");
+        assert_eq!(summary["configuration"]["write_consistency"], "async");
         let [replica, primary] = [0, 1].map(|index| &summary["treatments"][index]);
         assert_eq!((&primary["treatment"], &primary["stale"]["rate"]), (&json!("primary"), &json!(0.0)));
         // The primary reaches node1 through `peers`, and node2 through `advertised_port`.
-        let is_stale = |node: usize| replica["members"][node]["stale"]["rate"].as_f64().unwrap() > 0.2;
-        assert_eq!([0, 1, 2].map(is_stale), [false, true, true], "{}", replica["members"]);
+        let is_stale = |node: usize| replica["nodes"][node]["stale"]["rate"].as_f64().unwrap() > 0.2;
+        assert_eq!([0, 1, 2].map(is_stale), [false, true, true], "{}", replica["nodes"]);
     };
     join_all(["register", "siblings"].map(check)).await;
 }

@@ -173,7 +173,7 @@ async fn explain_describes_stale_reads_and_rejects_other_operations() {
     );
     let output = explain(&["--read", "2", "--json"]).await;
     let document: Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!((&document["write"]["id"], &document["cause"]["why"]), (&1.into(), &"not_followed".into()));
+    assert_eq!((&document["write"]["id"], &document["cause"]["kind"]), (&1.into(), &"not_traced".into()));
     let fresh = explain(&["--read", "3"]).await;
     assert_eq!(fresh.code, Some(1));
     assert!(stdout_text(&fresh).contains("was not stale"), "{}", stdout_text(&fresh));
@@ -206,7 +206,7 @@ async fn predict_is_deterministic_and_accepts_flags_or_a_history() {
     let second = predict().await;
     assert_eq!((first.code, &first.stdout), (Some(0), &second.stdout));
     let document: Value = serde_json::from_slice(&first.stdout).unwrap();
-    let fresh = document[0]["predictions"][0]["fresh_at_once"].as_f64().unwrap();
+    let fresh = document[0]["predictions"][0]["fresh_immediately"].as_f64().unwrap();
     assert!((fresh - 0.974).abs() < 0.01, "{fresh}");
 
     let output = CommandOutput::run(

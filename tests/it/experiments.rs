@@ -60,7 +60,7 @@ async fn demo_shows_the_trade_off_on_one_screen() {
     let summary = run(&directory, "experiment report --format json").await.json();
     let [one, sloppy, strict] = [0, 1, 2].map(|index| &summary["treatments"][index]);
     let count = |value: &Value| value.as_u64().unwrap();
-    let failed = |run: &Value| count(&run["errors"]) + count(&run["unknown"]);
+    let failed = |run: &Value| count(&run["rejected"]) + count(&run["unknown"]);
     assert!(count(&one["stale"]["count"]) > 0 && count(&sloppy["stale"]["count"]) > 0, "{text}");
     assert_eq!(count(&strict["stale"]["count"]), 0);
     assert!(failed(one) * 100 < count(&one["operations"]), "clients fail over: {text}");
@@ -108,7 +108,7 @@ async fn closed_loop_ends_although_its_requests_fail_instantly() {
     let line =
         "experiment run down.toml --consistency one --closed --think 0s --clients 1 --routing pinned --json";
     let summary = run(&directory, line).await.json();
-    assert!(summary["errors"].as_u64().unwrap() > 100, "{}", summary["errors"]);
+    assert!(summary["rejected"].as_u64().unwrap() > 100, "{}", summary["rejected"]);
 }
 
 #[tokio::test]

@@ -5,22 +5,23 @@
 use std::path::Path;
 use std::time::Duration;
 
-use chinwag_fuzz_net::Scenario;
 use chinwag_history::history::{ConsistencyLevel, Operation, OperationKind, OperationOutcome};
 use chinwag_observer::experiment::{ClusterPlan, ClusterShape, Experiment, ExperimentResults};
+use chinwag_observer::spec::ExperimentFile;
 use chinwag_observer::workload::{Workload, WorkloadKeys};
 
 /// Runs a bundled scenario on twenty nodes under a light load.
 fn run_scenario(scenario: &str, seed: u64) -> ExperimentResults {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios").join(scenario);
+    let file = ExperimentFile::parse(scenario, std::fs::read_to_string(path).unwrap()).unwrap();
     let keys: Vec<String> = (0..64).map(|key| format!("key{key}")).collect();
     let workload = Workload {
-        sessions: 20,
+        clients: 20,
         rate: 20.0,
-        read_share: 0.5,
-        delete_share: 0.0,
+        reads: 0.5,
+        deletes: 0.0,
         context_share: 0.5,
-        levels: vec![(ConsistencyLevel::One, 1.0)],
+        consistency: vec![(ConsistencyLevel::One, 1.0)],
         ..Workload::new(WorkloadKeys::uniform(keys.clone()).unwrap(), 1)
     };
     let experiment = Experiment {
@@ -28,7 +29,7 @@ fn run_scenario(scenario: &str, seed: u64) -> ExperimentResults {
             anti_entropy: Some(Duration::from_secs(2)),
             ..ClusterPlan::new(ClusterShape::Nodes(20))
         },
-        scenario: Scenario::parse(&std::fs::read_to_string(path).unwrap()).unwrap(),
+        scenario: file.resolve(&[]).unwrap().scenario,
         workload,
         keys,
         seed,
@@ -41,8 +42,8 @@ fn run_scenario(scenario: &str, seed: u64) -> ExperimentResults {
 /// it, and that all nodes agreed on the membership within 5 s after the last fault was healed.
 fn assert_membership_converges(results: &ExperimentResults) {
     assert_eq!(results.violations, []);
-    assert_eq!(results.failure_detector.wrongly_down, []);
-    let one_view = results.failure_detector.one_view_after_ms.expect("all agree again");
+    assert_eq!(results.failure_detector.false_positives, []);
+    let one_view = results.failure_detector.converged_after_ms.expect("all agree again");
     println!("one view {one_view} ms after the last heal");
     assert!(one_view <= 5000.0, "{one_view} ms");
 }

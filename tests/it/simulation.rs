@@ -89,7 +89,7 @@ fn two_calm_minutes_leave_anti_entropy_nothing_to_repair() {
     let report: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one JSON document");
     assert_eq!(report["failures"], serde_json::json!([]), "{report}");
     let repairs = &report["repairs"];
-    for mechanism in ["by_reads", "hints_delivered", "keys_by_anti_entropy"] {
+    for mechanism in ["read_repairs", "hints_delivered", "keys_by_anti_entropy"] {
         assert_eq!(repairs[mechanism], 0, "{mechanism}: {repairs}");
     }
     // Four nodes each run one round per second.

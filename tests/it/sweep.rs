@@ -13,7 +13,7 @@ const SMALL: &str = "duration = '300ms'
 topology.nodes = 2
 links.latency = '20ms'
 replication.r = 1
-workload = { mix = 'a', rate = 100, clients = 4, records = 1, routing = 'random' }
+workload = { workload = 'a', rate = 100, clients = 4, records = 1, routing = 'random' }
 sweep = { seeds = 2, n = [1, 2] }";
 
 /// A working directory with the experiment file `x.toml`.

@@ -6,7 +6,14 @@ mod regions;
 mod shrink;
 mod wire;
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
 pub use error::{ScenarioError, ScenarioProblem};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use toml::de::DeTable;
 
 use crate::clock::ClockOffset;
 use crate::disk::{DiskFault, DiskSettings};
@@ -14,19 +21,12 @@ use crate::faults::LinkFaults;
 use crate::nemesis::{DrawContext, Nemesis};
 use crate::plan::FaultPlan;
 use crate::selector::NodeSelector;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
-use std::time::Duration;
-use toml::de::DeTable;
 
 /// A schedule of faults, read from TOML.
 ///
 /// ```toml
 /// name = "one crash"
 /// seed = 7              # seeds the packet verdicts; default 0
-/// members = 3           # the number of nodes required; any number if omitted
 /// duration = "10s"
 /// phase = "healthy"     # the progress bar's label until the first step; default "start"
 ///
@@ -56,8 +56,6 @@ pub struct Scenario {
     /// are signed, so seeds of 2^63 and above are written as negative numbers.
     #[serde(serialize_with = "wire::signed")]
     pub seed: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    members: Option<u16>,
     #[serde(with = "crate::duration")]
     duration: Duration,
     phase: String,
@@ -277,12 +275,6 @@ impl Scenario {
         let has_faults = self.nemesis.as_ref().is_some_and(Nemesis::has_disk_faults)
             || self.steps.iter().any(|step| matches!(step.action, ScenarioAction::Disk { .. }));
         self.disk.or_else(|| has_faults.then(DiskSettings::default))
-    }
-
-    /// Returns the number of nodes that the scenario requires, or `None` if any number will do.
-    #[must_use]
-    pub fn members(&self) -> Option<u16> {
-        self.members
     }
 
     /// Returns the duration of the experiment.

@@ -9,11 +9,12 @@
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
+
 use crate::compact::CompactHistory;
 use crate::history::{ConsistencyLevel, DataModel};
 use crate::import::FileInterpretation;
 use crate::metrics::millis;
-use serde::{Deserialize, Serialize};
 
 mod anomaly;
 mod collection;
@@ -77,7 +78,7 @@ pub struct MissingInformation {
     /// The values that reads returned cannot be attributed to individual writes. This happens if the history
     /// has operations that append to a string, so that one value combines several writes. Only the
     /// linearizability search can check such reads.
-    pub answers: bool,
+    pub read_values: bool,
     /// A clock skew bound was given, but cannot be applied because events have no timestamps.
     pub clocks: bool,
     /// The consistency levels of operations are not recorded.
@@ -133,7 +134,7 @@ impl CheckSettings {
         model_supports
             && !(self.missing.times && metric.needs_times())
             && !(self.missing.writers && metric.needs_writers())
-            && !(self.missing.answers && metric != CheckMetric::Linearizability)
+            && !(self.missing.read_values && metric != CheckMetric::Linearizability)
     }
 }
 
@@ -149,12 +150,11 @@ pub struct CheckReport {
     /// The number of writes that were not rejected.
     pub writes: u64,
     /// The acknowledged writes to counters and sets that no final read followed. Their loss cannot be detected.
-    #[serde(default)]
     pub unread_writes: u64,
     /// The number of operations with an unknown outcome. Such reads are not part of any metric.
     pub unknown: u64,
     /// The number of rejected operations.
-    pub refused: u64,
+    pub rejected: u64,
     /// The number of distinct keys.
     pub keys: u64,
     /// The number of distinct sessions.
@@ -162,7 +162,7 @@ pub struct CheckReport {
     /// The time from the start of the run to the last timestamp in the history, in milliseconds.
     pub duration_ms: f64,
     /// The information that the history lacks.
-    pub untold: MissingInformation,
+    pub missing_information: MissingInformation,
     /// How the file was interpreted, if another tool wrote it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interpretation: Option<FileInterpretation>,
@@ -200,11 +200,11 @@ impl CheckReport {
             unread_writes: 0,
             writes: count(|entry| entry.is_write() && !entry.is_rejected()),
             unknown: count(|entry| entry.is_unknown()),
-            refused: count(|entry| entry.is_rejected()),
+            rejected: count(|entry| entry.is_rejected()),
             keys: history.key_count() as u64,
             sessions: sessions.len() as u64,
             duration_ms: millis(history.end_ns()),
-            untold: settings.missing,
+            missing_information: settings.missing,
             interpretation: None,
             levels: Vec::new(),
             windows: None,

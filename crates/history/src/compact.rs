@@ -2,12 +2,13 @@
 //! million operations fit in 1 GiB. It keeps only the fields that metrics and checks need: the names of
 //! responding replicas, spans and error messages are dropped.
 
+use std::collections::BTreeMap;
+use std::io::BufRead;
+
 use crate::history::{
     ConsistencyLevel, DataModel, History, HistoryHeader, HistoryReadError, HistoryReader, HistoryRecord,
     Operation, OperationOutcome, RecordedDot, RecordedVersion, Region,
 };
-use std::collections::BTreeMap;
-use std::io::BufRead;
 
 mod entry;
 mod intern;
@@ -219,7 +220,7 @@ impl CompactHistory {
             outcome: match entry.kind_and_outcome.outcome() {
                 OutcomeCode::Ok => OperationOutcome::Ok,
                 OutcomeCode::NotFound => OperationOutcome::NotFound,
-                OutcomeCode::Rejected => OperationOutcome::Refused { reason: String::new() },
+                OutcomeCode::Rejected => OperationOutcome::Rejected { reason: String::new() },
                 OutcomeCode::Unknown => OperationOutcome::Unknown { reason: String::new() },
             },
             replicas: vec![String::new(); usize::from(entry.replicas)],
@@ -297,7 +298,7 @@ impl CompactHistory {
         let outcome = match operation.outcome {
             OperationOutcome::Ok => OutcomeCode::Ok,
             OperationOutcome::NotFound => OutcomeCode::NotFound,
-            OperationOutcome::Refused { .. } => OutcomeCode::Rejected,
+            OperationOutcome::Rejected { .. } => OutcomeCode::Rejected,
             OperationOutcome::Unknown { .. } => OutcomeCode::Unknown,
         };
         let entry = CompactOperation {

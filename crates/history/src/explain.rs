@@ -2,11 +2,13 @@
 //! responding replicas did not, and what would have made the read fresh. The analysis uses only the history,
 //! and reports when the history lacks the traces that it needs.
 
-use crate::history::{ConsistencyLevel, DataModel, History, Operation, OperationKind, ReplicaSpan};
-use crate::metrics::{StalenessChecker, VisibilityEvidence, WriteIndex, WriteOrder, for_each_missed_set};
-use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::history::{ConsistencyLevel, DataModel, History, Operation, OperationKind, ReplicaSpan};
+use crate::metrics::{StalenessChecker, VisibilityEvidence, WriteIndex, WriteOrder, for_each_missed_set};
 
 mod cause;
 mod counterfactual;
@@ -75,9 +77,9 @@ pub struct ReplicaTimeline {
     /// The span between the read's coordinator and this replica.
     pub read: Option<ReplicaSpan>,
     /// When and how the replica received the write; `None` if the history does not show that it did.
-    pub had: Option<WriteDelivery>,
+    pub received: Option<WriteDelivery>,
     /// When the replica had received all writes that the read missed.
-    pub had_all: Option<u64>,
+    pub received_all: Option<u64>,
     /// Why the replica lacked the write. Set only if its response counted towards the read's result.
     pub cause: Option<StalenessCause>,
 }
@@ -154,7 +156,7 @@ pub fn worst_stale_reads(history: &History, count: usize) -> Vec<StaleReadExplan
 pub fn worst_by_cause(history: &History) -> Vec<StaleReadExplanation> {
     let mut seen = BTreeSet::new();
     let mut reads = worst_stale_reads(history, CANDIDATES);
-    reads.retain(|read| seen.insert(read.cause.why));
+    reads.retain(|read| seen.insert(read.cause.kind));
     reads
 }
 
@@ -224,10 +226,10 @@ impl StaleReadExplanation {
             .collect();
 
         let mut replicas: BTreeMap<&str, ReplicaTimeline> = BTreeMap::new();
-        for span in &write.legs {
+        for span in &write.spans {
             replicas.entry(&span.replica).or_default().write = Some(span.clone());
         }
-        for span in &read.legs {
+        for span in &read.spans {
             replicas.entry(&span.replica).or_default().read = Some(span.clone());
         }
         for name in &read.replicas {
@@ -235,9 +237,9 @@ impl StaleReadExplanation {
         }
         for (name, replica) in replicas.iter_mut() {
             (*name).clone_into(&mut replica.name);
-            replica.had = deliveries.get(name).copied();
+            replica.received = deliveries.get(name).copied();
             let all = newest.iter().map(|had| Some(had.get(name)?.at)).collect::<Option<Vec<u64>>>();
-            replica.had_all = all.and_then(|all| all.into_iter().max());
+            replica.received_all = all.and_then(|all| all.into_iter().max());
             if read.replicas.iter().any(|responder| responder == name) {
                 replica.cause = Some(StalenessCause::diagnose(history, write, read, replica));
             }
@@ -255,7 +257,7 @@ impl StaleReadExplanation {
                 .map(|&write_index| order.write(write_index).id)
                 .collect(),
             cause: causes
-                .min_by_key(|it| it.why)
+                .min_by_key(|it| it.kind)
                 .cloned()
                 .unwrap_or_else(|| StalenessCause::not_traced(write)),
             fresh_if: counterfactual::fresh_if(history, write, read, &replicas, &newest),

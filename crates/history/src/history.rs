@@ -2,10 +2,11 @@
 //! module only records; other modules analyze. The file format is implemented in [`file`] and described in
 //! `docs/reference/history.md`.
 
-use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::num::NonZeroU8;
 use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
 
 mod context;
 mod file;
@@ -145,7 +146,7 @@ pub struct Operation {
     /// One span per replica, if the operation was traced. Spans whose response reached the coordinator come
     /// first, in order of arrival.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub legs: Vec<ReplicaSpan>,
+    pub spans: Vec<ReplicaSpan>,
 }
 
 /// The trace of one request from an operation's coordinator to a replica, and of its response. All nodes use
@@ -156,7 +157,7 @@ pub struct ReplicaSpan {
     /// The replica. It may be the coordinator itself or a fallback.
     pub replica: String,
     /// When the coordinator sent the request.
-    pub asked: u64,
+    pub request_sent: u64,
     /// When the replica had read the key, or had made the write visible to reads. `None` if the request was
     /// lost or rejected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -164,13 +165,13 @@ pub struct ReplicaSpan {
     /// When the coordinator received the response. `None` if the response was lost or arrived after the
     /// timeout.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub heard: Option<u64>,
+    pub response_received: Option<u64>,
     /// Packet statistics from the coordinator to the replica, until the request was served.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub there: Option<SpanPacketStats>,
+    pub request_packets: Option<SpanPacketStats>,
     /// Packet statistics from the replica to the coordinator, until the response arrived.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub back: Option<SpanPacketStats>,
+    pub response_packets: Option<SpanPacketStats>,
 }
 
 /// The delay above which a message counts as late, in nanoseconds. Packet statistics are recorded only for
@@ -190,10 +191,10 @@ pub struct SpanPacketStats {
     pub lost: u64,
     /// Packets dropped because the link was cut or a node at one of its ends was down.
     #[serde(skip_serializing_if = "is_zero")]
-    pub cut: u64,
+    pub blocked: u64,
     /// The longest delay of a delivered packet, in nanoseconds; 0 if none was notably late.
     #[serde(skip_serializing_if = "is_zero")]
-    pub slowest: u64,
+    pub max_delay: u64,
 }
 
 fn is_zero(number: &u64) -> bool {
@@ -211,7 +212,7 @@ pub struct LinkChange {
     /// The receiving node.
     pub to: String,
     /// The link's new condition.
-    pub now: RecordedLinkState,
+    pub state: RecordedLinkState,
 }
 
 /// The condition of a link.
@@ -223,7 +224,7 @@ pub enum RecordedLinkState {
     /// Packets are subject to the faults that this text describes.
     Faulty(String),
     /// No packets arrive.
-    Cut,
+    Blocked,
     /// No packets arrive, because the named node is down.
     Down(String),
 }
@@ -287,7 +288,7 @@ impl Operation {
                 reason: "the run ended before the response arrived".to_owned(),
             },
             replicas: Vec::new(),
-            legs: Vec::new(),
+            spans: Vec::new(),
         }
     }
 
@@ -299,8 +300,9 @@ impl Operation {
         if self.kind == OperationKind::Get {
             return Some(&self.node);
         }
-        let served = self.legs.iter().filter_map(|span| Some((span, span.served?)));
-        let first = served.min_by_key(|(span, served)| (span.asked, *served, span.replica != self.node));
+        let served = self.spans.iter().filter_map(|span| Some((span, span.served?)));
+        let first =
+            served.min_by_key(|(span, served)| (span.request_sent, *served, span.replica != self.node));
         first.map(|(span, _)| &*span.replica)
     }
 
@@ -374,7 +376,7 @@ pub enum OperationOutcome {
     /// A get succeeded and found no value. It may have returned tombstones.
     NotFound,
     /// The operation was rejected, and never takes effect (Jepsen's `:fail`).
-    Refused {
+    Rejected {
         /// The error message that the client received.
         reason: String,
     },
@@ -392,7 +394,7 @@ impl OperationOutcome {
     pub fn reason(&self) -> &str {
         match self {
             Self::Ok | Self::NotFound => "",
-            Self::Refused { reason } | Self::Unknown { reason } => reason,
+            Self::Rejected { reason } | Self::Unknown { reason } => reason,
         }
     }
 }
@@ -527,7 +529,7 @@ pub struct ScenarioEvent {
     /// The short name of the scenario phase that the event starts or belongs to.
     pub phase: String,
     /// A one-sentence description.
-    pub what: String,
+    pub description: String,
     /// Whether any fault is active from this event until the next.
     #[serde(default)]
     pub fault: bool,

@@ -5,12 +5,13 @@
 //! can be computed. Values are compared by EDN equality. Events are ordered by their position in the file;
 //! timestamps are used only for measurements.
 
+use std::collections::BTreeSet;
+use std::io::{self, BufRead, Read as _};
+
 use crate::history::{
     ConsistencyLevel, DataModel, History, Operation, OperationKind, OperationOutcome, RecordedDot,
     RecordedVersion,
 };
-use std::collections::BTreeSet;
-use std::io::{self, BufRead, Read as _};
 
 mod appends;
 mod calls;
@@ -93,9 +94,9 @@ pub struct FileInterpretation {
     /// Human-readable notes on the format, the location of keys, and the initial value of registers.
     pub read_as: Vec<String>,
     /// Human-readable notes on the parts of the file that were not checked.
-    pub not_judged: Vec<String>,
+    pub not_checked: Vec<String>,
     /// The number of keys that were skipped because they have an unsupported operation.
-    pub keys_left_out: u64,
+    pub excluded_keys: u64,
     /// The value returned by all reads that no write explains, if there are such reads and they agree. It is
     /// probably the initial value of the registers.
     pub suspected_initial: Option<EdnText>,
@@ -244,7 +245,7 @@ pub fn read_with_initial(source: impl BufRead, initial: Option<&str>) -> Result<
     }
     let interpretation = FileInterpretation {
         read_as: vec![format.description().to_owned()],
-        not_judged: paired.describe_other_processes().into_iter().collect(),
+        not_checked: paired.describe_other_processes().into_iter().collect(),
         ..FileInterpretation::default()
     };
     if calls::are_transactions(&paired.pairs) {
@@ -329,7 +330,7 @@ impl ImportedCall {
                 OperationOutcome::NotFound
             }
             CallOutcome::Answered => OperationOutcome::Ok,
-            CallOutcome::Failed => OperationOutcome::Refused { reason: String::new() },
+            CallOutcome::Failed => OperationOutcome::Rejected { reason: String::new() },
             CallOutcome::Unknown => OperationOutcome::Unknown { reason: String::new() },
         };
         if self.outcome == CallOutcome::Answered {

@@ -4,10 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
+
 use crate::compact::CompactHistory;
 use crate::history::{DataModel, Operation, OperationKind, OperationOutcome, RecordedDot, RecordedVersion};
 use crate::metrics::{VisibilityEvidence, WriteOrder, WriteSet};
-use serde::{Deserialize, Serialize};
 
 mod causality;
 mod data_types;
@@ -36,7 +37,7 @@ pub enum Invariant {
     /// An acknowledged write is stored or superseded, unless all of its copies may have been on lost disks.
     AcknowledgedWriteKept,
     /// In a last-writer-wins bucket, no acknowledged write is replaced by an older one.
-    LatestWriteKept,
+    LastWriterWins,
     /// Every value that is read or stored was put to that key by a write that was not rejected. No read
     /// of a counter exceeds the attempted increments.
     ValueWritten,
@@ -50,13 +51,13 @@ pub enum Invariant {
     FalseConcurrency,
     /// No primary stores a version that an acknowledged put or delete superseded. No element that was
     /// removed from a set returns.
-    OverwrittenStaysGone,
+    NoResurrection,
     /// Every write that a read's causal context covers was returned or superseded.
     FalseDominance,
     /// No node keeps a hint for a peer that it considers alive.
     HintsDrained,
     /// Each node's Merkle trees match its stored records.
-    TreesHonest,
+    MerkleTreesConsistent,
     /// No task of a node keeps running after the node has stopped.
     TasksEnded,
     /// No bounded queue of a node ever became full.
@@ -64,7 +65,7 @@ pub enum Invariant {
     /// All nodes that know an epoch agree on its ring ownership.
     OneRingPerEpoch,
     /// At the end no partition is moving, and every node stores exactly the partitions that it owns.
-    RingSettled,
+    RebalanceComplete,
     /// With strict quorums, a quorum read sees every write that a quorum acknowledged before the read was
     /// sent.
     QuorumsOverlap,
@@ -93,7 +94,7 @@ pub struct InvariantViolation {
     /// The ids of the operations involved.
     pub operations: Vec<u64>,
     /// A one-sentence description.
-    pub what: String,
+    pub description: String,
 }
 
 impl FinalState {
@@ -209,7 +210,7 @@ fn lost_on_key(
 }
 
 fn lost_write_violation(key: &str, write: &Operation) -> InvariantViolation {
-    let what = match &write.value {
+    let description = match &write.value {
         Some(value) => {
             format!("{value} was acknowledged at {}, but is neither stored nor superseded", write.level)
         }
@@ -219,7 +220,7 @@ fn lost_write_violation(key: &str, write: &Operation) -> InvariantViolation {
         invariant: Invariant::AcknowledgedWriteKept,
         key: key.to_owned(),
         operations: vec![write.id],
-        what,
+        description,
     }
 }
 
@@ -251,15 +252,20 @@ fn unwritten_on_key(
         let put = puts.get(value).copied();
         let fault = match put {
             None => "which was never written to this key",
-            Some(put) if matches!(put.outcome, OperationOutcome::Refused { .. }) => "whose put was rejected",
+            Some(put) if matches!(put.outcome, OperationOutcome::Rejected { .. }) => "whose put was rejected",
             Some(put) if read.and_then(|read| read.done).is_some_and(|done| done < put.sent) => {
                 "which had not been written yet"
             }
             Some(_) => return None,
         };
         let operations = read.into_iter().chain(put).map(|op| op.id).collect();
-        let what = format!("{by} {value}, {fault}");
-        Some(InvariantViolation { invariant: Invariant::ValueWritten, key: key.to_owned(), operations, what })
+        let description = format!("{by} {value}, {fault}");
+        Some(InvariantViolation {
+            invariant: Invariant::ValueWritten,
+            key: key.to_owned(),
+            operations,
+            description,
+        })
     };
     let reads = operations.iter().flat_map(|read| read.returned.iter().map(move |version| (read, version)));
     let read = reads.filter_map(|(read, version)| check(version, Some(read), "a get returned"));
@@ -289,7 +295,7 @@ pub fn not_converged(state: &FinalState, owners: &BTreeMap<String, Vec<String>>)
             invariant: Invariant::Converged,
             key: key.clone(),
             operations: Vec::new(),
-            what: sets.collect::<Vec<_>>().join("; "),
+            description: sets.collect::<Vec<_>>().join("; "),
         })
     };
     owners.iter().filter_map(violation).collect()
@@ -359,7 +365,10 @@ fn reused_dots_in_partition(
                 invariant: Invariant::DotUnique,
                 key: values.keys().next().map_or_else(String::new, |(key, _)| (*key).to_owned()),
                 operations: values.into_values().flatten().collect::<BTreeSet<u64>>().into_iter().collect(),
-                what: format!("dot ({}, {}) was assigned to several versions: {names}", dot.actor, dot.seq),
+                description: format!(
+                    "dot ({}, {}) was assigned to several versions: {names}",
+                    dot.actor, dot.seq
+                ),
             }
         })
         .collect()

@@ -27,9 +27,10 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use crate::compact::{CompactHistory, CompactOperation};
 use crate::history::{ConsistencyLevel, Operation};
-use serde::{Deserialize, Serialize};
 
 mod batches;
 mod block_bootstrap;
@@ -100,7 +101,7 @@ pub struct HistoryMetrics {
     /// The number of operations with an unknown outcome.
     pub unknown: u64,
     /// The number of rejected operations.
-    pub errors: u64,
+    pub rejected: u64,
     /// The stale read rate over all consistency levels.
     pub stale: RateEstimate,
     /// The width of a timeline bucket, in milliseconds.
@@ -110,12 +111,10 @@ pub struct HistoryMetrics {
     /// The response time: from the scheduled send time to completion, over all consistency levels.
     pub latency: OperationLatencies,
     /// The service time: from the actual send time to completion, without the wait in the load generator.
-    #[serde(default)]
     pub service_time: OperationLatencies,
     /// The metrics of each node that clients sent an operation to.
-    pub members: Vec<CoordinatorMetrics>,
+    pub nodes: Vec<CoordinatorMetrics>,
     /// Intervals of response time that allow for correlation, for comparisons between runs.
-    #[serde(default)]
     pub latency_intervals: LatencyIntervals,
     /// The metrics of each region in the history's header.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -129,14 +128,14 @@ pub struct LevelMetrics {
     pub level: ConsistencyLevel,
     /// The number of operations.
     pub operations: u64,
-    /// The number of answered gets. Other gets are counted in `unknown` or `errors`.
+    /// The number of answered gets. Other gets are counted in `unknown` or `rejected`.
     pub reads: u64,
     /// The number of puts and deletes, with any outcome.
     pub writes: u64,
     /// The number of operations with an unknown outcome.
     pub unknown: u64,
     /// The number of rejected operations.
-    pub errors: u64,
+    pub rejected: u64,
     /// The rate of answered reads that missed at least one acknowledged write.
     pub stale: RateEstimate,
     /// The rate of answered reads that missed all of the newest acknowledged writes.
@@ -147,7 +146,6 @@ pub struct LevelMetrics {
     pub stale_lenient_observed: RateEstimate,
     /// The stale read rate for each pair of the node that received the read and the node that received the
     /// key's newest write.
-    #[serde(default)]
     pub stale_after: Vec<NodePairStaleness>,
     /// The distribution of the number of acknowledged writes that reads missed.
     pub k_staleness: KStaleness,
@@ -158,7 +156,6 @@ pub struct LevelMetrics {
     /// The response time: from the scheduled send time to completion.
     pub latency: OperationLatencies,
     /// The service time: from the actual send time to completion, without the wait in the load generator.
-    #[serde(default)]
     pub service_time: OperationLatencies,
     /// The metrics over time, in buckets of equal width.
     pub timeline: Vec<TimelineBucket>,
@@ -171,8 +168,7 @@ pub struct KStaleness {
     pub mean: Option<f64>,
     /// The 95 % confidence interval of the mean, assuming independent reads; `None` with fewer than two
     /// distinct observations.
-    #[serde(default)]
-    pub mean_within: Option<(f64, f64)>,
+    pub mean_interval: Option<(f64, f64)>,
     /// The largest number of writes that one read missed.
     pub max: u64,
     /// At index `j`, the fraction of reads that missed more than `j` writes. The list ends when the fraction
@@ -188,8 +184,7 @@ pub struct SiblingStats {
     pub mean: Option<f64>,
     /// The 95 % confidence interval of the mean, assuming independent reads; `None` with fewer than two
     /// distinct observations.
-    #[serde(default)]
-    pub mean_within: Option<(f64, f64)>,
+    pub mean_interval: Option<(f64, f64)>,
     /// The 99th percentile; `None` with [too few reads](supports_quantile).
     pub p99: Option<u64>,
     /// The largest number of values that one read returned.
@@ -264,7 +259,7 @@ pub fn measure(history: &CompactHistory, settings: &MetricsSettings) -> HistoryM
         duration_ms: millis(end_ns),
         operations: levels.iter().map(|level| level.operations).sum(),
         unknown: levels.iter().map(|level| level.unknown).sum(),
-        errors: levels.iter().map(|level| level.errors).sum(),
+        rejected: levels.iter().map(|level| level.rejected).sum(),
         stale: stale.estimate(BOOTSTRAP_SEED),
         bucket_ms: millis(bucket_ns),
         levels,
@@ -279,7 +274,7 @@ pub fn measure(history: &CompactHistory, settings: &MetricsSettings) -> HistoryM
             &latency,
         ),
         latency,
-        members: nodes.metrics(history, bucket_ns, settings.timeout_ns),
+        nodes: nodes.metrics(history, bucket_ns, settings.timeout_ns),
         regions: regions::measure_regions(history, settings.timeout_ns),
     }
 }
@@ -340,7 +335,7 @@ impl LevelAccumulator<'_> {
             reads: self.reads_by_missing.values().sum(),
             writes: operations_of(CompactOperation::is_write),
             unknown: operations_of(CompactOperation::is_unknown),
-            errors: operations_of(CompactOperation::is_rejected),
+            rejected: operations_of(CompactOperation::is_rejected),
             stale: self.stale.estimate(BOOTSTRAP_SEED),
             stale_lenient: self.stale_lenient.estimate(BOOTSTRAP_SEED),
             stale_observed: self.stale_observed.estimate(BOOTSTRAP_SEED),
@@ -348,7 +343,7 @@ impl LevelAccumulator<'_> {
             stale_after: self.stale_after.metrics(),
             k_staleness: KStaleness::from_histogram(&self.reads_by_missing),
             visibility: TVisibility {
-                settled: self.visibility[0].curve(),
+                uncontended: self.visibility[0].curve(),
                 contended: self.visibility[1].curve(),
             },
             siblings: SiblingStats::from_histogram(&self.reads_by_values),
@@ -374,7 +369,7 @@ impl KStaleness {
         let all = reads_by_missing.iter().map(|(missing, reads)| missing * reads).sum();
         Self {
             mean: fraction(all, reads),
-            mean_within: mean_interval(reads_by_missing.iter().map(|(&missing, &reads)| (missing, reads))),
+            mean_interval: mean_interval(reads_by_missing.iter().map(|(&missing, &reads)| (missing, reads))),
             max,
             exceeding: (0..=max)
                 .take(DISTRIBUTION_LEN_MAX)
@@ -404,7 +399,7 @@ impl SiblingStats {
         });
         Self {
             mean: fraction(returned, reads),
-            mean_within: mean_interval(non_empty().map(|(&values, &reads)| (values as u64, reads))),
+            mean_interval: mean_interval(non_empty().map(|(&values, &reads)| (values as u64, reads))),
             p99: p99.filter(|_| supports_quantile(reads, 0.99)).map(|values| values as u64),
             max: max as u64,
             reads_by_count,

@@ -1,11 +1,12 @@
 //! Schedule adherence of a load generator: how late operations were sent, and whether the cluster or the
 //! generator was the bottleneck.
 
-use hdrhistogram::Histogram;
-use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::ops::AddAssign;
 use std::time::Duration;
+
+use hdrhistogram::Histogram;
+use serde::{Deserialize, Serialize};
 
 use crate::compact::CompactHistory;
 use crate::metrics::{millis, quantile_ms};
@@ -56,7 +57,7 @@ impl PacingStats {
         LoadSummary {
             late: self.late,
             behind: self.behind,
-            free: free.map_or(0, Histogram::len),
+            idle: free.map_or(0, Histogram::len),
             lateness_p50_ms: quantile(0.5),
             lateness_p99_ms: quantile(0.99),
             lateness_max_ms: quantile(1.0),
@@ -95,7 +96,7 @@ pub struct LoadSummary {
     /// was too slow.
     pub behind: u64,
     /// The number of operations whose session was idle at their scheduled time.
-    pub free: u64,
+    pub idle: u64,
     /// The median send delay of operations of idle sessions, in milliseconds.
     pub lateness_p50_ms: Option<f64>,
     /// The 99th percentile of the send delay of operations of idle sessions, in milliseconds.
@@ -110,7 +111,6 @@ pub struct LoadSummary {
     /// Whether the measured part of the run was in a steady state.
     pub steadiness: SteadyStateTest,
     /// Set if the workload stopped writing while it continued to read.
-    #[serde(default)]
     pub writes_stopped: Option<EarlyWriteStop>,
 }
 
@@ -153,7 +153,7 @@ impl LoadSummary {
     /// Returns an explanation if the load generator itself was the bottleneck.
     #[must_use]
     pub fn bottleneck(&self) -> Option<String> {
-        let behind = self.behind as f64 / self.free.max(1) as f64;
+        let behind = self.behind as f64 / self.idle.max(1) as f64;
         if behind > BEHIND_MAX {
             let percent = behind * 100.0;
             return Some(format!(
@@ -184,7 +184,7 @@ mod tests {
     fn late_sends_of_idle_sessions_indicate_generator_bottleneck() {
         let found = |free, behind| pacing(free, behind).summary(&CompactHistory::default());
         let on_schedule = found(1000, 10);
-        assert_eq!((on_schedule.free, on_schedule.behind, on_schedule.late), (1000, 10, 1));
+        assert_eq!((on_schedule.idle, on_schedule.behind, on_schedule.late), (1000, 10, 1));
         assert_eq!(on_schedule.bottleneck(), None);
         assert!((on_schedule.lateness_p50_ms.unwrap() - 0.5).abs() < 0.01);
         assert!((on_schedule.lateness_max_ms.unwrap() - 4.0).abs() < 0.1);

@@ -48,7 +48,7 @@ pub struct PbsPrediction {
     /// The number of acknowledgements that a write waits for.
     pub w: usize,
     /// The probability that a read sent at the instant when a write completes returns that write.
-    pub fresh_at_once: f64,
+    pub fresh_immediately: f64,
     /// The times at which the probability of a fresh read reaches 90, 99 and 99.9 %.
     pub fresh_after: Vec<FreshAfter>,
     /// For k from 1 to 5, the probability that a read misses all of the last k writes if each stays on only W
@@ -67,7 +67,7 @@ pub struct PbsPrediction {
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct FreshAfter {
     /// The probability of a fresh read.
-    pub chance: f64,
+    pub probability: f64,
     /// The time since the write completed, in milliseconds.
     pub t_ms: f64,
 }
@@ -205,19 +205,21 @@ impl TrialResults {
             samples.sort_unstable_by(f64::total_cmp);
         }
         let p = disjoint_probability(n, r, w);
-        let fresh_after = TARGET_PROBABILITIES
-            .map(|chance| FreshAfter { chance, t_ms: quantile(&self.fresh_from, chance).max(0.0) });
+        let fresh_after = TARGET_PROBABILITIES.map(|probability| FreshAfter {
+            probability,
+            t_ms: quantile(&self.fresh_from, probability).max(0.0),
+        });
         let mut prediction = PbsPrediction {
             r,
             w,
-            fresh_at_once: 0.0,
+            fresh_immediately: 0.0,
             fresh_after: fresh_after.to_vec(),
             misses_last: [1, 2, 3, 4, 5].map(|k| libm::pow(p, f64::from(k))),
             read_p99_9_ms: quantile(&self.reads, 0.999),
             write_p99_9_ms: quantile(&self.writes, 0.999),
             fresh_from: self.fresh_from,
         };
-        prediction.fresh_at_once = prediction.fresh_at(0.0);
+        prediction.fresh_immediately = prediction.fresh_at(0.0);
         prediction
     }
 }

@@ -100,7 +100,7 @@ pub fn threshold_time(curve: &VisibilityCurve, target: usize) -> String {
         _ if curve.bins.iter().all(|bin| bin.fresh.count == bin.fresh.n) => "no stale read".to_owned(),
         (Some(_), _) => milliseconds(reached.t_ms),
         (None, Some(_)) => format!("<= {}", milliseconds(reached.at_most_ms)),
-        (None, None) if reached.from_there.n == 0 => "not reached".to_owned(),
+        (None, None) if reached.fresh_beyond.n == 0 => "not reached".to_owned(),
         (None, None) => "too few reads".to_owned(),
     }
 }

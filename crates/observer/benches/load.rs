@@ -58,13 +58,13 @@ fn main() {
         "load          sessions  planned/s  answered/s  CPU us/op  core %  late %  behind %  lateness p50/p99 ms  \
          latency p50/p99 ms"
     );
-    for (rate, sessions) in [(10_000.0, 256), (GOAL, 1024), (60_000.0, 1024)] {
-        let load = Workload { rate, sessions, ..load() };
+    for (rate, clients) in [(10_000.0, 256), (GOAL, 1024), (60_000.0, 1024)] {
+        let load = Workload { rate, clients, ..load() };
         run(&format!("open {rate:.0}"), address, load);
     }
-    for sessions in [1, 64, 512] {
+    for clients in [1, 64, 512] {
         let arrivals = ArrivalProcess::Closed { think: Duration::ZERO };
-        run("closed", address, Workload { arrivals, sessions, ..load() });
+        run("closed", address, Workload { arrivals, clients, ..load() });
     }
 }
 
@@ -76,7 +76,7 @@ fn load() -> Workload {
 
 fn run(name: &str, address: SocketAddr, load: Workload) {
     let rate = load.rate;
-    let sessions = load.sessions;
+    let sessions = load.clients;
     let arrivals = load.arrivals;
     let recorder = Recorder::new(&HistoryStorage::Memory, HistoryHeader::default()).unwrap();
     let (pacing, cpu_secs, elapsed_secs) =
@@ -151,7 +151,7 @@ fn long_run(address: SocketAddr, operations: u64) {
     // Each session caches a context for every key it has used, and that memory should not be attributed to
     // the history.
     let keys = (0..10_000).map(|key| format!("key{key}")).collect();
-    let load = Workload { rate: RATE, sessions: 64, keys: WorkloadKeys::uniform(keys).unwrap(), ..load() };
+    let load = Workload { rate: RATE, clients: 64, keys: WorkloadKeys::uniform(keys).unwrap(), ..load() };
     let duration = Duration::from_secs_f64(operations as f64 / RATE);
     let (pacing, cpu_secs, elapsed_secs) = generate_load(address, load, duration, &recorder);
     let (_, compact_history) = recorder.finish().unwrap();

@@ -60,12 +60,12 @@ fn run(nodes: u16, load: f64) {
 fn experiment(nodes: u16, load: f64) -> Experiment {
     let keys: Vec<String> = (0..256).map(|key| format!("key{key}")).collect();
     let workload = Workload {
-        sessions: 64,
+        clients: 64,
         rate: load,
-        read_share: 0.5,
-        delete_share: 0.0,
+        reads: 0.5,
+        deletes: 0.0,
         context_share: 1.0,
-        levels: vec![(ConsistencyLevel::Quorum, 1.0)],
+        consistency: vec![(ConsistencyLevel::Quorum, 1.0)],
         ..Workload::new(WorkloadKeys::uniform(keys.clone()).unwrap(), 1)
     };
     let cluster = ClusterPlan {

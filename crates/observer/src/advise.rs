@@ -90,7 +90,7 @@ pub struct CandidateResult {
     /// the failed reads are included, as not fresh.
     pub reads: u64,
     /// The number of reads that were rejected or timed out.
-    pub unanswered: u64,
+    pub failed_reads: u64,
     /// The number of writes that were rejected or timed out. No read follows such a write.
     pub failed_writes: u64,
     /// The fraction of reads and writes that succeeded; `None` without requests.
@@ -110,8 +110,8 @@ pub struct CandidateResult {
     /// Whether `fresh` is as precise as requested; `None` if the query has no precision.
     pub precision_reached: Option<bool>,
     /// The target fraction of fresh reads.
-    pub wanted: f64,
-    /// True if `low` is at least `wanted`.
+    pub target: f64,
+    /// True if `low` is at least `target`.
     pub meets: bool,
 }
 
@@ -212,15 +212,15 @@ impl AdviceQuery {
         let mut spec = self.spec.clone();
         spec.replication.n = Some(ReplicationFactor::new(n).expect("a candidate has a valid N"));
         spec.replication.r = NonZeroU8::new(r).map(ConsistencyLevel::Count);
-        spec.replication.w = NonZeroU8::new(w).map(ConsistencyLevel::Count);
+        spec.replication.write_consistency = NonZeroU8::new(w).map(ConsistencyLevel::Count);
         spec.replication.strict = true;
         spec.workload = WorkloadSpec {
-            mix: OperationMix::Probe,
+            workload: OperationMix::Probe,
             rate: self.probes() as f64 / self.runs() as f64 / self.probing_seconds(),
-            sessions: (2 * SESSION_PAIRS).into(),
+            clients: (2 * SESSION_PAIRS).into(),
             records: SESSION_PAIRS,
-            sessions_at: spec.workload.sessions_at,
-            sessions_guarantee: spec.workload.sessions_guarantee,
+            routing: spec.workload.routing,
+            guarantee: spec.workload.guarantee,
             value_bytes: spec.workload.value_bytes,
             ..WorkloadSpec::default()
         };
@@ -246,8 +246,8 @@ impl AdviceQuery {
     }
 
     fn fresh_by_seed(&self, runs: &[SweepRun]) -> Vec<Rate> {
-        let has_guarantees = self.spec.workload.sessions_guarantee.is_some();
-        let reads = |run: &SweepRun| run.reads + if has_guarantees { run.unanswered } else { 0 };
+        let has_guarantees = self.spec.workload.guarantee.is_some();
+        let reads = |run: &SweepRun| run.reads + if has_guarantees { run.failed_reads } else { 0 };
         runs.iter().map(|run| Rate::new(run.reads - run.stale, reads(run))).collect()
     }
 
@@ -263,7 +263,7 @@ impl AdviceQuery {
             low: fresh.low,
             high: fresh.high,
             reads: fresh.n,
-            unanswered: measured.total(|run| run.unanswered),
+            failed_reads: measured.total(|run| run.failed_reads),
             failed_writes: measured.total(|run| run.failed_writes),
             availability: measured.failed().rate.map(|failed| 1.0 - failed),
             tolerated_failures: candidate.n.saturating_sub(candidate.r.max(candidate.w)),
@@ -273,7 +273,7 @@ impl AdviceQuery {
             write_p99_is_lower_bound: measured.write_service.p99_is_lower_bound,
             seeds: by_seed.len(),
             precision_reached: plan.is_precise(&by_seed),
-            wanted: self.target_freshness,
+            target: self.target_freshness,
             meets: fresh.low >= self.target_freshness,
         }
     }

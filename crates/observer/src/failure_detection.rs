@@ -33,13 +33,13 @@ pub struct NodeRun {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FalsePositive {
     /// The node that considered its peer down.
-    pub who: String,
+    pub node: String,
     /// The peer that was considered down.
-    pub whom: String,
+    pub peer: String,
     /// Milliseconds since the start of the scenario.
     pub at_ms: f64,
     /// True if the node declared the peer down itself; false if it learned of the declaration by gossip.
-    pub own: bool,
+    pub detected_locally: bool,
 }
 
 /// The accuracy and speed of the failure detector during a run.
@@ -47,10 +47,10 @@ pub struct FalsePositive {
 pub struct FailureDetectorStats {
     /// The cases in which a running node was considered down by a peer, although no network partition or
     /// pause separated the two.
-    pub wrongly_down: Vec<FalsePositive>,
+    pub false_positives: Vec<FalsePositive>,
     /// Milliseconds from the last heal until every node first considered every other node alive. `None` if
     /// that never happened, or if nothing was healed.
-    pub one_view_after_ms: Option<f64>,
+    pub converged_after_ms: Option<f64>,
     /// Milliseconds from a node's restart until all its peers had seen it come back; the maximum over all
     /// restarts.
     pub restart_known_after_ms: Option<f64>,
@@ -63,8 +63,8 @@ impl FailureDetectorStats {
         let time_to_converge =
             |heal| views_converged_at(runs, heal).map(|at| milliseconds(at.saturating_sub(heal)));
         Self {
-            wrongly_down: false_positives(runs, scenario),
-            one_view_after_ms: scenario.last_heal().and_then(time_to_converge),
+            false_positives: false_positives(runs, scenario),
+            converged_after_ms: scenario.last_heal().and_then(time_to_converge),
             restart_known_after_ms: runs
                 .iter()
                 .filter_map(|run| restart_detection_time(run, runs))
@@ -76,9 +76,9 @@ impl FailureDetectorStats {
     /// Adds the results of another experiment run: appends its false positives and keeps the maximum of each
     /// time.
     pub fn add(&mut self, other: Self) {
-        self.wrongly_down.extend(other.wrongly_down);
+        self.false_positives.extend(other.false_positives);
         let longer = |one: Option<f64>, other: Option<f64>| one.into_iter().chain(other).reduce(f64::max);
-        self.one_view_after_ms = longer(self.one_view_after_ms, other.one_view_after_ms);
+        self.converged_after_ms = longer(self.converged_after_ms, other.converged_after_ms);
         self.restart_known_after_ms = longer(self.restart_known_after_ms, other.restart_known_after_ms);
     }
 }
@@ -104,10 +104,10 @@ fn false_positives(runs: &[NodeRun], scenario: &Scenario) -> Vec<FalsePositive> 
                 || scenario.were_separated(&run.node, &change.name, at.saturating_sub(GRACE_PERIOD)..=*at);
             if runs.iter().any(|peer| is_healthy(&peer)) && !is_unreachable() {
                 positives.push(FalsePositive {
-                    who: run.node.clone(),
-                    whom: change.name.clone(),
+                    node: run.node.clone(),
+                    peer: change.name.clone(),
                     at_ms: milliseconds(*at),
-                    own: change.by.as_ref() == Some(&run.node),
+                    detected_locally: change.by.as_ref() == Some(&run.node),
                 });
             }
         }

@@ -145,14 +145,14 @@ fn measurements(summary: &RunSummary) -> Vec<Measurement> {
 const STALE_HELP: &str = "Fraction of reads that missed a previously acknowledged write.";
 
 fn level_measurements(level: &LevelMetrics) -> Vec<Measurement> {
-    let rejected = Rate::new(level.errors, level.operations);
+    let rejected = Rate::new(level.rejected, level.operations);
     let unknown = Rate::new(level.unknown, level.operations);
     let mut all = vec![
         Measurement {
             value: Some(level.operations as f64),
             ..Measurement::new("operations", "Operations sent.", Unit::Count)
         },
-        Measurement::new("refused", "Fraction of operations that were rejected.", Unit::Ratio)
+        Measurement::new("rejected", "Fraction of operations that were rejected.", Unit::Ratio)
             .with_rate(&rejected),
         Measurement::new("unknown", "Fraction of operations with an unknown outcome.", Unit::Ratio)
             .with_rate(&unknown),
@@ -172,22 +172,22 @@ fn level_measurements(level: &LevelMetrics) -> Vec<Measurement> {
             "writes_missed",
             "Acknowledged writes missed per read.",
             level.k_staleness.mean,
-            level.k_staleness.mean_within,
+            level.k_staleness.mean_interval,
             level.reads,
         ),
         mean(
             "values_returned",
             "Mean number of values per read of an existing key.",
             level.siblings.mean,
-            level.siblings.mean_within,
+            level.siblings.mean_interval,
             level.siblings.reads_by_count.iter().skip(1).sum(),
         ),
     ];
     let help = "Time from a write's acknowledgment until the given fraction of reads is fresh.";
-    all.extend(level.visibility.settled.reached.iter().map(|reached| Measurement {
-        qualifier: Some(Qualifier::Probability(reached.chance)),
+    all.extend(level.visibility.uncontended.reached.iter().map(|reached| Measurement {
+        qualifier: Some(Qualifier::Probability(reached.probability)),
         value: reached.t_ms,
-        n: Some(reached.from_there.n),
+        n: Some(reached.fresh_beyond.n),
         ..Measurement::new("fresh_after", help, Unit::Milliseconds)
     }));
     all.extend(latencies("latency_reads", "Response time of reads, by quantile.", &level.latency.reads));

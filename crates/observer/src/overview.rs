@@ -45,7 +45,7 @@ fn heading(run: &RunSummary) -> String {
     let settings = &run.configuration;
     let facts = [
         settings["store"].as_str().map(str::to_owned),
-        settings["members"].as_u64().map(|nodes| format!("{nodes} nodes")),
+        settings["nodes"].as_u64().map(|nodes| format!("{nodes} nodes")),
         settings["n"].as_u64().map(|n| format!("N = {n}")),
         settings["scenario"]["duration"].as_str().map(str::to_owned),
         (settings["simulated"] == true).then(|| "simulated".to_owned()),
@@ -132,7 +132,7 @@ fn verdicts(runs: &[RunSummary]) -> String {
             }),
             run.converged_after_ms.is_none().then(|| "the replicas did not converge".to_owned()),
             run.violations.first().map(|first| {
-                format!("INVARIANT VIOLATIONS: {}; the first: {}", run.violations.len(), first.what)
+                format!("INVARIANT VIOLATIONS: {}; the first: {}", run.violations.len(), first.description)
             }),
         ];
         lines.extend(remarks.into_iter().flatten().map(|remark| format!("{}: {remark}", title(run, runs))));

@@ -20,13 +20,13 @@ impl RegionTable {
         let mut rows = Vec::new();
         for (run, summary) in runs {
             for (index, metrics) in summary.regions.iter().enumerate() {
-                let RegionMetrics { region, operations, unknown, errors, stale, latency, .. } = metrics;
+                let RegionMetrics { region, operations, unknown, rejected, stale, latency, .. } = metrics;
                 let sent_out = summary.region_bytes.get(index).map(|sent| {
                     sent.iter().enumerate().filter(|(to, _)| *to != index).map(|(_, bytes)| bytes).sum()
                 });
                 let cells = vec![
                     percent(stale.rate.rate),
-                    percent(Rate::new(unknown + errors, *operations).rate),
+                    percent(Rate::new(unknown + rejected, *operations).rate),
                     quantile_cell(&latency.reads, 0.5),
                     quantile_cell(&latency.writes, 0.5),
                     sent_out.map_or_else(|| "-".to_owned(), kilobytes),

@@ -17,7 +17,7 @@ pub struct LinearizabilityResult {
     /// The number of registers that were accessed.
     pub keys: u64,
     /// The number of registers whose history is not linearizable.
-    pub broken: u64,
+    pub failures: u64,
     /// The number of registers for which the search exhausted its step limit.
     pub undecided: u64,
     /// The number of successful reads, including failed compare-and-sets, which return the current value.
@@ -43,7 +43,7 @@ impl LinearizabilityResult {
             .anomalies
             .listed
             .into_iter()
-            .map(|anomaly| (anomaly.key, (anomaly.operations, anomaly.what)))
+            .map(|anomaly| (anomaly.key, (anomaly.operations, anomaly.description)))
             .collect();
         let undecided = report.registers.linearizable.map_or(report.keys, |it| it.unknown);
         let mut result = Self { keys: report.keys, reads: report.reads, undecided, ..Self::default() };
@@ -53,21 +53,21 @@ impl LinearizabilityResult {
                     OperationOutcome::Ok if write.basis.is_some() => result.compare_and_sets += 1,
                     OperationOutcome::Ok => result.writes += 1,
                     OperationOutcome::Unknown { .. } => result.unknown += 1,
-                    OperationOutcome::Refused { .. } | OperationOutcome::NotFound => {}
+                    OperationOutcome::Rejected { .. } | OperationOutcome::NotFound => {}
                 }
             }
             if let Some(ids @ [one, other]) = versions_out_of_order(&operations) {
-                let what =
+                let description =
                     format!("the versions of writes {one} and {other} do not increase in real-time order");
-                broken.entry(key.to_owned()).or_insert_with(|| (ids.into(), what));
+                broken.entry(key.to_owned()).or_insert_with(|| (ids.into(), description));
             }
         }
-        result.broken = broken.len() as u64;
-        violations.extend(broken.into_iter().map(|(key, (operations, what))| InvariantViolation {
+        result.failures = broken.len() as u64;
+        violations.extend(broken.into_iter().map(|(key, (operations, description))| InvariantViolation {
             invariant: Invariant::Linearizable,
             key,
             operations,
-            what,
+            description,
         }));
         result
     }
@@ -95,9 +95,9 @@ fn versions_out_of_order(operations: &[Operation]) -> Option<[u64; 2]> {
 
 impl fmt::Display for LinearizabilityResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { keys, broken, undecided, reads, writes, compare_and_sets, unknown } = *self;
-        match (broken, undecided) {
-            (1.., _) => write!(f, "NOT LINEARIZABLE: {broken} of {keys} registers"),
+        let Self { keys, failures, undecided, reads, writes, compare_and_sets, unknown } = *self;
+        match (failures, undecided) {
+            (1.., _) => write!(f, "NOT LINEARIZABLE: {failures} of {keys} registers"),
             (0, 1..) => write!(
                 f,
                 "undecided: the search reached its step limit on {undecided} of {keys} registers (use \
@@ -120,7 +120,7 @@ impl fmt::Display for LinearizabilityResult {
 impl AddAssign for LinearizabilityResult {
     fn add_assign(&mut self, other: Self) {
         self.keys += other.keys;
-        self.broken += other.broken;
+        self.failures += other.failures;
         self.undecided += other.undecided;
         self.reads += other.reads;
         self.writes += other.writes;

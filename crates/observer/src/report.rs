@@ -70,7 +70,7 @@ pub fn report(summary: &RunSummary) -> String {
 
 fn facts(summary: &RunSummary) -> String {
     let configured = |name: &str| summary.configuration.get(name).and_then(serde_json::Value::as_u64);
-    let on = configured("members").map_or_else(String::new, |members| format!(" on {members} nodes"));
+    let on = configured("nodes").map_or_else(String::new, |nodes| format!(" on {nodes} nodes"));
     let n = configured("n").map_or_else(String::new, |n| format!(" · {n} replicas of each key"));
     let seed = summary.seed.map_or_else(|| "no seed".to_owned(), |seed| format!("seed {seed}"));
     format!(
@@ -105,7 +105,7 @@ fn headline(summary: &RunSummary) -> String {
     let rest = [
         invariants,
         (group_digits(summary.unknown), "requests with an unknown outcome"),
-        (group_digits(summary.errors), "rejected requests, which had no effect"),
+        (group_digits(summary.rejected), "rejected requests, which had no effect"),
     ];
     let cards =
         at_level.chain(converged.into_iter().chain(rest).map(|(number, what)| (number, what.to_owned())));
@@ -149,7 +149,7 @@ fn violations(violations: &[InvariantViolation]) -> String {
             "" => String::new(),
             key => format!("Key <code>{}</code>: ", escape(key)),
         };
-        format!("<li>{key}{}{operations}</li>\n", escape(&violation.what))
+        format!("<li>{key}{}{operations}</li>\n", escape(&violation.description))
     };
     format!(
         "<section class=\"broken\">\n<h2>Invariant violations</h2>\n<ul>\n{}</ul>\n{}</section>\n",

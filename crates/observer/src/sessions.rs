@@ -22,7 +22,7 @@ pub struct SessionCounters {
     /// The number of successful reads that waited for their session's dependencies.
     pub waited: u64,
     /// The number of reads that timed out waiting for their dependencies.
-    pub not_met: u64,
+    pub timed_out: u64,
     /// The number of reads that depended on a write that no replica has any more.
     pub lost: u64,
     /// The total size of the session tokens that reads returned, in bytes.
@@ -38,10 +38,10 @@ pub struct SessionCounters {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SessionResults {
     /// The names of the guarantees.
-    pub guarantees: String,
+    pub guarantee: String,
     /// The outcomes of the sessions' reads.
     #[serde(flatten)]
-    pub told: SessionCounters,
+    pub counters: SessionCounters,
     /// The median wait of the successful reads that waited, in milliseconds.
     pub wait_p50_ms: Option<f64>,
     /// The 99th percentile wait of the successful reads that waited, in milliseconds.
@@ -58,7 +58,7 @@ pub struct GuaranteeOutcome {
     /// The number of reads that violate the guarantees.
     pub violations: u64,
     /// The number of operations that were rejected or have an unknown outcome.
-    pub unanswered: u64,
+    pub failed: u64,
     /// For each level, in milliseconds: the p50 and p99 latency of reads, then of writes.
     pub latency_ms: Vec<(ConsistencyLevel, [Option<f64>; 4])>,
 }
@@ -87,12 +87,12 @@ impl SessionCounters {
     }
 
     fn describe_with_waits(&self, waits_ms: [Option<f64>; 2]) -> String {
-        let Self { reads, waited, not_met, lost, token_bytes, token_bytes_max, .. } = *self;
+        let Self { reads, waited, timed_out, lost, token_bytes, token_bytes_max, .. } = *self;
         let [p50, p99] = waits_ms.map(milliseconds);
         let share = percent((reads > 0).then(|| waited as f64 / reads as f64));
         let how_long = if waited > 0 { format!(" ({share}; p50 {p50}, p99 {p99})") } else { String::new() };
         format!(
-            "{waited} of {reads} successful reads waited for dependencies{how_long}; {not_met} reads timed \
+            "{waited} of {reads} successful reads waited for dependencies{how_long}; {timed_out} reads timed \
              out waiting, and {lost} depended on a lost write; session token size: mean {} bytes, max \
              {token_bytes_max}",
             token_bytes / reads.max(1)
@@ -104,7 +104,7 @@ impl AddAssign for SessionCounters {
     fn add_assign(&mut self, other: Self) {
         self.reads += other.reads;
         self.waited += other.waited;
-        self.not_met += other.not_met;
+        self.timed_out += other.timed_out;
         self.lost += other.lost;
         self.token_bytes += other.token_bytes;
         self.token_bytes_max = self.token_bytes_max.max(other.token_bytes_max);
@@ -128,7 +128,7 @@ impl GuaranteeOutcome {
         });
         Self {
             violations: anomalies.counts.values().sum(),
-            unanswered: metrics.unknown + metrics.errors,
+            failed: metrics.unknown + metrics.rejected,
             latency_ms: levels.collect(),
         }
     }
@@ -149,16 +149,9 @@ impl SessionResults {
             invariant: Invariant::SessionGuarantees,
             key: anomaly.key,
             operations: anomaly.operations,
-            what: format!("{}: {}", anomaly.name, anomaly.what),
+            description: format!("{}: {}", anomaly.name, anomaly.description),
         }));
-        Self {
-            guarantees: guarantees.to_string(),
-            told: counters,
-            wait_p50_ms,
-            wait_p99_ms,
-            with,
-            without: None,
-        }
+        Self { guarantee: guarantees.to_string(), counters, wait_p50_ms, wait_p99_ms, with, without: None }
     }
 
     /// Returns the column headers and the rows of the comparison table.
@@ -168,7 +161,7 @@ impl SessionResults {
         };
         let mut rows = vec![
             ("violations".to_owned(), both(&|it| it.violations.to_string())),
-            ("failed requests".to_owned(), both(&|it| it.unanswered.to_string())),
+            ("failed requests".to_owned(), both(&|it| it.failed.to_string())),
         ];
         for (level, times) in &self.with.latency_ms {
             let names = [("reads", "p50"), ("reads", "p99"), ("writes", "p50"), ("writes", "p99")];
@@ -181,12 +174,12 @@ impl SessionResults {
                 rows.push((format!("{kind} at {level}, {quantile}"), both(&|it| milliseconds(time(it)))));
             }
         }
-        ([&*self.guarantees].into_iter().chain(self.without.as_ref().map(|_| "without")).collect(), rows)
+        ([&*self.guarantee].into_iter().chain(self.without.as_ref().map(|_| "without")).collect(), rows)
     }
 
     /// Describes the outcomes of the sessions' reads in one line.
     pub(crate) fn describe(&self) -> String {
-        self.told.describe_with_waits([self.wait_p50_ms, self.wait_p99_ms])
+        self.counters.describe_with_waits([self.wait_p50_ms, self.wait_p99_ms])
     }
 
     /// Formats the comparison table and the description for a terminal.

@@ -1,5 +1,5 @@
 //! The experiment file: one TOML document that defines the topology, replication, workload and faults of an
-//! experiment. `observe`, `sweep` and `advise` all read this format, which `docs/reference/experiments.md` describes.
+//! experiment. `run`, `sweep` and `advise` all read this format, which `docs/reference/experiments.md` describes.
 //!
 //! An [`ExperimentFile`] and some [`Override`]s resolve to an [`ExperimentSpec`], or to a [`SweepGrid`] of
 //! them. A spec lists one or more *treatments*: the consistency levels that it compares. Each treatment is a
@@ -20,7 +20,6 @@
 mod document;
 mod error;
 mod file;
-mod flat_sweep;
 mod grid;
 mod regions;
 mod replication;
@@ -73,7 +72,7 @@ impl ExperimentSpec {
             let mut spec = self.clone();
             spec.replication.r = None;
             spec.replication.strict = treatment.is_strict;
-            spec.replication.levels = vec![treatment];
+            spec.replication.consistency = vec![treatment];
             spec
         };
         self.replication.treatments(self.kind()).into_iter().map(with_only).collect()
@@ -90,13 +89,15 @@ impl ExperimentSpec {
     #[must_use]
     pub fn treatment_name(&self) -> String {
         let treatment = self.treatment();
-        self.replication.w.map_or_else(|| treatment.to_string(), |w| format!("R={treatment}_W={w}"))
+        self.replication
+            .write_consistency
+            .map_or_else(|| treatment.to_string(), |w| format!("R={treatment}_W={w}"))
     }
 
     /// Returns the kind of the bucket.
     #[must_use]
     pub fn kind(&self) -> BucketKind {
-        match self.workload.mix {
+        match self.workload.workload {
             OperationMix::Registers => BucketKind::Register,
             OperationMix::Counters | OperationMix::Sets => BucketKind::Typed,
             _ => self.replication.kind,
@@ -109,7 +110,7 @@ impl ExperimentSpec {
         self.topology.shape(
             self.replication.replication_factor(),
             &self.scenario,
-            self.workload.trace.is_some() || self.workload.mix.has_inserts(),
+            self.workload.trace.is_some() || self.workload.workload.has_inserts(),
         )
     }
 
@@ -131,9 +132,9 @@ impl ExperimentSpec {
         let treatment = self.treatment();
         let (keys, workload) = self.workload.build(shape, &regions, scenario.duration(), seed)?;
         let workload = Workload {
-            levels: treatment.levels.iter().map(|&level| (level, 1.0)).collect(),
-            write_level: self.replication.w,
-            primaries: treatment.is_strict,
+            consistency: treatment.levels.iter().map(|&level| (level, 1.0)).collect(),
+            write_consistency: self.replication.write_consistency,
+            strict: treatment.is_strict,
             ..workload
         };
         let cluster = ClusterPlan {
@@ -141,7 +142,7 @@ impl ExperimentSpec {
             read_repair: self.replication.read_repair,
             hinted_handoff: self.replication.hinted_handoff,
             kind: self.kind(),
-            data_type: self.workload.mix.data_type().unwrap_or(WorkloadDataType::Counter),
+            data_type: self.workload.workload.data_type().unwrap_or(WorkloadDataType::Counter),
             regions,
             ..ClusterPlan::new(shape)
         };
@@ -157,9 +158,11 @@ impl ExperimentSpec {
 
     /// Rejects a typed bucket without counters or sets, and these types in another kind of bucket.
     fn check_data_type(&self) -> Result<(), InvalidSetting> {
-        let required = match (self.replication.kind, self.workload.mix.data_type()) {
-            (BucketKind::Typed, None) => "the mix `counters` or `sets` (--workload)",
-            (BucketKind::Lww | BucketKind::Register, Some(_)) => "a mix other than `counters` and `sets`",
+        let required = match (self.replication.kind, self.workload.workload.data_type()) {
+            (BucketKind::Typed, None) => "the workload `counters` or `sets` (--workload)",
+            (BucketKind::Lww | BucketKind::Register, Some(_)) => {
+                "a workload other than `counters` and `sets`"
+            }
             _ => return Ok(()),
         };
         Err(SpecProblem::Requires(required).at("replication.kind"))
@@ -167,14 +170,14 @@ impl ExperimentSpec {
 
     /// Rejects the settings that have no meaning for registers.
     fn check_registers(&self) -> Result<(), InvalidSetting> {
-        let ReplicationSpec { kind, levels, r, w, .. } = &self.replication;
+        let ReplicationSpec { kind, consistency, r, write_consistency, .. } = &self.replication;
         let conflicts = [
             ("replication.kind", *kind == BucketKind::Lww),
-            ("replication.consistency", levels.iter().any(|it| it.levels != [ConsistencyLevel::Quorum])),
+            ("replication.consistency", consistency.iter().any(|it| it.levels != [ConsistencyLevel::Quorum])),
             ("replication.r", r.is_some_and(|level| level != ConsistencyLevel::Quorum)),
-            ("replication.w", w.is_some()),
-            ("workload.mix", self.workload.mix == OperationMix::E),
-            ("workload.guarantee", self.workload.sessions_guarantee.is_some()),
+            ("replication.write_consistency", write_consistency.is_some()),
+            ("workload.workload", self.workload.workload == OperationMix::E),
+            ("workload.guarantee", self.workload.guarantee.is_some()),
         ];
         match conflicts.into_iter().find(|(_, conflicts)| *conflicts) {
             Some((path, _)) if self.kind().has_registers() => Err(SpecProblem::NotForRegisters.at(path)),
@@ -182,20 +185,20 @@ impl ExperimentSpec {
         }
     }
 
-    /// Returns the settings under the names that `history.jsonl` and `summary.json` publish.
+    /// Returns the settings that `history.jsonl` and `summary.json` record.
     fn configuration(&self, cluster: &ClusterPlan, scenario: &Scenario, workload: &Workload) -> Json {
         let preset = match cluster.shape {
             ClusterShape::Preset(preset, _) => Some(preset.to_string()),
             ClusterShape::Nodes(_) | ClusterShape::Custom { .. } => None,
         };
         let mut configuration = json!({
-            "members": cluster.shape.names().len(),
+            "nodes": cluster.shape.names().len(),
             "preset": preset,
             "n": self.replication.replication_factor().get(),
             "kind": cluster.kind,
-            "levels": self.treatment().levels,
-            "write_level": workload.write_level,
-            "primaries": workload.primaries,
+            "consistency": self.treatment().levels,
+            "write_consistency": workload.write_consistency,
+            "strict": workload.strict,
             "read_repair": cluster.read_repair,
             "hinted_handoff": cluster.hinted_handoff,
             "anti_entropy_ms": cluster.anti_entropy.map(|interval| interval.as_secs_f64() * 1000.0),

@@ -22,7 +22,7 @@ use crate::registers::LinearizabilityResult;
 use crate::sessions::SessionResults;
 
 /// The version of the schema. It is incremented when a field changes its meaning or is removed.
-pub const SCHEMA_VERSION: u32 = 1;
+pub const SCHEMA_VERSION: u32 = 2;
 
 /// The complete results of one run. Scripts can rely on `stale.rate`, `unknown` and `converged_after_ms`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -38,7 +38,6 @@ pub struct RunSummary {
     /// that the cluster could not keep up.
     pub unsent: u64,
     /// How well the workload kept to its schedule.
-    #[serde(default)]
     pub load: LoadSummary,
     /// Milliseconds from the end of writes until all replicas converged. `None` if they did not, or if
     /// convergence was not measured.
@@ -48,7 +47,6 @@ pub struct RunSummary {
     /// The scenario's name, if there was one.
     pub scenario: Option<String>,
     /// The name of the treatment, such as `strict_quorum`; empty if the run has none.
-    #[serde(default)]
     pub treatment: String,
     /// The seed of the workload and the faults, if there was one.
     pub seed: Option<u64>,
@@ -59,7 +57,6 @@ pub struct RunSummary {
     /// The configuration of the run, in a format that the caller defines.
     pub configuration: serde_json::Value,
     /// The store's data model, which defines when a read has missed a write.
-    #[serde(default)]
     pub model: DataModel,
     /// The leader when the workload began, for a store that has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -69,20 +66,17 @@ pub struct RunSummary {
     /// The total number of operations.
     pub operations: u64,
     /// The number of rejected operations.
-    pub errors: u64,
+    pub rejected: u64,
     /// The width of the time buckets in `levels[].timeline`, in milliseconds.
     pub bucket_ms: f64,
     /// The metrics of each consistency level.
     pub levels: Vec<LevelMetrics>,
     /// The response time: from the scheduled send time to completion, over all consistency levels.
-    #[serde(default)]
     pub latency: OperationLatencies,
     /// The service time: from the actual send time to completion, without the wait in the load generator.
-    #[serde(default)]
     pub service_time: OperationLatencies,
     /// The metrics of the operations that each node coordinated.
-    #[serde(default)]
-    pub members: Vec<CoordinatorMetrics>,
+    pub nodes: Vec<CoordinatorMetrics>,
     /// The metrics of each region's clients. Empty without regions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub regions: Vec<RegionMetrics>,
@@ -93,34 +87,24 @@ pub struct RunSummary {
     /// The steps of the scenario, in time order.
     pub events: Vec<ScenarioEvent>,
     /// The periods in which faults were active, in order of their start.
-    #[serde(default)]
     pub faults: Vec<FaultPeriod>,
     /// Intervals of response time that allow for correlation, for comparisons between runs.
-    #[serde(default)]
     pub latency_intervals: LatencyIntervals,
     /// The counts of read repairs, delivered hints and anti-entropy repairs.
-    #[serde(default)]
     pub repairs: RepairTotals,
     /// The anti-entropy exchanges that changed a node's data, in time order.
-    #[serde(default)]
     pub exchanges: Vec<ExchangeRecord>,
     /// The number of divergent keys over time.
-    #[serde(default)]
     pub divergence: Divergence,
     /// How soon after the end of writes the replicas converged.
-    #[serde(default)]
     pub convergence: Convergence,
     /// The high-water marks of the nodes' bounded queues.
-    #[serde(default)]
     pub queues: Vec<QueuePeak>,
     /// The accuracy and speed of the failure detector.
-    #[serde(default)]
-    pub beliefs: FailureDetectorStats,
+    pub failure_detector: FailureDetectorStats,
     /// The staleness that the model predicts from the traced message delays, next to the measured staleness.
-    #[serde(default)]
     pub predictions: PbsComparison,
     /// One of the worst stale reads for each kind of cause.
-    #[serde(default)]
     pub worst_reads: Vec<StaleReadExplanation>,
     /// The effect of the session guarantees, if the workload used any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -129,7 +113,6 @@ pub struct RunSummary {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub linearizability: Option<LinearizabilityResult>,
     /// The number of counters whose totals were checked only against their bounds.
-    #[serde(default)]
     pub bounds_only_counters: u64,
 }
 
@@ -143,7 +126,7 @@ pub struct FaultPeriod {
     /// The end of the period, in milliseconds since the start of the run.
     pub to_ms: f64,
     /// A description of the faults.
-    pub what: String,
+    pub description: String,
 }
 
 /// A kind of injected fault.
@@ -171,7 +154,7 @@ pub enum FaultKind {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepairTotals {
     /// The number of key states that read repair sent to stale replicas.
-    pub by_reads: u64,
+    pub read_repairs: u64,
     /// The number of delivered hints.
     pub hints_delivered: u64,
     /// The number of key states that anti-entropy changed.
@@ -187,7 +170,7 @@ impl RepairTotals {
         let mut sum = Self::default();
         for activity in nodes {
             sum += Self {
-                by_reads: activity.read_repairs,
+                read_repairs: activity.read_repairs,
                 hints_delivered: activity.hints_delivered,
                 keys_by_anti_entropy: activity.keys_repaired,
                 rounds: activity.exchanges,
@@ -199,7 +182,7 @@ impl RepairTotals {
 
 impl AddAssign for RepairTotals {
     fn add_assign(&mut self, other: Self) {
-        self.by_reads += other.by_reads;
+        self.read_repairs += other.read_repairs;
         self.hints_delivered += other.hints_delivered;
         self.keys_by_anti_entropy += other.keys_by_anti_entropy;
         self.rounds += other.rounds;
@@ -212,9 +195,9 @@ pub struct ExchangeRecord {
     /// The time of the first change, in nanoseconds since the start of the run.
     pub at: u64,
     /// The node whose data changed.
-    pub member: String,
+    pub node: String,
     /// The peer in the exchange.
-    pub with: String,
+    pub peer: String,
     /// The partition that was compared.
     pub partition: u16,
     /// The number of key states that the exchange changed.
@@ -269,7 +252,7 @@ pub struct ConvergenceStep {
     /// Milliseconds since the end of writes.
     pub after_ms: f64,
     /// The keys that had converged by then, with the 95 % confidence interval of their fraction.
-    pub agreed: Rate,
+    pub converged: Rate,
 }
 
 impl Convergence {
@@ -283,7 +266,7 @@ impl Convergence {
         let mut converged = 0;
         let steps = counts.into_iter().map(|(time, count)| {
             converged += count;
-            ConvergenceStep { after_ms: time.as_secs_f64() * 1000.0, agreed: Rate::new(converged, keys) }
+            ConvergenceStep { after_ms: time.as_secs_f64() * 1000.0, converged: Rate::new(converged, keys) }
         });
         Self { keys, steps: steps.collect() }
     }
@@ -292,7 +275,7 @@ impl Convergence {
     /// never did.
     #[must_use]
     pub fn time_to_reach_ms(&self, fraction: f64) -> Option<f64> {
-        let step = self.steps.iter().find(|step| step.agreed.rate.is_some_and(|rate| rate >= fraction));
+        let step = self.steps.iter().find(|step| step.converged.rate.is_some_and(|rate| rate >= fraction));
         step.map(|step| step.after_ms)
     }
 }
@@ -307,15 +290,15 @@ pub struct QueuePeak {
     /// The queue's capacity. A full queue blocks its producers or drops new items.
     pub bound: u64,
     /// The node on which the high-water mark was reached.
-    pub member: String,
+    pub node: String,
 }
 
 impl QueuePeak {
-    /// Converts the load that the node `member` reported for one of its queues.
+    /// Converts the load that the node `node` reported for one of its queues.
     #[must_use]
     pub fn new(load: QueueLoad, member: &str) -> Self {
         let QueueLoad { name, high_water, bound } = load;
-        Self { name: name.to_owned(), high_water, bound, member: member.to_owned() }
+        Self { name: name.to_owned(), high_water, bound, node: member.to_owned() }
     }
 }
 
@@ -366,7 +349,7 @@ impl RunSummary {
     /// Returns the fraction of requests that were rejected or whose outcome is unknown.
     #[must_use]
     pub fn failed(&self) -> Rate {
-        Rate::new(self.errors.saturating_add(self.unknown), self.operations)
+        Rate::new(self.rejected.saturating_add(self.unknown), self.operations)
     }
 
     /// Returns true if the unsent requests exceed 1 % of the sent ones, so that the figures are too optimistic.
@@ -400,12 +383,12 @@ impl RunSummary {
             leader: details.leader,
             duration_ms: metrics.duration_ms,
             operations: metrics.operations,
-            errors: metrics.errors,
+            rejected: metrics.rejected,
             bucket_ms: metrics.bucket_ms,
             levels: metrics.levels,
             latency: metrics.latency,
             service_time: metrics.service_time,
-            members: metrics.members,
+            nodes: metrics.nodes,
             regions: metrics.regions,
             region_bytes: details.region_bytes,
             events: history.events.clone(),
@@ -416,7 +399,7 @@ impl RunSummary {
             divergence: details.divergence,
             convergence: details.convergence,
             queues: details.queues,
-            beliefs: details.failure_detector,
+            failure_detector: details.failure_detector,
             sessions: details.sessions,
             linearizability: details.linearizability,
             bounds_only_counters: details.bounds_only_counters,

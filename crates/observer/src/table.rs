@@ -47,7 +47,7 @@ pub(crate) const ROWS: &[MetricRow] = &[
     MetricRow::new("operations", |level| level.operations.to_string()),
     MetricRow::new("  reads answered", |level| level.reads.to_string()),
     MetricRow::new("  unknown outcomes", |level| level.unknown.to_string()),
-    MetricRow::new("  rejected", |level| level.errors.to_string()),
+    MetricRow::new("  rejected", |level| level.rejected.to_string()),
     MetricRow::new("stale reads", |level| level.stale.rate.count.to_string()),
     MetricRow::new("  rate", |level| percent(level.stale.rate.rate))
         .within(|level| interval(&level.stale.widest())),
@@ -60,19 +60,19 @@ pub(crate) const ROWS: &[MetricRow] = &[
     MetricRow::new("  lenient", |level| percent(level.stale_lenient.rate.rate))
         .within(|level| interval(&level.stale_lenient.widest())),
     MetricRow::new("writes missed per read", |level| decimal(level.k_staleness.mean, 3))
-        .within(|level| mean_interval(level.k_staleness.mean_within)),
+        .within(|level| mean_interval(level.k_staleness.mean_interval)),
     MetricRow::new("  more than 1", |level| percent(missed_more_than_one(level))).within(|level| {
         let (low, high) = wilson(missed_more_than_one(level).unwrap_or(0.0), level.reads.max(1));
         interval(&Rate { low, high, ..level.stale.rate })
     }),
     MetricRow::new("  max", |level| level.k_staleness.max.to_string()),
     MetricRow::heading("fresh after (no write in flight)"),
-    MetricRow::new("  50 % of reads", |level| threshold_time(&level.visibility.settled, 0)),
-    MetricRow::new("  90 %", |level| threshold_time(&level.visibility.settled, 1)),
-    MetricRow::new("  99 %", |level| threshold_time(&level.visibility.settled, 2)),
-    MetricRow::new("  99.9 %", |level| threshold_time(&level.visibility.settled, 3)),
+    MetricRow::new("  50 % of reads", |level| threshold_time(&level.visibility.uncontended, 0)),
+    MetricRow::new("  90 %", |level| threshold_time(&level.visibility.uncontended, 1)),
+    MetricRow::new("  99 %", |level| threshold_time(&level.visibility.uncontended, 2)),
+    MetricRow::new("  99.9 %", |level| threshold_time(&level.visibility.uncontended, 3)),
     MetricRow::new("values per read", |level| decimal(level.siblings.mean, 3))
-        .within(|level| mean_interval(level.siblings.mean_within)),
+        .within(|level| mean_interval(level.siblings.mean_interval)),
     MetricRow::new("  p99", |level| decimal(level.siblings.p99.map(|values| values as f64), 0)),
     MetricRow::new("  max", |level| level.siblings.max.to_string()),
     MetricRow::heading("response time (from schedule)"),
@@ -113,7 +113,7 @@ pub fn table(summary: &RunSummary) -> String {
         count => format!("INVARIANT VIOLATIONS: {count}\n"),
     });
     for violation in summary.violations.iter().take(MAX_VIOLATIONS_SHOWN) {
-        text.push_str(&format!("  {}: {}\n", violation.key, violation.what));
+        text.push_str(&format!("  {}: {}\n", violation.key, violation.description));
     }
     for line in load(&summary.load) {
         text.push_str(&format!("{line}\n"));
@@ -175,7 +175,7 @@ fn staleness_by_node(summary: &RunSummary) -> String {
         let names = |of: fn(&NodePairStaleness) -> &String| {
             level.stale_after.iter().map(of).map(|name| (name.len(), name)).collect::<BTreeSet<_>>()
         };
-        let readers = names(|it| &it.member);
+        let readers = names(|it| &it.node);
         let writers = names(|it| &it.writer);
         text.push_str(&format!(
             "Stale reads at {}, by the node of the read (rows) and the node of the latest write (columns)\n",
@@ -186,7 +186,7 @@ fn staleness_by_node(summary: &RunSummary) -> String {
         lines.extend(readers.iter().map(|(_, reader)| {
             let rate = |(_, writer): &(usize, &String)| {
                 let mut pairs = level.stale_after.iter();
-                let pair = pairs.find(|pair| pair.member == **reader && pair.writer == **writer);
+                let pair = pairs.find(|pair| pair.node == **reader && pair.writer == **writer);
                 percent(pair.and_then(|it| it.stale.rate))
             };
             (format!("  {}", role(reader)), writers.iter().map(rate).collect())
@@ -243,7 +243,7 @@ pub(crate) fn quantile_cell(latency: &LatencyDistribution, quantile: f64) -> Str
 /// Formats a latency quantile, prefixed with `>=` if it falls among the operations of unknown outcome, whose
 /// latencies are only lower bounds.
 pub(crate) fn format_quantile(latency: &LatencyDistribution, value: Option<f64>, tail: f64) -> String {
-    let is_lower_bound = is_among_timeouts(tail, latency.at_least, latency.n);
+    let is_lower_bound = is_among_timeouts(tail, latency.censored, latency.n);
     let mark = if is_lower_bound && value.is_some() { ">= " } else { "" };
     format!("{mark}{}", milliseconds(value))
 }

@@ -49,7 +49,7 @@ const GUARANTEED_MAX: usize = SESSIONS_MAX / 2;
 #[derive(Debug, Clone)]
 pub struct Workload {
     /// The number of sessions, at least 1. Each operation is assigned to a uniformly random session.
-    pub sessions: u32,
+    pub clients: u32,
     /// The total rate in operations per second, positive and finite. A closed loop ignores it.
     pub rate: f64,
     /// The arrival process.
@@ -63,16 +63,16 @@ pub struct Workload {
     /// Whether to write each key once before the workload begins.
     pub preload: bool,
     /// How sessions choose the node that they send to.
-    pub sessions_at: SessionRouting,
+    pub routing: SessionRouting,
     /// The session guarantees of every session. If set, the read of a probe resumes the session of its write.
-    pub guarantees: Option<Guarantees>,
+    pub guarantee: Option<Guarantees>,
     /// The fraction of operations that are gets, from 0 to 1.
-    pub read_share: f64,
+    pub reads: f64,
     /// The maximum number of following keys that a read also fetches, up to 1,000. Each read draws its number
     /// uniformly from 0 to this value. With the default of 0, there are no scans.
     pub scan_ahead_max: u16,
     /// The fraction of writes that are deletes, from 0 to 1.
-    pub delete_share: f64,
+    pub deletes: f64,
     /// The fraction of puts that insert a new key, from 0 to 1. Only [`WorkloadKeys::records`] supports
     /// inserts.
     pub insert_share: f64,
@@ -84,12 +84,12 @@ pub struct Workload {
     /// The sizes of written values.
     pub value_bytes: ValueSize,
     /// The consistency levels, each with a positive, finite weight for the random choice.
-    pub levels: Vec<(ConsistencyLevel, f64)>,
-    /// The consistency level of all writes. If `None`, writes use the level drawn from `levels`.
-    pub write_level: Option<ConsistencyLevel>,
+    pub consistency: Vec<(ConsistencyLevel, f64)>,
+    /// The consistency level of all writes. If `None`, writes use the level drawn from `consistency`.
+    pub write_consistency: Option<ConsistencyLevel>,
     /// Whether only primaries count towards the consistency level, which makes quorums strict instead of
     /// sloppy.
-    pub primaries: bool,
+    pub strict: bool,
     /// If set, plans staleness probes instead of a mix of operations. A probe is a put by one session,
     /// followed by a get by another at a delay after the acknowledgement. The delays cover this range evenly.
     /// The shares are then ignored, the rate counts probes, and half of the sessions write.
@@ -276,25 +276,25 @@ impl Workload {
     #[must_use]
     pub fn new(keys: WorkloadKeys, seed: u64) -> Self {
         Self {
-            sessions: 64,
+            clients: 64,
             rate: 500.0,
             arrivals: ArrivalProcess::Poisson,
             ramp: Duration::ZERO,
             warm_up: Duration::ZERO,
             writes_until: WritesUntil::default(),
             preload: false,
-            sessions_at: SessionRouting::Pinned,
-            guarantees: None,
-            read_share: 0.6,
+            routing: SessionRouting::Pinned,
+            guarantee: None,
+            reads: 0.6,
             scan_ahead_max: 0,
-            delete_share: 0.03,
+            deletes: 0.03,
             insert_share: 0.0,
             context_share: 0.95,
             update: ContextSource::Read,
             value_bytes: ValueSize::Name,
-            levels: vec![(ConsistencyLevel::One, 1.0), (ConsistencyLevel::Quorum, 1.0)],
-            write_level: None,
-            primaries: false,
+            consistency: vec![(ConsistencyLevel::One, 1.0), (ConsistencyLevel::Quorum, 1.0)],
+            write_consistency: None,
+            strict: false,
             probe: None,
             trace: None,
             keys,
@@ -307,13 +307,13 @@ impl Workload {
     /// # Errors
     /// For the first invalid setting.
     pub fn plan(self) -> Result<WorkloadPlan, WorkloadError> {
-        if self.sessions == 0 {
+        if self.clients == 0 {
             return Err(WorkloadError::NoSessions);
         }
-        if self.guarantees.is_some() && self.sessions as usize > GUARANTEED_MAX {
+        if self.guarantee.is_some() && self.clients as usize > GUARANTEED_MAX {
             return Err(WorkloadError::TooManySessions);
         }
-        if self.probe.is_some() && self.sessions == 1 {
+        if self.probe.is_some() && self.clients == 1 {
             return Err(WorkloadError::NoReader);
         }
         let is_closed = matches!(self.arrivals, ArrivalProcess::Closed { .. });
@@ -333,18 +333,18 @@ impl Workload {
             return Err(WorkloadError::Rate(self.rate));
         }
         let shares = [
-            ("share of reads", self.read_share),
-            ("share of deletes", self.delete_share),
+            ("share of reads", self.reads),
+            ("share of deletes", self.deletes),
             ("share of inserts", self.insert_share),
             ("share of puts with a context", self.context_share),
         ];
         if let Some((name, share)) = shares.into_iter().find(|(_, share)| !(0.0..=1.0).contains(share)) {
             return Err(WorkloadError::Share { name, share });
         }
-        if self.levels.is_empty() {
+        if self.consistency.is_empty() {
             return Err(WorkloadError::NoLevels);
         }
-        if let Some(&(level, weight)) = self.levels.iter().find(|(_, weight)| !is_positive(*weight)) {
+        if let Some(&(level, weight)) = self.consistency.iter().find(|(_, weight)| !is_positive(*weight)) {
             return Err(WorkloadError::Weight { level, weight });
         }
         let seed = self.seed;
@@ -384,11 +384,11 @@ impl WorkloadPlan {
             size_rng: StdRng::seed_from_u64(seed ^ SIZES_STREAM),
             planned: 0,
             elapsed: 0.0,
-            written: vec![0; workload.sessions as usize],
+            written: vec![0; workload.clients as usize],
             probes: workload
                 .probe
                 .clone()
-                .map(|times| ProbePlanner::new(times, workload.sessions, workload.keys.all(), seed)),
+                .map(|times| ProbePlanner::new(times, workload.clients, workload.keys.all(), seed)),
             trace: workload.trace.clone().map(TraceCursor::new),
             workload,
         }
@@ -424,9 +424,8 @@ impl WorkloadPlan {
 
     /// Creates the record set for a run of this duration.
     pub(crate) fn records(&self, duration: Duration) -> RecordSet {
-        let Workload { rate, read_share, delete_share, insert_share, ref keys, .. } = self.workload;
-        let inserts =
-            rate * duration.as_secs_f64() * (1.0 - read_share) * (1.0 - delete_share) * insert_share;
+        let Workload { rate, reads, deletes, insert_share, ref keys, .. } = self.workload;
+        let inserts = rate * duration.as_secs_f64() * (1.0 - reads) * (1.0 - deletes) * insert_share;
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a number of operations")]
         let inserts = inserts as u64;
         RecordSet::new(keys.clone(), inserts)
@@ -446,19 +445,19 @@ impl WorkloadPlan {
     }
 
     fn mixed(&mut self, intended: Duration) -> PlannedOperation<PlannedKey> {
-        let drawn = self.rng.random_range(0..self.workload.sessions);
+        let drawn = self.rng.random_range(0..self.workload.clients);
         let session = self.only_session.unwrap_or(drawn);
         let [kind, write, context, level] = [(); 4].map(|()| self.rng.random::<f64>());
-        let Workload { read_share, delete_share, insert_share, context_share, update, .. } = self.workload;
+        let Workload { reads, deletes, insert_share, context_share, update, .. } = self.workload;
         let key = if insert_share > 0.0 {
             PlannedKey::Existing(self.key_rng.random())
         } else {
             PlannedKey::Named(self.workload.keys.choose(&mut self.key_rng).to_owned())
         };
-        let inserts = delete_share + (1.0 - delete_share) * insert_share;
-        let (kind, key, basis) = if kind < read_share {
+        let inserts = deletes + (1.0 - deletes) * insert_share;
+        let (kind, key, basis) = if kind < reads {
             (OperationKind::Get, key, ContextSource::Blind)
-        } else if write < delete_share {
+        } else if write < deletes {
             (OperationKind::Delete, key, ContextSource::Read)
         } else if write < inserts {
             (OperationKind::Put, PlannedKey::New, ContextSource::Blind)
@@ -495,7 +494,7 @@ impl WorkloadPlan {
         basis: ContextSource,
     ) -> PlannedOperation<PlannedKey> {
         let level = self.level(level);
-        let write_level = self.workload.write_level.unwrap_or(level);
+        let write_level = self.workload.write_consistency.unwrap_or(level);
         let value = (kind == OperationKind::Put).then(|| {
             let written = &mut self.written[session as usize];
             *written += 1;
@@ -542,7 +541,7 @@ impl WorkloadPlan {
     }
 
     fn level(&self, draw: f64) -> ConsistencyLevel {
-        let levels = &self.workload.levels;
+        let levels = &self.workload.consistency;
         let mut left = draw * levels.iter().map(|(_, weight)| weight).sum::<f64>();
         let drawn = levels.iter().find(|(_, weight)| {
             left -= weight;

@@ -258,7 +258,7 @@ impl AdviseCommand {
             return format!("No choice was shown to keep {target}.\n");
         };
         let QuorumCandidate { n, r, w, .. } = *candidate;
-        let caveat = match query.spec.workload.sessions_guarantee {
+        let caveat = match query.spec.workload.guarantee {
             Some(guarantees) => {
                 format!("This result requires {guarantees} sessions, which the predictions do not model.\n")
             }
@@ -276,7 +276,7 @@ impl AdviseCommand {
 fn exit_status(tried: &[CandidateResult]) -> Exit {
     if tried.iter().any(|result| result.meets) {
         Exit::Success
-    } else if tried.iter().all(|result| result.high < result.wanted) {
+    } else if tried.iter().all(|result| result.high < result.target) {
         Exit::Violation
     } else {
         Exit::Undecided
@@ -323,7 +323,7 @@ fn results_table(tried: &[CandidateResult]) -> String {
     ];
     let row = |result: &CandidateResult| {
         let QuorumCandidate { n, r, w, predicted, .. } = result.candidate;
-        let decimals = if result.wanted > 0.9999 { 5 } else { 3 };
+        let decimals = if result.target > 0.9999 { 5 } else { 3 };
         let digits = |fraction| percent_digits(fraction, decimals);
         let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
         let percent =
@@ -334,7 +334,7 @@ fn results_table(tried: &[CandidateResult]) -> String {
         };
         let verdict = match () {
             () if result.meets => "meets",
-            () if result.high < result.wanted => "misses",
+            () if result.high < result.target => "misses",
             () => "inconclusive",
         };
         vec![

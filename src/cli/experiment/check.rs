@@ -182,7 +182,7 @@ impl CheckCommand {
             output::print_stderr(&format!("hint: {hint}"));
         }
         Ok(match verdict {
-            CheckVerdict::Unasked | CheckVerdict::NoAnomaly => Exit::Success,
+            CheckVerdict::NotChecked | CheckVerdict::NoAnomaly => Exit::Success,
             CheckVerdict::Anomalies => Exit::Violation,
             CheckVerdict::Undecided => Exit::Undecided,
         })

@@ -99,7 +99,8 @@ mod tests {
 
     #[test]
     fn built_in_sweeps_are_valid() {
-        let slice = ["r", "w"].map(|path| chinwag_observer::spec::Override::new("test", path, 1));
+        let slice =
+            ["r", "write_consistency"].map(|path| chinwag_observer::spec::Override::new("test", path, 1));
         let size = |(name, _)| load(Path::new(name)).unwrap().grid(&slice).unwrap().points.len();
         assert_eq!(BUILT_IN_SWEEPS.map(size), [3, 40, 135]);
     }

@@ -146,7 +146,7 @@ fn render_predictions(predictions: &[PbsPrediction]) -> String {
         vec![
             prediction.r.to_string(),
             prediction.w.to_string(),
-            format_percent(prediction.fresh_at_once),
+            format_percent(prediction.fresh_immediately),
             after(1),
             after(2),
             format_percent(prediction.misses_last[0]),

@@ -101,8 +101,8 @@ impl ProbeCommand {
         output::print(&format!("Serving metrics at http://{address}/metrics\n"))?;
 
         let probe = ContinuousProbe {
-            levels: self.consistency.clone(),
-            write_level: self.write_consistency,
+            consistency: self.consistency.clone(),
+            write_consistency: self.write_consistency,
             interval: self.interval,
             timeout: self.timeout,
         };

@@ -9,9 +9,9 @@ use toml::Value;
 #[derive(Debug, Clone, Copy)]
 struct Flag {
     name: &'static str,
-    /// The name that the flag had in version 0.1, which is still accepted.
-    former_name: Option<&'static str>,
-    /// The setting's key, which is also accepted as a name of the flag.
+    /// The setting's symbol in the Dynamo paper, which is accepted as an abbreviation of the flag.
+    symbol: Option<&'static str>,
+    /// The setting's key.
     key: &'static str,
     value: FlagValue,
     /// The help text, if the setting's description does not fit.
@@ -31,7 +31,7 @@ enum FlagValue {
 use FlagValue::{Implied, Named, Switch};
 
 const fn flag(name: &'static str, key: &'static str, value: FlagValue) -> Flag {
-    Flag { name, former_name: None, key, value, help: None }
+    Flag { name, symbol: None, key, value, help: None }
 }
 
 /// The flags, by their heading in the help.
@@ -39,7 +39,7 @@ const FLAGS: [(&str, &[Flag]); 3] = [
     (
         "Experiment",
         &[
-            flag("nodes", "nodes", Named("COUNT")).formerly("members"),
+            flag("nodes", "nodes", Named("COUNT")),
             flag("duration", "duration", Named("TIME"))
                 .help("How long the workload runs, e.g. 2m. Default: 20s"),
         ],
@@ -48,10 +48,10 @@ const FLAGS: [(&str, &[Flag]); 3] = [
         "Replication",
         &[
             flag("n", "n", Named("N")),
-            flag("consistency", "consistency", Named("LEVEL,...")).formerly("levels"),
+            flag("consistency", "consistency", Named("LEVEL,...")),
             flag("r", "r", Named("LEVEL")),
-            flag("write-consistency", "w", Named("LEVEL")).formerly("write-level"),
-            flag("strict", "strict", Implied("true")).formerly("primaries"),
+            flag("write-consistency", "write_consistency", Named("LEVEL")).symbol("w"),
+            flag("strict", "strict", Implied("true")),
             flag("kind", "kind", Named("KIND")),
             flag("read-repair", "read_repair", Switch),
             flag("hinted-handoff", "hinted_handoff", Switch),
@@ -61,16 +61,16 @@ const FLAGS: [(&str, &[Flag]); 3] = [
     (
         "Workload",
         &[
-            flag("workload", "mix", Named("MIX")),
+            flag("workload", "workload", Named("WORKLOAD")),
             flag("reads", "reads", Named("FRACTION")),
             flag("deletes", "deletes", Named("FRACTION")),
             flag("rate", "rate", Named("OPS")),
             flag("arrivals", "arrivals", Named("PROCESS")),
             flag("closed", "workload.arrivals", Implied("closed")).help("Shorthand for --arrivals closed"),
             flag("think", "think", Named("TIME")),
-            flag("clients", "clients", Named("COUNT")).formerly("sessions"),
-            flag("routing", "routing", Named("ROUTING")).formerly("sessions-at"),
-            flag("guarantee", "guarantee", Named("GUARANTEE,...")).formerly("sessions-guarantee"),
+            flag("clients", "clients", Named("COUNT")),
+            flag("routing", "routing", Named("ROUTING")),
+            flag("guarantee", "guarantee", Named("GUARANTEE,...")),
             flag("probe-until", "probe_until", Named("TIME")),
             flag("records", "records", Named("COUNT")),
             flag("keys", "keys", Named("DISTRIBUTION")),
@@ -104,8 +104,8 @@ impl Flag {
         Self { help: Some(help), ..self }
     }
 
-    const fn formerly(self, name: &'static str) -> Self {
-        Self { former_name: Some(name), ..self }
+    const fn symbol(self, symbol: &'static str) -> Self {
+        Self { symbol: Some(symbol), ..self }
     }
 
     fn conflicts(self) -> impl Iterator<Item = &'static str> {
@@ -115,11 +115,9 @@ impl Flag {
     fn to_arg(self) -> Arg {
         let help = self.help.or_else(|| setting_description(self.key)).unwrap_or_default();
         let paragraphs: Vec<String> = help.split("\n\n").map(|lines| lines.replace('\n', " ")).collect();
-        let has_alias = self.key != self.name && self.key.chars().all(char::is_alphabetic);
         let arg = Arg::new(self.name)
             .long(self.name)
-            .visible_aliases(has_alias.then_some(self.key))
-            .aliases(self.former_name)
+            .visible_aliases(self.symbol)
             .hide_short_help(!COMMON.contains(&self.name))
             .conflicts_with_all(self.conflicts())
             .help(paragraphs[0].trim_end_matches('.').to_owned())
@@ -275,18 +273,18 @@ mod tests {
         let cases = [
             (
                 "--nodes 5 --n 5 --r 2 --w all --strict",
-                "members = 5\nreplication = { n = 5, r = 2, w = 'all', strict = true }",
+                "topology.nodes = 5\nreplication = { n = 5, r = 2, write_consistency = 'all', strict = true }",
             ),
-            ("--levels one,2 --kind lww", "replication = { levels = ['one', 2], kind = 'lww' }"),
+            ("--consistency one,2 --kind lww", "replication = { consistency = ['one', 2], kind = 'lww' }"),
             ("--consistency all --clients 2", "replication.consistency = 'all'\nworkload.clients = 2"),
-            ("--set sessions=2 --routing pinned", "workload = { sessions = 2, sessions_at = 'pinned' }"),
-            ("--guarantee causal", "workload.sessions_guarantee = 'causal'"),
+            ("--set clients=2 --routing pinned", "workload = { clients = 2, routing = 'pinned' }"),
+            ("--guarantee causal", "workload.guarantee = 'causal'"),
             ("--read-repair off --hinted-handoff on", "replication.read_repair = false"),
             (
                 "--hinted-handoff off --anti-entropy off",
                 "replication = { hinted_handoff = false, anti_entropy = 'off' }",
             ),
-            ("--workload a --reads .9 --rate 10", "workload = { mix = 'a', reads = 0.9, rate = 10 }"),
+            ("--workload a --reads .9 --rate 10", "workload = { workload = 'a', reads = 0.9, rate = 10 }"),
             ("--closed --think 5ms", "workload = { arrivals = 'closed', think = '5ms' }"),
             ("--pattern clustered --lists 1,2", "workload = { pattern = 'clustered', lists = [1, 2] }"),
             ("--value-bytes 10..20 --duration 1m", "duration = '1m'\nworkload.value_bytes = '10..20'"),
@@ -301,11 +299,18 @@ mod tests {
 
     #[test]
     fn conflicting_flags_are_rejected_and_never_printed() {
-        assert!(parse("--closed --rate 5").is_err() && parse("--r 1 --levels one").is_err());
+        assert!(parse("--closed --rate 5").is_err() && parse("--r 1 --consistency one").is_err());
         assert_eq!(
             parse("--r 1 --set n=[1]").unwrap().with("consistency", 1).flags(),
             " --set 'n=[1]' --consistency 1"
         );
+    }
+
+    #[test]
+    fn flags_have_the_names_of_their_settings() {
+        for flag in all_flags().filter(|flag| flag.name != "closed") {
+            assert_eq!(flag.name.replace('-', "_"), flag.key);
+        }
     }
 
     #[test]

@@ -158,7 +158,7 @@ fn print_notes(grid: &SweepGrid) {
             "note: every cluster has {nodes} nodes, to fit the largest N; --nodes sets another size"
         ));
     }
-    if grid.axes.iter().any(|axis| axis == "replication.w")
+    if grid.axes.iter().any(|axis| axis == "replication.write_consistency")
         && !grid.axes.iter().any(|axis| axis == "replication.r")
     {
         output::print_stderr("note: W is swept, so the consistency level applies only to reads");

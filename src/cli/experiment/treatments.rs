@@ -150,7 +150,7 @@ impl RunArgs {
             unoptimized::warn_before_measurement();
             None
         };
-        let has_baselines = experiments.iter().any(|experiment| experiment.workload.guarantees.is_some());
+        let has_baselines = experiments.iter().any(|experiment| experiment.workload.guarantee.is_some());
         let scratch = has_baselines.then(data_directory).transpose()?;
         let mut directory = RunDirectory::create(&self.out, &treatments, SystemTime::now())?;
         let runs = plan_runs(&treatments, experiments, &directory, scratch.as_ref().map(AsRef::as_ref));
@@ -261,7 +261,7 @@ fn plan_runs(
             experiment: experiment.clone(),
             storage: directory.history(&name),
         });
-        if let Some((_, scratch)) = experiment.workload.guarantees.take().zip(scratch) {
+        if let Some((_, scratch)) = experiment.workload.guarantee.take().zip(scratch) {
             runs.push(PlannedRun {
                 label: format!("{name} (baseline)"),
                 announcement: Some("repeating the run without session guarantees".to_owned()),
@@ -326,12 +326,12 @@ fn describe_store(store: &ExternalTarget, configuration: &mut Json) {
         "read_repair",
         "hinted_handoff",
         "anti_entropy_ms",
-        "primaries",
+        "strict",
     ];
     if let Json::Object(settings) = configuration {
         settings.retain(|name, _| !CHINWAG_SETTINGS.contains(&name.as_str()));
         if store.is_already_running() && store.node_count().is_none() {
-            settings.remove("members");
+            settings.remove("nodes");
         }
         settings.insert("store".to_owned(), Json::String(store.to_string()));
     }

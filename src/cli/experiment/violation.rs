@@ -50,14 +50,14 @@ pub(crate) fn shrink_into(
 ) -> Result<Option<String>, CliError> {
     let experiment = treatment.experiment(seed).map_err(ExperimentCommandError::from)?;
     let before =
-        ExperimentSize::new(&experiment.scenario, experiment.workload.sessions, experiment.workload.rate);
+        ExperimentSize::new(&experiment.scenario, experiment.workload.clients, experiment.workload.rate);
     let bar = progress_bar();
     let shrunk = runner.shrink(experiment, results, SHRINK_RUNS_MAX, {
         let bar = bar.clone();
         move |runs, smallest| {
             bar.set_position(runs.try_into().unwrap_or(u64::MAX));
             let Experiment { scenario, workload, .. } = smallest;
-            let size = ExperimentSize::new(scenario, workload.sessions, workload.rate);
+            let size = ExperimentSize::new(scenario, workload.clients, workload.rate);
             bar.set_message(format!("still fails with {}", size.out_of(&before)));
         }
     });
@@ -69,11 +69,11 @@ pub(crate) fn shrink_into(
     let Some(shrunk) = shrunk? else { return Ok(None) };
     let file = directory.join(SHRUNK_FILE);
     let mut smallest = ExperimentSpec { scenario: shrunk.scenario.clone(), ..treatment.clone() };
-    smallest.workload.sessions = shrunk.sessions;
+    smallest.workload.clients = shrunk.clients;
     smallest.workload.rate = shrunk.rate;
     std::fs::write(&file, smallest.to_toml())
         .map_err(|source| ResultFileError::Write { path: file.clone(), source })?;
-    let after = ExperimentSize::new(&shrunk.scenario, shrunk.sessions, shrunk.rate);
+    let after = ExperimentSize::new(&shrunk.scenario, shrunk.clients, shrunk.rate);
     Ok(Some(format!(
         "after {} shrinking runs, the violation also occurs with {}: {}\n  replay: {}\n",
         shrunk.runs,
@@ -154,7 +154,7 @@ mod tests {
             invariant,
             key: "k".to_owned(),
             operations: Vec::new(),
-            what: "a value is gone".to_owned(),
+            description: "a value is gone".to_owned(),
         }));
         (spec, results)
     }

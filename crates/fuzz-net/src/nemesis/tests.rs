@@ -1,13 +1,15 @@
 //! Tests of generated faults: they occur at the configured rates, form a valid scenario for any seed, and end
 //! before the quiet period.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use proptest::prelude::*;
+
 use crate::clock::ClockOffset;
 use crate::disk::DiskFault;
 use crate::faults::LinkFaults;
 use crate::scenario::{Scenario, ScenarioAction, ScenarioStep};
-use proptest::prelude::*;
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 const EVERYTHING: &str = "
     name = 'nemesis'
@@ -234,7 +236,8 @@ fn removing_all_faults_removes_their_recovery_steps() {
 /// Returns the disk faults other than power loss that a scenario generates for `seed`, by node, and the nodes
 /// that it removes.
 fn disk_faults(scenario: &str, seed: u64) -> (BTreeMap<String, Vec<DiskFault>>, Vec<String>) {
-    let drawn = Scenario::parse(scenario).unwrap().with_nemesis(seed, ["a", "b", "c", "d", "e"]);
+    let scenario = scenario.replace("topology.nodes = 5", "");
+    let drawn = Scenario::parse(&scenario).unwrap().with_nemesis(seed, ["a", "b", "c", "d", "e"]);
     Scenario::parse(&drawn.to_toml()).expect("the steps are in an order that can be played");
     let mut faults = BTreeMap::<String, Vec<DiskFault>>::new();
     let mut removed = Vec::new();

@@ -367,14 +367,6 @@ fn the_shipped_scenario_is_valid_and_ends_quietly() {
     );
 }
 
-#[test]
-fn scenario_may_specify_a_node_count() {
-    assert_eq!(parse("").unwrap().members(), None);
-    let twenty = Scenario::parse("name = 'x'\nmembers = 20\nduration = '1s'").unwrap();
-    assert_eq!(Scenario::parse(&twenty.to_toml()).unwrap().members(), Some(20));
-    assert_eq!(Scenario::parse("name = 'x'\nmembers = 0\nduration = '1s'").unwrap_err().line, 2);
-}
-
 fn with_disk_step(fields: &str) -> Result<Scenario, ScenarioError> {
     let crash = "[[step]]\nat = '1s'\ncrash = 'down'";
     Scenario::parse(&format!(

@@ -1,23 +1,25 @@
 //! The TOML format of a scenario, with line numbers for errors. This module validates each step in isolation;
 //! the `scenario` module runs the checks that depend on the order of steps.
 
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::time::Duration;
+
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{MapAccess, Visitor};
+use serde::ser::SerializeMap;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use toml::Spanned;
+use toml::de::DeTable;
+
 use super::{RingAction, Scenario, ScenarioAction, ScenarioError, ScenarioProblem, ScenarioStep};
 use crate::clock::ClockOffset;
 use crate::disk::{DiskFault, DiskFaultName, DiskFile, DiskSettings};
 use crate::faults::{Bandwidth, GilbertElliott, Latency, LinkFaults, mtu, probability, travel_time};
 use crate::nemesis::Nemesis;
 use crate::selector::{ALL, NodeSelector};
-use schemars::{JsonSchema, Schema, SchemaGenerator};
-use serde::de::{MapAccess, Visitor, value::MapAccessDeserializer};
-use serde::ser::SerializeMap;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use std::borrow::Cow;
-use std::collections::BTreeSet;
-use std::fmt;
-use std::num::NonZeroU16;
-use std::time::Duration;
-use toml::Spanned;
-use toml::de::DeTable;
 
 /// Converts an error of the TOML parser in `text`.
 pub(super) fn malformed(text: &str, error: &toml::de::Error) -> ScenarioError {
@@ -46,7 +48,6 @@ pub(super) fn read(table: DeTable<'_>, text: &str) -> Result<Scenario, ScenarioE
         name: wire.name,
         description: wire.description,
         seed: wire.seed.cast_unsigned(),
-        members: wire.members.map(NonZeroU16::get),
         duration,
         phase: wire.phase,
         watch: wire.watch,
@@ -102,8 +103,6 @@ struct ScenarioWire {
     /// The random seed.
     #[serde(default)]
     seed: i64,
-    /// The number of nodes.
-    members: Option<NonZeroU16>,
     /// How long the workload runs, such as "40s".
     #[schemars(with = "HumanDuration")]
     duration: Spanned<HumanDuration>,

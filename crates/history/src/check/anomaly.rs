@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::metric::CheckMetric;
 use serde::{Deserialize, Serialize};
+
+use super::metric::CheckMetric;
 
 /// The default number of anomalies listed per metric. All anomalies are counted.
 pub const ANOMALIES_LISTED_MAX: usize = 100;
@@ -18,7 +19,7 @@ pub struct Anomaly {
     /// The ids of the operations that prove the violation, starting with the offending one.
     pub operations: Vec<u64>,
     /// A one-sentence description.
-    pub what: String,
+    pub description: String,
 }
 
 /// All anomalies of a history. A read that misses writes is reported once, under the most specific metric: a

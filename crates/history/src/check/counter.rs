@@ -33,13 +33,13 @@ pub(super) fn check_counter(
         let read = order.operations()[*index];
         let is_final = final_reads.contains(index) && settings.reports(CheckMetric::LostUpdate);
         let follows_all_writes = is_final && last_write_ns < Some(read.sent);
-        let (name, what) = match bounds.describe_impossible(read) {
-            Some(what) => (CheckMetric::UnwrittenValue, what),
+        let (name, description) = match bounds.describe_impossible(read) {
+            Some(description) => (CheckMetric::UnwrittenValue, description),
             None if !stale_reads.contains(index) => {
                 let inexact = follows_all_writes.then(|| order.describe_inexact_total(read));
                 lacks_exact_total |= matches!(inexact, Some(Err(_)));
-                let Some(Ok(Some(what))) = inexact else { continue };
-                (CheckMetric::LostUpdate, what)
+                let Some(Ok(Some(description))) = inexact else { continue };
+                (CheckMetric::LostUpdate, description)
             }
             None if follows_all_writes => {
                 (CheckMetric::LostUpdate, format!("the final {}", bounds.describe_stale(read)))
@@ -50,7 +50,12 @@ pub(super) fn check_counter(
             }
         };
         if settings.reports(name) {
-            anomalies.add(name, || Anomaly { name, key: key.to_owned(), operations: vec![read.id], what });
+            anomalies.add(name, || Anomaly {
+                name,
+                key: key.to_owned(),
+                operations: vec![read.id],
+                description,
+            });
         }
     }
     undecided.without_final_read += u64::from(lacks_final_read);

@@ -3,15 +3,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
+
 use crate::history::OperationKind;
 use crate::metrics::{StalenessChecker, WriteIndex, WriteOrder};
-use serde::{Deserialize, Serialize};
 
 /// The number of set or list elements with each outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ElementCounts {
     /// Elements that a client attempted to add.
-    pub tried: u64,
+    pub attempted: u64,
     /// Elements that appear in every read from some read on.
     pub stable: u64,
     /// Stable elements that a read missed after they were known to exist, that is, after their add or a read
@@ -22,10 +23,8 @@ pub struct ElementCounts {
     /// Elements with no evidence either way: they were never known to exist, or no read was sent after that.
     pub never_read: u64,
     /// Elements that a client removed, or may have removed.
-    #[serde(default)]
     pub removed: u64,
     /// Removed elements that a final read returned, although their removal was acknowledged.
-    #[serde(default)]
     pub resurrected: u64,
 }
 
@@ -38,7 +37,7 @@ impl ElementCounts {
 
 impl std::ops::AddAssign for ElementCounts {
     fn add_assign(&mut self, other: Self) {
-        self.tried += other.tried;
+        self.attempted += other.attempted;
         self.stable += other.stable;
         self.stale += other.stale;
         self.lost += other.lost;
@@ -125,9 +124,9 @@ impl ElementOutcomes {
     }
 
     fn add(&mut self, element: &ElementObservations, is_missed: bool) {
-        let ElementCounts { tried, stable, stale, lost, never_read, removed, resurrected } =
+        let ElementCounts { attempted, stable, stale, lost, never_read, removed, resurrected } =
             &mut self.elements;
-        *tried += 1;
+        *attempted += 1;
         if let Some(add) = element.lost_add {
             *lost += 1;
             self.lost.insert(add);

@@ -2,14 +2,15 @@
 //! is checked on the original operations, because a compare-and-set constrains the order more than a write
 //! does.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
 use super::{CheckReport, CheckSettings, CheckVerdict, MissingInformation, UndecidedReason, run};
 use crate::atomicity::search::Concatenate;
 use crate::atomicity::{ABSENT, AFTER_ALL, RegisterAction, RegisterCall, ValueId};
 use crate::compact::CompactHistory;
 use crate::history::DataModel;
 use crate::import::{CallAction, CallOutcome, ImportedCall, ImportedHistory};
-use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
 
 impl ImportedHistory {
     /// Returns a copy of `settings` adapted to this history: its missing information, and its model unless
@@ -21,7 +22,7 @@ impl ImportedHistory {
             times: !self.is_timed,
             writers: self.model != DataModel::Counter && self.repeats_values(),
             levels: true,
-            answers: !self.has_known_writers,
+            read_values: !self.has_known_writers,
             clocks: self.has_unapplied_skew,
             operations: self.skipped,
         };
@@ -45,10 +46,10 @@ pub fn check_imported(
     report.operations -= imported.initial_writes;
     report.writes -= imported.initial_writes;
     report.sessions -= u64::from(imported.initial_writes > 0);
-    if let keys @ 1.. = imported.interpretation.keys_left_out
-        && report.verdict != CheckVerdict::Unasked
+    if let keys @ 1.. = imported.interpretation.excluded_keys
+        && report.verdict != CheckVerdict::NotChecked
     {
-        report.undecided.push(UndecidedReason::KeysLeftOut(keys));
+        report.undecided.push(UndecidedReason::ExcludedKeys(keys));
         report.verdict = CheckVerdict::new(!report.anomalies.is_empty(), true);
     }
     report.interpretation = Some(imported.interpretation.clone());

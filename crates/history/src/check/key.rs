@@ -110,8 +110,8 @@ impl<'a> KeyCheck<'a> {
         });
         let by_deletes =
             effective.flat_map(|(write_index, _)| self.order.visible_to_write(write_index).ranges());
-        let by_reads = final_reads.iter().flat_map(|&at| self.order.visible_to(at).ranges());
-        let preserved = WriteSet::union(by_reads.chain(by_deletes).copied().collect());
+        let read_repairs = final_reads.iter().flat_map(|&at| self.order.visible_to(at).ranges());
+        let preserved = WriteSet::union(read_repairs.chain(by_deletes).copied().collect());
         let acknowledged = self.checker.acknowledged.iter().map(|&(_, write_index)| write_index);
         self.lost = acknowledged.filter(|&write_index| !preserved.contains(write_index)).collect();
     }

@@ -53,7 +53,7 @@ pub(super) fn describe(
         name,
         key: history.key(read.key as usize).to_owned(),
         operations: [read.id, write.id].into_iter().chain(through.map(|(_, id)| id)).collect(),
-        what: format!("get {} missed {missed}, {because}", read.id),
+        description: format!("get {} missed {missed}, {because}", read.id),
     }
 }
 

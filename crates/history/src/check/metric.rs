@@ -1,8 +1,9 @@
 //! The metrics that a check can compute, and their names.
 
-use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
 
 /// A metric or guarantee to check. [`reports_anomalies`](Self::reports_anomalies) says which ones report
 /// anomalies.
@@ -37,7 +38,7 @@ pub enum CheckMetric {
     /// The stale rate under the baseline rule of an older tool, for comparison. A read is stale if it
     /// returned neither the last write completed before the read began, nor a write that had not ended when
     /// that write began.
-    Seed,
+    BaselineStale,
     /// The number of writes that each read missed, and the longest chain among them.
     KStaleness,
     /// The time from the acknowledgement of the oldest missed write to the read.
@@ -72,7 +73,7 @@ impl CheckMetric {
         Self::Causal,
         Self::Stale,
         Self::Linearizability,
-        Self::Seed,
+        Self::BaselineStale,
         Self::KStaleness,
         Self::Age,
         Self::TVisibility,
@@ -98,7 +99,7 @@ impl CheckMetric {
 
     /// Returns true if the metric needs to know which write a read returned.
     pub(crate) fn needs_writers(self) -> bool {
-        matches!(self, Self::Seed | Self::TVisibility | Self::KtStaleness | Self::Window)
+        matches!(self, Self::BaselineStale | Self::TVisibility | Self::KtStaleness | Self::Window)
     }
 
     /// Returns true if the metric applies only to keys with siblings.
@@ -108,8 +109,13 @@ impl CheckMetric {
 
     /// Returns true if the metric applies to sets and lists.
     pub(crate) fn applies_to_collections(self) -> bool {
-        use CheckMetric::{Delta, FalseConcurrency, FalseDominance, Gamma, Seed, Siblings, TwoAtomicity};
-        !matches!(self, FalseConcurrency | FalseDominance | Seed | Siblings | Gamma | Delta | TwoAtomicity)
+        use CheckMetric::{
+            BaselineStale, Delta, FalseConcurrency, FalseDominance, Gamma, Siblings, TwoAtomicity,
+        };
+        !matches!(
+            self,
+            FalseConcurrency | FalseDominance | BaselineStale | Siblings | Gamma | Delta | TwoAtomicity
+        )
     }
 
     /// Returns true if the metric can be computed from the totals of a counter.
@@ -132,7 +138,7 @@ impl CheckMetric {
             Self::Causal => "causal",
             Self::Stale => "stale",
             Self::Linearizability => "linearizability",
-            Self::Seed => "seed",
+            Self::BaselineStale => "baseline-stale",
             Self::KStaleness => "k-staleness",
             Self::Age => "age",
             Self::TVisibility => "t-visibility",

@@ -1,11 +1,12 @@
 //! A table with the staleness of every read, exported as CSV or Parquet. It holds the raw data behind a
 //! check's rates.
 
+use std::borrow::Cow;
+use std::io::{self, Write};
+
 use super::CheckSettings;
 use crate::compact::CompactHistory;
 use crate::metrics::{ReadStaleness, StalenessChecker, VisibilityEvidence, WriteOrder, millis};
-use std::borrow::Cow;
-use std::io::{self, Write};
 
 /// Every answered read of a history and the writes that it missed, in order of send time.
 #[derive(Debug)]
@@ -53,7 +54,7 @@ impl<'a> ReadTable<'a> {
         let missing = self.settings.missing;
         self.rows.iter().map(move |&(entry_index, staleness)| {
             let entry = &self.history.entries()[entry_index as usize];
-            let staleness = Some(staleness).filter(|_| !missing.answers);
+            let staleness = Some(staleness).filter(|_| !missing.read_values);
             ReadRow {
                 id: entry.id,
                 sent_ms: (!missing.times).then(|| millis(entry.sent_ns)),
@@ -100,15 +101,17 @@ fn csv_field(text: &str) -> Cow<'_, str> {
 mod columns {
     //! Parquet export of the per-read table.
 
-    use super::{ReadRow, ReadTable};
+    use std::io::Write;
+    use std::sync::Arc;
+
     use parquet::basic::Compression;
     use parquet::data_type::{BoolType, ByteArray, ByteArrayType, DataType, DoubleType, Int64Type};
     use parquet::errors::ParquetError;
     use parquet::file::properties::WriterProperties;
     use parquet::file::writer::{SerializedFileWriter, SerializedRowGroupWriter};
     use parquet::schema::parser::parse_message_type;
-    use std::io::Write;
-    use std::sync::Arc;
+
+    use super::{ReadRow, ReadTable};
 
     const SCHEMA: &str = "
     message read {
@@ -176,12 +179,13 @@ mod columns {
 
     #[cfg(test)]
     mod tests {
+        use bytes::Bytes;
+        use parquet::file::reader::{FileReader as _, SerializedFileReader};
+
         use super::ReadTable;
         use crate::check::{CheckSettings, MissingInformation};
         use crate::compact::CompactHistory;
         use crate::history::{ConsistencyLevel, DataModel, Operation, OperationKind, OperationOutcome};
-        use bytes::Bytes;
-        use parquet::file::reader::{FileReader as _, SerializedFileReader};
 
         #[test]
         fn missing_information_is_exported_as_null() {

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use hdrhistogram::Histogram;
+use serde::{Deserialize, Serialize};
+
 use super::CheckSettings;
 use super::metric::CheckMetric;
 use crate::history::ConsistencyLevel;
@@ -9,8 +12,6 @@ use crate::metrics::{
     BlockedTrials, BootstrapBlock, KStaleness, RateEstimate, ReadStaleness, ReadVerdict, TVisibility,
     VisibilityHistogram, millis, quantile_ms,
 };
-use hdrhistogram::Histogram;
-use serde::{Deserialize, Serialize};
 
 /// The largest k of ⟨k,t⟩-staleness.
 pub(crate) const K_MAX: usize = 5;
@@ -41,8 +42,8 @@ pub struct LevelReport {
     pub level: ConsistencyLevel,
     /// The number of answered reads.
     pub reads: u64,
-    /// The stale rate under the baseline rule; see [`CheckMetric::Seed`].
-    pub seed: Option<RateEstimate>,
+    /// The stale rate under the baseline rule; see [`CheckMetric::BaselineStale`].
+    pub baseline_stale: Option<RateEstimate>,
     /// The rate of reads that missed at least one write.
     pub stale: Option<AckedAndObserved<RateEstimate>>,
     /// The rate of reads that missed all of the newest writes.
@@ -207,7 +208,7 @@ impl ReadAccumulator {
         LevelReport {
             level,
             reads: self.reads,
-            seed: wants(CheckMetric::Seed).then(|| self.baseline.estimate(seed)),
+            baseline_stale: wants(CheckMetric::BaselineStale).then(|| self.baseline.estimate(seed)),
             stale: wants(CheckMetric::Stale).then(|| both(&|accumulator| accumulator.stale.estimate(seed))),
             stale_lenient: wants(CheckMetric::Stale)
                 .then(|| both(&|accumulator| accumulator.lenient.estimate(seed))),
@@ -263,7 +264,7 @@ impl StalenessAccumulator {
 
     fn visibility(&self) -> TVisibility {
         let [settled, contended] = &self.bins;
-        TVisibility { settled: settled.curve(), contended: contended.curve() }
+        TVisibility { uncontended: settled.curve(), contended: contended.curve() }
     }
 
     fn kt(&self, seed: u64) -> Vec<KtCell> {

@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
+
 use super::CheckSettings;
 use super::metric::CheckMetric;
 use crate::atomicity::search::{Concatenate, SearchResult, search};
@@ -10,7 +12,6 @@ use crate::atomicity::{ABSENT, AFTER_ALL, KeyClusters, RegisterAction, RegisterC
 use crate::compact::NEVER;
 use crate::history::{OperationKind, OperationOutcome};
 use crate::metrics::{WriteOrder, millis, nearest_rank};
-use serde::{Deserialize, Serialize};
 
 /// The linearizability and atomicity results over all keys.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -36,14 +37,14 @@ pub struct RegisterReport {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct AtomicityDistances {
     /// The number of keys for which the value is 0.
-    pub none: u64,
+    pub zero: u64,
     /// The median of the positive, finite values, in milliseconds; `None` with too few values.
     pub p50_ms: Option<f64>,
     /// The largest finite value, in milliseconds.
     pub max_ms: Option<f64>,
     /// The number of keys for which the value is infinite: a read returned a value that was never written or,
     /// for Δ, was written after the read ended.
-    pub endless: u64,
+    pub infinite: u64,
 }
 
 /// The number of keys with each linearizability result.
@@ -161,10 +162,10 @@ impl AtomicityDistances {
         let finite = &distances[none..distances.len() - endless];
         let in_ms = |distance: &TimeNs| millis(distance.unsigned_abs());
         Self {
-            none: none as u64,
+            zero: none as u64,
             p50_ms: nearest_rank(finite, 500).map(in_ms),
             max_ms: finite.last().map(in_ms),
-            endless: endless as u64,
+            infinite: endless as u64,
         }
     }
 }
@@ -184,7 +185,7 @@ pub(crate) fn register_calls(order: &WriteOrder<'_>, compare_and_set: bool) -> O
                 RegisterAction::Read(value_ids.id_of(value))
             }
             OperationKind::Put | OperationKind::Delete
-                if matches!(operation.outcome, OperationOutcome::Refused { .. }) =>
+                if matches!(operation.outcome, OperationOutcome::Rejected { .. }) =>
             {
                 return None;
             }

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::anomaly::Anomaly;
-use super::collection;
 use super::counter::{UndecidedCounters, check_counter};
 use super::elements::ElementCounts;
 use super::imported::CallsByKey;
@@ -15,7 +14,7 @@ use super::reads::{AckedAndObserved, K_MAX, ReadAccumulator, StalenessSample, TE
 use super::register::{NoAppends, RegisterAccumulator, register_calls};
 use super::sessions::{SessionPositions, SessionViolation, ViolationCandidate, find_session_violations};
 use super::windows::{InconsistencyWindows, WriteWindow, write_windows};
-use super::{CheckReport, CheckSettings, DataModel, UndecidedReason};
+use super::{CheckReport, CheckSettings, DataModel, UndecidedReason, collection};
 use crate::compact::{CompactHistory, CompactOperation};
 use crate::history::{ConsistencyLevel, Operation, OperationKind};
 use crate::invariants::{InvariantViolation, false_concurrency_on, false_dominance_on};
@@ -167,7 +166,7 @@ impl<'a> CheckRun<'a> {
             let block = BootstrapBlock::new(key.number, read.sent, self.end_ns);
             let accumulator = self.levels.entry(read.level).or_default();
             let is_baseline_stale =
-                self.settings.wants(CheckMetric::Seed) && is_stale_by_baseline(key, index);
+                self.settings.wants(CheckMetric::BaselineStale) && is_stale_by_baseline(key, index);
             accumulator.add(block, verdict, &samples, is_baseline_stale);
             let tenth = u128::from(read.sent) * TENTHS as u128 / (u128::from(self.end_ns) + 1);
             let values = read.returned.iter().filter(|version| version.value.is_some()).count() as u64;
@@ -241,7 +240,7 @@ impl<'a> CheckRun<'a> {
                 name: CheckMetric::LostUpdate,
                 key: self.history.key(key.number).to_owned(),
                 operations: [write.id].into_iter().chain(read).collect(),
-                what: if elements > 0 && write.kind == OperationKind::Delete {
+                description: if elements > 0 && write.kind == OperationKind::Delete {
                     format!(
                         "the element {element}, which delete {} removed, is present in a final read",
                         write.id
@@ -277,7 +276,7 @@ impl<'a> CheckRun<'a> {
                 name: CheckMetric::UnwrittenValue,
                 key: self.history.key(key.number).to_owned(),
                 operations: [read.id].into_iter().chain(writer.map(|writer| writer.id)).collect(),
-                what: match writer {
+                description: match writer {
                     None => format!("get {} returned {value}, which was never written to the key", read.id),
                     Some(put) if put.sent > read.done.unwrap_or(0) => {
                         format!("get {} returned {value} before put {} wrote that value", read.id, put.id)
@@ -304,8 +303,8 @@ impl<'a> CheckRun<'a> {
             (CheckMetric::FalseDominance, false_dominance_on(key, &order)),
         ];
         for (name, violations) in by_metric.into_iter().filter(|(name, _)| self.settings.wants(*name)) {
-            for InvariantViolation { key, operations, what, .. } in violations {
-                self.report.anomalies.add(name, || Anomaly { name, key, operations, what });
+            for InvariantViolation { key, operations, description, .. } in violations {
+                self.report.anomalies.add(name, || Anomaly { name, key, operations, description });
             }
         }
     }
@@ -337,7 +336,7 @@ impl<'a> CheckRun<'a> {
             self.report.anomalies.add(CheckMetric::Linearizability, || Anomaly {
                 name: CheckMetric::Linearizability,
                 key: self.history.key(key.number).to_owned(),
-                what: format!("no linearizable order exists for {}", format_ids(&evidence)),
+                description: format!("no linearizable order exists for {}", format_ids(&evidence)),
                 operations: evidence,
             });
         }

@@ -1,5 +1,10 @@
 //! Tests of the checker, with one hand-written history for each kind of anomaly.
 
+use std::fs::File;
+use std::io::BufReader;
+
+use proptest::prelude::{any, prop, proptest};
+
 use super::{
     CheckMetric, CheckReport, CheckSettings, CheckVerdict, DataModel, ElementCounts, LevelReport, ReadTable,
     UndecidedReason, check, check_imported, render,
@@ -9,9 +14,6 @@ use crate::history::{
     ConsistencyLevel, History, Operation, OperationKind, OperationOutcome, RecordedDot, RecordedVersion,
 };
 use crate::import::{ImportedFile, read};
-use proptest::prelude::{any, prop, proptest};
-use std::fs::File;
-use std::io::BufReader;
 
 mod data_types;
 
@@ -155,15 +157,15 @@ fn history_without_answered_reads_is_undecided() {
         );
     }
     let report = check_log(failed, &settings);
-    assert_eq!((report.operations, report.refused, report.unknown), (2, 1, 1));
+    assert_eq!((report.operations, report.rejected, report.unknown), (2, 1, 1));
     // A request for lost updates alone must report that no key was quiescent.
     let only =
         |metric| CheckSettings { only: Some([metric].into()), ..CheckSettings::new(DataModel::Siblings) };
     assert_eq!(
         check_file("stale", &only(CheckMetric::LostUpdate)).undecided,
-        [UndecidedReason::NothingAtRest]
+        [UndecidedReason::NoQuiescentReads]
     );
-    assert_eq!(check_file("stale", &only(CheckMetric::KStaleness)).verdict, CheckVerdict::Unasked);
+    assert_eq!(check_file("stale", &only(CheckMetric::KStaleness)).verdict, CheckVerdict::NotChecked);
 }
 
 #[test]
@@ -171,7 +173,7 @@ fn with_repeated_values_only_certainly_stale_reads_count() {
     let settings = CheckSettings::new(DataModel::Register);
     let stale = |operations: &[&str]| {
         let report = check_log(&register_log(operations), &settings);
-        assert!(report.untold.writers);
+        assert!(report.missing_information.writers);
         let stale = report.levels[0].stale.as_ref().unwrap().acknowledged.rate.count;
         if stale > 0 {
             assert_eq!(report.registers.linearizable.unwrap().no, 1, "{operations:?}");
@@ -293,13 +295,17 @@ fn requested_metric_that_cannot_be_computed_is_reported() {
         (&set, CheckMetric::FalseDominance),
         (&set, CheckMetric::Gamma),
         (&register_log(&["0 write 1", "0 read 1"]), CheckMetric::FalseConcurrency),
-        (&register_log(&["0 write 1", "0 write 1"]), CheckMetric::Seed),
+        (&register_log(&["0 write 1", "0 write 1"]), CheckMetric::BaselineStale),
     ];
     for (text, metric) in cases {
         let only = CheckSettings { only: Some([metric].into()), ..CheckSettings::new(DataModel::Register) };
         let report = check_log(text, &only);
         assert_eq!(report.verdict, CheckVerdict::Undecided, "{metric}: {}", render(&report));
-        assert!(report.undecided.contains(&UndecidedReason::Untold(metric)), "{metric}: {}", render(&report));
+        assert!(
+            report.undecided.contains(&UndecidedReason::MissingInformation(metric)),
+            "{metric}: {}",
+            render(&report)
+        );
         let last =
             format!("undecided: no anomaly was found, but {metric} cannot be computed for this history");
         assert!(render(&report).contains(&last), "{}", render(&report));
@@ -394,8 +400,14 @@ fn elements_are_stable_lost_or_never_read() {
     };
     // Element 0 is missed once, element 1 is lost, and no read follows the add of element 2.
     let report = checked(&[add(0), read("#{}"), add(1), read("#{0 1}"), read("#{0}"), add(2)]);
-    let expected =
-        ElementCounts { tried: 3, stable: 1, stale: 1, lost: 1, never_read: 1, ..ElementCounts::default() };
+    let expected = ElementCounts {
+        attempted: 3,
+        stable: 1,
+        stale: 1,
+        lost: 1,
+        never_read: 1,
+        ..ElementCounts::default()
+    };
     assert_eq!(report.elements, Some(expected), "{}", render(&report));
     assert_eq!(report.anomalies.counts.get(&CheckMetric::LostUpdate), Some(&1));
     let report = checked(&[add(0), read("#{0}"), add(0), read("#{0}")]);

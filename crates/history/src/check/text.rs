@@ -1,6 +1,8 @@
 //! The text form of a check report: one table per consistency level, the metrics of the whole history, and
 //! the anomalies.
 
+use std::fmt::Write as _;
+
 use super::anomaly::AnomalyReport;
 use super::metric::CheckMetric;
 use super::reads::{AckedAndObserved, LevelReport, StalenessAges};
@@ -8,7 +10,6 @@ use super::register::AtomicityDistances;
 use super::{CheckReport, CheckVerdict, DataModel, ElementCounts, MissingInformation};
 use crate::metrics::{KStaleness, Rate, RateEstimate, VisibilityCurve};
 use crate::text::{counted, decimal, interval, milliseconds, percent, threshold_time};
-use std::fmt::Write as _;
 
 /// The maximum number of anomalies printed per metric.
 pub(super) const SHOWN_MAX: usize = 5;
@@ -27,7 +28,7 @@ pub fn render(report: &CheckReport) -> String {
         DataModel::List => "list",
         DataModel::Counter => "counter",
     };
-    let MissingInformation { times, writers, operations, .. } = report.untold;
+    let MissingInformation { times, writers, operations, .. } = report.missing_information;
     let length = if times { String::new() } else { format!(", {:.1} s", report.duration_ms / 1e3) };
     write_line(
         &mut out,
@@ -40,13 +41,13 @@ pub fn render(report: &CheckReport) -> String {
             counted(report.reads, "read"),
             counted(report.writes, "write"),
             report.unknown,
-            report.refused
+            report.rejected
         ),
     );
     write_line(&mut out, "model", model);
     if let Some(interpretation) = &report.interpretation {
         write_line(&mut out, "parsed as", &interpretation.read_as.join("; "));
-        interpretation.not_judged.iter().for_each(|part| write_line(&mut out, "not checked", part));
+        interpretation.not_checked.iter().for_each(|part| write_line(&mut out, "not checked", part));
     }
     if operations > 0 {
         let text =
@@ -64,7 +65,7 @@ pub fn render(report: &CheckReport) -> String {
         write_line(&mut out, "values", "a total can hide a missed increment, so the rates are lower bounds");
     }
     for level in &report.levels {
-        render_level(&mut out, level, report.untold);
+        render_level(&mut out, level, report.missing_information);
     }
     render_history_metrics(&mut out, report);
     render_anomalies(&mut out, &report.anomalies);
@@ -88,7 +89,7 @@ fn render_level(out: &mut String, level: &LevelReport, missing: MissingInformati
         let least = if missing.writers { "at least: " } else { "" };
         format!("{least}{}", missed(staleness))
     };
-    if let Some(seed) = &level.seed {
+    if let Some(seed) = &level.baseline_stale {
         write_line(out, "  stale (baseline rule)", &estimate(seed));
     }
     write_both(out, "  stale", level.stale.as_ref(), estimate);
@@ -96,7 +97,9 @@ fn render_level(out: &mut String, level: &LevelReport, missing: MissingInformati
     write_both(out, "  writes missed", level.missed.as_ref(), missed);
     write_both(out, "  longest chain missed", level.chain.as_ref(), missed);
     write_both(out, "  age of oldest missed write", level.age.as_ref(), ages);
-    write_both(out, "  fresh after (no write in flight)", level.visibility.as_ref(), |it| curve(&it.settled));
+    write_both(out, "  fresh after (no write in flight)", level.visibility.as_ref(), |it| {
+        curve(&it.uncontended)
+    });
     write_both(out, "  fresh after (write in flight)", level.visibility.as_ref(), |it| curve(&it.contended));
     if let Some(kt) = &level.kt {
         for cells in kt.acknowledged.chunk_by(|one, next| one.k == next.k) {
@@ -192,11 +195,11 @@ fn render_history_metrics(out: &mut String, report: &CheckReport) {
             &format!("{closed}; longest {} ({of})", milliseconds(Some(windows.longest_ms))),
         );
     }
-    if let Some(ElementCounts { tried, stable, stale, lost, never_read, removed, resurrected }) =
+    if let Some(ElementCounts { attempted, stable, stale, lost, never_read, removed, resurrected }) =
         report.elements
     {
         let mut text = format!(
-            "{tried} attempted; {stable} stable ({stale} initially stale), {lost} lost, {never_read} never \
+            "{attempted} attempted; {stable} stable ({stale} initially stale), {lost} lost, {never_read} never \
              read"
         );
         if removed > 0 {
@@ -243,8 +246,8 @@ fn distances_text(distances: &AtomicityDistances) -> String {
     let [p50, max] = [distances.p50_ms, distances.max_ms].map(milliseconds);
     format!(
         "zero for {}, infinite for {}; other keys: p50 {p50}, max {max}",
-        counted(distances.none, "key"),
-        distances.endless
+        counted(distances.zero, "key"),
+        distances.infinite
     )
 }
 
@@ -256,7 +259,7 @@ fn render_anomalies(out: &mut String, anomalies: &AnomalyReport) {
         for anomaly in listed.iter().take(SHOWN_MAX) {
             // The key is empty in a single-key history.
             let key = if anomaly.key.is_empty() { String::new() } else { format!("key {}: ", anomaly.key) };
-            writeln!(out, "  {key}{}", anomaly.what).ok();
+            writeln!(out, "  {key}{}", anomaly.description).ok();
         }
         if *count > SHOWN_MAX as u64 {
             writeln!(out, "  and {} more", count - SHOWN_MAX as u64).ok();
@@ -271,13 +274,13 @@ fn render_verdict(out: &mut String, report: &CheckReport) {
     let reasons = reasons.join("; ");
     let has_stale_reads =
         |level: &LevelReport| level.stale.as_ref().is_some_and(|stale| stale.acknowledged.rate.count > 0);
-    if report.unread_writes > 0 && report.verdict != CheckVerdict::Unasked {
+    if report.unread_writes > 0 && report.verdict != CheckVerdict::NotChecked {
         let writes = counted(report.unread_writes, "acknowledged write");
         writeln!(out, "\nnot checked: the loss of {writes} that no final read followed").ok();
         out.push_str("hint: let the store converge, and then read every key\n");
     }
     match report.verdict {
-        CheckVerdict::Unasked => Ok(()),
+        CheckVerdict::NotChecked => Ok(()),
         CheckVerdict::NoAnomaly
             if report.model.is_mergeable() && report.levels.iter().any(has_stale_reads) =>
         {

@@ -3,14 +3,16 @@
 //! "Weak Consistency: A Generalized Theory and Optimistic Implementations for Distributed Transactions"
 //! (1999).
 
-use super::CheckVerdict;
-use crate::import::{FileInterpretation, ImportedTransactions};
-use crate::text::counted;
-use adya::{Opts, Valid, Workload};
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
+
+use adya::{Opts, Valid, Workload};
+use serde::{Deserialize, Serialize};
+
+use super::CheckVerdict;
+use crate::import::{FileInterpretation, ImportedTransactions};
+use crate::text::counted;
 
 /// The time limit for the cycle search in one strongly connected component of the dependency graph. A cycle
 /// reported after the limit is still a cycle, but may not be the most specific one.
@@ -46,7 +48,7 @@ pub struct IsolationAnomaly {
     /// The transactions that prove the anomaly, identified by the lines of their responses.
     pub transactions: Vec<u64>,
     /// A description of the anomaly.
-    pub what: String,
+    pub description: String,
 }
 
 /// Checks a history of transactions against strict serializability.
@@ -80,7 +82,8 @@ pub fn check_transactions(imported: &ImportedTransactions) -> IsolationReport {
             if INCONCLUSIVE.contains(&name.as_str()) {
                 undecided.push(anomaly.explanation);
             } else {
-                let reported = IsolationAnomaly { transactions: anomaly.ops, what: anomaly.explanation };
+                let reported =
+                    IsolationAnomaly { transactions: anomaly.ops, description: anomaly.explanation };
                 anomalies.entry(name.clone()).or_default().push(reported);
             }
         }
@@ -107,7 +110,7 @@ impl IsolationReport {
             self.keys,
             self.interpretation.read_as.join("; ")
         );
-        for part in &self.interpretation.not_judged {
+        for part in &self.interpretation.not_checked {
             writeln!(out, "not checked  {part}").ok();
         }
         out.push_str("checked for  strict serializability\n");
@@ -115,7 +118,7 @@ impl IsolationReport {
             // Writing to a string cannot fail.
             writeln!(out, "\n{name}: {}", all.len()).ok();
             for anomaly in all.iter().take(super::text::SHOWN_MAX) {
-                writeln!(out, "  {}", anomaly.what.trim_end().replace('\n', "\n  ")).ok();
+                writeln!(out, "  {}", anomaly.description.trim_end().replace('\n', "\n  ")).ok();
             }
             if all.len() > super::text::SHOWN_MAX {
                 writeln!(out, "  and {} more", all.len() - super::text::SHOWN_MAX).ok();
@@ -134,7 +137,7 @@ impl IsolationReport {
             CheckVerdict::Undecided => {
                 writeln!(out, "\nundecided: no anomaly was found, but {}", self.undecided.join("; ")).ok();
             }
-            CheckVerdict::NoAnomaly | CheckVerdict::Unasked => out.push_str("\nno anomaly found\n"),
+            CheckVerdict::NoAnomaly | CheckVerdict::NotChecked => out.push_str("\nno anomaly found\n"),
         }
         out
     }

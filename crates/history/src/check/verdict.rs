@@ -1,12 +1,14 @@
 //! The overall verdict of a check. A history is reported as free of anomalies only if every requested check
 //! was conclusive.
 
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
 use super::metric::CheckMetric;
 use super::{CheckReport, CheckSettings};
 use crate::history::DataModel;
 use crate::text::counted;
-use serde::{Deserialize, Serialize};
-use std::fmt;
 
 /// The overall result of a check.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,7 +16,7 @@ use std::fmt;
 pub enum CheckVerdict {
     /// Only measurements were requested, and no anomaly checks.
     #[default]
-    Unasked,
+    NotChecked,
     /// All requested checks were conclusive and found no anomaly.
     NoAnomaly,
     /// At least one anomaly was found. Other checks may have been inconclusive.
@@ -54,16 +56,16 @@ pub enum UndecidedReason {
     /// This many keys returned siblings, so linearizability does not apply to them.
     NoRegisters(u64),
     /// This many keys have unsupported operations.
-    KeysLeftOut(u64),
+    ExcludedKeys(u64),
     /// There are too many sessions to check causal consistency.
     Causality,
     /// No key was read while quiescent, so lost updates cannot be detected.
-    NothingAtRest,
+    NoQuiescentReads,
     /// A clock skew bound was given, but the history has no timestamps.
     Clocks,
     /// This metric was requested, but the model does not support it or the history lacks the information that
     /// it needs.
-    Untold(CheckMetric),
+    MissingInformation(CheckMetric),
 }
 
 impl fmt::Display for UndecidedReason {
@@ -102,17 +104,17 @@ impl fmt::Display for UndecidedReason {
                 keys(n)
             ),
             Self::NoRegisters(n) => write!(f, "linearizability does not apply to {} with siblings", keys(n)),
-            Self::KeysLeftOut(n) => write!(f, "the check skipped {} with unsupported operations", keys(n)),
+            Self::ExcludedKeys(n) => write!(f, "the check skipped {} with unsupported operations", keys(n)),
             Self::Causality => f.write_str(
                 "causal consistency was not checked, because the history has more than 4096 sessions",
             ),
-            Self::NothingAtRest => f.write_str(
+            Self::NoQuiescentReads => f.write_str(
                 "lost updates cannot be detected, because no key was read after its writes had ended",
             ),
             Self::Clocks => {
                 f.write_str("--clock-bound cannot be applied, because the history has no timestamps")
             }
-            Self::Untold(metric) => write!(f, "{metric} cannot be computed for this history"),
+            Self::MissingInformation(metric) => write!(f, "{metric} cannot be computed for this history"),
         }
     }
 }
@@ -126,7 +128,7 @@ impl CheckReport {
         let is_requested = |metric| settings.only.as_ref().is_some_and(|only| only.contains(&metric));
         let unavailable = settings.only.iter().flatten().filter(|metric| !settings.can_compute(**metric));
         let mut undecided: Vec<UndecidedReason> =
-            unavailable.map(|metric| UndecidedReason::Untold(*metric)).collect();
+            unavailable.map(|metric| UndecidedReason::MissingInformation(*metric)).collect();
         let mut anomaly_metrics = CheckMetric::ALL.into_iter().filter(|metric| metric.reports_anomalies());
         if undecided.is_empty() && !anomaly_metrics.any(|metric| settings.wants(metric)) {
             return;
@@ -159,7 +161,7 @@ impl CheckReport {
             && self.model != DataModel::Counter
             && self.lost.as_ref().is_none_or(|lost| lost.n == 0)
         {
-            undecided.push(UndecidedReason::NothingAtRest);
+            undecided.push(UndecidedReason::NoQuiescentReads);
         }
         undecided.append(&mut self.undecided);
         self.verdict = CheckVerdict::new(!self.anomalies.is_empty(), !undecided.is_empty());

@@ -1,25 +1,26 @@
 //! Classifies why a replica had not received a write when it served a read: a node that was down, a link that
 //! was cut, packet loss, or ordinary message delay.
 
+use serde::{Deserialize, Serialize};
+
 use super::ReplicaTimeline;
 use super::text::{format_duration, format_link, format_time};
 use crate::history::{
     History, LATE_THRESHOLD_NS, LOST_THRESHOLD_NS, LinkChange, Operation, RecordedLinkState, ReplicaSpan,
     SpanPacketStats,
 };
-use serde::{Deserialize, Serialize};
 
 /// The reason why a replica lacked a write.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StalenessCause {
     /// The category of the cause.
-    pub why: CauseKind,
+    pub kind: CauseKind,
     /// The replica that responded without the write; empty if unknown.
     pub replica: String,
     /// The link responsible, as sender and receiver.
     pub link: Option<(String, String)>,
     /// A one-sentence description.
-    pub text: String,
+    pub description: String,
     /// A sentence on when the replica eventually received the write; may be empty.
     pub arrival: String,
 }
@@ -31,7 +32,7 @@ pub enum CauseKind {
     /// The replica was down when the write was sent, or the coordinator went down soon afterwards.
     Down,
     /// The link was cut.
-    Cut,
+    Blocked,
     /// Packets were lost while the write was in flight.
     Lost,
     /// The write was in flight for more than 10 ms, not counting the latency of a steady topology.
@@ -39,11 +40,11 @@ pub enum CauseKind {
     /// The coordinator did not send the write to the replica, although no fault is recorded.
     NotSent,
     /// The replica had stored the write earlier, but no longer had it.
-    Gone,
+    DataLost,
     /// There was no fault: the replica served the read before the write could arrive.
-    OnItsWay,
+    InFlight,
     /// The history has no trace of the write.
-    NotFollowed,
+    NotTraced,
 }
 
 impl StalenessCause {
@@ -54,7 +55,7 @@ impl StalenessCause {
         read: &Operation,
         replica: &ReplicaTimeline,
     ) -> Self {
-        let Some(from) = write.coordinator().filter(|_| !write.legs.is_empty()) else {
+        let Some(from) = write.coordinator().filter(|_| !write.spans.is_empty()) else {
             return Self { replica: replica.name.clone(), ..Self::not_traced(write) };
         };
         let read_served_ns = replica
@@ -64,50 +65,51 @@ impl StalenessCause {
             .or(read.done)
             .unwrap_or(read.sent);
         let replica_span = replica.write.as_ref();
-        let sent = replica_span.map_or(write.sent, |replica_span| replica_span.asked);
+        let sent = replica_span.map_or(write.sent, |replica_span| replica_span.request_sent);
         let outbound = (from.to_owned(), replica.name.clone());
         let inbound = (replica.name.clone(), from.to_owned());
         let was_slow = replica_span.is_none_or(|replica_span| {
-            replica_span.served.is_none_or(|served| served - replica_span.asked > LATE_THRESHOLD_NS)
+            replica_span.served.is_none_or(|served| served - replica_span.request_sent > LATE_THRESHOLD_NS)
         });
         let is_blocked =
             |link| link_state_at(history, link, sent).is_some_and(LinkChange::blocks_all_packets);
         // A connection also stalls when only the reverse direction is cut.
         let is_reverse_blocked = was_slow && !is_blocked(&outbound) && is_blocked(&inbound);
         let link = if is_reverse_blocked { inbound } else { outbound };
-        let cut_since = replica_span.and_then(|replica_span| replica_span.there).filter(|it| it.cut > 0);
+        let cut_since =
+            replica_span.and_then(|replica_span| replica_span.request_packets).filter(|it| it.blocked > 0);
         let link_state = cut_since
             .and_then(|_| blocked_soon_after(history, &link, sent))
             .or_else(|| link_state_at(history, &link, sent));
-        let (why, mut text) = match (replica_span, link_state.map(|it| &it.now)) {
+        let (kind, mut description) = match (replica_span, link_state.map(|it| &it.state)) {
             (Some(ReplicaSpan { served: Some(served), .. }), _) if *served < read_served_ns => {
-                (CauseKind::Gone, describe_gone(*served, replica))
+                (CauseKind::DataLost, describe_gone(*served, replica))
             }
             (_, Some(RecordedLinkState::Down(node))) => (CauseKind::Down, format!("{node} was down")),
-            (_, Some(RecordedLinkState::Cut)) if is_reverse_blocked => (
-                CauseKind::Cut,
+            (_, Some(RecordedLinkState::Blocked)) if is_reverse_blocked => (
+                CauseKind::Blocked,
                 format!(
                     "the link {} was blocked, which stalled the connection from {from}",
                     format_link(&link)
                 ),
             ),
-            (_, Some(RecordedLinkState::Cut)) => {
-                (CauseKind::Cut, format!("the link {} was blocked", format_link(&link)))
+            (_, Some(RecordedLinkState::Blocked)) => {
+                (CauseKind::Blocked, format!("the link {} was blocked", format_link(&link)))
             }
             (None, _) => (CauseKind::NotSent, describe_not_sent(from, replica)),
             (Some(replica_span), _) => {
                 diagnose_in_flight(replica_span, &link, read_served_ns, is_steady(history, &link, sent))
             }
         };
-        if let Some(change) = link_state.filter(|_| why < CauseKind::NotSent) {
-            text.push_str(&describe_fault(history, change));
+        if let Some(change) = link_state.filter(|_| kind < CauseKind::NotSent) {
+            description.push_str(&describe_fault(history, change));
         }
-        let link = (why < CauseKind::NotSent || why == CauseKind::OnItsWay).then_some(link);
+        let link = (kind < CauseKind::NotSent || kind == CauseKind::InFlight).then_some(link);
         Self {
-            why,
+            kind,
             replica: replica.name.clone(),
             link,
-            text,
+            description,
             arrival: describe_arrival(replica, write.id, read_served_ns),
         }
     }
@@ -116,14 +118,20 @@ impl StalenessCause {
     pub(super) fn not_traced(write: &Operation) -> Self {
         let kind = write.kind;
         let id = write.id;
-        let text = format!("the history has no trace of the messages of {kind} {id}");
-        Self { why: CauseKind::NotFollowed, replica: String::new(), link: None, text, arrival: String::new() }
+        let description = format!("the history has no trace of the messages of {kind} {id}");
+        Self {
+            kind: CauseKind::NotTraced,
+            replica: String::new(),
+            link: None,
+            description,
+            arrival: String::new(),
+        }
     }
 }
 
 impl LinkChange {
     fn blocks_all_packets(&self) -> bool {
-        matches!(self.now, RecordedLinkState::Cut | RecordedLinkState::Down(_))
+        matches!(self.state, RecordedLinkState::Blocked | RecordedLinkState::Down(_))
     }
 }
 
@@ -142,7 +150,7 @@ fn link_state_at<'a>(
 fn is_steady(history: &History, link: &(String, String), at_ns: u64) -> bool {
     let condition = |at_ns: Option<u64>| {
         let change = at_ns.and_then(|at_ns| link_state_at(history, link, at_ns));
-        change.map_or(&RecordedLinkState::Perfect, |it| &it.now)
+        change.map_or(&RecordedLinkState::Perfect, |it| &it.state)
     };
     let first_fault = history.events.iter().find(|event| event.fault);
     first_fault.is_none_or(|fault| condition(fault.at.checked_sub(1)) == condition(Some(at_ns)))
@@ -170,14 +178,14 @@ fn diagnose_in_flight(
     is_steady: bool,
 ) -> (CauseKind, String) {
     let link = format_link(link);
-    let sent = format_time(replica_span.asked);
-    let SpanPacketStats { lost, cut, slowest } = replica_span.there.unwrap_or_default();
-    let took = replica_span.served.map(|served| served - replica_span.asked);
+    let sent = format_time(replica_span.request_sent);
+    let SpanPacketStats { lost, blocked, max_delay } = replica_span.request_packets.unwrap_or_default();
+    let took = replica_span.served.map(|served| served - replica_span.request_sent);
     let lasting = took
         .map_or_else(|| "and never arrived".to_owned(), |took| format!("and took {}", format_duration(took)));
-    if cut > 0 {
+    if blocked > 0 {
         return (
-            CauseKind::Cut,
+            CauseKind::Blocked,
             format!("the link {link} became blocked; the write was sent at {sent} {lasting}"),
         );
     }
@@ -188,12 +196,12 @@ fn diagnose_in_flight(
             format!("the link {link} lost {packets}; the write was sent at {sent} {lasting}"),
         );
     }
-    let normal_delay = if is_steady { slowest } else { 0 };
+    let normal_delay = if is_steady { max_delay } else { 0 };
     match took {
         None => (CauseKind::Lost, format!("the write was sent on {link} at {sent} {lasting}")),
         Some(took) if took.saturating_sub(normal_delay) > LATE_THRESHOLD_NS => {
-            let packets = if slowest > 0 {
-                format!(", with packet delays of up to {}", format_duration(slowest))
+            let packets = if max_delay > 0 {
+                format!(", with packet delays of up to {}", format_duration(max_delay))
             } else {
                 String::new()
             };
@@ -203,12 +211,12 @@ fn diagnose_in_flight(
             )
         }
         Some(took) => {
-            let early = format_duration((replica_span.asked + took).saturating_sub(read_served_ns));
+            let early = format_duration((replica_span.request_sent + took).saturating_sub(read_served_ns));
             let text = format!(
                 "the write was still in flight on {link}; it was sent at {sent} {lasting}, arriving \
                  {early} too late"
             );
-            (CauseKind::OnItsWay, text)
+            (CauseKind::InFlight, text)
         }
     }
 }
@@ -231,16 +239,16 @@ fn describe_fault(history: &History, change: &LinkChange) -> String {
     let phase = history.events.iter().take_while(|event| event.at <= change.at).last();
     let phase = phase.map(|event| format!(", in the phase \"{}\"", event.phase)).unwrap_or_default();
     let at = format_time(change.at);
-    match &change.now {
+    match &change.state {
         RecordedLinkState::Faulty(faults) => format!(" (since {at}{phase}: {faults})"),
         RecordedLinkState::Perfect => String::new(),
-        RecordedLinkState::Cut | RecordedLinkState::Down(_) => format!(" (since {at}{phase})"),
+        RecordedLinkState::Blocked | RecordedLinkState::Down(_) => format!(" (since {at}{phase})"),
     }
 }
 
 /// Describes when the replica eventually received the write.
 fn describe_arrival(replica: &ReplicaTimeline, write: u64, read_served_ns: u64) -> String {
-    match replica.had {
+    match replica.received {
         Some(delivery) if delivery.at < read_served_ns => String::new(),
         Some(delivery) => {
             let name = &replica.name;

@@ -35,7 +35,7 @@ fn if_more_responses(
     deliveries: &[BTreeMap<&str, WriteDelivery>],
     n: Option<u64>,
 ) -> Option<String> {
-    let heard = || read.legs.iter().filter(|replica_span| replica_span.heard.is_some());
+    let heard = || read.spans.iter().filter(|replica_span| replica_span.response_received.is_some());
     let first_response_with = |delivered: &BTreeMap<&str, WriteDelivery>| {
         let had_write = |(replica, served): (&str, u64)| {
             delivered.get(replica).is_some_and(|delivered| delivered.at <= served)
@@ -47,7 +47,7 @@ fn if_more_responses(
     let more =
         deliveries.iter().map(first_response_with).collect::<Option<Vec<usize>>>()?.into_iter().max()? + 1;
     let responses = read.replicas.len() + more;
-    let longer = heard().nth(responses - 1)?.heard?.saturating_sub(read.done?);
+    let longer = heard().nth(responses - 1)?.response_received?.saturating_sub(read.done?);
     let level = match n {
         Some(n) if responses as u64 > n => return None,
         Some(_) if read.level.is_zone_aware() => "",
@@ -63,7 +63,7 @@ fn if_other_replica(read: &Operation, replicas: &[ReplicaTimeline]) -> Option<St
     let has_all = |replica: &&ReplicaTimeline| {
         let served = replica.read.as_ref().and_then(|replica_span| replica_span.served);
         replica.cause.is_none()
-            && served.zip(replica.had_all).is_some_and(|(served, delivered)| delivered <= served)
+            && served.zip(replica.received_all).is_some_and(|(served, delivered)| delivered <= served)
     };
     let names: Vec<&str> = replicas.iter().filter(has_all).map(|it| &*it.name).collect();
     let whose = if read.replicas.len() == 1 { "the response" } else { "one of the responses" };
@@ -72,7 +72,7 @@ fn if_other_replica(read: &Operation, replicas: &[ReplicaTimeline]) -> Option<St
 
 /// Suggests the delay after which the responding replicas would have had all missed writes.
 fn if_sent_later(read: &Operation, deliveries: &[BTreeMap<&str, WriteDelivery>]) -> Option<String> {
-    let served = |name: &str| read.legs.iter().find(|replica_span| replica_span.replica == name)?.served;
+    let served = |name: &str| read.spans.iter().find(|replica_span| replica_span.replica == name)?.served;
     let wait_for = |delivered: &BTreeMap<&str, WriteDelivery>| {
         let waits = read
             .replicas
@@ -88,7 +88,7 @@ fn if_sent_later(read: &Operation, deliveries: &[BTreeMap<&str, WriteDelivery>])
 fn if_write_waited(write: &Operation, replicas: &[ReplicaTimeline]) -> Option<String> {
     let lacked = replicas.iter().filter(|it| it.cause.is_some());
     let heard = lacked
-        .map(|replica| replica.write.as_ref()?.heard)
+        .map(|replica| replica.write.as_ref()?.response_received)
         .collect::<Option<Vec<u64>>>()?
         .into_iter()
         .max()?;

@@ -4,9 +4,10 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use crate::history::{History, Operation, RecordedContext, RepairEvent, RepairMechanism};
 use crate::metrics::{WriteIndex, WriteOrder};
-use serde::{Deserialize, Serialize};
 
 /// When and how a replica received a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -120,19 +121,19 @@ fn mechanism_of(order: &WriteOrder<'_>, by: RepairMechanism) -> DeliveryMechanis
 /// Returns the arrival of a write at each replica that stored it, including its coordinator.
 fn write_arrivals<'a>(write_index: WriteIndex, write: &'a Operation) -> impl Iterator<Item = Arrival<'a>> {
     let from = write.coordinator().unwrap_or(&write.node);
-    let sent_ns = write.legs.iter().find(|span| span.replica == from).and_then(|span| span.served);
-    let served = write.legs.iter().filter_map(|span| Some((span, span.served?)));
+    let sent_ns = write.spans.iter().find(|span| span.replica == from).and_then(|span| span.served);
+    let served = write.spans.iter().filter_map(|span| Some((span, span.served?)));
     served.map(move |(span, at)| Arrival {
         at,
         replica: &span.replica,
         by: DeliveryMechanism::Write(write.id),
-        content: ArrivalContent::Write { write_index, from, sent_ns: sent_ns.unwrap_or(span.asked) },
+        content: ArrivalContent::Write { write_index, from, sent_ns: sent_ns.unwrap_or(span.request_sent) },
     })
 }
 
 fn revealed_by_read<'a>(read_index: usize, read: &'a Operation) -> Option<Arrival<'a>> {
     let [replica] = read.replicas.as_slice() else { return None };
-    let span = read.legs.iter().find(|span| span.replica == *replica);
+    let span = read.spans.iter().find(|span| span.replica == *replica);
     let at = span.and_then(|span| span.served).or(read.done)?;
     let by = DeliveryMechanism::ShownBy(read.id);
     read.is_answered_read().then_some(Arrival {

@@ -12,9 +12,15 @@ use crate::history::{
 
 const MS: u64 = 1_000_000;
 
-fn span(replica: &str, asked: u64, served: Option<u64>, heard: Option<u64>) -> ReplicaSpan {
-    let [served, heard] = [served, heard].map(|at| at.map(|at| at * MS));
-    ReplicaSpan { replica: replica.to_owned(), asked: asked * MS, served, heard, ..ReplicaSpan::default() }
+fn span(replica: &str, asked: u64, served: Option<u64>, response_received: Option<u64>) -> ReplicaSpan {
+    let [served, response_received] = [served, response_received].map(|at| at.map(|at| at * MS));
+    ReplicaSpan {
+        replica: replica.to_owned(),
+        request_sent: asked * MS,
+        served,
+        response_received,
+        ..ReplicaSpan::default()
+    }
 }
 
 fn put(id: u64, at: u64, spans: Vec<ReplicaSpan>) -> Operation {
@@ -24,7 +30,7 @@ fn put(id: u64, at: u64, spans: Vec<ReplicaSpan>) -> Operation {
         value: Some(format!("v{id}")),
         dot: Some((1, id).into()),
         outcome: OperationOutcome::Ok,
-        legs: spans,
+        spans,
         ..Operation::new(id, 0, "a", OperationKind::Put, ConsistencyLevel::One, "k")
     }
 }
@@ -36,7 +42,7 @@ fn get(id: u64, at: u64, first: &str, spans: Vec<ReplicaSpan>) -> Operation {
         done: Some((at + 2) * MS),
         outcome: OperationOutcome::NotFound,
         replicas: vec![first.to_owned()],
-        legs: spans,
+        spans,
         ..Operation::new(id, 1, first, OperationKind::Get, ConsistencyLevel::One, "k")
     }
 }
@@ -53,7 +59,7 @@ fn history(to_c: Option<ReplicaSpan>) -> History {
     let phase = |at, phase: &str| ScenarioEvent {
         at: at * MS,
         phase: phase.to_owned(),
-        what: String::new(),
+        description: String::new(),
         fault: true,
     };
     let mut history =
@@ -67,10 +73,11 @@ fn with_a_lost_write() -> History {
     history(Some(span("c", 100, None, None)))
 }
 
-fn with_link(to_c: Option<ReplicaSpan>, now: RecordedLinkState) -> History {
-    let link = |from: &str, to: &str, now| LinkChange { at: 40 * MS, from: from.into(), to: to.into(), now };
+fn with_link(to_c: Option<ReplicaSpan>, state: RecordedLinkState) -> History {
+    let link =
+        |from: &str, to: &str, state| LinkChange { at: 40 * MS, from: from.into(), to: to.into(), state };
     let links =
-        vec![link("a", "c", now), link("c", "a", RecordedLinkState::Faulty("not this one".to_owned()))];
+        vec![link("a", "c", state), link("c", "a", RecordedLinkState::Faulty("not this one".to_owned()))];
     History { links, ..history(to_c) }
 }
 
@@ -98,12 +105,12 @@ fn a_to_c() -> Option<(String, String)> {
 
 #[test]
 fn slow_link_is_reported_as_late() {
-    let packets = SpanPacketStats { slowest: 50 * MS, ..SpanPacketStats::default() };
-    let to_c = ReplicaSpan { there: Some(packets), ..span("c", 100, Some(150), Some(152)) };
+    let packets = SpanPacketStats { max_delay: 50 * MS, ..SpanPacketStats::default() };
+    let to_c = ReplicaSpan { request_packets: Some(packets), ..span("c", 100, Some(150), Some(152)) };
     let explanation = explained(&with_link(Some(to_c), RecordedLinkState::Faulty("50ms".to_owned())));
-    assert_eq!((explanation.cause.why, &explanation.cause.link), (CauseKind::Late, &a_to_c()));
+    assert_eq!((explanation.cause.kind, &explanation.cause.link), (CauseKind::Late, &a_to_c()));
     assert_eq!(
-        explanation.cause.text,
+        explanation.cause.description,
         "the link a → c was slow; the write was sent at 0.1000 s and took 50.0 ms, with packet delays of up to 50.0 ms (since 0.0400 s, in the \
          phase \"trouble\": 50ms)"
     );
@@ -141,47 +148,51 @@ fn slow_link_is_reported_as_late() {
 fn packet_loss_is_reported_for_delayed_and_undelivered_writes() {
     let lossy = || RecordedLinkState::Faulty("30 % dropped".to_owned());
     let there = Some(SpanPacketStats { lost: 3, ..SpanPacketStats::default() });
-    let to_c = ReplicaSpan { there, ..span("c", 100, Some(300), None) };
+    let to_c = ReplicaSpan { request_packets: there, ..span("c", 100, Some(300), None) };
     let cause = explained(&with_link(Some(to_c), lossy())).cause;
-    assert_eq!((cause.why, cause.link), (CauseKind::Lost, a_to_c()));
-    assert!(cause.text.contains("lost 3 packets") && cause.text.contains("30 % dropped"), "{}", cause.text);
+    assert_eq!((cause.kind, cause.link), (CauseKind::Lost, a_to_c()));
+    assert!(
+        cause.description.contains("lost 3 packets") && cause.description.contains("30 % dropped"),
+        "{}",
+        cause.description
+    );
 
     let explanation = explained(&with_link(Some(span("c", 100, None, None)), lossy()));
-    assert_eq!(explanation.cause.why, CauseKind::Lost);
-    assert!(explanation.cause.text.contains("never arrived"), "{}", explanation.cause.text);
+    assert_eq!(explanation.cause.kind, CauseKind::Lost);
+    assert!(explanation.cause.description.contains("never arrived"), "{}", explanation.cause.description);
     assert!(
         explanation.cause.arrival.ends_with("did not receive the write before the run ended"),
         "{}",
-        explanation.cause.text
+        explanation.cause.description
     );
     assert!(!explanation.fresh_if.iter().any(|it| it.ends_with("later")), "no waiting would have helped");
 }
 
 #[test]
 fn link_cut_before_or_during_send_is_reported() {
-    let mut history = with_link(Some(span("c", 100, None, None)), RecordedLinkState::Cut);
+    let mut history = with_link(Some(span("c", 100, None, None)), RecordedLinkState::Blocked);
     history.repairs = vec![repaired(910, RepairMechanism::Exchange)];
     let cause = explained(&history).cause;
-    assert_eq!((cause.why, cause.link), (CauseKind::Cut, a_to_c()));
-    assert_eq!(cause.text, "the link a → c was blocked (since 0.0400 s, in the phase \"trouble\")");
+    assert_eq!((cause.kind, cause.link), (CauseKind::Blocked, a_to_c()));
+    assert_eq!(cause.description, "the link a → c was blocked (since 0.0400 s, in the phase \"trouble\")");
     assert_eq!(cause.arrival, "c received the write 800 ms after serving the read, by anti-entropy");
-    let there = Some(SpanPacketStats { cut: 1, ..SpanPacketStats::default() });
+    let there = Some(SpanPacketStats { blocked: 1, ..SpanPacketStats::default() });
     let mut history = history_with(there);
     let cause = explained(&history).cause;
-    assert_eq!((cause.why, cause.link), (CauseKind::Cut, a_to_c()));
+    assert_eq!((cause.kind, cause.link), (CauseKind::Blocked, a_to_c()));
     let from = "a".to_owned();
     let to = "c".to_owned();
-    let now = RecordedLinkState::Down("c".to_owned());
-    history.links = vec![LinkChange { at: 101 * MS, from, to, now }];
+    let state = RecordedLinkState::Down("c".to_owned());
+    history.links = vec![LinkChange { at: 101 * MS, from, to, state }];
     assert_eq!(
-        explained(&history).cause.why,
+        explained(&history).cause.kind,
         CauseKind::Down,
         "it went down a moment after the write was sent"
     );
 }
 
 fn history_with(there: Option<SpanPacketStats>) -> History {
-    history(Some(ReplicaSpan { there, ..span("c", 100, None, None) }))
+    history(Some(ReplicaSpan { request_packets: there, ..span("c", 100, None, None) }))
 }
 
 #[test]
@@ -189,17 +200,21 @@ fn down_replica_receives_write_by_hinted_handoff() {
     let mut history = with_link(None, RecordedLinkState::Down("c".to_owned()));
     history.links.push(LinkChange {
         at: 105 * MS,
-        now: RecordedLinkState::Perfect,
+        state: RecordedLinkState::Perfect,
         ..history.links[0].clone()
     });
     history.repairs = vec![repaired(125, RepairMechanism::Hint)];
     let explanation = explained(&history);
-    assert_eq!(explanation.cause.why, CauseKind::Down);
-    assert!(explanation.cause.text.starts_with("c was down (since 0.0400 s"), "{}", explanation.cause.text);
+    assert_eq!(explanation.cause.kind, CauseKind::Down);
+    assert!(
+        explanation.cause.description.starts_with("c was down (since 0.0400 s"),
+        "{}",
+        explanation.cause.description
+    );
     assert!(
         explanation.cause.arrival.ends_with("15.0 ms after serving the read, by hinted handoff"),
         "{}",
-        explanation.cause.text
+        explanation.cause.description
     );
     assert!(explanation.fresh_if.contains(&"the read had been sent 15.0 ms later".to_owned()));
 }
@@ -207,41 +222,41 @@ fn down_replica_receives_write_by_hinted_handoff() {
 #[test]
 fn write_still_in_flight_is_reported_without_fault() {
     let explanation = explained(&history(Some(span("c", 109, Some(111), Some(113)))));
-    assert_eq!((explanation.cause.why, explanation.cause.link), (CauseKind::OnItsWay, a_to_c()));
+    assert_eq!((explanation.cause.kind, explanation.cause.link), (CauseKind::InFlight, a_to_c()));
     assert!(
-        explanation.cause.text.contains("and took 2.00 ms, arriving 1.00 ms too late"),
+        explanation.cause.description.contains("and took 2.00 ms, arriving 1.00 ms too late"),
         "{}",
-        explanation.cause.text
+        explanation.cause.description
     );
 }
 
 #[test]
 fn missing_span_is_reported_as_not_sent() {
     let cause = explained(&history(None)).cause;
-    assert_eq!((cause.why, cause.link), (CauseKind::NotSent, None));
+    assert_eq!((cause.kind, cause.link), (CauseKind::NotSent, None));
 }
 
 #[test]
 fn write_stored_before_read_is_reported_as_gone() {
     let cause = explained(&history(Some(span("c", 100, Some(102), Some(104))))).cause;
-    assert_eq!(cause.why, CauseKind::Gone);
+    assert_eq!(cause.kind, CauseKind::DataLost);
 }
 
 #[test]
 fn without_spans_deliveries_are_inferred_from_reads() {
     let mut history = history(None);
-    history.operations.iter_mut().for_each(|operation| operation.legs.clear());
+    history.operations.iter_mut().for_each(|operation| operation.spans.clear());
     let mut fresh = get(3, 200, "c", Vec::new());
     fresh.returned = vec![RecordedVersion { value: Some("v1".to_owned()), dot: (1, 1).into() }];
     fresh.outcome = OperationOutcome::Ok;
     history.operations.push(fresh);
     let explanation = explained(&history);
-    assert_eq!(explanation.cause.why, CauseKind::NotFollowed);
-    let had = explanation.replicas[0].had.map(|had| (had.at, had.by));
+    assert_eq!(explanation.cause.kind, CauseKind::NotTraced);
+    let had = explanation.replicas[0].received.map(|had| (had.at, had.by));
     assert_eq!(had, Some((202 * MS, DeliveryMechanism::ShownBy(3))));
     history.operations[1].replicas.clear();
     let explanation = explain(&history, 2).unwrap();
-    assert_eq!((explanation.cause.why, &*explanation.cause.replica), (CauseKind::NotFollowed, ""));
+    assert_eq!((explanation.cause.kind, &*explanation.cause.replica), (CauseKind::NotTraced, ""));
 }
 
 #[test]
@@ -249,7 +264,7 @@ fn later_write_delivers_earlier_write() {
     let mut history = with_a_lost_write();
     let spans = vec![span("b", 120, Some(120), Some(120)), span("c", 120, Some(123), Some(125))];
     history.operations.push(put(4, 120, spans));
-    let had = explained(&history).replicas[2].had.map(|had| (had.at, had.by));
+    let had = explained(&history).replicas[2].received.map(|had| (had.at, had.by));
     assert_eq!(had, Some((123 * MS, DeliveryMechanism::Write(4))), "b had it since 102 ms");
 }
 

@@ -1,9 +1,10 @@
 //! Formats explanations for a terminal.
 
+use std::fmt;
+
 use super::{DeliveryMechanism, OperationSummary, ReplicaTimeline, StaleReadExplanation, WriteDelivery};
 use crate::metrics::millis;
 use crate::text::milliseconds;
-use std::fmt;
 
 /// Formats a time since the start of the run, in seconds.
 pub(super) fn format_time(nanoseconds: u64) -> String {
@@ -42,7 +43,7 @@ impl fmt::Display for StaleReadExplanation {
             more => format!(" and {more} more"),
         };
         writeln!(f, "get {} of key {key} was stale: it missed {} {}{more}\n", read.id, write.kind, write.id)?;
-        writeln!(f, "cause:   {}", cause.text)?;
+        writeln!(f, "cause:   {}", cause.description)?;
         if !cause.arrival.is_empty() {
             writeln!(f, "         {}", cause.arrival)?;
         }
@@ -94,7 +95,7 @@ impl fmt::Display for OperationSummary {
 
 /// Describes when a replica received the write.
 fn describe_delivery(replica: &ReplicaTimeline, write: &OperationSummary) -> String {
-    match replica.had {
+    match replica.received {
         Some(delivery) if replica.name == write.coordinator => {
             format!("at {}, as the coordinator", format_time(delivery.at))
         }
@@ -114,8 +115,8 @@ fn describe_response(replica: &ReplicaTimeline, read: &OperationSummary) -> Stri
     if replica.cause.is_some() {
         return format!("at {at}, stale; response used");
     }
-    let with = if replica.had.is_some_and(|delivery| delivery.at <= served) { "fresh" } else { "stale" };
-    match replica_span.heard {
+    let with = if replica.received.is_some_and(|delivery| delivery.at <= served) { "fresh" } else { "stale" };
+    match replica_span.response_received {
         Some(heard) if heard > read.done => {
             format!("at {at}, {with}; response {} too late", format_duration(heard - read.done))
         }
@@ -134,7 +135,7 @@ pub fn format_stale_reads(reads: &[StaleReadExplanation]) -> String {
             explanation.missed.to_string(),
             age,
             explanation.key.clone(),
-            explanation.cause.text.clone(),
+            explanation.cause.description.clone(),
         ]
     };
     let head = ["get", "missed", "age", "key", "cause"].map(str::to_owned);

@@ -2,17 +2,18 @@
 //! completion. The reader rejects unknown fields, and every error names its line. The schema is in
 //! `docs/reference/history.md`.
 
+use std::collections::BTreeMap;
+use std::io::{self, BufRead, BufWriter, Read as _, Write};
+
+use serde::{Deserialize, Serialize};
+
 use super::{
     DataModel, History, HistoryHeader, LinkChange, Operation, OperationKind, RepairEvent, ReplicaSpan,
     ScenarioEvent,
 };
-use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
-use std::io::{self, BufRead, BufWriter, Read as _, Write};
 
-/// The format version that is written. Readers accept older versions, which lack some record types, and
-/// reject newer ones.
-pub const FORMAT_VERSION: u32 = 2;
+/// The format version that is written. Readers reject every other version.
+pub const FORMAT_VERSION: u32 = 3;
 
 /// The maximum line length that a reader accepts, in bytes. Guards against files that are not histories.
 pub const LINE_BYTES_MAX: u64 = 16 << 20;
@@ -173,8 +174,8 @@ pub enum HistoryReadError {
         /// The line number, starting at 1.
         line: usize,
     },
-    /// The format version is newer or invalid. Use the version of chinwag that wrote the file.
-    #[error("line 1: unsupported history version {found}; this chinwag reads versions 1 to {FORMAT_VERSION}")]
+    /// The format version is not [`FORMAT_VERSION`]. Use the version of chinwag that wrote the file.
+    #[error("line 1: unsupported history version {found}; this chinwag reads only version {FORMAT_VERSION}")]
     Version {
         /// The version in the file.
         found: u32,
@@ -239,7 +240,7 @@ impl<R: BufRead> HistoryReader<R> {
             return Err(HistoryReadError::HeaderMissing);
         };
         // Check the version first, because the header of another version may have different fields.
-        if !(1..=FORMAT_VERSION).contains(&version) {
+        if version != FORMAT_VERSION {
             return Err(HistoryReadError::Version { found: version });
         }
         reader.header =
@@ -384,9 +385,10 @@ impl History {
 impl ReplicaSpan {
     /// Returns true if the span's times are in causal order.
     fn is_consistent(&self) -> bool {
-        let Self { asked, served, heard, .. } = self;
-        served.is_none_or(|served| *asked <= served)
-            && heard.is_none_or(|heard| served.unwrap_or(*asked) <= heard)
+        let Self { request_sent, served, response_received, .. } = self;
+        served.is_none_or(|served| *request_sent <= served)
+            && response_received
+                .is_none_or(|response_received| served.unwrap_or(*request_sent) <= response_received)
     }
 }
 
@@ -401,8 +403,8 @@ impl Operation {
         let what = match self {
             Self { done: Some(done), sent, .. } if done < sent => "ended before it was sent",
             Self { done: None, .. } if self.is_answered() => "succeeded but has no `done` time",
-            _ if self.legs.iter().any(|span| !span.is_consistent()) => {
-                "has an entry in `legs` whose times are out of order"
+            _ if self.spans.iter().any(|span| !span.is_consistent()) => {
+                "has an entry in `spans` whose times are out of order"
             }
             Self { kind: OperationKind::Put, value: None, .. } => "is a put without a value",
             Self { id: u64::MAX, .. } => "uses a reserved id",

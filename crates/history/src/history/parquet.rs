@@ -1,9 +1,9 @@
 //! Parquet export of a history: one row per operation, with the column names of `docs/reference/history.md`. The export
 //! streams one row group at a time.
 
-use super::{
-    HistoryReadError, HistoryReader, HistoryRecord, Operation, OperationOutcome, RecordedContext, RecordedDot,
-};
+use std::io::{BufRead, Write};
+use std::sync::Arc;
+
 use parquet::basic::Compression;
 use parquet::data_type::{ByteArray, ByteArrayType, Int64Type};
 use parquet::errors::ParquetError;
@@ -11,8 +11,10 @@ use parquet::file::metadata::KeyValue;
 use parquet::file::properties::WriterProperties;
 use parquet::file::writer::{SerializedFileWriter, SerializedRowGroupWriter};
 use parquet::schema::parser::parse_message_type;
-use std::io::{BufRead, Write};
-use std::sync::Arc;
+
+use super::{
+    HistoryReadError, HistoryReader, HistoryRecord, Operation, OperationOutcome, RecordedContext, RecordedDot,
+};
 
 /// The number of operations per row group. One row group is held in memory.
 const ROWS_PER_GROUP: usize = 100_000;
@@ -69,13 +71,13 @@ message operation {
             required binary element (STRING);
         }
     }
-    required group legs (LIST) {
+    required group spans (LIST) {
         repeated group list {
             required group element {
                 required binary replica (STRING);
-                required int64 asked (INTEGER(64, false));
+                required int64 request_sent (INTEGER(64, false));
                 optional int64 served (INTEGER(64, false));
-                optional int64 heard (INTEGER(64, false));
+                optional int64 response_received (INTEGER(64, false));
             }
         }
     }
@@ -213,9 +215,9 @@ struct RowGroup {
     reason: StringColumn,
     replicas: StringColumn,
     span_replica: StringColumn,
-    span_asked: IntColumn,
+    span_request_sent: IntColumn,
     span_served: IntColumn,
-    span_heard: IntColumn,
+    span_response_received: IntColumn,
 }
 
 /// A column of either type.
@@ -227,7 +229,7 @@ enum AnyColumn {
 impl RowGroup {
     fn add(&mut self, operation: Operation) {
         let Operation { id, session, node, kind, level, key, intended, sent, done, basis, .. } = operation;
-        let Operation { value, dot, returned, seen, outcome, replicas, legs, .. } = operation;
+        let Operation { value, dot, returned, seen, outcome, replicas, spans, .. } = operation;
         self.len += 1;
         self.id.required(id.cast_signed());
         self.session.required(i64::from(session));
@@ -265,17 +267,18 @@ impl RowGroup {
         let (outcome, reason) = match outcome {
             OperationOutcome::Ok => ("ok", None),
             OperationOutcome::NotFound => ("not_found", None),
-            OperationOutcome::Refused { reason } => ("refused", Some(reason)),
+            OperationOutcome::Rejected { reason } => ("rejected", Some(reason)),
             OperationOutcome::Unknown { reason } => ("unknown", Some(reason)),
         };
         self.outcome.required(text(outcome.to_owned()));
         self.reason.optional(reason.map(text));
         self.replicas.list(0, replicas.into_iter().map(text));
         let optional = |time: Option<u64>| (time.map(u64::cast_signed), 1 + i16::from(time.is_some()));
-        self.span_asked.list(0, legs.iter().map(|span| span.asked.cast_signed()));
-        self.span_served.list_of_optional(0, legs.iter().map(|span| optional(span.served)));
-        self.span_heard.list_of_optional(0, legs.iter().map(|span| optional(span.heard)));
-        self.span_replica.list(0, legs.into_iter().map(|span| text(span.replica)));
+        self.span_request_sent.list(0, spans.iter().map(|span| span.request_sent.cast_signed()));
+        self.span_served.list_of_optional(0, spans.iter().map(|span| optional(span.served)));
+        self.span_response_received
+            .list_of_optional(0, spans.iter().map(|span| optional(span.response_received)));
+        self.span_replica.list(0, spans.into_iter().map(|span| text(span.replica)));
     }
 
     /// Returns the columns in the order of [`SCHEMA`].
@@ -300,8 +303,8 @@ impl RowGroup {
             .chain([Utf8(self.returned_value)])
             .chain([self.returned_dot, self.seen_vv, self.seen_dots].into_iter().flat_map(pair))
             .chain([Utf8(self.outcome), Utf8(self.reason), Utf8(self.replicas)])
-            .chain([Utf8(self.span_replica), Int(self.span_asked)])
-            .chain([Int(self.span_served), Int(self.span_heard)])
+            .chain([Utf8(self.span_replica), Int(self.span_request_sent)])
+            .chain([Int(self.span_served), Int(self.span_response_received)])
     }
 
     fn write<W: Write + Send>(self, mut group: SerializedRowGroupWriter<'_, W>) -> Result<(), ParquetError> {

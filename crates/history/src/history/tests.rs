@@ -1,13 +1,14 @@
 //! Tests of the history file: round trips, the exact text of the format, and errors with line numbers.
 
+use proptest::collection::vec;
+use proptest::option;
+use proptest::prelude::{Just, Strategy, any, prop_oneof, proptest};
+
 use super::{
     ConsistencyLevel, History, HistoryHeader, HistoryReadError, HistoryReader, LinkChange, Operation,
     OperationKind, OperationOutcome, RecordedContext, RecordedDot, RecordedLinkState, RecordedVersion,
     RepairEvent, RepairMechanism, ReplicaSpan, ScenarioEvent, SpanPacketStats,
 };
-use proptest::collection::vec;
-use proptest::option;
-use proptest::prelude::{Just, Strategy, any, prop_oneof, proptest};
 
 fn header() -> HistoryHeader {
     HistoryHeader {
@@ -30,19 +31,23 @@ fn put() -> Operation {
         dot: Some(RecordedDot { actor: u64::MAX, seq: 2 }),
         outcome: OperationOutcome::Ok,
         replicas: vec!["replica0".to_owned(), "replica2".to_owned()],
-        legs: vec![
+        spans: vec![
             ReplicaSpan {
                 replica: "replica0".to_owned(),
-                asked: 1_300,
+                request_sent: 1_300,
                 served: Some(1_300),
-                heard: Some(1_400),
+                response_received: Some(1_400),
                 ..ReplicaSpan::default()
             },
             ReplicaSpan {
                 replica: "replica2".to_owned(),
-                asked: 1_300,
+                request_sent: 1_300,
                 served: Some(2_000),
-                there: Some(SpanPacketStats { lost: 2, slowest: 600, ..SpanPacketStats::default() }),
+                request_packets: Some(SpanPacketStats {
+                    lost: 2,
+                    max_delay: 600,
+                    ..SpanPacketStats::default()
+                }),
                 ..ReplicaSpan::default()
             },
         ],
@@ -72,14 +77,14 @@ fn serialize(history: &History) -> String {
 #[test]
 fn file_format_is_stable() {
     let partition = "cut replica0 | replica1".to_owned();
-    let event = ScenarioEvent { at: 2_000, phase: "split".to_owned(), what: partition, fault: true };
+    let event = ScenarioEvent { at: 2_000, phase: "split".to_owned(), description: partition, fault: true };
     let rejected = Operation {
         done: Some(9),
-        outcome: OperationOutcome::Refused { reason: "no replica".to_owned() },
+        outcome: OperationOutcome::Rejected { reason: "no replica".to_owned() },
         ..Operation::new(9, 0, "replica0", OperationKind::Delete, "3".parse().unwrap(), "k")
     };
     let operations = vec![put(), get(), rejected];
-    let link = |at, now| LinkChange { at, from: "replica0".to_owned(), to: "replica1".to_owned(), now };
+    let link = |at, state| LinkChange { at, from: "replica0".to_owned(), to: "replica1".to_owned(), state };
     let repair = RepairEvent {
         at: 2_100,
         replica: "replica2".to_owned(),
@@ -93,19 +98,19 @@ fn file_format_is_stable() {
         events: vec![event],
         links: vec![
             link(100, RecordedLinkState::Faulty("2 % dropped".to_owned())),
-            link(2_000, RecordedLinkState::Cut),
+            link(2_000, RecordedLinkState::Blocked),
             link(2_001, RecordedLinkState::Down("replica1".to_owned())),
         ],
         repairs: vec![repair.clone(), RepairEvent { by: RepairMechanism::Hint, ..repair }],
         measured_from_ns: 900,
     };
     let expected = [
-        r#"{"chinwag_history":{"version":2,"run":{"seed":42,"scenario":"quickstart","configuration":{"n":3}}}}"#,
+        r#"{"chinwag_history":{"version":3,"run":{"seed":42,"scenario":"quickstart","configuration":{"n":3}}}}"#,
         r#"{"measured_from":900}"#,
-        r#"{"event":{"at":2000,"phase":"split","what":"cut replica0 | replica1","fault":true}}"#,
-        r#"{"link":{"at":100,"from":"replica0","to":"replica1","now":{"faulty":"2 % dropped"}}}"#,
-        r#"{"link":{"at":2000,"from":"replica0","to":"replica1","now":"cut"}}"#,
-        r#"{"link":{"at":2001,"from":"replica0","to":"replica1","now":{"down":"replica1"}}}"#,
+        r#"{"event":{"at":2000,"phase":"split","description":"cut replica0 | replica1","fault":true}}"#,
+        r#"{"link":{"at":100,"from":"replica0","to":"replica1","state":{"faulty":"2 % dropped"}}}"#,
+        r#"{"link":{"at":2000,"from":"replica0","to":"replica1","state":"blocked"}}"#,
+        r#"{"link":{"at":2001,"from":"replica0","to":"replica1","state":{"down":"replica1"}}}"#,
         concat!(
             r#"{"repair":{"at":2100,"replica":"replica2","key":"200","by":{"operation":8},"#,
             r#""versions":[[9,2]]}}"#
@@ -114,9 +119,9 @@ fn file_format_is_stable() {
         concat!(
             r#"{"op":{"id":7,"session":3,"node":"replica1","kind":"put","level":"quorum","key":"200","#,
             r#""intended":1000,"sent":1250,"done":3000,"basis":6,"value":"s3-1","dot":[18446744073709551615,2],"#,
-            r#""outcome":"ok","replicas":["replica0","replica2"],"legs":["#,
-            r#"{"replica":"replica0","asked":1300,"served":1300,"heard":1400},"#,
-            r#"{"replica":"replica2","asked":1300,"served":2000,"there":{"lost":2,"slowest":600}}]}}"#
+            r#""outcome":"ok","replicas":["replica0","replica2"],"spans":["#,
+            r#"{"replica":"replica0","request_sent":1300,"served":1300,"response_received":1400},"#,
+            r#"{"replica":"replica2","request_sent":1300,"served":2000,"request_packets":{"lost":2,"max_delay":600}}]}}"#
         ),
         concat!(
             r#"{"op":{"id":8,"session":0,"node":"replica0","kind":"get","level":"one","key":"200","#,
@@ -125,7 +130,7 @@ fn file_format_is_stable() {
         ),
         concat!(
             r#"{"op":{"id":9,"session":0,"node":"replica0","kind":"delete","level":"3","key":"k","#,
-            r#""intended":0,"sent":0,"done":9,"outcome":{"refused":{"reason":"no replica"}}}}"#
+            r#""intended":0,"sent":0,"done":9,"outcome":{"rejected":{"reason":"no replica"}}}}"#
         ),
     ];
     assert_eq!(serialize(&history).lines().collect::<Vec<_>>(), expected);
@@ -144,7 +149,7 @@ fn operations() -> impl Strategy<Value = Operation> {
     let outcome = prop_oneof![
         Just(OperationOutcome::Ok),
         Just(OperationOutcome::NotFound),
-        any::<String>().prop_map(|reason| OperationOutcome::Refused { reason }),
+        any::<String>().prop_map(|reason| OperationOutcome::Rejected { reason }),
         any::<String>().prop_map(|reason| OperationOutcome::Unknown { reason }),
     ];
     let version =
@@ -152,17 +157,24 @@ fn operations() -> impl Strategy<Value = Operation> {
     let clock = (vec(any::<(u64, u64)>(), 0..3), vec(dot(), 0..3))
         .prop_map(|(vv, dots)| RecordedContext { vv, dots });
     let span = (any::<String>(), any::<u32>(), any::<u32>(), option::of(any::<u32>())).prop_map(
-        |(replica, asked, there, back)| {
-            let (asked, served) = (u64::from(asked), u64::from(asked) + u64::from(there));
-            let heard = back.map(|back| served + u64::from(back));
-            ReplicaSpan { replica, asked, served: Some(served), heard, ..ReplicaSpan::default() }
+        |(replica, request_sent, there, back)| {
+            let (request_sent, served) =
+                (u64::from(request_sent), u64::from(request_sent) + u64::from(there));
+            let response_received = back.map(|back| served + u64::from(back));
+            ReplicaSpan {
+                replica,
+                request_sent,
+                served: Some(served),
+                response_received,
+                ..ReplicaSpan::default()
+            }
         },
     );
     let texts = (any::<String>(), any::<String>(), vec(any::<String>(), 0..3), vec(span, 0..3));
     let seen = (vec(version, 0..3), option::of(clock), option::of(dot()), option::of(any::<u64>()));
     (texts, seen, level, outcome, any::<(u32, u32, u32, u32)>()).prop_map(
         |(
-            (node, key, replicas, legs),
+            (node, key, replicas, spans),
             (returned, seen, dot, basis),
             level,
             outcome,
@@ -175,7 +187,7 @@ fn operations() -> impl Strategy<Value = Operation> {
                 done: Some(u64::from(sent) + u64::from(took)),
                 outcome,
                 replicas,
-                legs,
+                spans,
                 ..Operation::new(0, session, &node, kind, level, &key)
             };
             match kind {
@@ -257,8 +269,8 @@ fn inconsistent_operations_are_rejected() {
             op.returned = vec![RecordedVersion { value: None, dot: RecordedDot { actor: 1, seq: 1 } }]
         }),
         other(|op| op.id = u64::MAX),
-        other(|op| op.legs[0].served = Some(op.legs[0].asked - 1)),
-        other(|op| op.legs[0].heard = op.legs[0].served.map(|served| served - 1)),
+        other(|op| op.spans[0].served = Some(op.spans[0].request_sent - 1)),
+        other(|op| op.spans[0].response_received = op.spans[0].served.map(|served| served - 1)),
     ] {
         let error = read_error(&[impossible]);
         assert!(matches!(error, HistoryReadError::Impossible { line: 2, .. }), "{error}");
@@ -271,10 +283,10 @@ fn missing_header_and_unsupported_version_are_rejected() {
     assert!(matches!(first(""), HistoryReadError::HeaderMissing));
     assert!(matches!(first(&line(put())), HistoryReadError::HeaderMissing));
     assert!(matches!(first("PK\u{3}\u{4}"), HistoryReadError::Malformed { line: 1, .. }));
-    let later = r#"{"chinwag_history":{"version":3,"run":{"other":true}}}"#;
-    assert!(matches!(first(later), HistoryReadError::Version { found: 3 }));
-    let earlier = r#"{"chinwag_history":{"version":1,"run":{}}}"#;
-    assert_eq!(History::read(earlier.as_bytes()).unwrap(), History::default());
+    let later = r#"{"chinwag_history":{"version":4,"run":{"other":true}}}"#;
+    assert!(matches!(first(later), HistoryReadError::Version { found: 4 }));
+    let earlier = r#"{"chinwag_history":{"version":2,"run":{}}}"#;
+    assert!(first(earlier).to_string().ends_with("history version 2; this chinwag reads only version 3"));
     let again = serialize(&History::default());
     assert!(matches!(read_error(&[again]), HistoryReadError::HeaderRepeated { line: 2 }));
 }

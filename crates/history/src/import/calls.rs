@@ -192,10 +192,10 @@ fn drop_unsupported_keys(pairs: &mut Vec<EventPair>, interpretation: &mut FileIn
     let Some(first) = unknown().next().filter(|_| pairs.iter().any(|pair| !keys.contains(&pair.key))) else {
         return;
     };
-    interpretation.keys_left_out = keys.len() as u64;
-    interpretation.not_judged.push(format!(
+    interpretation.excluded_keys = keys.len() as u64;
+    interpretation.not_checked.push(format!(
         "{} with operations such as `:{}` (line {})",
-        counted(interpretation.keys_left_out, "key"),
+        counted(interpretation.excluded_keys, "key"),
         first.f.as_deref().unwrap_or_default(),
         first.line
     ));

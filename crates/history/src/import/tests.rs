@@ -1,10 +1,11 @@
 //! Tests of the importers on hand-written histories: parsing, interpretation and errors.
 
+use proptest::prelude::proptest;
+
 use super::{CallAction, CallOutcome, ImportError, ImportedFile, ImportedHistory, read, read_with_initial};
 use crate::check::{CheckReport, CheckSettings, CheckVerdict, check_imported, check_transactions};
 use crate::compact::CompactHistory;
 use crate::history::DataModel;
-use proptest::prelude::proptest;
 
 fn import_operations(text: &str) -> ImportedHistory {
     match read(text.as_bytes()).unwrap() {
@@ -374,7 +375,7 @@ fn skipped_events_are_reported_and_rest_is_checked() {
     let report = import_and_check(&text, None);
     assert_eq!((report.verdict, report.keys), (CheckVerdict::Undecided, 1));
     assert_eq!(
-        report.interpretation.unwrap().not_judged,
+        report.interpretation.unwrap().not_checked,
         ["1 event of non-client processes: \"1\"", "1 key with operations such as `:delete` (line 3)"]
     );
     assert_eq!(

@@ -91,7 +91,7 @@ pub(super) fn resurrected_on(
         let value = format_value(old.value.as_deref());
         let by = format_value(new.value.as_deref());
         let what = format!("{value} is still stored, although the acknowledged write of {by} superseded it");
-        violation(Invariant::OverwrittenStaysGone, key, [old.id, new.id], what)
+        violation(Invariant::NoResurrection, key, [old.id, new.id], what)
     };
     resurrected.map(to_violation).collect()
 }
@@ -147,9 +147,9 @@ fn violation<const N: usize>(
     invariant: Invariant,
     key: &str,
     operations: [u64; N],
-    what: String,
+    description: String,
 ) -> InvariantViolation {
-    InvariantViolation { invariant, key: key.to_owned(), operations: operations.to_vec(), what }
+    InvariantViolation { invariant, key: key.to_owned(), operations: operations.to_vec(), description }
 }
 
 #[cfg(test)]

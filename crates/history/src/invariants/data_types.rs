@@ -46,15 +46,15 @@ pub fn check_data_type_invariants(
     let final_reads: BTreeMap<&str, &Operation> = answered.map(|read| (&*read.key, read)).collect();
     let mut violations = Vec::new();
     for (key, mut operations) in history.by_key() {
-        let violation = |invariant, operations, what| InvariantViolation {
+        let violation = |invariant, operations, description| InvariantViolation {
             invariant,
             key: key.to_owned(),
             operations,
-            what,
+            description,
         };
         let Some(&final_read) = final_reads.get(key) else {
-            let what = "no node returned the key's final value".to_owned();
-            violations.push(violation(Invariant::Converged, Vec::new(), what));
+            let description = "no node returned the key's final value".to_owned();
+            violations.push(violation(Invariant::Converged, Vec::new(), description));
             continue;
         };
         operations
@@ -70,19 +70,26 @@ pub fn check_data_type_invariants(
         if history.model() == DataModel::Counter {
             let bounds = CounterBounds::new(&order);
             for read in operations.iter().filter(|it| it.is_answered_read()) {
-                let what = bounds.describe_impossible(read);
-                violations.extend(what.map(|what| violation(Invariant::ValueWritten, vec![read.id], what)));
+                let description = bounds.describe_impossible(read);
+                violations.extend(
+                    description
+                        .map(|description| violation(Invariant::ValueWritten, vec![read.id], description)),
+                );
             }
             if lost.next().is_some() {
-                let what = format!("the final {}", bounds.describe_stale(final_read));
-                violations.push(violation(Invariant::AcknowledgedWriteKept, vec![final_read.id], what));
+                let description = format!("the final {}", bounds.describe_stale(final_read));
+                violations.push(violation(
+                    Invariant::AcknowledgedWriteKept,
+                    vec![final_read.id],
+                    description,
+                ));
             } else if bounds.describe_impossible(final_read).is_none() {
                 match order.describe_inexact_total(final_read) {
                     Ok(None) => {}
-                    Ok(Some(what)) => violations.push(violation(
+                    Ok(Some(description)) => violations.push(violation(
                         Invariant::AcknowledgedWriteKept,
                         vec![final_read.id],
-                        what,
+                        description,
                     )),
                     Err(_too_many) => bounds_only_counters += 1,
                 }
@@ -90,8 +97,8 @@ pub fn check_data_type_invariants(
         } else {
             violations.extend(unwritten_on_key(key, &operations, &[]));
             violations.extend(lost.map(|write| {
-                let (invariant, what) = describe_lost_set_write(write);
-                violation(invariant, vec![write.id, final_read.id], what)
+                let (invariant, description) = describe_lost_set_write(write);
+                violation(invariant, vec![write.id, final_read.id], description)
             }));
         }
     }
@@ -107,10 +114,7 @@ fn describe_lost_set_write(write: &Operation) -> (Invariant, String) {
             format!("{element} was added at {level}, but is not in the final set"),
         )
     } else {
-        (
-            Invariant::OverwrittenStaysGone,
-            format!("{element} was removed at {level}, but is in the final set"),
-        )
+        (Invariant::NoResurrection, format!("{element} was removed at {level}, but is in the final set"))
     }
 }
 
@@ -123,9 +127,7 @@ pub(super) fn discard_acknowledgment(operation: &mut Operation) {
 
 #[cfg(test)]
 mod tests {
-    use super::Invariant::{
-        AcknowledgedWriteKept, Converged, OverwrittenStaysGone, QuorumsOverlap, ValueWritten,
-    };
+    use super::Invariant::{AcknowledgedWriteKept, Converged, NoResurrection, QuorumsOverlap, ValueWritten};
     use super::*;
     use crate::history::{ConsistencyLevel, History, RecordedDot, RecordedVersion};
     use crate::invariants::missed_by_quorums;
@@ -146,7 +148,7 @@ mod tests {
         match remark {
             "one" => (operation.level, operation.replicas) = (ConsistencyLevel::One, vec![String::new()]),
             "unknown" => operation.outcome = OperationOutcome::Unknown { reason: String::new() },
-            "rejected" => operation.outcome = OperationOutcome::Refused { reason: String::new() },
+            "rejected" => operation.outcome = OperationOutcome::Rejected { reason: String::new() },
             "absent" => operation.outcome = OperationOutcome::NotFound,
             other => assert_eq!(other, ""),
         }
@@ -204,7 +206,7 @@ mod tests {
             &[
                 ("put a, put b, delete a, get b", &[]),
                 ("put a, put b, get b", &[AcknowledgedWriteKept]),
-                ("put a, delete a, get a", &[OverwrittenStaysGone]),
+                ("put a, delete a, get a", &[NoResurrection]),
                 ("put a, get a b", &[ValueWritten]),
                 ("put a, delete:unknown a, get a, get", &[]),
                 ("put a, delete:absent a, get a", &[]),

@@ -1,10 +1,11 @@
 //! The last-writer-wins invariant: compares each key's final value with the times at which its writes were
 //! assigned their versions. All times come from the history, not from the nodes' clocks.
 
-use super::{FinalState, Invariant, InvariantViolation};
-use crate::history::{Operation, OperationKind, OperationOutcome};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+
+use super::{FinalState, Invariant, InvariantViolation};
+use crate::history::{Operation, OperationKind, OperationOutcome};
 
 /// The clock skew tolerance in nanoseconds: of two writes at most this far apart, either may win. Each node's
 /// clock may be off by one second in either direction.
@@ -23,7 +24,7 @@ pub fn lost_to_older_writes(
     disks_lost: usize,
 ) -> Vec<InvariantViolation> {
     let mut by_key: BTreeMap<&str, Vec<&Operation>> = BTreeMap::new();
-    let applied = |op: &&Operation| op.is_write() && !matches!(op.outcome, OperationOutcome::Refused { .. });
+    let applied = |op: &&Operation| op.is_write() && !matches!(op.outcome, OperationOutcome::Rejected { .. });
     for write in operations.iter().filter(applied) {
         by_key.entry(&write.key).or_default().push(write);
     }
@@ -54,10 +55,10 @@ fn lost_to_older_on_key(
     let undone =
         durable_writes(writes, disks_lost).filter(|write| !is_stored(write) && write.sent > threshold_ns);
     let violation = |write: &Operation| InvariantViolation {
-        invariant: Invariant::LatestWriteKept,
+        invariant: Invariant::LastWriterWins,
         key: key.to_owned(),
         operations: vec![write.id, winner.id],
-        what: format!(
+        description: format!(
             "{} was acknowledged at {}, but lost to {}, which is {:.1} s older",
             format_write(write),
             write.level,
@@ -71,10 +72,10 @@ fn lost_to_older_on_key(
 /// Reports the durable writes of a key that has no stored value and no delete.
 fn lost(key: &str, writes: &[&Operation], disks_lost: usize) -> Vec<InvariantViolation> {
     let violation = |write: &Operation| InvariantViolation {
-        invariant: Invariant::LatestWriteKept,
+        invariant: Invariant::LastWriterWins,
         key: key.to_owned(),
         operations: vec![write.id],
-        what: format!(
+        description: format!(
             "{} was acknowledged at {}, but no version is stored",
             format_write(write),
             write.level
@@ -92,7 +93,7 @@ fn durable_writes<'a>(writes: &[&'a Operation], disks_lost: usize) -> impl Itera
 /// Returns the time by which a write had certainly been assigned its version: when a replica first stored it,
 /// or when its client got the response.
 fn versioned_by_ns(write: &Operation) -> u64 {
-    let served = write.legs.iter().filter_map(|span| span.served).min();
+    let served = write.spans.iter().filter_map(|span| span.served).min();
     let answered = write.done.filter(|_| write.is_answered());
     served.into_iter().chain(answered).min().unwrap_or(u64::MAX)
 }
@@ -145,7 +146,7 @@ mod tests {
         let mut early = unknown(at(1, put(1, None)));
         let writes = |early: &Operation| [early.clone(), at(9, put(9, None))];
         assert_eq!(undone(&writes(&early), &[value(1)]), [[0; 0]; 0]);
-        early.legs = vec![ReplicaSpan { served: Some(1_000_000_000), ..ReplicaSpan::default() }];
+        early.spans = vec![ReplicaSpan { served: Some(1_000_000_000), ..ReplicaSpan::default() }];
         assert_eq!(undone(&writes(&early), &[value(1)]), [[9, 1]]);
     }
 }

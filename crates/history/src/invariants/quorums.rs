@@ -38,7 +38,7 @@ pub fn missed_by_quorums(history: &CompactHistory, until_ns: u64) -> Vec<Invaria
             invariant: Invariant::QuorumsOverlap,
             key: key.to_owned(),
             operations: vec![write, read],
-            what:
+            description:
                 "a strict quorum read missed a write that an overlapping quorum had acknowledged".to_owned(),
         }));
     }

@@ -145,7 +145,7 @@ fn a_delete_of_unknown_outcome_explains_absence_and_nothing_else() {
 #[test]
 fn rejected_and_unknown_writes_cannot_be_lost() {
     let mut rejected = put(1, None);
-    rejected.outcome = OperationOutcome::Refused { reason: "no".to_owned() };
+    rejected.outcome = OperationOutcome::Rejected { reason: "no".to_owned() };
     assert!(lost(&[rejected, unknown(put(2, None))], &[]).is_empty());
 }
 
@@ -178,14 +178,14 @@ fn values_come_from_puts() {
 
     let invented = unwritten(&[get(3, &[9])], &[value(8)]);
     assert_eq!(invented[0].operations, [3]);
-    assert_eq!(invented[0].what, "a get returned v9, which was never written to this key");
+    assert_eq!(invented[0].description, "a get returned v9, which was never written to this key");
     assert_eq!(
-        (invented[1].key.as_str(), invented[1].what.as_str()),
+        (invented[1].key.as_str(), invented[1].description.as_str()),
         ("k", "a stores v8, which was never written to this key")
     );
 
     let mut rejected = put(1, None);
-    rejected.outcome = OperationOutcome::Refused { reason: "no".to_owned() };
+    rejected.outcome = OperationOutcome::Rejected { reason: "no".to_owned() };
     assert_eq!(unwritten(&[rejected, get(3, &[1])], &[])[0].operations, [3, 1]);
 
     let mut elsewhere = put(1, None);
@@ -193,7 +193,7 @@ fn values_come_from_puts() {
     assert_eq!(unwritten(&[elsewhere, get(3, &[1])], &[]).len(), 1);
 
     let early = unwritten(&[get(1, &[2]), put(2, None)], &[]);
-    assert_eq!(early[0].what, "a get returned v2, which had not been written yet");
+    assert_eq!(early[0].description, "a get returned v2, which had not been written yet");
 }
 
 #[test]
@@ -208,7 +208,7 @@ fn primaries_must_store_same_versions() {
 
     let found = not_converged(&state(&[&both, &[value(2)], &both]), &owners(&["a", "b", "c"]));
     assert_eq!((found.len(), found[0].invariant), (1, Invariant::Converged));
-    assert_eq!(found[0].what, "on a, c: v1 and v2; on b: v2");
+    assert_eq!(found[0].description, "on a, c: v1 and v2; on b: v2");
     // A primary that could not be queried counts as diverged. A value and its tombstone also differ.
     assert_eq!(not_converged(&state(&[&both]), &owners(&["a", "b"])).len(), 1);
     assert_eq!(not_converged(&state(&[&[value(1)], &[tombstone(1)]]), &owners(&["a", "b"])).len(), 1);
@@ -224,7 +224,7 @@ fn dot_identifies_one_value() {
     let reused = RecordedVersion { value: Some("v7".to_owned()), dot: dot(1) };
     let found = find_reused(&[put(1, None), get(2, &[1])], std::slice::from_ref(&reused));
     assert_eq!(found[0].operations, [1, 2]);
-    assert_eq!(found[0].what, "dot (1, 1) was assigned to several versions: v1 of k and v7 of k");
+    assert_eq!(found[0].description, "dot (1, 1) was assigned to several versions: v1 of k and v7 of k");
     let mut read = get(2, &[]);
     read.returned = vec![tombstone(1)];
     assert_eq!(find_reused(&[put(1, None), read], &[]).len(), 1);

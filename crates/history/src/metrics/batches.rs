@@ -122,7 +122,7 @@ fn intervals(mut latencies: Vec<f64>, distribution: &LatencyDistribution) -> Vec
     let intervals = standard_errors.into_iter().flatten().flat_map(|(quantile, error)| {
         CRITICAL_VALUES.map(|critical_value| {
             let high_rank = (quantile + critical_value * error) * n;
-            let high = at_rank(high_rank).filter(|_| high_rank < n - distribution.at_least as f64);
+            let high = at_rank(high_rank).filter(|_| high_rank < n - distribution.censored as f64);
             QuantileInterval {
                 quantile,
                 critical_value,

@@ -2,22 +2,23 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use super::timeline::{TimelineBucket, timeline};
 use super::{Rate, count};
 use crate::compact::{CompactHistory, CompactOperation};
-use serde::{Deserialize, Serialize};
 
 /// The metrics of the operations that clients sent to one node, over all consistency levels.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct CoordinatorMetrics {
     /// The node's name.
-    pub member: String,
+    pub node: String,
     /// The number of operations sent to the node.
     pub operations: u64,
     /// The number of operations with an unknown outcome.
     pub unknown: u64,
     /// The number of rejected operations.
-    pub errors: u64,
+    pub rejected: u64,
     /// The stale rate of answered reads.
     pub stale: Rate,
     /// The metrics over time, in the same buckets as the timelines of the consistency levels.
@@ -29,7 +30,7 @@ pub struct CoordinatorMetrics {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct NodePairStaleness {
     /// The node that received the reads.
-    pub member: String,
+    pub node: String,
     /// The node that received the key's newest acknowledged write.
     pub writer: String,
     /// The stale rate of answered reads.
@@ -49,7 +50,7 @@ impl<'a> NodePairAccumulator<'a> {
 
     pub(super) fn metrics(self) -> Vec<NodePairStaleness> {
         let pair = |([reader, writer], (reads, stale)): ([&str; 2], (u64, u64))| NodePairStaleness {
-            member: reader.to_owned(),
+            node: reader.to_owned(),
             writer: writer.to_owned(),
             stale: Rate::new(stale, reads),
         };
@@ -106,10 +107,10 @@ impl<'a> CoordinatorAccumulators<'a> {
                     .values()
                     .fold((0, 0), |sum, slice| (sum.0 + slice.0, sum.1 + slice.1));
                 CoordinatorMetrics {
-                    member: node.to_owned(),
+                    node: node.to_owned(),
                     operations: accumulator.entry_indexes.len() as u64,
                     unknown: count_where(CompactOperation::is_unknown),
-                    errors: count_where(CompactOperation::is_rejected),
+                    rejected: count_where(CompactOperation::is_rejected),
                     stale: Rate::new(stale, reads),
                     timeline: timeline(
                         history,
@@ -121,9 +122,8 @@ impl<'a> CoordinatorAccumulators<'a> {
                 }
             })
             .collect();
-        nodes.sort_unstable_by(|one, other| {
-            (one.member.len(), &one.member).cmp(&(other.member.len(), &other.member))
-        });
+        nodes
+            .sort_unstable_by(|one, other| (one.node.len(), &one.node).cmp(&(other.node.len(), &other.node)));
         nodes
     }
 }

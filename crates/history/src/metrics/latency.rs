@@ -2,11 +2,12 @@
 //! omission. Service time is measured from the actual send time. An operation with an unknown outcome is
 //! included in both with at least the client timeout.
 
+use hdrhistogram::Histogram;
+use serde::{Deserialize, Serialize};
+
 use super::interval::rank_spread;
 use super::{millis, supports_quantile};
 use crate::compact::{CompactHistory, CompactOperation, NEVER};
-use hdrhistogram::Histogram;
-use serde::{Deserialize, Serialize};
 
 /// The largest latency recorded, in nanoseconds (one hour). Larger latencies are clamped.
 const LATENCY_MAX_NS: u64 = 3_600_000_000_000;
@@ -36,7 +37,7 @@ pub struct LatencyDistribution {
     /// The number of operations, excluding rejected ones.
     pub n: u64,
     /// The number of operations with an unknown outcome, whose recorded latency is a lower bound.
-    pub at_least: u64,
+    pub censored: u64,
     /// The median.
     pub p50_ms: Option<f64>,
     /// The 99th percentile.
@@ -46,14 +47,11 @@ pub struct LatencyDistribution {
     /// The maximum.
     pub max_ms: Option<f64>,
     /// The mean.
-    #[serde(default)]
     pub mean_ms: Option<f64>,
     /// The standard deviation.
-    #[serde(default)]
     pub deviation_ms: Option<f64>,
     /// The percentile spectrum: ten quantiles per decade of the tail, ascending from 0, for as long as there
     /// are enough operations.
-    #[serde(default)]
     pub spectrum: Vec<LatencyQuantile>,
 }
 
@@ -99,10 +97,10 @@ impl LatencyDistribution {
     fn compute<'a>(latencies_ns: impl Iterator<Item = (&'a CompactOperation, u64)>) -> Self {
         let mut histogram: Histogram<u64> = Histogram::new_with_max(LATENCY_MAX_NS, 3)
             .expect("an hour at 3 digits is within the histogram's range");
-        let mut at_least = 0;
+        let mut censored = 0;
         for (entry, latency) in latencies_ns {
             histogram.saturating_record(latency);
-            at_least += u64::from(!entry.is_answered());
+            censored += u64::from(!entry.is_answered());
         }
         let some = |value: f64| (!histogram.is_empty()).then_some(value / 1e6);
         let ranks = CumulativeCounts::from_histogram(&histogram);
@@ -110,14 +108,14 @@ impl LatencyDistribution {
             |q| ranks.at(q).filter(|_| supports_quantile(ranks.n(), q)).map(|(_, latency)| millis(latency));
         Self {
             n: histogram.len(),
-            at_least,
+            censored,
             p50_ms: quantile(0.5),
             p99_ms: quantile(0.99),
             p99_9_ms: quantile(0.999),
             max_ms: quantile(1.0),
             mean_ms: some(histogram.mean()),
             deviation_ms: some(histogram.stdev()),
-            spectrum: ranks.spectrum(at_least),
+            spectrum: ranks.spectrum(censored),
         }
     }
 

@@ -76,7 +76,7 @@ impl<'a> WriteOrder<'a> {
         let learned = dots_of_values(&operations);
         let dot_of = |op: &Operation| op.dot.or_else(|| learned.get(op.value.as_deref()?).copied());
         let applied =
-            |op: &Operation| op.is_write() && !matches!(op.outcome, OperationOutcome::Refused { .. });
+            |op: &Operation| op.is_write() && !matches!(op.outcome, OperationOutcome::Rejected { .. });
 
         let mut writes: Vec<usize> =
             (0..operations.len()).filter(|&index| applied(operations[index])).collect();

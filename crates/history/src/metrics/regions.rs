@@ -22,7 +22,7 @@ pub struct RegionMetrics {
     /// The number of operations with an unknown outcome.
     pub unknown: u64,
     /// The number of rejected operations.
-    pub errors: u64,
+    pub rejected: u64,
     /// The rate of answered reads that missed at least one acknowledged write.
     pub stale: RateEstimate,
     /// The latency from the scheduled send time to completion.
@@ -72,7 +72,7 @@ pub(super) fn measure_regions(history: &CompactHistory, timeout_ns: u64) -> Vec<
             region: history.regions[index].clone(),
             operations: entries.len() as u64,
             unknown: count(entries.iter().map(|it| it.is_unknown())),
-            errors: count(entries.iter().map(|it| it.is_rejected())),
+            rejected: count(entries.iter().map(|it| it.is_rejected())),
             latency: OperationLatencies::compute(history, &entry_indexes, timeout_ns, response_time_ns),
             stale_by_writer: by_writer.collect(),
             stale,

@@ -160,16 +160,16 @@ fn an_unknown_write_counts_once_a_read_that_returned_it_ended() {
 fn unobserved_unknown_write_and_rejected_write_are_not_missed() {
     let mut builder = HistoryBuilder::default();
     builder.put(1, (10, 20)).outcome = unknown();
-    builder.put(2, (10, 20)).outcome = OperationOutcome::Refused { reason: "too few replicas".to_owned() };
+    builder.put(2, (10, 20)).outcome = OperationOutcome::Rejected { reason: "too few replicas".to_owned() };
     builder.get(10, (30, 40), &[]);
     assert_eq!((builder.staleness(10), builder.staleness_with_observed(10)), (FRESH, FRESH));
     builder.get(11, (15, 18), &[]).key = "other".to_owned();
     let rejected = builder.put(3, (10, 20));
     (rejected.key, rejected.outcome) =
-        ("other".to_owned(), OperationOutcome::Refused { reason: "no".to_owned() });
+        ("other".to_owned(), OperationOutcome::Rejected { reason: "no".to_owned() });
     assert!(!builder.verdict(11).contended);
     let level = &builder.measure().levels[0];
-    assert_eq!((level.operations, level.writes, level.errors, level.unknown), (5, 3, 2, 1));
+    assert_eq!((level.operations, level.writes, level.rejected, level.unknown), (5, 3, 2, 1));
 }
 
 #[test]
@@ -313,9 +313,9 @@ fn unanswered_gets_are_counted_but_not_checked() {
     let mut builder = HistoryBuilder::default();
     builder.put(1, (10, 20));
     builder.get(10, (30, 40), &[]).outcome = unknown();
-    builder.get(11, (30, 40), &[]).outcome = OperationOutcome::Refused { reason: "no".to_owned() };
+    builder.get(11, (30, 40), &[]).outcome = OperationOutcome::Rejected { reason: "no".to_owned() };
     let level = &builder.measure().levels[0];
-    assert_eq!((level.reads, level.stale.rate.n, level.unknown, level.errors), (0, 0, 1, 1));
+    assert_eq!((level.reads, level.stale.rate.n, level.unknown, level.rejected), (0, 0, 1, 1));
     assert_eq!((level.stale.rate.rate, level.k_staleness.mean, level.siblings.mean), (None, None, None));
 }
 
@@ -348,10 +348,10 @@ fn visibility_bins_reads_by_their_distance_from_the_last_write() {
             id += 1;
         }
     }
-    let settled = builder.measure().levels.remove(0).visibility.settled;
+    let settled = builder.measure().levels.remove(0).visibility.uncontended;
     let bins: Vec<_> = settled.bins.iter().map(|bin| (bin.longest_ms, bin.fresh.count, bin.fit)).collect();
     assert_eq!(bins, [(2.0, 2, 0.5), (20.0, 3, 0.75), (200.0, 4, 1.0)]);
-    let reached: Vec<_> = settled.reached.iter().map(|r| (r.chance, r.t_ms, r.from_there.n)).collect();
+    let reached: Vec<_> = settled.reached.iter().map(|r| (r.probability, r.t_ms, r.fresh_beyond.n)).collect();
     assert_eq!(reached, [(0.5, None, 12), (0.9, None, 4), (0.99, None, 4), (0.999, None, 4)]);
 }
 
@@ -378,10 +378,10 @@ fn fresh_after_is_reported_only_where_reads_determine_it() {
 fn visibility_is_never_reached_without_reads_or_freshness() {
     let mut builder = HistoryBuilder::default();
     builder.put(1, (0, 10));
-    let settled = builder.measure().levels.remove(0).visibility.settled;
+    let settled = builder.measure().levels.remove(0).visibility.uncontended;
     assert!(settled.bins.is_empty() && settled.reached.iter().all(|reached| reached.t_ms.is_none()));
     builder.get(10, (20, 30), &[]);
-    let settled = builder.measure().levels.remove(0).visibility.settled;
+    let settled = builder.measure().levels.remove(0).visibility.uncontended;
     assert_eq!(settled.bins.len(), 1);
     assert!(settled.reached.iter().all(|reached| reached.t_ms.is_none()));
 }
@@ -427,12 +427,12 @@ fn latency_starts_at_scheduled_time_and_includes_timeouts() {
     builder.put(98, (0, 3 * ms)).outcome = unknown();
     let unfinished = builder.get(99, (0, 0), &[]);
     (unfinished.outcome, unfinished.done) = (unknown(), None);
-    builder.put(100, (0, 9_000 * ms)).outcome = OperationOutcome::Refused { reason: "no".to_owned() };
+    builder.put(100, (0, 9_000 * ms)).outcome = OperationOutcome::Rejected { reason: "no".to_owned() };
     let settings = MetricsSettings { timeout_ns: 500 * ms, ..MetricsSettings::default() };
     let LevelMetrics { latency, service_time, .. } =
         measure(&CompactHistory::from_history(&builder.history()), &settings).levels.remove(0);
     let near = |value: Option<f64>, ms: f64| (value.unwrap() - ms).abs() <= ms / 1000.0;
-    assert_eq!((latency.all.n, latency.all.at_least, latency.writes.n, latency.reads.n), (99, 2, 98, 1));
+    assert_eq!((latency.all.n, latency.all.censored, latency.writes.n, latency.reads.n), (99, 2, 98, 1));
     assert!(near(latency.all.p50_ms, 4.0) && near(latency.all.max_ms, 500.0), "{latency:?}");
     assert!(near(latency.reads.max_ms, 500.0), "{latency:?}");
     assert_eq!((latency.all.p99_ms, latency.reads.p50_ms), (None, None), "too few operations");
@@ -571,7 +571,7 @@ fn stale_reads_are_grouped_by_read_node_and_write_node() {
     builder.get(13, (5, 8), &[]);
     let pairs = builder.measure().levels.remove(0).stale_after;
     let pairs =
-        pairs.iter().map(|pair| (pair.member.as_str(), pair.writer.as_str(), pair.stale.count, pair.stale.n));
+        pairs.iter().map(|pair| (pair.node.as_str(), pair.writer.as_str(), pair.stale.count, pair.stale.n));
     let expected =
         [("replica0", "replica0", 0, 1), ("replica0", "replica1", 1, 1), ("replica1", "replica1", 0, 1)];
     assert_eq!(pairs.collect::<Vec<_>>(), expected, "and a read before any write is after none");

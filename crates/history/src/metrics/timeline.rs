@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use super::{Rate, count, millis, nearest_rank, response_time_ns};
 use crate::compact::CompactHistory;
-use serde::{Deserialize, Serialize};
 
 /// The maximum number of buckets that [`bucket_width`] divides a run into.
 const BUCKETS_MAX: u64 = 120;
@@ -25,7 +26,7 @@ pub struct TimelineBucket {
     /// The number of operations with an unknown outcome.
     pub unknown: u64,
     /// The number of rejected operations.
-    pub errors: u64,
+    pub rejected: u64,
     /// The stale rate of answered reads.
     pub stale: Rate,
     /// The median response time, in milliseconds; `None` with too few operations.
@@ -34,7 +35,6 @@ pub struct TimelineBucket {
     /// usual for a bucket.
     pub p99_ms: Option<f64>,
     /// The longest response time, in milliseconds.
-    #[serde(default)]
     pub max_ms: Option<f64>,
 }
 
@@ -42,7 +42,7 @@ impl TimelineBucket {
     /// Returns the rate of operations that were rejected or whose outcome is unknown.
     #[must_use]
     pub fn failed(&self) -> Rate {
-        Rate::new(self.errors.saturating_add(self.unknown), self.operations)
+        Rate::new(self.rejected.saturating_add(self.unknown), self.operations)
     }
 }
 
@@ -79,7 +79,7 @@ pub(super) fn timeline(
             at_ms: millis(index * width_ns),
             operations: sent.len() as u64,
             unknown: count(sent.iter().map(|entry_index| entry(entry_index).is_unknown())),
-            errors: count(sent.iter().map(|entry_index| entry(entry_index).is_rejected())),
+            rejected: count(sent.iter().map(|entry_index| entry(entry_index).is_rejected())),
             stale: Rate::new(stale, read),
             p50_ms: nearest_rank(&latencies, 500).copied().map(millis),
             p99_ms: nearest_rank(&latencies, 990).copied().map(millis),

@@ -2,8 +2,9 @@
 //! the probability that a read sent `t` after the key's latest acknowledged write is fresh. Reads that are
 //! concurrent with a write to their key are reported separately, because an overwrite shortens the wait.
 
-use super::{Rate, ReadVerdict, isotonic, millis, supports_quantile};
 use serde::{Deserialize, Serialize};
+
+use super::{Rate, ReadVerdict, isotonic, millis, supports_quantile};
 
 /// The probabilities of a fresh read whose times are reported.
 const TARGETS: [f64; 4] = [0.5, 0.9, 0.99, 0.999];
@@ -19,7 +20,7 @@ const DECADES: std::ops::Range<i32> = -5..3;
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct TVisibility {
     /// The curve of reads without a concurrent write to their key.
-    pub settled: VisibilityCurve,
+    pub uncontended: VisibilityCurve,
     /// The curve of reads with a concurrent write to their key.
     pub contended: VisibilityCurve,
 }
@@ -50,17 +51,16 @@ pub struct VisibilityBin {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct VisibilityThreshold {
     /// The target probability.
-    pub chance: f64,
+    pub probability: f64,
     /// The largest `t` in the first bin whose fit reaches the target, in milliseconds. `None` if no bin does,
     /// if that bin has [too few reads](supports_quantile), or if it is the earliest bin, whose `t` shows only
     /// when reads were sent.
     pub t_ms: Option<f64>,
     /// An upper bound of the time, in milliseconds: the `t` by which enough reads had met the target. `None`
     /// if the fit does not reach the target, or if too few reads follow.
-    #[serde(default)]
     pub at_most_ms: Option<f64>,
     /// The rate of fresh reads in the bins whose fit reaches the target.
-    pub from_there: Rate,
+    pub fresh_beyond: Rate,
 }
 
 impl TVisibility {
@@ -71,7 +71,7 @@ impl TVisibility {
                 bins[usize::from(read.contended)].add(t, read.acknowledged.missing == 0);
             }
         }
-        Self { settled: bins[0].curve(), contended: bins[1].curve() }
+        Self { uncontended: bins[0].curve(), contended: bins[1].curve() }
     }
 }
 
@@ -127,20 +127,20 @@ impl VisibilityHistogram {
 }
 
 impl VisibilityThreshold {
-    fn find(bins: &[VisibilityBin], chance: f64) -> Self {
-        let from = bins.partition_point(|bin| bin.fit < chance);
+    fn find(bins: &[VisibilityBin], probability: f64) -> Self {
+        let from = bins.partition_point(|bin| bin.fit < probability);
         let sum = |of: fn(&VisibilityBin) -> u64| bins[from..].iter().map(of).sum();
         let mut reads = 0;
         let supported = (from..bins.len()).find(|&index| {
             reads += bins[index].fresh.n;
-            supports_quantile(reads, chance)
+            supports_quantile(reads, probability)
         });
         let at_most_ms = supported.map(|index| bins[index].longest_ms);
         Self {
-            chance,
+            probability,
             t_ms: at_most_ms.filter(|_| from > 0 && supported == Some(from)),
             at_most_ms,
-            from_there: Rate::new(sum(|bin| bin.fresh.count), sum(|bin| bin.fresh.n)),
+            fresh_beyond: Rate::new(sum(|bin| bin.fresh.count), sum(|bin| bin.fresh.n)),
         }
     }
 }

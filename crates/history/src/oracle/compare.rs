@@ -26,9 +26,14 @@ pub(super) fn compare(history: &History, model: DataModel) -> BTreeMap<CheckMetr
         (CheckMetric::Age, ages_agree(&report, &verdicts)),
         (CheckMetric::TVisibility, visibility_agrees(&report, &verdicts)),
         (CheckMetric::KtStaleness, kt_agrees(&report, &reference, &reads)),
-        (CheckMetric::Seed, {
+        (CheckMetric::BaselineStale, {
             let stale = reads.iter().filter(|read| reference.is_stale_by_baseline(read)).count();
-            level_rate_equals(&report, |level| level.seed.as_ref().map(|it| it.rate), stale, reads.len())
+            level_rate_equals(
+                &report,
+                |level| level.baseline_stale.as_ref().map(|it| it.rate),
+                stale,
+                reads.len(),
+            )
         }),
         (CheckMetric::Window, windows_agree(&report, &reference, &history.operations)),
         (CheckMetric::LostUpdate, lost_updates_agree(&report, &reference, history)),

@@ -324,5 +324,5 @@ impl<'a> ReferenceChecker<'a> {
 }
 
 fn may_have_happened(operation: &Operation) -> bool {
-    !matches!(operation.outcome, OperationOutcome::Refused { .. })
+    !matches!(operation.outcome, OperationOutcome::Rejected { .. })
 }

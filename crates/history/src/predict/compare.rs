@@ -8,17 +8,19 @@
 //! also the coordinator keeps its measured delays, which are close to zero. A request that never arrived has
 //! an infinite delay.
 
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use serde::{Deserialize, Serialize};
+
 use super::measured_delays::{
     ExcludedReads, MISSED_MAX, MeasuredDelays, MeasuredRead, OperationTiming, PoolPosition, SamplePool,
 };
 use super::score::{normalized_rmse, quantile, root_mean_square, standard_error};
 use crate::history::ConsistencyLevel;
 use crate::metrics::{Rate, bin_edges, millis, supports_quantile};
-use rand::rngs::StdRng;
-use rand::{RngExt as _, SeedableRng as _};
-use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 
 /// The values of `t*` for a read that is never fresh and for one that is always fresh.
 const NEVER: i64 = i64::MAX;
@@ -60,7 +62,7 @@ pub struct PbsComparison {
     /// The latencies, grouped by whether a fault was active, by kind of operation and by consistency level.
     pub latencies: Vec<LatencyComparison>,
     /// The reads that were excluded from the comparison.
-    pub left_out: ExcludedReads,
+    pub excluded: ExcludedReads,
 }
 
 /// The predicted and measured freshness of the reads of one consistency level, with or without faults.
@@ -148,7 +150,7 @@ impl MeasuredDelays {
             compare_freshness(faults, level, &measured, &curve, &settings.bins)
         });
         let reads = reads.collect();
-        PbsComparison { reads, latencies: self.latencies(settings.draws, &mut rng), left_out: self.excluded }
+        PbsComparison { reads, latencies: self.latencies(settings.draws, &mut rng), excluded: self.excluded }
     }
 
     /// Samples the distribution of `t*` for reads like the given ones.

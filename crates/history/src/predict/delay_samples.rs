@@ -27,7 +27,7 @@ impl DelaySamples {
         let mut samples = Self::default();
         for operation in operations {
             let coordinator = operation.coordinator();
-            let others = operation.legs.iter().filter(|span| Some(&*span.replica) != coordinator);
+            let others = operation.spans.iter().filter(|span| Some(&*span.replica) != coordinator);
             let delays = if operation.is_write() { &mut samples.writes } else { &mut samples.reads };
             delays.extend(others.filter_map(one_way_delays));
         }
@@ -96,7 +96,7 @@ impl DelaySamples {
 /// Returns the request delay and the response delay of a span, if the response arrived.
 fn one_way_delays(span: &ReplicaSpan) -> Option<(f64, f64)> {
     let served = span.served?;
-    let heard = span.heard?;
+    let heard = span.response_received?;
     let millis = |from: u64, to: u64| crate::metrics::millis(to.saturating_sub(from));
-    Some((millis(span.asked, served), millis(served, heard)))
+    Some((millis(span.request_sent, served), millis(served, heard)))
 }

@@ -1,10 +1,11 @@
 //! The latency distributions published with the PBS paper, and others of the same form. Times are in
 //! milliseconds.
 
+use std::str::FromStr;
+
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use serde::{Deserialize, Serialize};
-use std::str::FromStr;
 
 /// The additional one-way delay between two sites in the WAN fit.
 const WAN_ONE_WAY_MS: f64 = 75.0;
@@ -49,7 +50,7 @@ pub struct LatencyFit {
     pub other: DelayMixture,
     /// The additional one-way delay to replicas outside the coordinator's site; `None` if there is only one
     /// site.
-    pub apart_ms: Option<f64>,
+    pub remote_delay_ms: Option<f64>,
 }
 
 /// The string is not the name of a published fit.
@@ -68,11 +69,11 @@ impl LatencyFit {
         };
         let ssd = mixture(0.9122, 0.235, 10.0, 1.66);
         let disk = mixture(0.38, 1.05, 1.51, 0.183);
-        let fit = |name: &str, write: &DelayMixture, other: &DelayMixture, apart_ms| Self {
+        let fit = |name: &str, write: &DelayMixture, other: &DelayMixture, remote_delay_ms| Self {
             name: name.to_owned(),
             write: write.clone(),
             other: other.clone(),
-            apart_ms,
+            remote_delay_ms,
         };
         [
             fit("lnkd-ssd", &ssd, &ssd, None),
@@ -93,20 +94,20 @@ impl LatencyFit {
         let name = format!(
             "exponential delays (mean {write_mean} ms for writes, {other_mean} ms for other messages)"
         );
-        Self { name, write: delay(write_mean), other: delay(other_mean), apart_ms: None }
+        Self { name, write: delay(write_mean), other: delay(other_mean), remote_delay_ms: None }
     }
 
     /// Picks the replica at the site of the write's coordinator and the one at the site of the read's
     /// coordinator, if there are several sites. Each site has one replica, and requests arrive at all sites
     /// uniformly.
     pub(super) fn pick_local_replicas(&self, n: usize, rng: &mut StdRng) -> [Option<usize>; 2] {
-        [(); 2].map(|()| self.apart_ms.map(|_| rng.random_range(0..n)))
+        [(); 2].map(|()| self.remote_delay_ms.map(|_| rng.random_range(0..n)))
     }
 
     /// Returns the additional one-way delay between a coordinator at the site `near` and a replica.
     pub(super) fn cross_site_delay_ms(&self, near: Option<usize>, replica: usize) -> f64 {
-        match (near, self.apart_ms) {
-            (Some(near), Some(apart_ms)) if near != replica => apart_ms,
+        match (near, self.remote_delay_ms) {
+            (Some(near), Some(remote_delay_ms)) if near != replica => remote_delay_ms,
             _ => 0.0,
         }
     }

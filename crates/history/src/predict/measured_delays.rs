@@ -4,9 +4,10 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use crate::history::{ConsistencyLevel, History, Operation, OperationKind, ScenarioEvent};
 use crate::metrics::{ReadVerdict, StalenessChecker, VisibilityEvidence, WriteOrder};
-use serde::{Deserialize, Serialize};
 
 /// The largest k for which the rate of reads that miss the last k writes is predicted.
 pub const MISSED_MAX: usize = 5;
@@ -101,7 +102,7 @@ pub struct ExcludedReads {
     /// A write to the key was in flight.
     pub contended: u64,
     /// The read or the preceding write was not traced.
-    pub not_followed: u64,
+    pub not_traced: u64,
 }
 
 /// A running mean.
@@ -152,7 +153,7 @@ impl MeasuredDelays {
 
     fn add(&mut self, operation: &Operation, faults: &FaultIntervals, from_ns: u64) -> Option<PoolPosition> {
         let timing = self.timing_of(operation, from_ns)?;
-        let last = operation.legs.iter().filter_map(|span| span.heard.max(span.served)).max();
+        let last = operation.spans.iter().filter_map(|span| span.response_received.max(span.served)).max();
         let coordinator = operation.coordinator()?;
         let mut replicas: Vec<u16> = timing.replicas.iter().map(|it| it.replica).collect();
         replicas.sort_unstable();
@@ -183,17 +184,19 @@ impl MeasuredDelays {
     /// operation used.
     fn timing_of(&mut self, operation: &Operation, from_ns: u64) -> Option<OperationTiming> {
         let done = operation.done?;
-        let first_asked = operation.legs.iter().map(|span| span.asked).min()?;
+        let first_asked = operation.spans.iter().map(|span| span.request_sent).min()?;
         let required_responses = match operation.kind {
             OperationKind::Get if !operation.replicas.is_empty() => operation.replicas.len(),
-            _ => operation.level.required_responses(operation.legs.len()).unwrap_or(operation.replicas.len()),
+            _ => {
+                operation.level.required_responses(operation.spans.len()).unwrap_or(operation.replicas.len())
+            }
         };
-        let last_needed = operation.legs.get(required_responses.checked_sub(1)?)?.heard?;
+        let last_needed = operation.spans.get(required_responses.checked_sub(1)?)?.response_received?;
         let since = if operation.is_write() { done } else { operation.sent };
-        let replicas = operation.legs.iter().map(|span| ReplicaTiming {
+        let replicas = operation.spans.iter().map(|span| ReplicaTiming {
             replica: self.node_number(&span.replica),
             served_ns: span.served.map(|served| difference(served, since)),
-            round_trip_ns: span.heard.map(|heard| difference(heard, first_asked)),
+            round_trip_ns: span.response_received.map(|heard| difference(heard, first_asked)),
         });
         Some(OperationTiming {
             latency_ns: difference(done, operation.sent),
@@ -206,13 +209,13 @@ impl MeasuredDelays {
 
     fn add_delays(&mut self, operation: &Operation, coordinator: u16) {
         let (request, response) = if operation.is_write() { (0, 1) } else { (2, 3) };
-        for span in &operation.legs {
+        for span in &operation.spans {
             if self.node_number(&span.replica) == coordinator {
                 continue;
             }
             if let Some(served) = span.served {
-                self.delays[request].add(difference(served, span.asked));
-                if let Some(heard) = span.heard {
+                self.delays[request].add(difference(served, span.request_sent));
+                if let Some(heard) = span.response_received {
                     self.delays[response].add(difference(heard, served));
                 }
             }
@@ -236,7 +239,7 @@ impl MeasuredDelays {
             return;
         }
         let (Some(&write), Some(&location)) = (locations.get(&last), locations.get(&read.operation)) else {
-            self.excluded.not_followed += 1;
+            self.excluded.not_traced += 1;
             return;
         };
         let mut since = [None; MISSED_MAX];

@@ -19,7 +19,7 @@ fn near(what: &str, found: f64, expected: f64, within: f64) {
 fn immediate_freshness_matches_paper() {
     let known = [("lnkd-ssd", 0.974), ("lnkd-disk", 0.439), ("ymmr", 0.893), ("wan", 0.33)];
     for (name, fresh) in known {
-        near(name, published(name, &[(1, 1)], 200_000)[0].fresh_at_once, fresh, 0.01);
+        near(name, published(name, &[(1, 1)], 200_000)[0].fresh_immediately, fresh, 0.01);
     }
     near("disk at 10 ms", published("lnkd-disk", &[(1, 1)], 200_000)[0].fresh_at(10.0), 0.925, 0.01);
 }
@@ -54,10 +54,10 @@ fn latencies_match_paper() {
 #[test]
 fn exponential_delays_match_known_results() {
     let slow = &predict(&LatencyFit::exponential(10.0, 1.0), 3, &[(1, 1)], 200_000, 3).unwrap()[0];
-    near("slow writes at once", slow.fresh_at_once, 0.419, 0.01);
+    near("slow writes at once", slow.fresh_immediately, 0.419, 0.01);
     near("slow writes, three nines", slow.fresh_after[2].t_ms, 63.9, 0.05 * 63.9);
     let fast = &predict(&LatencyFit::exponential(0.25, 1.0), 3, &[(1, 1)], 200_000, 3).unwrap()[0];
-    near("fast writes at once", fast.fresh_at_once, 0.943, 0.01);
+    near("fast writes at once", fast.fresh_immediately, 0.943, 0.01);
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn strict_quorums_are_fresh_and_partial_quorums_match_overlap_probability() {
     let choices = [(2, 2), (1, 3), (3, 1), (1, 1), (1, 2)];
     let found = predict(&LatencyFit::exponential(5.0, 2.0), 3, &choices, 20_000, 1).unwrap();
     for strict in &found[..3] {
-        assert_eq!((strict.fresh_at_once, strict.misses_last[0]), (1.0, 0.0), "{strict:?}");
+        assert_eq!((strict.fresh_immediately, strict.misses_last[0]), (1.0, 0.0), "{strict:?}");
     }
     near("2 of 3", found[3].misses_last[0], 2.0 / 3.0, 1e-12);
     near("4 of 9", found[3].misses_last[1], 4.0 / 9.0, 1e-12);

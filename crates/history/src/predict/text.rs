@@ -1,9 +1,10 @@
 //! The text form of a comparison of predictions with measurements.
 
+use std::fmt;
+
 use super::{FreshnessComparison, FreshnessPoint, LatencyComparison, PbsComparison};
 use crate::metrics::Rate;
 use crate::text::{aligned, interval, milliseconds, percent};
-use std::fmt;
 
 impl PbsComparison {
     /// Formats one line per consistency level and fault state, for the summary of a run.
@@ -58,12 +59,12 @@ impl fmt::Display for PbsComparison {
             f.write_str("\n")?;
             f.write_str(&latencies(&self.latencies))?;
         }
-        let excluded = &self.left_out;
+        let excluded = &self.excluded;
         writeln!(
             f,
             "\nexcluded: {} reads before the first write of their key, {} with a write in flight, {} \
              without a trace",
-            excluded.before_any_write, excluded.contended, excluded.not_followed
+            excluded.before_any_write, excluded.contended, excluded.not_traced
         )
     }
 }

@@ -1,10 +1,11 @@
 //! Tests that trends are detected, and that the false positive rate is as specified.
 
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
 use super::{SteadyStateTest, SteadyStateVerdict, Z_MAX, mann_kendall};
 use crate::compact::CompactHistory;
 use crate::history::{ConsistencyLevel, History, Operation, OperationKind, OperationOutcome};
-use rand::rngs::StdRng;
-use rand::{RngExt as _, SeedableRng as _};
 
 const MS: u64 = 1_000_000;
 
@@ -70,7 +71,7 @@ fn falling_throughput_is_not_steady() {
     let mut degrading = history(|_| 1.0, 0);
     for operation in &mut degrading.operations {
         if noise(operation.id) < operation.id as f64 / 2000.0 {
-            operation.outcome = OperationOutcome::Refused { reason: String::new() };
+            operation.outcome = OperationOutcome::Rejected { reason: String::new() };
         }
     }
     let found = SteadyStateTest::run(&CompactHistory::from_history(&degrading));

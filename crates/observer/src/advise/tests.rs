@@ -13,7 +13,8 @@ use crate::sweep::{Measurements, RunSamples, SweepRun};
 
 /// Returns a query for reads immediately after their writes, on a network in which every packet takes 20 ms.
 fn query(target_freshness: f64) -> AdviceQuery {
-    let file = ExperimentFile::parse("slow.toml", "duration = '3s'\nmembers = 4\nlinks.latency = '20ms'");
+    let file =
+        ExperimentFile::parse("slow.toml", "duration = '3s'\ntopology.nodes = 4\nlinks.latency = '20ms'");
     AdviceQuery {
         target_freshness,
         read_delay: Duration::ZERO,
@@ -81,7 +82,7 @@ fn run_distinguishes_sufficient_from_insufficient_quorums() {
 #[test]
 fn session_guarantee_makes_r1_fresh_at_the_cost_of_read_latency() {
     let mut query = query(0.9);
-    query.spec.workload.sessions_guarantee = Some(Guarantees::READ_YOUR_WRITES);
+    query.spec.workload.guarantee = Some(Guarantees::READ_YOUR_WRITES);
     let (result, measured) = probe(&query, [3, 1, 1]);
     assert_eq!(result.fresh, Some(1.0));
     assert!(measured.read_service.p50_ms >= Some(40.0), "{measured:?}");
@@ -89,7 +90,7 @@ fn session_guarantee_makes_r1_fresh_at_the_cost_of_read_latency() {
 
 #[test]
 fn failed_reads_and_writes_lower_availability() {
-    let run = SweepRun { reads: 60, unanswered: 30, writes: 90, failed_writes: 20, ..SweepRun::default() };
+    let run = SweepRun { reads: 60, failed_reads: 30, writes: 90, failed_writes: 20, ..SweepRun::default() };
     let measured = Measurements { runs: vec![run], ..Measurements::default() };
     let result = query(0.9).evaluate(candidate([3, 2, 2]), &measured);
     assert_eq!((result.fresh, result.availability), (Some(1.0), Some(0.75)));

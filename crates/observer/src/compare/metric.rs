@@ -133,7 +133,7 @@ impl Measurement<'_> {
     /// Returns whether the value falls among requests with an unknown outcome.
     fn is_lower_bound(&self) -> bool {
         let Self::Quantile { quantile, latency, .. } = self else { return false };
-        is_among_timeouts(1.0 - quantile, latency.at_least, latency.n)
+        is_among_timeouts(1.0 - quantile, latency.censored, latency.n)
     }
 
     /// Returns the confidence interval for a comparison with `other`. The upper bound may be infinite.

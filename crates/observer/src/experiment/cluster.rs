@@ -215,10 +215,10 @@ impl Cluster {
     pub(super) fn exchanges(&self, start: Instant) -> Vec<ExchangeRecord> {
         let crashed = self.crashed_runs.iter().map(|run| (&run.node, run.repaired.clone()));
         let running = self.nodes.running().map(|(name, node)| (name, node.repair_log()));
-        let exchange = |name: &str, RepairLogEntry { at, peer: with, partition, keys }| {
+        let exchange = |name: &str, RepairLogEntry { at, peer, partition, keys }| {
             let at = at.saturating_duration_since(start).as_nanos();
             let at = u64::try_from(at).unwrap_or(u64::MAX);
-            ExchangeRecord { at, member: name.to_owned(), with, partition, keys }
+            ExchangeRecord { at, node: name.to_owned(), peer, partition, keys }
         };
         let all = crashed.chain(running);
         let mut exchanges: Vec<ExchangeRecord> = all

@@ -118,7 +118,7 @@ pub async fn preload<T: Target>(
 ) -> PreloadedRecords<T> {
     let keys = plan.preload();
     let level = clients.first().map_or(ConsistencyLevel::All, |node| node.client.preload_level());
-    let sessions = plan.workload().sessions;
+    let sessions = plan.workload().clients;
     let mut by_loader: BTreeMap<u32, Vec<(u64, PlannedOperation)>> = BTreeMap::new();
     let mut records = 0;
     for ((id, loader), key) in (0..).zip((0..LOADERS).cycle()).zip(keys) {
@@ -161,7 +161,7 @@ pub async fn drive<T: Target>(
     };
     let records = Arc::new(plan.records(drive.duration));
     let session_handle =
-        plan.workload().guarantees.map(|guarantees| SessionHandle::new(guarantees, drive.recorder.clone()));
+        plan.workload().guarantee.map(|guarantees| SessionHandle::new(guarantees, drive.recorder.clone()));
     let driver = |mut session: ClientSession<T>| {
         session.handle.clone_from(&session_handle);
         SessionDriver {
@@ -172,7 +172,7 @@ pub async fn drive<T: Target>(
             replays_trace: plan.workload().trace.is_some(),
         }
     };
-    let sessions = plan.workload().sessions;
+    let sessions = plan.workload().clients;
     let mut running = JoinSet::new();
     if let ArrivalProcess::Closed { think } = plan.workload().arrivals {
         for number in 0..sessions {
@@ -287,7 +287,7 @@ impl<T: Target> SessionDriver<T> {
         begin: Duration,
         think: Duration,
     ) -> PacingStats {
-        let writes_only = plan.workload().read_share == 0.0;
+        let writes_only = plan.workload().reads == 0.0;
         let mut due = self.config.start + begin;
         for (id, planned) in ids.zip(plan) {
             sleep_until(due).await;

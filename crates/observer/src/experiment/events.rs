@@ -89,7 +89,7 @@ impl<'a> FaultTimeline<'a> {
         ScenarioEvent {
             at: nanos(step.at()),
             phase: self.phase.clone(),
-            what: describe(step.action()),
+            description: describe(step.action()),
             fault: !self.active_faults(step.at()).is_empty(),
         }
     }
@@ -157,13 +157,15 @@ impl<'a> FaultTimeline<'a> {
             let to = changes.filter(|at| *at > from).fold(end, Duration::min);
             let [from_ms, to_ms] = [from, to].map(|at| millis(nanos(start.saturating_add(at))));
             for (kind, descriptions) in self.active_by_kind(from) {
-                let what = descriptions.join("; ");
-                if what.is_empty() {
+                let description = descriptions.join("; ");
+                if description.is_empty() {
                     continue;
                 }
                 match periods.iter_mut().rfind(|period| period.kind == kind) {
-                    Some(last) if last.to_ms >= from_ms && last.what == what => last.to_ms = to_ms,
-                    _ => periods.push(FaultPeriod { kind, from_ms, to_ms, what }),
+                    Some(last) if last.to_ms >= from_ms && last.description == description => {
+                        last.to_ms = to_ms
+                    }
+                    _ => periods.push(FaultPeriod { kind, from_ms, to_ms, description }),
                 }
             }
             from = to;

@@ -120,7 +120,7 @@ impl<C: Target> Deployment for InProcessDeployment<C> {
         }
         results.linearizability =
             has_registers.then(|| LinearizabilityResult::evaluate(compact_history, violations));
-        results.sessions = run.workload.guarantees.map(|guarantees| {
+        results.sessions = run.workload.guarantee.map(|guarantees| {
             SessionResults::evaluate(compact_history, guarantees, run.session_counts, violations)
         });
         violations.extend(ring_violations(&cluster).chain(node_violations(&cluster)));
@@ -128,11 +128,11 @@ impl<C: Target> Deployment for InProcessDeployment<C> {
 
         let intact_until_ns = quorums_intact_until(run.scenario, cluster.plan(), run.workload)
             .map_or(u64::MAX, |at| nanos(run.start - run.zero + at));
-        if run.workload.primaries && compact_history.model() != DataModel::Register {
+        if run.workload.strict && compact_history.model() != DataModel::Register {
             violations.extend(missed_by_quorums(compact_history, intact_until_ns));
         }
         if let Some(watchers) = watchers {
-            let strict_until_ns = if run.workload.primaries || has_registers { intact_until_ns } else { 0 };
+            let strict_until_ns = if run.workload.strict || has_registers { intact_until_ns } else { 0 };
             violations.extend(watchers.check(run.keys, compact_history, strict_until_ns).await);
         }
 
@@ -155,11 +155,10 @@ pub(super) async fn begin_traced_history(
     recorder: &Recorder,
 ) -> (Vec<NodeClient<Client>>, Instant) {
     // With regions, the nearest nodes of a session are those of its region, so no node is left out.
-    let routing =
-        if cluster.plan().regions.is_empty() { workload.sessions_at } else { SessionRouting::Pinned };
+    let routing = if cluster.plan().regions.is_empty() { workload.routing } else { SessionRouting::Pinned };
     let mut node_clients = session_clients(cluster.clients(), routing).await;
     for node_client in &mut node_clients {
-        node_client.client = node_client.client.strict(workload.primaries);
+        node_client.client = node_client.client.strict(workload.strict);
     }
     let coordinators = coordinators(&node_clients, &cluster.plan().regions, workload);
     // A closed loop ignores the rate, and sends as fast as the cluster responds.
@@ -186,7 +185,7 @@ fn node_violations(cluster: &Cluster) -> impl Iterator<Item = InvariantViolation
         violation(Invariant::HintsDrained, description)
     });
     let trees = cluster.merkle_mismatches().into_iter().map(|(node, description)| {
-        violation(Invariant::TreesHonest, format!("the Merkle trees of {node} {description}"))
+        violation(Invariant::MerkleTreesConsistent, format!("the Merkle trees of {node} {description}"))
     });
     let leaked_tasks = task_violations(cluster.leaked_tasks().clone(), "after the node had crashed");
     incomplete_views.chain(hints).chain(trees).chain(leaked_tasks)
@@ -209,7 +208,7 @@ fn ring_violations(cluster: &Cluster) -> impl Iterator<Item = InvariantViolation
     };
     let unsettled = |node| {
         violation(
-            Invariant::RingSettled,
+            Invariant::RebalanceComplete,
             format!("{node} has not finished rebalancing at the end of the run"),
         )
     };
@@ -226,7 +225,7 @@ fn ring_violations(cluster: &Cluster) -> impl Iterator<Item = InvariantViolation
 /// itself cannot detect ends the period at once.
 fn quorums_intact_until(scenario: &Scenario, plan: &ClusterPlan, workload: &Workload) -> Option<Duration> {
     let n = usize::from(plan.shape.n().get());
-    let mut levels = workload.levels.iter().map(|(level, _)| *level).chain(workload.write_level);
+    let mut levels = workload.consistency.iter().map(|(level, _)| *level).chain(workload.write_consistency);
     let fewest_in_region =
         plan.regions.iter().map(|region| region.nodes.len().min(n / plan.regions.len())).min();
     let quorum =
@@ -248,8 +247,8 @@ fn quorums_intact_until(scenario: &Scenario, plan: &ClusterPlan, workload: &Work
 
 fn queue_violations(queues: &[QueuePeak]) -> impl Iterator<Item = InvariantViolation> {
     let full = queues.iter().filter(|queue| queue.high_water >= queue.bound);
-    full.map(|QueuePeak { name, high_water, bound, member }| {
-        let description = format!("{name}: this queue of {member} filled up ({high_water} of {bound})");
+    full.map(|QueuePeak { name, high_water, bound, node }| {
+        let description = format!("{name}: this queue of {node} filled up ({high_water} of {bound})");
         violation(Invariant::QueuesBounded, description)
     })
 }
@@ -263,5 +262,5 @@ fn task_violations(leaked: BTreeMap<String, usize>, when: &str) -> impl Iterator
 
 /// Creates a violation that concerns no particular key.
 fn violation(invariant: Invariant, description: String) -> InvariantViolation {
-    InvariantViolation { invariant, key: String::new(), operations: Vec::new(), what: description }
+    InvariantViolation { invariant, key: String::new(), operations: Vec::new(), description }
 }

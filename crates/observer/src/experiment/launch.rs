@@ -116,11 +116,11 @@ impl Experiment {
     /// Checks the faults and levels, and applies the default write level of `store`.
     fn adapt_to(&mut self, store: &ExternalStore) -> Result<RunLevels, ExternalStoreError> {
         store.check_faults(&self.scenario)?;
-        let reads = self.workload.levels.iter().map(|&(level, _)| level).collect();
+        let reads = self.workload.consistency.iter().map(|&(level, _)| level).collect();
         let node_count = store.node_names(self.cluster.shape).len();
-        let levels = store.select_levels(reads, self.workload.write_level, node_count)?;
-        self.workload.write_level = levels.write;
-        if let Some(recorded) = self.configuration.get_mut("write_level") {
+        let levels = store.select_levels(reads, self.workload.write_consistency, node_count)?;
+        self.workload.write_consistency = levels.write;
+        if let Some(recorded) = self.configuration.get_mut("write_consistency") {
             *recorded = serde_json::json!(levels.write);
         }
         Ok(levels)

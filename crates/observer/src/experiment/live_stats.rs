@@ -70,7 +70,7 @@ impl LiveStats {
         if let Some(dot) = operation.dot.filter(|_| operation.is_acknowledged_write()) {
             self.record_write(&operation.key, done_ns, dot);
         }
-        let is_served = !matches!(operation.outcome, OperationOutcome::Refused { .. });
+        let is_served = !matches!(operation.outcome, OperationOutcome::Rejected { .. });
         if is_served {
             let latency_ns = done_ns.saturating_sub(operation.intended);
             self.recent.push_back(FinishedOperation {

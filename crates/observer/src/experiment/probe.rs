@@ -44,9 +44,9 @@ const REREAD_DELAY_MIN: Duration = Duration::from_millis(2);
 #[derive(Debug, Clone)]
 pub struct ContinuousProbe {
     /// The read levels. An empty list selects [`ExternalStore::default_levels`].
-    pub levels: Vec<ConsistencyLevel>,
+    pub consistency: Vec<ConsistencyLevel>,
     /// The level of writes, or `None` for the store's default.
-    pub write_level: Option<ConsistencyLevel>,
+    pub write_consistency: Option<ConsistencyLevel>,
     /// The time between two writes of each level. Values below 1 ms are rounded up.
     pub interval: Duration,
     /// The timeout of each request.
@@ -65,11 +65,12 @@ impl ContinuousProbe {
         context: StoreContext,
         metrics: &ProbeMetrics,
     ) -> Result<(), ExperimentError> {
-        let mut levels = if self.levels.is_empty() { store.default_levels() } else { self.levels.clone() };
+        let mut levels =
+            if self.consistency.is_empty() { store.default_levels() } else { self.consistency.clone() };
         // A repeated level would give one key two writers.
         levels.sort_unstable();
         levels.dedup();
-        let plan = store.plan_without_scenario(levels, self.write_level, context)?;
+        let plan = store.plan_without_scenario(levels, self.write_consistency, context)?;
         match store.run(&plan, ProbeTask { probe: self, plan: &plan, metrics }).await {
             Err(ExperimentError::Interrupted) => Ok(()),
             Err(error) => Err(error),

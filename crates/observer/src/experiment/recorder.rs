@@ -265,7 +265,12 @@ mod tests {
         let recorder = Recorder::new(storage, HistoryHeader { seed: Some(7), ..HistoryHeader::default() })?;
         recorder.operation(get(2));
         recorder.measure_from(11);
-        recorder.event(ScenarioEvent { at: 12, phase: "calm".into(), what: "nothing".into(), fault: false });
+        recorder.event(ScenarioEvent {
+            at: 12,
+            phase: "calm".into(),
+            description: "nothing".into(),
+            fault: false,
+        });
         recorder.clone().operation(get(1));
         recorder.finish()
     }

@@ -57,7 +57,7 @@ impl Target for RegisterClient {
                 Ok(record_read(operation, current))
             }
             Err(RegisterError::NotApplied(error)) => Err(OperationFailure {
-                outcome: OperationOutcome::Refused { reason: error.to_string() },
+                outcome: OperationOutcome::Rejected { reason: error.to_string() },
                 should_fail_over: error.is_node_failure(),
             }),
             Err(RegisterError::Unknown { reason, .. }) => Err(RequestError::Unknown(reason).into()),

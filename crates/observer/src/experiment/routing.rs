@@ -100,7 +100,7 @@ impl<T: Target> SessionPlacement<T> {
         }
         Self {
             regions,
-            routing: workload.sessions_at,
+            routing: workload.routing,
             seeds: StdRng::seed_from_u64(workload.seed ^ ROUTING_STREAM),
         }
     }
@@ -126,14 +126,14 @@ pub(super) fn coordinators<T: Target>(
     workload: &Workload,
 ) -> BTreeSet<String> {
     let mut placement = SessionPlacement::new(clients, regions, workload);
-    if matches!(workload.sessions_at, SessionRouting::Roaming | SessionRouting::Random) {
+    if matches!(workload.routing, SessionRouting::Roaming | SessionRouting::Random) {
         let clients = placement.regions.iter().flat_map(|region| &region.pool.clients);
         return clients.map(|client| client.node.clone()).collect();
     }
     let sessions_per_placement = if workload.probe.is_some() { 2 } else { 1 };
     std::iter::repeat_with(|| placement.place())
         .flat_map(|routers| routers.into_iter().take(sessions_per_placement))
-        .take(workload.sessions as usize)
+        .take(workload.clients as usize)
         .map(|mut router| {
             let node = router.route();
             router.client(node).node.clone()

@@ -128,7 +128,7 @@ impl Runner<'_> {
         let after_writes = |at: Instant| at.saturating_duration_since(start + writes_until);
         let keys_converged_after = converged.keys.into_iter().map(after_writes);
         let writes_stopped = EarlyWriteStop::new(&compact_history, nanos(start + writes_until - zero))
-            .filter(|_| writes_until < duration && workload.read_share < 1.0 && workload.trace.is_none());
+            .filter(|_| writes_until < duration && workload.reads < 1.0 && workload.trace.is_none());
         let mut results = ExperimentResults {
             load: LoadSummary { writes_stopped, ..pacing.summary(&compact_history) },
             unsent: pacing.unsent,

@@ -117,7 +117,7 @@ impl<T: Target> ClientSession<T> {
             operation.outcome = failure.outcome;
             let next = failure.should_fail_over.then(|| self.router.fail_over(target)).flatten();
             let is_safe_to_resend =
-                kind == OperationKind::Get || matches!(operation.outcome, OperationOutcome::Refused { .. });
+                kind == OperationKind::Get || matches!(operation.outcome, OperationOutcome::Rejected { .. });
             match next {
                 Some(next) if is_safe_to_resend => target = next,
                 _ => return operation,

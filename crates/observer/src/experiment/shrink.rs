@@ -22,7 +22,7 @@ pub struct ShrunkExperiment {
     /// The scenario with the remaining faults and the reduced duration.
     pub scenario: Scenario,
     /// The remaining number of sessions.
-    pub sessions: u32,
+    pub clients: u32,
     /// The total rate of the sessions, in operations per second.
     pub rate: f64,
     /// The number of runs that shrinking took.
@@ -88,19 +88,19 @@ impl Experiment {
             .take_while(|_| runs.get() < budget)
             .any(|reduced| still_fails(&mut smallest, reduced))
         {}
-        let Self { scenario, workload: Workload { sessions, rate, .. }, .. } = smallest;
-        ShrunkExperiment { scenario, sessions, rate, runs: runs.get() }
+        let Self { scenario, workload: Workload { clients, rate, .. }, .. } = smallest;
+        ShrunkExperiment { scenario, clients, rate, runs: runs.get() }
     }
 
     /// Returns variants of this experiment with the sessions, the rate or the idle time about halved, the
     /// largest reduction first. Empty if nothing can be reduced.
     fn reductions(&self) -> Vec<Self> {
-        let with_load = |sessions, rate| {
-            let workload = Workload { sessions, rate, ..self.workload.clone() };
+        let with_load = |clients, rate| {
+            let workload = Workload { clients, rate, ..self.workload.clone() };
             Self { workload, ..self.clone() }
         };
-        let Workload { sessions, rate, .. } = self.workload;
-        let fewer = sessions / 2;
+        let Workload { clients, rate, .. } = self.workload;
+        let fewer = clients / 2;
         let slower = if self.workload.trace.is_some() { rate } else { (rate / 2.0).max(MIN_RATE) };
         let mut reductions = Vec::new();
         if fewer > 0 && slower < rate {
@@ -110,7 +110,7 @@ impl Experiment {
             reductions.push(with_load(fewer, rate));
         }
         if slower < rate {
-            reductions.push(with_load(sessions, slower));
+            reductions.push(with_load(clients, slower));
         }
         reductions
             .extend(self.scenario.with_shorter_tail().map(|scenario| Self { scenario, ..self.clone() }));

@@ -54,7 +54,7 @@ pub trait Target: Clone + Debug + Send + Sync + 'static {
     ) -> impl Future<Output = Result<Self::Context, OperationFailure>> + Send {
         async {
             Err(OperationFailure {
-                outcome: OperationOutcome::Refused {
+                outcome: OperationOutcome::Rejected {
                     reason: "scans are not supported for this store".to_owned(),
                 },
                 should_fail_over: false,
@@ -240,7 +240,7 @@ pub(super) async fn traced_get(
         let token = session.token.insert(resumed.token());
         session.recorder.session_counts(|counts| match &result {
             Ok(value) => counts.record_read(value.waited, token.size()),
-            Err(RequestError::DependencyNotMet(_)) => counts.not_met += 1,
+            Err(RequestError::DependencyNotMet(_)) => counts.timed_out += 1,
             Err(RequestError::DependencyLost(_)) => counts.lost += 1,
             Err(_) => {}
         });
@@ -285,7 +285,7 @@ async fn read_keys_after(client: &Client, key: String, count: u16) -> Result<(),
     let page = client.list("").after(key).limit(count.into()).await?;
     if let Some(reason) = page.incomplete {
         return Err(OperationFailure {
-            outcome: OperationOutcome::Refused { reason },
+            outcome: OperationOutcome::Rejected { reason },
             should_fail_over: false,
         });
     }
@@ -304,7 +304,7 @@ fn to_consistency(level: ConsistencyLevel) -> Result<Consistency, OperationFailu
         ConsistencyLevel::Named(_) => {
             let reason = format!("chinwag has no consistency level `{level}`");
             return Err(OperationFailure {
-                outcome: OperationOutcome::Refused { reason },
+                outcome: OperationOutcome::Rejected { reason },
                 should_fail_over: false,
             });
         }
@@ -314,7 +314,7 @@ fn to_consistency(level: ConsistencyLevel) -> Result<Consistency, OperationFailu
 impl From<RequestError> for OperationFailure {
     fn from(error: RequestError) -> Self {
         let outcome = match &error {
-            error if error.nothing_changed() => OperationOutcome::Refused { reason: error.to_string() },
+            error if error.nothing_changed() => OperationOutcome::Rejected { reason: error.to_string() },
             RequestError::Unknown(cause) => OperationOutcome::Unknown { reason: cause.to_string() },
             error => OperationOutcome::Unknown { reason: error.to_string() },
         };

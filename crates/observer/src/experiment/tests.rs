@@ -76,13 +76,13 @@ fn stuck_ring_change_and_disjoint_quorums_are_detected() {
     let play = |scenario: &str, primaries| {
         let plan = ClusterPlan { read_repair: false, ..ClusterPlan::new(ClusterShape::Nodes(5)) };
         run_with_workload(plan, scenario, |workload| {
-            (workload.levels, workload.primaries) = (vec![(ConsistencyLevel::Quorum, 1.0)], primaries)
+            (workload.consistency, workload.strict) = (vec![(ConsistencyLevel::Quorum, 1.0)], primaries)
         })
     };
     assert_eq!(play(replaced, true).violations, []);
     let stuck = play(&replaced.replace("restart = \"node4\"", "heal = true"), true);
     assert!(
-        stuck.violations.iter().any(|it| it.invariant == Invariant::RingSettled),
+        stuck.violations.iter().any(|it| it.invariant == Invariant::RebalanceComplete),
         "{:?}",
         stuck.violations
     );
@@ -115,12 +115,12 @@ fn run_with_workload(
 ) -> ExperimentResults {
     let keys: Vec<String> = (0..8).map(|key| format!("key{key}")).collect();
     let mut workload = Workload {
-        sessions: 6,
+        clients: 6,
         rate: 30.0,
-        read_share: 0.5,
-        delete_share: 0.1,
+        reads: 0.5,
+        deletes: 0.1,
         context_share: 0.6,
-        levels: vec![(ConsistencyLevel::One, 1.0)],
+        consistency: vec![(ConsistencyLevel::One, 1.0)],
         ..Workload::new(WorkloadKeys::uniform(keys.clone()).unwrap(), 7)
     };
     adjust(&mut workload);
@@ -136,7 +136,7 @@ fn replicas_without_repair_do_not_converge() {
     let not_converged = results.violations.iter().filter(|it| it.invariant == Invariant::Converged);
     let not_converged = not_converged.count() as u64;
     assert!(not_converged > 0, "{:?}", results.violations);
-    let agreed = results.convergence.steps.last().map_or(0, |step| step.agreed.count);
+    let agreed = results.convergence.steps.last().map_or(0, |step| step.converged.count);
     assert_eq!((results.convergence.keys, agreed), (8, 8 - not_converged), "{:?}", results.convergence);
 }
 
@@ -146,7 +146,7 @@ fn correct_run_passes_and_forged_histories_are_detected() {
     assert_eq!(results.violations, []);
     let converged = results.converged_after.unwrap().as_secs_f64() * 1000.0;
     let last = results.convergence.steps.last().unwrap();
-    assert_eq!((last.after_ms, last.agreed.count), (converged, 8), "{:?}", results.convergence);
+    assert_eq!((last.after_ms, last.converged.count), (converged, 8), "{:?}", results.convergence);
     let history = results.history;
     reuse_a_dot(history.clone());
     invent_a_value(history.clone());
@@ -161,7 +161,7 @@ fn correct_run_passes_and_forged_histories_are_detected() {
 fn primary_quorums_intersect_across_a_network_partition() {
     let stale = |primaries| {
         let results = run_with_workload(ClusterPlan::new(ClusterShape::Nodes(4)), SPLIT_IN_TWO, |workload| {
-            (workload.levels, workload.primaries) = (vec![(ConsistencyLevel::Quorum, 1.0)], primaries);
+            (workload.consistency, workload.strict) = (vec![(ConsistencyLevel::Quorum, 1.0)], primaries);
         });
         assert_eq!(results.violations, []);
         let report = check(&results.compact_history, &CheckSettings::new(DataModel::Siblings));
@@ -206,7 +206,7 @@ fn divergence_is_seen_for_as_long_as_it_lasts() {
 
     let is_first_half = |node: &str| node == "node0" || node == "node1";
     assert!(exchanges.iter().any(|exchange| exchange.at > 13_000_000_000
-        && is_first_half(&exchange.member) != is_first_half(&exchange.with)));
+        && is_first_half(&exchange.node) != is_first_half(&exchange.peer)));
     let keys: u64 = exchanges.iter().map(|it| it.keys).sum();
     assert_eq!(keys, activity.values().map(|it| it.keys_repaired).sum::<u64>());
 }
@@ -273,9 +273,9 @@ fn lost_disk_shows_as_divergence_immediately() {
 fn probes_read_from_another_node_after_the_planned_delay() {
     let keys: Vec<String> = (0..16).map(|key| format!("key{key}")).collect();
     let workload = Workload {
-        sessions: 12,
+        clients: 12,
         rate: 50.0,
-        levels: vec![(ConsistencyLevel::One, 1.0)],
+        consistency: vec![(ConsistencyLevel::One, 1.0)],
         probe: Some(Duration::ZERO..=Duration::from_millis(100)),
         ..Workload::new(WorkloadKeys::uniform(keys.clone()).unwrap(), 7)
     };
@@ -333,9 +333,9 @@ fn run_without_faults(workload: Workload) -> ExperimentResults {
 fn sixteen_keys() -> Workload {
     let keys = WorkloadKeys::records("key", 16, KeyDistribution::Latest).unwrap();
     Workload {
-        sessions: 6,
+        clients: 6,
         rate: 100.0,
-        levels: vec![(ConsistencyLevel::One, 1.0)],
+        consistency: vec![(ConsistencyLevel::One, 1.0)],
         ..Workload::new(keys, 7)
     }
 }
@@ -406,8 +406,8 @@ fn run_with_restart_at(time: Duration) -> History {
     let workload = Workload::new(WorkloadKeys::uniform(keys.clone()).unwrap(), 7);
     let workload = Workload {
         rate: 200.0,
-        sessions: 64,
-        levels: vec![(ConsistencyLevel::One, 1.0)],
+        clients: 64,
+        consistency: vec![(ConsistencyLevel::One, 1.0)],
         ..YcsbWorkload::C.apply_to(workload)
     };
     let shape = ClusterShape::Preset(Preset::FourNode, Preset::FourNode.n());
@@ -423,7 +423,7 @@ fn run_with_restart_at(time: Duration) -> History {
 #[test]
 fn updates_supersede_preloaded_records() {
     let keys: Vec<String> = (0..16).map(|key| format!("key{key}")).collect();
-    let workload = Workload { sessions: 1, rate: 50.0, ..YcsbWorkload::A.apply_to(sixteen_keys()) };
+    let workload = Workload { clients: 1, rate: 50.0, ..YcsbWorkload::A.apply_to(sixteen_keys()) };
     let workload = Workload { keys: WorkloadKeys::uniform(keys).unwrap(), ..workload };
     let history = run_without_faults(workload).history;
     let puts = || history.operations[16..].iter().filter(|op| op.kind == OperationKind::Put);
@@ -437,7 +437,7 @@ fn closed_loop_sends_after_response_and_think_time() {
     let workload = Workload { arrivals: ArrivalProcess::Closed { think }, ..sixteen_keys() };
     let ExperimentResults { history, load, unsent, .. } = run_without_faults(workload);
     assert!(unsent <= 6, "a write whose read was the last thing a session did");
-    assert_eq!((load.late, load.free), (0, 0));
+    assert_eq!((load.late, load.idle), (0, 0));
     for session in 0..6 {
         let operations: Vec<&Operation> =
             history.operations.iter().filter(|op| op.session == session).collect();
@@ -452,8 +452,8 @@ fn closed_loop_sends_after_response_and_think_time() {
 
 #[test]
 fn roaming_sessions_rotate_through_the_nodes() {
-    let workload = Workload { sessions_at: SessionRouting::Roaming, context_share: 0.0, ..sixteen_keys() };
-    let workload = Workload { delete_share: 0.0, ..workload };
+    let workload = Workload { routing: SessionRouting::Roaming, context_share: 0.0, ..sixteen_keys() };
+    let workload = Workload { deletes: 0.0, ..workload };
     let nodes = |history: &History, session| {
         let operations = history.operations.iter().filter(|op| op.session == session);
         operations.map(|op| op.node.clone()).collect::<Vec<_>>()
@@ -462,7 +462,7 @@ fn roaming_sessions_rotate_through_the_nodes() {
     assert_eq!(nodes(&history, 0)[..4], ["node0", "node1", "node2", "node0"]);
     assert_eq!(nodes(&history, 1)[..2], ["node1", "node2"]);
     for at in [SessionRouting::Pinned, SessionRouting::Nearest] {
-        let history = run_without_faults(Workload { sessions_at: at, ..workload.clone() }).history;
+        let history = run_without_faults(Workload { routing: at, ..workload.clone() }).history;
         for session in 0..6 {
             let used_nodes: BTreeSet<String> = nodes(&history, session).into_iter().collect();
             assert_eq!(used_nodes.len(), 1, "{at:?}");
@@ -481,9 +481,9 @@ fn resurrect_a_deleted_value(history: &History) {
         .expect("some delete knew a value");
     let keys = BTreeMap::from([(key.clone(), BTreeSet::from([resurrected]))]);
     let state = FinalState { replicas: BTreeMap::from([("node0".to_owned(), keys)]) };
-    let found = violations_of(history, &state, Invariant::OverwrittenStaysGone);
+    let found = violations_of(history, &state, Invariant::NoResurrection);
     assert!(found.iter().any(|it| it.key == key), "{found:?}");
-    assert_eq!(violations_of(history, &FinalState::default(), Invariant::OverwrittenStaysGone), []);
+    assert_eq!(violations_of(history, &FinalState::default(), Invariant::NoResurrection), []);
 }
 
 /// Returns the violations of `invariant`, if the primaries end in `state`.

@@ -71,18 +71,20 @@ impl TraceResolver {
         let span = |raw: RawSpan| {
             Some(ReplicaSpan {
                 replica: self.names.get(&raw.replica)?.to_string(),
-                asked: self.nanos(raw.sent_at?),
+                request_sent: self.nanos(raw.sent_at?),
                 served: raw.served_at.map(|at| self.nanos(at)),
-                heard: raw.answered_at.map(|at| self.nanos(at)),
+                response_received: raw.answered_at.map(|at| self.nanos(at)),
                 ..ReplicaSpan::default()
             })
         };
-        operation.legs = spans.into_iter().filter_map(span).collect();
+        operation.spans = spans.into_iter().filter_map(span).collect();
         let Some(coordinator) = operation.coordinator().map(str::to_owned) else { return };
-        for span in operation.legs.iter_mut().filter(|span| span.replica != coordinator) {
-            span.there = self.packet_stats(&coordinator, &span.replica, span.asked, span.served);
-            span.back =
-                span.served.and_then(|at| self.packet_stats(&span.replica, &coordinator, at, span.heard));
+        for span in operation.spans.iter_mut().filter(|span| span.replica != coordinator) {
+            span.request_packets =
+                self.packet_stats(&coordinator, &span.replica, span.request_sent, span.served);
+            span.response_packets = span
+                .served
+                .and_then(|at| self.packet_stats(&span.replica, &coordinator, at, span.response_received));
         }
     }
 
@@ -94,13 +96,13 @@ impl TraceResolver {
     /// Returns the changes of link conditions since the last call.
     pub(super) fn link_changes(&self) -> Vec<LinkChange> {
         let change = |net::LinkFaultChange { at, from, to, condition }| {
-            let now = match condition {
+            let state = match condition {
                 net::LinkFaultCondition::Open(faults) if faults.is_clean() => RecordedLinkState::Perfect,
                 net::LinkFaultCondition::Open(faults) => RecordedLinkState::Faulty(faults.to_string()),
-                net::LinkFaultCondition::Blocked => RecordedLinkState::Cut,
+                net::LinkFaultCondition::Blocked => RecordedLinkState::Blocked,
                 net::LinkFaultCondition::Unplugged(member) => RecordedLinkState::Down(member),
             };
-            LinkChange { at: self.nanos(at), from, to, now }
+            LinkChange { at: self.nanos(at), from, to, state }
         };
         self.table.take_link_changes().into_iter().map(change).collect()
     }
@@ -130,10 +132,9 @@ impl TraceResolver {
         if window.end - window.start <= LATE_THRESHOLD {
             return None;
         }
-        let LinkWindowStats { lost, blocked: cut, max_delay: slowest } =
-            self.table.window_stats(from, to, window)?;
-        let slowest = if slowest <= LATE_THRESHOLD { 0 } else { nanos(slowest) };
-        let packets = SpanPacketStats { lost: lost.into(), cut: cut.into(), slowest };
+        let LinkWindowStats { lost, blocked: cut, max_delay } = self.table.window_stats(from, to, window)?;
+        let max_delay = if max_delay <= LATE_THRESHOLD { 0 } else { nanos(max_delay) };
+        let packets = SpanPacketStats { lost: lost.into(), blocked: cut.into(), max_delay };
         (packets != SpanPacketStats::default()).then_some(packets)
     }
 
@@ -226,11 +227,11 @@ mod tests {
             table,
         };
         operations.iter_mut().for_each(|operation| resolver.attach_spans(operation));
-        let span = |replica: &str, asked, served, heard| ReplicaSpan {
+        let span = |replica: &str, request_sent, served, response_received| ReplicaSpan {
             replica: replica.into(),
-            asked,
+            request_sent,
             served,
-            heard,
+            response_received,
             ..ReplicaSpan::default()
         };
         let expected = [
@@ -239,10 +240,10 @@ mod tests {
             span("a", 0, None, None),
             span("c", 20, Some(40), None),
         ];
-        assert_eq!(operations[0].legs, []);
-        assert_eq!(operations[1].legs, expected);
+        assert_eq!(operations[0].spans, []);
+        assert_eq!(operations[1].spans, expected);
         resolver.attach_spans(&mut operations[1]);
-        assert_eq!(operations[1].legs, [], "they are handed over once");
+        assert_eq!(operations[1].spans, [], "they are handed over once");
     }
 
     #[tokio::test(start_paused = true)]

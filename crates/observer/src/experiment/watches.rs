@@ -178,7 +178,7 @@ impl Listing {
     ) -> Option<InvariantViolation> {
         let may_have_applied = |kind| {
             let is_applied = move |op: &&Operation| {
-                op.kind == kind && !matches!(op.outcome, OperationOutcome::Refused { .. })
+                op.kind == kind && !matches!(op.outcome, OperationOutcome::Rejected { .. })
             };
             operations.iter().filter(is_applied).filter(|op| op.sent < self.done_ns)
         };
@@ -213,8 +213,8 @@ impl Listing {
     }
 }
 
-fn violation(invariant: Invariant, key: &str, what: String) -> InvariantViolation {
-    InvariantViolation { invariant, key: key.to_owned(), operations: Vec::new(), what }
+fn violation(invariant: Invariant, key: &str, description: String) -> InvariantViolation {
+    InvariantViolation { invariant, key: key.to_owned(), operations: Vec::new(), description }
 }
 
 async fn watch(clients: Vec<Client>, observed: Arc<Mutex<WatchObservations>>) {

@@ -49,7 +49,7 @@ heal = true
 "#;
 
 fn pairs(stats: &FailureDetectorStats) -> Vec<(&str, &str)> {
-    stats.wrongly_down.iter().map(|positive| (positive.who.as_str(), positive.whom.as_str())).collect()
+    stats.false_positives.iter().map(|positive| (positive.node.as_str(), positive.peer.as_str())).collect()
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn crashed_node_and_old_generation_are_not_false_positives() {
 fn views_converge_when_all_nodes_see_each_other_alive() {
     let [mut a, b, mut c] = three_nodes();
     let after =
-        |runs: &[NodeRun]| FailureDetectorStats::new(runs, &scenario(NETWORK_PARTITION)).one_view_after_ms;
+        |runs: &[NodeRun]| FailureDetectorStats::new(runs, &scenario(NETWORK_PARTITION)).converged_after_ms;
     assert_eq!(after(&[a.clone(), b.clone(), c.clone()]), Some(0.0), "nobody noticed the cut");
     a.changes.push(change(15, MemberChangeKind::Down, "b", 1));
     assert_eq!(after(&[a.clone(), b.clone(), c.clone()]), None);
@@ -125,5 +125,5 @@ fn restart_is_detected_when_all_peers_see_the_new_generation() {
     let steps = "[[step]]\nat = \"10s\"\ncrash = \"b\"\n[[step]]\nat = \"20s\"\nrestart = \"b\"\n";
     let stats = FailureDetectorStats::new(&[a, b, c, restarted], &scenario(steps));
     assert_eq!(stats.restart_known_after_ms, Some(4000.0));
-    assert_eq!(stats.one_view_after_ms, Some(4000.0));
+    assert_eq!(stats.converged_after_ms, Some(4000.0));
 }

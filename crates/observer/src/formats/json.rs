@@ -15,7 +15,7 @@ struct ExperimentSummary<'a> {
     stale: Rate,
     operations: u64,
     unknown: u64,
-    errors: u64,
+    rejected: u64,
     /// The longest time of any treatment, or `None` if a treatment did not converge.
     converged_after_ms: Option<f64>,
     violations: Vec<&'a InvariantViolation>,
@@ -51,7 +51,7 @@ pub fn json(runs: &[RunSummary]) -> String {
         stale,
         operations: sum(|run| run.operations),
         unknown: sum(|run| run.unknown),
-        errors: sum(|run| run.errors),
+        rejected: sum(|run| run.rejected),
         converged_after_ms: runs
             .iter()
             .try_fold(0.0, |longest, run| Some(run.converged_after_ms?.max(longest))),

@@ -1,9 +1,10 @@
 //! Export of a summary in the Prometheus text format, for a push gateway or a textfile collector, so that
 //! runs can be monitored like services.
 
+use chinwag_client::metrics::{Metric, MetricKind, MetricSample, prometheus_text};
+
 use super::{Measurement, Qualifier, Unit, measurements_by_treatment};
 use crate::summary::RunSummary;
-use chinwag_client::metrics::{Metric, MetricKind, MetricSample, prometheus_text};
 
 /// Formats the summaries in the Prometheus text exposition format. Times are in seconds. The bounds of the 95 %
 /// confidence interval are in metrics named `…_low_…` and `…_high_…`, and the sample size is in `…_n`. Values
@@ -73,7 +74,7 @@ fn labels(treatment: &str, measurement: &Measurement) -> Vec<(String, String)> {
     let treatment = (!treatment.is_empty()).then(|| ("treatment", treatment.to_owned()));
     let level = Some(("level", measurement.level.clone())).filter(|(_, level)| !level.is_empty());
     let qualifier = measurement.qualifier.map(|qualifier| match qualifier {
-        Qualifier::Probability(probability) => ("chance", probability.to_string()),
+        Qualifier::Probability(probability) => ("probability", probability.to_string()),
         // Prometheus reserves the label `quantile` for summaries.
         Qualifier::Quantile(quantile) => ("percentile", (quantile * 100.0).to_string()),
     });

@@ -152,7 +152,7 @@ fn timelines(runs: &[ComparedRun], series: &[Series<'_>]) -> String {
         let events = &run.summary.events;
         events
             .iter()
-            .map(|event| (event.at.saturating_sub(events[0].at), event.what.clone()))
+            .map(|event| (event.at.saturating_sub(events[0].at), event.description.clone()))
             .collect::<Vec<_>>()
     };
     if runs.iter().all(|run| steps(run) == steps(baseline)) {

@@ -14,7 +14,7 @@ pub(super) fn convergence(convergence: &Convergence) -> String {
     let rows = convergence
         .steps
         .iter()
-        .map(|step| json!([step.after_ms, step.agreed.rate.map(percentage), step.agreed.count]));
+        .map(|step| json!([step.after_ms, step.converged.rate.map(percentage), step.converged.count]));
     let spec = json!({
         "mark": { "type": "line", "interpolate": "step-after", "point": true },
         "encoding": {

@@ -37,7 +37,7 @@ fn step(event: &ScenarioEvent) -> String {
         "<li><span class=\"at\">{}</span> <span class=\"phase\">{}</span> {}</li>\n",
         milliseconds(Some(event.at as f64 / 1e6)),
         escape(&event.phase),
-        escape(&event.what),
+        escape(&event.description),
     )
 }
 
@@ -56,7 +56,7 @@ fn divergence(summary: &RunSummary) -> String {
 
 /// Renders the stale reads and the latency by coordinator and time.
 pub(super) fn coordinators_section(summary: &RunSummary) -> String {
-    if summary.members.is_empty() {
+    if summary.nodes.is_empty() {
         return String::new();
     }
     let timeline = Timeline::new([summary].into_iter());
@@ -66,11 +66,11 @@ pub(super) fn coordinators_section(summary: &RunSummary) -> String {
         timeline.heat_map(summary, "maximum response time (ms)", [0, 10, 100, 1000], |bucket| bucket.max_ms);
     let headers = ["operations", "rejected", "unknown", "reads answered", "stale", "95 % interval"];
     let row = |node: &CoordinatorMetrics| {
-        let counts = [node.operations, node.errors, node.unknown, node.stale.n].map(group_digits);
+        let counts = [node.operations, node.rejected, node.unknown, node.stale.n].map(group_digits);
         let rate = [percent(node.stale.rate), interval(&node.stale)].map(|cell| typeset(&cell));
-        (escape(&node.member), counts.into_iter().chain(rate).collect())
+        (escape(&node.node), counts.into_iter().chain(rate).collect())
     };
-    let rows = summary.members.iter().take(MAX_LISTED).map(row);
+    let rows = summary.nodes.iter().take(MAX_LISTED).map(row);
     format!(
         "<section>\n<h2>Coordinators</h2>\n{}{}{}{}</section>\n",
         figure(
@@ -84,25 +84,28 @@ pub(super) fn coordinators_section(summary: &RunSummary) -> String {
             &slow
         ),
         table("coordinator", &headers, rows),
-        and_more(summary.members.len()),
+        and_more(summary.nodes.len()),
     )
 }
 
 /// Renders the section on repair, convergence and failure detection.
 pub(super) fn recovery_section(summary: &RunSummary) -> String {
     let repairs = summary.repairs;
-    let detector = &summary.beliefs;
+    let detector = &summary.failure_detector;
     let if_measured = |time: Option<f64>, what| time.map(|time| (milliseconds(Some(time)), what));
     let facts = [
-        Some((group_digits(repairs.by_reads), "read repairs")),
+        Some((group_digits(repairs.read_repairs), "read repairs")),
         Some((group_digits(repairs.hints_delivered), "hints delivered")),
         Some((group_digits(repairs.keys_by_anti_entropy), "keys repaired by anti-entropy")),
         if_measured(
-            detector.one_view_after_ms,
+            detector.converged_after_ms,
             "from the last heal until all nodes considered each other alive",
         ),
         if_measured(detector.restart_known_after_ms, "longest time until all nodes knew of a restart"),
-        Some((group_digits(detector.wrongly_down.len() as u64), "times a reachable node was declared down")),
+        Some((
+            group_digits(detector.false_positives.len() as u64),
+            "times a reachable node was declared down",
+        )),
     ];
     let facts = facts.into_iter().flatten().map(|(number, what)| (number, what.to_owned()));
     format!(
@@ -118,7 +121,7 @@ fn convergence(summary: &RunSummary) -> String {
     let Some(last) = convergence.steps.last() else { return String::new() };
     let caption = format!(
         "<b>Convergence</b>: the replicas of {} of {} keys converged after writes stopped.",
-        group_digits(last.agreed.count),
+        group_digits(last.converged.count),
         group_digits(convergence.keys)
     );
     figure(&caption, "", &distributions::convergence(convergence))

@@ -68,7 +68,7 @@ pub(super) fn visibility(summary: &RunSummary) -> String {
         "<section>\n<h2>Write visibility</h2>\n<p>These charts show the share of fresh reads by the time since the last write \
          of their key was acknowledged (t-visibility). The points are measurements, the vertical bars are 95 % confidence \
          intervals, and the line is a monotone fit.</p>\n<div class=\"pair\">\n{}{}</div>\n{}</section>\n",
-        plot("Reads without a concurrent write", |level| &level.visibility.settled),
+        plot("Reads without a concurrent write", |level| &level.visibility.uncontended),
         plot("Reads with a concurrent write", |level| &level.visibility.contended),
         predictions(summary),
     )
@@ -106,7 +106,7 @@ fn predictions(summary: &RunSummary) -> String {
         let cells = cells.map(|cell| typeset(&cell));
         (format!("{}{faults}", reads.level), [group_digits(reads.fresh.n)].into_iter().chain(cells).collect())
     };
-    let excluded = &predictions.left_out;
+    let excluded = &predictions.excluded;
     format!(
         "<h3>Measured and predicted</h3>\n<p>The lines are predictions by the model of probabilistically bounded staleness \
          (PBS), from the message delays of this run. The model ignores crashes, network partitions and repair, so the measured \
@@ -118,7 +118,7 @@ fn predictions(summary: &RunSummary) -> String {
         table("reads at", &headers, predictions.reads.iter().map(row)),
         group_digits(excluded.contended),
         group_digits(excluded.before_any_write),
-        group_digits(excluded.not_followed),
+        group_digits(excluded.not_traced),
     )
 }
 

@@ -58,9 +58,9 @@ fn spans(read: &StaleReadExplanation) -> Value {
             Some(json!([
                 replica.name,
                 request,
-                relative(span.asked),
+                relative(span.request_sent),
                 span.served.map(relative),
-                span.heard.map(relative)
+                span.response_received.map(relative)
             ]))
         })
     });
@@ -81,7 +81,7 @@ fn caption(read: &StaleReadExplanation) -> String {
         escape(&read.key),
         read.read.level,
         read.write.kind,
-        escape(&read.cause.text),
+        escape(&read.cause.description),
     )
 }
 
@@ -140,7 +140,7 @@ fn scale(read: &StaleReadExplanation) -> Vec<(f64, f64)> {
     let done = read.read.done as f64;
     let spans = read.replicas.iter().filter_map(|it| it.write.as_ref());
     let arrivals: Vec<f64> =
-        spans.filter_map(|span| span.heard.or(span.served)).map(|at| at as f64).collect();
+        spans.filter_map(|span| span.response_received.or(span.served)).map(|at| at as f64).collect();
     let written = arrivals
         .iter()
         .copied()
@@ -202,7 +202,7 @@ impl Diagram<'_> {
             self.text((self.left - 6.0, y + 4.0), "end", &name);
         }
         for replica in &read.replicas {
-            let Some(had) = replica.had.map(|had| self.x(had.at)).filter(|x| *x < self.right) else {
+            let Some(had) = replica.received.map(|had| self.x(had.at)).filter(|x| *x < self.right) else {
                 continue;
             };
             let y = self.y(&replica.name);
@@ -250,10 +250,15 @@ impl Diagram<'_> {
             let Some(span) = span.as_ref().filter(|_| replica.name != *coordinator) else { continue };
             let coordinator_y = self.y(coordinator);
             let replica_y = self.y(&replica.name);
-            let ReplicaSpan { asked, served, heard, .. } = *span;
-            self.message((asked, coordinator_y), served.map(|at| (at, replica_y)), replica_y, class);
+            let ReplicaSpan { request_sent, served, response_received, .. } = *span;
+            self.message((request_sent, coordinator_y), served.map(|at| (at, replica_y)), replica_y, class);
             if let Some(served) = served {
-                self.message((served, replica_y), heard.map(|at| (at, coordinator_y)), coordinator_y, class);
+                self.message(
+                    (served, replica_y),
+                    response_received.map(|at| (at, coordinator_y)),
+                    coordinator_y,
+                    class,
+                );
             }
         }
         if replica.cause.is_some() {
@@ -302,8 +307,9 @@ impl Diagram<'_> {
         ];
         for (request, spans, client, class) in requests {
             let node = self.y(&request.coordinator);
-            let begun = spans.iter().map(|span| span.asked).min().unwrap_or(request.sent);
-            let heard = spans.iter().filter_map(|span| span.heard).filter(|at| *at <= request.done).max();
+            let begun = spans.iter().map(|span| span.request_sent).min().unwrap_or(request.sent);
+            let heard =
+                spans.iter().filter_map(|span| span.response_received).filter(|at| *at <= request.done).max();
             self.line((self.x(request.sent), client), (self.x(begun), node), class);
             self.line((self.x(heard.unwrap_or(request.done)), node), (self.x(request.done), client), class);
         }

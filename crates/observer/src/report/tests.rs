@@ -105,7 +105,7 @@ fn text_from_the_run_is_escaped() {
         invariant: Invariant::Converged,
         key: "<img onerror=\"x\">".to_owned(),
         operations: vec![1, 2],
-        what: "</li><script>".to_owned(),
+        description: "</li><script>".to_owned(),
     }];
     let page = markup(&report(&summary));
     let seen = tags(&page);
@@ -120,9 +120,9 @@ fn each_kind_of_fault_has_its_own_band() {
         chart(&report(summary), "stale reads over time")["spec"]["layer"][lane]["data"]["values"][0].take()
     };
     let mut summary = small_summary();
-    let from_events = json!({ "fault": "fault", "from (s)": 0.012, "to (s)": 0.025, "what": "split" });
+    let from_events = json!({ "fault": "fault", "from (s)": 0.012, "to (s)": 0.025, "description": "split" });
     assert_eq!(band(&summary, 0), from_events, "an older summary has no kinds");
-    let period = |kind| FaultPeriod { kind, from_ms: 1.0, to_ms: 2.0, what: String::new() };
+    let period = |kind| FaultPeriod { kind, from_ms: 1.0, to_ms: 2.0, description: String::new() };
     summary.faults = vec![period(FaultKind::Partition), period(FaultKind::Crash)];
     assert_eq!([0, 1].map(|lane| band(&summary, lane)["fault"].take()), ["crash", "network partition"]);
 }
@@ -130,8 +130,12 @@ fn each_kind_of_fault_has_its_own_band() {
 #[test]
 fn long_lists_of_steps_are_truncated() {
     let mut long = small_summary();
-    let step =
-        |at| ScenarioEvent { at, phase: "storm".to_owned(), what: "drop".to_owned(), fault: at % 2 == 0 };
+    let step = |at| ScenarioEvent {
+        at,
+        phase: "storm".to_owned(),
+        description: "drop".to_owned(),
+        fault: at % 2 == 0,
+    };
     long.events = (0..300).map(step).collect();
     let page = report(&long);
     assert!(page.contains("Another 100 are listed in <code>summary.json</code>."));
@@ -187,7 +191,7 @@ fn heat_maps_have_a_row_per_node() {
     let page = report(&small_summary());
     let rows = &chart(&page, "stale reads (%) by coordinator")["rows"];
     assert_eq!(*rows, json!([["replica0", 0.01, 0.02, 0.0], ["replica0", 0.02, 0.03, 100.0]]));
-    let page = report(&RunSummary { members: Vec::new(), ..small_summary() });
+    let page = report(&RunSummary { nodes: Vec::new(), ..small_summary() });
     assert!(!page.contains("Coordinators"), "an older summary has none");
 }
 
@@ -195,29 +199,29 @@ fn heat_maps_have_a_row_per_node() {
 /// `c`.
 fn with_a_lost_write() -> History {
     const MS: u64 = 1_000_000;
-    let span = |replica: &str, asked: u64, served: Option<u64>, heard: Option<u64>| {
-        let [served, heard] = [served, heard].map(|at| at.map(|at| at * MS));
+    let span = |replica: &str, asked: u64, served: Option<u64>, response_received: Option<u64>| {
+        let [served, response_received] = [served, response_received].map(|at| at.map(|at| at * MS));
         ReplicaSpan {
             replica: replica.to_owned(),
-            asked: asked * MS,
+            request_sent: asked * MS,
             served,
-            heard,
+            response_received,
             ..ReplicaSpan::default()
         }
     };
-    let operation = |id, at: u64, coordinator, kind, legs| Operation {
+    let operation = |id, at: u64, coordinator, kind, spans| Operation {
         sent: at * MS,
         done: Some((at + 2) * MS),
-        legs,
+        spans,
         ..Operation::new(id, 0, coordinator, kind, ConsistencyLevel::One, "k")
     };
     let remote = span("b", 100, Some(102), Some(104));
-    let legs = vec![span("a", 100, Some(100), Some(100)), remote, span("c", 100, None, None)];
-    let mut put = operation(1, 100, "a", OperationKind::Put, legs);
+    let spans = vec![span("a", 100, Some(100), Some(100)), remote, span("c", 100, None, None)];
+    let mut put = operation(1, 100, "a", OperationKind::Put, spans);
     (put.value, put.dot, put.outcome) = (Some("v1".to_owned()), Some((1, 1).into()), OperationOutcome::Ok);
     let local = span("c", 110, Some(110), Some(110));
-    let legs = vec![local, span("b", 110, Some(112), Some(115)), span("a", 110, None, None)];
-    let mut get = operation(2, 110, "c", OperationKind::Get, legs);
+    let spans = vec![local, span("b", 110, Some(112), Some(115)), span("a", 110, None, None)];
+    let mut get = operation(2, 110, "c", OperationKind::Get, spans);
     (get.replicas, get.outcome) = (vec!["c".to_owned()], OperationOutcome::NotFound);
     History { operations: vec![put, get], ..History::default() }
 }

@@ -125,12 +125,12 @@ impl Timeline {
         ticks: [u32; 4],
         value_of: fn(&TimelineBucket) -> Option<f64>,
     ) -> String {
-        let nodes = summary.members.iter().take(MAX_LISTED);
-        let names: Vec<&str> = nodes.clone().map(|node| &*node.member).collect();
+        let nodes = summary.nodes.iter().take(MAX_LISTED);
+        let names: Vec<&str> = nodes.clone().map(|node| &*node.node).collect();
         let rows = nodes.flat_map(|node| {
             node.timeline.iter().filter_map(|bucket| {
                 let end_ms = (bucket.at_ms + summary.bucket_ms).min(self.end_ms);
-                Some(json!([node.member, bucket.at_ms / 1e3, end_ms / 1e3, value_of(bucket)?]))
+                Some(json!([node.node, bucket.at_ms / 1e3, end_ms / 1e3, value_of(bucket)?]))
             })
         });
         let cells = json!({
@@ -172,8 +172,8 @@ impl Timeline {
         kinds.into_iter().zip(1..).map(move |(kind, lane)| {
             let (label, _) = label_and_color(kind);
             let periods = self.faults.iter().filter(|fault| fault.kind == kind && fault.from_ms < self.end_ms);
-            let periods = periods.map(|FaultPeriod { from_ms, to_ms, what, .. }| {
-                json!({ "fault": label, "from (s)": from_ms / 1e3, "to (s)": to_ms.min(self.end_ms) / 1e3, "what": what })
+            let periods = periods.map(|FaultPeriod { from_ms, to_ms, description, .. }| {
+                json!({ "fault": label, "from (s)": from_ms / 1e3, "to (s)": to_ms.min(self.end_ms) / 1e3, "description": description })
             });
             let band = |mark| json!({ "mark": mark, "encoding": { "x2": { "field": "to (s)" }, "fill": fill } });
             let top = -LANE_HEIGHT * lane;
@@ -214,9 +214,13 @@ fn fault_periods(summary: &RunSummary) -> Vec<FaultPeriod> {
         return summary.faults.clone();
     }
     let ends = summary.events.iter().skip(1).map(|event| millis(event.at)).chain([summary.duration_ms]);
-    let periods = summary.events.iter().zip(ends).filter(|(event, _)| event.fault).map(|(event, to_ms)| {
-        FaultPeriod { kind: FaultKind::Other, from_ms: millis(event.at), to_ms, what: event.phase.clone() }
-    });
+    let periods =
+        summary.events.iter().zip(ends).filter(|(event, _)| event.fault).map(|(event, to_ms)| FaultPeriod {
+            kind: FaultKind::Other,
+            from_ms: millis(event.at),
+            to_ms,
+            description: event.phase.clone(),
+        });
     periods.collect()
 }
 

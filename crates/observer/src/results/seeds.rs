@@ -124,7 +124,7 @@ impl SeedOutcome {
             repairs: RepairTotals::of(activity.values()),
             failure_detector,
             failure,
-            sessions: sessions.map(|it| it.told),
+            sessions: sessions.map(|it| it.counters),
             linearizability,
             bounds_only_counters: results.bounds_only_counters,
         }

@@ -283,7 +283,7 @@ mod tests {
 
     #[test]
     fn condition_applies_to_each_treatment_that_has_its_path() {
-        let summary = |level| json!({ "errors": 1, "levels": [{ "level": level, "errors": 1 }] });
+        let summary = |level| json!({ "rejected": 1, "levels": [{ "level": level, "rejected": 1 }] });
         let treatments = [("one", summary("one")), ("strict_all", summary("all"))];
         let failing = |text: &str| {
             let threshold: Threshold = text.parse().unwrap();
@@ -291,11 +291,11 @@ mod tests {
                 .evaluate_each(&treatments)
                 .map(|met| met.iter().map(|(name, _)| *name).collect::<Vec<_>>())
         };
-        assert_eq!(failing("errors > 0").unwrap(), ["one", "strict_all"]);
-        assert_eq!(failing("levels.one.errors > 0").unwrap(), ["one"]);
-        assert_eq!(failing("treatments.strict_all.errors > 0").unwrap(), ["strict_all"]);
+        assert_eq!(failing("rejected > 0").unwrap(), ["one", "strict_all"]);
+        assert_eq!(failing("levels.one.rejected > 0").unwrap(), ["one"]);
+        assert_eq!(failing("treatments.strict_all.rejected > 0").unwrap(), ["strict_all"]);
         assert!(
-            failing("levels.quorum.errors > 0").is_err() && failing("treatments.all.errors > 0").is_err()
+            failing("levels.quorum.rejected > 0").is_err() && failing("treatments.all.rejected > 0").is_err()
         );
     }
 

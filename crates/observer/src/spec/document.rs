@@ -10,15 +10,14 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::error::{InvalidSetting, SpecError, SpecProblem};
-use super::schema::{RENAMED, full_path};
+use super::schema::full_path;
 
 /// A TOML value and its position in [`Document::text`].
 pub(super) type SpannedValue<'a> = Spanned<DeValue<'a>>;
 
-/// Pairs of paths that set the same thing. A file may use only one of each pair, and overriding one removes
+/// Two paths that set the same thing. A file may use only one of them, and overriding one removes
 /// the other.
-pub(super) const ALTERNATIVES: [[&str; 2]; 2] =
-    [["replication.consistency", "replication.r"], ["topology.nodes", "members"]];
+pub(super) const ALTERNATIVES: [&str; 2] = ["replication.consistency", "replication.r"];
 
 /// A value that replaces a setting of an experiment file.
 #[derive(Debug, Clone, PartialEq)]
@@ -44,7 +43,7 @@ pub(super) fn replaces(path: &str, other: &str) -> bool {
 }
 
 fn alternatives(path: &str) -> impl Iterator<Item = &str> {
-    ALTERNATIVES.into_iter().filter(move |pair| pair.contains(&path)).flatten()
+    ALTERNATIVES.into_iter().filter(move |_| ALTERNATIVES.contains(&path))
 }
 
 /// An editable TOML document.
@@ -64,30 +63,7 @@ impl<'a> Document<'a> {
         let mut document = Self { path, text: text.to_owned(), origins: Vec::new(), root: DeTable::new() };
         let root = DeTable::parse(text).map_err(|error| document.malformed(&error))?;
         document.root = root.into_inner();
-        document.replace_former_keys()?;
         Ok(document)
-    }
-
-    fn replace_former_keys(&mut self) -> Result<(), SpecError> {
-        for (table, former, current) in RENAMED {
-            let Some(DeValue::Table(table)) = self.root.get_mut(table).map(Spanned::get_mut) else {
-                continue;
-            };
-            let Some(value) = table.remove(former) else { continue };
-            let span = value.span();
-            if table.insert(Spanned::new(span.clone(), current.into()), value).is_some() {
-                return Err(
-                    self.error_at(span.start, SpecProblem::Exclusive(current.to_owned(), former.to_owned()))
-                );
-            }
-        }
-        Ok(())
-    }
-
-    /// Parses a `text` that was generated from the file at `path`. Errors name that file without a line.
-    pub(super) fn generated(path: &'a Path, text: &'a str) -> Result<Self, SpecError> {
-        let origins = (1..=text.lines().count()).map(|line| (line, path.display().to_string())).collect();
-        Ok(Self { origins, ..Self::parse(path, text)? })
     }
 
     /// Returns the top-level keys.
@@ -163,11 +139,6 @@ impl<'a> Document<'a> {
     /// Deserializes the value at `path`, or returns the default if there is none.
     pub(super) fn get_or_default<T: DeserializeOwned + Default>(&self, path: &str) -> Result<T, SpecError> {
         self.get(path).map_or_else(|| Ok(T::default()), |value| self.deserialize(value))
-    }
-
-    /// Deserializes the whole document.
-    pub(super) fn deserialize_root<T: DeserializeOwned>(&self) -> Result<T, SpecError> {
-        self.deserialize(&Spanned::new(0..0, DeValue::Table(self.root.clone())))
     }
 
     /// Reads the scenario from all top-level keys except `other_keys`.

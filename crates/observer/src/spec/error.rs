@@ -130,7 +130,7 @@ pub enum SpecProblem {
     /// Every combination of a sweep's values is impossible.
     #[error(
         "the sweep has no valid combination of settings: `n` must not exceed `nodes`, and `r` and \
-        `w` must not exceed `n`"
+        `write_consistency` must not exceed `n`"
     )]
     NoValidCombination,
     /// A sweep has more combinations than this limit.

@@ -47,10 +47,9 @@ impl ExperimentFile {
             traces: TraceCache::default(),
         };
         let document = file.document()?;
-        for [one, other] in ALTERNATIVES {
-            if document.get(one).is_some() && document.get(other).is_some() {
-                return Err(document.error(other, SpecProblem::Exclusive(one.to_owned(), other.to_owned())));
-            }
+        let [one, other] = ALTERNATIVES;
+        if document.get(one).is_some() && document.get(other).is_some() {
+            return Err(document.error(other, SpecProblem::Exclusive(one.to_owned(), other.to_owned())));
         }
         let name = file.path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         Ok(file.with_default("name", name).with_default("duration", DEFAULT_DURATION))
@@ -119,10 +118,15 @@ impl ExperimentFile {
         let (document, spec) = self.complete(self.document()?, overrides)?;
         let unsupported = IN_PROCESS_ONLY.map(|path| (path, document.is_set(path))).into_iter().chain([
             ("replication.strict", spec.replication.strict),
-            ("replication.consistency", spec.replication.levels.iter().any(|treatment| treatment.is_strict)),
             (
-                "workload.mix",
-                spec.kind().has_registers() || spec.kind().is_typed() || spec.workload.mix == OperationMix::E,
+                "replication.consistency",
+                spec.replication.consistency.iter().any(|treatment| treatment.is_strict),
+            ),
+            (
+                "workload.workload",
+                spec.kind().has_registers()
+                    || spec.kind().is_typed()
+                    || spec.workload.workload == OperationMix::E,
             ),
         ]);
         for (path, is_used) in unsupported {
@@ -144,10 +148,6 @@ impl ExperimentFile {
         mut document: Document<'a>,
         overrides: &'a [Override],
     ) -> Result<(Document<'a>, ExperimentSpec), SpecError> {
-        // `members` is the name that version 0.1 had for `topology.nodes`.
-        if let Some(members) = document.take("members") {
-            document.set("topology.nodes", members)?;
-        }
         for replacement in overrides {
             document.apply(replacement)?;
         }
@@ -161,7 +161,7 @@ impl ExperimentFile {
         if let Some(replay) = &replay
             && !document.is_set("workload.clients")
         {
-            spec.workload.sessions = replay.sessions();
+            spec.workload.clients = replay.sessions();
         }
         spec.workload.replay = replay;
         Ok((document, spec))

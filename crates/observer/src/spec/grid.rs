@@ -7,7 +7,7 @@ use super::error::{SpecError, SpecProblem};
 use super::file::{ExperimentFile, first_duplicate};
 use super::schema::full_path;
 use super::values::label;
-use super::{ExperimentSpec, SamplingPlan, flat_sweep};
+use super::{ExperimentSpec, SamplingPlan};
 use crate::experiment::ClusterShape;
 use crate::workload::WritesUntil;
 
@@ -41,21 +41,15 @@ pub struct GridPoint {
 }
 
 /// A swept setting.
-pub(super) struct Axis<'a> {
+struct Axis<'a> {
     /// The path at which the values are put into the document.
-    pub(super) path: String,
-    /// The name in results.
-    pub(super) name: String,
+    path: String,
     values: Vec<SpannedValue<'a>>,
     labels: Vec<String>,
 }
 
 impl<'a> Axis<'a> {
-    pub(super) fn new(
-        document: &Document<'a>,
-        path: String,
-        list: &SpannedValue<'a>,
-    ) -> Result<Self, SpecError> {
+    fn new(document: &Document<'a>, path: String, list: &SpannedValue<'a>) -> Result<Self, SpecError> {
         let error = |problem| document.error_at(list.span().start, problem);
         let values = match list.get_ref() {
             DeValue::Array(values) if !values.is_empty() => values.to_vec(),
@@ -65,7 +59,7 @@ impl<'a> Axis<'a> {
         if let Some(label) = first_duplicate(&labels) {
             return Err(error(SpecProblem::Duplicate(label.clone())));
         }
-        Ok(Self { name: path.clone(), path, values, labels })
+        Ok(Self { path, values, labels })
     }
 
     fn offset(&self) -> usize {
@@ -75,16 +69,12 @@ impl<'a> Axis<'a> {
 
 impl ExperimentFile {
     /// Returns every possible combination of the values in the `[sweep]` table. An override of a swept setting
-    /// fixes that setting, and an override of `sweep.PATH` replaces its list. The flat sweep files of version 0.1
-    /// are accepted too.
+    /// fixes that setting, and an override of `sweep.PATH` replaces its list.
     ///
     /// # Errors
     /// [`SpecError`] for the first invalid setting of any combination, or if no combination is possible.
     pub fn grid(&self, overrides: &[Override]) -> Result<SweepGrid, SpecError> {
         let mut document = self.document()?;
-        if flat_sweep::is_flat(&document) {
-            return flat_sweep::grid(self, document, overrides);
-        }
         let sampling = SamplingPlan::take(&mut document, overrides)?;
         let (sweep_overrides, overrides): (Vec<_>, Vec<_>) = overrides
             .iter()
@@ -116,18 +106,18 @@ impl ExperimentFile {
 
 impl SweepGrid {
     /// The axis of the treatments that `replication.consistency` lists.
-    pub const TREATMENT_AXIS: &str = "level";
+    pub const TREATMENT_AXIS: &str = "consistency";
 
     /// Calls `resolve` on a copy of `base` for each combination of values of the axes that no override fixes.
     /// `resolve` returns the settings, and the number of listed levels that it skipped.
-    pub(super) fn expand<'a>(
+    fn expand<'a>(
         base: &Document<'a>,
         mut axes: Vec<Axis<'a>>,
         sampling: SamplingPlan,
         overrides: &[Override],
         mut resolve: impl FnMut(Document<'a>) -> Result<(ExperimentSpec, usize), SpecError>,
     ) -> Result<Self, SpecError> {
-        axes.retain(|axis| !overrides.iter().any(|fixed| replaces(&fixed.path, &axis.name)));
+        axes.retain(|axis| !overrides.iter().any(|fixed| replaces(&fixed.path, &axis.path)));
         let error = |problem| base.error_at(axes.first().map_or(0, Axis::offset), problem);
         let combinations = axes.iter().map(|axis| axis.values.len()).fold(1, usize::saturating_mul);
         if combinations > COMBINATIONS_MAX {
@@ -135,7 +125,7 @@ impl SweepGrid {
         }
         let mut grid = Self {
             sampling,
-            axes: axes.iter().filter(|axis| axis.values.len() > 1).map(|axis| axis.name.clone()).collect(),
+            axes: axes.iter().filter(|axis| axis.values.len() > 1).map(|axis| axis.path.clone()).collect(),
             points: Vec::new(),
             skipped_for_quorum: 0,
             skipped_for_nodes: 0,

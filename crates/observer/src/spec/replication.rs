@@ -36,8 +36,7 @@ pub struct ReplicationSpec {
     /// for one+quorum.
     #[serde(deserialize_with = "parsed_list", skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "parsed_list_schema")]
-    #[serde(rename = "consistency")]
-    pub levels: Vec<Treatment>,
+    pub consistency: Vec<Treatment>,
     /// Consistency level R of reads, for a single run. An alternative to `consistency`.
     #[serde(deserialize_with = "some_parsed")]
     #[schemars(schema_with = "parsed_schema")]
@@ -45,7 +44,7 @@ pub struct ReplicationSpec {
     /// Consistency level W of writes. Default: the level of reads.
     #[serde(deserialize_with = "some_parsed")]
     #[schemars(schema_with = "parsed_schema")]
-    pub w: Option<ConsistencyLevel>,
+    pub write_consistency: Option<ConsistencyLevel>,
     /// Use strict quorums at every level: only primaries count, and fallbacks do not. Default: sloppy quorums.
     pub strict: bool,
     /// Bucket kind: siblings, lww, register or typed. Default: siblings.
@@ -67,9 +66,9 @@ impl Default for ReplicationSpec {
     fn default() -> Self {
         Self {
             n: None,
-            levels: Vec::new(),
+            consistency: Vec::new(),
             r: None,
-            w: None,
+            write_consistency: None,
             strict: false,
             kind: BucketKind::Siblings,
             read_repair: true,
@@ -90,7 +89,7 @@ impl ReplicationSpec {
     pub(super) fn treatments(&self, kind: BucketKind) -> Vec<Treatment> {
         let mut treatments = match self.r {
             Some(level) => vec![level.into()],
-            None if !self.levels.is_empty() => self.levels.clone(),
+            None if !self.consistency.is_empty() => self.consistency.clone(),
             None if kind.has_registers() => vec![ConsistencyLevel::Quorum.into()],
             None => DEFAULT_LEVELS.map(Treatment::from).into(),
         };
@@ -110,10 +109,10 @@ impl ReplicationSpec {
                 .iter()
                 .any(|level| matches!(level, ConsistencyLevel::Count(count) if count.get() > n))
         };
-        if self.levels.iter().all(exceeds_n) {
+        if self.consistency.iter().all(exceeds_n) {
             return 0;
         }
-        self.levels.extract_if(.., |treatment| exceeds_n(treatment)).count()
+        self.consistency.extract_if(.., |treatment| exceeds_n(treatment)).count()
     }
 
     /// Checks that a given N is at most `nodes`, and that R and W are chinwag's levels and at most N.
@@ -122,9 +121,11 @@ impl ReplicationSpec {
         if self.n.is_some() && usize::from(n) > nodes {
             return Err(SpecProblem::TooFewNodes { n, nodes }.at("replication.n"));
         }
-        let listed = self.levels.iter().flat_map(|treatment| &treatment.levels);
+        let listed = self.consistency.iter().flat_map(|treatment| &treatment.levels);
         let listed = listed.map(|&level| ("replication.consistency", Some(level)));
-        for (path, level) in listed.chain([("replication.r", self.r), ("replication.w", self.w)]) {
+        for (path, level) in listed
+            .chain([("replication.r", self.r), ("replication.write_consistency", self.write_consistency)])
+        {
             match level {
                 Some(ConsistencyLevel::Count(required)) if required.get() > n => {
                     return Err(SpecProblem::TooFewReplicas { required: required.get(), n }.at(path));

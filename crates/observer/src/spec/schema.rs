@@ -14,14 +14,6 @@ use super::{ReplicationSpec, TopologySpec, WorkloadSpec};
 /// The tables whose names may be omitted from a path. No key occurs in two of them.
 pub(super) const SETTING_TABLES: [&str; 3] = ["topology", "replication", "workload"];
 
-/// The settings that were renamed: the table, the former key, which is still accepted, and the current key.
-pub(super) const RENAMED: [(&str, &str, &str); 4] = [
-    ("replication", "levels", "consistency"),
-    ("workload", "sessions", "clients"),
-    ("workload", "sessions_at", "routing"),
-    ("workload", "sessions_guarantee", "guarantee"),
-];
-
 /// The schema of each of the [`SETTING_TABLES`].
 static TABLE_SCHEMAS: LazyLock<[Schema; 3]> =
     LazyLock::new(|| [schema_for!(TopologySpec), schema_for!(ReplicationSpec), schema_for!(WorkloadSpec)]);
@@ -91,15 +83,13 @@ pub(super) fn table_of(key: &str) -> Option<&'static str> {
     setting(key).map(|(table, _)| table)
 }
 
-/// Adds the table to a path that omits it: `n` becomes `replication.n`. Replaces a former key.
+/// Adds the table to a path that omits it: `n` becomes `replication.n`.
 pub(super) fn full_path(path: &str) -> String {
-    for (table, former, current) in RENAMED {
-        if path == former || path.split_once('.') == Some((table, former)) {
-            return format!("{table}.{current}");
-        }
-    }
-    let path = if path == "members" { "nodes" } else { path };
     let first = path.split('.').next().unwrap_or_default();
+    // `workload` is both a table and one of its keys.
+    if first != path && SETTING_TABLES.contains(&first) {
+        return path.to_owned();
+    }
     table_of(first).map_or_else(|| path.to_owned(), |table| format!("{table}.{path}"))
 }
 

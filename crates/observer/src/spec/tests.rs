@@ -43,18 +43,18 @@ const COMPLETE: &str = "
     [replication]
     n = 5
     r = 2
-    w = 'all'
+    write_consistency = 'all'
     strict = true
     kind = 'lww'
     read_repair = false
     anti_entropy = 'off'
     [workload]
-    mix = 'b'
+    workload = 'b'
     reads = 0.8
     arrivals = 'closed'
     think = '3ms'
-    sessions = 3
-    sessions_guarantee = ['monotonic-reads', 'read-your-writes']
+    clients = 3
+    guarantee = ['monotonic-reads', 'read-your-writes']
     value_bytes = '10..20'
     ramp = '1s'
     warm_up = '2s'
@@ -65,26 +65,24 @@ fn settings_reach_the_experiment() {
     let Experiment { cluster, scenario, workload, configuration, .. } =
         resolve(COMPLETE, &[]).unwrap().experiment(7).unwrap();
     assert_eq!((scenario.name.as_str(), scenario.duration()), ("x", Duration::from_secs(9)));
-    assert_eq!((&configuration["members"], &configuration["n"]), (&json!(7), &json!(5)));
+    assert_eq!((&configuration["nodes"], &configuration["n"]), (&json!(7), &json!(5)));
     assert_eq!((cluster.read_repair, cluster.hinted_handoff, cluster.anti_entropy), (false, true, None));
     assert_eq!(cluster.kind, BucketKind::Lww);
-    assert_eq!(workload.levels, [("2".parse().unwrap(), 1.0)]);
-    assert_eq!((workload.write_level, workload.primaries), (Some(ConsistencyLevel::All), true));
-    assert_eq!((workload.read_share, workload.delete_share, workload.preload), (0.8, 0.0, true));
+    assert_eq!(workload.consistency, [("2".parse().unwrap(), 1.0)]);
+    assert_eq!((workload.write_consistency, workload.strict), (Some(ConsistencyLevel::All), true));
+    assert_eq!((workload.reads, workload.deletes, workload.preload), (0.8, 0.0, true));
     assert_eq!(workload.arrivals, ArrivalProcess::Closed { think: Duration::from_millis(3) });
     assert_eq!(workload.value_bytes, ValueSize::Uniform(10, 20));
     assert_eq!(workload.measured_after(), Duration::from_secs(3));
 
     let default = resolve("", &[]).unwrap().experiment(7).unwrap().workload;
-    assert_eq!(
-        (default.sessions, default.rate, default.read_share, default.delete_share),
-        (64, 500.0, 0.6, 0.03)
-    );
+    assert_eq!((default.clients, default.rate, default.reads, default.deletes), (64, 500.0, 0.6, 0.03));
 }
 
 #[test]
 fn spec_survives_serialization() {
-    for text in ["", COMPLETE, "members = 3\nreplication.levels = ['strict_mixed', 'one+all', 2]"] {
+    for text in ["", COMPLETE, "topology.nodes = 3\nreplication.consistency = ['strict_mixed', 'one+all', 2]"]
+    {
         let spec = resolve(text, &[]).unwrap();
         assert_eq!(resolve(&spec.to_toml(), &[]).unwrap(), spec);
     }
@@ -94,9 +92,9 @@ fn spec_survives_serialization() {
 fn each_level_is_a_treatment_unless_levels_are_mixed_by_name() {
     assert_eq!(treatment_names("", &[]), ["one", "quorum"]);
     assert_eq!(treatment_names("replication.strict = true", &[]), ["strict_one", "strict_quorum"]);
-    assert_eq!(treatment_names("replication = { r = 1, w = 2 }", &[]), ["R=1_W=2"]);
-    assert_eq!(treatment_names("workload.mix = 'registers'", &[]), ["quorum"]);
-    assert_eq!(treatment_names("", &[flag("levels", "one+quorum,strict_all")]), ["mixed", "strict_all"]);
+    assert_eq!(treatment_names("replication = { r = 1, write_consistency = 2 }", &[]), ["R=1_W=2"]);
+    assert_eq!(treatment_names("workload.workload = 'registers'", &[]), ["quorum"]);
+    assert_eq!(treatment_names("", &[flag("consistency", "one+quorum,strict_all")]), ["mixed", "strict_all"]);
 }
 
 #[test]
@@ -106,10 +104,10 @@ fn overrides_take_precedence_over_the_file_and_the_file_over_defaults() {
         file.resolve(overrides).unwrap().shape().names().len()
     };
     assert_eq!(
-        [nodes("", &[]), nodes("members = 3", &[]), nodes("members = 3", &[flag("nodes", 6)])],
+        [nodes("", &[]), nodes("topology.nodes = 3", &[]), nodes("topology.nodes = 3", &[flag("nodes", 6)])],
         [8, 3, 6]
     );
-    assert_eq!(treatment_names("replication.r = 2", &[flag("levels", "all")]), ["all"]);
+    assert_eq!(treatment_names("replication.r = 2", &[flag("consistency", "all")]), ["all"]);
     let moved =
         resolve("[[step]]\nat = '1s'\ncrash = 'replica2'", &[flag("step.0.at", "2s"), flag("n", 5)]).unwrap();
     assert_eq!(moved.scenario.steps()[0].at(), Duration::from_secs(2));
@@ -124,27 +122,31 @@ fn mistakes_name_their_line_and_the_valid_choices() {
             ("\n[worklaod]", 2, "topology, watch, workload"),
             ("name = 'x'\nn = 5", 2, "`n` belongs in the table [replication]"),
             ("[workload]\n\nrte = 5", 3, "`rate`"),
-            ("[workload]\nmix = 'g'", 2, "`mixed`, `probe`"),
+            ("[workload]\nworkload = 'g'", 2, "`mixed`, `probe`"),
             ("[workload]\nreads = 95", 2, "a number from 0 to 1"),
             ("[workload]\nvalue_bytes = '20..10'", 2, "1 to 1048576 bytes"),
             ("[workload]\nvalue_bytes = 0", 2, "1 to 1048576 bytes"),
             ("[workload]\nrecords = 300", 2, "--nodes"),
-            ("[workload]\nmix = 'e'\n[replication]\nkind = 'register'", 2, "linearizable registers"),
-            ("members = 4\n[workload]\nmix = 'd'\npattern = 'distributed'", 4, "which insert keys"),
-            ("[workload]\nmix = 'a'\ndeletes = 0.1", 3, "`mixed`, `registers` or `sets`"),
+            ("[workload]\nworkload = 'e'\n[replication]\nkind = 'register'", 2, "linearizable registers"),
+            (
+                "topology.nodes = 4\n[workload]\nworkload = 'd'\npattern = 'distributed'",
+                4,
+                "which insert keys",
+            ),
+            ("[workload]\nworkload = 'a'\ndeletes = 0.1", 3, "`mixed`, `registers` or `sets`"),
             ("[workload]\nthink = '1s'", 2, "--closed"),
             ("[workload]\nwarm_up = '1h'", 2, "no time to measure"),
             ("[workload]\npattern = 'clustered'\nlists = [9]", 3, "preference list 9 does not exist"),
-            ("[workload]\nmix = 'probe'\nsessions = 1", 3, "two clients"),
+            ("[workload]\nworkload = 'probe'\nclients = 1", 3, "two clients"),
             ("[replication]\nn = 16", 2, "1 to 15"),
-            ("members = 4\n[replication]\nn = 5", 3, "the cluster has 4"),
-            ("[replication]\nw = 4", 2, "4 replicas, because the replication factor is 3"),
-            ("[replication]\nlevels = ['uno']", 2, "quorum"),
-            ("[replication]\nlevels = ['one', 'one']", 2, "listed twice"),
-            ("[replication]\nlevels = 'one'\nr = 1", 3, "cannot be combined"),
-            ("[replication]\nkind = 'register'\nlevels = 'one'", 3, "linearizable"),
+            ("topology.nodes = 4\n[replication]\nn = 5", 3, "the cluster has 4"),
+            ("[replication]\nwrite_consistency = 4", 2, "4 replicas, because the replication factor is 3"),
+            ("[replication]\nconsistency = ['uno']", 2, "quorum"),
+            ("[replication]\nconsistency = ['one', 'one']", 2, "listed twice"),
+            ("[replication]\nconsistency = 'one'\nr = 1", 3, "cannot be combined"),
+            ("[replication]\nkind = 'register'\nconsistency = 'one'", 3, "linearizable"),
             ("[replication]\nanti_entropy = 5", 2, "such as 5s"),
-            ("\nmembers = 0", 2, "from 1 to 1000"),
+            ("\ntopology.nodes = 0", 2, "from 1 to 1000"),
             ("[[step]]\nat = '1s'\ncrash = 'a'", 3, "replica0"),
         ],
     );
@@ -157,11 +159,12 @@ fn mistakes_in_overrides_name_their_origin() {
         flag("duration", "0s"),
         flag("links.dorp", 1),
         flag("name.x", 1),
-        flag("w", 9),
+        flag("write_consistency", 9),
     ];
-    for (wrong, origin) in cases.into_iter().zip(["--rate", "--duration", "--links.dorp", "--name.x", "--w"])
+    for (wrong, origin) in
+        cases.into_iter().zip(["--rate", "--duration", "--links.dorp", "--name.x", "--write_consistency"])
     {
-        let overrides = [flag("n", 2), wrong, flag("sessions", 2)];
+        let overrides = [flag("n", 2), wrong, flag("clients", 2)];
         assert_eq!(resolve("name = 'x'", &overrides).unwrap_err().location, origin);
     }
 }
@@ -169,7 +172,7 @@ fn mistakes_in_overrides_name_their_origin() {
 #[test]
 fn patterns_place_keys_on_different_preference_lists_or_on_one() {
     for (pattern, lists) in [("different_lists", 5), ("same_list", 1)] {
-        let spec = resolve("members = 20\nworkload.records = 5", &[flag("pattern", pattern)]).unwrap();
+        let spec = resolve("topology.nodes = 20\nworkload.records = 5", &[flag("pattern", pattern)]).unwrap();
         let keys = spec.experiment(1).unwrap().keys;
         assert_eq!((keys.len(), spec.shape().by_preference_list(&keys, &[]).len()), (5, lists));
     }
@@ -177,13 +180,14 @@ fn patterns_place_keys_on_different_preference_lists_or_on_one() {
 
 #[test]
 fn any_setting_can_be_swept_and_flags_select_a_slice() {
-    let text = "[sweep]\nseeds = 3\nr = [1, 2]\nlinks.drop = [0, 0.1]\nreplication.n = [1, 5]\nmix = ['a']";
+    let text =
+        "[sweep]\nseeds = 3\nr = [1, 2]\nlinks.drop = [0, 0.1]\nreplication.n = [1, 5]\nworkload = ['a']";
     let all = grid(text, &[]).unwrap();
     assert_eq!(all.axes, ["replication.r", "links.drop", "replication.n"]);
     assert_eq!(labels(&all), ["1 0 1", "1 0 5", "1 0.1 1", "1 0.1 5", "2 0 5", "2 0.1 5"]);
     assert_eq!((all.sampling.seeds.count(), all.skipped_for_quorum), (3, 2));
     let spec = &all.points[2].spec;
-    assert_eq!((spec.scenario.links().drop, spec.workload.mix), (0.1, OperationMix::A));
+    assert_eq!((spec.scenario.links().drop, spec.workload.workload), (0.1, OperationMix::A));
     assert_eq!(spec.shape().names().len(), 5, "the cluster's size does not vary with N");
 
     let slice = grid(text, &[flag("r", 1), flag("sweep.n", vec![2, 3]), flag("sweep.seeds", 2)]).unwrap();
@@ -197,29 +201,32 @@ fn any_setting_can_be_swept_and_flags_select_a_slice() {
 }
 
 #[test]
-fn flat_sweep_files_still_load() {
-    let text =
-        "gets = 640\nseeds = 4\nnodes = [2, 5]\nn = [1, 3]\nr = [1, 2, 'quorum']\ndelay = '7ms'\ndown = 60";
-    let flat = grid(text, &[]).unwrap();
-    assert_eq!((flat.skipped_for_nodes, flat.skipped_for_quorum, flat.points.len()), (3, 2, 7));
-    let Experiment { scenario, workload, keys, .. } = flat.points[6].spec.experiment(1).unwrap();
-    assert_eq!((scenario.duration(), workload.rate, keys.len()), (Duration::from_secs(5), 32.0, 5));
-    assert_eq!(scenario.links().latency.to_string(), "7ms");
+fn crash_rate_downtime_and_run_length_can_be_swept() {
+    let text = "nemesis = { quiet = '0s', crash = { per_node = true } }\n\
+                [sweep]\nnodes = [2, 5]\nn = [3]\nr = [1]\nduration = ['5s', '9s']\n\
+                nemesis.crash = { per_minute = [60], mean = ['1s', '3s'] }";
+    let grid = grid(text, &[]).unwrap();
+    assert_eq!((grid.skipped_for_nodes, grid.points.len()), (4, 4));
+    let spec = &grid.points[3].spec;
+    assert_eq!(json!(spec)["nemesis"]["crash"]["mean"], "3s");
+    let scenario = spec.experiment(1).unwrap().scenario;
+    assert_eq!(scenario.duration(), Duration::from_secs(9));
     assert!(!scenario.fault_steps().is_empty());
-    assert_eq!(labels(&grid(text, &[flag("nodes", 5), flag("r", 1)]).unwrap()), ["1", "3"]);
 }
 
 #[test]
-fn level_override_applies_to_the_writes_of_a_flat_file_without_w() {
-    let name = |text, path| grid(text, &[flag(path, "all")]).unwrap().points[0].spec.treatment_name();
-    assert_eq!(name("level = 'one'", "levels"), "all");
-    assert_eq!(name("w = 2", "levels"), "R=all_W=2");
-    assert_eq!(name("n = 3", "r"), "R=all_W=one");
+fn recorded_settings_have_the_names_of_the_file() {
+    let configuration = resolve(COMPLETE, &[]).unwrap().experiment(1).unwrap().configuration;
+    let keys = configuration.as_object().unwrap().keys();
+    let mut others =
+        Vec::from_iter(keys.filter(|key| setting_description(key.trim_end_matches("_ms")).is_none()));
+    others.sort();
+    assert_eq!(others, ["durability", "preset", "scenario"]);
 }
 
 #[test]
 fn only_the_levels_that_exceed_n_are_skipped() {
-    let grid = grid("replication.levels = [1, 3]\nsweep.n = [2, 3]", &[]).unwrap();
+    let grid = grid("replication.consistency = [1, 3]\nsweep.n = [2, 3]", &[]).unwrap();
     assert_eq!(labels(&grid), ["2 1", "3 1", "3 3"]);
     assert_eq!(grid.skipped_for_quorum, 1);
 }
@@ -231,10 +238,9 @@ fn seeds_are_a_count_or_an_inclusive_range() {
     for text in ["", "0", "9..1", "a..b", "1.."] {
         assert_eq!(parse(text), None, "{text}");
     }
-    for text in ["sweep = { seeds = '11..20', precision = '2%' }", "seeds = '11..20'"] {
-        let plan = grid(text, &[flag("sweep.precision", "0.5%")]).unwrap().sampling;
-        assert_eq!((plan.seeds.range(), plan.precision.map(Precision::fraction)), (11..=20, Some(0.005)));
-    }
+    let text = "sweep = { seeds = '11..20', precision = '2%' }";
+    let plan = grid(text, &[flag("sweep.precision", "0.5%")]).unwrap().sampling;
+    assert_eq!((plan.seeds.range(), plan.precision.map(Precision::fraction)), (11..=20, Some(0.005)));
 }
 
 #[test]
@@ -251,16 +257,11 @@ fn mistakes_in_sweeps_name_their_line() {
             ("[sweep]\nmax_seeds = 50", 2, "requires `precision`"),
             ("[sweep]\nprecision = '1%'\nmax_seeds = 5", 3, "from 20 to 100000"),
             ("[sweep]\nr = [4, 5]", 2, "the sweep has no valid combination"),
-            ("n = 3\nm = 4", 2, "`nodes`, `n`"),
-            ("drop = '1%'", 1, "a number from 0 to 0.9"),
-            ("gets = 100\ndelay = 5", 2, "a latency"),
-            ("r = 'most'", 1, "invalid consistency level `most`"),
-            ("r = 0", 1, "invalid consistency level"),
-            ("pattern = 'even'", 1, "`distributed` or `clustered`"),
-            ("up = [1, 1.0]", 1, "1 is listed twice"),
-            ("up = []", 1, "needs a list"),
-            ("seeds = [5, 6]", 1, "2 to 1000 seeds"),
-            ("level = 'one'\nw = 1", 2, "cannot be combined"),
+            ("[sweep]\nr = ['most']", 2, "invalid consistency level `most`"),
+            ("[sweep]\nr = [0]", 2, "invalid consistency level"),
+            ("[sweep]\nrate = [1, 1.0]", 2, "1 is listed twice"),
+            ("[sweep]\nrate = []", 2, "needs a list"),
+            ("[sweep]\nseeds = [5, 6]", 2, "2 to 1000 seeds"),
             ("n = 1\nn = 2", 2, "duplicate key"),
         ],
     );

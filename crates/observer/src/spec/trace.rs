@@ -19,7 +19,7 @@ const TRACE: &str = "workload.trace";
 
 /// The keys of `[workload]` that apply only to generated operations.
 const GENERATOR_SETTINGS: [&str; 13] = [
-    "mix",
+    "workload",
     "reads",
     "deletes",
     "rate",
@@ -106,13 +106,14 @@ mod tests {
         let file = |text: &str| ExperimentFile::parse(directory.path().join("x.toml"), text).unwrap();
 
         let spec = file("workload = { trace = 't.csv', trace_speed = 2 }").resolve(&[]).unwrap();
-        assert_eq!((spec.scenario.duration(), spec.workload.sessions), (Duration::from_millis(2001), 2));
+        assert_eq!((spec.scenario.duration(), spec.workload.clients), (Duration::from_millis(2001), 2));
         let moved = ExperimentFile::parse("elsewhere/x.toml", spec.to_toml()).unwrap();
         assert_eq!(moved.resolve(&[]).unwrap().to_toml(), spec.to_toml());
 
         let flag = Override::new("--trace", "trace", trace.to_str().unwrap());
-        let spec = file("duration = '1s'\nworkload = { mix = 'd', sessions = 1 }").resolve(&[flag]).unwrap();
-        assert_eq!((spec.scenario.duration(), spec.workload.sessions), (Duration::from_secs(1), 1));
+        let spec =
+            file("duration = '1s'\nworkload = { workload = 'd', clients = 1 }").resolve(&[flag]).unwrap();
+        assert_eq!((spec.scenario.duration(), spec.workload.clients), (Duration::from_secs(1), 1));
 
         for (text, expected) in [
             ("[workload]\ntrace = 't.csv'\nrate = 5", "line 3: `workload.trace` and `workload.rate` cannot"),

@@ -49,11 +49,11 @@ pub struct WorkloadSpec {
     /// The YCSB workloads run on preloaded keys. `a`: 50% reads and 50% updates. `b`: 95% reads and 5%
     /// updates. `c`: only reads. `d`: 95% reads of recent keys and 5% inserts. `e`: 95% scans of up to 100 keys
     /// and 5% inserts. `f`: 50% reads and 50% read-modify-writes.
-    pub mix: OperationMix,
+    pub workload: OperationMix,
     /// Fraction of operations that are reads, from 0 to 1. Default: the fraction of the mix.
     ///
     /// A read-modify-write counts as a write, although it begins with a read. A run can therefore send more
-    /// reads than this fraction suggests. The mix `a` has no read-modify-writes.
+    /// reads than this fraction suggests. The workload `a` has no read-modify-writes.
     #[serde(deserialize_with = "some_fraction")]
     #[schemars(range(min = 0, max = 1))]
     pub reads: Option<f64>,
@@ -79,23 +79,20 @@ pub struct WorkloadSpec {
     /// Number of clients, each with at most one request in flight. Default: 64, or the clients of a trace.
     #[serde(deserialize_with = "integer::<_, _, 1, 1_000_000>")]
     #[schemars(range(min = 1, max = 1_000_000))]
-    #[serde(rename = "clients")]
-    pub sessions: u32,
+    pub clients: u32,
     /// How a client chooses its node: failover, pinned, roaming, random or nearest. Default: failover.
     ///
     /// `failover` uses one node until that node fails. `pinned` uses one node even while that node is down.
     /// `roaming` uses each node in turn, `random` chooses a random node for each request, and `nearest` uses
     /// the node with the lowest round-trip time.
-    #[serde(rename = "routing")]
-    pub sessions_at: SessionRouting,
+    pub routing: SessionRouting,
     /// Session guarantees of every client: causal, or any of read-your-writes, monotonic-reads, monotonic-writes and
     /// writes-follow-reads.
     ///
     /// A read that violates one of these guarantees counts as an invariant violation.
     #[serde(serialize_with = "some_displayed", deserialize_with = "some_parsed")]
     #[schemars(schema_with = "parsed_list_schema")]
-    #[serde(rename = "guarantee")]
-    pub sessions_guarantee: Option<Guarantees>,
+    pub guarantee: Option<Guarantees>,
     /// Maximum delay between a probe's write and its read. Default: 200ms.
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
@@ -105,7 +102,7 @@ pub struct WorkloadSpec {
     #[schemars(range(min = 1))]
     pub records: u16,
     /// Distribution of keys: uniform, zipfian, zipf, latest, hotspot, exponential or sequential. Default: latest
-    /// for the mix `d`, otherwise zipfian.
+    /// for the workload `d`, otherwise zipfian.
     ///
     /// `zipfian` is YCSB's scrambled Zipfian distribution. `zipf` follows Zipf's law with the exponent 0.99,
     /// and is more skewed.
@@ -157,15 +154,15 @@ pub struct WorkloadSpec {
 impl Default for WorkloadSpec {
     fn default() -> Self {
         Self {
-            mix: OperationMix::Mixed,
+            workload: OperationMix::Mixed,
             reads: None,
             deletes: None,
             rate: 500.0,
             arrivals: Arrivals::Poisson,
             think: Duration::ZERO,
-            sessions: 64,
-            sessions_at: SessionRouting::Failover,
-            sessions_guarantee: None,
+            clients: 64,
+            routing: SessionRouting::Failover,
+            guarantee: None,
             probe_until: Duration::from_millis(200),
             records: PRESET_KEYS,
             keys: None,
@@ -300,33 +297,29 @@ impl WorkloadSpec {
             (keys, Workload::new(chooser, seed))
         };
         let common = Workload {
-            sessions: self.sessions,
+            clients: self.clients,
             rate: self.rate,
             arrivals: match self.arrivals {
                 Arrivals::Poisson => ArrivalProcess::Poisson,
                 Arrivals::Fixed => ArrivalProcess::Fixed,
                 Arrivals::Closed => ArrivalProcess::Closed { think: self.think },
             },
-            sessions_at: self.sessions_at,
-            guarantees: self.sessions_guarantee,
+            routing: self.routing,
+            guarantee: self.guarantee,
             value_bytes: self.value_bytes.unwrap_or_default(),
             ramp: self.ramp,
             warm_up: self.warm_up,
             writes_until: self.writes_until.unwrap_or(base.writes_until),
             ..base
         };
-        let mut workload = match self.mix {
+        let mut workload = match self.workload {
             OperationMix::Mixed => common,
-            OperationMix::Registers => Workload { read_share: 0.5, context_share: 0.7, ..common },
-            OperationMix::Counters => {
-                Workload { read_share: 0.5, delete_share: 0.0, context_share: 0.0, ..common }
-            }
-            OperationMix::Sets => {
-                Workload { read_share: 0.5, delete_share: 0.4, context_share: 0.0, ..common }
-            }
+            OperationMix::Registers => Workload { reads: 0.5, context_share: 0.7, ..common },
+            OperationMix::Counters => Workload { reads: 0.5, deletes: 0.0, context_share: 0.0, ..common },
+            OperationMix::Sets => Workload { reads: 0.5, deletes: 0.4, context_share: 0.0, ..common },
             OperationMix::Probe => {
                 let probe = Some(Duration::ZERO..=self.probe_until);
-                Workload { probe, read_share: 0.5, delete_share: 0.0, ..common }
+                Workload { probe, reads: 0.5, deletes: 0.0, ..common }
             }
             OperationMix::A => YcsbWorkload::A.apply_to(common),
             OperationMix::B => YcsbWorkload::B.apply_to(common),
@@ -335,12 +328,12 @@ impl WorkloadSpec {
             OperationMix::E => YcsbWorkload::E.apply_to(common),
             OperationMix::F => YcsbWorkload::F.apply_to(common),
         };
-        workload.read_share = self.reads.unwrap_or(workload.read_share);
-        workload.delete_share = self.deletes.unwrap_or(workload.delete_share);
+        workload.reads = self.reads.unwrap_or(workload.reads);
+        workload.deletes = self.deletes.unwrap_or(workload.deletes);
         workload.clone().plan().map_err(|error| {
             let path = match error {
                 WorkloadError::TooManySessions | WorkloadError::NoReader => "workload.clients",
-                _ => "workload.mix",
+                _ => "workload.workload",
             };
             SpecProblem::Workload(error).at(path)
         })?;
@@ -353,28 +346,28 @@ impl WorkloadSpec {
         if is_preset && self.records > PRESET_KEYS {
             return Err(SpecProblem::PresetKeys.at("workload.records"));
         }
-        if self.pattern.is_some() && self.mix.has_inserts() {
-            return Err(SpecProblem::Requires("a mix other than `d` and `e`, which insert keys")
+        if self.pattern.is_some() && self.workload.has_inserts() {
+            return Err(SpecProblem::Requires("a workload other than `d` and `e`, which insert keys")
                 .at("workload.pattern"));
         }
         if self.deletes.is_some()
-            && !matches!(self.mix, OperationMix::Mixed | OperationMix::Registers | OperationMix::Sets)
+            && !matches!(self.workload, OperationMix::Mixed | OperationMix::Registers | OperationMix::Sets)
         {
             return Err(
-                SpecProblem::Requires("the mix `mixed`, `registers` or `sets`").at("workload.deletes")
+                SpecProblem::Requires("the workload `mixed`, `registers` or `sets`").at("workload.deletes")
             );
         }
-        if self.mix == OperationMix::Counters {
-            let not_counters = SpecProblem::Requires("a mix other than `counters`");
-            if self.sessions_guarantee.is_some() {
+        if self.workload == OperationMix::Counters {
+            let not_counters = SpecProblem::Requires("a workload other than `counters`");
+            if self.guarantee.is_some() {
                 return Err(not_counters.at("workload.guarantee"));
             }
             if self.value_bytes.is_some() {
                 return Err(not_counters.at("workload.value_bytes"));
             }
         }
-        if self.reads.is_some() && self.mix == OperationMix::Probe {
-            return Err(SpecProblem::Requires("a mix other than `probe`").at("workload.reads"));
+        if self.reads.is_some() && self.workload == OperationMix::Probe {
+            return Err(SpecProblem::Requires("a workload other than `probe`").at("workload.reads"));
         }
         if self.trace.is_none() && self.trace_speed != 1.0 {
             return Err(SpecProblem::Requires("`trace` (--trace)").at("workload.trace_speed"));
@@ -423,7 +416,9 @@ impl WorkloadSpec {
             KeyChoice::Sequential => KeyDistribution::Sequential,
         };
         let chooser = match self.pattern {
-            None if self.mix.has_inserts() => WorkloadKeys::records(KEY_PREFIX, keys.len(), distribution),
+            None if self.workload.has_inserts() => {
+                WorkloadKeys::records(KEY_PREFIX, keys.len(), distribution)
+            }
             None | Some(KeyPattern::DifferentLists | KeyPattern::SameList) => {
                 WorkloadKeys::distributed(vec![keys.to_vec()], distribution)
             }
@@ -438,18 +433,21 @@ impl WorkloadSpec {
     }
 
     fn key_choice(&self) -> KeyChoice {
-        self.keys.unwrap_or(if self.mix == OperationMix::D { KeyChoice::Latest } else { KeyChoice::Zipfian })
+        self.keys.unwrap_or(if self.workload == OperationMix::D {
+            KeyChoice::Latest
+        } else {
+            KeyChoice::Zipfian
+        })
     }
 
-    /// Returns the settings under their published names. `workload` was built from these settings.
+    /// Returns the settings that a run records. `workload` was built from these settings.
     pub(super) fn configuration(&self, workload: &Workload) -> Vec<(&'static str, Json)> {
         let milliseconds = |time: Duration| time.as_secs_f64() * 1000.0;
         let is_closed = self.arrivals == Arrivals::Closed;
-        let key_choice = json!(self.key_choice());
         let mut settings = vec![
-            ("sessions", json!(self.sessions)),
-            ("sessions_at", json!(self.sessions_at)),
-            ("sessions_guarantee", json!(self.sessions_guarantee.map(|it| it.to_string()))),
+            ("clients", json!(self.clients)),
+            ("routing", json!(self.routing)),
+            ("guarantee", json!(self.guarantee.map(|it| it.to_string()))),
             ("value_bytes", json!(self.value_bytes.map(|it| it.to_string()))),
             ("warm_up_ms", json!(milliseconds(self.warm_up))),
             ("writes_until", json!(workload.writes_until)),
@@ -465,13 +463,14 @@ impl WorkloadSpec {
             return settings;
         }
         settings.extend([
-            ("workload", json!(self.mix)),
+            ("workload", json!(self.workload)),
             ("rate", json!((!is_closed).then_some(self.rate))),
             ("arrivals", json!(self.arrivals)),
             ("think_ms", json!(is_closed.then(|| milliseconds(self.think)))),
-            ("read_share", json!(workload.read_share)),
-            ("delete_share", json!(workload.delete_share)),
-            ("keys", json!(format!("{}, {}", self.records, key_choice.as_str().unwrap_or_default()))),
+            ("reads", json!(workload.reads)),
+            ("deletes", json!(workload.deletes)),
+            ("records", json!(self.records)),
+            ("keys", json!(self.key_choice())),
             ("pattern", json!(self.pattern)),
             ("lists", json!((self.pattern == Some(KeyPattern::Clustered)).then_some(&self.lists))),
             ("ramp_ms", json!(milliseconds(self.ramp))),

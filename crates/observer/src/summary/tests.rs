@@ -37,7 +37,7 @@ pub(crate) fn small_summary() -> RunSummary {
     let step = |at, phase: &str, fault| ScenarioEvent {
         at: at * ms,
         phase: phase.to_owned(),
-        what: format!("{phase} <now> & \"here\""),
+        description: format!("{phase} <now> & \"here\""),
         fault,
     };
     let history = History {
@@ -63,7 +63,7 @@ pub(crate) fn small_summary() -> RunSummary {
         load: LoadSummary {
             late: 40,
             behind: 30,
-            free: 1000,
+            idle: 1000,
             lateness_p99_ms: Some(5.0),
             ..LoadSummary::default()
         },
@@ -71,11 +71,11 @@ pub(crate) fn small_summary() -> RunSummary {
         program: "chinwag 0.0.0".to_owned(),
         converged_after_ms: Some(812.5),
         violations: Vec::new(),
-        repairs: RepairTotals { by_reads: 3, hints_delivered: 2, keys_by_anti_entropy: 1, rounds: 9 },
+        repairs: RepairTotals { read_repairs: 3, hints_delivered: 2, keys_by_anti_entropy: 1, rounds: 9 },
         exchanges: vec![ExchangeRecord {
             at: 26 * ms,
-            member: "replica1".to_owned(),
-            with: "replica2".to_owned(),
+            node: "replica1".to_owned(),
+            peer: "replica2".to_owned(),
             partition: 3,
             keys: 1,
         }],
@@ -90,10 +90,10 @@ pub(crate) fn small_summary() -> RunSummary {
             name: "frames".to_owned(),
             high_water: 3,
             bound: 1024,
-            member: "replica2".to_owned(),
+            node: "replica2".to_owned(),
         }],
         failure_detector: FailureDetectorStats {
-            one_view_after_ms: Some(640.0),
+            converged_after_ms: Some(640.0),
             ..FailureDetectorStats::default()
         },
     };
@@ -130,7 +130,7 @@ fn summary_round_trips_through_json() {
 #[test]
 fn convergence_counts_keys_by_time() {
     let convergence = small_summary().convergence;
-    let steps: Vec<_> = convergence.steps.iter().map(|step| (step.after_ms, step.agreed.count)).collect();
+    let steps: Vec<_> = convergence.steps.iter().map(|step| (step.after_ms, step.converged.count)).collect();
     assert_eq!(steps, [(300.0, 2), (812.0, 3)]);
     assert_eq!(
         [0.25, 0.3, 0.5].map(|share| convergence.time_to_reach_ms(share)),

@@ -134,7 +134,7 @@ pub(crate) fn axis_name(path: &str) -> &str {
     match path.split_once('.') {
         Some(("replication", "n")) => "N",
         Some(("replication", "r")) => "R",
-        Some(("replication", "w")) => "W",
+        Some(("replication", "write_consistency")) => "W",
         Some(("replication" | "topology" | "workload" | "nemesis", key)) => key,
         _ => path,
     }

@@ -10,7 +10,6 @@ use crate::experiment::Trial;
 
 /// The results of one configuration, over all its seeds.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct Measurements {
     /// The results of each seed, in the order of the seeds.
     pub runs: Vec<SweepRun>,
@@ -26,7 +25,6 @@ pub struct Measurements {
 
 /// The results of one configuration with one seed.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct SweepRun {
     /// The seed.
     pub seed: u64,
@@ -35,7 +33,7 @@ pub struct SweepRun {
     /// The number of successful reads that missed an acknowledged write.
     pub stale: u64,
     /// The number of reads that were rejected or timed out.
-    pub unanswered: u64,
+    pub failed_reads: u64,
     /// The number of acknowledged writes.
     pub writes: u64,
     /// The number of writes that were rejected or timed out.
@@ -117,13 +115,13 @@ impl From<Trial> for RunSamples {
         for operation in operations() {
             match (operation.is_write(), operation.is_answered()) {
                 (false, true) => counts.reads += 1,
-                (false, false) => counts.unanswered += 1,
+                (false, false) => counts.failed_reads += 1,
                 (true, true) => counts.writes += 1,
                 (true, false) => counts.failed_writes += 1,
             }
         }
         let [reads, writes] = latencies(&compact_history, history.measured_from_ns, settings.timeout_ns);
-        counts.round_ms = [(counts.unanswered, &reads), (counts.failed_writes, &writes)]
+        counts.round_ms = [(counts.failed_reads, &reads), (counts.failed_writes, &writes)]
             .into_iter()
             .filter(|(failed, samples)| *failed > 0 || !samples.response_ms.is_empty())
             .map(|(_, samples)| average(&samples.response_ms))
@@ -179,7 +177,7 @@ impl Measurements {
     #[must_use]
     pub fn failed(&self) -> Rate {
         self.pooled(|run| {
-            let failed = run.unanswered + run.failed_writes;
+            let failed = run.failed_reads + run.failed_writes;
             Rate::new(failed, failed + run.reads + run.writes)
         })
     }
@@ -199,7 +197,7 @@ impl Measurements {
     /// Returns false if most reads or most writes failed, or if most operations were never sent. Staleness and
     /// latency then describe a much lighter workload than the one that was requested.
     pub(super) fn served_workload(&self) -> bool {
-        self.total(|run| run.unanswered) <= self.total(|run| run.reads)
+        self.total(|run| run.failed_reads) <= self.total(|run| run.reads)
             && self.total(|run| run.failed_writes) <= self.total(|run| run.writes)
             && self.total(|run| run.unsent) <= self.failed().n
     }

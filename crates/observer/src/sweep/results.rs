@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::Measurements;
-use crate::spec::{ExperimentSpec, KeyPattern, SamplingPlan, SweepGrid, Treatment};
+use crate::spec::{ExperimentSpec, SamplingPlan, SweepGrid, Treatment};
 
 /// The results of a sweep. They hold all that a report needs, so the experiment's files are no longer required.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -38,7 +38,7 @@ pub struct PointResult {
     pub precision_reached: Option<bool>,
     common_settings: Vec<(String, Value)>,
     /// The link latency, formatted for display.
-    delay: String,
+    latency: String,
 }
 
 impl PointResult {
@@ -50,10 +50,10 @@ impl PointResult {
             index,
             values: point.values.clone(),
             treatment: point.spec.treatment_name(),
-            common_settings: common_settings(&point.spec, &settings)
+            common_settings: common_settings(&point.spec)
                 .map(|(name, value)| (name.to_owned(), value))
                 .into(),
-            delay: point.spec.scenario.links().latency.to_string(),
+            latency: point.spec.scenario.links().latency.to_string(),
             settings,
             measured,
             stale: grid.sampling.estimate(&stale_by_seed),
@@ -63,11 +63,7 @@ impl PointResult {
 
     /// Returns the fields with which a CSV row begins, and which a JSON line has too.
     fn leading_fields(&self) -> impl Iterator<Item = (&str, Value)> {
-        let gets = self.measured.total(|run| run.reads + run.unanswered);
-        self.common_settings
-            .iter()
-            .map(|(name, value)| (name.as_str(), value.clone()))
-            .chain([("gets", json!(gets))])
+        self.common_settings.iter().map(|(name, value)| (name.as_str(), value.clone()))
     }
 
     fn to_json_line(&self) -> String {
@@ -92,7 +88,7 @@ impl PointResult {
             ("stale_rate", json!(stale.rate)),
             ("low", json!(stale.low)),
             ("high", json!(stale.high)),
-            ("unanswered", json!(measured.total(|run| run.unanswered))),
+            ("failed_reads", json!(measured.total(|run| run.failed_reads))),
             ("round_ms", json!(measured.round_ms().map(|it| it.mean))),
             ("read_p50_ms", json!(measured.read.p50_ms)),
             ("read_p99_ms", json!(measured.read.p99_ms)),
@@ -117,7 +113,7 @@ impl PointResult {
             ("mean_ms", json!(measured.mean_ms().map(|it| it.mean))),
         ];
         let cell = |(name, value): (&'a str, Value)| match value {
-            _ if name == "delay" => (name, self.delay.clone()),
+            _ if name == "latency" => (name, self.latency.clone()),
             Value::Bool(flag) => (name, flag.to_string()),
             Value::String(text) => (name, text),
             number => (name, number.as_f64().map(|it| it.to_string()).unwrap_or_default()),
@@ -178,27 +174,18 @@ impl SweepResults {
     }
 }
 
-/// Returns the settings that every result lists, under the names of a flat sweep file.
-fn common_settings(spec: &ExperimentSpec, settings: &Value) -> [(&'static str, Value); 10] {
+/// Returns the settings that every result lists.
+fn common_settings(spec: &ExperimentSpec) -> [(&'static str, Value); 8] {
     let nodes = spec.shape().names().len();
     let r = Treatment { is_strict: false, ..spec.treatment() }.to_string();
-    let pattern = spec.workload.pattern.map(|pattern| match pattern {
-        KeyPattern::Distributed | KeyPattern::DifferentLists => "distributed",
-        KeyPattern::Clustered | KeyPattern::SameList => "clustered",
-    });
-    let crash = &settings["nemesis"]["crash"];
-    let shared_by = if crash["per_node"] == true { 1.0 } else { nodes as f64 };
-    let downtime = crash["mean"].as_str().and_then(|mean| humantime::parse_duration(mean).ok());
     [
         ("nodes", json!(nodes)),
         ("n", json!(spec.replication.replication_factor())),
         ("r", json!(r)),
-        ("w", json!(spec.replication.w.map_or(r, |w| w.to_string()))),
-        ("clients", json!(spec.workload.sessions)),
-        ("pattern", json!(pattern)),
-        ("delay", json!(spec.scenario.links().latency)),
+        ("write_consistency", json!(spec.replication.write_consistency.map_or(r, |w| w.to_string()))),
+        ("clients", json!(spec.workload.clients)),
+        ("pattern", json!(spec.workload.pattern)),
+        ("latency", json!(spec.scenario.links().latency)),
         ("drop", json!(spec.scenario.links().drop)),
-        ("down", json!(crash["per_minute"].as_f64().map(|rate| rate / shared_by))),
-        ("up", json!(downtime.map(|mean| 60.0 / mean.as_secs_f64()))),
     ]
 }

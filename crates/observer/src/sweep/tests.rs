@@ -16,8 +16,8 @@ fn grid(text: &str) -> SweepGrid {
 /// Returns results in which each seed has 100 successful reads. `figures` are the stale reads, the failed reads
 /// and the latency of each configuration.
 fn invented(grid: &SweepGrid, figures: &[(u64, u64, Option<f64>)]) -> SweepResults {
-    let measured = figures.iter().map(|&(stale, unanswered, mean_ms)| {
-        let run = |seed| SweepRun { seed, reads: 100, stale, unanswered, mean_ms, ..SweepRun::default() };
+    let measured = figures.iter().map(|&(stale, failed_reads, mean_ms)| {
+        let run = |seed| SweepRun { seed, reads: 100, stale, failed_reads, mean_ms, ..SweepRun::default() };
         Measurements { runs: grid.sampling.seeds.range().map(run).collect(), ..Measurements::default() }
     });
     SweepResults::new(grid, measured.enumerate())
@@ -55,7 +55,7 @@ fn cache_key_depends_only_on_the_settings_that_affect_a_run() {
 #[test]
 fn configurations_share_the_requests_and_crashes_of_a_seed() {
     let grid = grid(
-        "duration = '2s'\nmembers = 3\nworkload = { mix = 'a', rate = 20, records = 3 }\n\
+        "duration = '2s'\ntopology.nodes = 3\nworkload = { workload = 'a', rate = 20, records = 3 }\n\
          nemesis = { quiet = '0s', crash = { per_minute = 120, mean = '100ms' } }\n\
          sweep = { n = [2, 3], r = [1, 2], links = { drop = [0, 0.05], latency = ['1ms', '9ms'] } }",
     );
@@ -86,15 +86,16 @@ fn percentiles_among_timeouts_are_marked_as_lower_bounds() {
 }
 
 #[test]
-fn csv_begins_with_the_columns_of_flat_sweeps_and_ends_with_the_axes() {
-    let grid = grid("seeds = 2\ndown = 4\ndrop = [0, 0.1]");
+fn csv_begins_with_the_common_settings_and_ends_with_the_axes() {
+    let grid = grid("links.latency = '2ms'\n[sweep]\nseeds = 2\nr = ['one']\nlinks.drop = [0, 0.1]");
     let csv = invented(&grid, &[(5, 1, Some(4.0))]).to_csv();
     let (header, row) = csv.split_once('\n').unwrap();
     assert!(
-        header.starts_with("nodes,n,r,w,clients,pattern,delay,drop,down,up,gets,reads,stale,stale_rate,")
+        header
+            .starts_with("nodes,n,r,write_consistency,clients,pattern,latency,drop,reads,stale,stale_rate,")
     );
     assert!(header.ends_with(",links.drop"), "{header}");
-    assert!(row.starts_with("5,3,one,one,16,distributed,2ms,0,4,20,202,200,10,0.05,"), "{row}");
+    assert!(row.starts_with("4,3,one,one,64,,2ms,0,200,10,0.05,"), "{row}");
 }
 
 #[test]
@@ -158,7 +159,7 @@ fn choice_that_did_not_serve_its_workload_is_marked_and_never_optimal() {
 #[test]
 fn latency_is_weighted_by_the_numbers_of_reads_and_writes() {
     let measured = &simulate(
-        "duration = '1s'\nmembers = 3\nlinks.latency = '20ms'\nreplication = { r = 1, w = 3 }\n\
+        "duration = '1s'\ntopology.nodes = 3\nlinks.latency = '20ms'\nreplication = { r = 1, write_consistency = 3 }\n\
          workload = { reads = 0.9, rate = 50, records = 3 }",
     )[0];
     assert!(measured.mean_ms().unwrap().mean < measured.write.mean_ms.unwrap() / 3.0, "{measured:?}");
@@ -167,8 +168,8 @@ fn latency_is_weighted_by_the_numbers_of_reads_and_writes() {
 /// The only client sends each read at the simulated instant at which its previous write is acknowledged.
 #[test]
 fn closed_loop_reads_miss_their_own_writes_unless_quorums_overlap() {
-    let base = "duration = '300ms'\nmembers = 3\nlinks.latency = '3ms'\n\
-                workload = { mix = 'a', arrivals = 'closed', sessions = 1, sessions_at = 'roaming', records = 1 }\n";
+    let base = "duration = '300ms'\ntopology.nodes = 3\nlinks.latency = '3ms'\n\
+                workload = { workload = 'a', arrivals = 'closed', clients = 1, routing = 'roaming', records = 1 }\n";
     let measured = simulate(&format!("{base}sweep = {{ kind = ['siblings', 'lww'], r = [1, 2] }}"));
     let has_stale: Vec<bool> = measured.iter().map(|it| stale(it).count > 0).collect();
     assert_eq!(has_stale, [true, false, true, false], "{measured:?}");
@@ -186,8 +187,8 @@ fn closed_loop_reads_miss_their_own_writes_unless_quorums_overlap() {
 #[test]
 fn short_outage_fails_requests_and_queues_the_later_ones() {
     let measured = &simulate(
-        "duration = '2s'\nmembers = 3\nreplication.levels = 'strict_all'\n\
-         workload = { mix = 'a', rate = 50, sessions = 3, sessions_at = 'pinned', records = 3 }\n\
+        "duration = '2s'\ntopology.nodes = 3\nreplication.consistency = 'strict_all'\n\
+         workload = { workload = 'a', rate = 50, clients = 3, routing = 'pinned', records = 3 }\n\
          step = [{ at = '100ms', crash = 'node1' }, { at = '900ms', restart = 'node1' }]",
     )[0];
     assert!(measured.failed().count > 0, "{measured:?}");

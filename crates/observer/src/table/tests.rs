@@ -76,7 +76,7 @@ fn table_reports_violations() {
         invariant: Invariant::Converged,
         key: "k".to_owned(),
         operations: Vec::new(),
-        what: "a hold v1; b hold nothing".to_owned(),
+        description: "a hold v1; b hold nothing".to_owned(),
     };
     let mut summary = small_summary();
     (summary.violations, summary.converged_after_ms) = (vec![violation; 12], None);
@@ -107,7 +107,7 @@ fn leader_based_store_shows_staleness_by_node() {
     assert!(!table(&summary).contains("by the node of the read"), "chinwag's members are peers");
     (summary.model, summary.leader) = (DataModel::Register, Some("replica1".to_owned()));
     let after = |member: &str, writer: &str, stale| NodePairStaleness {
-        member: member.to_owned(),
+        node: member.to_owned(),
         writer: writer.to_owned(),
         stale: Rate::new(stale, 4),
     };

@@ -20,13 +20,13 @@ fn numbered(count: usize) -> Vec<String> {
 
 fn workload() -> Workload {
     Workload {
-        sessions: 8,
+        clients: 8,
         rate: 1000.0,
         arrivals: ArrivalProcess::Poisson,
-        read_share: 0.6,
-        delete_share: 0.1,
+        reads: 0.6,
+        deletes: 0.1,
         context_share: 0.5,
-        levels: vec![(ConsistencyLevel::One, 3.0), (ConsistencyLevel::Quorum, 1.0)],
+        consistency: vec![(ConsistencyLevel::One, 3.0), (ConsistencyLevel::Quorum, 1.0)],
         ..Workload::new(WorkloadKeys::uniform(numbered(256)).unwrap(), 42)
     }
 }
@@ -70,7 +70,7 @@ fn same_seed_gives_same_plan() {
 
 #[test]
 fn plans_that_differ_in_one_setting_agree_in_the_others() {
-    let other = Workload { read_share: 0.1, levels: vec![(ConsistencyLevel::All, 1.0)], ..workload() };
+    let other = Workload { reads: 0.1, consistency: vec![(ConsistencyLevel::All, 1.0)], ..workload() };
     let other = Workload { arrivals: ArrivalProcess::Fixed, context_share: 0.0, ..other };
     for (left, right) in planned(workload()).iter().zip(planned(other)) {
         assert_eq!((left.session, &left.key), (right.session, &right.key));
@@ -170,7 +170,7 @@ fn clustered_keys_stay_on_the_chosen_preference_lists() {
 fn probes() -> Vec<PlannedOperation> {
     let probe = Some(Duration::ZERO..=Duration::from_millis(200));
     let keys = WorkloadKeys::uniform(numbered(10)).unwrap();
-    let workload = Workload { probe, keys, write_level: Some(ConsistencyLevel::All), ..workload() };
+    let workload = Workload { probe, keys, write_consistency: Some(ConsistencyLevel::All), ..workload() };
     workload.plan().unwrap().take(2000).collect()
 }
 
@@ -297,7 +297,7 @@ fn invalid_workloads_are_rejected_with_specific_errors() {
         change(&mut changed);
         changed.plan().map(|_: WorkloadPlan| ()).unwrap_err().to_string()
     };
-    assert_eq!(error_of(|w| w.sessions = 0), "a workload needs at least one client");
+    assert_eq!(error_of(|w| w.clients = 0), "a workload needs at least one client");
     fn closed(w: &mut Workload) {
         w.arrivals = ArrivalProcess::Closed { think: Duration::ZERO };
     }
@@ -309,16 +309,13 @@ fn invalid_workloads_are_rejected_with_specific_errors() {
         "the workload inserts new keys, but is configured \
             with a fixed set of keys"
     ));
-    let alone = |w: &mut Workload| (w.sessions, w.probe) = (1, Some(Duration::ZERO..=Duration::ZERO));
+    let alone = |w: &mut Workload| (w.clients, w.probe) = (1, Some(Duration::ZERO..=Duration::ZERO));
     assert_eq!(error_of(alone), "probes need at least two clients: a writer and a reader");
     assert_eq!(error_of(|w| w.rate = 0.0), "the rate must be above 0 operations per second, not 0");
-    assert_eq!(error_of(|w| w.read_share = 1.5), "the share of reads must be between 0 and 1, not 1.5");
-    assert_eq!(
-        error_of(|w| w.delete_share = f64::NAN),
-        "the share of deletes must be between 0 and 1, not NaN"
-    );
-    assert_eq!(error_of(|w| w.levels.clear()), "a workload needs at least one consistency level");
-    assert_eq!(error_of(|w| w.levels[1].1 = 0.0), "the weight of level quorum must be above 0, not 0");
+    assert_eq!(error_of(|w| w.reads = 1.5), "the share of reads must be between 0 and 1, not 1.5");
+    assert_eq!(error_of(|w| w.deletes = f64::NAN), "the share of deletes must be between 0 and 1, not NaN");
+    assert_eq!(error_of(|w| w.consistency.clear()), "a workload needs at least one consistency level");
+    assert_eq!(error_of(|w| w.consistency[1].1 = 0.0), "the weight of level quorum must be above 0, not 0");
     assert_eq!(WorkloadKeys::uniform(Vec::new()).unwrap_err(), WorkloadKeysError::NoKeys { group: 0 });
     let error: WorkloadError = WorkloadKeysError::NoGroups.into();
     assert_eq!(error.to_string(), "there are no preference lists to choose keys from");

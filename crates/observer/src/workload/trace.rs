@@ -165,7 +165,7 @@ impl TraceReplay {
         let used = self.file.keys.iter().filter(|(_, first)| self.scaled(**first) <= duration);
         let keys: Vec<String> = used.map(|(key, _)| key.to_string()).collect();
         let workload = Workload {
-            sessions: self.sessions(),
+            clients: self.sessions(),
             writes_until: WritesUntil::End,
             trace: Some(self.clone()),
             ..Workload::new(WorkloadKeys::uniform(keys.clone())?, seed)
@@ -237,7 +237,7 @@ impl WorkloadPlan {
 
     /// Plans the operation of a trace row. `client` is the number of the row's client.
     pub(super) fn replayed(&mut self, client: usize, row: TraceRow) -> PlannedOperation<PlannedKey> {
-        let session = u32::try_from(client).unwrap_or(u32::MAX) % self.workload.sessions;
+        let session = u32::try_from(client).unwrap_or(u32::MAX) % self.workload.clients;
         let basis = match row.kind {
             OperationKind::Delete => ContextSource::Read,
             OperationKind::Put if self.workload.context_share > 0.0 => self.workload.update,

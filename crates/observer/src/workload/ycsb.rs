@@ -33,7 +33,7 @@ impl YcsbWorkload {
     /// without a preceding read.
     #[must_use]
     pub fn apply_to(self, workload: Workload) -> Workload {
-        let (read_share, insert_share, update) = match self {
+        let (reads, insert_share, update) = match self {
             Self::A => (0.5, 0.0, ContextSource::Cached),
             Self::B => (0.95, 0.0, ContextSource::Cached),
             Self::C => (1.0, 0.0, ContextSource::Cached),
@@ -41,11 +41,11 @@ impl YcsbWorkload {
             Self::F => (0.5, 0.0, ContextSource::Read),
         };
         Workload {
-            read_share,
+            reads,
             scan_ahead_max: if self == Self::E { SCAN_LENGTH_MAX - 1 } else { 0 },
             insert_share,
             update,
-            delete_share: 0.0,
+            deletes: 0.0,
             context_share: 1.0,
             preload: true,
             ..workload

@@ -95,8 +95,7 @@ fn add_experiment_settings(page: &mut Page) {
          [Fault scenarios](scenarios.md) describes the contents of `step` and `nemesis`. The flag \
          `--set PATH=VALUE` overrides any setting.",
     );
-    // `members` is the name that version 0.1 had for `topology.nodes`.
-    for (key, schema) in properties(json_schema()).filter(|(key, _)| *key != "members") {
+    for (key, schema) in properties(json_schema()) {
         if !EXPERIMENT_TABLES.contains(&key) {
             add_property(page, key, schema);
         }

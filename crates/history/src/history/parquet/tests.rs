@@ -1,13 +1,14 @@
 //! Tests that a Parquet reader gets back the contents of the history.
 
+use bytes::Bytes;
+use parquet::file::reader::{FileReader as _, SerializedFileReader};
+use parquet::record::{Field, Row};
+
 use super::export;
 use crate::history::{
     ConsistencyLevel, History, HistoryReadError, Operation, OperationKind, OperationOutcome, RecordedContext,
     RecordedDot, RecordedVersion, ReplicaSpan, ScenarioEvent,
 };
-use bytes::Bytes;
-use parquet::file::reader::{FileReader as _, SerializedFileReader};
-use parquet::record::{Field, Row};
 
 const BIG: u64 = u64::MAX - 1;
 
@@ -17,14 +18,14 @@ fn history() -> History {
     (put.intended, put.sent, put.done) = (4, 5, Some(9));
     (put.value, put.dot, put.outcome) = (Some("x".to_owned()), Some(dot), OperationOutcome::Ok);
     put.replicas = vec!["replica0".to_owned(), "replica2".to_owned()];
-    let span = |replica: &str, asked, served, heard| ReplicaSpan {
+    let span = |replica: &str, request_sent, served, response_received| ReplicaSpan {
         replica: replica.to_owned(),
-        asked,
+        request_sent,
         served,
-        heard,
+        response_received,
         ..ReplicaSpan::default()
     };
-    put.legs = vec![span("replica2", 5, Some(7), Some(BIG)), span("replica1", 6, None, None)];
+    put.spans = vec![span("replica2", 5, Some(7), Some(BIG)), span("replica1", 6, None, None)];
     let mut get = Operation::new(2, 8, "replica1", OperationKind::Get, ConsistencyLevel::One, "a");
     (get.sent, get.done, get.outcome) = (10, Some(14), OperationOutcome::Ok);
     get.returned =
@@ -32,7 +33,7 @@ fn history() -> History {
     get.seen = Some(RecordedContext { vv: vec![(9, 300), (10, 4)], dots: vec![dot] });
     let mut delete = Operation::new(3, 7, "replica0", OperationKind::Delete, ConsistencyLevel::All, "b");
     (delete.basis, delete.outcome) = (Some(2), OperationOutcome::Unknown { reason: "late".to_owned() });
-    let event = ScenarioEvent { at: 6, phase: String::new(), what: "cut".to_owned(), fault: true };
+    let event = ScenarioEvent { at: 6, phase: String::new(), description: "cut".to_owned(), fault: true };
     History { operations: vec![put, get, delete], events: vec![event], ..History::default() }
 }
 
@@ -82,13 +83,13 @@ fn every_field_round_trips() {
     assert_eq!(column("outcome"), [r#""ok""#, r#""ok""#, r#""unknown""#]);
     assert_eq!(column("reason"), ["null", "null", r#""late""#]);
     assert_eq!(column("replicas"), [r#"["replica0", "replica2"]"#, "[]", "[]"]);
-    let legs = format!(
-        "[{{replica: \"replica2\", asked: 5, served: 7, heard: {BIG}}}, \
-         {{replica: \"replica1\", asked: 6, served: null, heard: null}}]"
+    let spans = format!(
+        "[{{replica: \"replica2\", request_sent: 5, served: 7, response_received: {BIG}}}, \
+         {{replica: \"replica1\", request_sent: 6, served: null, response_received: null}}]"
     );
-    assert_eq!(column("legs"), [legs, "[]".to_owned(), "[]".to_owned()]);
+    assert_eq!(column("spans"), [spans, "[]".to_owned(), "[]".to_owned()]);
     assert_eq!(metadata[0], ("chinwag.run".to_owned(), Some("{}".to_owned())));
-    assert!(metadata[1].1.as_ref().unwrap().contains(r#""what":"cut""#), "{metadata:?}");
+    assert!(metadata[1].1.as_ref().unwrap().contains(r#""description":"cut""#), "{metadata:?}");
 }
 
 #[test]

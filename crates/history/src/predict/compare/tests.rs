@@ -1,14 +1,15 @@
 //! Tests of the comparison on a small history computed by hand, and on long histories sampled from the WARS
 //! model. For the latter, the prediction must match both the model and the measurements.
 
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
 use super::{ComparisonSettings, TimeBinning};
 use crate::history::{
     ConsistencyLevel, History, Operation, OperationKind, OperationOutcome, RecordedVersion, ReplicaSpan,
     ScenarioEvent,
 };
 use crate::predict::{LatencyFit, MeasuredDelays, PbsComparison, predict};
-use rand::rngs::StdRng;
-use rand::{RngExt as _, SeedableRng as _};
 
 const MS: u64 = 1_000_000;
 
@@ -32,18 +33,18 @@ fn operation(
         .iter()
         .map(|&(replica, there, back)| ReplicaSpan {
             replica: replica.to_owned(),
-            asked: sent,
+            request_sent: sent,
             served: Some(sent + nanos(there)),
-            heard: Some(sent + nanos(there) + nanos(back)),
+            response_received: Some(sent + nanos(there) + nanos(back)),
             ..ReplicaSpan::default()
         })
         .collect();
-    spans.sort_by_key(|span| span.heard);
+    spans.sort_by_key(|span| span.response_received);
     let outcome = OperationOutcome::Ok;
     Operation {
         sent,
         done: Some(done),
-        legs: spans,
+        spans,
         outcome,
         ..Operation::new(id, 0, "c", kind, ConsistencyLevel::One, "k")
     }
@@ -62,7 +63,7 @@ fn get(id: u64, sent: u64, done: u64, of: u64, replica_delays: &[ReplicaDelays])
     let mut get = operation(id, OperationKind::Get, sent, done, replica_delays);
     get.returned = vec![RecordedVersion { value: Some(format!("v{of}")), dot: (1, of + 1).into() }];
     get.seen = Some(crate::history::RecordedContext { vv: vec![(1, of + 1)], dots: Vec::new() });
-    get.replicas = get.legs.first().map(|span| span.replica.clone()).into_iter().collect();
+    get.replicas = get.spans.first().map(|span| span.replica.clone()).into_iter().collect();
     get
 }
 
@@ -105,7 +106,7 @@ fn small_history_matches_hand_calculation() {
     // Swap the first read's replicas: it now reaches `b` after 1 ms, and `b` gets the first write only after
     // 20 ms.
     let mut history = small_history();
-    for span in &mut history.operations[1].legs {
+    for span in &mut history.operations[1].spans {
         span.replica = match span.replica.as_str() {
             "a" => "b".to_owned(),
             "b" => "a".to_owned(),
@@ -131,19 +132,19 @@ fn small_history_matches_hand_calculation() {
 #[test]
 fn excluded_reads_are_counted_and_faults_are_scored_separately() {
     let mut history = small_history();
-    let fault = |at, fault| ScenarioEvent { at, phase: String::new(), what: String::new(), fault };
+    let fault = |at, fault| ScenarioEvent { at, phase: String::new(), description: String::new(), fault };
     history.events = vec![fault(0, false), fault(119 * MS, true), fault(120 * MS, false)];
     let found = compare(&history, &ComparisonSettings::default());
     let faults: Vec<(bool, u64)> = found.reads.iter().map(|group| (group.faults, group.fresh.n)).collect();
     assert_eq!(faults, [(false, 1), (true, 1)]);
 
-    history.operations[0].legs.clear();
+    history.operations[0].spans.clear();
     let mut early = get(9, 0, MS, 0, &[("a", 1.0, 0.0)]);
     (early.returned, early.seen) = (Vec::new(), None);
     history.operations.push(early);
     let found = compare(&history, &ComparisonSettings::default());
-    let left_out = found.left_out;
-    assert_eq!((left_out.before_any_write, left_out.contended, left_out.not_followed), (1, 0, 1));
+    let left_out = found.excluded;
+    assert_eq!((left_out.before_any_write, left_out.contended, left_out.not_traced), (1, 0, 1));
 }
 
 /// Generates writes and reads with delays sampled from `fit`. Each read is sent a whole number of

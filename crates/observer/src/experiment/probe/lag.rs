@@ -33,7 +33,7 @@ impl WriteProgress {
                 self.acknowledged = Some(AcknowledgedWrite { sequence, at })
             }
             OperationOutcome::Unknown { .. } => self.unknown.push_back(sequence),
-            OperationOutcome::Refused { .. } => {}
+            OperationOutcome::Rejected { .. } => {}
         }
         if self.unknown.len() > WRITES_MAX {
             self.unknown.pop_front();

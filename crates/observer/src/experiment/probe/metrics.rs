@@ -91,7 +91,7 @@ impl ProbeMetrics {
         // All outcomes are exported from the start, so that `rate` sees the first failure.
         for (name, applies) in [
             ("ok", operation.is_answered()),
-            ("not_applied", matches!(outcome, OperationOutcome::Refused { .. })),
+            ("not_applied", matches!(outcome, OperationOutcome::Rejected { .. })),
             ("unknown", matches!(outcome, OperationOutcome::Unknown { .. })),
         ] {
             let labels = [&labels[..], &[("outcome", name.to_owned())]].concat();

@@ -127,12 +127,12 @@ fn busy() -> Experiment {
         },
         scenario: Scenario::parse(BUSY).unwrap(),
         workload: Workload {
-            sessions: 4,
+            clients: 4,
             rate: 40.0,
-            read_share: 0.5,
-            delete_share: 0.0,
+            reads: 0.5,
+            deletes: 0.0,
             context_share: 1.0,
-            levels: vec![(ConsistencyLevel::One, 1.0)],
+            consistency: vec![(ConsistencyLevel::One, 1.0)],
             ..Workload::new(WorkloadKeys::zipfian(keys.clone()).unwrap(), 5)
         },
         keys,
@@ -143,7 +143,7 @@ fn busy() -> Experiment {
 
 /// A mock invariant that any crash violates.
 fn any_node_crashed(results: &ExperimentResults) -> bool {
-    results.history.events.iter().any(|event| event.what.contains("crash"))
+    results.history.events.iter().any(|event| event.description.contains("crash"))
 }
 
 #[test]
@@ -162,10 +162,10 @@ fn shrunk_scenario_still_fails_after_toml_round_trip() {
     assert_eq!(progress.len(), shrunk.runs);
     assert_eq!(progress.first(), Some(&(0, 4)));
 
-    assert_eq!((shrunk.sessions, shrunk.rate), (1, 1.0), "no load is needed for it");
+    assert_eq!((shrunk.clients, shrunk.rate), (1, 1.0), "no load is needed for it");
     assert!(shrunk.scenario.duration() < original.scenario.duration());
 
-    let workload = Workload { sessions: shrunk.sessions, rate: shrunk.rate, ..original.workload.clone() };
+    let workload = Workload { clients: shrunk.clients, rate: shrunk.rate, ..original.workload.clone() };
     let run = |scenario| {
         let shrunk = Experiment { scenario, workload: workload.clone(), ..original.clone() };
         shrunk.simulate(&mut |_| {}).unwrap()
@@ -186,7 +186,7 @@ fn shrinking_keeps_the_load_that_the_failure_needs() {
     let original = busy();
     let shrunk = original.shrink(three_sessions_wrote, 30, |_, _| {});
     assert!(shrunk.scenario.fault_steps().is_empty());
-    assert_eq!(shrunk.sessions, 4, "half of them are too few");
+    assert_eq!(shrunk.clients, 4, "half of them are too few");
     assert!(shrunk.rate < 40.0, "{}", shrunk.rate);
     assert!(shrunk.runs <= 30);
 }

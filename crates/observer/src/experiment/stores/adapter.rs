@@ -156,7 +156,7 @@ impl<A: Adapter> Deployment for &mut ExternalDeployment<A> {
         _: &Recorder,
     ) -> (Vec<NodeClient<A::Client>>, Instant) {
         self.leader = self.adapter.leader().await;
-        let clients = session_clients(self.adapter.nodes(), workload.sessions_at).await;
+        let clients = session_clients(self.adapter.nodes(), workload.routing).await;
         (clients, Instant::now())
     }
 

@@ -190,7 +190,7 @@ impl EtcdClient {
         let unknown = |reason: String| OperationOutcome::Unknown { reason };
         let response = self.client.post(url).json(&request).timeout(timeout).send().await;
         let response = response.map_err(|error| match error.is_connect() {
-            true => OperationOutcome::Refused { reason: error.to_string() },
+            true => OperationOutcome::Rejected { reason: error.to_string() },
             false => unknown(error.to_string()),
         })?;
         let status = response.status();
@@ -228,7 +228,7 @@ impl Adapter for EtcdAdapter {
 
 /// Only a failure to connect causes a failover, because a running member without a quorum also times out.
 fn to_failure(outcome: OperationOutcome) -> OperationFailure {
-    OperationFailure { should_fail_over: matches!(outcome, OperationOutcome::Refused { .. }), outcome }
+    OperationFailure { should_fail_over: matches!(outcome, OperationOutcome::Rejected { .. }), outcome }
 }
 
 impl Target for EtcdClient {

@@ -204,7 +204,7 @@ impl RedisPool {
                 let config =
                     AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
                 let connecting = self.client.get_multiplexed_async_connection_with_config(&config);
-                let refused = |reason: String| OperationOutcome::Refused { reason };
+                let refused = |reason: String| OperationOutcome::Rejected { reason };
                 let connected = timeout_at(deadline, connecting).await;
                 connected
                     .map_err(|_elapsed| refused("the connection attempt timed out".to_owned()))?
@@ -245,7 +245,7 @@ fn is_rejection(reply: &Value) -> bool {
 }
 
 fn failed_outcome(is_rejected: bool, reason: String) -> OperationOutcome {
-    if is_rejected { OperationOutcome::Refused { reason } } else { OperationOutcome::Unknown { reason } }
+    if is_rejected { OperationOutcome::Rejected { reason } } else { OperationOutcome::Unknown { reason } }
 }
 
 /// Judges the replies to a `SET` or a transaction, which are followed by the reply to `WAIT` if `replicas` is
@@ -387,15 +387,15 @@ mod tests {
             ("+OK,-UNBLOCKED demoted", 2, "unknown"),
             ("+OK,-NOPERM wait", 2, "unknown"),
             ("-ERR from a proxy", 0, "unknown"),
-            ("-READONLY replica,-ERR replica", 2, "refused"),
+            ("-READONLY replica,-ERR replica", 2, "rejected"),
             ("+OK,+QUEUED,+QUEUED,*2\r\n+OK\r\n:1,-UNBLOCKED demoted", 2, "unknown"),
-            ("+OK,-READONLY replica,-READONLY replica,-EXECABORT discarded", 0, "refused"),
+            ("+OK,-READONLY replica,-READONLY replica,-EXECABORT discarded", 0, "rejected"),
             ("-NOPERM multi,+OK,:1,-EXECABORT discarded", 0, "unknown"),
         ] {
             let parse = |reply| redis::parse_redis_value(format!("{reply}\r\n").as_bytes()).unwrap();
             let outcome = match check_write(replies.split(',').map(parse).collect(), replicas) {
                 Ok(()) => "ok",
-                Err(OperationOutcome::Refused { .. }) => "refused",
+                Err(OperationOutcome::Rejected { .. }) => "rejected",
                 Err(_) => "unknown",
             };
             assert_eq!(outcome, expected, "{replies}");

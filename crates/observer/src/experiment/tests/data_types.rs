@@ -17,8 +17,10 @@ const PARTITION: &str = "
     step = [{ at = '500ms', partition = [['node0', 'node1'], ['node2']] }, { at = '2s', heal = true }]";
 
 fn simulate(text: &str, mix: &str, consistency: &str) -> ExperimentResults {
-    let overrides =
-        [Override::new("", "workload.mix", mix), Override::new("", "replication.consistency", consistency)];
+    let overrides = [
+        Override::new("", "workload.workload", mix),
+        Override::new("", "replication.consistency", consistency),
+    ];
     let spec = ExperimentFile::parse("test.toml", text).unwrap().resolve(&overrides).unwrap();
     spec.experiment(1).unwrap().simulate(&mut |_| {}).unwrap()
 }

@@ -32,21 +32,21 @@ fn remote_spans_take_the_link_latency_and_local_spans_none() {
         let mut remote = 0;
         let mut slower = 0;
         for operation in &operations {
-            let spans = &operation.legs;
+            let spans = &operation.spans;
             assert_eq!(spans.len(), 3, "{operation:?}");
-            assert!(spans.is_sorted_by_key(|span| span.heard.unwrap()), "{operation:?}");
-            let local = spans.iter().filter(|span| span.heard.unwrap() == span.asked);
+            assert!(spans.is_sorted_by_key(|span| span.response_received.unwrap()), "{operation:?}");
+            let local = spans.iter().filter(|span| span.response_received.unwrap() == span.request_sent);
             let is_primary = spans.iter().any(|span| span.replica == operation.node);
             // A write is coordinated by a primary, and a read by whichever node receives it.
             assert_eq!(local.count(), usize::from(is_primary || operation.is_write()), "{operation:?}");
-            for span in spans.iter().filter(|span| span.heard.unwrap() > span.asked) {
+            for span in spans.iter().filter(|span| span.response_received.unwrap() > span.request_sent) {
                 let served = span.served.unwrap();
-                let heard = span.heard.unwrap();
-                assert!(served - span.asked >= 5 * MS && heard - served >= 5 * MS, "{operation:?}");
+                let heard = span.response_received.unwrap();
+                assert!(served - span.request_sent >= 5 * MS && heard - served >= 5 * MS, "{operation:?}");
                 remote += 1;
-                slower += u32::from(heard - span.asked > 10 * MS);
+                slower += u32::from(heard - span.request_sent > 10 * MS);
             }
-            assert!(spans[0].heard <= operation.done, "{operation:?}");
+            assert!(spans[0].response_received <= operation.done, "{operation:?}");
         }
         // The first message to a peer waits for the handshake.
         assert!(slower * 5 < remote, "{slower} of {remote}");
@@ -56,11 +56,12 @@ fn remote_spans_take_the_link_latency_and_local_spans_none() {
 #[test]
 fn lost_requests_have_no_response_and_late_responses_are_traced() {
     let operations = super::split_in_two(true).history.operations;
-    let lost = operations.iter().flat_map(|it| &it.legs).filter(|span| span.served.is_none());
+    let lost = operations.iter().flat_map(|it| &it.spans).filter(|span| span.served.is_none());
     assert!(lost.clone().count() > 0);
-    assert!(lost.clone().all(|span| span.heard.is_none()));
+    assert!(lost.clone().all(|span| span.response_received.is_none()));
     // At level `one`, the client has its response before the other replicas respond.
-    let late = |operation: &&Operation| operation.legs.iter().any(|span| span.heard > operation.done);
+    let late =
+        |operation: &&Operation| operation.spans.iter().any(|span| span.response_received > operation.done);
     assert!(operations.iter().filter(late).count() > 50);
 }
 
@@ -91,7 +92,7 @@ fn measured_staleness_matches_prediction_from_delays() {
     let bins = TimeBinning::Milliseconds(1..=MAX_READ_DELAY_MS);
     let comparison = measured.compare(&ComparisonSettings { bins, ..ComparisonSettings::default() });
     let [reads] = comparison.reads.as_slice() else { panic!("{comparison:?}") };
-    assert_eq!((reads.faults, reads.fresh.n, comparison.left_out.before_any_write), (false, 150 * 13, 0));
+    assert_eq!((reads.faults, reads.fresh.n, comparison.excluded.before_any_write), (false, 150 * 13, 0));
     assert!(reads.fresh.rate.unwrap() < 0.95, "{reads:?}");
     assert!((reads.fresh.rate.unwrap() - reads.predicted).abs() < 0.02, "{reads:?}");
     assert!(reads.rmse.unwrap() < 1.5 * reads.noise_floor.unwrap(), "{reads:?}");

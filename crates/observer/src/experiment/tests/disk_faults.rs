@@ -2,6 +2,7 @@
 //! `benches/disk-faults.sh` makes.
 
 use super::*;
+use crate::spec::ExperimentFile;
 
 const DISK_FAULTS: &str = include_str!("../../../../../scenarios/disk-faults.toml");
 const DISK_OUTAGE: &str = include_str!("../../../../../scenarios/disk-outage.toml");
@@ -9,14 +10,15 @@ const DISK_OUTAGE: &str = include_str!("../../../../../scenarios/disk-outage.tom
 fn simulate_disks(scenario: &str, kind: BucketKind, seed: u64) -> ExperimentResults {
     let shape = ClusterShape::Nodes(5);
     let names = shape.names().into_iter().map(|name| name.to_string());
-    let scenario = Scenario::parse(scenario).unwrap().with_nemesis(seed, names);
+    let spec = ExperimentFile::parse("disks.toml", scenario).unwrap().resolve(&[]).unwrap();
+    let scenario = spec.scenario.with_nemesis(seed, names);
     let keys: Vec<String> = (0..60).map(|index| format!("key{index}")).collect();
     let workload = Workload {
-        sessions: 8,
+        clients: 8,
         rate: 30.0,
-        delete_share: 0.2,
-        primaries: true,
-        levels: vec![(ConsistencyLevel::Quorum, 1.0)],
+        deletes: 0.2,
+        strict: true,
+        consistency: vec![(ConsistencyLevel::Quorum, 1.0)],
         ..Workload::new(WorkloadKeys::uniform(keys.clone()).unwrap(), seed)
     };
     let cluster = ClusterPlan { kind, ..ClusterPlan::new(shape) };
@@ -28,7 +30,8 @@ fn assert_survived(scenario: &str) {
     for (seed, kind) in (1..).zip([BucketKind::Siblings, BucketKind::Lww, BucketKind::Register]) {
         let results = simulate_disks(scenario, kind, seed);
         assert_eq!(results.violations, [], "{kind}");
-        let disk_faults = results.history.events.iter().filter(|event| event.what.starts_with("the disk of"));
+        let disk_faults =
+            results.history.events.iter().filter(|event| event.description.starts_with("the disk of"));
         assert!(disk_faults.count() >= 5, "{kind}");
         assert!(
             results.history.operations.iter().filter(|it| it.is_acknowledged_write()).count() > 50,
@@ -67,7 +70,7 @@ fn a_node_that_cannot_start_again_is_a_violation() {
     let violations = simulate_disks(&scenario, BucketKind::Register, 1).violations;
     let failure = violations.iter().find(|violation| violation.invariant == Invariant::NodesSurvive);
     assert!(
-        failure.is_some_and(|failure| failure.what.starts_with("node1 failed to start")),
+        failure.is_some_and(|failure| failure.description.starts_with("node1 failed to start")),
         "{violations:?}"
     );
 }

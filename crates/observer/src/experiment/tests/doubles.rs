@@ -50,12 +50,12 @@ fn experiment(nodes: u16, scenario: &str) -> Experiment {
         },
         scenario: Scenario::parse(scenario).unwrap(),
         workload: Workload {
-            sessions: 6,
+            clients: 6,
             rate: 40.0,
-            read_share: 0.5,
-            delete_share: 0.0,
+            reads: 0.5,
+            deletes: 0.0,
             context_share: 0.6,
-            levels: vec![(ConsistencyLevel::One, 1.0)],
+            consistency: vec![(ConsistencyLevel::One, 1.0)],
             ..Workload::new(WorkloadKeys::uniform(keys.clone()).unwrap(), 7)
         },
         keys,
@@ -98,7 +98,7 @@ fn with_defect(
 /// Removes Merkle tree violations, which occur by chance: a write that is acknowledged only after the restart
 /// is in the tree as the store wrote it, but on disk as the engine altered it.
 fn without_merkle_violations(mut results: ExperimentResults) -> ExperimentResults {
-    results.violations.retain(|it| it.invariant != Invariant::TreesHonest);
+    results.violations.retain(|it| it.invariant != Invariant::MerkleTreesConsistent);
     results
 }
 
@@ -126,7 +126,7 @@ fn correct_components_violate_nothing() {
 #[test]
 fn dropped_writes_are_detected() {
     let results = simulate(experiment(1, RESTARTED), with_defect("node0", DropsWrites::default()));
-    assert_violates(&results, [Invariant::AcknowledgedWriteKept, Invariant::OverwrittenStaysGone]);
+    assert_violates(&results, [Invariant::AcknowledgedWriteKept, Invariant::NoResurrection]);
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn retained_superseded_version_is_detected() {
     let results = simulate(experiment(1, RESTARTED), with_defect("node0", KeepsSuperseded));
     assert_violates(
         &without_merkle_violations(results),
-        [Invariant::FalseConcurrency, Invariant::OverwrittenStaysGone],
+        [Invariant::FalseConcurrency, Invariant::NoResurrection],
     );
 }
 
@@ -171,7 +171,7 @@ fn dot_reuse_is_detected() {
     // Add a late pause, because writes continue until the last fault ends.
     let loses_disk = loses_disk + "[[step]]\nat = '5500ms'\npause = { node = 'node0', for = '1ms' }";
     let mut experiment = experiment(1, &loses_disk);
-    (experiment.workload.read_share, experiment.workload.context_share) = (0.0, 0.0);
+    (experiment.workload.reads, experiment.workload.context_share) = (0.0, 0.0);
     let same_seed_and_time =
         |_: &str, environment| Environment { seed: [7; 32], clock: Arc::new(StoppedClock), ..environment };
     assert_violates(&simulate(experiment, same_seed_and_time), [Invariant::DotUnique]);
@@ -188,8 +188,8 @@ fn undelivered_hints_are_detected() {
 #[test]
 fn merkle_tree_mismatch_is_detected() {
     let results = simulate(experiment(4, NO_FAULTS), with_defect("node1", AltersContext));
-    assert_violates(&results, [Invariant::TreesHonest]);
-    assert!(results.violations.iter().all(|it| it.what.contains("node1")), "{:?}", results.violations);
+    assert_violates(&results, [Invariant::MerkleTreesConsistent]);
+    assert!(results.violations.iter().all(|it| it.description.contains("node1")), "{:?}", results.violations);
 }
 
 #[test]
@@ -209,7 +209,7 @@ fn leaked_node_tasks_are_detected() {
         _ => environment,
     });
     assert_violates(&results, [Invariant::TasksEnded]);
-    let messages: Vec<&str> = results.violations.iter().map(|it| it.what.as_str()).collect();
+    let messages: Vec<&str> = results.violations.iter().map(|it| it.description.as_str()).collect();
     assert!(
         messages.iter().any(|it| it.ends_with("of node1 were still running after the node had crashed")),
         "{messages:?}"
@@ -224,15 +224,15 @@ fn leaked_node_tasks_are_detected() {
 fn leaked_unowned_tasks_are_detected() {
     let results = simulate(experiment(4, NO_FAULTS), with_defect("node1", LeaksTasks));
     assert_violates(&results, [Invariant::TasksEnded]);
-    assert!(results.violations[0].what.contains(" of the test harness "), "{:?}", results.violations);
+    assert!(results.violations[0].description.contains(" of the test harness "), "{:?}", results.violations);
 }
 
 #[test]
 fn full_queue_is_detected() {
     let mut experiment = experiment(1, NO_FAULTS);
-    let Workload { sessions, rate, read_share, context_share, .. } = &mut experiment.workload;
-    (*sessions, *rate, *read_share, *context_share) = (1000, 1000.0, 0.0, 1.0);
+    let Workload { clients, rate, reads, context_share, .. } = &mut experiment.workload;
+    (*clients, *rate, *reads, *context_share) = (1000, 1000.0, 0.0, 1.0);
     let results = simulate(experiment, with_defect("node0", CommitsLate));
     assert_violates(&results, [Invariant::QueuesBounded]);
-    assert!(results.violations[0].what.starts_with("requests in flight"), "{:?}", results.violations);
+    assert!(results.violations[0].description.starts_with("requests in flight"), "{:?}", results.violations);
 }

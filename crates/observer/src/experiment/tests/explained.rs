@@ -38,7 +38,7 @@ fn fault_explanations(history: &History) -> Vec<StaleReadExplanation> {
     });
     stale
         .map(|id| explain(history, id).unwrap())
-        .filter(|explanation| explanation.cause.why != CauseKind::OnItsWay)
+        .filter(|explanation| explanation.cause.kind != CauseKind::InFlight)
         .collect()
 }
 
@@ -52,12 +52,12 @@ fn explanation_names_slow_link_and_delayed_message() {
     let explanations = fault_explanations(&history);
     assert!(explanations.len() >= 5, "{}", explanations.len());
     for StaleReadExplanation { cause, write, replicas, .. } in &explanations {
-        assert_eq!((cause.why, &cause.link), (CauseKind::Late, &link("node0", "node2")), "{cause:?}");
+        assert_eq!((cause.kind, &cause.link), (CauseKind::Late, &link("node0", "node2")), "{cause:?}");
         assert_eq!((&*write.coordinator, &*cause.replica), ("node0", "node2"));
         let span = replicas.iter().find(|it| it.name == "node2").and_then(|it| it.write.as_ref()).unwrap();
-        assert!(span.served.unwrap() - span.asked >= 300_000_000, "{span:?}");
-        assert_eq!(span.there.map(|it| it.slowest / 1_000_000), Some(300), "{span:?}");
-        assert!(cause.text.contains("in the phase \"planted\""), "{}", cause.text);
+        assert!(span.served.unwrap() - span.request_sent >= 300_000_000, "{span:?}");
+        assert_eq!(span.request_packets.map(|it| it.max_delay / 1_000_000), Some(300), "{span:?}");
+        assert!(cause.description.contains("in the phase \"planted\""), "{}", cause.description);
     }
 }
 
@@ -68,7 +68,7 @@ fn explanation_names_one_way_blocked_link() {
     let explanations = fault_explanations(&history);
     assert!(explanations.len() >= 5, "{}", explanations.len());
     for StaleReadExplanation { cause, .. } in &explanations {
-        assert_eq!((cause.why, &cause.link), (CauseKind::Cut, &link("node0", "node2")), "{cause:?}");
+        assert_eq!((cause.kind, &cause.link), (CauseKind::Blocked, &link("node0", "node2")), "{cause:?}");
     }
 }
 
@@ -96,7 +96,7 @@ fn inferred_replica_state_matches_read_responses() {
         for (at, read) in order.operations().iter().enumerate() {
             let Some((_, replica)) = responders.iter().find(|(id, _)| *id == read.id) else { continue };
             let served =
-                read.legs.iter().find(|span| span.replica == *replica).and_then(|span| span.served).unwrap();
+                read.spans.iter().find(|span| span.replica == *replica).and_then(|span| span.served).unwrap();
             for (slot, write) in order.writes().filter(|(_, write)| write.is_acknowledged_write()) {
                 let had = all[slot as usize].get(&**replica).map(|had| had.at);
                 // Within the same millisecond the order is unknown.

@@ -53,8 +53,8 @@ fn local_quorum_has_local_latency_and_is_stale_by_the_one_way_delay() {
     }
 
     assert!(summary.predictions.reads.iter().all(|it| !it.faults));
-    let causes: Vec<_> = summary.worst_reads.iter().map(|it| it.cause.why).collect();
-    assert_eq!(causes, [CauseKind::OnItsWay]);
+    let causes: Vec<_> = summary.worst_reads.iter().map(|it| it.cause.kind).collect();
+    assert_eq!(causes, [CauseKind::InFlight]);
     assert!(summary.region_bytes.concat().iter().all(|&bytes| bytes > 0));
     for output in [crate::table::table(&summary), crate::report::report(&summary)] {
         assert!(output.contains("us-west") && !output.contains("last heal"));
@@ -66,13 +66,13 @@ fn local_quorum_has_local_latency_and_is_stale_by_the_one_way_delay() {
 fn an_isolated_region_serves_local_quorums_but_not_global_ones() {
     let text = format!("{THREE_REGIONS}{ISOLATE_EUROPE}");
     let (_, local) = simulate(&text, "duration = '20s'\nrate = 20");
-    assert_eq!(local.unknown + local.errors, 0);
+    assert_eq!(local.unknown + local.rejected, 0);
     let missed_in_europe = &local.regions[2].stale_by_writer;
     assert!(missed_in_europe[0].max_age_ms > Some(5000.0));
     assert_eq!(missed_in_europe[2].stale.count, 0);
 
     let (_, global) = simulate(&text, "duration = '20s'\nrate = 20\nr = 'quorum'");
-    let has_failures = global.regions.iter().map(|region| region.unknown + region.errors > 0);
+    let has_failures = global.regions.iter().map(|region| region.unknown + region.rejected > 0);
     assert_eq!(Vec::from_iter(has_failures), [false, false, true]);
 }
 
@@ -80,7 +80,7 @@ fn an_isolated_region_serves_local_quorums_but_not_global_ones() {
 fn clients_follow_the_shares_and_stay_in_their_region() {
     let text = r#"
         step = [{ at = "1s", crash = "node3" }, { at = "3s", restart = "node3" }]
-        workload = { sessions = 8, rate = 40, sessions_at = "random" }
+        workload = { clients = 8, rate = 40, routing = "random" }
         [topology]
         regions = [
             { name = "a", nodes = 3, client_share = 3 },
@@ -95,6 +95,6 @@ fn clients_follow_the_shares_and_stay_in_their_region() {
         local.map(|it| it.session).collect::<BTreeSet<_>>().len()
     });
     assert_eq!(Vec::from_iter(sessions), [6, 2, 0]);
-    let has_failures = summary.regions.iter().map(|region| region.unknown + region.errors > 0);
+    let has_failures = summary.regions.iter().map(|region| region.unknown + region.rejected > 0);
     assert_eq!(Vec::from_iter(has_failures), [false, true, false]);
 }

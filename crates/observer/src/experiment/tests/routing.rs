@@ -14,11 +14,11 @@ const CRASH: &str = r#"
 
 fn operations(scenario: &str, routing: SessionRouting, level: ConsistencyLevel) -> Vec<Operation> {
     let results = run_with_workload(ClusterPlan::new(ClusterShape::Nodes(3)), scenario, |workload| {
-        workload.sessions_at = routing;
-        workload.sessions = 18;
+        workload.routing = routing;
+        workload.clients = 18;
         workload.rate = 60.0;
         workload.context_share = 0.0;
-        workload.levels = vec![(level, 1.0)];
+        workload.consistency = vec![(level, 1.0)];
     });
     assert_eq!(results.violations, []);
     results.history.operations

@@ -10,7 +10,7 @@ fn roaming(kind: BucketKind, guarantees: Option<Guarantees>) -> ExperimentResult
         ClusterPlan { kind, ..ClusterPlan::new(ClusterShape::Nodes(4)) },
         SPLIT_IN_TWO,
         |workload| {
-            (workload.sessions_at, workload.guarantees, workload.delete_share) =
+            (workload.routing, workload.guarantee, workload.deletes) =
                 (SessionRouting::Roaming, guarantees, 0.2);
         },
     )
@@ -27,8 +27,11 @@ fn each_guarantee_holds_only_when_requested() {
             );
             let ExperimentResults { violations, sessions, .. } = roaming(kind, Some(guarantee));
             assert_eq!(violations, [], "{guarantee}, {kind:?}");
-            let counts = sessions.unwrap().told;
-            assert!(counts.not_met > 0 && counts.reads > counts.not_met, "{guarantee}, {kind:?}: {counts:?}");
+            let counts = sessions.unwrap().counters;
+            assert!(
+                counts.timed_out > 0 && counts.reads > counts.timed_out,
+                "{guarantee}, {kind:?}: {counts:?}"
+            );
         }
     }
 }

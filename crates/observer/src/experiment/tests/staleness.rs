@@ -8,7 +8,7 @@ use super::*;
 /// reads that the nodes counted.
 fn stale_counts(scenario: &str, level: ConsistencyLevel) -> [u64; 3] {
     let results = run_with_workload(ClusterPlan::new(ClusterShape::Nodes(4)), scenario, |workload| {
-        (workload.levels, workload.delete_share) = (vec![(level, 1.0)], 0.0)
+        (workload.consistency, workload.deletes) = (vec![(level, 1.0)], 0.0)
     });
     let observed =
         measure(&results.compact_history, &chinwag_history::metrics::MetricsSettings::default()).stale.rate;

@@ -21,11 +21,11 @@ fn operations(faults: &[&str], ends: &[&str]) -> Vec<Operation> {
     let keys: Vec<String> = (0..32).map(|key| format!("key{key}")).collect();
     let cluster = ClusterPlan::new(ClusterShape::Nodes(4));
     let workload = Workload {
-        sessions: 8,
+        clients: 8,
         rate: 80.0,
-        read_share: 0.5,
-        delete_share: 0.0,
-        levels: vec![(ConsistencyLevel::Quorum, 1.0)],
+        reads: 0.5,
+        deletes: 0.0,
+        consistency: vec![(ConsistencyLevel::Quorum, 1.0)],
         ..Workload::new(WorkloadKeys::uniform(keys.clone()).unwrap(), 7)
     };
     let scenario = Scenario::parse(&scenario).unwrap();
@@ -79,7 +79,7 @@ fn node_that_starts_while_being_dialled_is_reached_at_once() {
             [crash("node0"), crash("node1"), restart("node0", 2 * SECOND), restart("node1", restart_ns)];
         let scenario = format!("name = 'new'\nduration = '8s'\n[links]\nlatency = '2ms'\n{}", steps.concat());
         let results = run_with_workload(ClusterPlan::new(ClusterShape::Nodes(2)), &scenario, |workload| {
-            workload.levels = vec![(ConsistencyLevel::Quorum, 1.0)];
+            workload.consistency = vec![(ConsistencyLevel::Quorum, 1.0)];
         });
         let mut operations = results.history.operations;
         operations.retain(|it| (restart_ns + SECOND / 5..6 * SECOND).contains(&it.sent));

@@ -8,7 +8,7 @@ use crate::spec::ExperimentFile;
 const LOSS_AND_A_CRASH: &str = r#"
     duration = "3s"
     links = { latency = "20ms", drop = 0.05 }
-    replication = { r = 1, w = 1 }
+    replication = { r = 1, write_consistency = 1 }
     workload = { rate = 100, records = 3 }
     step = [{ at = "1s", crash = "replica1" }, { at = "2s", restart = "replica1" }]
 "#;
@@ -21,7 +21,7 @@ fn lossy_experiment() -> Experiment {
 fn verification_sends_the_same_packets_and_finds_the_same_stale_reads() {
     let traced = lossy_experiment().simulate(&mut |_| {}).unwrap();
     let verified = lossy_experiment().verify().unwrap();
-    assert!(verified.history.operations.iter().all(|operation| operation.legs.is_empty()));
+    assert!(verified.history.operations.iter().all(|operation| operation.spans.is_empty()));
     assert_eq!(verified.trace, traced.trace);
     let stale = stale_rate(&verified.compact_history);
     assert!(stale.count > 0);
@@ -33,6 +33,6 @@ fn traced_trial_differs_only_in_its_spans() {
     let untraced = lossy_experiment().simulate_trial().unwrap().history.operations;
     let mut traced = lossy_experiment().simulate_traced_trial().unwrap().history.operations;
     assert_ne!(traced, untraced);
-    traced.iter_mut().for_each(|operation| operation.legs.clear());
+    traced.iter_mut().for_each(|operation| operation.spans.clear());
     assert_eq!(traced, untraced);
 }

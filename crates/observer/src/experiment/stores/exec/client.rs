@@ -93,7 +93,7 @@ impl ExecClient {
             ResponseStatus::Ok => Ok(response.body),
             ResponseStatus::Unknown => Err(unknown(response.error_message(), is_pinned)),
             ResponseStatus::NotApplied => Err(OperationFailure {
-                outcome: OperationOutcome::Refused { reason: response.error_message() },
+                outcome: OperationOutcome::Rejected { reason: response.error_message() },
                 should_fail_over: operation.node == self.node,
             }),
         }
@@ -111,7 +111,7 @@ impl ExecClient {
             let Err(failure) = self.get(&mut read, INSPECTION_TIMEOUT, None).await else {
                 return Some(read.returned.into_iter().collect());
             };
-            if let OperationOutcome::Unknown { reason } | OperationOutcome::Refused { reason } =
+            if let OperationOutcome::Unknown { reason } | OperationOutcome::Rejected { reason } =
                 failure.outcome
             {
                 *self.inspection_error.lock() = Some(reason);
