@@ -35,7 +35,7 @@ struct Arguments {
     #[arg(long, default_value = "buffered")]
     durability: String,
     /// Number of nodes: 1 or 3
-    #[arg(long, alias = "members", default_value_t = 1)]
+    #[arg(long, default_value_t = 1)]
     nodes: usize,
     /// Number of keys to preload, each with a 100-byte value
     #[arg(long, default_value_t = 100_000)]

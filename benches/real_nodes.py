@@ -1,4 +1,4 @@
-"""The cases of speed.py that start real nodes and load them with `chinwag bench`. They need Linux.
+"""The cases of speed.py that start real nodes and load them with `chinwag cluster bench`. They need Linux.
 
 Each case returns the CPU seconds of all nodes together, the peak memory of the largest node in MiB, and the
 operations that the CPU time stands for. The load generator is the same binary as the nodes, and is not counted.
@@ -34,14 +34,14 @@ class Cluster:
         self.pids: list[int] = []
         self.addresses: list[str] = []
         self.announcements: list[str] = []
-        self.run("secret new --out cluster.secret")
+        self.run("auth secret new --out cluster.secret")
         for index in range(size):
             self.start_node(f"--name n{index} --n {size} {node_flags}")
         if size > 1:
-            self.run(f"status --connect {self.addresses[-1]} --wait")
+            self.run(f"cluster status --connect {self.addresses[-1]} --wait")
 
     def start_node(self, flags: str) -> None:
-        seed = f"--seed {self.addresses[0]}" if self.addresses else ""
+        seed = f"--seed-node {self.addresses[0]}" if self.addresses else ""
         node = self.spawn(f"node {flags} {seed} --listen 127.0.0.1:0 --memory {MEMORY_LIMIT_MIB}MiB")
         self.announcements.append(node.stdout.readline())
         address = re.search(r"127\.0\.0\.1:\d+", self.announcements[-1])
@@ -78,7 +78,7 @@ class Cluster:
 
     def operations(self) -> int:
         """Returns the number of gets and puts that the nodes have coordinated."""
-        metrics = "".join(self.run(f"metrics --connect {address}") for address in self.addresses)
+        metrics = "".join(self.run(f"cluster metrics --connect {address}") for address in self.addresses)
         return sum(map(int, re.findall(r'^chinwag_requests_total.*"(?:get|put)".* (\d+)$', metrics, re.MULTILINE)))
 
     def cpu_seconds(self) -> float:
@@ -100,7 +100,7 @@ def start(binary: Path, size: int) -> Iterator[Cluster]:
 def under_load(binary: Path, flags: str, keys: int, seconds: int) -> Usage:
     """Measures three nodes once the keys are written, and scales their CPU time to a million operations."""
     with start(binary, size=3) as cluster:
-        command = f"bench --connect {cluster.addresses[0]} --json --duration 1h --timeout 30s --records {keys} {flags}"
+        command = f"cluster bench --connect {cluster.addresses[0]} --json --duration 1h --timeout 30s --records {keys} {flags}"
         # With huge pages, the receive buffers of 1,000 clients would take 2.2 GiB.
         bench = cluster.spawn(command, MIMALLOC_ALLOW_THP="0")
         # The load generator first reads and writes each key once.
@@ -128,16 +128,16 @@ def idle(binary: Path) -> Usage:
 
 
 def loaded(binary: Path) -> Usage:
-    return under_load(binary, "--sessions 64 --reads 50", keys=4000, seconds=5)
+    return under_load(binary, "--clients 64 --read-percent 50", keys=4000, seconds=5)
 
 
 def connections(binary: Path) -> Usage:
     # Each client has its own socket.
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-    return under_load(binary, "--connections 334 --sessions 1000 --reads 100", keys=4000, seconds=5)
+    return under_load(binary, "--connections 334 --clients 1000 --read-percent 100", keys=4000, seconds=5)
 
 
 def million_keys(binary: Path) -> Usage:
     # The Merkle trees remember 25 seconds of writes.
-    return under_load(binary, "--sessions 256 --reads 0", keys=MILLION, seconds=30)
+    return under_load(binary, "--clients 256 --read-percent 0", keys=MILLION, seconds=30)

@@ -2,8 +2,7 @@
 """Compares the CPU time and the peak memory of two chinwag binaries.
 
 The binaries take turns, so that a change in the machine's load affects both. Each run has an empty working
-directory, and both binaries get the same files and arguments. The arguments use the names of release 0.1.1, and
-set everything whose default has changed since.
+directory, and both binaries get the same files and arguments. Both must be version 0.2.0 or later.
 
 The exit status is 1 if a run fails, if the binaries did different amounts of work, if a node of the new
 binary exceeds its memory limit, or if the case `fidelity` finds a significant difference.
@@ -38,29 +37,6 @@ name = "ten-seconds"
 seed = 1
 duration = "10s"
 links.latency.uniform = { min = "1ms", max = "3ms" }
-"""
-
-# One of the twelve choices of N, R and W in scenarios/sweeps/staleness.toml.
-SWEEP = """
-gets = 1000
-seeds = 5
-n = 3
-r = 1
-w = 2
-delay = ["1ms", "2ms", "5ms", "10ms", "20ms"]
-drop = [0, 0.02, 0.1]
-down = [0, 4, 12]
-up = 60
-"""
-
-FIDELITY_GRID = """
-gets = 10000
-seeds = 10
-n = 3
-r = 1
-w = 1
-delay = ["2ms", "20ms"]
-drop = [0, 0.02, 0.1]
 """
 
 
@@ -115,7 +91,7 @@ class Case:
     """A workload whose cost can be measured with any binary."""
 
     measure: Callable[[Path], Cost]
-    # False if release 0.1.1 cannot run the case.
+    # False if the case is so expensive that only the new binary runs it, once.
     has_baseline: bool = True
     # The peak memory that no run of the new binary may exceed.
     limit_mib: float = float("inf")
@@ -140,25 +116,32 @@ def answered_reads(run: Run) -> int:
 
 
 def probe_reads(run: Run) -> int:
-    return sum(candidate["reads"] + candidate["unanswered"] for candidate in run.output()["tried"])
+    return sum(candidate["reads"] + candidate["failed_reads"] for candidate in run.output()["tried"])
 
 
 def sweep_reads(run: Run) -> int:
     seeds = (seed for configuration in run.sweep_results() for seed in configuration["runs"])
-    return sum(seed["reads"] + seed["unanswered"] + seed.get("unsent", 0) for seed in seeds)
+    return sum(seed["reads"] + seed["failed_reads"] + seed["unsent"] for seed in seeds)
 
 
 def scenario(name: str) -> str:
     return (SCENARIOS / f"{name}.toml").read_text()
 
 
-OBSERVE = "observe input.toml --json --levels one --sessions 64 --sessions-at pinned --arrivals fixed"
-RUN_SWEEP = "sweep input.toml --out out"
-ADVISE = "advise --json --fresh 99.9% --within 10ms --members 5 --only 3,1,1"
+RUN = "experiment run input.toml --json --consistency one --clients 64 --routing pinned --arrivals fixed"
+STALENESS = "experiment sweep input.toml --out out --routing pinned --n 3 --r 1"
+# One of the twelve choices of N, R and W in scenarios/sweeps/staleness.toml.
+SWEEP = f"{STALENESS} --w 2"
+# About 10,000 reads for each latency and loss.
+FIDELITY = (
+    f"{STALENESS} --w 1 --seeds 10 --duration 31250ms"
+    " --set nemesis.crash.per_minute=0 --set sweep.links.latency=['2ms','20ms']"
+)
+ADVISE = "experiment advise --json --fresh 99.9% --within 10ms --nodes 5 --only 3,1,1"
 
 
 def cluster(nodes: int, rate: int) -> Callable[[Path], Cost]:
-    return simulation(f"{OBSERVE} --members {nodes} --rate {rate}", TEN_SECONDS, all_operations)
+    return simulation(f"{RUN} --nodes {nodes} --rate {rate}", TEN_SECONDS, all_operations)
 
 
 def on_real_nodes(measure: Callable[[Path], real_nodes.Usage]) -> Case:
@@ -166,9 +149,9 @@ def on_real_nodes(measure: Callable[[Path], real_nodes.Usage]) -> Case:
 
 
 CASES = {
-    "sweep": Case(simulation(RUN_SWEEP, SWEEP, sweep_reads)),
-    "storm": Case(simulation(f"{OBSERVE} --rate 500 --seeds 1..1", scenario("storm"), answered_reads)),
-    "quickstart": Case(simulation(f"{OBSERVE} --rate 500", scenario("quickstart"), all_operations)),
+    "sweep": Case(simulation(SWEEP, scenario("sweeps/staleness"), sweep_reads)),
+    "storm": Case(simulation(f"{RUN} --rate 500 --seeds 1..1", scenario("storm"), answered_reads)),
+    "quickstart": Case(simulation(f"{RUN} --rate 500", scenario("quickstart"), all_operations)),
     "advise": Case(simulation(ADVISE, "", probe_reads)),
     "100-idle": Case(cluster(100, rate=1)),
     "100-loaded": Case(cluster(100, rate=500)),
@@ -221,9 +204,9 @@ def paired_p_value(differences: list[float]) -> float:
 
 def stale_rates(binary: Path) -> dict[tuple[str, float], list[float]]:
     """Returns the stale rate of each seed, for each delay and loss of the fidelity grid."""
-    with execute(binary, RUN_SWEEP, FIDELITY_GRID) as run:
+    with execute(binary, FIDELITY, scenario("sweeps/staleness")) as run:
         return {
-            (cell["delay"]["fixed"], cell["drop"]): [seed["stale"] / seed["reads"] for seed in cell["runs"]]
+            (cell["latency"]["fixed"], cell["drop"]): [seed["stale"] / seed["reads"] for seed in cell["runs"]]
             for cell in run.sweep_results()
         }
 

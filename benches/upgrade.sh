@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Tests a rolling upgrade of four nodes (see docs/how-to/upgrade.md) while clients of both versions write.
-# Usage: benches/upgrade.sh OLD_BINARY NEW_BINARY. Commands that the old binary runs use the names of version 0.1.1.
+# Usage: benches/upgrade.sh OLD_BINARY NEW_BINARY.
 set -euo pipefail
 old=$(realpath "${1:?missing path of the old binary}") new=$(realpath "${2:?missing path of the new binary}")
 work=$(mktemp -d)
@@ -20,11 +20,11 @@ stop() { # NAME
   kill "${pid[$1]}" && wait "${pid[$1]}"
 }
 
-write() { # BINARY VERB BUCKET
+write() { # BINARY BUCKET
   for ((count = 0; ; count++)); do
     [ ! -e enough ] || break
     key=$BASHPID-$count
-    if "$1" "$2" "$key" value --bucket "$3" >/dev/null 2>>errors; then echo "$key" >>"$3"; fi
+    if "$1" put "$key" value --bucket "$2" >/dev/null 2>>errors; then echo "$key" >>"$2"; fi
   done
 }
 
@@ -33,17 +33,17 @@ wait_for_writes() { # until 200 more puts are acknowledged
   until [ "$(wc -l <default)" -ge $goal ]; do sleep 0.1; done
 }
 
-"$old" secret new --out cluster.secret
+"$old" auth secret new --out cluster.secret
 start "$old" a --listen 127.0.0.1:0
-for name in b c d; do start "$old" $name --listen 127.0.0.1:0 --seed "${address[a]}"; done
+for name in b c d; do start "$old" $name --listen 127.0.0.1:0 --seed-node "${address[a]}"; done
 export CHINWAG_CONNECT=${address[a]},${address[b]},${address[c]},${address[d]}
 "$new" cluster status --until-safe >/dev/null
 "$old" bucket create registers --kind register >/dev/null
 touch default errors
 for binary in "$old" "$new"; do
-  write "$binary" put default &
+  write "$binary" default &
   writers+=($!)
-  write "$binary" write registers &
+  write "$binary" registers &
   writers+=($!)
 done
 

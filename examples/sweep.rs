@@ -14,7 +14,7 @@ const SWEEP: &str = r#"
     duration = "2s"
     links = { latency = "50ms" }
     topology = { nodes = 3 }
-    replication = { n = 3, w = 1 }
+    replication = { n = 3, write_consistency = 1 }
     workload = { rate = 100, records = 10 }
     sweep = { r = [1, 2, 3], seeds = 4 }
 "#;

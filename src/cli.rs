@@ -41,8 +41,6 @@ const HEADINGS: [(&str, &[&str]); 3] = [
 pub(crate) enum Invocation {
     #[command(flatten)]
     Documented(Command),
-    Read(register::ReadCommand),
-    Write(register::WriteCommand),
     LockHelper(lock::LockHelperCommand),
 }
 
@@ -86,8 +84,6 @@ impl Invocation {
         }
         match self {
             Self::Documented(command) => command.run(),
-            Self::Read(command) => block_on(command.run()),
-            Self::Write(command) => block_on(command.run()),
             Self::LockHelper(command) => command.run(),
         }
     }

@@ -10,15 +10,15 @@ tests:
       - { series: 'up{job="all targets have disappeared"}', values: 1 stale }
       - { series: 'chinwag_ready{job="a node is not ready"}', values: 0+0x70 }
       - { series: 'chinwag_storage_writable{job="a disk is full"}', values: 0+0x70 }
-      - { series: 'chinwag_http_connections_refused_total{job="only Redis clients are rejected"}', values: 0+0x70 }
-      - { series: 'chinwag_resp_connections_refused_total{job="only Redis clients are rejected"}', values: 0+1x70 }
+      - { series: 'chinwag_http_connections_rejected_total{job="only Redis clients are rejected"}', values: 0+0x70 }
+      - { series: 'chinwag_resp_connections_rejected_total{job="only Redis clients are rejected"}', values: 0+1x70 }
       - { series: 'chinwag_http_requests_total{job="a gateway cannot reach the cluster",code="503"}', values: 0+1x70 }
       - { series: 'chinwag_requests_total{job="session reads fail",outcome="dependency_lost"}', values: 0+1x70 }
       - { series: 'chinwag_secret_fingerprint{job="secrets differ",instance="a"}', values: 1+0x70 }
       - { series: 'chinwag_secret_fingerprint{job="secrets differ",instance="b"}', values: 2+0x70 }
       - { series: 'chinwag_clock_offset_seconds{job="a clock is wrong"}', values: 5+0x70 }
-      - { series: 'chinwag_ring_partitions_to_hand_over{job="a handoff is stalled"}', values: 3+0x70 }
-      - { series: 'chinwag_storage_bad_records_total{job="corruption is found before the first scrape"}', values: _x60 2+0x10 }
+      - { series: 'chinwag_ring_partitions_outgoing{job="a handoff is stalled"}', values: 3+0x70 }
+      - { series: 'chinwag_storage_corrupt_records_total{job="corruption is found before the first scrape"}', values: _x60 2+0x10 }
       - { series: 'chinwag_http_certificate_expiry_timestamp_seconds{job="only the QUIC certificate expires"}', values: 9000000+0x70 }
       - { series: 'chinwag_certificate_expiry_timestamp_seconds{job="only the QUIC certificate expires",channel="data"}', values: 9000+0x70 }
       - { series: 'chinwag_credential_expiry_timestamp_seconds{job="a credential expires"}', values: 9000+0x70 }

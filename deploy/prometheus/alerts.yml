@@ -32,7 +32,7 @@ groups:
           summary: "{{ $labels.instance }} is rejecting writes"
           description: "Check the free space on the node's disk, and the node's log."
       - alert: ChinwagClientsAreRejected
-        expr: rate(chinwag_http_connections_refused_total[5m]) > 0 or rate(chinwag_resp_connections_refused_total[5m]) > 0 or rate(chinwag_transport_requests_refused_total[5m]) > 0
+        expr: rate(chinwag_http_connections_rejected_total[5m]) > 0 or rate(chinwag_resp_connections_rejected_total[5m]) > 0 or rate(chinwag_transport_requests_rejected_total[5m]) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -60,7 +60,7 @@ groups:
           summary: "The clock of {{ $labels.member }} is off by more than a second"
           description: "Synchronize the node's clock."
       - alert: ChinwagRebalanceIsStalled
-        expr: (chinwag_ring_partitions_to_fill > 0 and changes(chinwag_ring_partitions_to_fill[15m]) == 0) or (chinwag_ring_partitions_to_hand_over > 0 and changes(chinwag_ring_partitions_to_hand_over[15m]) == 0)
+        expr: (chinwag_ring_partitions_incoming > 0 and changes(chinwag_ring_partitions_incoming[15m]) == 0) or (chinwag_ring_partitions_outgoing > 0 and changes(chinwag_ring_partitions_outgoing[15m]) == 0)
         for: 45m
         labels: { severity: warning }
         annotations:
@@ -95,14 +95,14 @@ groups:
           summary: "Hints for {{ $labels.target }} have been undelivered for more than an hour"
           description: "The node is missing writes. Restart the node, or remove it if it is permanently lost."
       - alert: ChinwagRegistersLackAVoter
-        expr: chinwag_register_partitions_to_refill > 0
+        expr: chinwag_register_state_transfers_pending > 0
         for: 15m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} is not voting on some registers"
           description: "The node has not finished copying register state from its peers. Run `chinwag cluster status` for details."
       - alert: ChinwagRecordsAreDamaged
-        expr: increase(chinwag_storage_bad_records_total[1h]) > 0 or (chinwag_storage_bad_records_total > 0 unless chinwag_storage_bad_records_total offset 1h)
+        expr: increase(chinwag_storage_corrupt_records_total[1h]) > 0 or (chinwag_storage_corrupt_records_total > 0 unless chinwag_storage_corrupt_records_total offset 1h)
         for: 0m
         labels: { severity: warning }
         annotations:

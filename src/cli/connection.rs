@@ -91,7 +91,7 @@ pub(crate) struct ConsistencyArgs {
     ///
     /// A key's primaries are the N nodes that normally store it. By default, the quorum is sloppy: if a
     /// primary is unreachable, another node (a fallback) responds in its place and counts toward the quorum.
-    #[arg(long, alias = "primaries")]
+    #[arg(long)]
     pub(crate) strict: bool,
 }
 

@@ -114,7 +114,7 @@ async fn metrics_are_available_in_prometheus_format_and_as_json() {
         "chinwag_membership_members{state=\"alive\"} 2",
         "chinwag_requests_total{request=\"put\",outcome=\"ok\"} 1",
         "chinwag_storage_keys 1",
-        "chinwag_storage_bad_records_total 0",
+        "chinwag_storage_corrupt_records_total 0",
     ] {
         assert!(text.lines().any(|it| it == line), "{line} is not in\n{text}");
     }
@@ -144,7 +144,7 @@ async fn bench_measures_gets_and_puts_and_stops_on_time_or_on_sigint() {
                 && of_kind["max_ms"].as_f64() >= of_kind["p99_ms"].as_f64()
         );
     }
-    let few = [&all[..], &["--rate", "20", "--reads", "100"]].concat();
+    let few = [&all[..], &["--rate", "20", "--read-percent", "100"]].concat();
     let report = cluster.run("b", &few).await.json();
     // The count is the number of requests that were scheduled within the duration, however long they took.
     assert_eq!(

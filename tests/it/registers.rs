@@ -23,7 +23,7 @@ async fn register_stays_consistent_across_crash_restart_and_join() {
     cluster.kill("c");
     assert_eq!(run_in_register_bucket(&cluster, "a", "put leader ann").await.text(), "version  1\n");
     assert_eq!(
-        run_in_register_bucket(&cluster, "b", "read leader").await.text(),
+        run_in_register_bucket(&cluster, "b", "get leader").await.text(),
         "value    ann\nversion  1\n"
     );
     cluster.restart(&["c"]).await;
@@ -54,7 +54,10 @@ async fn register_stays_consistent_across_crash_restart_and_join() {
         .await
         .assert_failed(2, &["omit --context"]);
     run_in_register_bucket(&cluster, "a", "get leader --local").await.assert_failed(2, &["omit --local"]);
-    cluster.run("a", &["write", "leader", "x"]).await.assert_failed(2, &["not applied", "--kind register"]);
+    cluster
+        .run("a", &["register", "cas", "leader", "x", "--if-absent"])
+        .await
+        .assert_failed(2, &["not applied", "--kind register"]);
     cluster
         .run("a", &["bucket", "set", "config", "--ttl", "1h"])
         .await

@@ -108,6 +108,6 @@ async fn first_register_operation_skips_an_unresponsive_address() {
     let both = format!("{},{}", silent.local_addr().unwrap(), cluster.address("a"));
     let mut write = chinwag();
     write.env("CHINWAG_SECRET", cluster.secret_path());
-    write.args(["write", "k", "v", "--bucket", "r", "--connect", &both]);
+    write.args(["register", "cas", "k", "v", "--if-absent", "--bucket", "r", "--connect", &both]);
     assert_eq!(CommandOutput::run(&mut write, b"").await.text(), "version  1\n");
 }

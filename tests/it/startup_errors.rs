@@ -301,18 +301,3 @@ async fn config_file_supplies_settings_and_flags_override_it() {
     .await;
     assert!(cluster.data_dir("c").is_dir());
 }
-
-#[tokio::test]
-async fn former_environment_variables_apply_unless_the_current_ones_are_set() {
-    let cluster = TestCluster::empty().await;
-    for (former, current) in
-        [("CHINWAG_SEED", "CHINWAG_SEED_NODE"), ("CHINWAG_VALUE_LIMIT", "CHINWAG_VALUE_BYTES_MAX")]
-    {
-        let mut command = cluster.node_command("a");
-        command.args(["--listen", "127.0.0.1:0", "--data"]).arg(cluster.data_dir("a"));
-        CommandOutput::run(command.env(former, "from:former"), b"").await.assert_failed(2, &["from:former"]);
-        CommandOutput::run(command.env(current, "from:current"), b"")
-            .await
-            .assert_failed(2, &["from:current"]);
-    }
-}

@@ -87,7 +87,7 @@ impl Cluster {
         let mut cluster = self;
         let secret = cluster.secret();
         let status = Command::new(&program)
-            .args(["secret", "new", "--out"])
+            .args(["auth", "secret", "new", "--out"])
             .arg(&secret)
             .stderr(Stdio::null())
             .status()?;
@@ -99,7 +99,7 @@ impl Cluster {
             command.arg("--secret").arg(&secret).arg("--data").arg(cluster.data(number));
             command.args(["--http", &cluster.http_addresses[number].to_string()]);
             if number > 0 {
-                command.args(["--seed", &first.to_string()]);
+                command.args(["--seed-node", &first.to_string()]);
             }
             cluster.start(&mut command)?;
         }

@@ -1,4 +1,4 @@
-//! The load generator of `chinwag bench` and the benchmarks: sends gets and puts of numbered keys to any
+//! The load generator of `chinwag cluster bench` and the benchmarks: sends gets and puts of numbered keys to any
 //! key-value store, in a closed or an open loop, and measures their latencies.
 //!
 //! A [`Load`] describes the operations, a [`LoadSession`] adapts a store's client, and a [`LoadGenerator`]

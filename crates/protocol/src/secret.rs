@@ -40,7 +40,7 @@ pub enum RotationPhase {
     Switched,
 }
 
-/// The text is not a valid cluster secret. `chinwag secret new` writes a valid one.
+/// The text is not a valid cluster secret. `chinwag auth secret new` writes a valid one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SecretError {
     /// The text does not look like a cluster secret at all.

@@ -91,7 +91,7 @@ def check_healthy(replicas):
     assert rollout.get("observedGeneration") == stateful_set["metadata"]["generation"], rollout
     assert rollout.get("readyReplicas") == rollout.get("updatedReplicas") == len(pods) == replicas, rollout
     assert not any("deletionTimestamp" in pod["metadata"] for pod in pods), "a pod is terminating"
-    status = json.loads(chinwag("status --json"))  # Version 0.1.1 has no `cluster status`.
+    status = json.loads(chinwag("cluster status --json"))
     assert len(status["members"]) == replicas, status
     assert not (status["in_progress"] or status["under_replicated"] or status["warnings"]), status
     assert all(member["usage"] and member["usage"]["hints"] == 0 for member in status["members"]), status
@@ -132,7 +132,7 @@ class Scenario:
         print(f"{title:<44}", end="", flush=True)
         started = time.monotonic()
         before = self.workload.outcomes.copy()
-        epoch = json.loads(chinwag("status --json"))["epoch"]
+        epoch = json.loads(chinwag("cluster status --json"))["epoch"]
         yield
         status = eventually(lambda: check_healthy(replicas))
         assert status["epoch"] == epoch or not keeps_members, f"a restart changed the configuration: {status}"

@@ -81,12 +81,10 @@ struct BenchLoad {
 
     /// Number of concurrent clients, each with at most one request in flight
     #[arg(long, value_name = "COUNT", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=100_000))]
-    #[arg(alias = "sessions")]
     clients: u32,
 
     /// Percentage of operations that are gets; the rest are puts
     #[arg(long, value_name = "PERCENT", default_value_t = 50, value_parser = clap::value_parser!(u8).range(..=100))]
-    #[arg(alias = "reads")]
     read_percent: u8,
 
     /// Number of keys; each operation chooses one uniformly at random

@@ -26,7 +26,7 @@ const INTEGER_KEYS: usize = 256;
   chinwag cluster ring --key cart")]
 pub(crate) struct RingCommand {
     /// Show key ranges instead of partitions; only for clusters whose keys are the integers 0 to 255
-    #[arg(long, alias = "keys", conflicts_with = "key")]
+    #[arg(long, conflicts_with = "key")]
     key_ranges: bool,
 
     /// Show the partition, primaries and fallbacks of this key

@@ -62,7 +62,7 @@ pub(crate) struct GetCommand {
 
     /// Also print causal metadata: the versions, the contents of the context, the replicas that responded,
     /// and whether other replicas had newer data
-    #[arg(long, alias = "evidence", hide_short_help = true)]
+    #[arg(long, hide_short_help = true)]
     metadata: bool,
 
     /// Print only the value's bytes; fails if the key has several siblings, or is a set or a hash

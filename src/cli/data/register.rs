@@ -1,5 +1,4 @@
-//! `chinwag register`: conditional writes in a bucket of kind `register`. Also has the `read` and `write`
-//! commands of version 0.1, which differ from `get` and `put` by rejecting other bucket kinds.
+//! `chinwag register`: conditional writes in a bucket of kind `register`.
 
 use std::ffi::OsString;
 
@@ -19,7 +18,7 @@ use crate::cli::connection::{BucketArgs, ConnectionArgs, OutputArgs};
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output::table::fields;
 use crate::cli::output::{self, text};
-use crate::cli::request::{hint, read_failed};
+use crate::cli::request::hint;
 
 /// Use compare-and-set and locks on linearizable registers
 ///
@@ -40,36 +39,6 @@ impl RegisterCommand {
             Self::Lock(command) => block_on(command.run()),
         }
     }
-}
-
-/// Read a linearizable register
-///
-/// Prints the register's current value and version, or exits with 1 if it has no value. The bucket must be of
-/// kind `register`, and a majority of the key's replicas must respond.
-#[derive(Debug, clap::Args)]
-pub(crate) struct ReadCommand {
-    /// Print only the value's bytes
-    #[arg(long, conflicts_with = "json")]
-    raw: bool,
-
-    #[command(flatten)]
-    session: SessionArgs,
-
-    #[command(flatten)]
-    register: RegisterArgs,
-}
-
-/// Write a register unconditionally
-///
-/// Prints the new version, which is higher than all earlier versions of the key.
-#[derive(Debug, clap::Args)]
-pub(crate) struct WriteCommand {
-    #[command(flatten)]
-    changing: RegisterChangeArgs,
-
-    /// Value to write, or `-` to read it verbatim from standard input
-    #[arg(allow_negative_numbers = true, help_heading = None)]
-    value: OsString,
 }
 
 /// Write a register only if it has the expected value or version (compare-and-set)
@@ -101,8 +70,19 @@ pub(crate) struct CasCommand {
     #[arg(long, conflicts_with = "value")]
     delete: bool,
 
+    /// Retry the operation with this ID after an unknown outcome; it is applied at most once
+    ///
+    /// If a register write fails with "outcome unknown" (exit code 3), the error includes an operation ID.
+    /// Repeat the same command with that ID. If the first attempt was applied, the write is not applied
+    /// again.
+    #[arg(long, value_name = "ID")]
+    operation: Option<OperationId>,
+
     #[command(flatten)]
-    changing: RegisterChangeArgs,
+    session: SessionArgs,
+
+    #[command(flatten)]
+    register: RegisterArgs,
 
     /// Value to write, or `-` to read it verbatim from standard input
     #[arg(allow_negative_numbers = true, required_unless_present = "delete", help_heading = None)]
@@ -124,23 +104,6 @@ pub(crate) struct ResolveCommand {
     /// Operation ID from the "outcome unknown" error
     #[arg(help_heading = None, hide_short_help = true)]
     operation: String,
-}
-
-#[derive(Debug, clap::Args)]
-struct RegisterChangeArgs {
-    /// Retry the operation with this ID after an unknown outcome; it is applied at most once
-    ///
-    /// If a register write fails with "outcome unknown" (exit code 3), the error includes an operation ID.
-    /// Repeat the same command with that ID. If the first attempt was applied, the write is not applied
-    /// again.
-    #[arg(long, value_name = "ID")]
-    operation: Option<OperationId>,
-
-    #[command(flatten)]
-    session: SessionArgs,
-
-    #[command(flatten)]
-    register: RegisterArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -209,30 +172,24 @@ impl RegisterArgs {
     }
 }
 
-impl ReadCommand {
-    pub(crate) async fn run(self) -> Result<Exit, CliError> {
-        let (mut requester, session_file) = self.session.open(self.register.client()?)?;
-        let key = self.register.key();
-        let found = requester.read(key.clone()).await;
-        requester.client.close().await;
-        let found = found.map_err(read_failed)?;
-        session_file.save(&requester)?;
-        print_read(&key, found.as_ref(), self.raw, &self.register.output)
-    }
-}
-
-impl WriteCommand {
-    pub(crate) async fn run(self) -> Result<Exit, CliError> {
-        self.changing.change(None, Some(self.value)).await
-    }
-}
-
 impl CasCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
         let by_value = self.if_value.map(|value| Expectation::Value(value.into_encoded_bytes().into()));
         let expect =
             by_value.unwrap_or_else(|| self.if_version.map_or(Expectation::Absent, Expectation::Version));
-        self.changing.change(Some(expect), self.value).await
+        let key = self.register.key();
+        let value = self.value.map(value_of).transpose()?;
+        let (mut requester, session_file) = self.session.open(self.register.client()?)?;
+        let mut change = requester.change_register(key.clone(), value).expecting(expect);
+        if let Some(id) = self.operation {
+            change = change.repeating(id);
+        }
+        let changed = change.await;
+        requester.client.close().await;
+        if matches!(changed, Ok(_) | Err(RegisterError::Mismatch { .. })) {
+            session_file.save(&requester)?;
+        }
+        print_change(&key, changed, &self.register.output)
     }
 }
 
@@ -254,27 +211,6 @@ impl ResolveCommand {
             None => output::print_stderr("the operation was not applied, and never will be"),
         }
         Ok(Exit::Violation)
-    }
-}
-
-impl RegisterChangeArgs {
-    async fn change(self, expect: Option<Expectation>, value: Option<OsString>) -> Result<Exit, CliError> {
-        let key = self.register.key();
-        let value = value.map(value_of).transpose()?;
-        let (mut requester, session_file) = self.session.open(self.register.client()?)?;
-        let mut change = requester.change_register(key.clone(), value);
-        if let Some(expect) = expect {
-            change = change.expecting(expect);
-        }
-        if let Some(id) = self.operation {
-            change = change.repeating(id);
-        }
-        let changed = change.await;
-        requester.client.close().await;
-        if matches!(changed, Ok(_) | Err(RegisterError::Mismatch { .. })) {
-            session_file.save(&requester)?;
-        }
-        print_change(&key, changed, &self.register.output)
     }
 }
 

@@ -57,7 +57,7 @@ pub(crate) struct CheckCommand {
     #[arg(long, value_name = "VALUE", allow_negative_numbers = true)]
     initial: Option<String>,
     /// Compute only these metrics, named as in the report
-    #[arg(long = "metrics", alias = "only", value_name = "METRIC", value_delimiter = ',')]
+    #[arg(long = "metrics", value_name = "METRIC", value_delimiter = ',')]
     only: Vec<CheckMetric>,
     /// Report stale reads of counters and sets as anomalies, as for a store with strict quorums
     #[arg(long, conflicts_with = "only")]
@@ -74,7 +74,7 @@ pub(crate) struct CheckCommand {
     ///
     /// The format is CSV, or Parquet if the name ends in .parquet and chinwag was built with the `parquet`
     /// feature.
-    #[arg(long = "reads-out", alias = "reads", value_name = "FILE")]
+    #[arg(long = "reads-out", value_name = "FILE")]
     reads: Option<PathBuf>,
     /// Print the report as JSON, including all anomalies
     #[arg(long)]

@@ -21,7 +21,7 @@ use crate::cli::failure::{CliError, Exit};
   chinwag demo --live --live-view")]
 pub(crate) struct DemoCommand {
     /// Experiment to run: a TOML file or the name of a built-in experiment
-    #[arg(long, alias = "scenario", value_name = "FILE", default_value = "demo", hide_short_help = true)]
+    #[arg(long, value_name = "FILE", default_value = "demo", hide_short_help = true)]
     experiment: PathBuf,
 
     /// Run in real time, on this machine's sockets and disks

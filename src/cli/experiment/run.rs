@@ -104,7 +104,8 @@ impl RunCommand {
         loaded: &LoadedStore<'_>,
     ) -> Result<Exit, CliError> {
         if spec.replication.consistency.is_empty() && spec.replication.r.is_none() {
-            spec.replication.consistency = loaded.store.default_levels().into_iter().map(Into::into).collect();
+            spec.replication.consistency =
+                loaded.store.default_levels().into_iter().map(Into::into).collect();
         }
         self.run.run(&self.file, &spec, RunMode::External(loaded)).await
     }
@@ -154,7 +155,9 @@ impl RunCommand {
         text.push('\n');
         text.extend(linearizability.map(|verdict| format!("{verdict}\n")));
         text.extend(bounds_only_note(totals.bounds_only_counters).map(|note| format!("Note: {note}\n")));
-        text.extend(sessions.as_ref().map(|counters| format!("Session guarantees: {}\n", counters.describe())));
+        text.extend(
+            sessions.as_ref().map(|counters| format!("Session guarantees: {}\n", counters.describe())),
+        );
         text.push_str(&format!("{}\n", describe_repairs(*repairs)));
         text.push_str(&describe_failure_detection(failure_detector));
         if self.run.output.format().is_some() {

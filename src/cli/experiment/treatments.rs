@@ -200,7 +200,7 @@ impl RunArgs {
         let mut collected = TreatmentResults::default();
         for treatment in treatments {
             let mut results = pending.next(directory).await?;
-            if let Some(guarantees) = treatment.workload.sessions_guarantee {
+            if let Some(guarantees) = treatment.workload.guarantee {
                 let baseline = pending.next(directory).await?;
                 if let Some(sessions) = &mut results.sessions {
                     sessions.without = Some(GuaranteeOutcome::of(&baseline.compact_history, guarantees));
@@ -318,16 +318,8 @@ impl<'a> PendingRuns<'a> {
 /// Replaces the chinwag-specific settings in a run's recorded configuration with the name of the external
 /// store.
 fn describe_store(store: &ExternalTarget, configuration: &mut Json) {
-    const CHINWAG_SETTINGS: [&str; 8] = [
-        "preset",
-        "n",
-        "kind",
-        "durability",
-        "read_repair",
-        "hinted_handoff",
-        "anti_entropy_ms",
-        "strict",
-    ];
+    const CHINWAG_SETTINGS: [&str; 8] =
+        ["preset", "n", "kind", "durability", "read_repair", "hinted_handoff", "anti_entropy_ms", "strict"];
     if let Json::Object(settings) = configuration {
         settings.retain(|name, _| !CHINWAG_SETTINGS.contains(&name.as_str()));
         if store.is_already_running() && store.node_count().is_none() {

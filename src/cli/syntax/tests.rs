@@ -77,38 +77,15 @@ fn aliases_parse_like_the_current_names() {
         ("del k", "delete k"),
         ("ls", "list"),
         ("keys", "list"),
-        ("serve --seed a --value-limit 9", "node --seed-node a --value-bytes-max 9"),
-        ("leave a", "cluster decommission a"),
-        ("get k --primaries --evidence", "get k --strict --metadata"),
-        ("simulate --members 5 --levels all", "experiment run --nodes 5 --consistency all"),
-        ("observe --sessions 2 --sessions-at pinned", "experiment run --clients 2 --routing pinned"),
+        ("serve", "node"),
+        ("cluster leave a", "cluster decommission a"),
+        ("simulate --w 2", "experiment run --write-consistency 2"),
     ] {
         let [alias, current] = [alias, current].map(|line| format!("{:?}", parse(words(line)).unwrap()));
         assert_eq!(alias, current);
     }
     assert_eq!(error("version").kind(), ErrorKind::DisplayVersion);
-    assert_eq!(error("help leave").to_string(), error("cluster decommission --help").to_string());
-}
-
-#[test]
-fn commands_and_flags_of_version_0_1_1_are_accepted() {
-    let mut root = definition::<Invocation>();
-    root.build();
-    let mut missing = Vec::new();
-    for line in include_str!("commands-0.1.1.txt").lines().filter(|line| !line.starts_with('#')) {
-        let (path, flags) = line.split_once(':').unwrap();
-        let names = aliases::expand(words(path));
-        let command = names[1..].iter().try_fold(&root, clap::Command::find_subcommand).expect(path);
-        let mut accepted = Vec::new();
-        for arg in command.get_arguments() {
-            let suffix = if arg.get_num_args().unwrap().takes_values() { "=" } else { "" };
-            let names = arg.get_all_aliases().into_iter().flatten().chain(arg.get_long());
-            accepted.extend(names.map(|name| format!("--{name}{suffix}")));
-        }
-        let rejected = flags.split_whitespace().filter(|flag| !accepted.iter().any(|name| name == flag));
-        missing.extend(rejected.map(|flag| format!("{path} {flag}")));
-    }
-    assert!(missing.is_empty(), "{missing:?}");
+    assert_eq!(error("help simulate").to_string(), error("experiment run --help").to_string());
 }
 
 #[test]
@@ -116,7 +93,7 @@ fn suggestions_use_current_names() {
     for (line, suggestion) in [
         ("staus", "'chinwag cluster status'"),
         ("cluster membrs", "'chinwag cluster members'"),
-        ("experiment observe", "'chinwag experiment run'"),
+        ("sweep", "'chinwag experiment sweep'"),
         ("cluster stats", "'chinwag store stats'"),
         ("start", "'chinwag node'"),
         ("get k --host a", "'--connect'"),

@@ -125,7 +125,7 @@ pub struct Lease {
 
 impl Client {
     /// Acquires the lock `name`, which is a key in this client's bucket. The bucket must be of kind
-    /// `register`. `chinwag lock` takes the same locks, by default in the bucket `locks`.
+    /// `register`. `chinwag register lock` takes the same locks, by default in the bucket `locks`.
     ///
     /// Returns a builder: set options, then `.await` it. By default, the lease lasts 10 s and the request
     /// waits forever, retrying every 100 ms. Contenders are not served in order, and a lock is not reentrant.

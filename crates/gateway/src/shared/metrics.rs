@@ -18,7 +18,7 @@ chinwag_protocol::describe_metrics! {
         "HTTP request latency, from receiving the headers to producing the response.";
     HTTP_CONNECTIONS = Gauge("chinwag_http_connections", []),
         "Open HTTP connections.";
-    HTTP_CONNECTIONS_REFUSED = Counter("chinwag_http_connections_refused_total", []),
+    HTTP_CONNECTIONS_REJECTED = Counter("chinwag_http_connections_rejected_total", []),
         "HTTP connections beyond the total or per-address connection limit. Such a connection serves only \
          health checks and metrics.";
     HTTP_CERTIFICATE_EXPIRY = Gauge("chinwag_http_certificate_expiry_timestamp_seconds", []),
@@ -31,7 +31,7 @@ chinwag_protocol::describe_metrics! {
         "Latency of the Redis commands that use keys, from entering the pipeline to producing the reply.";
     RESP_CONNECTIONS = Gauge("chinwag_resp_connections", []),
         "Open connections of Redis clients.";
-    RESP_CONNECTIONS_REFUSED = Counter("chinwag_resp_connections_refused_total", []),
+    RESP_CONNECTIONS_REJECTED = Counter("chinwag_resp_connections_rejected_total", []),
         "Connections of Redis clients rejected because the total or per-address connection limit was reached.";
 }
 
@@ -101,14 +101,14 @@ impl GatewayMetrics {
             HTTP_REQUESTS.with_samples(statuses),
             HTTP_REQUEST_DURATION.with_samples(durations.collect()),
             HTTP_CONNECTIONS.with_value(self.http_connections.open.load(Relaxed)),
-            HTTP_CONNECTIONS_REFUSED.with_value(self.http_connections.rejected.load(Relaxed)),
+            HTTP_CONNECTIONS_REJECTED.with_value(self.http_connections.rejected.load(Relaxed)),
             HTTP_CERTIFICATE_EXPIRY
                 .with_samples(Vec::from_iter(certificate_expires.map(|expires| sample(&[], expires)))),
             RESP_COMMANDS.with_samples(self.resp_commands.samples("command")),
             RESP_ERRORS.with_samples(self.resp_errors.samples("code")),
             RESP_COMMAND_DURATION.with_samples(Vec::from_iter(self.resp_duration.samples(&[]))),
             RESP_CONNECTIONS.with_value(self.resp_connections.open.load(Relaxed)),
-            RESP_CONNECTIONS_REFUSED.with_value(self.resp_connections.rejected.load(Relaxed)),
+            RESP_CONNECTIONS_REJECTED.with_value(self.resp_connections.rejected.load(Relaxed)),
         ]
     }
 }

@@ -113,7 +113,7 @@ pub fn export(source: impl BufRead, sink: impl Write + Send) -> Result<u64, Parq
         match record {
             HistoryRecord::Event(event) => events.push(event),
             HistoryRecord::MeasuredFrom(time) => measured_from = time,
-            // Link changes and repairs are used only by `chinwag explain`, which reads the history file.
+            // Link changes and repairs are used only by `chinwag experiment explain`, which reads the history file.
             HistoryRecord::Link(_) | HistoryRecord::Repair(_) => {}
             HistoryRecord::Operation(operation) => {
                 operation.validate(reader.line(), reader.header().model)?;

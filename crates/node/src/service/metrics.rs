@@ -114,11 +114,11 @@ fn clocks(service: &NodeService, metrics: &mut Vec<Metric>) {
     let view = service.peers.view();
     let samples =
         service.context.cluster_time.offsets_ms(service.peers.me).into_iter().map(|(node, ahead_ms)| {
-            let way = if ahead_ms > 0 { "ahead" } else { "behind" };
-            sample(&[("member", &view.name(node)), ("way", way)], ahead_ms.unsigned_abs())
+            let direction = if ahead_ms > 0 { "ahead" } else { "behind" };
+            sample(&[("member", &view.name(node)), ("direction", direction)], ahead_ms.unsigned_abs())
         });
     metrics.push(catalog::CLOCK_OFFSET.with_samples(samples.collect()));
-    metrics.push(catalog::CLOCK_WRITTEN_AGAIN.with_value(service.store.counters().lww_rewrites));
+    metrics.push(catalog::CLOCK_REWRITES.with_value(service.store.counters().lww_rewrites));
 }
 
 async fn membership_rejections(service: &NodeService, metrics: &mut Vec<Metric>) {
@@ -129,15 +129,15 @@ async fn membership_rejections(service: &NodeService, metrics: &mut Vec<Metric>)
     let rejected = [
         ("malformed", counters.malformed),
         ("oversized", counters.oversized),
-        ("absurd", counters.out_of_range),
+        ("out_of_range", counters.out_of_range),
         ("foreign", counters.foreign),
         ("misdirected", counters.misdirected),
         ("unexpected", counters.unexpected),
         ("stale", counters.stale),
-        ("unfit", counters.rejected),
+        ("invalid_record", counters.rejected),
     ];
     metrics.push(
-        catalog::MEMBERSHIP_REFUSED
+        catalog::MEMBERSHIP_REJECTED
             .with_samples(rejected.map(|(reason, count)| sample(&[("reason", reason)], count)).into()),
     );
 }
@@ -157,10 +157,10 @@ fn transport(service: &NodeService, metrics: &mut Vec<Metric>) {
         catalog::TRANSPORT_HANDSHAKES_FAILED.with_samples(each(&|it| it.rejections.handshakes.value())),
     );
     metrics.push(
-        catalog::TRANSPORT_CONNECTIONS_REFUSED.with_samples(each(&|it| it.rejections.connections.value())),
+        catalog::TRANSPORT_CONNECTIONS_REJECTED.with_samples(each(&|it| it.rejections.connections.value())),
     );
     metrics.push(
-        catalog::TRANSPORT_REQUESTS_REFUSED
+        catalog::TRANSPORT_REQUESTS_REJECTED
             .with_value(service.listeners.endpoints.iter().map(|it| it.rejections.requests.value()).sum()),
     );
     let drops =
@@ -174,7 +174,7 @@ fn transport(service: &NodeService, metrics: &mut Vec<Metric>) {
         [("sent", &datagrams.sent), ("received", &datagrams.received), ("dropped", &datagrams.dropped)];
     metrics.push(
         catalog::TRANSPORT_DATAGRAMS
-            .with_samples(samples.map(|(what, count)| sample(&[("what", what)], count.value())).into()),
+            .with_samples(samples.map(|(event, count)| sample(&[("event", event)], count.value())).into()),
     );
 }
 
@@ -201,16 +201,17 @@ fn ring(service: &NodeService, metrics: &mut Vec<Metric>) {
     metrics.push(catalog::RING_MEMBERS_UNREACHABLE.with_value(unreachable.count() as u64));
     let report = service.topology.own_report();
     metrics.push(catalog::RING_EPOCH.with_value(report.configuration_id.epoch()));
-    metrics.push(catalog::RING_PARTITIONS_TO_FILL.with_value(report.incoming.len() as u64));
-    metrics.push(catalog::RING_PARTITIONS_TO_HAND_OVER.with_value(report.outgoing));
+    metrics.push(catalog::RING_PARTITIONS_INCOMING.with_value(report.incoming.len() as u64));
+    metrics.push(catalog::RING_PARTITIONS_OUTGOING.with_value(report.outgoing));
     metrics.push(catalog::RING_KEYS_DROPPED.with_value(service.repair.counters.keys_dropped.value()));
 }
 
 fn registers(service: &NodeService, metrics: &mut Vec<Metric>) {
     metrics.push(catalog::REGISTER_ROUNDS.with_value(service.registers.paxos.rounds.value()));
-    metrics.push(catalog::REGISTER_FORGOTTEN.with_value(service.registers.acceptor.collected.value()));
+    metrics.push(catalog::REGISTER_PURGED.with_value(service.registers.acceptor.collected.value()));
     metrics.push(
-        catalog::REGISTER_PARTITIONS_TO_REFILL.with_value(service.topology.pending_acceptors().len() as u64),
+        catalog::REGISTER_STATE_TRANSFERS_PENDING
+            .with_value(service.topology.pending_acceptors().len() as u64),
     );
 }
 
@@ -231,8 +232,8 @@ fn hints(service: &NodeService, metrics: &mut Vec<Metric>) {
             .map(|backlog| sample(&[("target", &view.name(NodeId(backlog.target)))], value(backlog)));
         samples.collect::<Vec<_>>()
     };
-    metrics.push(catalog::HINTS_PARKED.with_samples(each(&|it| it.hints)));
-    metrics.push(catalog::HINTS_PARKED_BYTES.with_samples(each(&|it| it.bytes)));
+    metrics.push(catalog::HINTS_STORED.with_samples(each(&|it| it.hints)));
+    metrics.push(catalog::HINTS_STORED_BYTES.with_samples(each(&|it| it.bytes)));
     metrics
         .push(catalog::HINTS_OLDEST_AGE.with_samples(each(&|it| now_ms.saturating_sub(it.oldest_ms) / 1000)));
     metrics.push(catalog::HINTS_DUE.with_value(service.repair.deliverable_hints()));
@@ -249,12 +250,12 @@ fn anti_entropy(service: &NodeService, metrics: &mut Vec<Metric>) {
     let scrubbed = service.store.scrub_stats();
     metrics.push(catalog::SCRUB_KEYS.with_value(scrubbed.keys));
     metrics.push(catalog::SCRUB_ROUNDS.with_value(scrubbed.passes));
-    metrics.push(catalog::SCRUB_DRIFTED.with_value(scrubbed.mismatched));
+    metrics.push(catalog::SCRUB_LEAVES_REBUILT.with_value(scrubbed.mismatched));
 }
 
 fn storage(service: &NodeService, metrics: &mut Vec<Metric>) {
     metrics.push(catalog::STORAGE_WRITABLE.with_value(service.store.admit().is_ok().into()));
-    metrics.push(catalog::STORAGE_SIBLINGS_MOST.with_value(service.replica.peak_siblings.value()));
+    metrics.push(catalog::STORAGE_SIBLINGS_MAX.with_value(service.replica.peak_siblings.value()));
     let counters = service.store.counters();
     metrics.push(catalog::STORAGE_DELTAS.with_value(service.replica.deltas.value()));
     metrics.push(catalog::STORAGE_KEYS.with_value(service.store.len()));
@@ -262,9 +263,9 @@ fn storage(service: &NodeService, metrics: &mut Vec<Metric>) {
     metrics.push(
         catalog::STORAGE_TOMBSTONES_PURGED.with_value(service.repair.counters.tombstones_purged.value()),
     );
-    metrics.push(catalog::STORAGE_BAD_RECORDS.with_value(counters.corrupt_records));
-    metrics.push(catalog::STORAGE_SKEWED_DOTS.with_value(counters.reused_dots));
-    metrics.push(catalog::STORAGE_ACTORS_DRAWN.with_value(counters.actor_renewals));
+    metrics.push(catalog::STORAGE_CORRUPT_RECORDS.with_value(counters.corrupt_records));
+    metrics.push(catalog::STORAGE_DUPLICATE_DOTS.with_value(counters.reused_dots));
+    metrics.push(catalog::STORAGE_ACTOR_CHANGES.with_value(counters.actor_renewals));
 }
 
 fn queues(service: &NodeService, metrics: &mut Vec<Metric>) {

@@ -101,7 +101,7 @@ async fn newest_gossip_connection_replaces_the_previous_one() {
     let closed = tokio::time::timeout(Duration::from_secs(60), first.closed()).await.unwrap();
     assert!(closed.to_string().contains("replaced"), "{closed}");
     second.send_datagram(foreign_gossip()).unwrap();
-    until_counted(&client(&a), "chinwag_membership_refused_total foreign", 1).await;
+    until_counted(&client(&a), "chinwag_membership_rejected_total foreign", 1).await;
     assert_unharmed(&a, &b).await;
 }
 
@@ -116,10 +116,10 @@ fn foreign_gossip() -> Bytes {
 /// The index of the peer request variant that carries membership messages.
 const MEMBERSHIP: u32 = 3;
 
-const STALE: &str = "chinwag_membership_refused_total stale";
-const MALFORMED: &str = "chinwag_membership_refused_total malformed";
-const REFUSED_DATA: &str = "chinwag_transport_connections_refused_total data";
-const REFUSED_GOSSIP: &str = "chinwag_transport_connections_refused_total gossip";
+const STALE: &str = "chinwag_membership_rejected_total stale";
+const MALFORMED: &str = "chinwag_membership_rejected_total malformed";
+const REFUSED_DATA: &str = "chinwag_transport_connections_rejected_total data";
+const REFUSED_GOSSIP: &str = "chinwag_transport_connections_rejected_total gossip";
 
 #[tokio::test]
 async fn handshake_with_skewed_clock_reports_the_clock_and_not_the_secret() {
@@ -298,7 +298,7 @@ async fn gossip_of_another_cluster_is_ignored_without_disconnecting() {
     for _ in 0..100 {
         connection.send_datagram(foreign_gossip()).unwrap();
     }
-    until_counted(&at_a, "chinwag_membership_refused_total foreign", 100).await;
+    until_counted(&at_a, "chinwag_membership_rejected_total foreign", 100).await;
     assert!(connection.close_reason().is_none(), "an exchange would tell it why");
     assert_unharmed(&a, &b).await;
     let values = MetricValues::of(&at_a).await;

@@ -73,7 +73,8 @@ impl ExperimentResults {
     pub fn describe_violation(&self) -> Option<String> {
         let invariant = self.primary_invariant()?;
         let violation = self.violations.iter().find(|violation| violation.invariant == invariant);
-        let description = violation.map_or("the replicas did not converge in time", |it| it.description.as_str());
+        let description =
+            violation.map_or("the replicas did not converge in time", |it| it.description.as_str());
         let key = violation.map(|it| it.key.as_str()).filter(|key| !key.is_empty());
         let key_suffix = key.map(|key| format!(" (key {key})")).unwrap_or_default();
         Some(format!("{}: {description}{key_suffix}", invariant_name(invariant)))

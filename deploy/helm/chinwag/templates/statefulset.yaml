@@ -70,8 +70,7 @@ spec:
             # The address [::] covers both IPv4 and IPv6.
             - { name: CHINWAG_LISTEN, value: "[::]:7001" }
             - { name: CHINWAG_GOSSIP_LISTEN, value: "[::]:7101" }
-            # Version 0.1.1 knows CHINWAG_SEED_NODE only by this name.
-            - { name: CHINWAG_SEED, value: {{ include "chinwag.seeds" . | quote }} }
+            - { name: CHINWAG_SEED_NODE, value: {{ include "chinwag.seeds" . | quote }} }
             - { name: CHINWAG_SECRET, value: /etc/chinwag/secret/cluster.secret }
             - { name: CHINWAG_DATA, value: /data/member }
             - { name: CHINWAG_N, value: {{ quote .Values.replicationFactor }} }

@@ -1,10 +1,9 @@
 //! The command that runs under a lock, with all its descendants.
 
 use std::ffi::OsString;
-use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::sync::Arc;
-use std::thread;
+use std::{io, thread};
 
 use chinwag_client::RegisterVersion;
 use rustix::process::{Pid, Signal, getpid};
@@ -37,7 +36,7 @@ pub(super) struct Job {
 struct JobProcesses {
     child: Pid,
     /// The children that this process had before the job started. It inherits them from a shell that runs
-    /// `exec chinwag lock`.
+    /// `exec chinwag register lock`.
     unrelated: Vec<Pid>,
 }
 

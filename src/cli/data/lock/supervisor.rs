@@ -1,7 +1,7 @@
 //! The two helper stages between `chinwag register lock` and its command, on Linux.
 //!
 //! ```text
-//! chinwag lock ─► chinwag lock-helper supervise ─► chinwag lock-helper exec, which becomes the command
+//! chinwag register lock ─► chinwag lock-helper supervise ─► chinwag lock-helper exec, which becomes the command
 //! ```
 //!
 //! The supervisor exists because a killed `chinwag register lock` cannot clean up. It adopts the command's
@@ -9,11 +9,10 @@
 //! stage makes the command die if the supervisor is killed too.
 
 use std::ffi::OsString;
-use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, getppid, setpgid, wait};

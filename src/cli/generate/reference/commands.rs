@@ -34,7 +34,6 @@ pub(super) fn page(root: &Command) -> Page {
     page.heading(2, "Aliases");
     page.paragraph("The following names are also accepted in place of a command.");
     page.list(aliases::COMMANDS.iter().map(|(alias, expansion)| format!("`{alias}` means `{expansion}`.")));
-    page.paragraph("`read` and `write` act like `get` and `put`, but only on registers.");
     page.heading(2, "Exit codes");
     page.paragraph("See [Errors and exit codes](errors.md#exit-codes).");
     page

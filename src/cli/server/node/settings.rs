@@ -16,17 +16,15 @@ use chinwag_node::membership::{
 use chinwag_node::storage::Durability;
 use serde::Deserialize;
 
-use super::NodeCommandError;
 use super::addresses::PersistedAddresses;
-use super::buckets;
 use super::kubernetes::{self, KubernetesError, StatefulPod};
 use super::resolver::AddressResolver;
 use super::tls::TlsModeArg;
+use super::{NodeCommandError, buckets};
 use crate::cli::connection::{DEFAULT_PORT, with_port, with_port_or};
 use crate::cli::failure::CliError;
 use crate::cli::log::LogFormat;
 use crate::cli::server::gateway;
-use crate::cli::syntax::aliases::renamed_variable;
 
 /// The settings of a node, from flags, environment variables or the configuration file.
 #[derive(Debug, Clone, Default, PartialEq, clap::Args, Deserialize)]
@@ -113,9 +111,8 @@ pub(super) struct NodeSettings {
     #[arg(help_heading = "Network", hide_short_help = true)]
     pub(super) connections_max: Option<NonZeroUsize>,
     /// Address of a node through which to join the cluster, as HOST or HOST:PORT; may be repeated
-    #[arg(long, alias = "seed", value_name = "ADDR", value_delimiter = ',')]
-    #[arg(env = renamed_variable("CHINWAG_SEED_NODE", "CHINWAG_SEED"))]
-    #[serde(alias = "seed", alias = "seeds")]
+    #[arg(long, value_name = "ADDR", value_delimiter = ',')]
+    #[arg(env = "CHINWAG_SEED_NODE")]
     seed_node: Vec<String>,
     /// Use a predefined ring layout; the only preset is four-node
     ///
@@ -196,10 +193,9 @@ pub(super) struct NodeSettings {
     #[arg(help_heading = "Storage", hide_short_help = true)]
     durability: Option<String>,
     /// Maximum value size in bytes, in buckets that set no limit of their own [default: 1048576]
-    #[arg(long, alias = "value-limit", value_name = "BYTES")]
-    #[arg(env = renamed_variable("CHINWAG_VALUE_BYTES_MAX", "CHINWAG_VALUE_LIMIT"))]
+    #[arg(long, value_name = "BYTES")]
+    #[arg(env = "CHINWAG_VALUE_BYTES_MAX")]
     #[arg(help_heading = "Storage", hide_short_help = true)]
-    #[serde(alias = "value-limit")]
     value_bytes_max: Option<usize>,
     /// Memory limit, e.g. 1GiB; bursts of load may exceed it slightly [default: 512MiB]
     #[arg(long, env = "CHINWAG_MEMORY", value_name = "SIZE")]
@@ -519,14 +515,6 @@ mod tests {
             ("b", 5, false)
         );
         assert_eq!(merged.seed_node, ["127.0.0.1:1"]);
-    }
-
-    #[test]
-    fn former_keys_are_accepted() {
-        assert_eq!(
-            settings("seed = ['a']\nvalue-limit = 9"),
-            settings("seed-node = ['a']\nvalue-bytes-max = 9")
-        );
     }
 
     #[tokio::test]

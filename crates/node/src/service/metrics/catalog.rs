@@ -26,18 +26,18 @@ chinwag_protocol::describe_metrics! {
          failure.";
     CLOCK_AGREED = Gauge("chinwag_clock_agreed", []),
         "1 if this node uses cluster time agreed with its peers, or 0 if it uses its own wall clock.";
-    CLOCK_OFFSET = Gauge("chinwag_clock_offset_milliseconds", ["member", "way"]),
+    CLOCK_OFFSET = Gauge("chinwag_clock_offset_milliseconds", ["member", "direction"]),
         "Offset of each member's wall clock from cluster time. While cluster time is unknown, the offset is \
-         relative to this node's clock. The label `way` is `ahead` or `behind`.";
-    CLOCK_WRITTEN_AGAIN = Counter("chinwag_clock_written_again_total", []),
+         relative to this node's clock. The label `direction` is `ahead` or `behind`.";
+    CLOCK_REWRITES = Counter("chinwag_clock_rewrites_total", []),
         "Last-writer-wins values that this node wrote again, because a version with a timestamp in the \
          future would otherwise have replaced them.";
     MEMBERSHIP_HEALTH = Gauge("chinwag_membership_health", []),
         "Lifeguard local health score. 0 is healthy; higher values mean that this node is missing \
          responses to its probes.";
-    MEMBERSHIP_REFUSED = Counter("chinwag_membership_refused_total", ["reason"]),
-        "Gossip messages and updates that were rejected, by reason. `absurd` means out-of-range values, \
-         `foreign` means different cluster parameters, and `unfit` means an invalid member record.";
+    MEMBERSHIP_REJECTED = Counter("chinwag_membership_rejected_total", ["reason"]),
+        "Gossip messages and updates that were rejected, by reason. `out_of_range` means out-of-range values, \
+         `foreign` means different cluster parameters, and `invalid_record` means an invalid member record.";
     TRANSPORT_CONNECTIONS = Gauge("chinwag_transport_connections", ["channel"]),
         "Open QUIC connections. The data channel serves peers and clients, and the gossip channel serves \
          peers only.";
@@ -52,15 +52,15 @@ chinwag_protocol::describe_metrics! {
          nodes. Absent if the node presents a certificate from your own authority.";
     TRANSPORT_HANDSHAKES_FAILED = Counter("chinwag_transport_handshakes_failed_total", ["channel"]),
         "Incoming connections whose TLS handshake failed, for example because of a wrong cluster secret.";
-    TRANSPORT_CONNECTIONS_REFUSED = Counter("chinwag_transport_connections_refused_total", ["channel"]),
+    TRANSPORT_CONNECTIONS_REJECTED = Counter("chinwag_transport_connections_rejected_total", ["channel"]),
         "Connections closed because of a protocol error.";
-    TRANSPORT_REQUESTS_REFUSED = Counter("chinwag_transport_requests_refused_total", []),
+    TRANSPORT_REQUESTS_REJECTED = Counter("chinwag_transport_requests_rejected_total", []),
         "Client requests rejected by admission control because in-flight requests had reached their memory \
          limit.";
     TRANSPORT_UDP_DROPS = Counter("chinwag_transport_udp_drops_total", ["channel"]),
         "Datagrams dropped by Linux because the socket's receive buffer was full. If this grows, raise \
          net.core.rmem_max.";
-    TRANSPORT_DATAGRAMS = Counter("chinwag_transport_datagrams_total", ["what"]),
+    TRANSPORT_DATAGRAMS = Counter("chinwag_transport_datagrams_total", ["event"]),
         "Gossip datagrams sent, received or dropped. A datagram is dropped if it is too large or a queue \
          is full.";
     READY = Gauge("chinwag_ready", []),
@@ -69,18 +69,18 @@ chinwag_protocol::describe_metrics! {
         "Members of the ring that are down or were shut down. Decommissioned and removed nodes do not count.";
     RING_EPOCH = Gauge("chinwag_ring_epoch", []),
         "Epoch of the latest cluster configuration known to this node.";
-    RING_PARTITIONS_TO_FILL = Gauge("chinwag_ring_partitions_to_fill", []),
+    RING_PARTITIONS_INCOMING = Gauge("chinwag_ring_partitions_incoming", []),
         "Partitions that this node owns and has not yet finished streaming from the other replicas.";
-    RING_PARTITIONS_TO_HAND_OVER = Gauge("chinwag_ring_partitions_to_hand_over", []),
+    RING_PARTITIONS_OUTGOING = Gauge("chinwag_ring_partitions_outgoing", []),
         "Partitions that this node no longer owns and has not yet handed off.";
     RING_KEYS_DROPPED = Counter("chinwag_ring_keys_dropped_total", []),
         "Keys deleted from this node after handoff to their new owners.";
     REGISTER_ROUNDS = Counter("chinwag_register_rounds_total", []),
         "Paxos rounds started by this node. More than one round per request indicates contention between \
          nodes.";
-    REGISTER_FORGOTTEN = Counter("chinwag_register_forgotten_total", []),
+    REGISTER_PURGED = Counter("chinwag_register_purged_total", []),
         "Records of empty or deleted registers removed by garbage collection.";
-    REGISTER_PARTITIONS_TO_REFILL = Gauge("chinwag_register_partitions_to_refill", []),
+    REGISTER_STATE_TRANSFERS_PENDING = Gauge("chinwag_register_state_transfers_pending", []),
         "Partitions for which this node needs a state transfer before it can vote on registers.";
     REPAIR_READ_REPAIRS = Counter("chinwag_repair_read_repairs_total", []),
         "Read repairs sent to out-of-date replicas.";
@@ -88,9 +88,9 @@ chinwag_protocol::describe_metrics! {
         "Anti-entropy rounds started by this node.";
     REPAIR_KEYS = Counter("chinwag_repair_keys_total", []),
         "Keys updated on this node by anti-entropy, excluding purged tombstones.";
-    HINTS_PARKED = Gauge("chinwag_hints_parked", ["target"]),
+    HINTS_STORED = Gauge("chinwag_hints_stored", ["target"]),
         "Hints stored for hinted handoff, by target node.";
-    HINTS_PARKED_BYTES = Gauge("chinwag_hints_parked_bytes", ["target"]),
+    HINTS_STORED_BYTES = Gauge("chinwag_hints_stored_bytes", ["target"]),
         "Size of the stored hints, by target node.";
     HINTS_OLDEST_AGE = Gauge("chinwag_hints_oldest_age_seconds", ["target"]),
         "Age of the oldest stored hint, by target node.";
@@ -109,11 +109,11 @@ chinwag_protocol::describe_metrics! {
         "Records checked for corruption by the scrubber.";
     SCRUB_ROUNDS = Counter("chinwag_scrub_rounds_total", []),
         "Completed scrubber passes over all records.";
-    SCRUB_DRIFTED = Counter("chinwag_scrub_drifted_total", []),
+    SCRUB_LEAVES_REBUILT = Counter("chinwag_scrub_leaves_rebuilt_total", []),
         "Merkle leaves that did not match the stored records and were rebuilt.";
     STORAGE_WRITABLE = Gauge("chinwag_storage_writable", []),
         "1 if this node's store accepts writes, or 0 if it rejects them, for example because the disk is full.";
-    STORAGE_SIBLINGS_MOST = Gauge("chinwag_storage_siblings_most", []),
+    STORAGE_SIBLINGS_MAX = Gauge("chinwag_storage_siblings_max", []),
         "Largest number of siblings that a put has left on one key since this node started. A high value \
          means that a client is not merging siblings.";
     STORAGE_DELTAS = Counter("chinwag_storage_deltas_total", []),
@@ -124,12 +124,12 @@ chinwag_protocol::describe_metrics! {
         "Deleted or expired keys that are kept until all replicas have confirmed the delete or expiry.";
     STORAGE_TOMBSTONES_PURGED = Counter("chinwag_storage_tombstones_purged_total", []),
         "Tombstones purged after all replicas had seen the delete.";
-    STORAGE_BAD_RECORDS = Counter("chinwag_storage_bad_records_total", []),
+    STORAGE_CORRUPT_RECORDS = Counter("chinwag_storage_corrupt_records_total", []),
         "Corrupt records found. A corrupt record is treated as missing until another replica repairs it.";
-    STORAGE_SKEWED_DOTS = Counter("chinwag_storage_skewed_dots_total", []),
+    STORAGE_DUPLICATE_DOTS = Counter("chinwag_storage_duplicate_dots_total", []),
         "Dots (version identifiers) found with two different values, which means that a data directory was \
          cloned or reused. No data is lost.";
-    STORAGE_ACTORS_DRAWN = Counter("chinwag_storage_actors_drawn_total", []),
+    STORAGE_ACTOR_CHANGES = Counter("chinwag_storage_actor_changes_total", []),
         "Times that this node had lost some of its own writes and therefore switched to a new actor id (the \
          id under which it creates versions).";
     QUEUE_HIGH_WATER = Gauge("chinwag_queue_high_water", ["queue"]),
