@@ -2,7 +2,8 @@
 //! requests. It slows repair down but never stops it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -13,11 +14,11 @@ use crate::foreground_load::ForegroundLoad;
 /// While the node is serving requests, the repair bandwidth is divided by this factor.
 const BUSY_BANDWIDTH_DIVISOR: u32 = 4;
 /// While the node is serving requests, repair pauses for this multiple of the time it has worked, because
-/// both share one thread. `cargo bench -p chinwag --bench repair` measures the effect: with a factor of 7,
+/// both share one thread. `cargo bench -p chinwag --bench cluster -- repair` measures the effect: with a factor of 7,
 /// the requests' 99th percentile latency grew by up to a half.
 const BUSY_PAUSE_FACTOR: u32 = 24;
 /// While the node is serving requests, the exchanges of a rebalance start this far apart. Several concurrent
-/// exchanges delay requests however little data they carry, as `cargo bench -p chinwag --bench moves` shows.
+/// exchanges delay requests however little data they carry, as `cargo bench -p chinwag --bench cluster -- moves` shows.
 const SPACING: Duration = Duration::from_millis(40);
 /// The maximum delay that the throttle imposes. A longer one would make the peer time out.
 const WAIT_MAX: Duration = Duration::from_secs(5);
@@ -78,9 +79,10 @@ impl RepairThrottle {
 
 #[cfg(test)]
 mod tests {
+    use tokio::time::advance;
+
     use super::*;
     use crate::foreground_load::BUSY_WINDOW;
-    use tokio::time::advance;
 
     async fn waited(future: impl Future<Output = ()>) -> Duration {
         let began = Instant::now();

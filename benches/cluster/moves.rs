@@ -1,65 +1,36 @@
-//! Measures the cost of rebalancing, with real processes: `cargo bench -p chinwag --bench moves`.
+//! Measures the cost of rebalancing, with real processes: `cargo bench -p chinwag --bench cluster -- moves`.
 //!
 //! First, all nodes of a small cluster are replaced under load, and latencies before and during the moves are
 //! compared. Then a node with many keys is replaced, and the bytes sent are compared with the size of the
 //! keys and values. The benchmark only reports: slow results do not fail it.
 
-use std::error::Error;
 use std::io::{self, Write};
 use std::ops::Range;
 use std::time::{Duration, Instant, SystemTime};
 
 use chinwag_client::admin::RingChange;
-use clap::Parser;
-use cluster::TestCluster;
-use turnover::{KEYS, TurnoverResults, replace_all_nodes};
 
-#[path = "../tests/it/cluster.rs"]
-#[expect(
-    dead_code,
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::print_stderr,
-    reason = "shared with the tests, which use all of it"
-)]
-mod cluster;
-#[path = "repair/load.rs"]
-#[expect(dead_code, reason = "shared with the benchmark of repair, which uses all of it")]
-mod load;
-#[path = "../tests/it/process.rs"]
-#[expect(dead_code, clippy::panic, reason = "shared with the tests, which use all of it")]
-mod process;
-#[path = "../tests/it/turnover.rs"]
-#[expect(clippy::unwrap_used, reason = "shared with the tests")]
-mod turnover;
+use crate::cluster::TestCluster;
+use crate::turnover::{KEYS, TurnoverResults, replace_all_nodes};
+use crate::{BenchError, load};
 
-type BenchError = Box<dyn Error>;
-
-#[derive(Debug, Parser)]
-struct Arguments {
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
     /// Number of node replacements under load; 0 skips the latency measurement
     #[arg(long, default_value_t = 10)]
     rounds: usize,
     /// Number of keys to move, each with a 100-byte value; 0 skips the traffic measurement
     #[arg(long, default_value_t = 1_000_000)]
     keys: usize,
-    /// Passed by `cargo bench`; ignored
-    #[arg(long, hide = true)]
-    bench: bool,
 }
 
-fn main() -> Result<(), BenchError> {
-    let Arguments { rounds, keys, bench: _ } = Arguments::parse();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+pub(crate) async fn run(arguments: Arguments) -> Result<(), BenchError> {
+    let Arguments { rounds, keys } = arguments;
     if rounds > 0 {
-        writeln!(
-            io::stdout(),
-            "{}",
-            describe_turnover(rounds, &runtime.block_on(replace_all_nodes(rounds)))
-        )?;
+        writeln!(io::stdout(), "{}", describe_turnover(rounds, &Box::pin(replace_all_nodes(rounds)).await))?;
     }
     if keys > 0 {
-        writeln!(io::stdout(), "{}", runtime.block_on(replace(keys))?)?;
+        writeln!(io::stdout(), "{}", replace(keys).await?)?;
     }
     Ok(())
 }

@@ -1,33 +1,16 @@
 //! Crash test: repeatedly kills a node under load, and reports the effect on writes and the restart times.
 //!
-//! `cargo bench -p chinwag --bench kills -- --kills 200 --durability buffered` kills the only node of a
+//! `cargo bench -p chinwag --bench cluster -- crashes --kills 200 --durability buffered` kills the only node of a
 //! cluster; with `--nodes 3` it kills one of three at a time. The cluster starts with `--keys` keys of 100
 //! bytes. A violated guarantee ends the run, and prints the violation and the nodes' logs.
 
-use std::error::Error;
 use std::io::{self, Write};
 use std::time::Duration;
 
-use clap::Parser;
+use crate::{BenchError, kills};
 
-#[path = "../tests/it/cluster.rs"]
-#[expect(
-    dead_code,
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::print_stderr,
-    reason = "shared with the tests, which use all of it"
-)]
-mod cluster;
-#[path = "../tests/it/kills.rs"]
-#[expect(dead_code, clippy::unwrap_used, clippy::panic, reason = "shared with the tests, where it may")]
-mod kills;
-#[path = "../tests/it/process.rs"]
-#[expect(dead_code, clippy::panic, reason = "shared with the tests, which use all of it")]
-mod process;
-
-#[derive(Debug, Parser)]
-struct Arguments {
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
     /// Number of times to kill a node
     #[arg(long, default_value_t = 200)]
     kills: usize,
@@ -43,16 +26,12 @@ struct Arguments {
     /// Random seed that chooses when to kill which node
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Passed by `cargo bench`; ignored
-    #[arg(long, hide = true)]
-    bench: bool,
 }
 
-fn main() -> Result<(), Box<dyn Error>> {
-    let Arguments { kills, durability, nodes, keys, seed, bench: _ } = Arguments::parse();
+pub(crate) async fn run(arguments: Arguments) -> Result<(), BenchError> {
+    let Arguments { kills, durability, nodes, keys, seed } = arguments;
     let plan = kills::CrashTestPlan { kills, durability, nodes, filler: keys, seed };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let mut outcome = runtime.block_on(kills::run(&plan));
+    let mut outcome = kills::run(&plan).await;
     outcome.startup_times.sort_unstable();
     let median = outcome.startup_times.get(outcome.startup_times.len() / 2).copied().unwrap_or_default();
     let longest = outcome.startup_times.last().copied().unwrap_or_default();

@@ -1,7 +1,7 @@
 //! Measures the latency cost, for clients of the other nodes, of rebuilding a node that lost its disk by
 //! anti-entropy alone.
 //!
-//! `cargo bench -p chinwag --bench repair` starts four nodes without read repair and hinted handoff, writes
+//! `cargo bench -p chinwag --bench cluster -- repair` starts four nodes without read repair and hinted handoff, writes
 //! keys of 100 bytes, and sends requests to three of the nodes at a constant rate. The fourth node is then
 //! stopped, and restarted with its data directory deleted. As a control, it is also restarted with its data
 //! intact, and measured for as long as the rebuild took.
@@ -9,33 +9,20 @@
 //! The benchmark prints ratios; slow results do not fail it. Latency is measured from each request's
 //! scheduled start time.
 
+mod measure;
+
 use std::collections::BTreeSet;
-use std::error::Error;
 use std::io::{self, Write};
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use chinwag_client::Client;
-use clap::Parser;
-use cluster::TestCluster;
-use load::BackgroundLoad;
-use measure::{ExchangeTraffic, MeasurementWindow, PhaseStats};
 use tokio::time::{Instant, sleep};
 
-#[path = "../../tests/it/cluster.rs"]
-#[expect(
-    dead_code,
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::print_stderr,
-    reason = "shared with the tests, which use all of it"
-)]
-mod cluster;
-mod load;
-mod measure;
-#[path = "../../tests/it/process.rs"]
-#[expect(dead_code, clippy::panic, reason = "shared with the tests, which use all of it")]
-mod process;
+use self::measure::{ExchangeTraffic, MeasurementWindow, PhaseStats};
+use crate::cluster::TestCluster;
+use crate::load::BackgroundLoad;
+use crate::{BenchError, load};
 
 /// The nodes that receive client requests.
 const COORDINATORS: [&str; 3] = ["a", "b", "c"];
@@ -53,10 +40,8 @@ const REBUILD_TIMEOUT: Duration = Duration::from_secs(300);
 /// The goal: p99 latency grows by less than this factor during a rebuild.
 const GOAL: f64 = 1.25;
 
-type BenchError = Box<dyn Error>;
-
-#[derive(Debug, Parser)]
-struct Arguments {
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
     /// Number of keys to preload, each with a 100-byte value
     #[arg(long, default_value_t = 100_000)]
     keys: usize,
@@ -72,19 +57,10 @@ struct Arguments {
     /// Random seed for the requests and their timing
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Passed by `cargo bench`; ignored
-    #[arg(long, hide = true)]
-    bench: bool,
 }
 
-fn main() -> Result<(), BenchError> {
-    let arguments = Arguments::parse();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(run(&arguments))
-}
-
-async fn run(arguments: &Arguments) -> Result<(), BenchError> {
-    let &Arguments { keys, rate, seconds, rounds, seed, bench: _ } = arguments;
+pub(crate) async fn run(arguments: Arguments) -> Result<(), BenchError> {
+    let Arguments { keys, rate, seconds, rounds, seed } = arguments;
     let cluster = TestCluster::start(&NODES, &FLAGS).await;
     let contexts = load::preload(&cluster.client(&COORDINATORS), keys).await?;
     let clients = COORDINATORS.map(|name| cluster.client(&[name]));

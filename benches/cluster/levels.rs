@@ -1,37 +1,20 @@
-//! Measures the cost of each consistency level, with real processes: `cargo bench -p chinwag --bench levels`.
+//! Measures the cost of each consistency level, with real processes: `cargo bench -p chinwag --bench cluster -- levels`.
 //!
 //! All levels run concurrently on the same keys, and each client rotates through the nodes. The benchmark
 //! only reports: slow results do not fail it.
 
-use std::error::Error;
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
 use chinwag_client::Consistency::{All, One, Quorum};
 use chinwag_client::{Client, Consistency, Guarantees, RequestError, SessionToken};
 use chinwag_node::storage::{Actor, ContextKey, Dependencies, Dot, ReplicaGroup, SessionState};
-use clap::Parser;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
 
-use cluster::TestCluster;
-
-#[path = "../tests/it/cluster.rs"]
-#[expect(
-    dead_code,
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::print_stderr,
-    reason = "shared with the tests, which use all of it"
-)]
-mod cluster;
-#[path = "repair/load.rs"]
-#[expect(dead_code, reason = "shared with the benchmark of repair, which uses all of it")]
-mod load;
-#[path = "../tests/it/process.rs"]
-#[expect(dead_code, clippy::panic, reason = "shared with the tests, which use all of it")]
-mod process;
+use crate::cluster::TestCluster;
+use crate::{BenchError, load};
 
 const KEYS: usize = 1000;
 /// The number of clients per level.
@@ -41,7 +24,6 @@ const THINK_MAX: Duration = Duration::from_millis(60);
 /// The fraction of reads that are followed by a write of the same key.
 const WRITE_SHARE: f64 = 0.4;
 
-type BenchError = Box<dyn Error>;
 type LevelCase = (&'static str, Consistency, Option<Guarantees>);
 
 const PLAIN: LevelCase = ("one", One, None);
@@ -58,14 +40,11 @@ const LEVELS: [LevelCase; 9] = [
     ("all", All, None),
 ];
 
-#[derive(Debug, Parser)]
-struct Arguments {
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
     /// Measurement time for each latency table, in seconds
     #[arg(long, default_value_t = 30)]
     seconds: u64,
-    /// Passed by `cargo bench`; ignored
-    #[arg(long, hide = true)]
-    bench: bool,
 }
 
 /// The measurements of the clients of one level.
@@ -77,9 +56,8 @@ struct LevelSamples {
     token_sizes: Vec<usize>,
 }
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<(), BenchError> {
-    let time = Duration::from_secs(Arguments::parse().seconds);
+pub(crate) async fn run(arguments: Arguments) -> Result<(), BenchError> {
+    let time = Duration::from_secs(arguments.seconds);
     let mut out = io::stdout();
     for writes in [One, Quorum] {
         let mut samples = measure(3, &LEVELS, writes, time).await?;

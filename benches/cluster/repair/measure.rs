@@ -7,9 +7,9 @@ use chinwag_client::wire::AntiEntropyStatus;
 use chinwag_load::OperationStats;
 use tokio::time::Instant;
 
-use super::cluster::TestCluster;
-use super::load::BackgroundLoad;
 use super::{BenchError, NODES, WIPED_NODE};
+use crate::cluster::TestCluster;
+use crate::load::BackgroundLoad;
 
 /// The unit in which Linux reports a process's CPU time to user space.
 const CPU_TICK: Duration = Duration::from_millis(10);
