@@ -2,7 +2,7 @@
 # Measures how often `chinwag experiment compare` finds a significant difference between runs that differ only in their seed.
 # Usage: benches/compare.sh SEEDS EXPERIMENT_ARGUMENTS...
 set -euo pipefail
-chinwag=${CHINWAG:-target/debug/chinwag}
+chinwag=${CHINWAG:-target/release/chinwag}
 seeds=$1
 shift
 out=$(mktemp -d)

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use chinwag_history::history::{ConsistencyLevel, Operation, OperationKind, OperationOutcome};
+use chinwag_node::membership;
 use chinwag_observer::experiment::{ClusterPlan, ClusterShape, Experiment, ExperimentResults};
 use chinwag_observer::spec::ExperimentFile;
 use chinwag_observer::workload::{Workload, WorkloadKeys};
@@ -87,12 +88,14 @@ fn one_way_network_partition_causes_no_false_positives() {
 }
 
 /// A restarted node contacts 16 peers itself, and gossip misses each of the other three with a probability of
-/// about 1 in 2,000. That peer then waits for a push/pull, so about one seed in thirty exceeds the second.
+/// about 1 in 2,000. That peer then waits for a push/pull, and the jitter between two of those is at most half an
+/// interval.
 #[test]
-fn each_rolling_restart_is_known_to_all_within_a_second() {
+fn each_rolling_restart_is_known_to_all_by_the_next_push_pull() {
     let results = run_scenario("rolling-restart.toml", 2);
     assert_membership_converges(&results);
     let known = results.failure_detector.restart_known_after_ms.expect("members restarted");
     println!("a restart was known everywhere within {known} ms");
-    assert!(known <= 1000.0, "{known} ms");
+    let bound = membership::Config::default().sync_interval.mul_f64(1.5);
+    assert!(known <= bound.as_secs_f64() * 1000.0, "{known} ms");
 }

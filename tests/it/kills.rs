@@ -1,30 +1,31 @@
 //! Crash tests: nodes are killed at random moments under load, and restarted. Every acknowledged write must
 //! survive, no value may appear that was not written, no dot may be issued twice, and the store must open
-//! every time. These tests run a few kills; the `kills` benchmark runs any number.
+//! every time. These tests run a few kills; the `crashes` benchmark runs any number.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use chinwag_client::wire::WireDot;
-use chinwag_client::{Client, Context, RequestError};
+use chinwag_client::{Client, Consistency, Context, RequestError};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::cluster::TestCluster;
+use crate::process::{WAIT_TIMEOUT, satisfied, wait_until};
 
 /// The number of concurrent writers, each with its own keys.
 const SESSIONS: usize = 16;
 const KEYS_PER_SESSION: usize = 8;
 /// The number of puts in flight while the filler keys are written.
 const FILL_CONCURRENCY: usize = 64;
-/// The range of the delay between the start of the load and the kill.
-const KILL_AFTER: std::ops::Range<Duration> = Duration::from_millis(5)..Duration::from_millis(500);
-/// How long the load continues after the kill, if there are other nodes.
-const DOWNTIME: Duration = Duration::from_millis(200);
+/// The range of the number of acknowledged writes between the start of the load and the kill.
+const WRITES_BEFORE_KILL: std::ops::Range<u64> = 25..1000;
+/// The number of writes that the other nodes, if any, acknowledge while the killed node is down.
+const WRITES_WHILE_DOWN: u64 = 100;
 /// The client timeout, which bounds the wait for a killed node.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -108,7 +109,7 @@ pub(crate) async fn run(plan: &CrashTestPlan) -> CrashTestStats {
     let flags = ["--durability", &plan.durability, "--n", &n, "--anti-entropy", "500ms"];
     let mut cluster = TestCluster::start(names, &flags).await;
     let client = cluster.client(names).with_timeout(TIMEOUT);
-    fill(&client, plan.filler).await;
+    fill(&client.clone().with_timeout(WAIT_TIMEOUT).consistency(Consistency::All), plan.filler).await;
     let mut model = ClusterModel::default();
     for (session, index) in keys() {
         let partition = client.locate(key(session, index)).await.expect("a member places a key").partition;
@@ -124,10 +125,10 @@ pub(crate) async fn run(plan: &CrashTestPlan) -> CrashTestStats {
             let client = cluster.client(names).with_timeout(TIMEOUT);
             load.spawn(run_writer(client, session, shared.clone(), stop.clone()));
         }
-        sleep(rng.random_range(KILL_AFTER)).await;
+        wait_for_writes(&shared, rng.random_range(WRITES_BEFORE_KILL)).await;
         cluster.kill(victim);
         if names.len() > 1 {
-            sleep(DOWNTIME).await;
+            wait_for_writes(&shared, WRITES_WHILE_DOWN).await;
         }
         stop.cancel();
         load.join_all().await;
@@ -142,6 +143,16 @@ pub(crate) async fn run(plan: &CrashTestPlan) -> CrashTestStats {
     }
     check_filler(&cluster, names, plan.filler).await;
     model.stats
+}
+
+/// Waits until `count` more writes have been acknowledged.
+async fn wait_for_writes(model: &Mutex<ClusterModel>, count: u64) {
+    let acknowledged = || model.lock().unwrap().stats.acknowledged;
+    let goal = acknowledged() + count;
+    wait_until(&format!("{goal} writes are acknowledged"), async || {
+        satisfied(acknowledged() >= goal, acknowledged())
+    })
+    .await;
 }
 
 fn keys() -> impl Iterator<Item = (usize, usize)> {
@@ -238,12 +249,11 @@ async fn check_node(cluster: &TestCluster, name: &str, model: &mut ClusterModel)
 /// write with an unknown outcome. Keeps the context, so that the next write replaces all siblings.
 async fn check_reads(client: &Client, model: &mut ClusterModel) {
     for (key, record) in &mut model.records {
-        let read = loop {
-            // The first request after a kill may fail on the dead connection.
-            if let Ok(read) = client.get(key.clone()).await {
-                break read;
-            }
-        };
+        // The first request after a kill may fail on the dead connection.
+        let read = wait_until("a quorum responds", async || {
+            client.get(key.clone()).await.map_err(|error| error.to_string())
+        })
+        .await;
         let values: Vec<u64> = read.siblings.iter().map(|sibling| sequence_number(&sibling.value)).collect();
         let known = |value: &u64| Some(*value) == record.acknowledged || record.unknown.contains(value);
         assert!(values.iter().all(known), "{key} is {values:?}: {record:?}");
@@ -267,7 +277,7 @@ async fn check_filler(cluster: &TestCluster, names: &[&str], keys: usize) {
         let dump = cluster.dump(name).await;
         let found =
             dump.iter().filter(|entry| entry.hint_for.is_none() && entry.key.starts_with(b"filler-")).count();
-        assert!(names.len() > 1 || found == keys, "{name} has {found} of {keys} fillers");
+        assert!(found == keys, "{name} has {found} of {keys} fillers");
     }
 }
 
@@ -278,18 +288,15 @@ fn plan(kills: usize, durability: &str, nodes: usize) -> CrashTestPlan {
 
 #[tokio::test]
 async fn acknowledged_writes_survive_kills_with_buffered_durability() {
-    let stats = run(&plan(5, "buffered", 1)).await;
-    assert!(stats.acknowledged > 100, "{stats:?}");
+    run(&plan(5, "buffered", 1)).await;
 }
 
 #[tokio::test]
 async fn acknowledged_writes_survive_kills_with_fsync_durability() {
-    let stats = run(&plan(5, "fsync", 1)).await;
-    assert!(stats.acknowledged > 10, "{stats:?}");
+    run(&plan(5, "fsync", 1)).await;
 }
 
 #[tokio::test]
 async fn acknowledged_writes_survive_kills_in_a_three_node_cluster() {
-    let stats = run(&plan(5, "buffered", 3)).await;
-    assert!(stats.acknowledged > 100, "{stats:?}");
+    run(&plan(5, "buffered", 3)).await;
 }

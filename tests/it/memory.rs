@@ -19,6 +19,9 @@ async fn node_stays_within_its_memory_limit_with_more_data_than_memory() {
     }
     let rss_mib = || resident_mib(cluster.pid("a"), "VmRSS:").unwrap();
     wait_until("it is within its limit", async || satisfied(rss_mib() < 192, rss_mib())).await;
+    // The manual allows for 25 % more than the limit if values approach 1 MiB.
+    let peak_mib = resident_mib(cluster.pid("a"), "VmHWM:").unwrap();
+    assert!(peak_mib <= 192 * 5 / 4, "the peak was {peak_mib} MiB");
 }
 
 #[cfg(target_os = "linux")]

@@ -29,7 +29,13 @@ pub(crate) fn chinwag() -> Command {
     command
 }
 
-/// Reports that a test was skipped because a tool is not installed.
+/// Reports that a test was skipped because a program is not installed. Panics in CI, which installs them all.
+pub(crate) fn missing_program(reason: &str) {
+    assert!(std::env::var_os("CI").is_none(), "{reason}");
+    skipped(reason);
+}
+
+/// Reports that a test was skipped because the machine cannot run it.
 pub(crate) fn skipped(reason: &str) {
     // Write directly to standard error, which bypasses the test harness's output capture.
     writeln!(std::io::stderr(), "SKIPPED: {reason}").ok();
@@ -39,7 +45,7 @@ pub(crate) fn skipped(reason: &str) {
 pub(crate) fn is_installed(program: &str) -> bool {
     let found = Command::new(program).arg("--version").output().is_ok();
     if !found {
-        skipped(&format!("{program} is not installed"));
+        missing_program(&format!("{program} is not installed"));
     }
     found
 }
@@ -172,14 +178,18 @@ fn contents(file: &mut File) -> Vec<u8> {
 /// Polls `check` until it returns `Ok`. After `WAIT_TIMEOUT`, panics with the last error, which describes the
 /// observed state.
 #[track_caller]
-pub(crate) fn wait_until(
+pub(crate) fn wait_until<T>(
     description: &str,
-    mut check: impl AsyncFnMut() -> Result<(), String>,
-) -> impl Future<Output = ()> {
+    mut check: impl AsyncFnMut() -> Result<T, String>,
+) -> impl Future<Output = T> {
     let caller = Location::caller();
     async move {
         let started = Instant::now();
-        while let Err(observed) = check().await {
+        loop {
+            let observed = match check().await {
+                Ok(value) => return value,
+                Err(observed) => observed,
+            };
             let waited = started.elapsed();
             assert!(
                 waited < WAIT_TIMEOUT,

@@ -7,7 +7,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use crate::browser::Browser;
-use crate::process::{CommandOutput, chinwag, is_installed, skipped};
+use crate::process::{CommandOutput, chinwag, is_installed, missing_program};
 
 /// The names under which Chromium is looked for on the `PATH`.
 const BROWSERS: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"];
@@ -65,7 +65,7 @@ fn load_page(browser: &Path, page: &Path, directory: &Path) -> (Vec<String>, Vec
 #[tokio::test]
 async fn report_page_is_self_contained() {
     let Some(browser) = find_browser() else {
-        return skipped("there is no Chromium on the path to show report.html");
+        return missing_program("there is no Chromium on the path to show report.html");
     };
     let directory = tempfile::tempdir().expect("a temporary directory can be made");
     let control_page = directory.path().join("needy.html");
@@ -163,7 +163,7 @@ async fn documented_python_snippets_read_the_history() {
     for (package, block) in python_snippets() {
         let mut python = Command::new("python3");
         if !python.args(["-c", &format!("import {package}")]).output().is_ok_and(|it| it.status.success()) {
-            skipped(&format!("python3 has no {package} to read history.jsonl"));
+            missing_program(&format!("python3 has no {package} to read history.jsonl"));
             continue;
         }
         // Each package has its own list type, but all of them print their items.

@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 use crate::cluster::TestCluster;
 use crate::http::HTTP;
 use crate::listing::{WatchMirror, adding_word, words};
-use crate::process::{CommandOutput, WAIT_TIMEOUT, satisfied, skipped, wait_until};
+use crate::process::{CommandOutput, WAIT_TIMEOUT, missing_program, satisfied, wait_until};
 
 const NODES: [&str; 4] = ["a", "b", "c", "d"];
 
@@ -67,7 +67,7 @@ async fn no_operation_fails_and_no_write_is_lost() {
         writers.spawn(write_in_python(NODES.map(|it| cluster.url(it))));
         count *= 2;
     } else {
-        skipped("Python 3.11 with httpx is not installed: only Rust clients write");
+        missing_program("Python 3.11 with httpx is not installed: only Rust clients write");
     }
     let client = cluster.client(&NODES).with_timeout(WAIT_TIMEOUT);
     let registers = client.bucket("register");

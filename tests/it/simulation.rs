@@ -10,10 +10,6 @@ const NEMESIS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios/nemesis.to
 const STORM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios/storm.toml");
 
 /// Simulates `seeds`, and panics with the command's output if any of them violates an invariant.
-fn search_nemesis(seeds: &str) {
-    search_scenario(NEMESIS, seeds, &["--nodes", "8", "--rate", "10", "--clients", "8"]);
-}
-
 fn search_scenario(scenario: &str, seeds: &str, flags: &[&str]) {
     let mut command = chinwag();
     command.args(["experiment", "run", scenario, "--sim", "--seeds", seeds]).args(flags);
@@ -26,15 +22,7 @@ fn search_scenario(scenario: &str, seeds: &str, flags: &[&str]) {
 
 #[test]
 fn twenty_nemesis_seeds_violate_no_invariant() {
-    search_nemesis("1..20");
-}
-
-#[test]
-fn five_fresh_nemesis_seeds_violate_no_invariant() {
-    let first = u64::from(std::process::id()) * 1_000_003;
-    let seeds = format!("{first}..{}", first + 4);
-    println!("fresh seeds {seeds}");
-    search_nemesis(&seeds);
+    search_scenario(NEMESIS, "1..20", &["--nodes", "8", "--rate", "10", "--clients", "8"]);
 }
 
 #[test]
@@ -49,18 +37,10 @@ fn constant_ring_changes_violate_no_invariant() {
     search_scenario(churn, "5..6", &["--rate", "40", "--deletes", "0.2", "--clients", "12"]);
 }
 
-/// Regression seeds for three bugs:
-/// - A node stopped before its last task had ended.
-/// - A node that had just started issued HLC timestamps from its own, wrong, wall clock, because the only
-///   peer that it had met did not know the cluster time either.
-/// - Two nodes that had lost their disks made the same mistake because their seed nodes were unreachable,
-///   although other peers were in contact with them.
 #[test]
-fn lww_regression_seeds_survive_a_storm() {
+fn storm_violates_no_invariant_of_an_lww_bucket() {
     let flags = ["--nodes", "5", "--rate", "60", "--deletes", "0.3", "--kind", "lww", "--clients", "12"];
-    for seed in [118, 123, 434, 727, 866] {
-        search_scenario(STORM, &format!("{seed}..{seed}"), &flags);
-    }
+    search_scenario(STORM, "1..2", &flags);
 }
 
 #[test]

@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
+use chinwag_safety::without_rule;
 use chinwag_storage::{StateExchangeError, StoreMergeResult, WriteError};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -164,6 +165,7 @@ impl ClusterTime {
     /// Returns the addresses to ask for the time besides the members: while cluster time is unknown, the
     /// peers that connected recently.
     pub(crate) fn extra_sources(&self) -> Vec<SocketAddr> {
+        without_rule!(TimeFromInboundPeers, return Vec::new());
         if self.agreed_ms().is_some() {
             return Vec::new();
         }
@@ -402,6 +404,7 @@ impl ClusterTime {
         // If this node disagrees with the only peer it has met, either could be wrong. A third node, if there
         // is one, will decide.
         let is_sure = estimate.agreed_offset_us.is_some() || members == 1;
+        without_rule!(TimestampsAwaitAgreement, let is_sure = is_sure || !responses.is_empty());
         drop(estimate);
         if is_sure || self.origin.elapsed() >= FALLBACK_AFTER {
             self.is_ready.store(true, Ordering::Release);

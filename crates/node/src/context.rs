@@ -4,6 +4,7 @@
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
+use chinwag_safety::without_rule;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -140,6 +141,14 @@ impl TaskGroup {
         self.tracker.wait().await;
     }
 
+    /// Waits until neither this group nor `other` has a task, although each may spawn tasks in the other.
+    pub(crate) async fn wait_together_with(&self, other: &Self) {
+        while self.len() + other.len() > 0 {
+            tokio::join!(self.wait(), other.wait());
+            without_rule!(StopAwaitsSpawnedTasks, return);
+        }
+    }
+
     /// Returns the number of running tasks.
     pub(crate) fn len(&self) -> usize {
         self.tracker.len()
@@ -148,7 +157,27 @@ impl TaskGroup {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use chinwag_safety::SafetyRule;
+    use tokio::time::sleep;
+
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn stopping_waits_for_a_task_that_the_last_request_spawns() {
+        let tasks_after_stop = async || {
+            let [background, requests] =
+                [(); 2].map(|()| TaskGroup::new(Arc::new(quinn::TokioRuntime), mpsc::channel(1).0));
+            let read_repairs = background.clone();
+            requests.spawn(async move { read_repairs.spawn(sleep(Duration::from_secs(1))) });
+            background.wait_together_with(&requests).await;
+            background.len()
+        };
+        assert_eq!(tasks_after_stop().await, 0);
+        let _disabled = SafetyRule::StopAwaitsSpawnedTasks.disable();
+        assert_eq!(tasks_after_stop().await, 1);
+    }
 
     #[tokio::test]
     async fn a_task_that_panics_fails_the_node() {

@@ -296,12 +296,8 @@ impl Node {
         for endpoint in &listeners.endpoints {
             endpoint.quic.close(0u32.into(), b"stopping");
         }
-        let ended = async {
-            // A finishing request may spawn another task, such as its read repair.
-            while self.tasks() > 0 {
-                tokio::join!(context.tasks.wait(), listeners.request_tasks.wait());
-            }
-        };
+        // A finishing request may spawn another task, such as its read repair.
+        let ended = context.tasks.wait_together_with(&listeners.request_tasks);
         if timeout(STOP_TIMEOUT, ended).await.is_err() {
             tracing::error!(
                 tasks = self.tasks(),

@@ -250,4 +250,24 @@ pub enum SafetyRule {
     /// A node does not vote if its peers remember a later state of its data directory, as after a restore
     /// from a backup.
     DetectRollback,
+
+    // Recovering from disk faults (`docs/concepts/disks.md`).
+    /// The salvage of a corrupt SSTable keeps the intact records of registers.
+    SalvageRegisters,
+    /// A store that meets a corrupt block while it opens salvages the file, and tries again.
+    SalvageAtStartup,
+    /// Synced batches that are missing from the end of the write-ahead log count as lost, not as a torn write.
+    DetectLostTail,
+    /// A hole in the unsynced part of the write-ahead log does not count as corruption.
+    TolerateUnsyncedHoles,
+    /// Whether a removal puts data at risk is judged by the configuration under which the nodes reported.
+    AssessRiskInReportedEpoch,
+
+    // Starting and stopping a node.
+    /// A node does not begin to issue HLC timestamps merely because a peer has responded to a time request.
+    TimestampsAwaitAgreement,
+    /// A node that does not know cluster time also requests the time from peers that have connected to it.
+    TimeFromInboundPeers,
+    /// A stopping node also waits for the tasks that its last requests spawn.
+    StopAwaitsSpawnedTasks,
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU16;
 
+use chinwag_membership::{Name, NodeId, Tokens};
 use chinwag_safety::without_rule;
 use serde::{Deserialize, Serialize};
 
@@ -12,7 +13,6 @@ use crate::{
     AcceptorStatus, AcceptorStatuses, Bucket, ClusterConfiguration, ConfigurationId, ConfiguredMember,
     Placement, ReplicaGroup, RingStatus, StorageId,
 };
-use chinwag_membership::{Name, NodeId, Tokens};
 
 /// A node's report of its own state. A node persists all of this state before it reports it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -156,6 +156,8 @@ impl ClusterConfiguration {
         }
         // The reports were made under this configuration, so only this one can interpret them.
         let at_risk = self.partitions_at_risk(&change.remove, &reports);
+        without_rule!(AssessRiskInReportedEpoch,
+            let at_risk = self.successor().partitions_at_risk(&change.remove, &reports));
         if !at_risk.is_empty() && !change.accept_data_loss {
             return Err(ChangeError::DataLoss(at_risk));
         }

@@ -1,6 +1,16 @@
 //! Opening a store: its options, its identity for this generation, and loading the in-memory state from the
 //! records.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use chinwag_merkle::{ReplicaGroup, TreeKey};
+use chinwag_safety::without_rule;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use siphasher::sip::SipHasher24;
+
 use super::StoreCounters;
 use super::cache::KeyCache;
 use super::change_log::ChangeLogs;
@@ -20,13 +30,6 @@ use crate::engine::{ColumnFamily, CommitError, Engine, LossReport, ReadError, Wr
 use crate::format::{self, IDENTITY, IdentityBody, RecordError};
 use crate::key::GroupLayout;
 use crate::version::{Actor, DotSet, HlcSource};
-use bytes::Bytes;
-use chinwag_merkle::{ReplicaGroup, TreeKey};
-use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
-use siphasher::sip::SipHasher24;
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 /// The options of a [`Store`](super::Store).
 #[derive(Debug, Clone)]
@@ -121,6 +124,7 @@ pub(super) fn open(engine: &Arc<dyn Engine>, options: &StoreOptions) -> Result<S
     loop {
         match open_with(engine, options, &losses) {
             Err(error @ StoreOpenError::Read(ReadError::Salvaging { .. })) => {
+                without_rule!(SalvageAtStartup, return Err(error));
                 engine.salvage()?;
                 let before = std::mem::replace(&mut losses, engine.take_losses());
                 if losses == before {

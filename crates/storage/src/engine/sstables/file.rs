@@ -3,11 +3,14 @@
 //! This is the only module that depends on the file format of `lsm-tree` 3: a sequence of checksummed data
 //! blocks in key order, then index, filter and metadata blocks, then a table of contents and a footer.
 
-use crate::engine::ColumnFamily;
-use crate::engine::files::if_present;
-use crate::engine::losses::KeyRange;
-use crate::format;
+use std::fs::{self, File};
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
 use bytes::Bytes;
+use chinwag_safety::without_rule;
 use lsm_tree::coding::Decode;
 use lsm_tree::file::MAGIC_BYTES;
 use lsm_tree::table::block::decoder::ParsedItem;
@@ -15,12 +18,12 @@ use lsm_tree::table::block::{BlockType, Header};
 use lsm_tree::table::{Block, DataBlock, Writer};
 use lsm_tree::{CompressionType, InternalValue, Slice};
 use serde::{Deserialize, Serialize};
-use std::fs::{self, File};
-use std::io;
-use std::ops::Range;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
+
+use crate::engine::ColumnFamily;
+use crate::engine::files::if_present;
+use crate::engine::losses::KeyRange;
+use crate::format;
 
 /// The compression of all data blocks.
 pub(super) const COMPRESSION: CompressionType = CompressionType::Lz4;
@@ -106,6 +109,10 @@ impl FileSummary {
             remaining.from = format::successor(&last.key.user_key);
             entries.extend(block.entries);
         }
+        without_rule!(SalvageRegisters, {
+            let registers = [ColumnFamily::Registers as u8, ColumnFamily::RegisterTombstones as u8];
+            entries.retain(|entry| !registers.contains(&entry.key.user_key[0]));
+        });
         lost.extend(remaining.intersection(&KeyRange::ALL));
         if entries.is_empty() {
             // The manifest requires a file, and the library writes no empty one. No real key is as long as

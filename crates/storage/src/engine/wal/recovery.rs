@@ -18,6 +18,13 @@
 //! - No clock was reset since the gap. If a clock was reset, or the sync log does not describe the missing
 //!   batches, all clocks count as lost.
 
+use std::collections::BTreeSet;
+use std::io;
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use chinwag_safety::without_rule;
+
 use super::sync_log::{SyncHistory, TrackedChange};
 use super::{HEADER_BYTES, WalDirectories, WalFrame, files_of, next_frame, read_change};
 use crate::engine::device::Device;
@@ -25,10 +32,6 @@ use crate::engine::losses::{KeyRange, LossReport, LostRange};
 use crate::engine::memtable::Memtable;
 use crate::engine::{ColumnFamily, Metadata, RecoverySource};
 use crate::format;
-use bytes::Bytes;
-use std::collections::BTreeSet;
-use std::io;
-use std::ops::RangeInclusive;
 
 /// The state that the WAL adds to the SSTables.
 #[derive(Debug, Default)]
@@ -175,6 +178,7 @@ impl WalReplay {
         self.has_lost_batch = true;
         self.may_have_reset_clock |= !self.history.describes(&missing);
         let last_synced = if self.history.exists { self.history.synced } else { u64::MAX };
+        without_rule!(TolerateUnsyncedHoles, let last_synced = u64::MAX);
         self.recovered.losses.is_tail_uncertain |= *missing.end() > last_synced;
         let corrupt = *missing.start()..=last_synced.min(*missing.end());
         if corrupt.is_empty() {
@@ -208,6 +212,7 @@ impl WalReplay {
 
     /// Accounts for the batches that may be missing after the last intact one.
     fn end(&mut self, is_last_segment_missing: bool) {
+        without_rule!(DetectLostTail, return);
         let missing = self.recovered.last_batch + 1..=self.history.synced;
         let may_have_continued = self.has_trailing_bytes || is_last_segment_missing || !missing.is_empty();
         self.skip(missing);
