@@ -8,10 +8,17 @@ use crate::documentation::files;
 
 /// The allowed dependencies, as (crate, crates that it may depend on).
 const CRATE_DEPENDENCIES: &[(&str, &[&str])] = &[
-    ("chinwag", &["gateway", "lab", "observer", "history", "load", "node", "client", "protocol", "fuzz-net"]),
+    (
+        "chinwag",
+        &[
+            "server", "gateway", "lab", "observer", "history", "load", "node", "client", "protocol",
+            "fuzz-net",
+        ],
+    ),
     ("lab", &["sim", "node", "client", "protocol", "consensus", "fuzz-net"]),
     ("observer", &["sim", "history", "node", "client", "protocol", "fuzz-net", "safety"]),
     ("sim", &["node", "client", "protocol", "fuzz-net", "safety"]),
+    ("server", &["node", "gateway", "client", "protocol"]),
     ("gateway", &["client", "protocol"]),
     ("history", &[]),
     ("load", &[]),

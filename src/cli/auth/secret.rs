@@ -6,9 +6,10 @@ use std::io::{self, IsTerminal, Write};
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
-use chinwag_client::{ClusterSecret, SecretError, SetupError};
+use chinwag_client::{ClusterSecret, SetupError};
 use chinwag_protocol::secret::RotationPhase;
 use chinwag_protocol::tls::authorities_pem;
+use chinwag_server::{SecretFileError, read_secret};
 
 use crate::cli::failure::{CliError, Diagnostic, Exit, RandomnessError};
 use crate::cli::output;
@@ -87,40 +88,9 @@ impl Diagnostic for SecretWriteError {
     }
 }
 
-/// The cluster secret could not be loaded.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum SecretFileError {
-    /// The file could not be read.
-    #[error("cannot read the cluster secret {path}: {source}")]
-    Read {
-        /// The file's path.
-        path: String,
-        /// The operating system's error.
-        source: io::Error,
-    },
-    /// The file does not contain a valid secret.
-    #[error("{path}: {source}")]
-    Content {
-        /// The file's path.
-        path: String,
-        /// The parse error.
-        source: SecretError,
-    },
-}
-
 impl Diagnostic for SecretFileError {
     fn hint(&self) -> Option<String> {
-        match self {
-            Self::Read { source, .. } if source.kind() == io::ErrorKind::NotFound => Some(
-                "pass the secret file with --secret, or create one for a new cluster with `chinwag auth \
-                 secret new --out cluster.secret`"
-                    .to_owned(),
-            ),
-            Self::Read { source, .. } if source.kind() == io::ErrorKind::PermissionDenied => {
-                Some("run the command as the user who owns the secret file".to_owned())
-            }
-            Self::Read { .. } | Self::Content { .. } => None,
-        }
+        self.hint()
     }
 }
 
@@ -178,54 +148,10 @@ fn rotate(path: &Path, fresh: [u8; ClusterSecret::BYTES]) -> Result<(), CliError
     })
 }
 
-/// A server's cluster secret, with the file from which it is reloaded.
-#[derive(Debug)]
-pub(crate) struct ReloadableSecret {
-    path: PathBuf,
-    pub(crate) secret: ClusterSecret,
-}
-
-impl ReloadableSecret {
-    pub(crate) fn read(path: &Path) -> Result<Self, SecretFileError> {
-        Ok(Self { path: path.to_owned(), secret: read(path)? })
-    }
-
-    /// Rereads the file. Returns the secret if it changed to another rotation step of the same cluster's
-    /// secret. Otherwise keeps the current secret, and logs any problem.
-    pub(crate) fn reload(&mut self) -> Option<&ClusterSecret> {
-        // A pipe can be read only once.
-        if !self.path.is_file() {
-            return None;
-        }
-        match read_quietly(&self.path) {
-            Ok(secret) if secret == self.secret => {}
-            Ok(secret) if secret.origin() == self.secret.origin() => {
-                let step = secret
-                    .rotation()
-                    .map_or(3, |rotation| if rotation == RotationPhase::Announced { 1 } else { 2 });
-                tracing::info!(step, "reloaded the cluster secret");
-                self.secret = secret;
-                return Some(&self.secret);
-            }
-            Ok(_) => {
-                tracing::warn!(
-                    file = %self.path.display(),
-                    hint = "use `chinwag auth secret rotate` to change this cluster's secret",
-                    "ignoring a secret of another cluster"
-                )
-            }
-            Err(error) => {
-                tracing::warn!(%error, "cannot reload the cluster secret; keeping the previous one")
-            }
-        }
-        None
-    }
-}
-
 /// Reads the secret in `path`, and warns if the file is world-readable.
 pub(crate) fn read(path: &Path) -> Result<ClusterSecret, SecretFileError> {
     warn_if_world_readable(path);
-    read_quietly(path)
+    read_secret(path)
 }
 
 pub(crate) fn warn_if_world_readable(path: &Path) {
@@ -235,15 +161,6 @@ pub(crate) fn warn_if_world_readable(path: &Path) {
             "warning: {path} is readable by all users\nhint: run `chmod 600 {path}`"
         ));
     }
-}
-
-fn read_quietly(path: &Path) -> Result<ClusterSecret, SecretFileError> {
-    let text = std::fs::read(path)
-        .map_err(|source| SecretFileError::Read { path: path.display().to_string(), source })?;
-    // Invalid UTF-8 fails to parse like any other invalid secret.
-    String::from_utf8_lossy(&text)
-        .parse()
-        .map_err(|source| SecretFileError::Content { path: path.display().to_string(), source })
 }
 
 fn write_new(path: &Path, line: &str) -> Result<(), SecretWriteError> {

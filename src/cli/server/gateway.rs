@@ -5,7 +5,7 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use chinwag_client::auth::Authorizer;
-use chinwag_gateway::{BindError, Gateway, GatewayListener, GatewaySettings, PolicyFollower, Protocol};
+use chinwag_gateway::{BindError, GatewayListener, GatewaySettings, PolicyFollower, Protocol};
 use chinwag_node::WallClock;
 use chinwag_node::runtime::SystemClock;
 use rustix::process::{Resource, getrlimit};
@@ -123,13 +123,6 @@ pub(crate) fn addresses(http: Option<SocketAddr>, resp: Option<SocketAddr>) -> V
     all.into_iter().filter_map(|(protocol, address)| Some((protocol, address?))).collect()
 }
 
-/// Reloads the gateway's TLS certificate from its files.
-pub(crate) fn refresh(gateway: &Gateway) {
-    if let Err(error) = gateway.reload_certificate() {
-        tracing::warn!(%error, "cannot reload the TLS certificate; keeping the previous one");
-    }
-}
-
 impl GatewayCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
         super::panics::exit_on_panic();
@@ -166,7 +159,7 @@ impl GatewayCommand {
             {
                 tracing::warn!(%error, "cannot reopen the log file; keeping the previous destination");
             }
-            refresh(&gateway);
+            chinwag_server::reload_gateway_certificate(&gateway);
         }
         gateway.stop().await;
         follower.abort();

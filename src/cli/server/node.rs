@@ -1,20 +1,15 @@
-//! `chinwag node`: starts a node. Submodules handle its settings, its addresses, its HTTP gateway and its run
-//! loop.
+//! `chinwag node`: starts a node. Submodules handle its settings and its run loop.
 
-mod addresses;
 mod buckets;
-mod http;
-mod kubernetes;
-mod resolver;
 mod running;
 mod settings;
-mod tls;
 
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use chinwag_client::Client;
 use chinwag_gateway::GatewayListener;
 use chinwag_node::membership::{
     Name, NameError, PartitionerError, PartitionsError, PresetError, ReplicasError, ReplicationFactorError,
@@ -22,14 +17,15 @@ use chinwag_node::membership::{
 use chinwag_node::runtime::{MemoryGovernor, NodeRuntime};
 use chinwag_node::storage::{DiskEngine, DiskOptions, EngineOpenError, WalAppender};
 use chinwag_node::{Config, ConfigError, EndpointError, Node, NodeFailure, StartError};
+use chinwag_server::kubernetes::KubernetesError;
+use chinwag_server::{
+    AddressesError, NodeGateway, NodeGatewayError, PersistedAddresses, ReloadableSecret, Server,
+    ShutdownError,
+};
 
-use self::addresses::{AddressesError, PersistedAddresses};
 use self::buckets::BucketTableError;
-use self::http::NodeGateway;
-use self::kubernetes::KubernetesError;
 use self::running::NodeProcess;
 use self::settings::NodeSettings;
-use self::tls::ReloadableTls;
 use super::gateway::connection_limit;
 use super::panics;
 use crate::allocator;
@@ -133,8 +129,10 @@ pub(crate) enum NodeCommandError {
     Start(#[from] StartError),
     #[error(transparent)]
     Failed(#[from] NodeFailure),
-    #[error("cannot close the store cleanly: {0}")]
-    Close(#[from] chinwag_node::storage::CloseError),
+    #[error(transparent)]
+    Gateway(#[from] NodeGatewayError),
+    #[error(transparent)]
+    Shutdown(#[from] ShutdownError),
     #[error("cannot install signal handlers: {0}")]
     Signal(#[source] io::Error),
     #[error("cannot start the node's thread: {0}")]
@@ -145,7 +143,9 @@ impl Diagnostic for NodeCommandError {
     fn hint(&self) -> Option<String> {
         let hint = match self {
             Self::Seed(error) => return error.hint(),
-            Self::Kubernetes(error) => return error.hint(),
+            Self::Kubernetes(error) | Self::Shutdown(ShutdownError::Kubernetes(error)) => {
+                return error.hint();
+            }
             Self::Start(StartError::Endpoint(EndpointError::Bind { channel, source, .. })) => {
                 let flag = if *channel == "gossip" { "--gossip-listen" } else { "--listen" };
                 return bind_error_hint(flag, source);
@@ -216,16 +216,16 @@ impl NodeCommand {
             settings.log_file.as_deref(),
         )?;
         unoptimized::warn_in_log();
-        let secret_file = secret::ReloadableSecret::read(
-            settings.secret.as_deref().unwrap_or_else(|| Path::new("cluster.secret")),
-        )?;
+        let secret_path = settings.secret.as_deref().unwrap_or_else(|| Path::new("cluster.secret"));
+        secret::warn_if_world_readable(secret_path);
+        let secret_file = ReloadableSecret::read(secret_path)?;
         let mut config = settings.config()?;
         let directory = settings.data.clone().unwrap_or_else(|| PathBuf::from(config.name.as_str()));
         if settings.listen.is_none() && settings.replicas.is_none() {
             settings.reuse_addresses(PersistedAddresses::read(&directory).map_err(NodeCommandError::from)?);
             config = settings.config()?;
         }
-        let tls = ReloadableTls::read(&settings)?;
+        let tls = settings.tls()?;
         config.tls = tls.as_ref().map(|tls| tls.current.clone());
         let resolver = settings.resolve_addresses(&mut config).await?;
         let pod = settings.apply_kubernetes(&mut config).await?;
@@ -265,23 +265,13 @@ impl NodeCommand {
                 connections_max,
             )
         };
-        let gateway = listener.map(serve).transpose()?;
+        let gateway = listener.map(serve).transpose().map_err(NodeCommandError::from)?;
         log_if_alone(&startup_config, &node);
         let memory = MemoryGovernor::new(startup_config.limits.memory, allocator::release_memory)
             .with_huge_pages(allocator::allow_huge_pages);
-        let process = NodeProcess {
-            command: self,
-            initial_settings,
-            log,
-            secret_file,
-            tls,
-            resolver,
-            node,
-            gateway,
-            memory,
-            pod,
-            directory,
-        };
+        let scaling = pod.map(|pod| pod.spawn(Client::in_process(node.in_process())));
+        let server = Server { node, directory, secret_file, tls, resolver, gateway, memory, scaling };
+        let process = NodeProcess { command: self, initial_settings, log, server };
         Ok((process, signals, engine.appender()))
     }
 }

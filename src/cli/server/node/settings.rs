@@ -14,12 +14,11 @@ use chinwag_node::membership::{
     Name, Partitioner, Partitions, Preset, ReplicaEntry, ReplicationFactor, Tokens, parse_replicas,
 };
 use chinwag_node::storage::Durability;
+use chinwag_protocol::tls::{TlsFiles, TlsMode};
+use chinwag_server::kubernetes::{self, KubernetesError, StatefulPod};
+use chinwag_server::{AddressResolver, PersistedAddresses, ReloadableTls};
 use serde::Deserialize;
 
-use super::addresses::PersistedAddresses;
-use super::kubernetes::{self, KubernetesError, StatefulPod};
-use super::resolver::AddressResolver;
-use super::tls::TlsModeArg;
 use super::{NodeCommandError, buckets};
 use crate::cli::connection::{DEFAULT_PORT, with_port, with_port_or};
 use crate::cli::failure::CliError;
@@ -266,6 +265,18 @@ pub(crate) enum Switch {
     Off,
 }
 
+/// The value of `--tls-mode`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum TlsModeArg {
+    /// Trust both the secret and --tls-ca, and present a certificate derived from the secret
+    Accept,
+    /// Trust both the secret and --tls-ca, and present --tls-cert
+    Prefer,
+    /// Trust only --tls-ca, and present --tls-cert
+    Require,
+}
+
 impl NodeSettings {
     /// Merges two layers of settings: those set in `self` override those in `file`.
     pub(super) fn with_fallback(self, file: Self) -> Self {
@@ -418,6 +429,21 @@ impl NodeSettings {
         config.more_seeds = resolver.seeds().contains(&None);
         config.seeds = resolver.seeds().into_iter().flatten().collect();
         Ok(resolver)
+    }
+
+    /// Reads the certificate files. Returns `None` if the node uses only the secret.
+    pub(super) fn tls(&self) -> Result<Option<ReloadableTls>, NodeCommandError> {
+        let files = match [&self.tls_ca, &self.tls_cert, &self.tls_key].map(Clone::clone) {
+            [None, None, None] if self.tls_mode.is_none() => return Ok(None),
+            [Some(ca), Some(cert), Some(key)] => TlsFiles { ca, cert, key },
+            _ => return Err(NodeCommandError::NodeTls),
+        };
+        let mode = match self.tls_mode {
+            Some(TlsModeArg::Accept) => TlsMode::Accept,
+            Some(TlsModeArg::Prefer) => TlsMode::Prefer,
+            Some(TlsModeArg::Require) | None => TlsMode::Require,
+        };
+        Ok(Some(ReloadableTls::read(files, mode)?))
     }
 
     pub(super) fn listener(&self) -> Result<Option<GatewayListener>, CliError> {

@@ -30,18 +30,37 @@ type RequestFailure = Box<dyn std::error::Error + Send + Sync>;
 
 /// The Kubernetes API could not be read.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ApiError {
+pub enum KubernetesApiError {
+    /// This environment variable is missing or invalid.
     #[error("cannot find the Kubernetes API: the environment variable {0} is missing or invalid")]
     Environment(&'static str),
+    /// A file of the service account could not be read.
     #[error("cannot read the service account file {}: {source}", path.display())]
-    ServiceAccount { path: PathBuf, source: io::Error },
+    ServiceAccount {
+        /// The path that was accessed.
+        path: PathBuf,
+        /// The underlying error.
+        source: io::Error,
+    },
+    /// The request got no valid response.
     #[error("cannot get {path} from the Kubernetes API: {source}")]
-    Request { path: String, source: RequestFailure },
+    Request {
+        /// The path that was accessed.
+        path: String,
+        /// The underlying error.
+        source: RequestFailure,
+    },
+    /// The API server rejected the request.
     #[error("cannot get {path} from the Kubernetes API: {status}")]
-    Status { path: String, status: StatusCode },
+    Status {
+        /// The path that was accessed.
+        path: String,
+        /// The status of the response.
+        status: StatusCode,
+    },
 }
 
-impl ApiError {
+impl KubernetesApiError {
     /// Returns the HTTP status, if the API server rejected the request.
     pub(super) fn status(&self) -> Option<StatusCode> {
         if let Self::Status { status, .. } = self { Some(*status) } else { None }
@@ -92,7 +111,7 @@ pub(super) struct KubernetesApi {
 
 impl KubernetesApi {
     /// Reads the API server's address from the environment variables that Kubernetes sets in every container.
-    pub(super) fn from_environment(service_account: Option<&Path>) -> Result<Self, ApiError> {
+    pub(super) fn from_environment(service_account: Option<&Path>) -> Result<Self, KubernetesApiError> {
         let service_account = service_account.unwrap_or_else(|| Path::new(SERVICE_ACCOUNT_DEFAULT));
         Ok(Self {
             host: variable("KUBERNETES_SERVICE_HOST")?,
@@ -102,29 +121,35 @@ impl KubernetesApi {
         })
     }
 
-    pub(super) async fn stateful_set(&self, name: &str) -> Result<Object<StatefulSetSpec>, ApiError> {
+    pub(super) async fn stateful_set(
+        &self,
+        name: &str,
+    ) -> Result<Object<StatefulSetSpec>, KubernetesApiError> {
         self.get(format!("/apis/apps/v1/namespaces/{}/statefulsets/{name}", self.namespace)).await
     }
 
-    pub(super) async fn pod(&self, name: &str) -> Result<Object<PodSpec>, ApiError> {
+    pub(super) async fn pod(&self, name: &str) -> Result<Object<PodSpec>, KubernetesApiError> {
         self.get(format!("/api/v1/namespaces/{}/pods/{name}", self.namespace)).await
     }
 
     /// Returns a Kubernetes node. This module calls it a machine, to distinguish it from a chinwag node.
-    pub(super) async fn machine(&self, name: &str) -> Result<Object<serde::de::IgnoredAny>, ApiError> {
+    pub(super) async fn machine(
+        &self,
+        name: &str,
+    ) -> Result<Object<serde::de::IgnoredAny>, KubernetesApiError> {
         self.get(format!("/api/v1/nodes/{name}")).await
     }
 
-    async fn get<T: DeserializeOwned>(&self, path: String) -> Result<T, ApiError> {
+    async fn get<T: DeserializeOwned>(&self, path: String) -> Result<T, KubernetesApiError> {
         // The kubelet rotates both files, so they are read for every request.
         let token = read_trimmed(self.service_account.join("token"))?;
         let authorities = read_trimmed(self.service_account.join("ca.crt"))?;
         let response = timeout(REQUEST_TIMEOUT, Box::pin(self.send(&path, &token, &authorities))).await;
         match response.unwrap_or_else(|_elapsed| Err(io::Error::from(io::ErrorKind::TimedOut).into())) {
             Ok((StatusCode::OK, body)) => serde_json::from_slice(&body)
-                .map_err(|error| ApiError::Request { path, source: error.into() }),
-            Ok((status, _)) => Err(ApiError::Status { path, status }),
-            Err(source) => Err(ApiError::Request { path, source }),
+                .map_err(|error| KubernetesApiError::Request { path, source: error.into() }),
+            Ok((status, _)) => Err(KubernetesApiError::Status { path, status }),
+            Err(source) => Err(KubernetesApiError::Request { path, source }),
         }
     }
 
@@ -162,11 +187,12 @@ fn tls_connector(authorities: &str) -> Result<TlsConnector, RequestFailure> {
     Ok(Arc::new(config).into())
 }
 
-fn variable<T: std::str::FromStr>(name: &'static str) -> Result<T, ApiError> {
-    env::var(name).ok().and_then(|value| value.parse().ok()).ok_or(ApiError::Environment(name))
+fn variable<T: std::str::FromStr>(name: &'static str) -> Result<T, KubernetesApiError> {
+    env::var(name).ok().and_then(|value| value.parse().ok()).ok_or(KubernetesApiError::Environment(name))
 }
 
-fn read_trimmed(path: PathBuf) -> Result<String, ApiError> {
-    let text = fs::read_to_string(&path).map_err(|source| ApiError::ServiceAccount { path, source })?;
+fn read_trimmed(path: PathBuf) -> Result<String, KubernetesApiError> {
+    let text =
+        fs::read_to_string(&path).map_err(|source| KubernetesApiError::ServiceAccount { path, source })?;
     Ok(text.trim().to_owned())
 }

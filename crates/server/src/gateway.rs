@@ -8,19 +8,28 @@ use chinwag_node::runtime::SystemClock;
 use chinwag_node::{Node, WallClock};
 use chinwag_protocol::tls::NodeTls;
 
-use crate::cli::failure::{CliError, RandomnessError};
-use crate::cli::server::gateway;
+/// The gateway's client of the cluster could not be created.
+#[derive(Debug, thiserror::Error)]
+pub enum NodeGatewayError {
+    /// The client's private key could not be generated.
+    #[error("cannot read the operating system's random number generator: {0}")]
+    Randomness(getrandom::Error),
+    /// The client's certificate or socket could not be created.
+    #[error(transparent)]
+    Client(#[from] SetupError),
+}
 
 /// A node's gateway. It hands requests for keys to the node directly. Requests for registers go through a
 /// QUIC client, which sends them to the replica that all other clients use.
-pub(super) struct NodeGateway {
+#[derive(Debug)]
+pub struct NodeGateway {
     gateway: Gateway,
     register_client: Client,
 }
 
 impl NodeGateway {
     /// Starts serving the listener's ports for `node`, which listens for clients at `address`.
-    pub(super) fn start(
+    pub fn start(
         listener: GatewayListener,
         node: &Node,
         mut address: SocketAddr,
@@ -28,7 +37,7 @@ impl NodeGateway {
         tls: Option<&NodeTls>,
         allowed_hosts: Vec<String>,
         connections_max: usize,
-    ) -> Result<Self, CliError> {
+    ) -> Result<Self, NodeGatewayError> {
         if address.ip().is_unspecified() {
             // A socket on `[::]` also accepts IPv4, whereas `::1` is missing where IPv6 is disabled.
             address.set_ip(Ipv4Addr::LOCALHOST.into());
@@ -46,8 +55,8 @@ impl NodeGateway {
     }
 
     /// Rereads the TLS certificate, and renews the client's identity from the current `secret` and `tls`.
-    pub(super) fn refresh(&self, secret: &ClusterSecret, tls: Option<&NodeTls>) {
-        gateway::refresh(&self.gateway);
+    pub(crate) fn refresh(&self, secret: &ClusterSecret, tls: Option<&NodeTls>) {
+        reload_gateway_certificate(&self.gateway);
         let renew =
             |identity| Ok(self.register_client.set_tls_identity(&identity).map_err(SetupError::from)?);
         if let Err(error) = mint_client_identity(secret, tls).and_then(renew) {
@@ -56,15 +65,25 @@ impl NodeGateway {
     }
 
     /// Finishes the requests in flight, and stops.
-    pub(super) async fn stop(self) {
+    pub(crate) async fn stop(self) {
         self.gateway.stop().await;
         self.register_client.close().await;
     }
 }
 
-fn mint_client_identity(secret: &ClusterSecret, tls: Option<&NodeTls>) -> Result<TlsIdentity, CliError> {
+/// Reloads the gateway's TLS certificate from its files. Logs any problem.
+pub fn reload_gateway_certificate(gateway: &Gateway) {
+    if let Err(error) = gateway.reload_certificate() {
+        tracing::warn!(%error, "cannot reload the TLS certificate; keeping the previous one");
+    }
+}
+
+fn mint_client_identity(
+    secret: &ClusterSecret,
+    tls: Option<&NodeTls>,
+) -> Result<TlsIdentity, NodeGatewayError> {
     let mut key_seed = [0; 32];
-    getrandom::fill(&mut key_seed).map_err(RandomnessError)?;
+    getrandom::fill(&mut key_seed).map_err(NodeGatewayError::Randomness)?;
     Ok(TlsIdentity::mint(secret, EndpointKind::Client, key_seed, SystemClock.now())
         .map_err(SetupError::from)?
         .with_node_tls(tls))

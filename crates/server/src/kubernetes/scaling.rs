@@ -19,7 +19,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use super::KubernetesError;
-use super::api::{ApiError, KubernetesApi};
+use super::api::{KubernetesApi, KubernetesApiError};
 
 /// The interval between searches for members whose pods were scaled away.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(10);
@@ -31,7 +31,7 @@ const RESTART_DELAY_MAX: Duration = Duration::from_secs(300);
 #[derive(Debug, thiserror::Error)]
 enum ScalingError {
     #[error(transparent)]
-    Api(#[from] ApiError),
+    Api(#[from] KubernetesApiError),
     #[error(transparent)]
     Cluster(#[from] RequestError),
 }
@@ -70,7 +70,7 @@ enum DrainState {
 
 /// The StatefulSet pod in which this node runs.
 #[derive(Debug)]
-pub(crate) struct StatefulPod {
+pub struct StatefulPod {
     api: KubernetesApi,
     set: String,
     ordinal: u32,
@@ -78,11 +78,7 @@ pub(crate) struct StatefulPod {
 
 impl StatefulPod {
     /// Checks the settings without contacting the API server, so that a node can start while it is down.
-    pub(crate) fn new(
-        name: &Name,
-        set: String,
-        service_account: Option<&Path>,
-    ) -> Result<Self, KubernetesError> {
+    pub fn new(name: &Name, set: String, service_account: Option<&Path>) -> Result<Self, KubernetesError> {
         match ordinal_in(&set, name.as_str()) {
             Some(ordinal) => {
                 Ok(Self { api: KubernetesApi::from_environment(service_account)?, set, ordinal })
@@ -92,7 +88,7 @@ impl StatefulPod {
     }
 
     /// Starts following the replica count. `node` is a client of the local node.
-    pub(crate) fn spawn(self, node: Client) -> ScalingTask {
+    pub fn spawn(self, node: Client) -> ScalingTask {
         let (terminate, terminating) = oneshot::channel();
         let task = tokio::spawn(async move {
             tokio::select! {
@@ -106,7 +102,7 @@ impl StatefulPod {
     }
 
     /// Returns the ordinals of the pods that should exist. A deleted StatefulSet has none.
-    async fn wanted_ordinals(&self) -> Result<Range<u32>, ApiError> {
+    async fn wanted_ordinals(&self) -> Result<Range<u32>, KubernetesApiError> {
         match self.api.stateful_set(&self.set).await {
             Ok(set) if set.metadata.deletion_timestamp.is_none() => {
                 let start = set.spec.ordinals.start;
@@ -159,7 +155,7 @@ impl StatefulPod {
         Ok(())
     }
 
-    async fn pod_exists(&self, name: &str) -> Result<bool, ApiError> {
+    async fn pod_exists(&self, name: &str) -> Result<bool, KubernetesApiError> {
         match self.api.pod(name).await {
             Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(false),
             pod => pod.map(|_| true),
@@ -231,7 +227,8 @@ impl StatefulPod {
 }
 
 /// The background task of a [`StatefulPod`]. Dropping this handle stops the task.
-pub(crate) struct ScalingTask {
+#[derive(Debug)]
+pub struct ScalingTask {
     terminate: Option<oneshot::Sender<()>>,
     task: JoinHandle<()>,
 }

@@ -9,27 +9,55 @@ use std::{fs, io};
 
 use chinwag_node::membership::{Name, NameError};
 
-use self::api::{ApiError, KubernetesApi};
-pub(super) use self::scaling::{ScalingTask, StatefulPod};
-use crate::cli::failure::Diagnostic;
+use self::api::KubernetesApi;
+pub use self::api::KubernetesApiError;
+pub use self::scaling::{ScalingTask, StatefulPod};
 
 /// A Kubernetes setting of the node could not be applied.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum KubernetesError {
+pub enum KubernetesError {
+    /// The Kubernetes API could not be read.
     #[error(transparent)]
-    Api(#[from] ApiError),
+    Api(#[from] KubernetesApiError),
+    /// The node's name is not that of a pod of the StatefulSet.
     #[error("the node name {name} does not match the pod names of the StatefulSet {set}")]
-    PodName { name: Name, set: String },
+    PodName {
+        /// The node's name.
+        name: Name,
+        /// The name of the StatefulSet.
+        set: String,
+    },
+    /// The machine lacks the zone label.
     #[error("the Kubernetes node {machine} has no label {label}")]
-    ZoneMissing { machine: String, label: String },
+    ZoneMissing {
+        /// The name of the Kubernetes node.
+        machine: String,
+        /// The name of the label.
+        label: String,
+    },
+    /// The value of the zone label is not a valid name.
     #[error("the label {label} of the Kubernetes node {machine} is not a valid zone: {source}")]
-    ZoneInvalid { machine: String, label: String, source: NameError },
+    ZoneInvalid {
+        /// The name of the Kubernetes node.
+        machine: String,
+        /// The name of the label.
+        label: String,
+        /// The underlying error.
+        source: NameError,
+    },
+    /// The data directory of a retired node could not be renamed.
     #[error("cannot move the retired data directory to {}: {source}", path.display())]
-    SetAside { path: PathBuf, source: io::Error },
+    SetAside {
+        /// The path that was accessed.
+        path: PathBuf,
+        /// The underlying error.
+        source: io::Error,
+    },
 }
 
-impl Diagnostic for KubernetesError {
-    fn hint(&self) -> Option<String> {
+impl KubernetesError {
+    /// Returns a remedy for the operator to try.
+    pub fn hint(&self) -> Option<String> {
         let hint = match self {
             Self::Api(_) => {
                 "--stateful-set and --zone-label work only in a pod whose service account can read the \
@@ -46,7 +74,7 @@ impl Diagnostic for KubernetesError {
 }
 
 /// Returns the value of `label` on the machine that runs `pod`.
-pub(super) async fn zone_from_label(
+pub async fn zone_from_label(
     pod: &Name,
     label: String,
     service_account: Option<&Path>,
@@ -65,7 +93,7 @@ pub(super) async fn zone_from_label(
 /// directory of that name. The next start then joins as a new node.
 ///
 /// The node must have stopped, and must have handed off all its keys, hints and registers.
-pub(super) fn set_aside(directory: &Path) -> Result<(), KubernetesError> {
+pub(crate) fn set_aside(directory: &Path) -> Result<(), KubernetesError> {
     let retired = directory.with_added_extension("retired");
     let rename = || {
         // A path such as `.` takes no extension.

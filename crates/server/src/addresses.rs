@@ -13,16 +13,19 @@ const ADDRESSES_FILE: &str = "addresses.toml";
 /// A node's addresses. Each field is named after the flag that sets it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", default)]
-pub(crate) struct PersistedAddresses {
-    pub(crate) listen: Option<SocketAddr>,
-    pub(crate) advertise: Option<String>,
-    pub(crate) gossip_listen: Option<SocketAddr>,
+pub struct PersistedAddresses {
+    /// The local address for clients and peers.
+    pub listen: Option<SocketAddr>,
+    /// The name or address at which peers reach the node.
+    pub advertise: Option<String>,
+    /// The local address for gossip.
+    pub gossip_listen: Option<SocketAddr>,
 }
 
 /// The persisted addresses cannot be read or parsed. The node was not started.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot read the node's saved addresses from {}: {source}", path.display())]
-pub(crate) struct AddressesError {
+pub struct AddressesError {
     path: PathBuf,
     source: io::Error,
 }
@@ -30,7 +33,7 @@ pub(crate) struct AddressesError {
 impl PersistedAddresses {
     /// Reads the addresses persisted in a data directory. All are `None` if the directory or the file does
     /// not exist.
-    pub(crate) fn read(directory: &Path) -> Result<Self, AddressesError> {
+    pub fn read(directory: &Path) -> Result<Self, AddressesError> {
         let path = directory.join(ADDRESSES_FILE);
         let result = match std::fs::read_to_string(&path) {
             Ok(text) => toml::from_str(&text).map_err(io::Error::other),
@@ -43,7 +46,7 @@ impl PersistedAddresses {
     }
 
     /// Persists the addresses in a data directory, atomically replacing the previous file.
-    pub(crate) fn write(&self, directory: &Path) -> io::Result<()> {
+    pub fn write(&self, directory: &Path) -> io::Result<()> {
         let text = toml::to_string(self).map_err(io::Error::other)?;
         let mut file = tempfile::NamedTempFile::new_in(directory)?;
         file.write_all(text.as_bytes())?;

@@ -22,8 +22,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The seeds and the advertised name, each as `HOST:PORT`, with the addresses that they resolve to.
 #[derive(Debug)]
-pub(super) struct AddressResolver {
-    pub(super) seeds: Vec<String>,
+pub struct AddressResolver {
+    /// The seeds. A change takes effect at the next lookup.
+    pub seeds: Vec<String>,
     advertised: Option<String>,
     listen: SocketAddr,
     /// The addresses of each name. They are sorted, so that all nodes pick the same first address.
@@ -36,7 +37,7 @@ pub(super) struct AddressResolver {
 impl AddressResolver {
     /// Resolves the names for a node that listens at `listen`. Retries until `advertised`, the name to
     /// advertise, has an address.
-    pub(super) async fn resolve(seeds: Vec<String>, advertised: Option<String>, listen: SocketAddr) -> Self {
+    pub async fn resolve(seeds: Vec<String>, advertised: Option<String>, listen: SocketAddr) -> Self {
         let mut resolver = Self {
             seeds,
             advertised,
@@ -54,7 +55,7 @@ impl AddressResolver {
     }
 
     /// Returns the seeds' addresses in the order given, with `None` for each name that has no address.
-    pub(super) fn seeds(&self) -> Vec<Option<SocketAddr>> {
+    pub fn seeds(&self) -> Vec<Option<SocketAddr>> {
         let mut seeds = Vec::new();
         for found in self.seeds.iter().map(|name| self.resolved.get(name).cloned().unwrap_or_default()) {
             seeds.extend(found.iter().copied().map(Some).chain(found.is_empty().then_some(None)));
@@ -63,12 +64,12 @@ impl AddressResolver {
     }
 
     /// Returns the address to advertise to peers.
-    pub(super) fn advertised(&self) -> Option<SocketAddr> {
+    pub fn advertised(&self) -> Option<SocketAddr> {
         self.resolved.get(self.advertised.as_ref()?)?.first().copied()
     }
 
     /// Resolves the names periodically, and passes changed addresses to `node`. Never returns.
-    pub(super) async fn run(&mut self, node: &Node) -> Infallible {
+    pub(crate) async fn run(&mut self, node: &Node) -> Infallible {
         loop {
             let seeds = self.seeds();
             if self.applied_seeds.as_ref() != Some(&seeds) {

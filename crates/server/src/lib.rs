@@ -1,0 +1,19 @@
+//! A chinwag node as a production process. This crate adds the parts that a simulation lacks: DNS names,
+//! secrets and certificates that are reloaded from files, an embedded gateway, systemd and Kubernetes.
+//!
+//! Start at [`Server`]. The caller parses the settings and handles signals.
+
+mod addresses;
+mod gateway;
+pub mod kubernetes;
+mod resolver;
+mod secret;
+mod server;
+mod tls;
+
+pub use addresses::{AddressesError, PersistedAddresses};
+pub use gateway::{NodeGateway, NodeGatewayError, reload_gateway_certificate};
+pub use resolver::AddressResolver;
+pub use secret::{ReloadableSecret, SecretFileError, read_secret};
+pub use server::{Server, ShutdownError};
+pub use tls::ReloadableTls;
