@@ -1,12 +1,11 @@
-//! Tests of listings, batches, watches and updates, while nodes stop and restart.
+//! Tests of listings, batches and watches, while nodes stop and restart.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::process::Command;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_client::{Consistency, KeySelector, MergeError, RequestError, UpdateError, Watch};
-use tokio::task::JoinSet;
+use chinwag_client::{Consistency, KeySelector, Watch};
 
 use crate::cluster::TestCluster;
 use crate::http::single_node_with_http;
@@ -110,20 +109,6 @@ async fn watch_resumes_on_another_node_after_crashes_and_resets_after_disk_loss(
 }
 
 #[tokio::test]
-async fn watch_drops_keys_lost_with_a_removed_node() {
-    let mut cluster = TestCluster::start(&["a", "b", "c"], &["--n", "1"]).await;
-    let client = cluster.client(&["a"]).with_timeout(WAIT_TIMEOUT);
-    let mut mirror = WatchMirror::default();
-    client.put_many((0..30).map(|index| (index.to_string(), "v", None))).await;
-    let mut watch = client.watch(KeySelector::Prefix(Bytes::new()));
-    mirror.follow(&mut watch, |mirror| mirror.keys.len() == 30).await;
-    let lost = cluster.dump("c").await.len();
-    cluster.interrupt("c").await;
-    cluster.run("a", &["cluster", "remove", "c", "--data-is-lost"]).await.text();
-    mirror.follow(&mut watch, |mirror| mirror.resets == 2 && mirror.keys.len() == 30 - lost).await;
-}
-
-#[tokio::test]
 async fn event_stream_and_watch_command_resume_from_a_cursor() {
     let cluster = single_node_with_http(&[]).await;
     let events = |header: &str| {
@@ -150,49 +135,4 @@ async fn event_stream_and_watch_command_resume_from_a_cursor() {
         &cluster.address("a").to_string(),
     ]);
     assert_eq!(Process::spawn_until_output(command.current_dir(cluster.path("")), "k\t").await.1, "v");
-}
-
-#[tokio::test]
-async fn a_hundred_writers_lose_no_increment() {
-    let cluster = TestCluster::start(&["a", "b", "c"], &[]).await;
-    for flags in
-        [["few", "--siblings-max", "10"], ["register", "--kind", "register"], ["lww", "--kind", "lww"]]
-    {
-        cluster.run("a", &[&["bucket", "create"], &flags[..]].concat()).await.text();
-    }
-    cluster.wait_until_stable().await;
-    let clients = ["a", "b", "c"].map(|name| cluster.client(&[name]).with_timeout(WAIT_TIMEOUT));
-    for (bucket, each) in [("default", 3), ("few", 1), ("register", 1)] {
-        let writers = (0..100).map(|index| (index, clients[index % 3].bucket(bucket))).map(
-            |(index, client)| async move {
-                for round in 0..each {
-                    client.update("visits", adding_word(format!("{index}.{round}"))).await.unwrap();
-                }
-            },
-        );
-        JoinSet::from_iter(writers).join_all().await;
-        let merged = clients[0]
-            .bucket(bucket)
-            .session(chinwag_client::Guarantees::CAUSAL)
-            .update("visits", adding_word("0.0".to_owned()))
-            .await
-            .unwrap();
-        assert_eq!(words(&[merged]).len(), 100 * each, "{bucket}");
-    }
-    let rejected = clients[0].bucket("lww").update("visits", adding_word("0.0".to_owned())).await;
-    assert!(matches!(rejected, Err(UpdateError::NotApplied(RequestError::WrongKind(_)))));
-}
-
-/// Merges siblings that each hold a grow-only set, as words that are separated by spaces.
-pub(crate) fn words(siblings: &[impl AsRef<[u8]>]) -> BTreeSet<&[u8]> {
-    siblings.iter().flat_map(|sibling| sibling.as_ref().split(|&byte| byte == b' ')).collect()
-}
-
-/// Returns a merge function that adds `word` to a set of [`words`].
-pub(crate) fn adding_word(word: String) -> impl Fn(&[Bytes]) -> Result<Bytes, MergeError> {
-    move |siblings| {
-        let mut words = words(siblings);
-        words.insert(word.as_bytes());
-        Ok(Vec::from_iter(words).join(&b' ').into())
-    }
 }

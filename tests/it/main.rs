@@ -26,7 +26,6 @@ mod fuzz;
 mod http;
 mod ipv6;
 mod joining;
-mod killed_replica;
 mod kills;
 mod kubernetes;
 mod lab;

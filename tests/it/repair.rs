@@ -98,49 +98,41 @@ async fn repair_with_a_stopped_peer_names_it_and_fails() {
 }
 
 #[tokio::test]
-async fn wiped_node_is_restreamed_with_all_repair_off() {
-    assert_wiped_node_recovers(&NO_REPAIR).await;
-}
-
-#[tokio::test]
-async fn wiped_node_is_restreamed_with_anti_entropy_on() {
-    let flags = ["--anti-entropy", "500ms", "--hinted-handoff", "off", "--read-repair", "off"];
-    assert_wiped_node_recovers(&flags).await;
-}
-
-/// Kills the node d, deletes its data directory, and restarts it under the same name. Asserts that streaming
-/// restores everything that the node stored before.
-async fn assert_wiped_node_recovers(flags: &[&str]) {
-    let mut cluster = TestCluster::start(&["a", "b", "c", "d"], flags).await;
-    let client = cluster.client(&["a", "b"]);
-    put_all(&client, (0..100).map(|index| format!("key-{index}")), Consistency::All).await;
-    let before = cluster.dump("d").await;
-    assert!(!before.is_empty());
-
+async fn sloppy_quorum_uses_fallbacks_unless_primaries_are_required() {
+    let mut cluster =
+        TestCluster::start(&["a", "b", "c", "d"], &["--anti-entropy", "off", "--read-repair", "off"]).await;
+    let key = key_replicated_on(&cluster, ["c", "d"]).await;
+    cluster.kill("c");
     cluster.kill("d");
-    std::fs::remove_dir_all(cluster.data_dir("d")).unwrap();
-    cluster.restart(&["d"]).await;
-    cluster.wait_until_all_alive().await;
+    cluster.wait_until_seen_as("c", "down").await;
+    cluster.wait_until_seen_as("d", "down").await;
 
-    wait_until("d holds what it held before", async || {
-        let stored = cluster.dump("d").await;
-        satisfied(
-            versions(&stored) == versions(&before),
-            format!("{} of {} keys", stored.len(), before.len()),
-        )
-    })
-    .await;
+    let strict = cluster.run("a", &["put", &key, "strict", "--strict"]).await;
+    strict.assert_failed(2, &["2 of the key's primaries required, 1 reachable"]);
+    let sloppy = cluster.run("a", &["put", &key, "sloppy", "--json"]).await.json();
+    assert_eq!(sloppy["replicas"].as_array().unwrap().len(), 2, "{sloppy}");
+    let read = cluster.run("b", &["get", &key, "--json"]).await.json();
+    assert_eq!(read["siblings"].as_array().unwrap().len(), 1, "what was refused is not stored: {read}");
+    assert_eq!(read["siblings"][0]["value"], "sloppy");
 
-    // The new data directory issues dots under a new actor id, so no new version can be mistaken for a lost
-    // one.
-    for lost in before.iter().take(10) {
-        // A client's first request goes to its contact node, so d coordinates this put.
-        let client = cluster.client(&["d"]);
-        let dot = client.put(lost.key.clone(), "new").consistency(Consistency::All).await.unwrap().dot;
-        let earlier: Vec<_> = before.iter().filter(|entry| entry.partition == lost.partition).collect();
-        assert!(
-            !earlier.iter().any(|it| it.versions.iter().any(|(it, _)| *it == dot)),
-            "{dot:?} twice: {earlier:?}"
-        );
+    cluster.restart(&["c", "d"]).await;
+    for name in ["c", "d"] {
+        wait_until("the owner gets the write it missed", async || {
+            let local = cluster.run(name, &["get", &key, "--local", "--raw"]).await;
+            satisfied(local.stdout == b"sloppy", local)
+        })
+        .await;
     }
+}
+
+/// Returns a key whose preference list contains both nodes.
+async fn key_replicated_on(cluster: &TestCluster, nodes: [&str; 2]) -> String {
+    let client = cluster.client(&["a"]);
+    for key in (0..1_000).map(|index| format!("key-{index}")) {
+        let located = client.locate(key.clone()).await.unwrap();
+        if nodes.iter().all(|&node| located.owners.iter().any(|it| it == node)) {
+            return key;
+        }
+    }
+    panic!("{nodes:?} share no key");
 }

@@ -1,13 +1,15 @@
 //! Tests a rolling restart of four nodes, while Rust and Python clients write and one client watches.
 
+use std::collections::BTreeSet;
 use std::process::Command;
 
-use chinwag_client::{Client, Consistency, KeySelector};
+use bytes::Bytes;
+use chinwag_client::{Client, Consistency, KeySelector, MergeError};
 use tokio::task::JoinSet;
 
 use crate::cluster::TestCluster;
 use crate::http::HTTP;
-use crate::listing::{WatchMirror, adding_word, words};
+use crate::listing::WatchMirror;
 use crate::process::{CommandOutput, WAIT_TIMEOUT, missing_program, satisfied, wait_until};
 
 const NODES: [&str; 4] = ["a", "b", "c", "d"];
@@ -109,5 +111,19 @@ async fn no_operation_fails_and_no_write_is_lost() {
     );
     for (name, rounds) in written {
         assert_eq!(registers.read(name).await.unwrap().unwrap().value.len(), rounds);
+    }
+}
+
+/// Merges siblings that each hold a grow-only set, as words that are separated by spaces.
+fn words(siblings: &[impl AsRef<[u8]>]) -> BTreeSet<&[u8]> {
+    siblings.iter().flat_map(|sibling| sibling.as_ref().split(|&byte| byte == b' ')).collect()
+}
+
+/// Returns a merge function that adds `word` to a set of [`words`].
+fn adding_word(word: String) -> impl Fn(&[Bytes]) -> Result<Bytes, MergeError> {
+    move |siblings| {
+        let mut words = words(siblings);
+        words.insert(word.as_bytes());
+        Ok(Vec::from_iter(words).join(&b' ').into())
     }
 }

@@ -1,9 +1,6 @@
 //! Tests of sessions that are stored in a file and used across commands and nodes.
 
-use chinwag_client::{Consistency, Guarantees, RequestError};
-
 use crate::cluster::TestCluster;
-use crate::process::{satisfied, wait_until};
 
 #[tokio::test]
 async fn causal_session_never_reads_an_effect_without_its_cause() {
@@ -45,28 +42,4 @@ async fn causal_session_never_reads_an_effect_without_its_cause() {
     let console = cluster.run_with_input("a", &["console"], b"get other\nsession\nsession off\n").await;
     assert!(console.text().starts_with("other has no value\nsession  causal\ntoken "), "{console:?}");
     assert!(console.text().ends_with("session guarantees are off\n"));
-}
-
-#[tokio::test]
-async fn put_that_would_overflow_the_token_fails_without_writing() {
-    let mut cluster = TestCluster::start(&["a", "b"], &["--n", "2", "--partitions", "4096"]).await;
-    cluster.interrupt("b").await;
-    let client = cluster.client(&["a"]);
-    let mut session = client.session(Guarantees::READ_YOUR_WRITES | Guarantees::MONOTONIC_WRITES);
-    let mut key = 0;
-    let error = loop {
-        match session.put(key.to_string(), "value").consistency(Consistency::One).await {
-            Ok(_) => key += 1,
-            Err(error) => break error,
-        }
-        assert!(session.token().size() <= 16 << 10 && key < 4096);
-    };
-    assert!(matches!(error, RequestError::TokenTooLarge(_)), "{error}");
-    assert_eq!(client.get(key.to_string()).local(true).await.unwrap().siblings, []);
-    cluster.restart(&["b"]).await;
-    wait_until("the token has shrunk", async || {
-        let result = session.put("again", "value").consistency(Consistency::One).await;
-        satisfied(result.is_ok(), result)
-    })
-    .await;
 }

@@ -4,10 +4,13 @@ mod adversarial_keys;
 mod backup;
 mod bucket_deletion;
 mod buckets;
+mod clients;
 mod deletes;
 mod disks;
+mod killed_replica;
 mod outages;
 mod routing;
+mod startup_time;
 mod zones;
 
 use std::collections::BTreeMap;

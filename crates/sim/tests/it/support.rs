@@ -2,6 +2,7 @@
 //! nodes, their engines and their clocks, and can run several clusters side by side.
 
 mod disk;
+mod restartable;
 mod small_cluster;
 
 use std::cell::{Cell, RefCell};
@@ -22,6 +23,7 @@ use chinwag_sim::Testbed;
 pub(crate) use disk::{DiskState, TestDisk};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
+pub(crate) use restartable::RestartableCluster;
 pub(crate) use small_cluster::{SmallCluster, delete, values};
 use tokio::time::{Instant, sleep};
 
@@ -208,8 +210,13 @@ pub(crate) async fn until_converged(nodes: &[&TestNode]) {
 }
 
 pub(crate) async fn until(what: &str, condition: impl Fn() -> bool) {
+    poll_until(what, async || condition()).await;
+}
+
+/// Like `until`, for a condition that sends requests.
+pub(crate) async fn poll_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
-    while !condition() {
+    while !condition().await {
         assert!(Instant::now() < deadline, "waited in vain until {what}");
         sleep(Duration::from_millis(5)).await;
     }

@@ -1,16 +1,17 @@
 //! Tests that kill one of four nodes under load. Requests continue to succeed and none hangs. After its
-//! restart, the node catches up through hinted handoff alone, or through anti-entropy alone.
+//! restart, the node catches up through hinted handoff alone, or through anti-entropy alone. A node that has
+//! lost its disk receives its keys by streaming.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chinwag_client::wire::WireDot;
 use chinwag_client::{Client, Consistency};
+use chinwag_node::RepairConfig;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::cluster::TestCluster;
-use crate::process::{satisfied, wait_until};
+use crate::support::{RestartableCluster, poll_until};
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 const SURVIVORS: [&str; 3] = ["a", "b", "c"];
@@ -25,27 +26,29 @@ const ATTEMPTS_MAX: usize = 20;
 /// outcome.
 type AcknowledgedWrites = BTreeMap<String, WireDot>;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn hints_alone_bring_a_killed_replica_up_to_date() {
-    let mut cluster = TestCluster::start(&NAMES, &["--anti-entropy", "off", "--read-repair", "off"]).await;
-    let acknowledged = write_while_a_node_is_killed(&mut cluster).await;
-    wait_until("somebody keeps hints for the member", async || {
-        satisfied(count_hints(&cluster).await > 0, "no hints")
+    let mut cluster = RestartableCluster::start(&NAMES, |config| {
+        config.repair = RepairConfig { read_repair: false, hinted_handoff: true, anti_entropy: None }
     })
     .await;
+    let acknowledged = write_while_a_node_is_killed(&mut cluster).await;
+    poll_until("somebody keeps hints for the member", async || count_hints(&cluster).await > 0).await;
     cluster.restart(&[VICTIM]).await;
     wait_until_victim_caught_up(&cluster, &acknowledged).await;
-    wait_until("hints that were delivered are deleted", async || {
-        let left = count_hints(&cluster).await;
-        satisfied(left == 0, left)
-    })
-    .await;
+    poll_until("hints that were delivered are deleted", async || count_hints(&cluster).await == 0).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn anti_entropy_alone_brings_a_killed_replica_up_to_date() {
-    let flags = ["--hinted-handoff", "off", "--read-repair", "off", "--anti-entropy", "500ms"];
-    let mut cluster = TestCluster::start(&NAMES, &flags).await;
+    let mut cluster = RestartableCluster::start(&NAMES, |config| {
+        config.repair = RepairConfig {
+            read_repair: false,
+            hinted_handoff: false,
+            anti_entropy: Some(Duration::from_millis(500)),
+        }
+    })
+    .await;
     let acknowledged = write_while_a_node_is_killed(&mut cluster).await;
     assert_eq!(count_hints(&cluster).await, 0, "hinted handoff is off");
     cluster.restart(&[VICTIM]).await;
@@ -54,18 +57,18 @@ async fn anti_entropy_alone_brings_a_killed_replica_up_to_date() {
 
 /// Writes at QUORUM through the survivors before, while and after the victim is killed. Reads everything back
 /// at QUORUM while the victim is down.
-async fn write_while_a_node_is_killed(cluster: &mut TestCluster) -> AcknowledgedWrites {
-    let clients = SURVIVORS.map(|name| cluster.client(&[name]).with_timeout(Duration::from_secs(1)));
+async fn write_while_a_node_is_killed(cluster: &mut RestartableCluster) -> AcknowledgedWrites {
+    let clients = SURVIVORS.map(|name| cluster.client(name).with_timeout(Duration::from_secs(1)));
     let mut acknowledged = write_all(&clients, "before").collect().await;
 
     let mut writes = write_all(&clients, "while");
     acknowledged.extend([writes.next().await]);
-    cluster.kill(VICTIM);
+    cluster.nodes.kill(VICTIM).await.unwrap();
     acknowledged.extend(writes.collect().await);
-    cluster.wait_until_seen_as(VICTIM, "down").await;
+    cluster.wait_until_down(VICTIM).await;
 
     // No coordinator waits for the victim any longer, so each request succeeds on its first attempt.
-    let clients = SURVIVORS.map(|name| cluster.client(&[name]));
+    let clients = SURVIVORS.map(|name| cluster.client(name));
     for index in 0..KEYS_PER_PHASE {
         let key = format!("after-{index}");
         let client = &clients[index % clients.len()];
@@ -127,7 +130,7 @@ async fn put_until_acknowledged(client: &Client, key: &str) -> WireDot {
 }
 
 /// Returns the number of hints that the survivors store for the victim.
-async fn count_hints(cluster: &TestCluster) -> usize {
+async fn count_hints(cluster: &RestartableCluster) -> usize {
     let mut count = 0;
     for name in SURVIVORS {
         count +=
@@ -137,9 +140,9 @@ async fn count_hints(cluster: &TestCluster) -> usize {
 }
 
 /// Waits until the victim locally stores every acknowledged write of the keys that it replicates.
-async fn wait_until_victim_caught_up(cluster: &TestCluster, acknowledged: &AcknowledgedWrites) {
-    cluster.wait_until_all_alive().await;
-    let client = cluster.client(&["a"]);
+async fn wait_until_victim_caught_up(cluster: &RestartableCluster, acknowledged: &AcknowledgedWrites) {
+    cluster.wait_until_stable().await;
+    let client = cluster.client("a");
     let mut owned = BTreeSet::new();
     for (key, dot) in acknowledged {
         if client.locate(key.clone()).await.unwrap().owners.iter().any(|it| it == VICTIM) {
@@ -148,65 +151,25 @@ async fn wait_until_victim_caught_up(cluster: &TestCluster, acknowledged: &Ackno
     }
     let missed = owned.iter().filter(|(key, _)| key.starts_with("after")).count();
     assert!(missed > 0, "the member owns something that was written while it was down");
-    wait_until("the member holds every acknowledged write of its keys", async || {
+    poll_until("the member holds every acknowledged write of its keys", async || {
         let mut stored = BTreeSet::new();
         for entry in cluster.dump(VICTIM).await.into_iter().filter(|it| it.hint_for.is_none()) {
             let key = String::from_utf8(entry.key.to_vec()).unwrap();
             stored.extend(entry.versions.iter().map(|(dot, _)| (key.clone(), *dot)));
         }
-        let missing: Vec<_> = owned.difference(&stored).collect();
-        satisfied(missing.is_empty(), format!("{} of {} missing: {missing:?}", missing.len(), owned.len()))
+        owned.is_subset(&stored)
     })
     .await;
 }
 
-#[tokio::test]
-async fn sloppy_quorum_uses_fallbacks_unless_primaries_are_required() {
-    let mut cluster = TestCluster::start(&NAMES, &["--anti-entropy", "off", "--read-repair", "off"]).await;
-    let key = key_replicated_on(&cluster, ["c", "d"]).await;
-    cluster.kill("c");
-    cluster.kill("d");
-    cluster.wait_until_seen_as("c", "down").await;
-    cluster.wait_until_seen_as("d", "down").await;
-
-    let strict = cluster.run("a", &["put", &key, "strict", "--strict"]).await;
-    strict.assert_failed(2, &["2 of the key's primaries required, 1 reachable"]);
-    let sloppy = cluster.run("a", &["put", &key, "sloppy", "--json"]).await.json();
-    assert_eq!(sloppy["replicas"].as_array().unwrap().len(), 2, "{sloppy}");
-    let read = cluster.run("b", &["get", &key, "--json"]).await.json();
-    assert_eq!(read["siblings"].as_array().unwrap().len(), 1, "what was refused is not stored: {read}");
-    assert_eq!(read["siblings"][0]["value"], "sloppy");
-
-    cluster.restart(&["c", "d"]).await;
-    for name in ["c", "d"] {
-        wait_until("the owner gets the write it missed", async || {
-            let local = cluster.run(name, &["get", &key, "--local", "--raw"]).await;
-            satisfied(local.stdout == b"sloppy", local)
-        })
-        .await;
-    }
-}
-
-/// Returns a key whose preference list contains both nodes.
-async fn key_replicated_on(cluster: &TestCluster, nodes: [&str; 2]) -> String {
-    let client = cluster.client(&["a"]);
-    for key in (0..1_000).map(|index| format!("key-{index}")) {
-        let located = client.locate(key.clone()).await.unwrap();
-        if nodes.iter().all(|&node| located.owners.iter().any(|it| it == node)) {
-            return key;
-        }
-    }
-    panic!("{nodes:?} share no key");
-}
-
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn no_request_hangs_when_a_node_is_killed() {
     const REQUESTS: usize = 200;
-    /// The request timeout. `GRACE` adds an allowance for the network and for a loaded machine.
+    /// The request timeout. `GRACE` adds an allowance for the network.
     const TIMEOUT: Duration = Duration::from_secs(2);
-    const GRACE: Duration = Duration::from_secs(8);
-    let mut cluster = TestCluster::start(&NAMES, &[]).await;
-    let clients = NAMES.map(|name| cluster.client(&[name]).with_timeout(TIMEOUT));
+    const GRACE: Duration = Duration::from_secs(1);
+    let mut cluster = RestartableCluster::start(&NAMES, |_| {}).await;
+    let clients = NAMES.map(|name| cluster.client(name).with_timeout(TIMEOUT));
     let (sender, mut outcomes) = mpsc::channel(REQUESTS);
     // Two waves: one is in flight when the node is killed, and the other is sent before its peers have
     // detected the failure.
@@ -229,7 +192,7 @@ async fn no_request_hangs_when_a_node_is_killed() {
         }
         let mut finished = vec![outcomes.recv().await.unwrap()];
         if wave == 0 {
-            cluster.kill(VICTIM);
+            cluster.nodes.kill(VICTIM).await.unwrap();
         }
         while finished.len() < REQUESTS {
             finished.push(outcomes.recv().await.unwrap());
@@ -239,5 +202,52 @@ async fn no_request_hangs_when_a_node_is_killed() {
         assert!(hung.is_empty(), "wave {wave}: {hung:?} did not end");
         let answered = finished.iter().filter(|(_, outcome)| matches!(outcome, Ok(Ok(())))).count();
         assert!(answered > 0, "wave {wave}: nothing was answered: {finished:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn wiped_node_is_restreamed_with_all_repair_off() {
+    assert_wiped_node_recovers(None).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn wiped_node_is_restreamed_with_anti_entropy_on() {
+    assert_wiped_node_recovers(Some(Duration::from_millis(500))).await;
+}
+
+/// Kills the node d, deletes its data directory, and restarts it under the same name. Asserts that streaming
+/// restores everything that the node stored before.
+async fn assert_wiped_node_recovers(anti_entropy: Option<Duration>) {
+    let mut cluster = RestartableCluster::start(&NAMES, |config| {
+        config.repair = RepairConfig { read_repair: false, hinted_handoff: false, anti_entropy }
+    })
+    .await;
+    for index in 0..100 {
+        cluster.client("a").put(format!("key-{index}"), "v").consistency(Consistency::All).await.unwrap();
+    }
+    let before = cluster.dump("d").await;
+    assert!(!before.is_empty());
+
+    cluster.nodes.kill("d").await.unwrap();
+    cluster.nodes.wipe("d").unwrap();
+    cluster.restart(&["d"]).await;
+    cluster.wait_until_stable().await;
+
+    poll_until("d holds what it held before", async || {
+        let stored = cluster.dump("d").await;
+        stored.iter().map(|it| (&it.key, &it.versions)).eq(before.iter().map(|it| (&it.key, &it.versions)))
+    })
+    .await;
+
+    // The new data directory issues dots under a new actor id, so no new version can be mistaken for a lost
+    // one.
+    for lost in before.iter().take(10) {
+        let client = cluster.client("d");
+        let dot = client.put(lost.key.clone(), "new").consistency(Consistency::All).await.unwrap().dot;
+        let earlier: Vec<_> = before.iter().filter(|entry| entry.partition == lost.partition).collect();
+        assert!(
+            !earlier.iter().any(|it| it.versions.iter().any(|(it, _)| *it == dot)),
+            "{dot:?} twice: {earlier:?}"
+        );
     }
 }
