@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use chinwag_client::{Client, ClientIdentity, SetupError, TlsFiles};
+use chinwag_server::SecretFileError;
 
 use super::secret;
 use crate::cli::failure::CliError;
@@ -63,7 +64,7 @@ impl IdentityArgs {
         secret::warn_if_world_readable(private);
         Client::connect_as(&nodes.join(","), identity).map_err(|error| match error {
             SetupError::Secret(path, source) => {
-                secret::SecretFileError::Read { path: path.display().to_string(), source }.into()
+                SecretFileError::Read { path: path.display().to_string(), source }.into()
             }
             other => other.into(),
         })

@@ -228,7 +228,7 @@ impl NodeCommand {
         let tls = settings.tls()?;
         config.tls = tls.as_ref().map(|tls| tls.current.clone());
         let resolver = settings.resolve_addresses(&mut config).await?;
-        let pod = settings.apply_kubernetes(&mut config).await?;
+        let pod = settings.apply_kubernetes(&mut config).await.map_err(NodeCommandError::from)?;
         // Validate before the data directory is created.
         config.validate().map_err(NodeCommandError::from)?;
         let connections_max = connection_limit(settings.connections_max)?;

@@ -218,7 +218,6 @@ def send(
     """
     query = {**query, "consistency": client._consistency, "timeout": _format_duration(client._timeout)}
     if client._strict and path not in ("keys", "watch"):
-        # Every version of the gateway accepts this former name of `strict`.
         query["strict"] = "true"
     query_string = urlencode(_without_none(query), quote_via=quote)
     target = f"/v1/buckets/{_path_segment(client._bucket)}/{path}?{query_string}"

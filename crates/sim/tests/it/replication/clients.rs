@@ -79,7 +79,8 @@ async fn a_hundred_writers_lose_no_increment() {
         ("register", BucketKind::Register, None),
         ("lww", BucketKind::Lww, None),
     ] {
-        let settings = BucketSettings { name: name.into(), kind, siblings_max, ..BucketSettings::default() };
+        let settings =
+            BucketSettings { name: name.into(), kind: Some(kind), siblings_max, ..BucketSettings::default() };
         cluster.client("a").admin().create_bucket(settings).await.unwrap();
     }
     cluster.wait_until_stable().await;
