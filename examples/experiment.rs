@@ -7,6 +7,7 @@
 
 use anyhow::{Result, ensure};
 use chinwag_history::metrics::{MetricsSettings, measure};
+use chinwag_observer::experiment::RunOptions;
 use chinwag_observer::spec::ExperimentFile;
 
 const SEED: u64 = 1;
@@ -22,7 +23,7 @@ fn main() -> Result<()> {
     let spec = ExperimentFile::parse("slow-network.toml", EXPERIMENT)?.resolve(&[])?;
     // Each consistency level is a separate treatment, which runs on a cluster of its own.
     for treatment in spec.treatments() {
-        let results = treatment.experiment(SEED)?.simulate(&mut |_progress| {})?;
+        let results = treatment.experiment(SEED)?.simulate(RunOptions::default())?;
         ensure!(results.violations.is_empty(), "invariant violations: {:?}", results.violations);
         let stale = measure(&results.compact_history, &MetricsSettings::default()).stale.rate;
         println!("{}: {} of {} reads were stale", treatment.treatment_name(), stale.count, stale.n);

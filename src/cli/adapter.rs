@@ -1,9 +1,7 @@
 //! `chinwag adapter`: tools for the authors of store adapters.
 
+use chinwag_adapters::{ConformanceResult, ConformanceVerdict, ExternalStoreError};
 use chinwag_history::history::ConsistencyLevel;
-use chinwag_observer::experiment::{
-    ConformanceResult, ConformanceVerdict, ExperimentError, ExternalStoreError,
-};
 use serde_json::json;
 
 use super::experiment::external_target::{ExternalTarget, LoadedStore, ParseTargetError};
@@ -103,7 +101,7 @@ impl TestCommand {
                 results.push(result);
             };
             match loaded.store.test_adapter(level, self.write_consistency, context, &mut on_result).await {
-                Err(ExperimentError::Store(error @ ExternalStoreError::AdapterFailed { .. })) => {
+                Err(error @ ExternalStoreError::AdapterFailed { .. }) => {
                     return Err(ProtocolViolation(error).into());
                 }
                 tested => tested.map_err(ExperimentCommandError::from)?,

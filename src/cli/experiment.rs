@@ -34,9 +34,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use chinwag_adapters::ExternalStoreError;
 use chinwag_node::runtime::SystemClock;
 use chinwag_observer::experiment::{
-    Experiment, ExperimentError, ExperimentResults, ExternalStoreError, HistoryStorage, SystemUnderTest,
+    Experiment, ExperimentError, ExperimentResults, HistoryStorage, RunOptions,
 };
 use chinwag_observer::failure_detection::FailureDetectorStats;
 use chinwag_observer::spec::{InvalidSetting, SpecError};
@@ -45,6 +46,7 @@ use chinwag_observer::table::table;
 use tempfile::TempDir;
 
 use self::display::{ExperimentDisplay, ProgressMode};
+use self::external_target::LoadedStore;
 use crate::cli::failure::{Diagnostic, Exit};
 use crate::cli::output;
 
@@ -56,7 +58,7 @@ pub(crate) enum ExperimentCommandError {
     #[error("cannot create a data directory for the nodes: {0}")]
     Data(#[source] io::Error),
     #[error(transparent)]
-    Store(#[from] ExternalStoreError),
+    Store(ExternalStoreError),
     #[error(
         "--nodes does not apply to a store that is already running\n\
          hint: remove --nodes; the URL of --store determines the nodes"
@@ -78,10 +80,15 @@ impl Diagnostic for ExperimentCommandError {}
 
 impl From<ExperimentError> for ExperimentCommandError {
     fn from(error: ExperimentError) -> Self {
+        Self::Experiment(Box::new(error))
+    }
+}
+
+impl From<ExternalStoreError> for ExperimentCommandError {
+    fn from(error: ExternalStoreError) -> Self {
         match error {
-            ExperimentError::Store(error) => Self::Store(error),
-            ExperimentError::Interrupted => Self::Interrupted,
-            error => Self::Experiment(Box::new(error)),
+            ExternalStoreError::Interrupted => Self::Interrupted,
+            error => Self::Store(error),
         }
     }
 }
@@ -94,23 +101,24 @@ pub(crate) fn data_directory() -> Result<TempDir, ExperimentCommandError> {
     tempfile::tempdir().map_err(ExperimentCommandError::Data)
 }
 
-/// Returns a system under test that uses this machine's real sockets and disks, with node data under
-/// `directory`.
-pub(crate) fn local_system(directory: &TempDir) -> SystemUnderTest {
-    SystemUnderTest::Live { directory: directory.path().to_owned(), clock: Arc::new(SystemClock) }
-}
-
-/// Runs an experiment in real time.
+/// Runs an experiment in real time, on `store` or else on a cluster in this process.
 pub(crate) async fn run_live(
     experiment: Experiment,
-    system: SystemUnderTest,
+    store: Option<&LoadedStore<'_>>,
     keep: HistoryStorage,
     progress_mode: ProgressMode,
 ) -> Result<ExperimentResults, ExperimentCommandError> {
     let mut display = ExperimentDisplay::live(progress_mode, &experiment.scenario.name);
     let mut on_progress = |progress| display.show(&progress);
     let before = cpu_time().zip(Some(Instant::now()));
-    let mut results = Box::pin(experiment.run(system, keep, &mut on_progress)).await?;
+    let options = RunOptions { storage: keep, on_progress: Some(&mut on_progress), ..RunOptions::default() };
+    let mut results = if let Some(loaded) = store {
+        let (context, _data) = loaded.new_context()?;
+        loaded.store.run_experiment(experiment, context, options).await?
+    } else {
+        let data = data_directory()?;
+        experiment.run_live(data.path().to_owned(), Arc::new(SystemClock), options).await?
+    };
     let spent = before.and_then(|(before, start)| Some((cpu_time()?.checked_sub(before)?, start.elapsed())));
     results.load.cpu_share = spent.map(|(spent, wall)| spent.as_secs_f64() / wall.as_secs_f64());
     Ok(results)

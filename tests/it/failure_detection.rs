@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use chinwag_history::history::{ConsistencyLevel, Operation, OperationKind, OperationOutcome};
 use chinwag_node::membership;
-use chinwag_observer::experiment::{ClusterPlan, ClusterShape, Experiment, ExperimentResults};
+use chinwag_observer::experiment::{ClusterPlan, ClusterShape, Experiment, ExperimentResults, RunOptions};
 use chinwag_observer::spec::ExperimentFile;
 use chinwag_observer::workload::{Workload, WorkloadKeys};
 
@@ -36,7 +36,7 @@ fn run_scenario(scenario: &str, seed: u64) -> ExperimentResults {
         seed,
         configuration: serde_json::Value::Null,
     };
-    experiment.simulate(&mut |_| {}).unwrap()
+    experiment.simulate(RunOptions::default()).unwrap()
 }
 
 /// Asserts that no invariant was violated, that no healthy node was declared down by a peer that could reach

@@ -11,14 +11,15 @@ const CRATE_DEPENDENCIES: &[(&str, &[&str])] = &[
     (
         "chinwag",
         &[
-            "server", "gateway", "lab", "observer", "history", "load", "node", "client", "protocol",
-            "fuzz-net",
+            "adapters", "server", "gateway", "lab", "observer", "history", "load", "node", "client",
+            "protocol", "fuzz-net",
         ],
     ),
     ("lab", &["sim", "node", "client", "protocol", "consensus", "fuzz-net"]),
     ("observer", &["sim", "history", "node", "client", "protocol", "fuzz-net", "safety"]),
     ("sim", &["node", "client", "protocol", "fuzz-net", "safety"]),
     ("server", &["node", "gateway", "client", "protocol"]),
+    ("adapters", &["observer", "history", "client", "fuzz-net"]),
     ("gateway", &["client", "protocol"]),
     ("history", &[]),
     ("load", &[]),
@@ -183,15 +184,15 @@ const EXPERIMENT_LAYERS: &[&[&str]] = &[
     &["error", "live_stats", "placement", "regions", "time"],
     &["divergence", "events", "tracing"],
     &["recorder"],
-    &["target"],
+    &["store_client"],
     &["convergence", "routing", "typed"],
     &["cluster", "results"],
-    &["deployment", "registers", "session", "watches"],
+    &["registers", "session", "system", "watches"],
     &["driver", "validation"],
     &["final_reads"],
-    &["in_process", "runner", "stores"],
+    &["in_process", "runner"],
     &["launch"],
-    &["probe", "shrink", "swarm", "trial"],
+    &["shrink", "swarm"],
 ];
 
 #[test]

@@ -17,7 +17,7 @@ use chinwag_history::compact::CompactHistory;
 use chinwag_history::history::{
     ConsistencyLevel, DataModel, History, HistoryHeader, Operation, OperationKind,
 };
-use chinwag_observer::experiment::{RegisterClient, Target};
+use chinwag_observer::experiment::{RegisterClient, StoreClient};
 use chinwag_observer::registers::LinearizabilityResult;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;

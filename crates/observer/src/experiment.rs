@@ -2,14 +2,13 @@
 //! against it, and returns the results. It observes the cluster through the client protocol and through
 //! traces of the nodes' messages, and observing does not change the cluster's state.
 //!
-//! In reading order: `launch` starts the system under test, which is a `deployment`: a cluster in this
-//! process (`in_process`, `cluster`, the crate `chinwag_sim`) or an external store (`stores`). `runner` runs
-//! the experiment on that deployment, and `driver` sends the workload's operations. `swarm` tests all
-//! features against all faults on the same kind of cluster.
+//! In reading order: `launch` starts a cluster in this process (`in_process`, `cluster`), which implements
+//! [`SystemUnderTest`]. The [`Runner`] runs the experiment on any such system, and `driver` sends the
+//! workload's operations through a [`StoreClient`] for each node. The crate `chinwag-adapters` implements both
+//! traits for other stores. `swarm` tests all features against all faults on a cluster in this process.
 
 mod cluster;
 mod convergence;
-mod deployment;
 mod divergence;
 mod driver;
 mod error;
@@ -19,7 +18,6 @@ mod in_process;
 mod launch;
 mod live_stats;
 mod placement;
-mod probe;
 mod recorder;
 mod regions;
 mod registers;
@@ -28,33 +26,34 @@ mod routing;
 mod runner;
 mod session;
 mod shrink;
-mod stores;
+mod store_client;
 mod swarm;
-mod target;
+mod system;
 mod time;
 mod tracing;
-mod trial;
 mod typed;
 mod validation;
 mod watches;
 
 pub use cluster::{ClusterPlan, ClusterShape};
-pub use driver::{DriverConfig, PreloadedRecords, drive, preload};
-pub use error::{AdapterFault, ExperimentError, ExternalStoreError};
-pub use launch::{Experiment, SystemUnderTest};
+pub use convergence::{ConvergencePolicy, replicas_converge};
+pub use divergence::ReplicaInspector;
+pub use driver::{DriverConfig, PreloadedRecords, drive, preload, session_clients};
+pub use error::ExperimentError;
+pub use launch::Experiment;
 pub use live_stats::LevelStats;
-pub use probe::{ContinuousProbe, ProbeMetrics};
+pub use placement::{KeyPlacement, Placements, fetch_placements, owners};
 pub use recorder::{HistoryStorage, Recorder};
 pub use registers::RegisterClient;
 pub use results::{ExperimentProgress, ExperimentResults};
+pub use runner::{RunOptions, Runner};
 pub use shrink::{ShrunkExperiment, shrink};
-pub use stores::{
-    AdapterProgram, BuiltInDriver, ConformanceResult, ConformanceVerdict, ExternalStore, ParseStoreUrlError,
-    StoreContext, StoreUrl,
+pub use store_client::{
+    NodeClient, OpaqueContext, OperationFailure, OperationFuture, ReplicaDump, SessionHandle, StoreClient,
+    StoreClients, store_clients,
 };
 pub use swarm::{SwarmCoverage, SwarmFault, SwarmFeature, SwarmRun};
-pub use target::{NodeClient, OperationFailure, ReplicaDump, SessionHandle, Target};
-pub use trial::Trial;
+pub use system::{FinishedRun, SystemUnderTest, data_violations};
 pub use typed::WorkloadDataType;
 pub use validation::{MAX_READ_DELAY_MS, ModelValidation, ReadSchedule};
 

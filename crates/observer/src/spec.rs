@@ -6,12 +6,13 @@
 //! separate [`Experiment`] with the same seed and faults, so treatments cannot influence each other.
 //!
 //! ```
+//! use chinwag_observer::experiment::RunOptions;
 //! use chinwag_observer::spec::{ExperimentFile, Override};
 //!
 //! let file = ExperimentFile::parse("far.toml", "duration = '1s'\nlinks = { latency = '50ms' }")?;
 //! let spec = file.resolve(&[Override::new("--rate", "workload.rate", 20)])?;
 //! for treatment in spec.treatments() {
-//!     let results = treatment.experiment(1)?.simulate(&mut |_| {})?;
+//!     let results = treatment.experiment(1)?.simulate(RunOptions::default())?;
 //!     assert!(results.violations.is_empty(), "{}", treatment.treatment_name());
 //! }
 //! # Ok::<(), Box<dyn std::error::Error>>(())

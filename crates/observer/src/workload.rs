@@ -31,8 +31,8 @@ pub use records::PlannedKey;
 pub(crate) use records::RecordSet;
 use trace::TraceCursor;
 pub use trace::{TraceError, TraceFile, TraceReplay};
-pub use values::ValueSize;
-pub(crate) use values::{make_value, stored_name, value_name};
+pub(crate) use values::stored_name;
+pub use values::{ValueSize, make_value, value_name};
 pub use write_period::WritesUntil;
 pub use ycsb::YcsbWorkload;
 

@@ -8,11 +8,11 @@ use std::path::Path;
 use std::str::FromStr;
 use std::time::Duration;
 
-use chinwag_client::wire::MemberState;
-use chinwag_observer::experiment::{
+use chinwag_adapters::{
     AdapterProgram, BuiltInDriver, ExternalStore, ExternalStoreError, ParseStoreUrlError, StoreContext,
     StoreUrl,
 };
+use chinwag_client::wire::MemberState;
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
 

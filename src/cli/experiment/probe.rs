@@ -5,8 +5,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use chinwag_adapters::{ContinuousProbe, ProbeMetrics};
 use chinwag_history::history::ConsistencyLevel;
-use chinwag_observer::experiment::{ContinuousProbe, ProbeMetrics};
 use futures_util::future::join_all;
 use hyper::header::CONTENT_TYPE;
 use hyper::server::conn::http1;

@@ -9,10 +9,9 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use chinwag_adapters::ExternalStoreError;
 use chinwag_observer::batch::{BatchError, BatchRunner, PlannedSimulation};
-use chinwag_observer::experiment::{
-    Experiment, ExperimentResults, ExternalStoreError, HistoryStorage, SystemUnderTest,
-};
+use chinwag_observer::experiment::{Experiment, ExperimentError, ExperimentResults, HistoryStorage};
 use chinwag_observer::overview::overview;
 use chinwag_observer::results::{DEFAULT_RUNS_DIRECTORY, FailingSeed, RunDirectory};
 use chinwag_observer::sessions::GuaranteeOutcome;
@@ -27,9 +26,7 @@ use super::format::ResultsOutputArgs;
 use super::settings::{SettingsArgs, quote};
 use super::threshold::ThresholdArgs;
 use super::violation::{replay_command, shrink_into};
-use super::{
-    ExperimentCommandError, data_directory, describe_details, exit_for_summaries, local_system, run_live,
-};
+use super::{ExperimentCommandError, data_directory, describe_details, exit_for_summaries, run_live};
 use crate::cli::failure::{CliError, Exit};
 use crate::cli::signals::shutdown_signal;
 use crate::cli::{output, unoptimized};
@@ -236,7 +233,7 @@ impl RunMode<'_> {
         let mut experiment = treatment.experiment(seed)?;
         experiment.configuration["simulated"] = matches!(self, Self::Simulated).into();
         if let Self::External(LoadedStore { target, store, .. }) = self {
-            experiment.check_support(store)?;
+            store.check_support(&experiment)?;
             describe_store(target, &mut experiment.configuration);
         }
         Ok(experiment)
@@ -296,16 +293,11 @@ impl<'a> PendingRuns<'a> {
         };
         let PlannedRun { label, announcement, experiment, storage } = run;
         displays.announce(announcement.as_deref());
-        let results = if let RunMode::External(loaded) = mode {
-            let (context, _data) = loaded.new_context()?;
-            let system = SystemUnderTest::ExternalStore { store: loaded.store.clone(), context };
-            run_live(experiment, system, storage, displays.mode).await
-        } else {
-            let data = data_directory()?;
-            run_live(experiment, local_system(&data), storage, displays.mode).await
-        };
+        let store = if let RunMode::External(loaded) = *mode { Some(loaded) } else { None };
+        let results = run_live(experiment, store, storage, displays.mode).await;
         if let Err(ExperimentCommandError::Store(
-            ExternalStoreError::AdapterFailed { .. } | ExternalStoreError::UnreadableReplica { .. },
+            ExternalStoreError::AdapterFailed { .. }
+            | ExternalStoreError::Experiment(ExperimentError::UnreadableReplica { .. }),
         )) = results
             && let Some(history) = directory.keep_history(&label)
         {

@@ -129,6 +129,7 @@ mod tests {
     use std::time::Duration;
 
     use chinwag_history::invariants::{Invariant, InvariantViolation};
+    use chinwag_observer::experiment::RunOptions;
     use chinwag_observer::spec::ExperimentFile;
 
     use super::*;
@@ -148,7 +149,7 @@ mod tests {
             pause = { node = "replica1", for = "100ms" }
         "#;
         let spec = ExperimentFile::parse("brief.toml", text).unwrap().resolve(&[]).unwrap();
-        let mut results = spec.experiment(7).unwrap().simulate(&mut |_| {}).unwrap();
+        let mut results = spec.experiment(7).unwrap().simulate(RunOptions::default()).unwrap();
         assert_eq!(results.describe_violation(), None);
         results.violations.extend(invariant.map(|invariant| InvariantViolation {
             invariant,

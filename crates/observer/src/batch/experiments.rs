@@ -7,7 +7,7 @@ use super::progress::{BatchEvent, BatchTimer};
 use super::runner::{BatchError, BatchRunner};
 use super::workers::Job;
 use crate::experiment::{
-    Experiment, ExperimentProgress, ExperimentResults, HistoryStorage, ShrunkExperiment,
+    Experiment, ExperimentProgress, ExperimentResults, HistoryStorage, RunOptions, ShrunkExperiment,
 };
 use crate::results::{MultiSeedSummary, SeedOutcome};
 use crate::spec::{ExperimentSpec, SeedRange};
@@ -33,7 +33,11 @@ impl fmt::Debug for PlannedSimulation {
 impl PlannedSimulation {
     fn into_job(self) -> Job<ExperimentResults> {
         let Self { label, experiment, storage, mut on_progress } = self;
-        Job::new(label, experiment.seed, move || Ok(experiment.simulate_into(storage, &mut on_progress)?))
+        Job::new(label, experiment.seed, move || {
+            let options =
+                RunOptions { storage, on_progress: Some(&mut on_progress), ..RunOptions::default() };
+            Ok(experiment.simulate(options)?)
+        })
     }
 }
 

@@ -9,7 +9,8 @@ use futures_util::stream::{self, StreamExt as _};
 use tokio::time::{Instant, sleep};
 
 use super::divergence::ClusterFingerprint;
-use super::target::Target;
+use super::placement::{Placements, owners};
+use super::store_client::StoreClients;
 
 /// How often the replicas are read while they differ and their fingerprint is unchanged. A replica may have
 /// changed and changed back between two polls.
@@ -19,13 +20,13 @@ const CONCURRENT_READS: usize = 32;
 
 /// When and how often the replicas are compared.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct ConvergencePolicy {
-    /// How long the replicas may take to converge after the scenario ends.
-    pub(super) timeout: Duration,
-    /// The pause between two comparisons.
-    pub(super) poll_interval: Duration,
+pub struct ConvergencePolicy {
+    /// How long the replicas may take to converge after the scenario ends. The default is 60 s.
+    pub timeout: Duration,
+    /// The pause between two comparisons. The default is 50 ms.
+    pub poll_interval: Duration,
     /// True if a comparison would distort the workload's latency, and so must wait for the scenario's end.
-    pub(super) waits_for_workload: bool,
+    pub waits_for_workload: bool,
 }
 
 impl Default for ConvergencePolicy {
@@ -39,7 +40,7 @@ impl Default for ConvergencePolicy {
 }
 
 /// Reads the local state of every replica concurrently. Nodes that do not respond are omitted.
-pub(super) async fn read_replicas<T: Target>(clients: &BTreeMap<String, T>, keys: &[String]) -> FinalState {
+pub(super) async fn read_replicas(clients: &StoreClients, keys: &[String]) -> FinalState {
     let mut replicas = BTreeMap::new();
     let mut dumps = stream::iter(clients)
         .map(|(name, client)| async move { (name, client.dump(keys).await) })
@@ -62,11 +63,23 @@ pub(super) struct ConvergenceTimes {
     pub(super) keys: Vec<Instant>,
 }
 
+/// Compares the replicas of the keys in `placements` every `poll_interval`. Returns true once they hold the
+/// same versions, and false at `deadline`.
+pub async fn replicas_converge(
+    clients: &StoreClients,
+    placements: &Placements,
+    poll_interval: Duration,
+    deadline: Instant,
+) -> bool {
+    let owners = || owners(placements);
+    wait_for_convergence(clients, owners, || None, || true, poll_interval, deadline).await.all.is_some()
+}
+
 /// Waits until all replicas of each key hold the same versions and `is_finished` returns true, or until
 /// `deadline`. Converged replicas are not read again while their `fingerprint`, if they have one, is
 /// unchanged.
-pub(super) async fn wait_for_convergence<T: Target>(
-    clients: &BTreeMap<String, T>,
+pub(super) async fn wait_for_convergence(
+    clients: &StoreClients,
     owners: impl Fn() -> BTreeMap<String, Vec<String>>,
     fingerprint: impl Fn() -> Option<ClusterFingerprint>,
     is_finished: impl Fn() -> bool,

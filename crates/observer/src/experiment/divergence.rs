@@ -23,7 +23,7 @@ pub(super) type ClusterFingerprint = Vec<(String, Epoch, u128)>;
 /// In-process access to a cluster's replicas, shared between the code that starts and stops nodes and the
 /// code that inspects them.
 #[derive(Debug, Clone, Default)]
-pub(super) struct ReplicaInspector(Arc<Mutex<InspectorState>>);
+pub struct ReplicaInspector(Arc<Mutex<InspectorState>>);
 
 #[derive(Debug, Default)]
 struct InspectorState {

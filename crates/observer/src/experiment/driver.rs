@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep_until};
 use super::recorder::Recorder;
 use super::routing::{Router, SessionPlacement};
 use super::session::{ClientSession, ContextsByKey};
-use super::target::{NodeClient, SessionHandle, Target};
+use super::store_client::{NodeClient, SessionHandle, StoreClients};
 use crate::workload::{
     ArrivalProcess, ContextSource, PlannedKey, PlannedOperation, ProbeRead, RecordSet, SessionRouting,
     WorkloadError, WorkloadPlan,
@@ -59,27 +59,18 @@ pub struct DriverConfig {
 }
 
 /// The records that were written before the workload began.
-#[derive(Debug)]
-pub struct PreloadedRecords<T: Target> {
+#[derive(Debug, Default)]
+pub struct PreloadedRecords {
     /// The number of plan operations that the preload used.
     records: u64,
-    contexts: Arc<ContextsByKey<T::Context>>,
-}
-
-impl<T: Target> Default for PreloadedRecords<T> {
-    fn default() -> Self {
-        Self { records: 0, contexts: Arc::default() }
-    }
+    contexts: Arc<ContextsByKey>,
 }
 
 /// Returns the nodes that sessions may connect to: only the nearest if `at` asks for that, and otherwise all.
-pub(super) async fn session_clients<T: Target>(
-    nodes: &BTreeMap<String, T>,
-    at: SessionRouting,
-) -> Vec<NodeClient<T>> {
+pub async fn session_clients(nodes: &StoreClients, at: SessionRouting) -> Vec<NodeClient> {
     let clients =
         nodes.iter().map(|(node, client)| NodeClient { node: node.clone(), client: client.clone() });
-    let clients: Vec<NodeClient<T>> = clients.collect();
+    let clients: Vec<NodeClient> = clients.collect();
     if at != SessionRouting::Nearest {
         return clients;
     }
@@ -110,12 +101,12 @@ fn are_near(round_trips: &[Duration]) -> Vec<bool> {
         .collect()
 }
 
-/// Writes the plan's initial records at [`Target::preload_level`]. Does nothing if the plan has no preload.
-pub async fn preload<T: Target>(
+/// Writes the plan's initial records at the clients' preload level. Does nothing if the plan has no preload.
+pub async fn preload(
     plan: &mut WorkloadPlan,
-    clients: &[NodeClient<T>],
+    clients: &[NodeClient],
     config: &DriverConfig,
-) -> PreloadedRecords<T> {
+) -> PreloadedRecords {
     let keys = plan.preload();
     let level = clients.first().map_or(ConsistencyLevel::All, |node| node.client.preload_level());
     let sessions = plan.workload().clients;
@@ -146,10 +137,10 @@ pub async fn preload<T: Target>(
 ///
 /// # Errors
 /// [`WorkloadError::Trace`] if the plan's trace changed or became unreadable after its validation.
-pub async fn drive<T: Target>(
+pub async fn drive(
     mut plan: WorkloadPlan,
-    clients: &[NodeClient<T>],
-    loaded: PreloadedRecords<T>,
+    clients: &[NodeClient],
+    loaded: PreloadedRecords,
     drive: DriverConfig,
 ) -> Result<PacingStats, WorkloadError> {
     let PreloadedRecords { records: first, contexts: known } = loaded;
@@ -162,7 +153,7 @@ pub async fn drive<T: Target>(
     let records = Arc::new(plan.records(drive.duration));
     let session_handle =
         plan.workload().guarantee.map(|guarantees| SessionHandle::new(guarantees, drive.recorder.clone()));
-    let driver = |mut session: ClientSession<T>| {
+    let driver = |mut session: ClientSession| {
         session.handle.clone_from(&session_handle);
         SessionDriver {
             session,
@@ -240,8 +231,8 @@ type SessionQueue = UnboundedSender<QueuedOperation>;
 
 /// Sends the planned operations of one session.
 #[derive(Debug)]
-struct SessionDriver<T: Target> {
-    session: ClientSession<T>,
+struct SessionDriver {
+    session: ClientSession,
     config: DriverConfig,
     /// Shared by all sessions.
     records: Arc<RecordSet>,
@@ -249,12 +240,12 @@ struct SessionDriver<T: Target> {
     replays_trace: bool,
 }
 
-impl<T: Target> SessionDriver<T> {
+impl SessionDriver {
     /// Sends the queued operations at their planned times. `reader` sends the gets of probes.
     async fn run(
         mut self,
         mut queue: UnboundedReceiver<QueuedOperation>,
-        mut reader: ClientSession<T>,
+        mut reader: ClientSession,
     ) -> PacingStats {
         while let Some((id, planned, _slot)) = queue.recv().await {
             let due = self.config.start + planned.intended;
@@ -334,7 +325,7 @@ impl<T: Target> SessionDriver<T> {
     /// cluster latency.
     async fn probe(
         &mut self,
-        reader: &mut ClientSession<T>,
+        reader: &mut ClientSession,
         id: u64,
         planned: PlannedOperation<PlannedKey>,
         ProbeRead { session, after }: ProbeRead,

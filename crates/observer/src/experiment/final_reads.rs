@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use chinwag_history::history::{ConsistencyLevel, Operation, OperationKind};
 
 use super::driver::DriverConfig;
-use super::target::{NodeClient, Target};
+use super::store_client::NodeClient;
 use super::time::nanos;
 
 /// The id of the first final read. No workload reaches it, and JSON parsers represent it exactly.
@@ -15,8 +15,8 @@ const SESSION: u32 = u32::MAX;
 
 /// Reads each key from all of its replicas, and adds the reads to the history. Tries every node, because some
 /// may have left the cluster. The result omits the keys that no node could read.
-pub(super) async fn read_final_values<T: Target>(
-    clients: &[NodeClient<T>],
+pub(super) async fn read_final_values(
+    clients: &[NodeClient],
     keys: &[String],
     config: &DriverConfig,
 ) -> Vec<Operation> {

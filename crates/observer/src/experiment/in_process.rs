@@ -1,29 +1,33 @@
-//! The deployment of a chinwag cluster in this process, live or simulated. The nodes can be inspected, so
-//! this deployment also checks the invariants that clients cannot observe.
+//! A chinwag cluster in this process, live or simulated, as the system under test. The nodes can be
+//! inspected, so this system also checks the invariants that clients cannot observe.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_client::Client;
-use chinwag_fuzz_net::{DiskFault, NodeSupervisor, Scenario, ScenarioAction};
+use chinwag_fuzz_net::{DiskFault, FaultTable, Scenario, ScenarioAction, ScenarioStep, play};
 use chinwag_history::history::{ConsistencyLevel, DataModel};
 use chinwag_history::invariants::{
     Invariant, InvariantViolation, check_data_type_invariants, missed_by_quorums,
 };
+use futures_util::future::LocalBoxFuture;
 use tokio::time::Instant;
 
 use super::cluster::{Cluster, ClusterPlan};
-use super::deployment::{Deployment, FinishedRun, data_violations};
 use super::divergence::ReplicaInspector;
 use super::driver::session_clients;
 use super::error::ExperimentError;
 use super::events::is_buffered;
 use super::placement::{Placements, fetch_placements};
 use super::recorder::Recorder;
+use super::registers::RegisterClient;
 use super::results::ExperimentResults;
 use super::routing::coordinators;
-use super::target::{NodeClient, Target};
+use super::store_client::{NodeClient, StoreClient, StoreClients, store_clients};
+use super::system::{FinishedRun, SystemUnderTest, data_violations};
 use super::time::nanos;
+use super::typed::TypedClient;
 use super::watches::Watchers;
 use crate::failure_detection::FailureDetectorStats;
 use crate::registers::LinearizabilityResult;
@@ -31,75 +35,87 @@ use crate::sessions::SessionResults;
 use crate::summary::QueuePeak;
 use crate::workload::{ArrivalProcess, SessionRouting, Workload};
 
-/// A cluster in this process, whose sessions send their requests through clients of type `C`.
+/// A cluster in this process.
 #[derive(Debug)]
-pub(super) struct InProcessDeployment<C> {
+pub(super) struct InProcessSystem {
     cluster: Cluster,
-    session_client: fn(Client) -> C,
+    placements: Placements,
     /// The watch and the listings that accompany the workload, if the scenario asks for them.
     watchers: Option<Watchers>,
 }
 
-impl<C> InProcessDeployment<C> {
-    /// Wraps a started cluster. `session_client` adapts a node's client to the kind of the bucket.
-    pub(super) const fn new(cluster: Cluster, session_client: fn(Client) -> C) -> Self {
-        Self { cluster, session_client, watchers: None }
-    }
-}
-
-impl<C: Target> Deployment for InProcessDeployment<C> {
-    type NodeClient = Client;
-    type SessionClient = C;
-
-    async fn data_model(&self) -> Result<DataModel, ExperimentError> {
-        Ok(self.cluster.plan().data_model())
-    }
-
-    fn has_compare_and_set(&self) -> bool {
-        self.cluster.plan().has_registers()
+impl SystemUnderTest for InProcessSystem {
+    fn begin_history<'a>(
+        &'a mut self,
+        scenario: &'a Scenario,
+        workload: &'a Workload,
+        recorder: &'a Recorder,
+    ) -> LocalBoxFuture<'a, (Vec<NodeClient>, Instant)> {
+        Box::pin(async move {
+            self.cluster.connect_gossip(scenario).await;
+            let (clients, zero) = begin_traced_history(&self.cluster, workload, recorder).await;
+            if scenario.watch {
+                self.watchers = Some(Watchers::start(self.cluster.clients(), self.cluster.plan().kind, zero));
+            }
+            (clients, zero)
+        })
     }
 
-    async fn prepare_keys(&mut self, keys: &[String]) -> Result<Placements, ExperimentError> {
-        // The acceptors of a register never have to converge, so no keys are compared.
-        let compared = if self.cluster.plan().has_registers() { &[] } else { keys };
-        let client = self.cluster.clients().values().next().expect("a cluster has nodes");
-        let placements = fetch_placements(client, compared).await.map_err(ExperimentError::Ring)?;
-        self.cluster.replicas().watch(&placements);
-        Ok(placements)
+    fn placements(&self) -> &Placements {
+        &self.placements
     }
 
-    async fn begin_history(
-        &mut self,
-        scenario: &Scenario,
-        workload: &Workload,
-        recorder: &Recorder,
-    ) -> (Vec<NodeClient<C>>, Instant) {
-        self.cluster.connect_gossip(scenario).await;
-        let (clients, zero) = begin_traced_history(&self.cluster, workload, recorder).await;
-        if scenario.watch {
-            self.watchers = Some(Watchers::start(self.cluster.clients(), self.cluster.plan().kind, zero));
-        }
-        let adapt = |NodeClient { node, client }| NodeClient { node, client: (self.session_client)(client) };
-        (clients.into_iter().map(adapt).collect(), zero)
-    }
-
-    fn nodes(&self) -> &BTreeMap<String, Client> {
-        self.cluster.clients()
+    fn nodes(&self) -> StoreClients {
+        store_clients(self.cluster.clients())
     }
 
     fn inspector(&self) -> Option<ReplicaInspector> {
         Some(self.cluster.replicas().clone())
     }
 
-    fn supervisor(&mut self) -> &mut impl NodeSupervisor<Error: Send + Sync> {
-        &mut self.cluster
+    fn play<'a>(
+        &'a mut self,
+        scenario: &'a Scenario,
+        table: &'a FaultTable,
+        on_step: &'a mut dyn FnMut(&ScenarioStep),
+    ) -> LocalBoxFuture<'a, Result<(), ExperimentError>> {
+        Box::pin(async move {
+            let played = play(scenario, table, &mut self.cluster, on_step).await;
+            played.map_err(|error| ExperimentError::Play(Box::new(error)))
+        })
     }
 
-    async fn quiesce(&self, deadline: Instant) {
-        self.cluster.wait_for_hints(deadline).await;
+    fn quiesce(&self, deadline: Instant) -> LocalBoxFuture<'_, ()> {
+        Box::pin(self.cluster.wait_for_hints(deadline))
     }
 
-    async fn finish(self, run: FinishedRun<'_>, results: &mut ExperimentResults) {
+    fn finish<'a>(
+        self: Box<Self>,
+        run: FinishedRun<'a>,
+        results: &'a mut ExperimentResults,
+    ) -> LocalBoxFuture<'a, Result<(), ExperimentError>>
+    where
+        Self: 'a,
+    {
+        Box::pin(async move {
+            self.check_and_shut_down(run, results).await;
+            Ok(())
+        })
+    }
+}
+
+impl InProcessSystem {
+    /// Wraps a started cluster, and locates the replicas of `keys`.
+    pub(super) async fn new(cluster: Cluster, keys: &[String]) -> Result<Self, ExperimentError> {
+        // The acceptors of a register never have to converge, so no keys are compared.
+        let compared = if cluster.plan().has_registers() { &[] } else { keys };
+        let client = cluster.clients().values().next().expect("a cluster has nodes");
+        let placements = fetch_placements(client, compared).await.map_err(ExperimentError::Ring)?;
+        cluster.replicas().watch(&placements);
+        Ok(Self { cluster, placements, watchers: None })
+    }
+
+    async fn check_and_shut_down(self, run: FinishedRun<'_>, results: &mut ExperimentResults) {
         let Self { mut cluster, watchers, .. } = self;
         let has_registers = cluster.plan().has_registers();
         let compact_history = &results.compact_history;
@@ -149,17 +165,18 @@ impl<C: Target> Deployment for InProcessDeployment<C> {
 
 /// Selects the nodes that sessions connect to, and starts tracing requests. Returns the clients and the
 /// history's time zero, which is now.
-pub(super) async fn begin_traced_history(
+async fn begin_traced_history(
     cluster: &Cluster,
     workload: &Workload,
     recorder: &Recorder,
-) -> (Vec<NodeClient<Client>>, Instant) {
+) -> (Vec<NodeClient>, Instant) {
     // With regions, the nearest nodes of a session are those of its region, so no node is left out.
     let routing = if cluster.plan().regions.is_empty() { workload.routing } else { SessionRouting::Pinned };
-    let mut node_clients = session_clients(cluster.clients(), routing).await;
-    for node_client in &mut node_clients {
-        node_client.client = node_client.client.strict(workload.strict);
-    }
+    let clients = cluster
+        .clients()
+        .iter()
+        .map(|(node, client)| (node.clone(), bucket_client(cluster.plan(), client.strict(workload.strict))));
+    let node_clients = session_clients(&clients.collect(), routing).await;
     let coordinators = coordinators(&node_clients, &cluster.plan().regions, workload);
     // A closed loop ignores the rate, and sends as fast as the cluster responds.
     let is_closed = matches!(workload.arrivals, ArrivalProcess::Closed { .. });
@@ -169,6 +186,17 @@ pub(super) async fn begin_traced_history(
         recorder.enable_tracing(resolver);
     }
     (node_clients, zero)
+}
+
+/// Adapts a node's client to the kind of the bucket.
+fn bucket_client(plan: &ClusterPlan, client: Client) -> Arc<dyn StoreClient> {
+    if plan.has_registers() {
+        Arc::new(RegisterClient(client))
+    } else if plan.kind.is_typed() {
+        Arc::new(TypedClient { client, data_type: plan.data_type })
+    } else {
+        Arc::new(client)
+    }
 }
 
 /// Checks the nodes' final state: complete membership views, delivered hints, correct Merkle trees and no

@@ -1,7 +1,6 @@
-//! The definition of an experiment, and its entry points. Each entry point starts or connects to the system
-//! under test, and hands that deployment to the runner.
+//! The definition of an experiment, and its entry points. Each entry point starts a cluster in this process,
+//! and hands that cluster to the runner.
 
-use std::convert::identity;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -9,42 +8,14 @@ use chinwag_fuzz_net::{FaultTable, Scenario};
 use chinwag_history::history::HistoryHeader;
 use chinwag_node::{BucketKind, WallClock};
 use chinwag_sim::{Testbed, virtual_time_runtime};
+use futures_util::future::LocalBoxFuture;
 
 use super::cluster::{Cluster, ClusterPlan};
-use super::error::{ExperimentError, ExternalStoreError};
-use super::in_process::InProcessDeployment;
-use super::recorder::HistoryStorage;
-use super::registers::RegisterClient;
-use super::results::{ExperimentProgress, ExperimentResults};
-use super::runner::Runner;
-use super::stores::{
-    Adapter, ExternalDeployment, ExternalStore, RunLevels, StoreContext, StorePlan, StoreTask,
-};
-use super::tracing::TraceCollector;
+use super::error::ExperimentError;
+use super::in_process::InProcessSystem;
+use super::results::ExperimentResults;
+use super::runner::{RunOptions, Runner};
 use crate::workload::Workload;
-
-/// The system that an experiment runs against.
-#[derive(Debug, Clone)]
-pub enum SystemUnderTest {
-    /// An in-process cluster on this machine's real sockets and disks.
-    Live {
-        /// The parent of the nodes' data directories.
-        directory: PathBuf,
-        /// The machine's wall clock.
-        clock: Arc<dyn WallClock>,
-    },
-    /// An in-process cluster on a simulated network, with the disks that [`Scenario::disk`] specifies. The
-    /// current tokio runtime's clock must be paused. See [`Experiment::simulate`].
-    Simulated,
-    /// Another store, or a chinwag cluster that is already running. The cluster plan supplies only the names of
-    /// the servers that the experiment starts.
-    ExternalStore {
-        /// The store.
-        store: ExternalStore,
-        /// The resources of this run.
-        context: StoreContext,
-    },
-}
 
 /// The definition of an experiment.
 #[derive(Debug, Clone)]
@@ -64,108 +35,97 @@ pub struct Experiment {
 }
 
 impl Experiment {
-    /// Runs the experiment, and reports its progress about ten times a second.
+    /// Runs the experiment in a deterministic simulation, as fast as the machine allows. The same seed gives
+    /// the same results and the same packets, byte for byte. The module [`spec`](crate::spec) has an example.
     ///
     /// # Errors
     /// [`ExperimentError`] if the experiment could not be completed. Invariant violations are results, not
     /// errors.
-    pub async fn run(
-        mut self,
-        system: SystemUnderTest,
-        storage: HistoryStorage,
-        on_progress: &mut dyn FnMut(ExperimentProgress),
-    ) -> Result<ExperimentResults, ExperimentError> {
-        if self.scenario.disk().is_some() && !matches!(system, SystemUnderTest::Simulated) {
-            return Err(ExperimentError::NeedsSimulation);
-        }
-        let is_in_process = matches!(system, SystemUnderTest::Live { .. } | SystemUnderTest::Simulated);
-        if !is_in_process && !self.cluster.regions.is_empty() {
-            return Err(ExperimentError::RegionsOfExternalStore);
-        }
-        let table = FaultTable::new(self.seed);
-        match system {
-            SystemUnderTest::Live { directory, clock } => {
-                let testbed = Testbed::live(table, directory, clock);
-                Box::pin(self.run_on_testbed(testbed, Some(Arc::default()), storage, on_progress)).await
-            }
-            SystemUnderTest::Simulated => {
-                let testbed = Testbed::for_scenario(&self.scenario, self.seed)?;
-                Box::pin(self.run_on_testbed(testbed, Some(Arc::default()), storage, on_progress)).await
-            }
-            SystemUnderTest::ExternalStore { store, context } => {
-                let levels = self.adapt_to(&store)?;
-                let plan = StorePlan {
-                    names: store.node_names(self.cluster.shape),
-                    levels,
-                    table: table.clone(),
-                    context,
-                };
-                Box::pin(store.run(&plan, self.into_runner(table, storage, on_progress)?)).await
-            }
-        }
+    ///
+    /// # Panics
+    /// If called from within a tokio runtime, or if no runtime can be created.
+    pub fn simulate(self, options: RunOptions<'_>) -> Result<ExperimentResults, ExperimentError> {
+        virtual_time_runtime().block_on(async {
+            let testbed = Testbed::for_scenario(&self.scenario, self.seed)?;
+            Box::pin(self.run_on_testbed(testbed, options)).await
+        })
     }
 
-    /// Checks that `store` supports this experiment, without starting anything.
+    /// Simulates the experiment without traces, for searches over many seeds. A run that violates an
+    /// invariant is repeated with traces, for its report.
     ///
     /// # Errors
-    /// Describes the first unsupported fault or consistency level.
-    pub fn check_support(&self, store: &ExternalStore) -> Result<(), ExternalStoreError> {
-        self.clone().adapt_to(store).map(drop)
+    /// See [`simulate`](Self::simulate).
+    ///
+    /// # Panics
+    /// See [`simulate`](Self::simulate).
+    pub fn verify(self) -> Result<ExperimentResults, ExperimentError> {
+        let untraced = self.clone().simulate(RunOptions { traces: false, ..RunOptions::default() })?;
+        if untraced.violations.is_empty() {
+            return Ok(untraced);
+        }
+        let traced = self.simulate(RunOptions::default())?;
+        // A violation is never dropped, even if a bug makes the repeated run differ.
+        Ok(if traced.violations.is_empty() { untraced } else { traced })
     }
 
-    /// Checks the faults and levels, and applies the default write level of `store`.
-    fn adapt_to(&mut self, store: &ExternalStore) -> Result<RunLevels, ExternalStoreError> {
-        store.check_faults(&self.scenario)?;
-        let reads = self.workload.consistency.iter().map(|&(level, _)| level).collect();
-        let node_count = store.node_names(self.cluster.shape).len();
-        let levels = store.select_levels(reads, self.workload.write_consistency, node_count)?;
-        self.workload.write_consistency = levels.write;
-        if let Some(recorded) = self.configuration.get_mut("write_consistency") {
-            *recorded = serde_json::json!(levels.write);
-        }
-        Ok(levels)
+    /// Runs the experiment in real time, on this machine's sockets and disks. The nodes keep their data below
+    /// `directory`, and `clock` is the machine's wall clock.
+    ///
+    /// # Errors
+    /// [`ExperimentError::NeedsSimulation`] if the scenario has simulated disks, and otherwise the errors of
+    /// [`simulate`](Self::simulate).
+    pub fn run_live(
+        self,
+        directory: PathBuf,
+        clock: Arc<dyn WallClock>,
+        options: RunOptions<'_>,
+    ) -> LocalBoxFuture<'_, Result<ExperimentResults, ExperimentError>> {
+        Box::pin(async move {
+            if self.scenario.disk().is_some() {
+                return Err(ExperimentError::NeedsSimulation);
+            }
+            let testbed = Testbed::live(FaultTable::new(self.seed), directory, clock);
+            Box::pin(self.run_on_testbed(testbed, options)).await
+        })
     }
 
     /// Starts a cluster on `testbed`, and runs the experiment on that cluster.
     pub(super) async fn run_on_testbed(
         self,
         testbed: Testbed,
-        traces: Option<Arc<TraceCollector>>,
-        storage: HistoryStorage,
-        on_progress: &mut dyn FnMut(ExperimentProgress),
+        options: RunOptions<'_>,
     ) -> Result<ExperimentResults, ExperimentError> {
         let plan = self.cluster.clone();
         let seed = self.seed;
-        let mut runner = self.into_runner(testbed.table().clone(), storage, on_progress)?;
+        let is_checked = !options.history_only;
+        let is_traced = options.traces || (is_checked && plan.kind == BucketKind::Lww);
+        let mut runner = self.into_runner(testbed.table().clone(), options)?;
         // A sample reads the disks, and may thus find corruption. A replay must find it at the same time.
-        runner.samples_divergence = traces.is_some() || testbed.has_faulty_disks();
-        let cluster = Cluster::start(plan, testbed, traces, seed).await?;
-        if cluster.plan().has_registers() {
-            runner.run(InProcessDeployment::new(cluster, RegisterClient)).await
-        } else if cluster.plan().kind.is_typed() {
-            let session_client = cluster.plan().data_type.session_client();
-            runner.run(InProcessDeployment::new(cluster, session_client)).await
-        } else {
-            runner.run(InProcessDeployment::new(cluster, identity)).await
-        }
+        runner.samples_divergence = is_traced || testbed.has_faulty_disks();
+        let cluster = Cluster::start(plan, testbed, is_traced.then(Arc::default), seed).await?;
+        let system = InProcessSystem::new(cluster, if is_checked { runner.keys() } else { &[] }).await?;
+        runner.run(Box::new(system)).await
     }
 
-    /// Plans the workload, so that an invalid workload is reported before any node starts.
-    fn into_runner(
+    /// Plans the workload for a system that the caller starts. The scenario's link faults will go to `table`.
+    ///
+    /// # Errors
+    /// [`ExperimentError::Workload`] if the workload is invalid.
+    pub fn into_runner(
         self,
         table: FaultTable,
-        storage: HistoryStorage,
-        on_progress: &mut dyn FnMut(ExperimentProgress),
+        options: RunOptions<'_>,
     ) -> Result<Runner<'_>, ExperimentError> {
         let header = self.header();
         let Self { scenario, workload, mut keys, .. } = self;
         let plan = workload.plan()?;
         keys.extend(plan.inserted(scenario.duration()));
-        Ok(Runner { scenario, plan, keys, header, table, storage, samples_divergence: true, on_progress })
+        Ok(Runner { scenario, plan, keys, header, table, samples_divergence: true, options })
     }
 
     /// Returns the history's header for a run on the planned cluster.
-    pub(super) fn header(&self) -> HistoryHeader {
+    fn header(&self) -> HistoryHeader {
         HistoryHeader {
             seed: Some(self.seed),
             scenario: Some(self.scenario.name.clone()),
@@ -174,77 +134,5 @@ impl Experiment {
             compare_and_set: self.cluster.has_registers(),
             regions: self.cluster.regions.clone(),
         }
-    }
-
-    /// Runs the experiment in a deterministic simulation, as fast as the machine allows. The same seed gives
-    /// the same results and the same packets, byte for byte. Reports progress about ten times per virtual
-    /// second.
-    ///
-    /// # Errors
-    /// See [`Experiment::run`].
-    ///
-    /// # Panics
-    /// If called from within a tokio runtime, or if no runtime can be created.
-    pub fn simulate(
-        self,
-        on_progress: &mut dyn FnMut(ExperimentProgress),
-    ) -> Result<ExperimentResults, ExperimentError> {
-        self.simulate_into(HistoryStorage::Memory, on_progress)
-    }
-
-    /// Simulates the experiment in order to check its invariants, for searches over many seeds.
-    ///
-    /// The run has the same packets and violations as with [`simulate`](Self::simulate). If no invariant is
-    /// violated, the results may lack the request traces and the divergence samples, which only reports use.
-    ///
-    /// # Errors
-    /// See [`Experiment::run`].
-    ///
-    /// # Panics
-    /// See [`simulate`](Self::simulate).
-    pub fn verify(self) -> Result<ExperimentResults, ExperimentError> {
-        // The invariant of last-writer-wins buckets needs the traces.
-        if self.cluster.kind == BucketKind::Lww {
-            return self.simulate(&mut |_| {});
-        }
-        let untraced = virtual_time_runtime().block_on(async {
-            let testbed = Testbed::for_scenario(&self.scenario, self.seed)?;
-            Box::pin(self.clone().run_on_testbed(testbed, None, HistoryStorage::Memory, &mut |_| {})).await
-        })?;
-        if untraced.violations.is_empty() {
-            return Ok(untraced);
-        }
-        let traced = self.simulate(&mut |_| {})?;
-        // A violation is never dropped, even if a bug makes the repeated run differ.
-        Ok(if traced.violations.is_empty() { untraced } else { traced })
-    }
-
-    /// Like [`simulate`](Self::simulate), but stores the history as `storage` specifies.
-    ///
-    /// # Errors
-    /// See [`Experiment::run`].
-    ///
-    /// # Panics
-    /// See [`simulate`](Self::simulate).
-    pub fn simulate_into(
-        self,
-        storage: HistoryStorage,
-        on_progress: &mut dyn FnMut(ExperimentProgress),
-    ) -> Result<ExperimentResults, ExperimentError> {
-        virtual_time_runtime().block_on(self.run(SystemUnderTest::Simulated, storage, on_progress))
-    }
-}
-
-impl StoreTask for Runner<'_> {
-    type Output = ExperimentResults;
-
-    async fn run_on(
-        mut self,
-        store: &mut ExternalDeployment<impl Adapter>,
-    ) -> Result<ExperimentResults, ExperimentError> {
-        if let Some(configuration) = self.header.configuration.as_object_mut() {
-            configuration.extend(store.adapter.configuration());
-        }
-        self.run(store).await
     }
 }

@@ -12,7 +12,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::target::{NodeClient, Target};
+use super::store_client::NodeClient;
 use crate::workload::{SessionRouting, Workload};
 
 /// The pause before each health check of a node that did not respond.
@@ -23,8 +23,8 @@ const ROUTING_STREAM: u64 = 0x72_6f75_7465;
 /// A set of nodes and their health. Sessions share a pool as the tasks of one application share a client: when
 /// one session finds a node unreachable, all avoid it. Nodes are identified by their index in the pool.
 #[derive(Debug)]
-struct NodePool<T> {
-    clients: Vec<NodeClient<T>>,
+struct NodePool {
+    clients: Vec<NodeClient>,
     health: Mutex<PoolHealth>,
 }
 
@@ -36,9 +36,9 @@ struct PoolHealth {
     checks: JoinSet<usize>,
 }
 
-impl<T: Target> NodePool<T> {
+impl NodePool {
     /// Creates a pool in which all nodes count as reachable. `clients` must not be empty.
-    fn new(clients: Vec<NodeClient<T>>) -> Arc<Self> {
+    fn new(clients: Vec<NodeClient>) -> Arc<Self> {
         Arc::new(Self { clients, health: Mutex::default() })
     }
 
@@ -69,24 +69,24 @@ impl<T: Target> NodePool<T> {
 /// Assigns sessions to regions in proportion to the regions' shares, and round-robin to the nodes of their
 /// region. A session never uses a node of another region.
 #[derive(Debug)]
-pub(super) struct SessionPlacement<T> {
+pub(super) struct SessionPlacement {
     /// The regions that have clients. A cluster without regions counts as one region.
-    regions: Vec<ClientRegion<T>>,
+    regions: Vec<ClientRegion>,
     routing: SessionRouting,
     seeds: StdRng,
 }
 
 #[derive(Debug)]
-struct ClientRegion<T> {
-    pool: Arc<NodePool<T>>,
+struct ClientRegion {
+    pool: Arc<NodePool>,
     share: f64,
     /// The number of sessions that were placed in the region so far.
     sessions: usize,
 }
 
-impl<T: Target> SessionPlacement<T> {
+impl SessionPlacement {
     /// Creates a placement for the sessions of `workload`. `clients` must not be empty.
-    pub(super) fn new(clients: &[NodeClient<T>], regions: &[Region], workload: &Workload) -> Self {
+    pub(super) fn new(clients: &[NodeClient], regions: &[Region], workload: &Workload) -> Self {
         let client_region =
             |clients, share| ClientRegion { pool: NodePool::new(clients), share, sessions: 0 };
         let with_clients = regions.iter().filter_map(|region| {
@@ -107,7 +107,7 @@ impl<T: Target> SessionPlacement<T> {
 
     /// Places the next session, by the Sainte-Laguë method. Returns the router of that session, and the router
     /// for the reads of its probes. The readers of a region's sessions are spread over all regions.
-    pub(super) fn place(&mut self) -> [Router<T>; 2] {
+    pub(super) fn place(&mut self) -> [Router; 2] {
         let count = self.regions.len();
         let load = |index: &usize| (self.regions[*index].sessions as f64 + 0.5) / self.regions[*index].share;
         let home = (0..count).min_by(|one, other| load(one).total_cmp(&load(other))).unwrap_or(0);
@@ -120,8 +120,8 @@ impl<T: Target> SessionPlacement<T> {
 }
 
 /// Returns the names of the nodes to which the sessions of `workload` send requests while no node fails.
-pub(super) fn coordinators<T: Target>(
-    clients: &[NodeClient<T>],
+pub(super) fn coordinators(
+    clients: &[NodeClient],
     regions: &[Region],
     workload: &Workload,
 ) -> BTreeSet<String> {
@@ -149,8 +149,8 @@ fn reader_node_index(session: usize, nodes: usize) -> usize {
 
 /// Chooses the nodes for the requests of one session.
 #[derive(Debug)]
-pub(super) struct Router<T> {
-    pool: Arc<NodePool<T>>,
+pub(super) struct Router {
+    pool: Arc<NodePool>,
     routing: SessionRouting,
     /// The node that the session tries first, modulo the number of nodes.
     preferred: usize,
@@ -159,19 +159,19 @@ pub(super) struct Router<T> {
     tried: Vec<usize>,
 }
 
-impl<T: Target> Router<T> {
+impl Router {
     /// Creates a router that prefers the node at index `preferred`, modulo the number of nodes. `seed`
     /// determines the choices of [`SessionRouting::Random`].
-    fn new(pool: Arc<NodePool<T>>, routing: SessionRouting, preferred: usize, seed: u64) -> Self {
+    fn new(pool: Arc<NodePool>, routing: SessionRouting, preferred: usize, seed: u64) -> Self {
         Self { pool, routing, preferred, rng: StdRng::seed_from_u64(seed), tried: Vec::new() }
     }
 
     /// Creates a router that sends every request to one node.
-    pub(super) fn pinned(client: NodeClient<T>) -> Self {
+    pub(super) fn pinned(client: NodeClient) -> Self {
         Self::new(NodePool::new(vec![client]), SessionRouting::Pinned, 0, 0)
     }
 
-    pub(super) fn client(&self, node: usize) -> &NodeClient<T> {
+    pub(super) fn client(&self, node: usize) -> &NodeClient {
         &self.pool.clients[node]
     }
 

@@ -2,18 +2,19 @@
 //! and waits for the replicas to converge, and then collects the results.
 
 use std::cell::{Cell, RefCell};
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use chinwag_fuzz_net::{FaultTable, NodeSupervisor, Scenario, play};
+use chinwag_fuzz_net::{FaultTable, Scenario, ScenarioStep};
 use chinwag_history::history::{HistoryHeader, ScenarioEvent};
 use chinwag_history::invariants::Invariant;
 use chinwag_history::pacing::{EarlyWriteStop, LoadSummary};
+use futures_util::future::LocalBoxFuture;
 use tokio::time::{Instant, sleep_until};
 
 use super::convergence::{read_replicas, wait_for_convergence};
-use super::deployment::{Deployment, FinishedRun};
 use super::divergence::{DivergenceSampler, ReplicaInspector};
 use super::driver::{DriverConfig, PreloadedRecords, drive, preload};
 use super::error::ExperimentError;
@@ -23,7 +24,8 @@ use super::placement::owners;
 use super::recorder::{HistoryStorage, Recorder};
 use super::regions::bytes_between;
 use super::results::{ExperimentProgress, ExperimentResults};
-use super::target::{NodeClient, Target};
+use super::store_client::NodeClient;
+use super::system::{FinishedRun, SystemUnderTest};
 use super::time::nanos;
 use crate::summary::Convergence;
 use crate::workload::WorkloadPlan;
@@ -33,54 +35,124 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often progress is reported.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
-/// An experiment whose workload is planned, ready to run on any deployment.
-pub(super) struct Runner<'a> {
+/// The options of one run. By default, a run checks and traces everything, and keeps its history in memory.
+pub struct RunOptions<'a> {
+    /// Where the history is stored.
+    pub storage: HistoryStorage,
+    /// Receives the progress about ten times per second of the run's own clock.
+    pub on_progress: Option<&'a mut dyn FnMut(ExperimentProgress)>,
+    /// Whether a cluster in this process records when each replica received and answered each request, and
+    /// samples the divergence of its replicas. Neither changes the packets of a simulation. A run that checks
+    /// a last-writer-wins bucket is always traced, because the invariant needs the traces.
+    pub traces: bool,
+    /// Makes the run cheaper, for callers that make thousands. Writes continue to the end, no recovery is
+    /// awaited, no invariant is checked and no progress is reported. Of the results, only `history`,
+    /// `compact_history` and `unsent` are set.
+    pub history_only: bool,
+}
+
+impl Default for RunOptions<'_> {
+    fn default() -> Self {
+        Self { storage: HistoryStorage::Memory, on_progress: None, traces: true, history_only: false }
+    }
+}
+
+impl fmt::Debug for RunOptions<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RunOptions")
+            .field("storage", &self.storage)
+            .field("traces", &self.traces)
+            .field("history_only", &self.history_only)
+            .finish_non_exhaustive()
+    }
+}
+
+/// An experiment whose workload is planned, ready to run on any [`SystemUnderTest`].
+/// `Experiment::into_runner` creates a runner.
+#[derive(Debug)]
+pub struct Runner<'a> {
     pub(super) scenario: Scenario,
     pub(super) plan: WorkloadPlan,
-    /// All keys of the workload, including those that it will insert.
     pub(super) keys: Vec<String>,
-    /// The history's header. The runner replaces the data model with the deployment's.
     pub(super) header: HistoryHeader,
-    /// The faults of the links between the deployment's nodes.
+    /// The faults of the links between the system's nodes.
     pub(super) table: FaultTable,
-    pub(super) storage: HistoryStorage,
     /// Whether to count the keys with divergent replicas every second, if the nodes can be inspected.
     pub(super) samples_divergence: bool,
-    /// Receives the progress about ten times a second.
-    pub(super) on_progress: &'a mut dyn FnMut(ExperimentProgress),
+    pub(super) options: RunOptions<'a>,
 }
 
 impl Runner<'_> {
-    /// Runs the experiment to its end.
-    pub(super) async fn run(
+    /// Returns all keys of the workload, including those that it will insert.
+    #[must_use]
+    pub fn keys(&self) -> &[String] {
+        &self.keys
+    }
+
+    /// Runs the experiment to its end. The future is boxed, so that callers do not compile their own copies.
+    ///
+    /// # Errors
+    /// [`ExperimentError`] if the experiment could not be completed. Invariant violations are results, not
+    /// errors.
+    pub fn run<'a>(
+        mut self,
+        system: Box<dyn SystemUnderTest + 'a>,
+    ) -> LocalBoxFuture<'a, Result<ExperimentResults, ExperimentError>>
+    where
+        Self: 'a,
+    {
+        system.complete_header(&mut self.header);
+        if self.options.history_only {
+            Box::pin(self.record(system))
+        } else {
+            Box::pin(self.record_and_check(system))
+        }
+    }
+
+    async fn record(
         self,
-        mut deployment: impl Deployment,
+        mut system: Box<dyn SystemUnderTest + '_>,
     ) -> Result<ExperimentResults, ExperimentError> {
-        let Self { scenario, mut plan, keys, mut header, table, storage, samples_divergence, on_progress } =
-            self;
+        let Self { scenario, mut plan, header, table, options, .. } = self;
+        let duration = scenario.duration();
+        let recorder = Recorder::new(&options.storage, header).map_err(ExperimentError::History)?;
+        let (clients, zero) = system.begin_history(&scenario, plan.workload(), &recorder).await;
+        let (loaded, config) = prepare(&mut plan, &clients, &recorder, zero, duration, duration).await;
+        let timeline = RefCell::new(FaultTimeline::new(&scenario));
+        let playing = play_and_record(&scenario, &table, &mut *system, &timeline, &config);
+        let (played, driven) = tokio::join!(playing, drive(plan, &clients, loaded, config.clone()));
+        played?;
+        let unsent = driven?.unsent;
+        let (history, compact_history) = recorder.finish().map_err(ExperimentError::History)?;
+        Ok(ExperimentResults { history, compact_history, unsent, ..ExperimentResults::default() })
+    }
+
+    async fn record_and_check(
+        self,
+        mut system: Box<dyn SystemUnderTest + '_>,
+    ) -> Result<ExperimentResults, ExperimentError> {
+        let Self { scenario, mut plan, keys, header, table, samples_divergence, mut options } = self;
         let workload = plan.workload().clone();
         let duration = scenario.duration();
         let writes_until = workload.last_write(&scenario);
 
-        header.model = deployment.data_model().await?;
-        header.compare_and_set = deployment.has_compare_and_set();
-        let recorder = Recorder::new(&storage, header).map_err(ExperimentError::History)?;
-        let placements = deployment.prepare_keys(&keys).await?;
-        let (clients, zero) = deployment.begin_history(&scenario, &workload, &recorder).await;
-        let nodes = deployment.nodes().clone();
-        let inspector = deployment.inspector();
+        let recorder = Recorder::new(&options.storage, header).map_err(ExperimentError::History)?;
+        let (clients, zero) = system.begin_history(&scenario, &workload, &recorder).await;
+        let placements = system.placements().clone();
+        let nodes = system.nodes();
+        let inspector = system.inspector();
         let mut sampler = inspector
             .clone()
             .filter(|_| samples_divergence)
             .map(|inspector| DivergenceSampler::new(inspector, zero));
         let (loaded, config) = prepare(&mut plan, &clients, &recorder, zero, duration, writes_until).await;
         let start = config.start;
-        let policy = deployment.convergence_policy();
+        let policy = system.convergence_policy();
         let deadline = start + duration + policy.timeout;
 
         let timeline = RefCell::new(FaultTimeline::new(&scenario));
         let is_load_done = Cell::new(false);
-        let playing = play_and_record(&scenario, &table, deployment.supervisor(), &timeline, &config);
+        let playing = play_and_record(&scenario, &table, &mut *system, &timeline, &config);
         let driving = async {
             let links_before = table.stats();
             let pacing = drive(plan, &clients, loaded, config.clone()).await;
@@ -103,7 +175,9 @@ impl Runner<'_> {
             if let Some(sampler) = &mut sampler {
                 sampler.tick();
             }
-            on_progress(progress(&config, &timeline.borrow(), inspector.as_ref(), sampler.as_ref()));
+            if let Some(on_progress) = &mut options.on_progress {
+                on_progress(progress(&config, &timeline.borrow(), inspector.as_ref(), sampler.as_ref()));
+            }
         });
         let running = Box::pin(async { tokio::join!(playing, driving, converging) });
         let (played, (pacing, region_bytes), converged) = tokio::select! {
@@ -114,17 +188,16 @@ impl Runner<'_> {
         played?;
         let pacing = pacing?;
 
-        deployment.quiesce(deadline).await;
+        system.quiesce(deadline).await;
         let divergence = sampler.map(DivergenceSampler::finish).unwrap_or_default();
         let compared: Vec<String> = placements.keys().cloned().collect();
         let state = read_replicas(&nodes, &compared).await;
         let final_keys = if recorder.data_model().is_mergeable() { &keys[..] } else { &[] };
         let final_reads = read_final_values(&clients, final_keys, &config).await;
-        // A client that outlived the deployment would keep its tasks alive, and they would count as leaked.
+        // A client that outlived the system would keep its tasks alive, and they would count as leaked.
         drop((nodes, clients));
         let session_counts = recorder.session_counts(std::mem::take);
         let (history, compact_history) = recorder.finish().map_err(ExperimentError::History)?;
-        deployment.require_replicas(&state)?;
         let after_writes = |at: Instant| at.saturating_duration_since(start + writes_until);
         let keys_converged_after = converged.keys.into_iter().map(after_writes);
         let writes_stopped = EarlyWriteStop::new(&compact_history, nanos(start + writes_until - zero))
@@ -152,7 +225,7 @@ impl Runner<'_> {
             final_reads,
             session_counts,
         };
-        deployment.finish(run, &mut results).await;
+        system.finish(run, &mut results).await?;
         if results.violations.iter().all(|violation| violation.invariant != Invariant::Converged) {
             results.converged_after = converged.all.map(after_writes);
         }
@@ -162,19 +235,19 @@ impl Runner<'_> {
 }
 
 /// Plays `scenario`, and records each step in `timeline` and in the history.
-pub(super) async fn play_and_record(
+async fn play_and_record(
     scenario: &Scenario,
     table: &FaultTable,
-    supervisor: &mut impl NodeSupervisor<Error: Send + Sync>,
+    system: &mut dyn SystemUnderTest,
     timeline: &RefCell<FaultTimeline<'_>>,
     config: &DriverConfig,
 ) -> Result<(), ExperimentError> {
     let start_ns = nanos(config.start - config.zero);
-    let playing = play(scenario, table, supervisor, |step| {
+    let mut on_step = |step: &ScenarioStep| {
         let event = timeline.borrow_mut().apply(step);
         config.recorder.event(ScenarioEvent { at: event.at.saturating_add(start_ns), ..event });
-    });
-    playing.await.map_err(|error| ExperimentError::Play(Box::new(error)))
+    };
+    system.play(scenario, table, &mut on_step).await
 }
 
 /// Takes a snapshot of the progress. An external store has no `inspector` and no `sampler`.
@@ -201,14 +274,14 @@ fn progress(
 
 /// Preloads the plan's records, and returns the driver configuration for a workload that lasts `duration` and
 /// writes until `writes_until`.
-pub(super) async fn prepare<T: Target>(
+async fn prepare(
     plan: &mut WorkloadPlan,
-    clients: &[NodeClient<T>],
+    clients: &[NodeClient],
     recorder: &Recorder,
     zero: Instant,
     duration: Duration,
     writes_until: Duration,
-) -> (PreloadedRecords<T>, DriverConfig) {
+) -> (PreloadedRecords, DriverConfig) {
     let mut config = DriverConfig {
         zero,
         start: zero,

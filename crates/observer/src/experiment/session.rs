@@ -10,25 +10,25 @@ use tokio::time::Instant;
 
 use super::recorder::Recorder;
 use super::routing::Router;
-use super::target::{NodeClient, SessionHandle, Target};
+use super::store_client::{NodeClient, OpaqueContext, SessionHandle};
 use super::time::nanos;
 use crate::workload::{ContextSource, PlannedOperation, make_value};
 
 /// The latest context of each key, with the id of the operation that returned it.
-pub(super) type ContextsByKey<C> = BTreeMap<String, (u64, C)>;
+pub(super) type ContextsByKey = BTreeMap<String, (u64, OpaqueContext)>;
 
 /// One sequential client.
 #[derive(Debug)]
-pub(super) struct ClientSession<T: Target> {
-    router: Router<T>,
+pub(super) struct ClientSession {
+    router: Router,
     /// The history's time zero.
     zero: Instant,
     /// The request timeout.
     timeout: Duration,
     /// The contexts that this session received.
-    contexts: ContextsByKey<T::Context>,
+    contexts: ContextsByKey,
     /// The contexts from the preload, shared by all sessions.
-    preloaded: Arc<ContextsByKey<T::Context>>,
+    preloaded: Arc<ContextsByKey>,
     /// The earliest time that the session may record, in nanoseconds since time zero. A history treats equal times
     /// as concurrent, and simulated time stands still between a response and the next request. This bound puts that
     /// request one nanosecond after an acknowledged write, so that a read is expected to see the write.
@@ -38,13 +38,13 @@ pub(super) struct ClientSession<T: Target> {
     pub(super) recorder: Option<Recorder>,
 }
 
-impl<T: Target> ClientSession<T> {
+impl ClientSession {
     /// Creates a session that sends to the nodes that `router` chooses.
     pub(super) fn new(
-        router: Router<T>,
+        router: Router,
         zero: Instant,
         timeout: Duration,
-        preloaded: Arc<ContextsByKey<T::Context>>,
+        preloaded: Arc<ContextsByKey>,
     ) -> Self {
         Self {
             router,
@@ -59,7 +59,7 @@ impl<T: Target> ClientSession<T> {
     }
 
     /// Returns the contexts that this session received.
-    pub(super) fn into_contexts(self) -> ContextsByKey<T::Context> {
+    pub(super) fn into_contexts(self) -> ContextsByKey {
         self.contexts
     }
 

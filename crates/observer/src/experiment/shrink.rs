@@ -9,6 +9,7 @@ use chinwag_history::invariants::Invariant;
 
 use super::launch::Experiment;
 use super::results::ExperimentResults;
+use super::runner::RunOptions;
 use crate::workload::Workload;
 
 /// At least one run in this many is reserved for reducing the load.
@@ -67,7 +68,7 @@ impl Experiment {
         let mut still_fails = |smallest: &mut Self, smaller: Self| {
             on_run(runs.get(), smallest);
             runs.set(runs.get() + 1);
-            let failed = smaller.clone().simulate(&mut |_| {}).is_ok_and(|results| fails(&results));
+            let failed = smaller.clone().simulate(RunOptions::default()).is_ok_and(|results| fails(&results));
             if failed {
                 *smallest = smaller;
             }

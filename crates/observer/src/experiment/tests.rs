@@ -35,6 +35,7 @@ use chinwag_node::membership::Preset;
 use super::cluster::{ClusterPlan, ClusterShape};
 use super::launch::Experiment;
 use super::results::ExperimentResults;
+use crate::experiment::RunOptions;
 use crate::workload::{
     ArrivalProcess, KeyDistribution, SessionRouting, ValueSize, Workload, WorkloadKeys, YcsbWorkload,
 };
@@ -126,7 +127,9 @@ fn run_with_workload(
     adjust(&mut workload);
     let scenario = Scenario::parse(scenario).unwrap();
     let configuration = serde_json::Value::Null;
-    Experiment { cluster, scenario, workload, keys, seed: 7, configuration }.simulate(&mut |_| {}).unwrap()
+    Experiment { cluster, scenario, workload, keys, seed: 7, configuration }
+        .simulate(RunOptions::default())
+        .unwrap()
 }
 
 #[test]
@@ -296,7 +299,7 @@ fn probes_read_from_another_node_after_the_planned_delay() {
     let scenario = Scenario::parse(scenario).unwrap();
     let configuration = serde_json::Value::Null;
     let experiment = Experiment { cluster, scenario, workload, keys, seed: 7, configuration };
-    let operations = experiment.simulate(&mut |_| {}).unwrap().history.operations;
+    let operations = experiment.simulate(RunOptions::default()).unwrap().history.operations;
     let by_id: BTreeMap<u64, &Operation> = operations.iter().map(|op| (op.id, op)).collect();
     let mut node_pairs = BTreeSet::new();
     for (probe, after) in (0..).zip(planned) {
@@ -325,7 +328,7 @@ fn run_without_faults(workload: Workload) -> ExperimentResults {
     let keys = (0..16).map(|key| format!("key{key}")).collect();
     let configuration = serde_json::Value::Null;
     let experiment = Experiment { cluster, scenario, workload, keys, seed: 7, configuration };
-    let results = experiment.simulate(&mut |_| {}).unwrap();
+    let results = experiment.simulate(RunOptions::default()).unwrap();
     assert_eq!(results.violations, []);
     results
 }
@@ -415,7 +418,7 @@ fn run_with_restart_at(time: Duration) -> History {
     let configuration = serde_json::Value::Null;
     let scenario = Scenario::parse(&scenario).unwrap();
     Experiment { cluster, scenario, workload, keys, seed: 7, configuration }
-        .simulate(&mut |_| {})
+        .simulate(RunOptions::default())
         .unwrap()
         .history
 }

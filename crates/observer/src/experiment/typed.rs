@@ -1,4 +1,4 @@
-//! The workload target for the counters and sets of a typed bucket.
+//! The workload's client for the counters and sets of a typed bucket.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -7,10 +7,13 @@ use bytes::Bytes;
 use chinwag_client::Client;
 use chinwag_client::typed::{TypedOp, TypedValue};
 use chinwag_history::history::{Operation, OperationKind, OperationOutcome, RecordedDot, RecordedVersion};
+use futures_util::future::BoxFuture;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::target::{OperationFailure, ReplicaDump, SessionHandle, Target, traced_apply, traced_get};
+use super::store_client::{
+    OpaqueContext, OperationFuture, ReplicaDump, SessionHandle, StoreClient, traced_apply, traced_get,
+};
 use crate::workload::value_name;
 
 /// The amounts of increments. They are random, so that a total identifies the increments in it. They are also
@@ -27,81 +30,74 @@ pub enum WorkloadDataType {
     Set,
 }
 
-impl WorkloadDataType {
-    /// Returns the function that adapts a node's client to this type.
-    pub(super) fn session_client(self) -> fn(Client) -> TypedClient {
-        match self {
-            Self::Counter => |client| TypedClient { client, data_type: Self::Counter },
-            Self::Set => |client| TypedClient { client, data_type: Self::Set },
-        }
-    }
-}
-
-/// A client for a bucket of kind `typed`.
-#[derive(Debug, Clone)]
+/// A client for a bucket of kind `typed`. The context of a read is a member that a delete can remove.
+#[derive(Debug)]
 pub(super) struct TypedClient {
-    client: Client,
-    data_type: WorkloadDataType,
+    pub(super) client: Client,
+    pub(super) data_type: WorkloadDataType,
 }
 
-impl Target for TypedClient {
-    /// A member that a read returned, and that a delete can remove.
-    type Context = Option<Bytes>;
-
-    async fn get(
-        &self,
-        operation: &mut Operation,
+impl StoreClient for TypedClient {
+    fn get<'a>(
+        &'a self,
+        operation: &'a mut Operation,
         timeout: Duration,
-        session: Option<&mut SessionHandle>,
-    ) -> Result<Self::Context, OperationFailure> {
-        let found = traced_get(&self.client, operation, timeout, session).await?;
-        let values = found.into_value().map(flatten).unwrap_or_default();
-        let version =
-            |value: &Bytes| RecordedVersion { value: Some(value_name(value)), dot: RecordedDot::NONE };
-        operation.returned = values.iter().map(version).collect();
-        // Varying the choice removes both old and recent members. The read before a write has an even id.
-        let choice = (operation.id / 2).checked_rem(values.len() as u64);
-        Ok((0..).zip(values).find(|(index, _)| Some(*index) == choice).map(|(_, member)| member))
+        session: Option<&'a mut SessionHandle>,
+    ) -> OperationFuture<'a> {
+        Box::pin(async move {
+            let found = traced_get(&self.client, operation, timeout, session).await?;
+            let values = found.into_value().map(flatten).unwrap_or_default();
+            let version =
+                |value: &Bytes| RecordedVersion { value: Some(value_name(value)), dot: RecordedDot::NONE };
+            operation.returned = values.iter().map(version).collect();
+            // Varying the choice removes both old and recent members. The read before a write has an even id.
+            let choice = (operation.id / 2).checked_rem(values.len() as u64);
+            let chosen = (0..).zip(values).find(|(index, _)| Some(*index) == choice);
+            Ok(chosen.map(|(_, member)| OpaqueContext::new(member)).unwrap_or_default())
+        })
     }
 
-    async fn write(
-        &self,
-        operation: &mut Operation,
+    fn write<'a>(
+        &'a self,
+        operation: &'a mut Operation,
         value: Option<Vec<u8>>,
-        basis: Option<(u64, Self::Context)>,
+        basis: Option<(u64, OpaqueContext)>,
         timeout: Duration,
-        session: Option<&mut SessionHandle>,
-    ) -> Result<Self::Context, OperationFailure> {
-        let change = match (self.data_type, value, basis) {
-            (WorkloadDataType::Counter, ..) => {
-                let amount = StdRng::seed_from_u64(operation.id).random_range(AMOUNTS);
-                (operation.kind, operation.value) = (OperationKind::Put, Some(amount.to_string()));
-                let is_hash = operation.key.ends_with(['1', '3', '5', '7', '9']);
-                TypedOp::Increment { field: is_hash.then(|| "count".into()), by: amount }
-            }
-            (WorkloadDataType::Set, Some(member), _) => TypedOp::AddMembers(vec![member.into()]),
-            (WorkloadDataType::Set, None, Some((_, Some(member)))) => {
-                operation.value = Some(value_name(&member));
-                TypedOp::RemoveMembers(vec![member])
-            }
-            // The session knows no member that it could remove.
-            (WorkloadDataType::Set, None, _) => {
-                operation.kind = OperationKind::Get;
-                return self.get(operation, timeout, session).await;
-            }
-        };
-        let reply = traced_apply(&self.client, operation, change, timeout, session).await?;
-        let is_absent = operation.kind == OperationKind::Delete && reply == 0;
-        operation.outcome = if is_absent { OperationOutcome::NotFound } else { OperationOutcome::Ok };
-        Ok(None)
+        session: Option<&'a mut SessionHandle>,
+    ) -> OperationFuture<'a> {
+        Box::pin(async move {
+            let read_member = basis.and_then(|(_, context)| context.get::<Bytes>());
+            let change = match (self.data_type, value, read_member) {
+                (WorkloadDataType::Counter, ..) => {
+                    let amount = StdRng::seed_from_u64(operation.id).random_range(AMOUNTS);
+                    (operation.kind, operation.value) = (OperationKind::Put, Some(amount.to_string()));
+                    let is_hash = operation.key.ends_with(['1', '3', '5', '7', '9']);
+                    TypedOp::Increment { field: is_hash.then(|| "count".into()), by: amount }
+                }
+                (WorkloadDataType::Set, Some(member), _) => TypedOp::AddMembers(vec![member.into()]),
+                (WorkloadDataType::Set, None, Some(member)) => {
+                    operation.value = Some(value_name(&member));
+                    TypedOp::RemoveMembers(vec![member])
+                }
+                // The session knows no member that it could remove.
+                (WorkloadDataType::Set, None, _) => {
+                    operation.kind = OperationKind::Get;
+                    return self.get(operation, timeout, session).await;
+                }
+            };
+            let reply = traced_apply(&self.client, operation, change, timeout, session).await?;
+            let is_absent = operation.kind == OperationKind::Delete && reply == 0;
+            operation.outcome = if is_absent { OperationOutcome::NotFound } else { OperationOutcome::Ok };
+            Ok(OpaqueContext::default())
+        })
     }
 
-    async fn ping(&self) -> bool {
-        self.client.ping().await
+    fn ping(&self) -> BoxFuture<'_, bool> {
+        self.client.ping()
     }
 
-    async fn dump(&self, keys: &[String]) -> Option<ReplicaDump> {
-        Target::dump(&self.client, keys).await
+    fn dump<'a>(&'a self, keys: &'a [String]) -> BoxFuture<'a, Option<ReplicaDump>> {
+        StoreClient::dump(&self.client, keys)
     }
 }
 

@@ -15,7 +15,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_client::{Client, RequestError};
+use chinwag_client::RequestError;
 use chinwag_fuzz_net::{FaultTable, Latency, LinkFaults, NodeSelector};
 use chinwag_history::history::{ConsistencyLevel, History, HistoryHeader, Operation, OperationKind};
 use chinwag_sim::{Testbed, virtual_time_runtime};
@@ -28,7 +28,7 @@ use super::cluster::{Cluster, ClusterPlan, ClusterShape};
 use super::error::ExperimentError;
 use super::routing::Router;
 use super::session::ClientSession;
-use super::target::NodeClient;
+use super::store_client::NodeClient;
 use crate::workload::{ContextSource, PlannedOperation};
 
 /// The number of nodes: the key's primaries and the readers.
@@ -132,7 +132,8 @@ impl ModelValidation {
 
     async fn drive(&self, cluster: &Cluster, roles: &NodeRoles, start: Instant) -> Vec<Operation> {
         let session = |node: &String| {
-            let node_client = NodeClient { node: node.clone(), client: cluster.clients()[node].clone() };
+            let node_client =
+                NodeClient { node: node.clone(), client: Arc::new(cluster.clients()[node].clone()) };
             ClientSession::new(Router::pinned(node_client), start, TIMEOUT, Arc::default())
         };
         let mut writer = session(&roles.writer);
@@ -228,7 +229,7 @@ impl NodeRoles {
 /// One recurring read in a reader's schedule.
 #[derive(Debug)]
 struct ScheduledReader {
-    session: ClientSession<Client>,
+    session: ClientSession,
     number: usize,
     /// The delay after the reader's first read of each write.
     offset_ms: u64,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::experiment::{Experiment, ExperimentError, Trial};
+use crate::experiment::{Experiment, ExperimentError, ExperimentResults, RunOptions};
 use crate::spec::{ExperimentSpec, InvalidSetting};
 
 /// All inputs of a simulation except its seed.
@@ -31,15 +31,16 @@ pub enum SimulationError {
 }
 
 impl TrialConfiguration {
-    /// Simulates the configuration once.
+    /// Simulates the configuration once, with [`RunOptions::history_only`].
     ///
     /// # Errors
     /// [`SimulationError`] if the simulation could not be started or completed.
     ///
     /// # Panics
     /// If called from within a tokio runtime, or if no runtime can be created.
-    pub fn simulate(&self, seed: u64) -> Result<Trial, SimulationError> {
-        Ok(self.experiment(seed)?.simulate_trial()?)
+    pub fn simulate(&self, seed: u64) -> Result<ExperimentResults, SimulationError> {
+        let options = RunOptions { history_only: true, traces: false, ..RunOptions::default() };
+        Ok(self.experiment(seed)?.simulate(options)?)
     }
 
     /// Like [`simulate`](Self::simulate), but also records the delays of the messages to and from replicas.
@@ -49,8 +50,8 @@ impl TrialConfiguration {
     ///
     /// # Panics
     /// See [`simulate`](Self::simulate).
-    pub fn simulate_traced(&self, seed: u64) -> Result<Trial, SimulationError> {
-        Ok(self.experiment(seed)?.simulate_traced_trial()?)
+    pub fn simulate_traced(&self, seed: u64) -> Result<ExperimentResults, SimulationError> {
+        Ok(self.experiment(seed)?.simulate(RunOptions { history_only: true, ..RunOptions::default() })?)
     }
 
     fn experiment(&self, seed: u64) -> Result<Experiment, InvalidSetting> {

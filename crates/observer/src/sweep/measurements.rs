@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::statistics::{MeanEstimate, average, pool_over_seeds};
 use crate::estimates::is_among_timeouts;
-use crate::experiment::Trial;
+use crate::experiment::ExperimentResults;
 
 /// The results of one configuration, over all its seeds.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -102,8 +102,8 @@ impl LatencyStats {
     }
 }
 
-impl From<Trial> for RunSamples {
-    fn from(Trial { history, compact_history, unsent }: Trial) -> Self {
+impl From<ExperimentResults> for RunSamples {
+    fn from(ExperimentResults { history, compact_history, unsent, .. }: ExperimentResults) -> Self {
         let settings = MetricsSettings::default();
         let mut counts = SweepRun {
             seed: history.header.seed.unwrap_or_default(),

@@ -33,7 +33,7 @@ impl ValueSize {
 }
 
 /// Builds the value with this name and size. The padding is pseudo-random, so that it compresses poorly.
-pub(crate) fn make_value(name: &str, bytes: u32) -> Vec<u8> {
+pub fn make_value(name: &str, bytes: u32) -> Vec<u8> {
     let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
     let mut value = name.as_bytes().to_vec();
     if value.len() < bytes {
@@ -53,7 +53,7 @@ pub(crate) fn make_value(name: &str, bytes: u32) -> Vec<u8> {
 
 /// Returns the name of a value built by [`make_value`]: the text before the first space, or the whole value
 /// if it has none.
-pub(crate) fn value_name(value: &[u8]) -> String {
+pub fn value_name(value: &[u8]) -> String {
     let end = value.iter().position(|&byte| byte == b' ').unwrap_or(value.len());
     String::from_utf8_lossy(&value[..end]).into_owned()
 }
@@ -68,8 +68,9 @@ pub(crate) fn stored_name(value: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use rand::SeedableRng as _;
+
+    use super::*;
 
     #[test]
     fn value_has_requested_size_and_recoverable_name() {

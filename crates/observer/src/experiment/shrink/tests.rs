@@ -11,6 +11,7 @@ use proptest::prelude::{any, proptest};
 
 use super::super::{ClusterPlan, ClusterShape, Experiment, ExperimentResults};
 use super::shrink;
+use crate::experiment::RunOptions;
 use crate::workload::{Workload, WorkloadKeys};
 
 fn remaining(steps: &[usize], removed: &BTreeSet<usize>) -> Vec<usize> {
@@ -168,7 +169,7 @@ fn shrunk_scenario_still_fails_after_toml_round_trip() {
     let workload = Workload { clients: shrunk.clients, rate: shrunk.rate, ..original.workload.clone() };
     let run = |scenario| {
         let shrunk = Experiment { scenario, workload: workload.clone(), ..original.clone() };
-        shrunk.simulate(&mut |_| {}).unwrap()
+        shrunk.simulate(RunOptions::default()).unwrap()
     };
     let replayed = run(Scenario::parse(&shrunk.scenario.to_toml()).unwrap());
     assert!(any_node_crashed(&replayed));

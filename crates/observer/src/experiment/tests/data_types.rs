@@ -7,6 +7,7 @@ use chinwag_history::invariants::{Invariant, check_data_type_invariants};
 use chinwag_history::metrics::stale_rate;
 
 use super::ExperimentResults;
+use crate::experiment::RunOptions;
 use crate::spec::{ExperimentFile, Override};
 
 const PARTITION: &str = "
@@ -22,7 +23,7 @@ fn simulate(text: &str, mix: &str, consistency: &str) -> ExperimentResults {
         Override::new("", "replication.consistency", consistency),
     ];
     let spec = ExperimentFile::parse("test.toml", text).unwrap().resolve(&overrides).unwrap();
-    spec.experiment(1).unwrap().simulate(&mut |_| {}).unwrap()
+    spec.experiment(1).unwrap().simulate(RunOptions::default()).unwrap()
 }
 
 #[test]
@@ -83,7 +84,7 @@ fn lost_and_doubled_increments_are_found_among_increments_of_unknown_outcome() {
     let spec = ExperimentFile::parse("test.toml", &text).unwrap().resolve(&overrides).unwrap();
     let mut found = Vec::new();
     for seed in 1..=3 {
-        let results = spec.experiment(seed).unwrap().simulate(&mut |_| {}).unwrap();
+        let results = spec.experiment(seed).unwrap().simulate(RunOptions::default()).unwrap();
         assert_eq!(results.violations, []);
         for (key, mut operations) in CompactHistory::from_history(&results.history).by_key() {
             operations.sort_by_key(|it| it.sent);

@@ -25,7 +25,9 @@ fn simulate_disks(scenario: &str, kind: BucketKind, seed: u64) -> ExperimentResu
     };
     let cluster = ClusterPlan { kind, ..ClusterPlan::new(shape) };
     let configuration = serde_json::Value::Null;
-    Experiment { cluster, scenario, workload, keys, seed, configuration }.simulate(&mut |_| {}).unwrap()
+    Experiment { cluster, scenario, workload, keys, seed, configuration }
+        .simulate(RunOptions::default())
+        .unwrap()
 }
 
 fn assert_survived(scenario: &str) {

@@ -22,8 +22,8 @@ use engine::{
 
 use super::super::cluster::{ClusterPlan, ClusterShape};
 use super::super::launch::Experiment;
-use super::super::recorder::HistoryStorage;
 use super::super::results::ExperimentResults;
+use super::super::runner::RunOptions;
 use crate::workload::{Workload, WorkloadKeys};
 
 /// Four seconds of writes, then a restart. An engine's defects show only after the restart, because until
@@ -71,10 +71,7 @@ fn simulate(
 ) -> ExperimentResults {
     virtual_time_runtime().block_on(async {
         let testbed = Testbed::simulated(FaultTable::new(experiment.seed)).with_environment_hook(hook);
-        let traces = Some(Arc::default());
-        Box::pin(experiment.run_on_testbed(testbed, traces, HistoryStorage::Memory, &mut |_| {}))
-            .await
-            .unwrap()
+        Box::pin(experiment.run_on_testbed(testbed, RunOptions::default())).await.unwrap()
     })
 }
 

@@ -24,7 +24,7 @@ fn simulate(text: &str, settings: &str) -> (ExperimentResults, RunSummary) {
     let settings = [defaults, settings].into_iter().flat_map(|text| text.parse::<toml::Table>().unwrap());
     let overrides: Vec<_> = settings.map(|(path, value)| Override::new("test", &path, value)).collect();
     let spec = ExperimentFile::parse("test.toml", text).unwrap().resolve(&overrides).unwrap();
-    let results = spec.experiment(1).unwrap().simulate(&mut |_| {}).unwrap();
+    let results = spec.experiment(1).unwrap().simulate(RunOptions::default()).unwrap();
     assert_eq!(results.violations, []);
     let metrics = measure(&results.compact_history, &MetricsSettings::default());
     let details = RunDetails { region_bytes: results.region_bytes.clone(), ..RunDetails::default() };

@@ -7,6 +7,7 @@ use chinwag_history::history::{ConsistencyLevel, Operation};
 use super::super::cluster::{ClusterPlan, ClusterShape};
 use super::super::launch::Experiment;
 use super::run_with_workload;
+use crate::experiment::RunOptions;
 use crate::workload::{Workload, WorkloadKeys};
 
 const SECOND: u64 = 1_000_000_000;
@@ -31,7 +32,7 @@ fn operations(faults: &[&str], ends: &[&str]) -> Vec<Operation> {
     let scenario = Scenario::parse(&scenario).unwrap();
     let configuration = serde_json::Value::Null;
     let experiment = Experiment { cluster, scenario, workload, keys, seed: 7, configuration };
-    let results = experiment.simulate(&mut |_| {}).unwrap();
+    let results = experiment.simulate(RunOptions::default()).unwrap();
     assert_eq!(results.violations, []);
     let mut operations = results.history.operations;
     operations.retain(|it| (4 * SECOND..13 * SECOND).contains(&it.sent));

@@ -19,7 +19,7 @@ fn lossy_experiment() -> Experiment {
 
 #[test]
 fn verification_sends_the_same_packets_and_finds_the_same_stale_reads() {
-    let traced = lossy_experiment().simulate(&mut |_| {}).unwrap();
+    let traced = lossy_experiment().simulate(RunOptions::default()).unwrap();
     let verified = lossy_experiment().verify().unwrap();
     assert!(verified.history.operations.iter().all(|operation| operation.spans.is_empty()));
     assert_eq!(verified.trace, traced.trace);
@@ -30,8 +30,9 @@ fn verification_sends_the_same_packets_and_finds_the_same_stale_reads() {
 
 #[test]
 fn traced_trial_differs_only_in_its_spans() {
-    let untraced = lossy_experiment().simulate_trial().unwrap().history.operations;
-    let mut traced = lossy_experiment().simulate_traced_trial().unwrap().history.operations;
+    let options = |traces| RunOptions { traces, history_only: true, ..RunOptions::default() };
+    let untraced = lossy_experiment().simulate(options(false)).unwrap().history.operations;
+    let mut traced = lossy_experiment().simulate(options(true)).unwrap().history.operations;
     assert_ne!(traced, untraced);
     traced.iter_mut().for_each(|operation| operation.spans.clear());
     assert_eq!(traced, untraced);

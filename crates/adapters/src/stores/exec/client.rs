@@ -7,14 +7,16 @@ use std::time::Duration;
 use chinwag_history::history::{
     ConsistencyLevel, DataModel, Operation, OperationKind, OperationOutcome, RecordedDot, RecordedVersion,
 };
-use futures_util::future::join_all;
+use chinwag_observer::experiment::{
+    OpaqueContext, OperationFailure, OperationFuture, ReplicaDump, SessionHandle, StoreClient,
+};
+use chinwag_observer::workload::value_name;
+use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use serde_json::Value as Json;
 
 use super::connection::AdapterConnection;
 use super::messages::{AdapterCapabilities, AdapterRequest, KeyRequest, ResponseStatus, ValuesResponse};
-use crate::experiment::target::{OperationFailure, ReplicaDump, SessionHandle, Target};
-use crate::workload::value_name;
 
 /// The timeout, the number of attempts and the concurrency of the reads that compare replicas.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -37,7 +39,7 @@ pub(super) struct AdapterSession {
 }
 
 #[derive(Debug, Clone)]
-pub(in crate::experiment::stores) struct ExecClient {
+pub(in crate::stores) struct ExecClient {
     pub(super) node: String,
     pub(super) session: Arc<AdapterSession>,
     /// The error of the last failed read outside the history.
@@ -46,7 +48,7 @@ pub(in crate::experiment::stores) struct ExecClient {
 
 /// The context that a read returned. Writes return no context, so a session reuses that of its last read.
 #[derive(Debug, Clone)]
-pub(in crate::experiment::stores) struct ReadContext {
+struct ReadContext {
     read_id: u64,
     token: String,
 }
@@ -121,71 +123,76 @@ impl ExecClient {
     }
 }
 
-impl Target for ExecClient {
-    type Context = Option<ReadContext>;
-
-    async fn get(
-        &self,
-        operation: &mut Operation,
+impl StoreClient for ExecClient {
+    fn get<'a>(
+        &'a self,
+        operation: &'a mut Operation,
         timeout: Duration,
-        _: Option<&mut SessionHandle>,
-    ) -> Result<Self::Context, OperationFailure> {
-        let body = self.send(operation, None, None, timeout).await?;
-        let ValuesResponse { values, context } =
-            serde_json::from_value(body).map_err(|error| self.reject("get", error))?;
-        if !self.has_siblings() && values.len() > 1 {
-            return Err(self.reject("get", "a key has at most one value in the `register` model"));
-        }
-        if self.has_siblings() && !values.is_empty() && context.is_none() {
-            return Err(self.reject("get", "values need a `context` in the `siblings` model"));
-        }
-        operation.returned = values.iter().map(|value| version(value)).collect();
-        let exists = operation.returned.iter().any(|version| version.value.is_some());
-        operation.outcome = if exists { OperationOutcome::Ok } else { OperationOutcome::NotFound };
-        if self.session.capabilities.is_pinned(operation.level) {
-            operation.replicas = vec![operation.node.clone()];
-        }
-        Ok(context.filter(|_| self.has_siblings()).map(|token| ReadContext { read_id: operation.id, token }))
+        _: Option<&'a mut SessionHandle>,
+    ) -> OperationFuture<'a> {
+        Box::pin(async move {
+            let body = self.send(operation, None, None, timeout).await?;
+            let ValuesResponse { values, context } =
+                serde_json::from_value(body).map_err(|error| self.reject("get", error))?;
+            if !self.has_siblings() && values.len() > 1 {
+                return Err(self.reject("get", "a key has at most one value in the `register` model"));
+            }
+            if self.has_siblings() && !values.is_empty() && context.is_none() {
+                return Err(self.reject("get", "values need a `context` in the `siblings` model"));
+            }
+            operation.returned = values.iter().map(|value| version(value)).collect();
+            let exists = operation.returned.iter().any(|version| version.value.is_some());
+            operation.outcome = if exists { OperationOutcome::Ok } else { OperationOutcome::NotFound };
+            if self.session.capabilities.is_pinned(operation.level) {
+                operation.replicas = vec![operation.node.clone()];
+            }
+            let wrap = |token| OpaqueContext::new(ReadContext { read_id: operation.id, token });
+            Ok(context.filter(|_| self.has_siblings()).map(wrap).unwrap_or_default())
+        })
     }
 
-    async fn write(
-        &self,
-        operation: &mut Operation,
+    fn write<'a>(
+        &'a self,
+        operation: &'a mut Operation,
         value: Option<Vec<u8>>,
-        basis: Option<(u64, Self::Context)>,
+        basis: Option<(u64, OpaqueContext)>,
         timeout: Duration,
-        _: Option<&mut SessionHandle>,
-    ) -> Result<Self::Context, OperationFailure> {
-        let context = basis.and_then(|(_, context)| context);
-        operation.basis = context.as_ref().map(|context| context.read_id);
-        let mut value = value.as_deref().map(String::from_utf8_lossy);
-        if value.is_none() && self.has_siblings() {
-            operation.dot = Some(tombstone_dot(operation.id));
-            value = Some(format!("{TOMBSTONE_PREFIX}{}", operation.id).into());
-        }
-        let token = context.as_ref().map(|context| context.token.as_str());
-        self.send(operation, value.as_deref(), token, timeout).await?;
-        operation.outcome = OperationOutcome::Ok;
-        Ok(context)
+        _: Option<&'a mut SessionHandle>,
+    ) -> OperationFuture<'a> {
+        Box::pin(async move {
+            let context = basis.and_then(|(_, context)| context.get::<ReadContext>());
+            operation.basis = context.as_ref().map(|context| context.read_id);
+            let mut value = value.as_deref().map(String::from_utf8_lossy);
+            if value.is_none() && self.has_siblings() {
+                operation.dot = Some(tombstone_dot(operation.id));
+                value = Some(format!("{TOMBSTONE_PREFIX}{}", operation.id).into());
+            }
+            let token = context.as_ref().map(|context| context.token.as_str());
+            self.send(operation, value.as_deref(), token, timeout).await?;
+            operation.outcome = OperationOutcome::Ok;
+            Ok(context.map(OpaqueContext::new).unwrap_or_default())
+        })
     }
 
     fn preload_level(&self) -> ConsistencyLevel {
         self.session.preload_level
     }
 
-    async fn ping(&self) -> bool {
-        self.inspect("ping").await.is_some()
+    fn ping(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move { self.inspect("ping").await.is_some() })
     }
 
-    async fn dump(&self, keys: &[String]) -> Option<ReplicaDump> {
-        let mut dump = ReplicaDump::new();
-        for keys in keys.chunks(INSPECTION_CONCURRENCY) {
-            let results = join_all(keys.iter().map(|key| self.inspect(key))).await;
-            for (key, versions) in keys.iter().zip(results) {
-                dump.insert(key.clone(), versions?);
+    fn dump<'a>(&'a self, keys: &'a [String]) -> BoxFuture<'a, Option<ReplicaDump>> {
+        Box::pin(async move {
+            let mut dump = ReplicaDump::new();
+            for keys in keys.chunks(INSPECTION_CONCURRENCY) {
+                let results = join_all(keys.iter().map(|key| self.inspect(key))).await;
+                for (key, versions) in keys.iter().zip(results) {
+                    dump.insert(key.clone(), versions?);
+                }
             }
-        }
-        Some(dump)
+            Some(dump)
+        })
     }
 }
 

@@ -12,20 +12,23 @@ use chinwag_fuzz_net::TcpRelay;
 use chinwag_history::history::{
     ConsistencyLevel, Operation, OperationKind, OperationOutcome, RecordedDot, RecordedVersion,
 };
+use chinwag_observer::experiment::{
+    OpaqueContext, OperationFailure, OperationFuture, Placements, ReplicaDump, SessionHandle, StoreClient,
+    StoreClients, store_clients,
+};
+use chinwag_observer::workload::value_name;
+use futures_util::future::{BoxFuture, LocalBoxFuture};
 use parking_lot::{Mutex, MutexGuard};
 use redis::aio::{ConnectionLike as _, MultiplexedConnection};
 use redis::{AsyncConnectionConfig, Client, FromRedisValue, Pipeline, Value, pipe};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::adapter::{Adapter, ExternalDeployment, node_error};
+use super::adapter::{Adapter, OpenedStore, node_error};
 use super::plan::StorePlan;
 use super::servers::ServerProcesses;
 use super::support::{CONTROL_TIMEOUT, PREFIX, clear, find_program};
 use super::url::StoreUrl;
-use crate::experiment::error::ExternalStoreError;
-use crate::experiment::placement::Placements;
-use crate::experiment::target::{OperationFailure, ReplicaDump, SessionHandle, Target};
-use crate::workload::value_name;
+use crate::error::ExternalStoreError;
 
 /// The error codes with which Redis rejects a command or a transaction before executing it.
 const NOT_APPLIED: [&str; 9] =
@@ -94,12 +97,12 @@ pub(super) fn check_level(
 }
 
 /// Connects to running nodes, the primary first.
-pub(super) fn attach(url: &StoreUrl) -> Result<ExternalDeployment<RedisAdapter>, ExternalStoreError> {
+pub(super) fn attach(url: &StoreUrl) -> Result<OpenedStore, ExternalStoreError> {
     let scheme = if matches!(url.scheme(), "rediss" | "valkeys") { "rediss" } else { "redis" };
     let login = url.login.as_ref().map(|login| format!("{login}@")).unwrap_or_default();
     let pool = |address: &String| RedisPool::new(address, format!("{scheme}://{login}{address}"));
     let pools = url.addresses().iter().map(pool).collect::<Result<_, _>>()?;
-    Ok(ExternalDeployment::running(RedisAdapter { nodes: clients(pools) }))
+    Ok(OpenedStore::running(RedisAdapter { nodes: clients(pools) }))
 }
 
 /// Starts a primary with the first name and replicas with the others, and waits until the replicas are
@@ -108,7 +111,7 @@ pub(super) fn attach(url: &StoreUrl) -> Result<ExternalDeployment<RedisAdapter>,
 pub(super) async fn start(
     programs: &[&'static str],
     StorePlan { names, table, context, .. }: &StorePlan,
-) -> Result<ExternalDeployment<RedisAdapter>, ExternalStoreError> {
+) -> Result<OpenedStore, ExternalStoreError> {
     let program = find_program(programs)?;
     let mut servers = ServerProcesses::default();
     let mut pools = Vec::new();
@@ -133,7 +136,7 @@ pub(super) async fn start(
     for _ in 0..2 {
         wait_for_replicas(&pools[0], names.len() - 1).await?;
     }
-    Ok(ExternalDeployment::new(RedisAdapter { nodes: clients(pools) }, servers))
+    Ok(OpenedStore::new(RedisAdapter { nodes: clients(pools) }, servers))
 }
 
 /// Waits until `replicas` replicas have acknowledged a new write.
@@ -270,22 +273,23 @@ fn check_write(mut replies: Vec<Value>, replicas: usize) -> Result<(), Operation
 }
 
 impl Adapter for RedisAdapter {
-    type Client = RedisClient;
-
-    fn nodes(&self) -> &BTreeMap<String, RedisClient> {
-        &self.nodes
+    fn nodes(&self) -> StoreClients {
+        store_clients(&self.nodes)
     }
 
-    async fn leader(&self) -> Option<String> {
-        self.nodes.values().next().map(|node| node.primary.name.clone())
+    fn leader(&self) -> LocalBoxFuture<'_, Option<String>> {
+        Box::pin(async move { self.nodes.values().next().map(|node| node.primary.name.clone()) })
     }
 
-    async fn prepare(&self, placements: &Placements) -> Result<(), ExternalStoreError> {
-        clear(&self.nodes, placements).await
+    fn prepare<'a>(
+        &'a self,
+        placements: &'a Placements,
+    ) -> LocalBoxFuture<'a, Result<(), ExternalStoreError>> {
+        Box::pin(clear(self.nodes(), placements))
     }
 
-    async fn close(&self, written: &Placements) -> Result<(), ExternalStoreError> {
-        clear(&self.nodes, written).await
+    fn close<'a>(&'a self, written: &'a Placements) -> LocalBoxFuture<'a, Result<(), ExternalStoreError>> {
+        Box::pin(clear(self.nodes(), written))
     }
 }
 
@@ -295,74 +299,81 @@ fn to_failure(operation: &Operation, outcome: OperationOutcome) -> OperationFail
     OperationFailure { outcome, should_fail_over }
 }
 
-impl Target for RedisClient {
-    type Context = ();
-
-    async fn get(
-        &self,
-        operation: &mut Operation,
+impl StoreClient for RedisClient {
+    fn get<'a>(
+        &'a self,
+        operation: &'a mut Operation,
         timeout: Duration,
-        _: Option<&mut SessionHandle>,
-    ) -> Result<(), OperationFailure> {
-        let pool = if operation.level == ConsistencyLevel::One { &self.local } else { &self.primary };
-        pool.name.clone_into(&mut operation.node);
-        let (value,): (Option<Vec<u8>>,) = pool
-            .query(pipe().cmd("GET").arg(key(&operation.key)), timeout)
-            .await
-            .map_err(|outcome| to_failure(operation, outcome))?;
-        operation.outcome = if value.is_none() { OperationOutcome::NotFound } else { OperationOutcome::Ok };
-        operation.returned = value.iter().map(|value| version(value)).collect();
-        operation.replicas = vec![pool.name.clone()];
-        Ok(())
+        _: Option<&'a mut SessionHandle>,
+    ) -> OperationFuture<'a> {
+        Box::pin(async move {
+            let pool = if operation.level == ConsistencyLevel::One { &self.local } else { &self.primary };
+            pool.name.clone_into(&mut operation.node);
+            let (value,): (Option<Vec<u8>>,) = pool
+                .query(pipe().cmd("GET").arg(key(&operation.key)), timeout)
+                .await
+                .map_err(|outcome| to_failure(operation, outcome))?;
+            operation.outcome =
+                if value.is_none() { OperationOutcome::NotFound } else { OperationOutcome::Ok };
+            operation.returned = value.iter().map(|value| version(value)).collect();
+            operation.replicas = vec![pool.name.clone()];
+            Ok(OpaqueContext::default())
+        })
     }
 
-    async fn write(
-        &self,
-        operation: &mut Operation,
+    fn write<'a>(
+        &'a self,
+        operation: &'a mut Operation,
         value: Option<Vec<u8>>,
-        _basis: Option<(u64, ())>,
+        _basis: Option<(u64, OpaqueContext)>,
         timeout: Duration,
-        _: Option<&mut SessionHandle>,
-    ) -> Result<(), OperationFailure> {
-        self.primary.name.clone_into(&mut operation.node);
-        let mut write = pipe();
-        match value {
-            Some(value) => write.cmd("SET").arg(key(&operation.key)).arg(value),
-            None => {
-                // `WAIT` covers only this connection's writes, and deleting an absent key writes nothing, so
-                // replicas that still have the key would not be waited for. Setting the key first, in the
-                // same transaction, makes the delete a real write that no reader can observe half done.
-                let key = key(&operation.key);
-                write.cmd("MULTI").cmd("SET").arg(&key).arg("");
-                write.cmd("DEL").arg(&key).cmd("EXEC")
+        _: Option<&'a mut SessionHandle>,
+    ) -> OperationFuture<'a> {
+        Box::pin(async move {
+            self.primary.name.clone_into(&mut operation.node);
+            let mut write = pipe();
+            match value {
+                Some(value) => write.cmd("SET").arg(key(&operation.key)).arg(value),
+                None => {
+                    // `WAIT` covers only this connection's writes, and deleting an absent key writes nothing, so
+                    // replicas that still have the key would not be waited for. Setting the key first, in the
+                    // same transaction, makes the delete a real write that no reader can observe half done.
+                    let key = key(&operation.key);
+                    write.cmd("MULTI").cmd("SET").arg(&key).arg("");
+                    write.cmd("DEL").arg(&key).cmd("EXEC")
+                }
+            };
+            let replicas = operation.level.required_responses(self.node_count).unwrap_or(self.node_count) - 1;
+            if replicas > 0 {
+                // A timeout of 0 waits indefinitely, so only the client's timeout applies.
+                write.cmd("WAIT").arg(replicas).arg(0);
             }
-        };
-        let replicas = operation.level.required_responses(self.node_count).unwrap_or(self.node_count) - 1;
-        if replicas > 0 {
-            // A timeout of 0 waits indefinitely, so only the client's timeout applies.
-            write.cmd("WAIT").arg(replicas).arg(0);
-        }
-        let replies = self.primary.send(&write, timeout).await;
-        replies
-            .and_then(|replies| check_write(replies, replicas))
-            .map_err(|outcome| to_failure(operation, outcome))?;
-        operation.outcome = OperationOutcome::Ok;
-        Ok(())
+            let replies = self.primary.send(&write, timeout).await;
+            replies
+                .and_then(|replies| check_write(replies, replicas))
+                .map_err(|outcome| to_failure(operation, outcome))?;
+            operation.outcome = OperationOutcome::Ok;
+            Ok(OpaqueContext::default())
+        })
     }
 
-    async fn ping(&self) -> bool {
-        self.local.query::<(String,)>(pipe().cmd("PING"), CONTROL_TIMEOUT).await.is_ok()
+    fn ping(&self) -> BoxFuture<'_, bool> {
+        Box::pin(
+            async move { self.local.query::<(String,)>(pipe().cmd("PING"), CONTROL_TIMEOUT).await.is_ok() },
+        )
     }
 
-    async fn dump(&self, keys: &[String]) -> Option<ReplicaDump> {
-        if keys.is_empty() {
-            return Some(ReplicaDump::new());
-        }
-        let names: Vec<String> = keys.iter().map(|name| key(name)).collect();
-        let (values,): (Vec<Option<Vec<u8>>>,) =
-            self.local.query(pipe().cmd("MGET").arg(names), CONTROL_TIMEOUT).await.ok()?;
-        let entries = keys.iter().zip(values);
-        Some(entries.filter_map(|(key, value)| Some((key.clone(), [version(&value?)].into()))).collect())
+    fn dump<'a>(&'a self, keys: &'a [String]) -> BoxFuture<'a, Option<ReplicaDump>> {
+        Box::pin(async move {
+            if keys.is_empty() {
+                return Some(ReplicaDump::new());
+            }
+            let names: Vec<String> = keys.iter().map(|name| key(name)).collect();
+            let (values,): (Vec<Option<Vec<u8>>>,) =
+                self.local.query(pipe().cmd("MGET").arg(names), CONTROL_TIMEOUT).await.ok()?;
+            let entries = keys.iter().zip(values);
+            Some(entries.filter_map(|(key, value)| Some((key.clone(), [version(&value?)].into()))).collect())
+        })
     }
 }
 

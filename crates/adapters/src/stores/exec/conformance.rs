@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use chinwag_fuzz_net::FaultTable;
 use chinwag_history::history::{ConsistencyLevel, DataModel};
+use chinwag_observer::workload::{make_value, value_name};
 use futures_util::future::try_join_all;
 use serde::Serialize;
 use tokio::sync::watch;
@@ -14,10 +15,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::AdapterProgram;
 use super::connection::AdapterConnection;
 use super::messages::{AdapterRequest, AdapterResponse, KeyRequest, ResponseStatus, ValuesResponse};
-use crate::experiment::error::{ExperimentError, ExternalStoreError};
-use crate::experiment::stores::plan::StorePlan;
-use crate::experiment::stores::url::StoreUrl;
-use crate::workload::{make_value, value_name};
+use crate::error::ExternalStoreError;
+use crate::stores::plan::StorePlan;
+use crate::stores::url::StoreUrl;
 
 mod proxy;
 
@@ -68,13 +68,13 @@ type CheckResult<T = ()> = Result<T, ConformanceVerdict>;
 
 impl AdapterProgram {
     /// Opens the store behind proxies, and runs all checks at the first levels of `plan`.
-    pub(in crate::experiment::stores) async fn test(
+    pub(in crate::stores) async fn test(
         &self,
         connection: &Arc<AdapterConnection>,
         url: Option<&StoreUrl>,
         plan: &StorePlan,
         on_result: &mut dyn FnMut(ConformanceResult),
-    ) -> Result<(), ExperimentError> {
+    ) -> Result<(), ExternalStoreError> {
         let (mut nodes, _servers) =
             plan.context.interruptible(self.provide_nodes(connection, url, plan)).await?;
         let test = ConformanceTest {
@@ -121,7 +121,7 @@ impl AdapterProgram {
         let finished = plan.context.interrupt.run_until_cancelled(Box::pin(checks)).await;
         test.clear_faults();
         report("close", connection.close().await.map_err(|error| Failed(error.to_string())));
-        finished.ok_or(ExperimentError::Interrupted)
+        finished.ok_or(ExternalStoreError::Interrupted)
     }
 }
 

@@ -17,7 +17,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{Instant, sleep};
 
-use crate::experiment::error::ExternalStoreError;
+use crate::error::ExternalStoreError;
 
 mod listener;
 mod shared_port;

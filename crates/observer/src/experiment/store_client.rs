@@ -1,9 +1,11 @@
 //! The interface between workload sessions and a store: get, put and delete at a consistency level. This
-//! module implements it for chinwag's client, and `stores` does for other stores. Implementations do not
-//! time, retry or record operations.
+//! module implements it for chinwag's client, and `chinwag-adapters` does for other stores. Implementations
+//! do not time, retry or record operations.
 
+use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
+use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_client::typed::TypedOp;
@@ -13,11 +15,12 @@ use chinwag_client::{
 use chinwag_history::history::{
     ConsistencyLevel, Operation, OperationOutcome, RecordedContext, RecordedDot, RecordedVersion,
 };
+use futures_util::future::BoxFuture;
 
 use super::recorder::Recorder;
 use crate::workload::{stored_name, value_name};
 
-/// A failed request to a [`Target`].
+/// A failed request to a [`StoreClient`].
 #[derive(Debug)]
 pub struct OperationFailure {
     /// Rejected if the request had no effect and never will, and unknown otherwise.
@@ -26,53 +29,84 @@ pub struct OperationFailure {
     pub should_fail_over: bool,
 }
 
-/// A client for one node of a store. Clones share their connections.
+/// The causal context of a response, which lets a later write supersede the returned versions. Only the
+/// [`StoreClient`] implementation that created a context knows the type of its contents.
+///
+/// The default context is empty, and suits a store in which every write overwrites.
+#[derive(Debug, Clone, Default)]
+pub struct OpaqueContext(Option<Arc<dyn Any + Send + Sync>>);
+
+impl OpaqueContext {
+    /// Wraps a store's own context.
+    pub fn new(context: impl Any + Send + Sync) -> Self {
+        Self(Some(Arc::new(context)))
+    }
+
+    /// Returns a copy of the store's own context, or `None` if this context is empty.
+    ///
+    /// # Panics
+    /// If the context was created from another type. Ignoring that mistake would falsify the history.
+    #[must_use]
+    pub fn get<T: Any + Clone>(&self) -> Option<T> {
+        let context: &T = self.0.as_ref()?.downcast_ref().expect("a client receives only its own contexts");
+        Some(context.clone())
+    }
+}
+
+/// The pending response to a read or a write.
+pub type OperationFuture<'a> = BoxFuture<'a, Result<OpaqueContext, OperationFailure>>;
+
+/// A client for each node of a store, by node name.
+pub type StoreClients = BTreeMap<String, Arc<dyn StoreClient>>;
+
+/// Converts clients of one type, by node name, to [`StoreClients`].
+pub fn store_clients<C: StoreClient + Clone>(clients: &BTreeMap<String, C>) -> StoreClients {
+    clients.iter().map(|(node, client)| (node.clone(), Arc::new(client.clone()) as _)).collect()
+}
+
+/// A client for one node of a store. Many sessions use a client concurrently.
 ///
 /// Only chinwag supports the `session` argument.
-pub trait Target: Clone + Debug + Send + Sync + 'static {
-    /// The causal context of a response, which lets a later write supersede the returned versions. `()` for a
-    /// store in which every write overwrites.
-    type Context: Clone + Debug + Send + Sync + 'static;
-
+pub trait StoreClient: Debug + Send + Sync + 'static {
     /// Reads the operation's key at its level, and records the returned versions and the outcome in
     /// `operation`.
-    fn get(
-        &self,
-        operation: &mut Operation,
+    fn get<'a>(
+        &'a self,
+        operation: &'a mut Operation,
         timeout: Duration,
-        session: Option<&mut SessionHandle>,
-    ) -> impl Future<Output = Result<Self::Context, OperationFailure>> + Send;
+        session: Option<&'a mut SessionHandle>,
+    ) -> OperationFuture<'a>;
 
     /// Reads the operation's key and up to `ahead` following keys. Records the result for the first key as
     /// [`get`](Self::get) does, and fails if any key cannot be read. By default, a store rejects scans.
-    fn scan(
-        &self,
-        _operation: &mut Operation,
+    fn scan<'a>(
+        &'a self,
+        _operation: &'a mut Operation,
         _ahead: u16,
         _timeout: Duration,
-        _session: Option<&mut SessionHandle>,
-    ) -> impl Future<Output = Result<Self::Context, OperationFailure>> + Send {
-        async {
+        _session: Option<&'a mut SessionHandle>,
+    ) -> OperationFuture<'a> {
+        Box::pin(async {
             Err(OperationFailure {
                 outcome: OperationOutcome::Rejected {
                     reason: "scans are not supported for this store".to_owned(),
                 },
                 should_fail_over: false,
             })
-        }
+        })
     }
 
     /// Writes `value` to the operation's key at its level, or deletes the key if `value` is `None`. `basis`
     /// is the id and context of the earlier operation that the write is based on. Records the basis, the
     /// result and the outcome in `operation`.
-    fn write(
-        &self,
-        operation: &mut Operation,
+    fn write<'a>(
+        &'a self,
+        operation: &'a mut Operation,
         value: Option<Vec<u8>>,
-        basis: Option<(u64, Self::Context)>,
+        basis: Option<(u64, OpaqueContext)>,
         timeout: Duration,
-        session: Option<&mut SessionHandle>,
-    ) -> impl Future<Output = Result<Self::Context, OperationFailure>> + Send;
+        session: Option<&'a mut SessionHandle>,
+    ) -> OperationFuture<'a>;
 
     /// Returns the level at which the initial records are written. The default is `all`.
     fn preload_level(&self) -> ConsistencyLevel {
@@ -80,11 +114,11 @@ pub trait Target: Clone + Debug + Send + Sync + 'static {
     }
 
     /// Returns true if this node responds. The check involves no other node.
-    fn ping(&self) -> impl Future<Output = bool> + Send;
+    fn ping(&self) -> BoxFuture<'_, bool>;
 
     /// Returns this node's local versions of `keys`, and possibly of other keys. Returns `None` if the node
     /// does not provide them.
-    fn dump(&self, keys: &[String]) -> impl Future<Output = Option<ReplicaDump>> + Send;
+    fn dump<'a>(&'a self, keys: &'a [String]) -> BoxFuture<'a, Option<ReplicaDump>>;
 }
 
 /// The guarantees and token of a session, independent of the node that it sends to.
@@ -110,114 +144,122 @@ pub type ReplicaDump = BTreeMap<String, BTreeSet<RecordedVersion>>;
 
 /// A node's name and a client for that node.
 #[derive(Debug, Clone)]
-pub struct NodeClient<T> {
+pub struct NodeClient {
     /// The node's name, as recorded in the history.
     pub node: String,
     /// A client that connects only to this node.
-    pub client: T,
+    pub client: Arc<dyn StoreClient>,
 }
 
-impl Target for Client {
-    type Context = Context;
-
-    async fn get(
-        &self,
-        operation: &mut Operation,
+impl StoreClient for Client {
+    fn get<'a>(
+        &'a self,
+        operation: &'a mut Operation,
         timeout: Duration,
-        session: Option<&mut SessionHandle>,
-    ) -> Result<Context, OperationFailure> {
-        let value = traced_get(self, operation, timeout, session).await?;
-        let siblings = value.siblings.iter();
-        operation.returned = siblings
-            .map(|sibling| RecordedVersion {
-                value: Some(value_name(&sibling.value)),
-                dot: RecordedDot::from(sibling.dot),
-            })
-            .collect();
-        let deleted = value.metadata.into_iter().flat_map(|metadata| metadata.tombstones);
-        operation
-            .returned
-            .extend(deleted.map(|dot| RecordedVersion { value: None, dot: RecordedDot::from(dot) }));
-        Ok(value.context)
+        session: Option<&'a mut SessionHandle>,
+    ) -> OperationFuture<'a> {
+        Box::pin(async move {
+            let value = traced_get(self, operation, timeout, session).await?;
+            let siblings = value.siblings.iter();
+            operation.returned = siblings
+                .map(|sibling| RecordedVersion {
+                    value: Some(value_name(&sibling.value)),
+                    dot: RecordedDot::from(sibling.dot),
+                })
+                .collect();
+            let deleted = value.metadata.into_iter().flat_map(|metadata| metadata.tombstones);
+            operation
+                .returned
+                .extend(deleted.map(|dot| RecordedVersion { value: None, dot: RecordedDot::from(dot) }));
+            Ok(OpaqueContext::new(value.context))
+        })
     }
 
-    async fn scan(
-        &self,
-        operation: &mut Operation,
+    fn scan<'a>(
+        &'a self,
+        operation: &'a mut Operation,
         ahead: u16,
         timeout: Duration,
-        session: Option<&mut SessionHandle>,
-    ) -> Result<Context, OperationFailure> {
-        let client = self.clone().consistency(to_consistency(operation.level)?).with_timeout(timeout);
-        // A failed scan must not record the versions of its first key.
-        let mut first = operation.clone();
-        let (context, following) = tokio::join!(
-            Target::get(self, &mut first, timeout, session),
-            read_keys_after(&client, operation.key.clone(), ahead),
-        );
-        let context = context?;
-        following?;
-        *operation = first;
-        Ok(context)
+        session: Option<&'a mut SessionHandle>,
+    ) -> OperationFuture<'a> {
+        Box::pin(async move {
+            let client = self.clone().consistency(to_consistency(operation.level)?).with_timeout(timeout);
+            // A failed scan must not record the versions of its first key.
+            let mut first = operation.clone();
+            let (context, following) = tokio::join!(
+                StoreClient::get(self, &mut first, timeout, session),
+                read_keys_after(&client, operation.key.clone(), ahead),
+            );
+            let context = context?;
+            following?;
+            *operation = first;
+            Ok(context)
+        })
     }
 
-    async fn write(
-        &self,
-        operation: &mut Operation,
+    fn write<'a>(
+        &'a self,
+        operation: &'a mut Operation,
         value: Option<Vec<u8>>,
-        basis: Option<(u64, Context)>,
+        basis: Option<(u64, OpaqueContext)>,
         timeout: Duration,
-        session: Option<&mut SessionHandle>,
-    ) -> Result<Context, OperationFailure> {
-        operation.basis = basis.as_ref().map(|(id, _)| *id);
-        let key = operation.key.clone();
-        // A last-writer-wins bucket has no context to pass.
-        let context = basis.map(|(_, context)| context).filter(|context| !context.is_empty());
-        let mut resumed = session.as_ref().map(|handle| handle.resume_on(self));
-        let mut request = match (&mut resumed, value) {
-            (Some(resumed), Some(value)) => resumed.put(key, value),
-            (Some(resumed), None) => resumed.delete(key, None),
-            (None, Some(value)) => self.put(key, value),
-            (None, None) => self.delete(key, None),
-        };
-        if let Some(context) = context {
-            request = request.context(context);
-        }
-        let request = request.consistency(to_consistency(operation.level)?).timeout(timeout);
-        let result = request.trace(operation.id).await?;
-        if let Some(session) = session {
-            session.token = resumed.map(|it| it.token());
-        }
-        operation.outcome = OperationOutcome::Ok;
-        operation.dot = Some(RecordedDot::from(result.dot));
-        operation.replicas = result.replicas;
-        Ok(result.context)
+        session: Option<&'a mut SessionHandle>,
+    ) -> OperationFuture<'a> {
+        Box::pin(async move {
+            operation.basis = basis.as_ref().map(|(id, _)| *id);
+            let key = operation.key.clone();
+            // A last-writer-wins bucket has no context to pass.
+            let context = basis.and_then(|(_, context)| context.get::<Context>()).filter(|it| !it.is_empty());
+            let mut resumed = session.as_ref().map(|handle| handle.resume_on(self));
+            let mut request = match (&mut resumed, value) {
+                (Some(resumed), Some(value)) => resumed.put(key, value),
+                (Some(resumed), None) => resumed.delete(key, None),
+                (None, Some(value)) => self.put(key, value),
+                (None, None) => self.delete(key, None),
+            };
+            if let Some(context) = context {
+                request = request.context(context);
+            }
+            let request = request.consistency(to_consistency(operation.level)?).timeout(timeout);
+            let result = request.trace(operation.id).await?;
+            if let Some(session) = session {
+                session.token = resumed.map(|it| it.token());
+            }
+            operation.outcome = OperationOutcome::Ok;
+            operation.dot = Some(RecordedDot::from(result.dot));
+            operation.replicas = result.replicas;
+            Ok(OpaqueContext::new(result.context))
+        })
     }
 
-    async fn ping(&self) -> bool {
-        // Every node can locate a key without contacting a peer.
-        self.locate("0").await.is_ok()
+    fn ping(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            // Every node can locate a key without contacting a peer.
+            self.locate("0").await.is_ok()
+        })
     }
 
-    async fn dump(&self, _keys: &[String]) -> Option<ReplicaDump> {
-        let mut keys = ReplicaDump::new();
-        let mut after = None;
-        loop {
-            let page = self.admin().dump(after).await.ok()?;
-            for entry in page.entries.into_iter().filter(|it| it.hint_for.is_none()) {
-                let key = String::from_utf8_lossy(&entry.key).into_owned();
-                keys.entry(key).or_default().extend(entry.versions.into_iter().map(|(dot, value)| {
-                    RecordedVersion {
-                        value: value.map(|bytes| stored_name(&bytes)),
-                        dot: RecordedDot::from(dot),
-                    }
-                }));
+    fn dump<'a>(&'a self, _keys: &'a [String]) -> BoxFuture<'a, Option<ReplicaDump>> {
+        Box::pin(async move {
+            let mut keys = ReplicaDump::new();
+            let mut after = None;
+            loop {
+                let page = self.admin().dump(after).await.ok()?;
+                for entry in page.entries.into_iter().filter(|it| it.hint_for.is_none()) {
+                    let key = String::from_utf8_lossy(&entry.key).into_owned();
+                    keys.entry(key).or_default().extend(entry.versions.into_iter().map(|(dot, value)| {
+                        RecordedVersion {
+                            value: value.map(|bytes| stored_name(&bytes)),
+                            dot: RecordedDot::from(dot),
+                        }
+                    }));
+                }
+                match page.next {
+                    Some(next) => after = Some(next),
+                    None => return Some(keys),
+                }
             }
-            match page.next {
-                Some(next) => after = Some(next),
-                None => return Some(keys),
-            }
-        }
+        })
     }
 }
 

@@ -9,9 +9,12 @@ use std::collections::BTreeMap;
 use chinwag_client::Client;
 use chinwag_fuzz_net::{FaultTable, LinkFaults, Scenario, ScenarioAction};
 use chinwag_history::history::{ConsistencyLevel, OperationKind};
+use chinwag_observer::experiment::{
+    ClusterShape, Experiment, ExperimentError, ExperimentResults, RunOptions,
+};
+use futures_util::future::LocalBoxFuture;
 
-use super::cluster::ClusterShape;
-use super::error::{ExperimentError, ExternalStoreError};
+use crate::error::ExternalStoreError;
 
 mod adapter;
 mod chinwag;
@@ -26,11 +29,12 @@ mod servers;
 mod support;
 mod url;
 
-use adapter::run_task;
-pub(super) use adapter::{Adapter, ExternalDeployment, StoreTask};
+pub(crate) use adapter::Adapter;
+use adapter::OpenedStore;
 pub use exec::{AdapterProgram, ConformanceResult, ConformanceVerdict};
+use plan::RunLevels;
 pub use plan::StoreContext;
-pub(super) use plan::{RunLevels, StorePlan};
+pub(crate) use plan::StorePlan;
 pub use url::{ParseStoreUrlError, StoreUrl};
 
 /// The local cluster of a conformance test or a probe, if the store has no URL.
@@ -51,7 +55,7 @@ pub enum BuiltInDriver {
 /// servers and stops them afterward.
 ///
 /// ```no_run
-/// # use chinwag_observer::experiment::{BuiltInDriver, ExternalStore};
+/// # use chinwag_adapters::{BuiltInDriver, ExternalStore};
 /// let url = "redis://10.0.0.1:6379,10.0.0.2:6379".parse()?;
 /// let store = ExternalStore::built_in(BuiltInDriver::Redis, Some(url))?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -129,6 +133,59 @@ impl ExternalStore {
         )
     }
 
+    /// Checks that the store supports `experiment`, without starting anything.
+    ///
+    /// # Errors
+    /// Describes the first unsupported setting, fault or consistency level.
+    pub fn check_support(&self, experiment: &Experiment) -> Result<(), ExternalStoreError> {
+        self.supported_levels(experiment).map(drop)
+    }
+
+    /// Starts or connects to the store, runs `experiment` in real time, and cleans up. The experiment's cluster
+    /// plan supplies only the names of the servers that the run starts.
+    ///
+    /// # Errors
+    /// If the store does not support the experiment or cannot be opened, or if the run fails or is
+    /// interrupted. Invariant violations are results, not errors.
+    pub fn run_experiment<'a, 'options: 'a>(
+        &'a self,
+        mut experiment: Experiment,
+        context: StoreContext,
+        options: RunOptions<'options>,
+    ) -> LocalBoxFuture<'a, Result<ExperimentResults, ExternalStoreError>> {
+        Box::pin(async move {
+            let levels = self.supported_levels(&experiment)?;
+            experiment.workload.write_consistency = levels.write;
+            if let Some(recorded) = experiment.configuration.get_mut("write_consistency") {
+                *recorded = serde_json::json!(levels.write);
+            }
+            let names = self.node_names(experiment.cluster.shape);
+            let plan = StorePlan { names, levels, table: FaultTable::new(experiment.seed), context };
+            let runner = experiment.into_runner(plan.table.clone(), options)?;
+            self.run(&plan, async |store| {
+                store.prepare_keys(runner.keys()).await?;
+                Ok(runner.run(Box::new(store)).await?)
+            })
+            .await
+        })
+    }
+
+    /// Checks that the store supports `experiment`, and returns the levels of the run.
+    fn supported_levels(&self, experiment: &Experiment) -> Result<RunLevels, ExternalStoreError> {
+        let Experiment { cluster, scenario, workload, .. } = experiment;
+        self.check_faults(scenario)?;
+        let reads = workload.consistency.iter().map(|&(level, _)| level).collect();
+        let levels =
+            self.select_levels(reads, workload.write_consistency, self.node_names(cluster.shape).len())?;
+        if scenario.disk().is_some() {
+            return Err(ExperimentError::NeedsSimulation.into());
+        }
+        if !cluster.regions.is_empty() {
+            return Err(ExternalStoreError::Regions);
+        }
+        Ok(levels)
+    }
+
     /// Runs the conformance test of the store's adapter program at the level `read`, and passes the result of
     /// each check to `on_result`. `write` replaces the adapter's default write level.
     ///
@@ -140,7 +197,7 @@ impl ExternalStore {
         write: Option<ConsistencyLevel>,
         context: StoreContext,
         on_result: &mut dyn FnMut(ConformanceResult),
-    ) -> Result<(), ExperimentError> {
+    ) -> Result<(), ExternalStoreError> {
         let program = self.program().ok_or(ExternalStoreError::NoAdapterProgram)?;
         let plan = self.plan_without_scenario(vec![read], write, context)?;
         program
@@ -149,7 +206,7 @@ impl ExternalStore {
     }
 
     /// Plans a run that is not an experiment.
-    pub(super) fn plan_without_scenario(
+    pub(crate) fn plan_without_scenario(
         &self,
         reads: Vec<ConsistencyLevel>,
         write: Option<ConsistencyLevel>,
@@ -173,13 +230,13 @@ impl ExternalStore {
     }
 
     /// Returns the names of the running nodes, or else the names in `shape`.
-    pub(super) fn node_names(&self, shape: ClusterShape) -> Vec<String> {
+    fn node_names(&self, shape: ClusterShape) -> Vec<String> {
         self.running_nodes()
             .unwrap_or_else(|| shape.names().iter().map(|name| name.as_str().to_owned()).collect())
     }
 
     /// Checks that all faults of `scenario` can be injected into this store.
-    pub(super) fn check_faults(&self, scenario: &Scenario) -> Result<(), ExternalStoreError> {
+    fn check_faults(&self, scenario: &Scenario) -> Result<(), ExternalStoreError> {
         let has_faults = !scenario.steps().is_empty()
             || scenario.nemesis().is_some()
             || *scenario.links() != LinkFaults::default();
@@ -228,7 +285,7 @@ impl ExternalStore {
     }
 
     /// Checks the levels of one run, and applies the store's default if `write` is `None`.
-    pub(super) fn select_levels(
+    fn select_levels(
         &self,
         reads: Vec<ConsistencyLevel>,
         write: Option<ConsistencyLevel>,
@@ -264,36 +321,38 @@ impl ExternalStore {
         }
     }
 
-    /// Starts or connects to the store, runs `task`, and cleans up.
-    pub(super) async fn run<T: StoreTask>(
+    /// Starts or connects to the store, runs `task`, and cleans up even if the task fails or is interrupted.
+    pub(crate) async fn run<T>(
         &self,
         plan: &StorePlan,
-        task: T,
-    ) -> Result<T::Output, ExperimentError> {
+        task: impl AsyncFnOnce(&mut OpenedStore) -> Result<T, ExternalStoreError>,
+    ) -> Result<T, ExternalStoreError> {
         let context = &plan.context;
+        let run_task = async |opening: LocalBoxFuture<'_, Result<OpenedStore, ExternalStoreError>>| {
+            let mut store = context.interruptible(opening).await?;
+            let result = context.interruptible(Box::pin(task(&mut store))).await;
+            store.close(context).await;
+            result
+        };
         match (&self.driver, self.url.as_ref()) {
             (StoreDriver::Chinwag(clients), _) => {
-                run_task(chinwag::attach(clients, &context.namespace), task, context).await
+                run_task(Box::pin(chinwag::attach(clients, &context.namespace))).await
             }
             #[cfg(feature = "store-redis")]
-            (StoreDriver::Redis(_), Some(url)) => run_task(async { redis::attach(url) }, task, context).await,
+            (StoreDriver::Redis(_), Some(url)) => run_task(Box::pin(async { redis::attach(url) })).await,
             #[cfg(feature = "store-redis")]
-            (StoreDriver::Redis(programs), None) => {
-                run_task(redis::start(programs, plan), task, context).await
-            }
+            (StoreDriver::Redis(programs), None) => run_task(Box::pin(redis::start(programs, plan))).await,
             #[cfg(feature = "store-etcd")]
-            (StoreDriver::Etcd, Some(url)) => run_task(etcd::attach(url), task, context).await,
+            (StoreDriver::Etcd, Some(url)) => run_task(Box::pin(etcd::attach(url))).await,
             #[cfg(feature = "store-etcd")]
-            (StoreDriver::Etcd, None) => run_task(etcd::start(plan), task, context).await,
+            (StoreDriver::Etcd, None) => run_task(Box::pin(etcd::start(plan))).await,
             (StoreDriver::Exec(program), url) => {
                 let result = program
                     .supervise(async |connection| {
-                        run_task(program.open(connection, url, plan), task, context).await
+                        run_task(Box::pin(program.open(connection, url, plan))).await
                     })
                     .await;
-                if url.is_some()
-                    && matches!(result, Err(ExperimentError::Store(ExternalStoreError::AdapterFailed { .. })))
-                {
+                if url.is_some() && matches!(result, Err(ExternalStoreError::AdapterFailed { .. })) {
                     (context.on_warning)(&format!(
                         "the store may still hold data named `{}`",
                         context.namespace

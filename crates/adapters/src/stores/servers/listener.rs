@@ -15,14 +15,14 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A listener on a free port of 127.0.0.1. Dropping the listener closes all its connections.
 #[derive(Debug)]
-pub(in crate::experiment::stores) struct LocalListener {
-    pub(in crate::experiment::stores) address: SocketAddr,
+pub(in crate::stores) struct LocalListener {
+    pub(in crate::stores) address: SocketAddr,
     _accept_task: AbortOnDropHandle<()>,
 }
 
 impl LocalListener {
     /// Starts a listener that runs `serve` for each connection.
-    pub(in crate::experiment::stores) async fn start<F>(
+    pub(in crate::stores) async fn start<F>(
         serve: impl Fn(TcpStream) -> F + Send + 'static,
     ) -> io::Result<Self>
     where

@@ -6,7 +6,7 @@ use chinwag_history::history::{ConsistencyLevel, DataModel, OperationKind};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value as Json};
 
-use crate::experiment::error::ExternalStoreError;
+use crate::error::ExternalStoreError;
 
 pub(super) const PROTOCOL_VERSION: u32 = 1;
 
@@ -157,16 +157,16 @@ pub(super) struct ValuesResponse {
 
 /// The response to `hello`.
 #[derive(Debug, Clone, Deserialize)]
-pub(in crate::experiment::stores) struct AdapterCapabilities {
+pub(in crate::stores) struct AdapterCapabilities {
     protocol: u32,
-    pub(in crate::experiment::stores) name: String,
+    pub(in crate::stores) name: String,
     model: Option<DataModel>,
     read_levels: Vec<ReadLevel>,
     write_levels: Vec<ConsistencyLevel>,
     #[serde(default)]
-    pub(in crate::experiment::stores) managed: bool,
+    pub(in crate::stores) managed: bool,
     #[serde(default)]
-    pub(in crate::experiment::stores) lose_disk: bool,
+    pub(in crate::stores) lose_disk: bool,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -223,7 +223,7 @@ impl AdapterCapabilities {
     }
 
     /// Returns the levels for this kind of operation.
-    pub(in crate::experiment::stores) fn levels(&self, kind: OperationKind) -> Vec<ConsistencyLevel> {
+    pub(in crate::stores) fn levels(&self, kind: OperationKind) -> Vec<ConsistencyLevel> {
         if kind == OperationKind::Get {
             self.read_levels.iter().map(|level| level.name).collect()
         } else {
@@ -242,7 +242,7 @@ impl AdapterCapabilities {
     }
 
     /// Returns the default write level that `reads` share, or `None` if each level is its own write level.
-    pub(in crate::experiment::stores) fn common_write_level(
+    pub(in crate::stores) fn common_write_level(
         &self,
         reads: &[ConsistencyLevel],
     ) -> Result<Option<ConsistencyLevel>, ExternalStoreError> {
@@ -262,7 +262,7 @@ impl AdapterCapabilities {
     }
 
     /// Checks that the adapter has declared `level` for this kind of operation.
-    pub(in crate::experiment::stores) fn check_level(
+    pub(in crate::stores) fn check_level(
         &self,
         kind: OperationKind,
         level: ConsistencyLevel,

@@ -15,21 +15,24 @@ use chinwag_fuzz_net::TcpRelay;
 use chinwag_history::history::{
     ConsistencyLevel, Operation, OperationKind, OperationOutcome, RecordedDot, RecordedVersion,
 };
+use chinwag_observer::experiment::{
+    OpaqueContext, OperationFailure, OperationFuture, Placements, ReplicaDump, SessionHandle, StoreClient,
+    StoreClients, store_clients,
+};
+use chinwag_observer::workload::value_name;
+use futures_util::future::{BoxFuture, LocalBoxFuture};
 use percent_encoding::percent_decode_str;
 use reqwest::Client;
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use serde_json::{Value as Json, json};
 use tokio::time::{Instant, sleep};
 
-use super::adapter::{Adapter, ExternalDeployment, node_error};
+use super::adapter::{Adapter, OpenedStore, node_error};
 use super::plan::StorePlan;
 use super::servers::{POLL_INTERVAL, START_TIMEOUT, ServerProcesses};
 use super::support::{CONTROL_TIMEOUT, PREFIX, clear, find_program};
 use super::url::StoreUrl;
-use crate::experiment::error::ExternalStoreError;
-use crate::experiment::placement::Placements;
-use crate::experiment::target::{OperationFailure, ReplicaDump, SessionHandle, Target};
-use crate::workload::value_name;
+use crate::error::ExternalStoreError;
 
 /// The port of the peer addresses that the nodes advertise. Nothing is sent to these addresses directly: each
 /// node connects through its own proxy, which therefore knows both ends of every connection.
@@ -71,7 +74,7 @@ pub(super) fn check_level(kind: OperationKind, level: ConsistencyLevel) -> Resul
 }
 
 /// Connects to running nodes, and authenticates with the URL's login, which has the form `USER:PASSWORD`.
-pub(super) async fn attach(url: &StoreUrl) -> Result<ExternalDeployment<EtcdAdapter>, ExternalStoreError> {
+pub(super) async fn attach(url: &StoreUrl) -> Result<OpenedStore, ExternalStoreError> {
     let mut client = client(HeaderMap::new());
     let addresses = url.addresses();
     if let Some(login) = &url.login {
@@ -84,7 +87,7 @@ pub(super) async fn attach(url: &StoreUrl) -> Result<ExternalDeployment<EtcdAdap
     let nodes = addresses.iter().map(|address| (address.clone(), EtcdClient::new(address, &client)));
     let nodes = nodes.collect();
     wait_for_leader(&nodes, CONTROL_TIMEOUT).await?;
-    Ok(ExternalDeployment::running(EtcdAdapter { nodes }))
+    Ok(OpenedStore::running(EtcdAdapter { nodes }))
 }
 
 /// The login to a running cluster failed.
@@ -114,7 +117,7 @@ async fn authenticate(node: &EtcdClient, login: &str) -> Result<HeaderValue, Log
 /// Starts a cluster with the given node names, and waits until it accepts requests.
 pub(super) async fn start(
     StorePlan { names, table, context, .. }: &StorePlan,
-) -> Result<ExternalDeployment<EtcdAdapter>, ExternalStoreError> {
+) -> Result<OpenedStore, ExternalStoreError> {
     find_program(&[PROGRAM])?;
     let mut servers = ServerProcesses::default();
     let mut nodes = BTreeMap::new();
@@ -148,7 +151,7 @@ pub(super) async fn start(
     }
     servers.wait_until_ready().await?;
     wait_for_leader(&nodes, START_TIMEOUT).await?;
-    Ok(ExternalDeployment::new(EtcdAdapter { nodes }, servers))
+    Ok(OpenedStore::new(EtcdAdapter { nodes }, servers))
 }
 
 /// Waits until every node serves a linearizable read, which shows that it has a leader.
@@ -200,29 +203,32 @@ impl EtcdClient {
 }
 
 impl Adapter for EtcdAdapter {
-    type Client = EtcdClient;
-
-    fn nodes(&self) -> &BTreeMap<String, EtcdClient> {
-        &self.nodes
+    fn nodes(&self) -> StoreClients {
+        store_clients(&self.nodes)
     }
 
-    async fn leader(&self) -> Option<String> {
-        for (name, node) in &self.nodes {
-            let status =
-                node.call("maintenance/status", json!({}), CONTROL_TIMEOUT).await.unwrap_or_default();
-            if status["leader"].is_string() && status["leader"] == status["header"]["member_id"] {
-                return Some(name.clone());
+    fn leader(&self) -> LocalBoxFuture<'_, Option<String>> {
+        Box::pin(async move {
+            for (name, node) in &self.nodes {
+                let status =
+                    node.call("maintenance/status", json!({}), CONTROL_TIMEOUT).await.unwrap_or_default();
+                if status["leader"].is_string() && status["leader"] == status["header"]["member_id"] {
+                    return Some(name.clone());
+                }
             }
-        }
-        None
+            None
+        })
     }
 
-    async fn prepare(&self, placements: &Placements) -> Result<(), ExternalStoreError> {
-        clear(&self.nodes, placements).await
+    fn prepare<'a>(
+        &'a self,
+        placements: &'a Placements,
+    ) -> LocalBoxFuture<'a, Result<(), ExternalStoreError>> {
+        Box::pin(clear(self.nodes(), placements))
     }
 
-    async fn close(&self, written: &Placements) -> Result<(), ExternalStoreError> {
-        clear(&self.nodes, written).await
+    fn close<'a>(&'a self, written: &'a Placements) -> LocalBoxFuture<'a, Result<(), ExternalStoreError>> {
+        Box::pin(clear(self.nodes(), written))
     }
 }
 
@@ -231,59 +237,67 @@ fn to_failure(outcome: OperationOutcome) -> OperationFailure {
     OperationFailure { should_fail_over: matches!(outcome, OperationOutcome::Rejected { .. }), outcome }
 }
 
-impl Target for EtcdClient {
-    type Context = ();
-
-    async fn get(
-        &self,
-        operation: &mut Operation,
+impl StoreClient for EtcdClient {
+    fn get<'a>(
+        &'a self,
+        operation: &'a mut Operation,
         timeout: Duration,
-        _: Option<&mut SessionHandle>,
-    ) -> Result<(), OperationFailure> {
-        let request =
-            json!({ "key": key(&operation.key), "serializable": operation.level == ConsistencyLevel::One });
-        let response = self.call("kv/range", request, timeout).await.map_err(to_failure)?;
-        operation.returned = versions(&response).map(|(_, version)| version).collect();
-        operation.outcome =
-            if operation.returned.is_empty() { OperationOutcome::NotFound } else { OperationOutcome::Ok };
-        Ok(())
+        _: Option<&'a mut SessionHandle>,
+    ) -> OperationFuture<'a> {
+        Box::pin(async move {
+            let request = json!({ "key": key(&operation.key), "serializable": operation.level == ConsistencyLevel::One });
+            let response = self.call("kv/range", request, timeout).await.map_err(to_failure)?;
+            operation.returned = versions(&response).map(|(_, version)| version).collect();
+            operation.outcome =
+                if operation.returned.is_empty() { OperationOutcome::NotFound } else { OperationOutcome::Ok };
+            Ok(OpaqueContext::default())
+        })
     }
 
-    async fn write(
-        &self,
-        operation: &mut Operation,
+    fn write<'a>(
+        &'a self,
+        operation: &'a mut Operation,
         value: Option<Vec<u8>>,
-        _basis: Option<(u64, ())>,
+        _basis: Option<(u64, OpaqueContext)>,
         timeout: Duration,
-        _: Option<&mut SessionHandle>,
-    ) -> Result<(), OperationFailure> {
-        let key = key(&operation.key);
-        match value {
-            Some(value) => {
-                let request = json!({ "key": key, "value": BASE64_STANDARD.encode(value) });
-                let response = self.call("kv/put", request, timeout).await.map_err(to_failure)?;
-                operation.dot = revision(&response["header"]["revision"]);
+        _: Option<&'a mut SessionHandle>,
+    ) -> OperationFuture<'a> {
+        Box::pin(async move {
+            let key = key(&operation.key);
+            match value {
+                Some(value) => {
+                    let request = json!({ "key": key, "value": BASE64_STANDARD.encode(value) });
+                    let response = self.call("kv/put", request, timeout).await.map_err(to_failure)?;
+                    operation.dot = revision(&response["header"]["revision"]);
+                }
+                None => drop(
+                    self.call("kv/deleterange", json!({ "key": key }), timeout).await.map_err(to_failure)?,
+                ),
             }
-            None => {
-                drop(self.call("kv/deleterange", json!({ "key": key }), timeout).await.map_err(to_failure)?)
-            }
-        }
-        operation.outcome = OperationOutcome::Ok;
-        Ok(())
+            operation.outcome = OperationOutcome::Ok;
+            Ok(OpaqueContext::default())
+        })
     }
 
-    async fn ping(&self) -> bool {
-        self.call("kv/range", json!({ "key": key("0"), "serializable": true }), CONTROL_TIMEOUT).await.is_ok()
+    fn ping(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            self.call("kv/range", json!({ "key": key("0"), "serializable": true }), CONTROL_TIMEOUT)
+                .await
+                .is_ok()
+        })
     }
 
-    async fn dump(&self, keys: &[String]) -> Option<ReplicaDump> {
-        // A prefix scan: the range ends at the prefix with its last byte incremented.
-        let end = PREFIX.replace(':', ";");
-        let range = json!({ "key": key(""), "range_end": BASE64_STANDARD.encode(end), "serializable": true });
-        let response = self.call("kv/range", range, CONTROL_TIMEOUT).await.ok()?;
-        // The prefix may also hold the keys of a probe or of an earlier run.
-        let mut stored: BTreeMap<_, _> = versions(&response).collect();
-        Some(keys.iter().filter_map(|key| Some((key.clone(), [stored.remove(key)?].into()))).collect())
+    fn dump<'a>(&'a self, keys: &'a [String]) -> BoxFuture<'a, Option<ReplicaDump>> {
+        Box::pin(async move {
+            // A prefix scan: the range ends at the prefix with its last byte incremented.
+            let end = PREFIX.replace(':', ";");
+            let range =
+                json!({ "key": key(""), "range_end": BASE64_STANDARD.encode(end), "serializable": true });
+            let response = self.call("kv/range", range, CONTROL_TIMEOUT).await.ok()?;
+            // The prefix may also hold the keys of a probe or of an earlier run.
+            let mut stored: BTreeMap<_, _> = versions(&response).collect();
+            Some(keys.iter().filter_map(|key| Some((key.clone(), [stored.remove(key)?].into()))).collect())
+        })
     }
 }
 

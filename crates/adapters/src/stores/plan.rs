@@ -7,7 +7,7 @@ use chinwag_fuzz_net::FaultTable;
 use chinwag_history::history::ConsistencyLevel;
 use tokio_util::sync::CancellationToken;
 
-use crate::experiment::error::ExperimentError;
+use crate::error::ExternalStoreError;
 
 /// The resources that the caller provides for one run on an external store.
 #[derive(Debug, Clone)]
@@ -24,38 +24,38 @@ pub struct StoreContext {
 
 impl StoreContext {
     /// Runs `work`, unless the run is interrupted first.
-    pub(super) async fn interruptible<T, E: Into<ExperimentError>>(
+    pub(super) async fn interruptible<T>(
         &self,
-        work: impl Future<Output = Result<T, E>>,
-    ) -> Result<T, ExperimentError> {
+        work: impl Future<Output = Result<T, ExternalStoreError>>,
+    ) -> Result<T, ExternalStoreError> {
         let result = self.interrupt.run_until_cancelled(work).await;
-        result.ok_or(ExperimentError::Interrupted)?.map_err(Into::into)
+        result.ok_or(ExternalStoreError::Interrupted)?
     }
 }
 
 /// Everything that a driver needs to start or open its store.
 #[derive(Debug)]
-pub(in crate::experiment) struct StorePlan {
+pub(crate) struct StorePlan {
     /// The names of the nodes.
-    pub(in crate::experiment) names: Vec<String>,
-    pub(in crate::experiment) levels: RunLevels,
+    pub(crate) names: Vec<String>,
+    pub(crate) levels: RunLevels,
     /// The faults of the links between local servers.
-    pub(in crate::experiment) table: FaultTable,
-    pub(in crate::experiment) context: StoreContext,
+    pub(crate) table: FaultTable,
+    pub(crate) context: StoreContext,
 }
 
 /// The consistency levels of one run.
 #[derive(Debug, Clone)]
-pub(in crate::experiment) struct RunLevels {
+pub(crate) struct RunLevels {
     /// At least one level.
-    pub(in crate::experiment) reads: Vec<ConsistencyLevel>,
+    pub(crate) reads: Vec<ConsistencyLevel>,
     /// `None` if writes use the levels of reads.
-    pub(in crate::experiment) write: Option<ConsistencyLevel>,
+    pub(crate) write: Option<ConsistencyLevel>,
 }
 
 impl RunLevels {
     /// Returns the levels of writes.
-    pub(in crate::experiment) fn writes(&self) -> &[ConsistencyLevel] {
+    pub(crate) fn writes(&self) -> &[ConsistencyLevel] {
         self.write.as_ref().map_or(&self.reads, slice::from_ref)
     }
 }

@@ -12,15 +12,15 @@ use std::{fs, io};
 
 use chinwag_fuzz_net::TcpRelay;
 use chinwag_history::history::{ConsistencyLevel, DataModel};
+use chinwag_observer::experiment::{ConvergencePolicy, Placements, StoreClients, store_clients};
+use futures_util::future::LocalBoxFuture;
 use serde_json::{Map, Value as Json};
 
-use super::adapter::{Adapter, ExternalDeployment};
+use super::adapter::{Adapter, OpenedStore};
 use super::plan::StorePlan;
 use super::servers::ServerProcesses;
 use super::url::StoreUrl;
-use crate::experiment::convergence::ConvergencePolicy;
-use crate::experiment::error::{ExperimentError, ExternalStoreError};
-use crate::experiment::placement::Placements;
+use crate::error::ExternalStoreError;
 
 mod client;
 mod conformance;
@@ -46,7 +46,7 @@ const CONVERGENCE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A program that implements the adapter protocol of `docs/reference/adapter-protocol.md`.
 ///
 /// ```no_run
-/// # use chinwag_observer::experiment::{AdapterProgram, ExternalStore, ExternalStoreError};
+/// # use chinwag_adapters::{AdapterProgram, ExternalStore, ExternalStoreError};
 /// # async fn example() -> Result<(), ExternalStoreError> {
 /// let program = AdapterProgram::load("./mystore.py".into(), Vec::new()).await?;
 /// let store = ExternalStore::exec(program, None)?;
@@ -74,8 +74,8 @@ impl AdapterProgram {
     /// Runs `work` with a connection to a new process of this program.
     pub(super) async fn supervise<T>(
         &self,
-        work: impl AsyncFnOnce(&Arc<AdapterConnection>) -> Result<T, ExperimentError>,
-    ) -> Result<T, ExperimentError> {
+        work: impl AsyncFnOnce(&Arc<AdapterConnection>) -> Result<T, ExternalStoreError>,
+    ) -> Result<T, ExternalStoreError> {
         process::supervise(&self.program, &self.arguments, work).await
     }
 
@@ -85,9 +85,9 @@ impl AdapterProgram {
         connection: &Arc<AdapterConnection>,
         url: Option<&StoreUrl>,
         plan: &StorePlan,
-    ) -> Result<ExternalDeployment<ExecAdapter>, ExternalStoreError> {
+    ) -> Result<OpenedStore, ExternalStoreError> {
         let (nodes, servers) = self.provide_nodes(connection, url, plan).await?;
-        Ok(ExternalDeployment::new(self.open_nodes(connection, url, plan, &nodes).await?, servers))
+        Ok(OpenedStore::new(self.open_nodes(connection, url, plan, &nodes).await?, servers))
     }
 
     /// Returns the addresses of the nodes, after starting their servers if there is no `url`.
@@ -216,10 +216,8 @@ pub(super) struct ExecAdapter {
 }
 
 impl Adapter for ExecAdapter {
-    type Client = ExecClient;
-
-    fn nodes(&self) -> &BTreeMap<String, ExecClient> {
-        &self.nodes
+    fn nodes(&self) -> StoreClients {
+        store_clients(&self.nodes)
     }
 
     fn model(&self) -> DataModel {
@@ -243,15 +241,15 @@ impl Adapter for ExecAdapter {
         }
     }
 
-    async fn leader(&self) -> Option<String> {
-        self.description.leader.clone()
+    fn leader(&self) -> LocalBoxFuture<'_, Option<String>> {
+        Box::pin(async move { self.description.leader.clone() })
     }
 
     fn inspection_error(&self, node: &str) -> Option<String> {
         self.nodes.get(node)?.inspection_error.lock().clone()
     }
 
-    async fn close(&self, _: &Placements) -> Result<(), ExternalStoreError> {
-        self.session.connection.close().await
+    fn close<'a>(&'a self, _: &'a Placements) -> LocalBoxFuture<'a, Result<(), ExternalStoreError>> {
+        Box::pin(self.session.connection.close())
     }
 }

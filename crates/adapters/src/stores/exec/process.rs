@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::connection::{AdapterConnection, CLOSE_TIMEOUT};
-use crate::experiment::error::{AdapterFault, ExternalStoreError};
+use crate::error::{AdapterFault, ExternalStoreError};
 
 const RESPONSE_BYTES_MAX: u64 = 64 << 20;
 /// The number of lines of standard error that are kept, and the length at which a line is split.
@@ -27,11 +27,11 @@ const FAILED_EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs `work` with a connection to a new adapter process, and then stops that process. A failure of the
 /// adapter ends `work` early, and replaces its result.
-pub(super) async fn supervise<T, E: From<ExternalStoreError>>(
+pub(super) async fn supervise<T>(
     program: &OsString,
     arguments: &[OsString],
-    work: impl AsyncFnOnce(&Arc<AdapterConnection>) -> Result<T, E>,
-) -> Result<T, E> {
+    work: impl AsyncFnOnce(&Arc<AdapterConnection>) -> Result<T, ExternalStoreError>,
+) -> Result<T, ExternalStoreError> {
     let mut process = AdapterProcess::spawn(Command::new(program).args(arguments)).map_err(|source| {
         ExternalStoreError::AdapterProgram { program: program.display().to_string(), source }
     })?;
@@ -52,7 +52,7 @@ pub(super) async fn supervise<T, E: From<ExternalStoreError>>(
         (Err(AdapterFault::ClosedPipe), Ok(Ok(status))) => AdapterFault::Exited(status),
         (Err(fault), _) => fault,
     };
-    Err(ExternalStoreError::AdapterFailed { fault, stderr }.into())
+    Err(ExternalStoreError::AdapterFailed { fault, stderr })
 }
 
 struct AdapterProcess {

@@ -9,14 +9,13 @@ use std::future::pending;
 use std::time::Duration;
 
 use chinwag_history::history::{ConsistencyLevel, DataModel, Operation, OperationKind};
+use chinwag_observer::experiment::{OpaqueContext, StoreClient};
 use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
-use super::deployment::Deployment as _;
-use super::error::ExperimentError;
-use super::stores::{Adapter, ExternalDeployment, ExternalStore, StoreContext, StorePlan, StoreTask};
-use super::target::Target;
+use crate::error::ExternalStoreError;
+use crate::stores::{Adapter, ExternalStore, StoreContext, StorePlan};
 
 mod lag;
 mod metrics;
@@ -31,8 +30,8 @@ const REREAD_DELAY_MIN: Duration = Duration::from_millis(2);
 ///
 /// ```no_run
 /// # use std::time::Duration;
-/// # use chinwag_observer::experiment::{ContinuousProbe, ExperimentError, ExternalStore, ProbeMetrics, StoreContext};
-/// # async fn example(store: ExternalStore, context: StoreContext) -> Result<(), ExperimentError> {
+/// # use chinwag_adapters::{ContinuousProbe, ExternalStoreError, ExternalStore, ProbeMetrics, StoreContext};
+/// # async fn example(store: ExternalStore, context: StoreContext) -> Result<(), ExternalStoreError> {
 /// let second = Duration::from_secs(1);
 /// let probe = ContinuousProbe { levels: Vec::new(), write_level: None, interval: second, timeout: second };
 /// let metrics = ProbeMetrics::default();
@@ -64,15 +63,22 @@ impl ContinuousProbe {
         store: &ExternalStore,
         context: StoreContext,
         metrics: &ProbeMetrics,
-    ) -> Result<(), ExperimentError> {
+    ) -> Result<(), ExternalStoreError> {
         let mut levels =
             if self.consistency.is_empty() { store.default_levels() } else { self.consistency.clone() };
         // A repeated level would give one key two writers.
         levels.sort_unstable();
         levels.dedup();
         let plan = store.plan_without_scenario(levels, self.write_consistency, context)?;
-        match store.run(&plan, ProbeTask { probe: self, plan: &plan, metrics }).await {
-            Err(ExperimentError::Interrupted) => Ok(()),
+        let task = ProbeTask { probe: self, plan: &plan, metrics };
+        let probing = store.run::<Infallible>(&plan, async |store| {
+            let levels = &plan.levels.reads;
+            store.prepare_keys(&Vec::from_iter(levels.iter().map(|&level| task.key(level)))).await?;
+            join_all(levels.iter().map(|&level| task.probe_level(&*store.adapter, level))).await;
+            pending().await
+        });
+        match probing.await {
+            Err(ExternalStoreError::Interrupted) => Ok(()),
             Err(error) => Err(error),
         }
     }
@@ -84,38 +90,24 @@ struct ProbeTask<'a> {
     metrics: &'a ProbeMetrics,
 }
 
-impl StoreTask for ProbeTask<'_> {
-    type Output = Infallible;
-
-    async fn run_on(
-        self,
-        mut store: &mut ExternalDeployment<impl Adapter>,
-    ) -> Result<Infallible, ExperimentError> {
-        let levels = &self.plan.levels.reads;
-        store.prepare_keys(&Vec::from_iter(levels.iter().map(|&level| self.key(level)))).await?;
-        join_all(levels.iter().map(|&level| self.probe_level(&store.adapter, level))).await;
-        pending().await
-    }
-}
-
 impl ProbeTask<'_> {
     fn key(&self, level: ConsistencyLevel) -> String {
         format!("probe-{}-{level}", self.plan.context.namespace)
     }
 
-    async fn probe_level(&self, adapter: &impl Adapter, level: ConsistencyLevel) {
+    async fn probe_level(&self, adapter: &dyn Adapter, level: ConsistencyLevel) {
         let (progress, updates) = watch::channel(WriteProgress::default());
-        let readers = adapter
-            .nodes()
+        let nodes = adapter.nodes();
+        let readers = nodes
             .iter()
-            .map(|(node, client)| self.read_forever(node, client, level, updates.clone()));
+            .map(|(node, client)| self.read_forever(node, client.as_ref(), level, updates.clone()));
         tokio::join!(self.write_forever(adapter, level, progress), join_all(readers));
     }
 
     /// Writes through the nodes in turn, so that the probe survives the failure of a node.
     async fn write_forever(
         &self,
-        adapter: &impl Adapter,
+        adapter: &dyn Adapter,
         level: ConsistencyLevel,
         progress: watch::Sender<WriteProgress>,
     ) {
@@ -127,7 +119,7 @@ impl ProbeTask<'_> {
             let mut basis = None;
             if adapter.model() == DataModel::Siblings {
                 // Without a context, siblings would accumulate.
-                basis = self.read(node, client, level).await.map(|(_, context)| (0, context));
+                basis = self.read(node, client.as_ref(), level).await.map(|(_, context)| (0, context));
                 if basis.is_none() {
                     // The readers must run even if nothing was written.
                     progress.send_modify(|_| {});
@@ -151,7 +143,7 @@ impl ProbeTask<'_> {
     async fn read_forever(
         &self,
         node: &str,
-        client: &impl Target,
+        client: &dyn StoreClient,
         level: ConsistencyLevel,
         mut progress: watch::Receiver<WriteProgress>,
     ) {
@@ -175,12 +167,12 @@ impl ProbeTask<'_> {
     }
 
     /// Returns the highest sequence number that a node has, which is 0 for an absent key, and the context.
-    async fn read<T: Target>(
+    async fn read(
         &self,
         node: &str,
-        client: &T,
+        client: &dyn StoreClient,
         level: ConsistencyLevel,
-    ) -> Option<(u64, T::Context)> {
+    ) -> Option<(u64, OpaqueContext)> {
         let mut get = Operation::new(0, 0, node, OperationKind::Get, level, &self.key(level));
         let sent_at = Instant::now();
         let context = client

@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::messages::{AdapterRequest, AdapterResponse, ResponseStatus};
-use crate::experiment::error::{AdapterFault, ExternalStoreError};
+use crate::error::{AdapterFault, ExternalStoreError};
 
 /// The time that an adapter has to delete its data.
 pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -25,7 +25,7 @@ const QUOTED_CHARS: usize = 200;
 
 /// The state that the callers share with the tasks that serve the adapter's pipes.
 #[derive(Debug)]
-pub(in crate::experiment::stores) struct AdapterConnection {
+pub(in crate::stores) struct AdapterConnection {
     lines: mpsc::UnboundedSender<String>,
     in_flight: Mutex<InFlightRequests>,
     /// The first fault. Each waiting caller holds a receiver.

@@ -1,19 +1,16 @@
 //! The code that the drivers for Redis and etcd share.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::process::Command;
 use std::time::Duration;
 
 use chinwag_history::history::{ConsistencyLevel, Operation, OperationKind};
+use chinwag_observer::experiment::{Placements, StoreClients, replicas_converge};
 use tokio::time::Instant;
 
 use super::adapter::node_error;
 use super::servers::POLL_INTERVAL;
-use crate::experiment::convergence::wait_for_convergence;
-use crate::experiment::error::ExternalStoreError;
-use crate::experiment::placement::{Placements, owners};
-use crate::experiment::target::Target;
+use crate::error::ExternalStoreError;
 
 /// The prefix of all experiment keys, so that the existing data of a running store is left alone.
 pub(super) const PREFIX: &str = "chinwag:";
@@ -35,10 +32,7 @@ pub(super) fn find_program(programs: &[&'static str]) -> Result<&'static str, Ex
 }
 
 /// Deletes the keys in `placements`, and waits until all nodes have converged.
-pub(super) async fn clear(
-    nodes: &BTreeMap<String, impl Target>,
-    placements: &Placements,
-) -> Result<(), ExternalStoreError> {
+pub(super) async fn clear(nodes: StoreClients, placements: &Placements) -> Result<(), ExternalStoreError> {
     let (name, client) = nodes.first_key_value().expect("a store has nodes");
     for key in placements.keys() {
         let mut delete = Operation::new(0, 0, name, OperationKind::Delete, ConsistencyLevel::One, key);
@@ -48,9 +42,10 @@ pub(super) async fn clear(
         })?;
     }
     let deadline = Instant::now() + CLEAR_TIMEOUT;
-    let converged =
-        wait_for_convergence(nodes, || owners(placements), || None, || true, POLL_INTERVAL, deadline).await;
+    if replicas_converge(&nodes, placements, POLL_INTERVAL, deadline).await {
+        return Ok(());
+    }
     let what = "and the other nodes did not converge\n\
          hint: list only nodes of one cluster; for Redis, list the primary first";
-    converged.all.map(drop).ok_or_else(|| node_error(name, what.to_owned()))
+    Err(node_error(name, what.to_owned()))
 }

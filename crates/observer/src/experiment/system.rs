@@ -1,15 +1,14 @@
 //! The interface between the experiment runner and a started system under test. `in_process` implements it
-//! for a cluster in this process, and `stores` for external stores.
+//! for a cluster in this process, and `chinwag-adapters` for external stores.
 
-use std::collections::BTreeMap;
-
-use chinwag_fuzz_net::{NodeSupervisor, Scenario};
+use chinwag_fuzz_net::{FaultTable, Scenario, ScenarioStep};
 use chinwag_history::compact::CompactHistory;
-use chinwag_history::history::{DataModel, History, Operation};
+use chinwag_history::history::{DataModel, History, HistoryHeader, Operation};
 use chinwag_history::invariants::{
     FinalState, InvariantViolation, check_sibling_invariants, lost_to_older_writes, not_converged,
     reused_dots, unwritten_values,
 };
+use futures_util::future::LocalBoxFuture;
 use tokio::time::Instant;
 
 use super::convergence::ConvergencePolicy;
@@ -18,41 +17,29 @@ use super::error::ExperimentError;
 use super::placement::{Placements, owners};
 use super::recorder::Recorder;
 use super::results::ExperimentResults;
-use super::target::{NodeClient, Target};
+use super::store_client::{NodeClient, StoreClients};
 use crate::sessions::SessionCounters;
 use crate::workload::Workload;
 
-/// A system under test that is ready for requests. The runner calls the methods in the order of their
-/// declaration.
-pub(super) trait Deployment {
-    /// The client through which the runner reads a node's local state.
-    type NodeClient: Target;
-    /// The client through which the workload's sessions send their requests.
-    type SessionClient: Target;
-
-    /// Returns the data model of the keys.
-    async fn data_model(&self) -> Result<DataModel, ExperimentError>;
-
-    /// Returns true if the workload's writes are compare-and-sets.
-    fn has_compare_and_set(&self) -> bool {
-        false
-    }
-
-    /// Makes the system ready for a workload on `keys`. Returns the placement of the keys whose replicas must
-    /// converge.
-    async fn prepare_keys(&mut self, keys: &[String]) -> Result<Placements, ExperimentError>;
+/// A store that is ready for a workload. The runner calls the methods in the order of their declaration.
+pub trait SystemUnderTest {
+    /// Adds the facts that only the started system knows, such as its version, to the history's header.
+    fn complete_header(&self, _header: &mut HistoryHeader) {}
 
     /// Selects the nodes that sessions connect to, and starts the system's own observers. Returns the
     /// sessions' clients and the history's time zero, which is now.
-    async fn begin_history(
-        &mut self,
-        scenario: &Scenario,
-        workload: &Workload,
-        recorder: &Recorder,
-    ) -> (Vec<NodeClient<Self::SessionClient>>, Instant);
+    fn begin_history<'a>(
+        &'a mut self,
+        scenario: &'a Scenario,
+        workload: &'a Workload,
+        recorder: &'a Recorder,
+    ) -> LocalBoxFuture<'a, (Vec<NodeClient>, Instant)>;
 
-    /// Returns a client for each node, by node name.
-    fn nodes(&self) -> &BTreeMap<String, Self::NodeClient>;
+    /// Returns the placement of the keys whose replicas must converge.
+    fn placements(&self) -> &Placements;
+
+    /// Returns the clients through which the runner reads each node's local state.
+    fn nodes(&self) -> StoreClients;
 
     /// Returns direct access to the nodes, if they run in this process. Only then can the placement of keys
     /// change.
@@ -65,46 +52,63 @@ pub(super) trait Deployment {
         ConvergencePolicy::default()
     }
 
-    /// Returns the supervisor that applies the scenario's steps to the nodes.
-    fn supervisor(&mut self) -> &mut impl NodeSupervisor<Error: Send + Sync>;
+    /// Applies the steps of `scenario` to `table` and to the nodes, as [`chinwag_fuzz_net::play()`] does.
+    ///
+    /// # Errors
+    /// [`ExperimentError::Play`] if a step could not be applied.
+    fn play<'a>(
+        &'a mut self,
+        scenario: &'a Scenario,
+        table: &'a FaultTable,
+        on_step: &'a mut dyn FnMut(&ScenarioStep),
+    ) -> LocalBoxFuture<'a, Result<(), ExperimentError>>;
 
     /// Waits until the nodes have finished the background work that the workload caused, or until `deadline`.
-    async fn quiesce(&self, _deadline: Instant) {}
-
-    /// Fails if `state` lacks a replica without which the invariants cannot be checked.
-    fn require_replicas(&self, _state: &FinalState) -> Result<(), ExperimentError> {
-        Ok(())
+    fn quiesce(&self, _deadline: Instant) -> LocalBoxFuture<'_, ()> {
+        Box::pin(async {})
     }
 
     /// Checks the system's invariants, adds the violations and the system's own measurements to `results`,
     /// and shuts down a system in this process. `results` already holds the history.
-    async fn finish(self, run: FinishedRun<'_>, results: &mut ExperimentResults);
+    ///
+    /// # Errors
+    /// [`ExperimentError::UnreadableReplica`] if the checks need a replica that could not be read.
+    fn finish<'a>(
+        self: Box<Self>,
+        run: FinishedRun<'a>,
+        results: &'a mut ExperimentResults,
+    ) -> LocalBoxFuture<'a, Result<(), ExperimentError>>
+    where
+        Self: 'a;
 }
 
 /// The facts about a run that the invariant checks need in addition to the history.
 #[derive(Debug)]
-pub(super) struct FinishedRun<'a> {
-    pub(super) scenario: &'a Scenario,
-    pub(super) workload: &'a Workload,
+pub struct FinishedRun<'a> {
+    /// The scenario that was played.
+    pub scenario: &'a Scenario,
+    /// The clients' workload.
+    pub workload: &'a Workload,
     /// All keys of the workload, including the inserted ones.
-    pub(super) keys: &'a [String],
+    pub keys: &'a [String],
     /// The placement of the keys when the run began.
-    pub(super) placements: &'a Placements,
+    pub placements: &'a Placements,
     /// The history's time zero.
-    pub(super) zero: Instant,
+    pub zero: Instant,
     /// When the scenario and the workload began: at `zero`, or after the preload.
-    pub(super) start: Instant,
+    pub start: Instant,
     /// The number of disks that the scenario destroyed.
-    pub(super) disks_lost: usize,
+    pub disks_lost: usize,
     /// The versions on each replica at the end.
-    pub(super) state: FinalState,
+    pub state: FinalState,
     /// The reads of counters or sets after the replicas had converged. Empty for other data models.
-    pub(super) final_reads: Vec<Operation>,
-    pub(super) session_counts: SessionCounters,
+    pub final_reads: Vec<Operation>,
+    /// The outcomes of the reads in sessions with guarantees.
+    pub session_counts: SessionCounters,
 }
 
 /// Checks the history and the final replica state of a chinwag cluster, and returns the invariant violations.
-pub(super) fn data_violations(
+pub fn data_violations(
     history: &History,
     compact_history: &CompactHistory,
     state: &FinalState,

@@ -11,8 +11,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
-use crate::experiment::stores::exec::messages::NodeAddress;
-use crate::experiment::stores::servers::LocalListener;
+use crate::stores::exec::messages::NodeAddress;
+use crate::stores::servers::LocalListener;
 
 /// The size of a value whose write the proxies recognize, even if the value is compressed to half its size.
 pub(super) const LARGE_VALUE_BYTES: u32 = 8192;

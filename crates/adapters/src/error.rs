@@ -1,0 +1,163 @@
+//! The errors of runs on external stores.
+
+use std::io;
+use std::process::ExitStatus;
+use std::time::Duration;
+
+use chinwag_client::split_hint;
+use chinwag_history::history::{ConsistencyLevel, OperationKind};
+use chinwag_observer::experiment::ExperimentError;
+
+/// A run on an external store could not be started or completed.
+#[derive(Debug, thiserror::Error)]
+pub enum ExternalStoreError {
+    /// The experiment is invalid, or the runner could not complete it.
+    #[error(transparent)]
+    Experiment(#[from] ExperimentError),
+    /// The caller interrupted the run.
+    #[error("the run was interrupted")]
+    Interrupted,
+    /// The cluster plan has regions. Nothing was started.
+    #[error(
+        "regions apply only to chinwag nodes that the experiment starts\n\
+         hint: remove the regions, or run without --store"
+    )]
+    Regions,
+    /// The store does not support a consistency level. Nothing was started.
+    #[error("{store} does not support a {kind} at consistency level `{level}`\nhint: {instead}")]
+    UnsupportedLevel {
+        /// The name of the store.
+        store: String,
+        /// The kind of operation.
+        kind: OperationKind,
+        /// The unsupported level.
+        level: ConsistencyLevel,
+        /// An explanation of the levels that the store supports.
+        instead: String,
+    },
+    /// The read levels of one run have different default write levels. Nothing was started.
+    #[error(
+        "the write consistency level is ambiguous, because each of the given read levels has a different \
+         default for writes\n\
+         hint: choose one with --write-consistency"
+    )]
+    AmbiguousWriteLevel,
+    /// The driver of this name was left out of the build.
+    #[error("this build has no {0} driver\nhint: build chinwag with the Cargo feature `store-{0}`")]
+    DriverNotBuilt(&'static str),
+    /// The URL for a built-in driver has a path or a query.
+    #[error(
+        "the driver does not support a path or a query in the URL\nhint: end the URL after the last port"
+    )]
+    UrlOptions,
+    /// The adapter of this name cannot start servers, and no URL was given.
+    #[error(
+        "the {0} adapter cannot start a local cluster\n\
+         hint: put the URL of a running store after the program, as in './adapter.py {0}://HOST:PORT'"
+    )]
+    UrlRequired(String),
+    /// The conformance test was asked to test a built-in driver.
+    #[error(
+        "there is no adapter to test, because this store uses a built-in driver\n\
+         hint: pass the path of an adapter program"
+    )]
+    NoAdapterProgram,
+    /// An adapter's program could not be started.
+    #[error(
+        "cannot run `{program}` for the adapter: {source}\n\
+         hint: check that the program is installed and executable; write ./NAME for a file in this directory"
+    )]
+    AdapterProgram {
+        /// The name of the program.
+        program: String,
+        /// The underlying error.
+        source: io::Error,
+    },
+    /// An adapter's process failed, and was stopped. The history so far is complete.
+    #[error("the adapter {fault}{}", describe_stderr(stderr))]
+    AdapterFailed {
+        /// The failure.
+        fault: AdapterFault,
+        /// The last lines of the adapter's standard error.
+        stderr: String,
+    },
+    /// An adapter responded to a setup or cleanup request with an error.
+    #[error("the adapter's `{request}` step failed: {error}{}", describe_hint(hint.as_deref()))]
+    AdapterRequest {
+        /// The request's `op`.
+        request: &'static str,
+        /// The adapter's error message.
+        error: String,
+        /// The remedy that the adapter suggests.
+        hint: Option<String>,
+    },
+    /// A fault of the scenario cannot be injected into the store. Nothing was started.
+    #[error("{0}")]
+    UnsupportedFault(&'static str),
+    /// The store's server program could not be run.
+    #[error(
+        "cannot run {program}: {source}\n\
+         hint: install the program, or pass the URL of a running store to --store"
+    )]
+    Program {
+        /// The name of the program, or of its alternatives.
+        program: String,
+        /// The underlying error.
+        source: io::Error,
+    },
+    /// A node did not start, or a running store does not respond.
+    #[error("{member} {what}")]
+    Node {
+        /// The node's name.
+        member: String,
+        /// A description of the failure.
+        what: String,
+    },
+    /// A node's directory, port or process could not be set up.
+    #[error("cannot set up {member}: {source}")]
+    Setup {
+        /// The node's name.
+        member: String,
+        /// The underlying error.
+        source: io::Error,
+    },
+}
+
+/// A violation of the adapter protocol that ends a run. The message completes the phrase "the adapter ...".
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum AdapterFault {
+    /// The process exited.
+    #[error("exited unexpectedly ({0})")]
+    Exited(ExitStatus),
+    /// The process closed a pipe, and kept running.
+    #[error("closed its standard input or output")]
+    ClosedPipe,
+    /// The request with this `op` got no response within this time.
+    #[error("did not respond to `{}` within {} s", .0, .1.as_secs())]
+    Unresponsive(&'static str, Duration),
+    /// This many requests never got a response.
+    #[error("left {0} requests without a response")]
+    Backlog(usize),
+    /// A line of standard output, which begins with this text, is not a response.
+    #[error("printed a line that is not a response: {0:?}")]
+    NotAResponse(String),
+    /// A response has this `id`, which was never sent or was already answered.
+    #[error("responded with the id {0}, but no pending request has that id")]
+    UnknownId(u64),
+    /// The response to the request with this `op` is invalid for this reason.
+    #[error("sent an invalid response to `{0}`: {1}")]
+    InvalidResponse(&'static str, String),
+}
+
+/// Quotes an adapter's standard error. A hint in that output becomes the hint of the error.
+fn describe_stderr(stderr: &str) -> String {
+    if stderr.is_empty() {
+        return "; its standard error is empty".to_owned();
+    }
+    let (output, hint) = split_hint(stderr);
+    format!("; its standard error ends with:\n  | {}{}", output.replace('\n', "\n  | "), describe_hint(hint))
+}
+
+fn describe_hint(hint: Option<&str>) -> String {
+    hint.map(|hint| format!("\nhint: {hint}")).unwrap_or_default()
+}
