@@ -188,7 +188,7 @@ const EXPERIMENT_LAYERS: &[&[&str]] = &[
     &["convergence", "routing", "typed"],
     &["cluster", "results"],
     &["registers", "session", "system", "watches"],
-    &["driver", "validation"],
+    &["driver"],
     &["final_reads"],
     &["in_process", "runner"],
     &["launch"],

@@ -18,6 +18,9 @@
     reason = "a benchmark prints what it measures, and how far it is"
 )]
 
+#[path = "../tests/it/validation.rs"]
+mod validation;
+
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -28,8 +31,9 @@ use chinwag_history::history::ConsistencyLevel;
 use chinwag_history::predict::{
     ComparisonSettings, FreshnessComparison, MeasuredDelays, PbsComparison, TimeBinning,
 };
-use chinwag_observer::experiment::{MAX_READ_DELAY_MS, ModelValidation, ReadSchedule};
 use parking_lot::Mutex;
+
+use self::validation::{MAX_READ_DELAY_MS, ModelValidation, ReadSchedule};
 
 const WRITE_MEANS_MS: [u64; 3] = [5, 10, 20];
 const OTHER_MEANS_MS: [u64; 3] = [2, 5, 10];

@@ -289,6 +289,3 @@ fn ceil_to_u64(number: f64) -> u64 {
 fn to_u8(number: usize) -> u8 {
     u8::try_from(number).unwrap_or(N_MAX)
 }
-
-#[cfg(test)]
-mod tests;

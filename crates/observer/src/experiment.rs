@@ -32,10 +32,9 @@ mod system;
 mod time;
 mod tracing;
 mod typed;
-mod validation;
 mod watches;
 
-pub use cluster::{ClusterPlan, ClusterShape};
+pub use cluster::{Cluster, ClusterPlan, ClusterShape};
 pub use convergence::{ConvergencePolicy, replicas_converge};
 pub use divergence::ReplicaInspector;
 pub use driver::{DriverConfig, PreloadedRecords, drive, preload, session_clients};
@@ -47,6 +46,7 @@ pub use recorder::{HistoryStorage, Recorder};
 pub use registers::RegisterClient;
 pub use results::{ExperimentProgress, ExperimentResults};
 pub use runner::{RunOptions, Runner};
+pub use session::ClientSession;
 pub use shrink::{ShrunkExperiment, shrink};
 pub use store_client::{
     NodeClient, OpaqueContext, OperationFailure, OperationFuture, ReplicaDump, SessionHandle, StoreClient,
@@ -54,8 +54,11 @@ pub use store_client::{
 };
 pub use swarm::{SwarmCoverage, SwarmFault, SwarmFeature, SwarmRun};
 pub use system::{FinishedRun, SystemUnderTest, data_violations};
+pub use tracing::{TraceCollector, TraceResolver};
 pub use typed::WorkloadDataType;
-pub use validation::{MAX_READ_DELAY_MS, ModelValidation, ReadSchedule};
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests {
+    mod doubles;
+    mod stored_state;
+}

@@ -36,9 +36,9 @@ const RING_CHANGE_RETRY: (usize, Duration) = (6, Duration::from_millis(500));
 /// How often a condition is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A running cluster.
+/// The running cluster of an experiment. A caller with its own request schedule can use it without the runner.
 #[derive(Debug)]
-pub(super) struct Cluster {
+pub struct Cluster {
     plan: ClusterPlan,
     nodes: SimCluster,
     /// Collects the trace events that the nodes report. `None` if requests are not traced.
@@ -86,7 +86,10 @@ impl Cluster {
     ///
     /// `seed` determines the cluster secret and all of the nodes' randomness. After an error, the nodes that
     /// were already started run until the runtime is dropped. Requests are traced if `traces` is given.
-    pub(super) async fn start(
+    ///
+    /// # Errors
+    /// If a node cannot be started, or if the nodes do not discover each other.
+    pub async fn start(
         plan: ClusterPlan,
         mut testbed: Testbed,
         traces: Option<Arc<TraceCollector>>,
@@ -143,7 +146,7 @@ impl Cluster {
     }
 
     /// Returns a client for each node, by node name.
-    pub(super) fn clients(&self) -> &BTreeMap<String, Client> {
+    pub fn clients(&self) -> &BTreeMap<String, Client> {
         &self.clients
     }
 
@@ -154,7 +157,7 @@ impl Cluster {
 
     /// Returns a resolver for the traces of coordinator-to-replica requests, for a history that begins at
     /// `zero`. Returns `None` if requests are not traced.
-    pub(super) fn trace_resolver(&self, zero: Instant) -> Option<TraceResolver> {
+    pub fn trace_resolver(&self, zero: Instant) -> Option<TraceResolver> {
         let names = self.plan.shape.names().into_iter().map(|name| (name.id(), name)).collect();
         let key_space = self.plan.shape.key_space();
         let collector = self.traces.clone()?;
@@ -292,7 +295,7 @@ impl Cluster {
 
     /// Stops all nodes gracefully. In a simulation, returns the number of tasks that are still running, by
     /// owner. Any entry indicates a bug.
-    pub(super) async fn shutdown(mut self) -> BTreeMap<String, usize> {
+    pub async fn shutdown(mut self) -> BTreeMap<String, usize> {
         self.ring_changes.shutdown().await;
         for client in self.clients.values() {
             client.close().await;

@@ -15,7 +15,7 @@ use tokio::task::{JoinSet, unconstrained};
 use tokio::time::{Instant, sleep_until};
 
 use super::recorder::Recorder;
-use super::routing::{Router, SessionPlacement};
+use super::routing::SessionPlacement;
 use super::session::{ClientSession, ContextsByKey};
 use super::store_client::{NodeClient, SessionHandle, StoreClients};
 use crate::workload::{
@@ -119,8 +119,7 @@ pub async fn preload(
     }
     let mut loaders = JoinSet::new();
     for (puts, client) in by_loader.into_values().zip(clients.iter().cycle()) {
-        let router = Router::pinned(client.clone());
-        let mut session = ClientSession::new(router, config.zero, config.timeout, Arc::default());
+        let mut session = ClientSession::pinned(client.clone(), config.zero, config.timeout);
         let recorder = config.recorder.clone();
         loaders.spawn(async move {
             for (id, put) in puts {

@@ -19,7 +19,7 @@ pub(super) type ContextsByKey = BTreeMap<String, (u64, OpaqueContext)>;
 
 /// One sequential client.
 #[derive(Debug)]
-pub(super) struct ClientSession {
+pub struct ClientSession {
     router: Router,
     /// The history's time zero.
     zero: Instant,
@@ -58,6 +58,12 @@ impl ClientSession {
         }
     }
 
+    /// Creates a session that sends every request to one node, for a history that begins at `zero`.
+    #[must_use]
+    pub fn pinned(client: NodeClient, zero: Instant, timeout: Duration) -> Self {
+        Self::new(Router::pinned(client), zero, timeout, Arc::default())
+    }
+
     /// Returns the contexts that this session received.
     pub(super) fn into_contexts(self) -> ContextsByKey {
         self.contexts
@@ -73,7 +79,7 @@ impl ClientSession {
     ///
     /// An operation that is retried on another node yields one record, which lasts from the first attempt to
     /// the end of the last attempt and names the last node. The earlier attempts wrote nothing.
-    pub(super) async fn perform(&mut self, id: u64, planned: PlannedOperation, due: Instant) -> Operation {
+    pub async fn perform(&mut self, id: u64, planned: PlannedOperation, due: Instant) -> Operation {
         let cached = || self.contexts.get(&planned.key).or_else(|| self.preloaded.get(&planned.key));
         let has_basis = planned.kind != OperationKind::Get && planned.basis != ContextSource::Blind;
         let basis = has_basis.then(cached).flatten().cloned();

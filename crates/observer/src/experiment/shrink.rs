@@ -161,6 +161,3 @@ pub fn shrink(
     }
     removed
 }
-
-#[cfg(test)]
-mod tests;

@@ -24,7 +24,7 @@ const LATE_THRESHOLD: Duration = Duration::from_nanos(history::LATE_THRESHOLD_NS
 
 /// Collects the trace events that the nodes report.
 #[derive(Debug, Default)]
-pub(super) struct TraceCollector(Mutex<CollectedTraces>);
+pub struct TraceCollector(Mutex<CollectedTraces>);
 
 #[derive(Debug, Default)]
 struct CollectedTraces {
@@ -35,7 +35,7 @@ struct CollectedTraces {
 /// Converts collected trace events to history records, with node names and times relative to the history's
 /// time zero.
 #[derive(Debug)]
-pub(super) struct TraceResolver {
+pub struct TraceResolver {
     pub(super) collector: Arc<TraceCollector>,
     pub(super) zero: Instant,
     pub(super) names: BTreeMap<NodeId, Name>,
@@ -66,7 +66,7 @@ struct MergeEvent {
 
 impl TraceResolver {
     /// Moves an operation's collected spans into `operation`. A second call finds none.
-    pub(super) fn attach_spans(&self, operation: &mut Operation) {
+    pub fn attach_spans(&self, operation: &mut Operation) {
         let spans = self.collector.0.lock().by_operation.remove(&operation.id).unwrap_or_default();
         let span = |raw: RawSpan| {
             Some(ReplicaSpan {

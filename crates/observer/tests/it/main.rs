@@ -3,4 +3,8 @@
 // This makes the lints treat the helper functions as test code.
 #![cfg(test)]
 
+mod advise;
+mod experiment;
+mod shrink;
 mod swarm;
+mod validation;

@@ -1,9 +1,9 @@
 //! Runs without traces must equal runs with traces, or a failing seed could not be replayed.
 
 use chinwag_history::metrics::{MetricsSettings, measure, stale_rate};
+use chinwag_observer::spec::ExperimentFile;
 
 use super::*;
-use crate::spec::ExperimentFile;
 
 const LOSS_AND_A_CRASH: &str = r#"
     duration = "3s"

@@ -6,13 +6,12 @@ use std::collections::BTreeSet;
 use chinwag_fuzz_net::{Scenario, ScenarioAction};
 use chinwag_history::history::ConsistencyLevel;
 use chinwag_node::membership::Preset;
+use chinwag_observer::experiment::{
+    ClusterPlan, ClusterShape, Experiment, ExperimentResults, RunOptions, shrink,
+};
+use chinwag_observer::workload::{Workload, WorkloadKeys};
 use proptest::collection::{btree_set, vec};
 use proptest::prelude::{any, proptest};
-
-use super::super::{ClusterPlan, ClusterShape, Experiment, ExperimentResults};
-use super::shrink;
-use crate::experiment::RunOptions;
-use crate::workload::{Workload, WorkloadKeys};
 
 fn remaining(steps: &[usize], removed: &BTreeSet<usize>) -> Vec<usize> {
     steps.iter().copied().filter(|step| !removed.contains(step)).collect()

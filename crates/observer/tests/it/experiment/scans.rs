@@ -1,9 +1,9 @@
 //! Tests of YCSB workload E, whose reads are range scans.
 
 use chinwag_history::history::Operation;
+use chinwag_observer::workload::{Workload, YcsbWorkload};
 
 use super::{run_without_faults, sixteen_keys};
-use crate::workload::{Workload, YcsbWorkload};
 
 #[test]
 fn scan_reads_several_keys_and_is_recorded_as_one_operation() {

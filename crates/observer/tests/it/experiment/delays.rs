@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use chinwag_history::history::{ConsistencyLevel, Operation};
 use chinwag_history::predict::{ComparisonSettings, MeasuredDelays, TimeBinning};
+use chinwag_observer::experiment::ClusterPlan;
 
 use super::{ClusterShape, run_on};
-use crate::experiment::{ClusterPlan, MAX_READ_DELAY_MS, ModelValidation, ReadSchedule};
+use crate::validation::{MAX_READ_DELAY_MS, ModelValidation, ReadSchedule};
 
 const MS: u64 = 1_000_000;
 

@@ -4,14 +4,12 @@
 mod data_types;
 mod delays;
 mod disk_faults;
-mod doubles;
 mod explained;
 mod regions;
 mod routing;
 mod scans;
 mod sessions;
 mod staleness;
-mod stored_state;
 mod unreachable;
 mod untraced;
 mod write_period;
@@ -31,12 +29,8 @@ use chinwag_history::invariants::{
 };
 use chinwag_node::BucketKind;
 use chinwag_node::membership::Preset;
-
-use super::cluster::{ClusterPlan, ClusterShape};
-use super::launch::Experiment;
-use super::results::ExperimentResults;
-use crate::experiment::RunOptions;
-use crate::workload::{
+use chinwag_observer::experiment::{ClusterPlan, ClusterShape, Experiment, ExperimentResults, RunOptions};
+use chinwag_observer::workload::{
     ArrivalProcess, KeyDistribution, SessionRouting, ValueSize, Workload, WorkloadKeys, YcsbWorkload,
 };
 
@@ -105,7 +99,7 @@ fn run(scenario: &str, repairs: bool) -> ExperimentResults {
     run_on(cluster, scenario)
 }
 
-pub(crate) fn run_on(cluster: ClusterPlan, scenario: &str) -> ExperimentResults {
+fn run_on(cluster: ClusterPlan, scenario: &str) -> ExperimentResults {
     run_with_workload(cluster, scenario, |_| {})
 }
 

@@ -1,9 +1,9 @@
 //! Tests that roaming sessions violate each session guarantee unless they request it.
 
 use chinwag_client::Guarantees;
+use chinwag_observer::sessions::GuaranteeOutcome;
 
 use super::*;
-use crate::sessions::GuaranteeOutcome;
 
 fn roaming(kind: BucketKind, guarantees: Option<Guarantees>) -> ExperimentResults {
     run_with_workload(

@@ -3,12 +3,10 @@
 
 use chinwag_fuzz_net::Scenario;
 use chinwag_history::history::{ConsistencyLevel, Operation};
+use chinwag_observer::experiment::{ClusterPlan, ClusterShape, Experiment, RunOptions};
+use chinwag_observer::workload::{Workload, WorkloadKeys};
 
-use super::super::cluster::{ClusterPlan, ClusterShape};
-use super::super::launch::Experiment;
 use super::run_with_workload;
-use crate::experiment::RunOptions;
-use crate::workload::{Workload, WorkloadKeys};
 
 const SECOND: u64 = 1_000_000_000;
 

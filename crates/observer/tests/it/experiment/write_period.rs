@@ -3,11 +3,10 @@
 use std::sync::Arc;
 
 use chinwag_history::history::OperationKind;
+use chinwag_observer::experiment::{ClusterPlan, ClusterShape, ExperimentResults};
+use chinwag_observer::workload::{TraceFile, TraceReplay, Workload, WritesUntil};
 
-use super::super::cluster::{ClusterPlan, ClusterShape};
-use super::super::results::ExperimentResults;
 use super::run_with_workload;
-use crate::workload::{TraceFile, TraceReplay, Workload, WritesUntil};
 
 /// Returns the results of a run, and the send times of its puts in milliseconds.
 fn run(adjust: impl FnOnce(&mut Workload)) -> (ExperimentResults, Vec<u64>) {

@@ -7,9 +7,9 @@ use chinwag_history::compact::CompactHistory;
 use chinwag_history::explain::{CauseKind, StaleReadExplanation, WritePropagation, explain};
 use chinwag_history::history::{History, RepairMechanism};
 use chinwag_history::metrics::{StalenessChecker, VisibilityEvidence, WriteOrder};
+use chinwag_observer::experiment::{ClusterPlan, ClusterShape};
 
 use super::run_on;
-use crate::experiment::{ClusterPlan, ClusterShape};
 
 fn simulate(step: &str) -> History {
     let scenario = format!(

@@ -5,10 +5,10 @@ use chinwag_history::compact::CompactHistory;
 use chinwag_history::history::{History, Operation};
 use chinwag_history::invariants::{Invariant, check_data_type_invariants};
 use chinwag_history::metrics::stale_rate;
+use chinwag_observer::experiment::RunOptions;
+use chinwag_observer::spec::{ExperimentFile, Override};
 
 use super::ExperimentResults;
-use crate::experiment::RunOptions;
-use crate::spec::{ExperimentFile, Override};
 
 const PARTITION: &str = "
     topology = { nodes = 3 }

@@ -1,6 +1,6 @@
 //! Validation of the staleness model: a simulated cluster whose delays match the WARS model of PBS (Bailis et
 //! al., "Probabilistically Bounded Staleness for Practical Partial Quorums", 2012), probed to measure its
-//! t-visibility curve. Predictions from its delays are compared with that curve elsewhere.
+//! t-visibility curve. A test and the benchmark `pbs` compare that curve with predictions from the delays.
 //!
 //! The key has three primaries. One of them coordinates the writes, because in chinwag a primary assigns the
 //! version; it therefore has each write at once, and its acknowledgement needs no message. Two nodes that do
@@ -18,25 +18,22 @@ use std::time::Duration;
 use chinwag_client::RequestError;
 use chinwag_fuzz_net::{FaultTable, Latency, LinkFaults, NodeSelector};
 use chinwag_history::history::{ConsistencyLevel, History, HistoryHeader, Operation, OperationKind};
+use chinwag_observer::experiment::{
+    ClientSession, Cluster, ClusterPlan, ClusterShape, ExperimentError, NodeClient,
+};
+use chinwag_observer::workload::{ContextSource, PlannedOperation};
 use chinwag_sim::{Testbed, virtual_time_runtime};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use super::cluster::{Cluster, ClusterPlan, ClusterShape};
-use super::error::ExperimentError;
-use super::routing::Router;
-use super::session::ClientSession;
-use super::store_client::NodeClient;
-use crate::workload::{ContextSource, PlannedOperation};
-
 /// The number of nodes: the key's primaries and the readers.
 const NODES: u16 = 5;
 /// The number of nodes that coordinate reads and do not store the key.
 const READERS: usize = 2;
 /// The longest delay between a write and a read of it, in milliseconds.
-pub const MAX_READ_DELAY_MS: u64 = 200;
+pub(crate) const MAX_READ_DELAY_MS: u64 = 200;
 /// The time from one write's acknowledgement to the next write. By then the last read has finished and the
 /// write is on all replicas.
 const ROUND: Duration = Duration::from_millis(320);
@@ -50,32 +47,32 @@ const MAX_DELAY_IN_MEANS: u32 = 12;
 
 /// The parameters of a run that validates the staleness model.
 #[derive(Debug, Clone)]
-pub struct ModelValidation {
+pub(crate) struct ModelValidation {
     /// The mean delay of a write request to a replica. All delays are exponentially distributed.
-    pub write_mean: Duration,
+    pub(crate) write_mean: Duration,
     /// The mean of each of the three other delays.
-    pub other_mean: Duration,
+    pub(crate) other_mean: Duration,
     /// The consistency level of reads.
-    pub r: ConsistencyLevel,
+    pub(crate) r: ConsistencyLevel,
     /// The consistency level of writes.
-    pub w: ConsistencyLevel,
+    pub(crate) w: ConsistencyLevel,
     /// The number of writes.
-    pub writes: u64,
+    pub(crate) writes: u64,
     /// The read schedule of each of the two readers. Further entries are ignored.
-    pub reads: Vec<ReadSchedule>,
+    pub(crate) reads: Vec<ReadSchedule>,
     /// The seed of all randomness.
-    pub seed: u64,
+    pub(crate) seed: u64,
 }
 
 /// Evenly spaced reads after each write. The first read comes at a random offset within one interval, so that
 /// every millisecond is sampled equally often.
 #[derive(Debug, Clone, Copy)]
-pub struct ReadSchedule {
+pub(crate) struct ReadSchedule {
     /// The interval between reads in milliseconds, at least 1. A node uses its streams in turn, so reads on
     /// one stream are four times as far apart.
-    pub interval_ms: u64,
+    pub(crate) interval_ms: u64,
     /// The reads cover the delays from 1 ms to this value, which is capped at [`MAX_READ_DELAY_MS`].
-    pub until_ms: u64,
+    pub(crate) until_ms: u64,
 }
 
 impl ModelValidation {
@@ -86,7 +83,7 @@ impl ModelValidation {
     ///
     /// # Panics
     /// If called from within a tokio runtime, or if no runtime can be created.
-    pub fn run(&self) -> Result<History, ExperimentError> {
+    pub(crate) fn run(&self) -> Result<History, ExperimentError> {
         virtual_time_runtime().block_on(self.probe())
     }
 
@@ -134,7 +131,7 @@ impl ModelValidation {
         let session = |node: &String| {
             let node_client =
                 NodeClient { node: node.clone(), client: Arc::new(cluster.clients()[node].clone()) };
-            ClientSession::new(Router::pinned(node_client), start, TIMEOUT, Arc::default())
+            ClientSession::pinned(node_client, start, TIMEOUT)
         };
         let mut writer = session(&roles.writer);
         let mut readers: Vec<ScheduledReader> = Vec::new();

@@ -6,10 +6,9 @@ use std::time::Duration;
 use chinwag_client::Guarantees;
 use chinwag_history::metrics::Rate;
 use chinwag_history::predict::{DelaySamples, LatencyFit};
-
-use super::{AdviceQuery, CandidateResult, QuorumCandidate};
-use crate::spec::ExperimentFile;
-use crate::sweep::{Measurements, RunSamples, SweepRun};
+use chinwag_observer::advise::{AdviceQuery, CandidateResult, QuorumCandidate};
+use chinwag_observer::spec::ExperimentFile;
+use chinwag_observer::sweep::{Measurements, RunSamples, SweepRun};
 
 /// Returns a query for reads immediately after their writes, on a network in which every packet takes 20 ms.
 fn query(target_freshness: f64) -> AdviceQuery {

@@ -2,10 +2,10 @@
 
 use chinwag_history::explain::CauseKind;
 use chinwag_history::metrics::{MetricsSettings, measure};
+use chinwag_observer::spec::{ExperimentFile, Override};
+use chinwag_observer::summary::{RunDetails, RunSummary};
 
 use super::*;
-use crate::spec::{ExperimentFile, Override};
-use crate::summary::{RunDetails, RunSummary};
 
 const THREE_REGIONS: &str = include_str!("../../../../../scenarios/three-regions.toml");
 
@@ -56,7 +56,7 @@ fn local_quorum_has_local_latency_and_is_stale_by_the_one_way_delay() {
     let causes: Vec<_> = summary.worst_reads.iter().map(|it| it.cause.kind).collect();
     assert_eq!(causes, [CauseKind::InFlight]);
     assert!(summary.region_bytes.concat().iter().all(|&bytes| bytes > 0));
-    for output in [crate::table::table(&summary), crate::report::report(&summary)] {
+    for output in [chinwag_observer::table::table(&summary), chinwag_observer::report::report(&summary)] {
         assert!(output.contains("us-west") && !output.contains("last heal"));
     }
     assert_eq!(serde_json::from_str::<RunSummary>(&summary.to_json()).unwrap(), summary);
