@@ -17,8 +17,8 @@ pub(crate) async fn shutdown_signal() -> io::Result<()> {
     Ok(())
 }
 
-/// Returns a flag that the shutdown signals set, for commands that block their thread. From now on, these signals
-/// no longer terminate the process.
+/// Returns a flag that the shutdown signals set, for commands that block their thread. From now on, these
+/// signals no longer terminate the process.
 pub(crate) fn shutdown_flag() -> io::Result<Arc<AtomicBool>> {
     let flag = Arc::default();
     let hangup = Some(SignalKind::hangup()).filter(|&kind| !is_ignored(kind));

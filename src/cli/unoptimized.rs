@@ -1,4 +1,5 @@
-//! Warnings about an unoptimized build, such as that of `cargo run`. In other builds, these functions do nothing.
+//! Warnings about an unoptimized build, such as that of `cargo run`. In other builds, these functions do
+//! nothing.
 
 use super::output;
 

@@ -196,7 +196,8 @@ impl AdviseCommand {
         Ok(exit_status(&tried))
     }
 
-    /// Returns the advisor's query, and the message delays to predict from unless the advisor is to measure them.
+    /// Returns the advisor's query, and the message delays to predict from unless the advisor is to measure
+    /// them.
     fn build_query(&self) -> Result<(AdviceQuery, Option<DelaySamples>), CliError> {
         if let Some(path) = &self.experiment {
             return Ok((self.resolve(file::load(path)?)?, None));

@@ -41,8 +41,8 @@ impl RunDisplays {
         }
     }
 
-    /// Creates the display for the simulation `label` of the scenario `name`. Progress bars appear only after two
-    /// seconds, and only on a terminal: for an unattended simulation, the results are enough.
+    /// Creates the display for the simulation `label` of the scenario `name`. Progress bars appear only after
+    /// two seconds, and only on a terminal: for an unattended simulation, the results are enough.
     pub(crate) fn simulated(&self, name: &str, label: &str) -> ExperimentDisplay {
         match self.mode {
             ProgressMode::LiveView => ExperimentDisplay::live(self.mode, name),

@@ -240,8 +240,8 @@ impl RunMode<'_> {
     }
 }
 
-/// Lists the runs of `treatments`. A run with session guarantees is followed by a baseline without them, whose
-/// history goes to the directory `scratch`.
+/// Lists the runs of `treatments`. A run with session guarantees is followed by a baseline without them,
+/// whose history goes to the directory `scratch`.
 fn plan_runs(
     treatments: &[ExperimentSpec],
     experiments: Vec<Experiment>,

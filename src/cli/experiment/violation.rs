@@ -1,5 +1,5 @@
-//! Reporting of invariant violations in experiments: the command that replays the run, and the smallest scenario
-//! found that still violates the invariant.
+//! Reporting of invariant violations in experiments: the command that replays the run, and the smallest
+//! scenario found that still violates the invariant.
 
 use std::path::Path;
 

@@ -48,8 +48,8 @@ pub enum AdviceError {
 }
 
 impl BatchRunner {
-    /// Simulates the candidates of `query`, cheapest first, until one meets the target. Returns the results of the
-    /// candidates that were tried, of which only the last can meet the target.
+    /// Simulates the candidates of `query`, cheapest first, until one meets the target. Returns the results
+    /// of the candidates that were tried, of which only the last can meet the target.
     ///
     /// The predictions use `delays`. With `None`, the delays are measured in one additional simulation.
     ///

@@ -42,9 +42,9 @@ impl PlannedSimulation {
 }
 
 impl BatchRunner {
-    /// Simulates `runs` in parallel, and yields their results in the order of `runs`. Runs start only while the
-    /// caller waits for the next result, and each is taken from `runs` when it starts. The iterator ends after its
-    /// first error.
+    /// Simulates `runs` in parallel, and yields their results in the order of `runs`. Runs start only while
+    /// the caller waits for the next result, and each is taken from `runs` when it starts. The iterator ends
+    /// after its first error.
     pub fn simulate(
         &self,
         runs: impl IntoIterator<Item = PlannedSimulation>,
@@ -85,8 +85,8 @@ impl BatchRunner {
         Ok(MultiSeedSummary::new(outcomes))
     }
 
-    /// Searches for a smaller `experiment` that violates the same invariant as its `results`. Returns `None` if
-    /// `results` has no violation. [`Experiment::shrink`] describes `budget` and `on_run`.
+    /// Searches for a smaller `experiment` that violates the same invariant as its `results`. Returns `None`
+    /// if `results` has no violation. [`Experiment::shrink`] describes `budget` and `on_run`.
     ///
     /// # Errors
     /// [`BatchError`] if a simulation panicked, or the runner was interrupted.
@@ -99,8 +99,8 @@ impl BatchRunner {
     ) -> Result<Option<ShrunkExperiment>, BatchError> {
         let Some(invariant) = results.primary_invariant() else { return Ok(None) };
         let is_recorded = !results.violations.is_empty();
-        // A convergence timeout is weaker evidence than observed divergence, so it does not reproduce a recorded
-        // violation.
+        // A convergence timeout is weaker evidence than observed divergence, so it does not reproduce a
+        // recorded violation.
         let fails = move |smaller: &ExperimentResults| {
             if is_recorded {
                 smaller.violations.iter().any(|violation| violation.invariant == invariant)

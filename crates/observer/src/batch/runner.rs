@@ -11,9 +11,10 @@ use crate::sweep::SimulationError;
 /// Runs simulations in parallel, each on a thread of its own. See the [module documentation](super) for an
 /// example.
 ///
-/// The methods block the calling thread, and need no tokio runtime. A simulation's results depend neither on the
-/// number of threads nor on the cache. A simulation cannot be canceled: after an error or an interruption, the
-/// simulations that have already started finish in the background, and their results are discarded.
+/// The methods block the calling thread, and need no tokio runtime. A simulation's results depend neither on
+/// the number of threads nor on the cache. A simulation cannot be canceled: after an error or an
+/// interruption, the simulations that have already started finish in the background, and their results are
+/// discarded.
 #[derive(Debug)]
 pub struct BatchRunner {
     pub(super) jobs: NonZeroUsize,

@@ -46,8 +46,8 @@ pub enum SoakExtent {
 pub struct SoakOutcome {
     /// The totals and the verdict.
     pub report: SoakReport,
-    /// The full results of the [failing seed](SoakReport::failure). `None` if no seed failed, in a swarm test, or
-    /// if the simulation panicked.
+    /// The full results of the [failing seed](SoakReport::failure). `None` if no seed failed, in a swarm
+    /// test, or if the simulation panicked.
     pub failing_run: Option<ExperimentResults>,
 }
 
@@ -68,8 +68,9 @@ impl SoakPlan {
 }
 
 impl BatchRunner {
-    /// Simulates seeds in ascending order, to search for an invariant violation or a panic. After a failure, waits
-    /// for the running seeds, which may be lower. `replay` returns the command line that repeats a seed.
+    /// Simulates seeds in ascending order, to search for an invariant violation or a panic. After a failure,
+    /// waits for the running seeds, which may be lower. `replay` returns the command line that repeats a
+    /// seed.
     ///
     /// # Errors
     /// [`BatchError`] if a simulation could not be started or completed. An interruption is not an error: the

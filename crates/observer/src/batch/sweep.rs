@@ -35,9 +35,9 @@ struct ConfigurationState {
 }
 
 impl BatchRunner {
-    /// Measures the configurations of `grid` that belong to `shard`, with the seeds that the grid's sampling plan
-    /// requires. Only the runs that are not in the cache are simulated. [`Shard::WHOLE`] selects all configurations.
-    /// See the [module documentation](super) for an example.
+    /// Measures the configurations of `grid` that belong to `shard`, with the seeds that the grid's sampling
+    /// plan requires. Only the runs that are not in the cache are simulated. [`Shard::WHOLE`] selects all
+    /// configurations. See the [module documentation](super) for an example.
     ///
     /// # Errors
     /// [`BatchError`] if a simulation did not complete, or the runner was interrupted.
@@ -47,8 +47,8 @@ impl BatchRunner {
         shard: Shard,
         on_event: &mut dyn FnMut(BatchEvent),
     ) -> Result<SweepResults, BatchError> {
-        // The cost of a configuration varies along the axes. A fixed shuffle balances the shards, and makes the
-        // first runs a fair basis for the time remaining.
+        // The cost of a configuration varies along the axes. A fixed shuffle balances the shards, and makes
+        // the first runs a fair basis for the time remaining.
         let mut shuffled = Vec::from_iter(0..grid.points.len());
         shuffled.shuffle(&mut StdRng::seed_from_u64(0));
         let indexes: Vec<usize> = shard.select(shuffled).collect();
@@ -139,8 +139,8 @@ impl ConfigurationState {
     }
 }
 
-/// Estimates the progress. A configuration without a forecast is assumed to need the average number of seeds of
-/// the others.
+/// Estimates the progress. A configuration without a forecast is assumed to need the average number of seeds
+/// of the others.
 fn progress(timer: &BatchTimer, states: &[ConfigurationState], simulated: u64) -> BatchEvent {
     let forecasts = || states.iter().filter_map(|state| state.expected);
     let average = forecasts().sum::<f64>() / forecasts().count().max(1) as f64;

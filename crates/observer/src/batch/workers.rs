@@ -65,8 +65,8 @@ impl<K: Send + 'static, T: Send + 'static> Workers<K, T> {
         }
     }
 
-    /// Starts a job from `next_job` for each idle worker, and waits for any job to finish. Returns `None` if no
-    /// job is running.
+    /// Starts a job from `next_job` for each idle worker, and waits for any job to finish. Returns `None` if
+    /// no job is running.
     pub(super) fn advance(
         &mut self,
         mut next_job: impl FnMut() -> Option<(K, Job<T>)>,
@@ -101,8 +101,8 @@ impl<K: Send + 'static, T: Send + 'static> Workers<K, T> {
 }
 
 impl BatchRunner {
-    /// Runs `jobs` in parallel, and yields their outcomes in the order of `jobs`, up to the first error. A job is
-    /// taken from `jobs` only when it starts.
+    /// Runs `jobs` in parallel, and yields their outcomes in the order of `jobs`, up to the first error. A
+    /// job is taken from `jobs` only when it starts.
     pub(super) fn run_in_order<T: Send + 'static>(
         &self,
         jobs: impl Iterator<Item = Job<T>>,

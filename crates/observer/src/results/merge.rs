@@ -70,8 +70,8 @@ pub enum ShardProblem {
     },
 }
 
-/// Combines the shards of one sweep or soak run. Each location is a shard file, or a directory of shard files.
-/// The results equal those of a run without shards.
+/// Combines the shards of one sweep or soak run. Each location is a shard file, or a directory of shard
+/// files. The results equal those of a run without shards.
 ///
 /// # Errors
 /// [`MergeShardsError`] if a shard is missing, duplicated, corrupt, or from another job or build.

@@ -60,8 +60,8 @@ impl RunDirectory {
         HistoryStorage::File(self.of_treatment(treatment).join(RunFile::History.name()))
     }
 
-    /// Keeps the history of a treatment that failed, and returns its path. Returns `None` if the treatment did
-    /// not get far enough to have a history.
+    /// Keeps the history of a treatment that failed, and returns its path. Returns `None` if the treatment
+    /// did not get far enough to have a history.
     pub fn keep_history(&mut self, treatment: &str) -> Option<PathBuf> {
         let path = self.of_treatment(treatment);
         let history = Some(path.join(RunFile::History.name())).filter(|history| history.exists())?;

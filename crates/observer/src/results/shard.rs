@@ -109,7 +109,8 @@ pub struct ShardWriter {
 }
 
 impl ShardWriter {
-    /// Creates the writer for one shard of the sweep `grid`. The file will be `INDEX-of-COUNT.shard` in `directory`.
+    /// Creates the writer for one shard of the sweep `grid`. The file will be `INDEX-of-COUNT.shard` in
+    /// `directory`.
     ///
     /// # Errors
     /// [`ResultFileError`] if `directory` is not writable, or the build cannot be identified.

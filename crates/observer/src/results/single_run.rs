@@ -80,7 +80,8 @@ impl ExperimentResults {
         Some(format!("{}: {description}{key_suffix}", invariant_name(invariant)))
     }
 
-    /// Returns the invariant to report: the first one violated, or convergence if there was no other violation.
+    /// Returns the invariant to report: the first one violated, or convergence if there was no other
+    /// violation.
     pub(crate) fn primary_invariant(&self) -> Option<Invariant> {
         self.violations.first().map(|it| it.invariant).or_else(|| self.violated_invariants().first().copied())
     }

@@ -13,8 +13,8 @@ use crate::registers::LinearizabilityResult;
 
 /// The results of a soak run, or of one shard. The report is displayed as the totals and the verdict.
 ///
-/// The report covers the seeds up to the lowest failing one. The seeds that ran beyond that one depend on timing
-/// and on sharding, so they are excluded.
+/// The report covers the seeds up to the lowest failing one. The seeds that ran beyond that one depend on
+/// timing and on sharding, so they are excluded.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct SoakReport {
     pub(crate) first_seed: u64,

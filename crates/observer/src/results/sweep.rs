@@ -27,10 +27,12 @@ impl SweepReport {
         self.results.extend(shard.results.points);
     }
 
-    /// Creates or replaces `results.jsonl`, `results.csv` and `report.html` in `directory`, and returns their paths.
+    /// Creates or replaces `results.jsonl`, `results.csv` and `report.html` in `directory`, and returns their
+    /// paths.
     ///
     /// # Errors
-    /// [`ResultFileError::Write`] if a file cannot be written. Each file is replaced completely or not at all.
+    /// [`ResultFileError::Write`] if a file cannot be written. Each file is replaced completely or not at
+    /// all.
     pub fn write(&self, directory: &Path) -> Result<Vec<PathBuf>, ResultFileError> {
         let info = SweepInfo {
             name: &self.name,

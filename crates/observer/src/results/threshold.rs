@@ -1,5 +1,5 @@
-//! Conditions on the numbers in a run's summary. Conditions address the summary as generic JSON, so this module
-//! names none of its fields.
+//! Conditions on the numbers in a run's summary. Conditions address the summary as generic JSON, so this
+//! module names none of its fields.
 
 use std::fmt;
 use std::str::FromStr;
@@ -131,8 +131,8 @@ impl Threshold {
         }
     }
 
-    /// Returns the name and the value of each treatment for which the condition holds. The condition also holds
-    /// if the value was not measured.
+    /// Returns the name and the value of each treatment for which the condition holds. The condition also
+    /// holds if the value was not measured.
     ///
     /// # Errors
     /// [`ThresholdPathError`] if the path leads to a number in none of the summaries.
@@ -144,8 +144,9 @@ impl Threshold {
         self.evaluate_each(&Vec::from_iter(treatments))
     }
 
-    /// Evaluates the condition against the named summaries, and returns the treatments for which it holds. The
-    /// path must exist in at least one summary; a path into a level exists only where that level was used.
+    /// Evaluates the condition against the named summaries, and returns the treatments for which it holds.
+    /// The path must exist in at least one summary; a path into a level exists only where that level was
+    /// used.
     fn evaluate_each<'a>(
         &self,
         treatments: &[(&'a str, Value)],
