@@ -116,7 +116,7 @@ def answered_reads(run: Run) -> int:
 
 
 def probe_reads(run: Run) -> int:
-    return sum(candidate["reads"] + candidate["failed_reads"] for candidate in run.output()["tried"])
+    return sum(candidate["reads"] + candidate["failed_reads"] for candidate in run.output()["candidates"])
 
 
 def sweep_reads(run: Run) -> int:

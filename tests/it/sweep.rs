@@ -129,7 +129,7 @@ async fn advise_picks_the_cheapest_sufficient_configuration_or_exits_with_5() {
     let advise = "advise --fresh 90% --within 1ms --nodes 3 --json --from x.toml";
     let found = workspace.run(advise, 0, &[]).await;
     let report = found.json();
-    let tried = report["tried"].as_array().unwrap();
+    let tried = report["candidates"].as_array().unwrap();
     let (chosen, cheaper) = tried.split_last().unwrap();
     assert!(!cheaper.is_empty() && cheaper.iter().all(|it| it["meets"] == json!(false)), "{report}");
     assert_eq!((&chosen["n"], &chosen["meets"]), (&json!(3), &json!(true)), "{report}");

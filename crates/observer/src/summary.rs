@@ -145,9 +145,6 @@ pub enum FaultKind {
     Clock,
     /// The delay, loss or other faults of links differ from the scenario's initial ones.
     Links,
-    /// The summary was written by another version, and the kind is unknown.
-    #[serde(other)]
-    Other,
 }
 
 /// Repair activity, summed over all nodes and all their runs.

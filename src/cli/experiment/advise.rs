@@ -183,7 +183,7 @@ impl AdviseCommand {
             let command = chosen.map(|result| self.replay_command(&query, &result.candidate));
             let meets = chosen.is_some();
             output::print_json(
-                &json!({ "nodes": nodes, "tried": tried, "meets": meets, "command": command }),
+                &json!({ "nodes": nodes, "candidates": tried, "meets": meets, "command": command }),
             )?;
         } else {
             output::print(&format!(

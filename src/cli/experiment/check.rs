@@ -57,10 +57,10 @@ pub(crate) struct CheckCommand {
     #[arg(long, value_name = "VALUE", allow_negative_numbers = true)]
     initial: Option<String>,
     /// Compute only these metrics, named as in the report
-    #[arg(long = "metrics", value_name = "METRIC", value_delimiter = ',')]
-    only: Vec<CheckMetric>,
+    #[arg(long, value_name = "METRIC", value_delimiter = ',')]
+    metrics: Vec<CheckMetric>,
     /// Report stale reads of counters and sets as anomalies, as for a store with strict quorums
-    #[arg(long, conflicts_with = "only")]
+    #[arg(long, conflicts_with = "metrics")]
     strict: bool,
     /// Maximum clock skew between clients, e.g. 5ms; each operation's time interval is extended by this
     /// amount at both ends
@@ -74,14 +74,14 @@ pub(crate) struct CheckCommand {
     ///
     /// The format is CSV, or Parquet if the name ends in .parquet and chinwag was built with the `parquet`
     /// feature.
-    #[arg(long = "reads-out", value_name = "FILE")]
-    reads: Option<PathBuf>,
+    #[arg(long, value_name = "FILE")]
+    reads_out: Option<PathBuf>,
     /// Print the report as JSON, including all anomalies
     #[arg(long)]
     json: bool,
     /// Test the checker itself, by comparing every metric with an independent implementation and with known
     /// results
-    #[arg(long, conflicts_with_all = ["history", "model", "initial", "only", "strict", "clock_bound", "budget", "reads"])]
+    #[arg(long, conflicts_with_all = ["history", "model", "initial", "metrics", "strict", "clock_bound", "budget", "reads_out"])]
     #[arg(hide_short_help = true)]
     self_test: bool,
 }
@@ -216,7 +216,7 @@ impl CheckCommand {
         let imported = import::read_with_initial(source, self.initial.as_deref());
         let log = match imported.map_err(|source| CheckError::Import { path: name.clone(), source })? {
             ImportedFile::Operations(log) => log.widened(clock_bound_ns),
-            ImportedFile::Transactions(_) if self.reads.is_some() || !self.only.is_empty() => {
+            ImportedFile::Transactions(_) if self.reads_out.is_some() || !self.metrics.is_empty() => {
                 return Err(CheckError::Transactions(name));
             }
             ImportedFile::Transactions(log) => {
@@ -232,7 +232,7 @@ impl CheckCommand {
     /// Writes the table of reads if `--reads-out` was given. Writes to a temporary file and renames it when
     /// complete.
     fn write_reads(&self, history: &CompactHistory, settings: &CheckSettings) -> Result<(), CheckError> {
-        let Some(path) = &self.reads else { return Ok(()) };
+        let Some(path) = &self.reads_out else { return Ok(()) };
         let name = path.display().to_string();
         let is_parquet = path.extension().is_some_and(|extension| extension == "parquet");
         let reads = ReadTable::new(history, settings);
@@ -254,7 +254,7 @@ impl CheckCommand {
             Some(ModelName::Siblings) => DataModel::Siblings,
             Some(ModelName::Register) => DataModel::Register,
         };
-        let only = (!self.only.is_empty()).then(|| self.only.iter().copied().collect());
+        let only = (!self.metrics.is_empty()).then(|| self.metrics.iter().copied().collect());
         let listed_max = if self.json { usize::MAX } else { ANOMALIES_LISTED_MAX };
         CheckSettings {
             only,

@@ -70,7 +70,7 @@ impl ExplainCommand {
                 output::print_stderr(&format!("error: {error}"));
                 return Ok(Exit::Failed);
             }
-            Err(reason) if self.json => output::print_json(&json!({ "nothing": reason.to_string() }))?,
+            Err(reason) if self.json => output::print_json(&json!({ "reason": reason.to_string() }))?,
             Err(reason) => output::print(&format!("{reason}\n"))?,
         }
         Ok(if explained.is_ok() { Exit::Success } else { Exit::NotFound })

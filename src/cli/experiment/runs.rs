@@ -28,7 +28,7 @@ impl Diagnostic for ResultFileError {
     fn hint(&self) -> Option<String> {
         let hint = match self {
             Self::Corrupt(_) => "if this is a shard file, copy it again or run its shard again",
-            Self::Format { .. } => "use the version of chinwag that wrote the file",
+            Self::Format { .. } | Self::Version { .. } => "use the version of chinwag that wrote the file",
             Self::Write { .. } => "choose a writable directory with --out",
             Self::Read { .. } | Self::Executable(_) => return None,
         };

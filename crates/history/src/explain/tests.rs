@@ -12,11 +12,16 @@ use crate::history::{
 
 const MS: u64 = 1_000_000;
 
-fn span(replica: &str, asked: u64, served: Option<u64>, response_received: Option<u64>) -> ReplicaSpan {
+fn span(
+    replica: &str,
+    request_sent: u64,
+    served: Option<u64>,
+    response_received: Option<u64>,
+) -> ReplicaSpan {
     let [served, response_received] = [served, response_received].map(|at| at.map(|at| at * MS));
     ReplicaSpan {
         replica: replica.to_owned(),
-        request_sent: asked * MS,
+        request_sent: request_sent * MS,
         served,
         response_received,
         ..ReplicaSpan::default()

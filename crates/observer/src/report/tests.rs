@@ -120,11 +120,13 @@ fn each_kind_of_fault_has_its_own_band() {
         chart(&report(summary), "stale reads over time")["spec"]["layer"][lane]["data"]["values"][0].take()
     };
     let mut summary = small_summary();
-    let from_events = json!({ "fault": "fault", "from (s)": 0.012, "to (s)": 0.025, "description": "split" });
-    assert_eq!(band(&summary, 0), from_events, "an older summary has no kinds");
     let period = |kind| FaultPeriod { kind, from_ms: 1.0, to_ms: 2.0, description: String::new() };
     summary.faults = vec![period(FaultKind::Partition), period(FaultKind::Crash)];
     assert_eq!([0, 1].map(|lane| band(&summary, lane)["fault"].take()), ["crash", "network partition"]);
+    assert_eq!(
+        band(&summary, 0),
+        json!({ "fault": "crash", "from (s)": 0.001, "to (s)": 0.002, "description": "" })
+    );
 }
 
 #[test]
@@ -199,11 +201,11 @@ fn heat_maps_have_a_row_per_node() {
 /// `c`.
 fn with_a_lost_write() -> History {
     const MS: u64 = 1_000_000;
-    let span = |replica: &str, asked: u64, served: Option<u64>, response_received: Option<u64>| {
+    let span = |replica: &str, request_sent: u64, served: Option<u64>, response_received: Option<u64>| {
         let [served, response_received] = [served, response_received].map(|at| at.map(|at| at * MS));
         ReplicaSpan {
             replica: replica.to_owned(),
-            request_sent: asked * MS,
+            request_sent: request_sent * MS,
             served,
             response_received,
             ..ReplicaSpan::default()

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use chinwag_history::metrics::{Rate, TimelineBucket, millis};
+use chinwag_history::metrics::{Rate, TimelineBucket};
 use serde_json::{Value, json};
 
 use super::chart::{
@@ -28,7 +28,7 @@ impl Timeline {
     /// Creates a timeline that covers all `runs`, and shows the faults of the first.
     pub(super) fn new<'a>(mut runs: impl Iterator<Item = &'a RunSummary> + Clone) -> Self {
         let end_ms = runs.clone().map(|run| run.duration_ms).fold(1.0, f64::max);
-        Self { end_ms, faults: runs.next().map(fault_periods).unwrap_or_default() }
+        Self { end_ms, faults: runs.next().map(|run| run.faults.clone()).unwrap_or_default() }
     }
 
     /// Renders the figures of stale reads, failed requests and response time.
@@ -177,7 +177,7 @@ impl Timeline {
             });
             let band = |mark| json!({ "mark": mark, "encoding": { "x2": { "field": "to (s)" }, "fill": fill } });
             let top = -LANE_HEIGHT * lane;
-            let is_shaded = matches!(kind, FaultKind::Crash | FaultKind::Partition | FaultKind::Other);
+            let is_shaded = matches!(kind, FaultKind::Crash | FaultKind::Partition);
             // A band that is too narrow for its label is identified by the legend.
             let room = "(scale('x', datum['to (s)']) - scale('x', datum['from (s)']))";
             let short = label.trim_start_matches("network ");
@@ -204,24 +204,7 @@ fn label_and_color(kind: FaultKind) -> (&'static str, &'static str) {
         FaultKind::Disk => ("disk fault", "#8a5a2b"),
         FaultKind::Clock => ("clock skew", "#2aa7b5"),
         FaultKind::Links => ("link faults", "#9aa0a8"),
-        FaultKind::Other => ("fault", "#7d8a5c"),
     }
-}
-
-/// Returns the fault periods of a run. An older summary records only whether a fault follows each event.
-fn fault_periods(summary: &RunSummary) -> Vec<FaultPeriod> {
-    if !summary.faults.is_empty() {
-        return summary.faults.clone();
-    }
-    let ends = summary.events.iter().skip(1).map(|event| millis(event.at)).chain([summary.duration_ms]);
-    let periods =
-        summary.events.iter().zip(ends).filter(|(event, _)| event.fault).map(|(event, to_ms)| FaultPeriod {
-            kind: FaultKind::Other,
-            from_ms: millis(event.at),
-            to_ms,
-            description: event.phase.clone(),
-        });
-    periods.collect()
 }
 
 /// Returns every time bucket, with the name of its series and its middle in seconds.

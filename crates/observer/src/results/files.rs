@@ -32,13 +32,23 @@ pub enum ResultFileError {
     /// The file is incomplete or was modified.
     #[error("{} has no valid checksum", .0.display())]
     Corrupt(PathBuf),
-    /// The file is intact, but another version wrote it.
+    /// The file is intact, but does not have the expected fields.
     #[error("{} has an unknown format: {source}", path.display())]
     Format {
         /// The file.
         path: PathBuf,
         /// The underlying error.
         source: serde_json::Error,
+    },
+    /// A shard file has another format version.
+    #[error("{} has format version {found}, but this chinwag reads only version {expected}", path.display())]
+    Version {
+        /// The file.
+        path: PathBuf,
+        /// The version of the file.
+        found: u64,
+        /// The version that this build reads.
+        expected: u64,
     },
     /// The running executable, whose hash identifies the build, cannot be read.
     #[error("cannot read the executable to identify its build: {0}")]

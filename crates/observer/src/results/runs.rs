@@ -3,6 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use serde::Deserialize;
+
 use crate::formats::from_json;
 use crate::summary::{RunSummary, SCHEMA_VERSION};
 
@@ -99,15 +101,21 @@ pub fn read_summaries(file: &Path) -> Result<Vec<RunSummary>, ReadSummaryError> 
 /// # Errors
 /// See [`read_summaries`].
 pub fn parse_summaries(file: &Path, input: impl io::Read) -> Result<Vec<RunSummary>, ReadSummaryError> {
+    #[derive(Deserialize)]
+    struct Header {
+        schema_version: u32,
+    }
+
     let path = file.display().to_string();
     let text =
         io::read_to_string(input).map_err(|source| ReadSummaryError::Read { path: path.clone(), source })?;
-    let summaries =
-        from_json(&text).map_err(|source| ReadSummaryError::Malformed { path: path.clone(), source })?;
-    match summaries.iter().map(|summary| summary.schema_version).find(|&version| version != SCHEMA_VERSION) {
-        Some(version) => Err(ReadSummaryError::Version { path, version }),
-        None => Ok(summaries),
+    let malformed = |source| ReadSummaryError::Malformed { path: path.clone(), source };
+    // The version comes first, because other versions have other fields.
+    let Header { schema_version: version } = serde_json::from_str(&text).map_err(malformed)?;
+    if version != SCHEMA_VERSION {
+        return Err(ReadSummaryError::Version { path, version });
     }
+    from_json(&text).map_err(malformed)
 }
 
 /// Finds `file` at `location`.
@@ -210,5 +218,12 @@ mod tests {
             assert_eq!(found(&path).unwrap(), path);
         }
         assert!(matches!(found(&runs.path().join("staleness")), Err(LocateRunError::Missing(_))));
+    }
+
+    #[test]
+    fn older_summary_is_rejected_by_its_version() {
+        let text = r#"{ "schema_version": 1, "errors": 0 }"#;
+        let error = parse_summaries(Path::new("old"), text.as_bytes()).unwrap_err();
+        assert_eq!(error.to_string(), "old has schema version 1, but this chinwag reads only version 2");
     }
 }

@@ -17,6 +17,8 @@ use crate::spec::{ExperimentSpec, SeedRange, SweepGrid};
 
 /// The largest number of shards.
 const SHARDS_MAX: usize = 100_000;
+/// The version of the shard format. Files of version 1 do not state their version.
+const FORMAT_VERSION: u64 = 2;
 const EXTENSION: &str = "shard";
 
 /// One of several shares of the work. Indexes start at 0, like those of a Kubernetes Indexed Job. A shard is
@@ -86,6 +88,7 @@ pub enum ShardResults {
 /// The results of a shard. The file is written only after the shard has finished.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ShardFile<T> {
+    format_version: u64,
     pub(super) shard: Shard,
     /// The version of chinwag.
     pub(super) version: String,
@@ -96,7 +99,14 @@ pub(super) struct ShardFile<T> {
 
 impl<T: DeserializeOwned> ShardFile<T> {
     pub(super) fn read(path: &Path) -> Result<Self, ResultFileError> {
-        read_checksummed(path)
+        let document: Value = read_checksummed(path)?;
+        let path = path.to_owned();
+        match document["format_version"].as_u64().unwrap_or(1) {
+            FORMAT_VERSION => {
+                serde_json::from_value(document).map_err(|source| ResultFileError::Format { path, source })
+            }
+            found => Err(ResultFileError::Version { path, found, expected: FORMAT_VERSION }),
+        }
     }
 }
 
@@ -166,7 +176,13 @@ impl ShardWriter {
         let Self { shard, job, path } = self;
         write_checksummed(
             &path,
-            &ShardFile { shard, version: env!("CARGO_PKG_VERSION").to_owned(), job, results },
+            &ShardFile {
+                format_version: FORMAT_VERSION,
+                shard,
+                version: env!("CARGO_PKG_VERSION").to_owned(),
+                job,
+                results,
+            },
         )?;
         Ok(path)
     }
@@ -175,6 +191,18 @@ impl ShardWriter {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn older_shard_is_rejected_by_its_version() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("0-of-1.shard");
+        write_checksummed(&path, &json!({ "shard": Shard::WHOLE, "job": {}, "results": {} })).unwrap();
+        let message = ShardFile::<ShardResults>::read(&path).unwrap_err().to_string();
+        assert!(
+            message.ends_with("has format version 1, but this chinwag reads only version 2"),
+            "{message}"
+        );
+    }
 
     #[test]
     fn shards_are_numbered_from_zero_and_take_turns() {

@@ -36,8 +36,8 @@ chinwag_protocol::describe_metrics! {
         "Lifeguard local health score. 0 is healthy; higher values mean that this node is missing \
          responses to its probes.";
     MEMBERSHIP_REJECTED = Counter("chinwag_membership_rejected_total", ["reason"]),
-        "Gossip messages and updates that were rejected, by reason. `out_of_range` means out-of-range values, \
-         `foreign` means different cluster parameters, and `invalid_record` means an invalid member record.";
+        "Gossip messages and updates that were rejected, by reason. `foreign` means that the sender has \
+         different cluster parameters.";
     TRANSPORT_CONNECTIONS = Gauge("chinwag_transport_connections", ["channel"]),
         "Open QUIC connections. The data channel serves peers and clients, and the gossip channel serves \
          peers only.";
