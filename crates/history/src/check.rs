@@ -172,7 +172,7 @@ pub struct CheckReport {
     pub windows: Option<InconsistencyWindows>,
     /// The rate of lost updates: acknowledged writes that are visible to no read sent after the last write to
     /// their key ended. Counts only keys whose last two such reads returned the same versions.
-    pub lost: Option<crate::metrics::Rate>,
+    pub lost: Option<crate::statistics::Rate>,
     /// The element counts of sets and lists.
     pub elements: Option<ElementCounts>,
     /// The linearizability and atomicity results.

@@ -7,6 +7,7 @@
 //! - [`import`]: parsers for the histories of other tools. [`csv_rows`] reads CSV files.
 //! - [`compact`]: a compact in-memory form of a history.
 //! - [`metrics`]: staleness and latency measurements.
+//! - [`statistics`]: confidence intervals and quantiles.
 //! - [`explain`]: the cause of a stale read.
 //! - [`invariants`]: properties that every run must satisfy.
 //! - [`check`]: checkers for linearizability, session guarantees and other consistency models.
@@ -42,5 +43,6 @@ pub mod metrics;
 pub mod oracle;
 pub mod pacing;
 pub mod predict;
+pub mod statistics;
 pub mod steady_state;
 pub mod text;

@@ -27,20 +27,21 @@
 
 use std::collections::BTreeMap;
 
+use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
 use crate::compact::{CompactHistory, CompactOperation};
 use crate::history::{ConsistencyLevel, Operation};
+use crate::statistics::{
+    BlockedTrials, BootstrapBlock, Rate, RateEstimate, mean_interval, supports_quantile,
+};
 
-mod batches;
-mod block_bootstrap;
 mod chain;
 mod coordinators;
 mod frontier;
-mod interval;
 mod latency;
+mod latency_intervals;
 mod order;
-mod quantile;
 mod regions;
 mod staleness;
 mod timeline;
@@ -48,20 +49,13 @@ mod visibility;
 mod write_set;
 mod writers;
 
-pub use batches::{
-    LatencyIntervals, QuantileInterval, batch_critical_value, batch_design_effect, paired_design_effect,
-};
-pub use block_bootstrap::{BlockedTrials, BootstrapBlock, BootstrapInterval, RateEstimate};
 use coordinators::{CoordinatorAccumulators, NodePairAccumulator};
 pub use coordinators::{CoordinatorMetrics, NodePairStaleness};
-pub use interval::{Rate, score_interval, wilson};
-use interval::{isotonic, mean_interval};
 pub use latency::{LatencyDistribution, LatencyQuantile, LatencySamples, OperationLatencies, latencies};
 use latency::{response_time_ns, service_time_ns};
+pub use latency_intervals::{LatencyIntervals, QuantileInterval};
 pub(crate) use order::CounterBounds;
 pub use order::{VisibilityEvidence, WriteOrder};
-pub(crate) use quantile::quantile_ms;
-pub use quantile::{nearest_rank, supports_quantile};
 pub use regions::{RegionMetrics, WriterRegionStaleness};
 pub(crate) use staleness::for_each_missed_set;
 pub use staleness::{ReadStaleness, ReadVerdict, StalenessChecker};
@@ -419,6 +413,11 @@ fn count(flags: impl Iterator<Item = bool>) -> u64 {
 /// Returns `part / whole`, or `None` if `whole` is 0.
 fn fraction(part: u64, whole: u64) -> Option<f64> {
     (whole > 0).then(|| part as f64 / whole as f64)
+}
+
+/// Returns a quantile of a histogram of nanoseconds, in milliseconds, or `None` with too few values.
+pub(crate) fn quantile_ms(nanoseconds: &Histogram<u64>, quantile: f64) -> Option<f64> {
+    supports_quantile(nanoseconds.len(), quantile).then(|| millis(nanoseconds.value_at_quantile(quantile)))
 }
 
 /// Converts nanoseconds to milliseconds.

@@ -17,7 +17,7 @@ use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use serde::{Deserialize, Serialize};
 
-use crate::metrics::supports_quantile;
+use crate::statistics::supports_quantile;
 
 mod compare;
 mod delay_samples;

@@ -6,7 +6,8 @@ use std::iter::once;
 use comfy_table::presets::NOTHING;
 use comfy_table::{CellAlignment, ColumnConstraint, Table, Width};
 
-use crate::metrics::{Rate, VisibilityCurve};
+use crate::metrics::VisibilityCurve;
+use crate::statistics::{PairedDifference, Rate};
 
 /// The minimum width of every column except the first.
 const COLUMN_MIN: u16 = 14;
@@ -62,6 +63,15 @@ pub fn interval(rate: &Rate) -> String {
 impl fmt::Display for Rate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} ({})", percent(self.rate), interval(self))
+    }
+}
+
+/// Formats the difference and its interval in percentage points. The bounds are rounded outwards.
+impl fmt::Display for PairedDifference {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let low = libm::floor(self.low * 1e4) / 100.0;
+        let high = libm::ceil(self.high * 1e4) / 100.0;
+        write!(f, "{:+.2} ({low:+.2} to {high:+.2})", self.difference * 100.0)
     }
 }
 

@@ -10,9 +10,9 @@
     reason = "a benchmark prints what it measures, or fails"
 )]
 
-use chinwag_history::metrics::Rate;
+use chinwag_history::statistics::{Rate, pool_over_seeds};
 use chinwag_observer::spec::SamplingPlan;
-use chinwag_observer::sweep::{Measurements, pool_over_seeds};
+use chinwag_observer::sweep::Measurements;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use chinwag_fuzz_net::Latency;
 use chinwag_history::history::ConsistencyLevel;
-use chinwag_history::metrics::Rate;
 use chinwag_history::predict::{DelaySamples, PredictError};
+use chinwag_history::statistics::Rate;
 use chinwag_node::membership::{N_MAX, ReplicationFactor};
 use serde::Serialize;
 

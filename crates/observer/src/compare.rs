@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chinwag_history::metrics::batch_critical_value;
+use chinwag_history::statistics::batch_critical_value;
 use serde::Serialize;
 use serde_json::Value;
 

@@ -3,7 +3,8 @@
 
 use std::fmt::Write as _;
 
-use chinwag_history::metrics::{LatencyDistribution, LevelMetrics, Rate, RateEstimate};
+use chinwag_history::metrics::{LatencyDistribution, LevelMetrics};
+use chinwag_history::statistics::{Rate, RateEstimate};
 
 use crate::summary::RunSummary;
 

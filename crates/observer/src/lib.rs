@@ -13,7 +13,6 @@
 pub mod advise;
 pub mod batch;
 pub mod compare;
-mod estimates;
 pub mod experiment;
 pub mod failure_detection;
 pub mod formats;

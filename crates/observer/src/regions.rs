@@ -1,6 +1,7 @@
 //! The tables of results by region, which the terminal and the HTML reports share.
 
-use chinwag_history::metrics::{Rate, RegionMetrics, WriterRegionStaleness};
+use chinwag_history::metrics::{RegionMetrics, WriterRegionStaleness};
+use chinwag_history::statistics::Rate;
 use chinwag_history::text::{aligned, interval, milliseconds, percent};
 
 use crate::summary::RunSummary;

@@ -3,7 +3,8 @@
 
 use chinwag_history::history::DataModel;
 use chinwag_history::invariants::InvariantViolation;
-use chinwag_history::metrics::{LevelMetrics, Rate};
+use chinwag_history::metrics::LevelMetrics;
+use chinwag_history::statistics::Rate;
 use chinwag_history::text::{interval, milliseconds, percent};
 
 use crate::regions::RegionTable;

@@ -10,7 +10,8 @@ use chinwag_history::check::{self, AnomalyReport};
 use chinwag_history::compact::CompactHistory;
 use chinwag_history::history::ConsistencyLevel;
 use chinwag_history::invariants::{Invariant, InvariantViolation};
-use chinwag_history::metrics::{MetricsSettings, measure, nearest_rank};
+use chinwag_history::metrics::{MetricsSettings, measure};
+use chinwag_history::statistics::nearest_rank;
 use chinwag_history::text::{aligned, milliseconds, percent};
 use serde::{Deserialize, Serialize};
 

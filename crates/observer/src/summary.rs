@@ -9,11 +9,11 @@ use chinwag_history::explain::{StaleReadExplanation, worst_by_cause};
 use chinwag_history::history::{DataModel, History, ScenarioEvent};
 use chinwag_history::invariants::InvariantViolation;
 use chinwag_history::metrics::{
-    CoordinatorMetrics, HistoryMetrics, LatencyIntervals, LevelMetrics, OperationLatencies, Rate,
-    RateEstimate, RegionMetrics,
+    CoordinatorMetrics, HistoryMetrics, LatencyIntervals, LevelMetrics, OperationLatencies, RegionMetrics,
 };
 use chinwag_history::pacing::LoadSummary;
 use chinwag_history::predict::{ComparisonSettings, MeasuredDelays, PbsComparison};
+use chinwag_history::statistics::{Rate, RateEstimate};
 use chinwag_node::{NodeActivity, QueueLoad};
 use serde::{Deserialize, Serialize};
 

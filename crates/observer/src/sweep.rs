@@ -24,7 +24,6 @@ mod comparison;
 mod configuration;
 mod measurements;
 mod results;
-mod statistics;
 mod stopping;
 mod text;
 
@@ -33,7 +32,6 @@ pub(crate) use comparison::{axis_name, group_by, is_choice};
 pub use configuration::{SimulationError, TrialConfiguration};
 pub use measurements::{LatencyStats, Measurements, RunSamples, SweepRun};
 pub use results::{PointResult, SweepResults};
-pub use statistics::{MeanEstimate, PairedDifference, pool_over_seeds};
 pub use stopping::SeedBatch;
 
 #[cfg(test)]

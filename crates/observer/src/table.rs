@@ -4,12 +4,12 @@
 use std::collections::BTreeSet;
 
 use chinwag_history::history::DataModel;
-use chinwag_history::metrics::{LatencyDistribution, LevelMetrics, NodePairStaleness, Rate, wilson};
+use chinwag_history::metrics::{LatencyDistribution, LevelMetrics, NodePairStaleness};
 use chinwag_history::pacing::LoadSummary;
+use chinwag_history::statistics::{Rate, is_among_timeouts, wilson};
 use chinwag_history::steady_state::{SteadyStateTest, SteadyStateVerdict};
 use chinwag_history::text::{aligned, decimal, interval, milliseconds, percent, threshold_time};
 
-use crate::estimates::is_among_timeouts;
 use crate::regions::RegionTable;
 use crate::sessions::SessionResults;
 use crate::summary::{QueuePeak, RunSummary};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_client::{Client, Consistency, Context, RequestError};
-use chinwag_history::metrics::supports_quantile;
+use chinwag_history::statistics::supports_quantile;
 use chinwag_load::{
     Arrivals, KeyChoice, Load, LoadGenerator, LoadSession, LoadStats, OperationStats, ValueContents,
 };

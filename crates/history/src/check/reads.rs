@@ -9,9 +9,9 @@ use super::CheckSettings;
 use super::metric::CheckMetric;
 use crate::history::ConsistencyLevel;
 use crate::metrics::{
-    BlockedTrials, BootstrapBlock, KStaleness, RateEstimate, ReadStaleness, ReadVerdict, TVisibility,
-    VisibilityHistogram, millis, quantile_ms,
+    KStaleness, ReadStaleness, ReadVerdict, TVisibility, VisibilityHistogram, millis, quantile_ms,
 };
+use crate::statistics::{BlockedTrials, BootstrapBlock, RateEstimate};
 
 /// The largest k of ⟨k,t⟩-staleness.
 pub(crate) const K_MAX: usize = 5;

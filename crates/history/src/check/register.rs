@@ -11,7 +11,8 @@ use crate::atomicity::search::{Concatenate, SearchResult, search};
 use crate::atomicity::{ABSENT, AFTER_ALL, KeyClusters, RegisterAction, RegisterCall, TimeNs, ValueId};
 use crate::compact::NEVER;
 use crate::history::{OperationKind, OperationOutcome};
-use crate::metrics::{WriteOrder, millis, nearest_rank};
+use crate::metrics::{WriteOrder, millis};
+use crate::statistics::nearest_rank;
 
 /// The linearizability and atomicity results over all keys.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

@@ -18,7 +18,8 @@ use super::{CheckReport, CheckSettings, DataModel, UndecidedReason, collection};
 use crate::compact::{CompactHistory, CompactOperation};
 use crate::history::{ConsistencyLevel, Operation, OperationKind};
 use crate::invariants::{InvariantViolation, false_concurrency_on, false_dominance_on};
-use crate::metrics::{BootstrapBlock, Rate, StalenessChecker, VisibilityEvidence, WriteIndex, WriteOrder};
+use crate::metrics::{StalenessChecker, VisibilityEvidence, WriteIndex, WriteOrder};
+use crate::statistics::{BootstrapBlock, Rate};
 
 /// Checks a history. For an imported history, `imported` holds the original operations.
 pub(super) fn run(

@@ -8,7 +8,8 @@ use super::metric::CheckMetric;
 use super::reads::{AckedAndObserved, LevelReport, StalenessAges};
 use super::register::AtomicityDistances;
 use super::{CheckReport, CheckVerdict, DataModel, ElementCounts, MissingInformation};
-use crate::metrics::{KStaleness, Rate, RateEstimate, VisibilityCurve};
+use crate::metrics::{KStaleness, VisibilityCurve};
+use crate::statistics::{Rate, RateEstimate};
 use crate::text::{counted, decimal, interval, milliseconds, percent, threshold_time};
 
 /// The maximum number of anomalies printed per metric.

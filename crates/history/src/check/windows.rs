@@ -5,10 +5,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::metrics::{
-    StalenessChecker, WriteIndex, WriteOrder, for_each_missed_set, millis, supports_quantile,
-};
 use serde::{Deserialize, Serialize};
+
+use crate::metrics::{StalenessChecker, WriteIndex, WriteOrder, for_each_missed_set, millis};
+use crate::statistics::supports_quantile;
 
 /// The reported quantiles of the window length.
 const QUANTILES: [f64; 4] = [0.5, 0.9, 0.99, 0.999];

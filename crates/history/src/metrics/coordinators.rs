@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::count;
 use super::timeline::{TimelineBucket, timeline};
-use super::{Rate, count};
 use crate::compact::{CompactHistory, CompactOperation};
+use crate::statistics::Rate;
 
 /// The metrics of the operations that clients sent to one node, over all consistency levels.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -5,9 +5,9 @@
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
-use super::interval::rank_spread;
-use super::{millis, supports_quantile};
+use super::millis;
 use crate::compact::{CompactHistory, CompactOperation, NEVER};
+use crate::statistics::{rank_spread, supports_quantile};
 
 /// The largest latency recorded, in nanoseconds (one hour). Larger latencies are clamped.
 const LATENCY_MAX_NS: u64 = 3_600_000_000_000;

@@ -5,11 +5,12 @@ use serde::{Deserialize, Serialize};
 
 use super::latency::response_time_ns;
 use super::{
-    BOOTSTRAP_SEED, BlockedTrials, BootstrapBlock, OperationLatencies, Rate, RateEstimate, StalenessChecker,
-    VisibilityEvidence, WriteOrder, count, for_each_missed_set, millis,
+    BOOTSTRAP_SEED, OperationLatencies, StalenessChecker, VisibilityEvidence, WriteOrder, count,
+    for_each_missed_set, millis,
 };
 use crate::compact::{CompactHistory, CompactOperation};
 use crate::history::Region;
+use crate::statistics::{BlockedTrials, BootstrapBlock, Rate, RateEstimate};
 
 /// The metrics of the clients in one region, over all consistency levels.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Rate, count, millis, nearest_rank, response_time_ns};
+use super::{count, millis, response_time_ns};
 use crate::compact::CompactHistory;
+use crate::statistics::{Rate, nearest_rank};
 
 /// The maximum number of buckets that [`bucket_width`] divides a run into.
 const BUCKETS_MAX: u64 = 120;

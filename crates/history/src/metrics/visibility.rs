@@ -4,7 +4,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Rate, ReadVerdict, isotonic, millis, supports_quantile};
+use super::{ReadVerdict, millis};
+use crate::statistics::{Rate, isotonic, supports_quantile};
 
 /// The probabilities of a fresh read whose times are reported.
 const TARGETS: [f64; 4] = [0.5, 0.9, 0.99, 0.999];

@@ -6,7 +6,8 @@ use super::definitions::{OracleEvidence, ReferenceChecker};
 use crate::check::{CheckMetric, CheckReport, CheckSettings, check};
 use crate::compact::CompactHistory;
 use crate::history::{DataModel, History, Operation};
-use crate::metrics::{KStaleness, Rate, ReadVerdict, TVisibility, millis, supports_quantile};
+use crate::metrics::{KStaleness, ReadVerdict, TVisibility, millis};
+use crate::statistics::{Rate, supports_quantile};
 
 /// Returns, for each metric, whether the checker and the reference implementation agree on the history.
 pub(super) fn compare(history: &History, model: DataModel) -> BTreeMap<CheckMetric, bool> {

@@ -2,6 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use serde::{Deserialize, Serialize};
+
 use super::compare::offending_operations;
 use super::definitions::{OracleEvidence, ReferenceChecker};
 use super::store::{SimulatedRun, SimulatedRunConfig, run};
@@ -9,10 +13,7 @@ use crate::atomicity::{KeyClusters, RegisterAction, RegisterCall, TimeNs};
 use crate::check::{CheckMetric, CheckSettings, check};
 use crate::compact::CompactHistory;
 use crate::history::{DataModel, Operation, OperationKind};
-use crate::metrics::Rate;
-use rand::rngs::StdRng;
-use rand::{RngExt as _, SeedableRng as _};
-use serde::{Deserialize, Serialize};
+use crate::statistics::Rate;
 
 /// The metrics that are tested against the simulated store's ground truth.
 const METRICS: [CheckMetric; 10] = [

@@ -20,7 +20,8 @@ use super::measured_delays::{
 };
 use super::score::{normalized_rmse, quantile, root_mean_square, standard_error};
 use crate::history::ConsistencyLevel;
-use crate::metrics::{Rate, bin_edges, millis, supports_quantile};
+use crate::metrics::{bin_edges, millis};
+use crate::statistics::{Rate, supports_quantile};
 
 /// The values of `t*` for a read that is never fresh and for one that is always fresh.
 const NEVER: i64 = i64::MAX;

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::{FreshnessComparison, FreshnessPoint, LatencyComparison, PbsComparison};
-use crate::metrics::Rate;
+use crate::statistics::Rate;
 use crate::text::{aligned, interval, milliseconds, percent};
 
 impl PbsComparison {

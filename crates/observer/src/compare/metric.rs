@@ -1,13 +1,12 @@
 //! The metrics of a comparison, and the confidence intervals of their differences.
 
-use chinwag_history::metrics::{
-    LatencyDistribution, QuantileInterval, Rate, TimelineBucket, batch_design_effect, paired_design_effect,
-    score_interval,
+use chinwag_history::metrics::{LatencyDistribution, QuantileInterval, TimelineBucket};
+use chinwag_history::statistics::{
+    IntervalEstimate, Rate, batch_design_effect, is_among_timeouts, paired_design_effect, score_interval,
 };
 use serde::Serialize;
 
 use super::ComparedRun;
-use crate::estimates::{IntervalEstimate, is_among_timeouts};
 use crate::summary::RunSummary;
 
 /// A metric that runs are compared by. Rates are fractions, and response times are in milliseconds.

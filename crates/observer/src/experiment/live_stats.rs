@@ -5,7 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use chinwag_history::history::{ConsistencyLevel, Operation, OperationOutcome, RecordedDot};
-use chinwag_history::metrics::{Rate, millis, nearest_rank};
+use chinwag_history::metrics::millis;
+use chinwag_history::statistics::{Rate, nearest_rank};
 
 /// One second, the shortest interval over which a rate is meaningful.
 const SECOND_NS: u64 = 1_000_000_000;

@@ -2,7 +2,8 @@
 
 use chinwag_history::history::{DataModel, ScenarioEvent};
 use chinwag_history::invariants::InvariantViolation;
-use chinwag_history::metrics::{LevelMetrics, Rate};
+use chinwag_history::metrics::LevelMetrics;
+use chinwag_history::statistics::Rate;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 

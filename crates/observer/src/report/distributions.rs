@@ -1,6 +1,7 @@
 //! Charts of distributions: t-visibility, latency percentiles, missed writes, siblings and convergence time.
 
-use chinwag_history::metrics::{LatencyDistribution, LevelMetrics, OperationLatencies, Rate, wilson};
+use chinwag_history::metrics::{LatencyDistribution, LevelMetrics, OperationLatencies};
+use chinwag_history::statistics::{Rate, wilson};
 use serde_json::{Value, json};
 
 use super::Series;

@@ -3,7 +3,7 @@
 
 use std::cmp::Reverse;
 
-use chinwag_history::metrics::Rate;
+use chinwag_history::statistics::Rate;
 use chinwag_history::text::{milliseconds, percent};
 use serde_json::{Value, json};
 

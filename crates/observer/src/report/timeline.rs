@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use chinwag_history::metrics::{Rate, TimelineBucket};
+use chinwag_history::metrics::TimelineBucket;
+use chinwag_history::statistics::Rate;
 use serde_json::{Value, json};
 
 use super::chart::{

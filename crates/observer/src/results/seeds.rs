@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use chinwag_history::metrics::{self, Rate};
+use chinwag_history::metrics::{self};
+use chinwag_history::statistics::{Rate, pool_over_seeds};
 use serde::Serialize;
 
 use super::single_run::FailingSeed;
@@ -12,7 +13,6 @@ use crate::registers::LinearizabilityResult;
 use crate::sessions::SessionCounters;
 use crate::spec::ExperimentSpec;
 use crate::summary::RepairTotals;
-use crate::sweep::pool_over_seeds;
 
 /// The combined results of many seeds.
 #[derive(Debug, Serialize)]

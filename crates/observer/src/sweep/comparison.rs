@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use chinwag_history::metrics::Rate;
+use chinwag_history::statistics::{MeanEstimate, PairedDifference, Rate};
 
-use super::{MeanEstimate, PairedDifference, PointResult, SweepResults, TrialConfiguration};
+use super::{PointResult, SweepResults, TrialConfiguration};
 use crate::spec::{GridPoint, SweepGrid};
 
 /// The results of a sweep, grouped for comparison.

@@ -1,11 +1,12 @@
 //! Reduces the simulations of one configuration, one per seed, to staleness, failure and latency figures.
 
 use chinwag_history::history::{Operation, OperationOutcome};
-use chinwag_history::metrics::{LatencySamples, MetricsSettings, Rate, latencies, nearest_rank, stale_rate};
+use chinwag_history::metrics::{LatencySamples, MetricsSettings, latencies, stale_rate};
+use chinwag_history::statistics::{
+    MeanEstimate, Rate, average, is_among_timeouts, nearest_rank, pool_over_seeds,
+};
 use serde::{Deserialize, Serialize};
 
-use super::statistics::{MeanEstimate, average, pool_over_seeds};
-use crate::estimates::is_among_timeouts;
 use crate::experiment::ExperimentResults;
 
 /// The results of one configuration, over all its seeds.
@@ -48,7 +49,7 @@ pub struct SweepRun {
 }
 
 /// Latencies in milliseconds. Timeouts count as at least one second, and rejected requests are excluded. A
-/// figure is `None` if there are [too few requests](chinwag_history::metrics::supports_quantile) for it.
+/// figure is `None` if there are [too few requests](chinwag_history::statistics::supports_quantile) for it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct LatencyStats {
     /// The mean.

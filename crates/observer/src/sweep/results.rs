@@ -1,7 +1,7 @@
 //! The results of a sweep, and their formats: one JSON line per configuration, and a CSV table. The caller does
 //! the file I/O.
 
-use chinwag_history::metrics::Rate;
+use chinwag_history::statistics::Rate;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

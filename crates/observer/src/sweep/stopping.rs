@@ -11,9 +11,8 @@
 //!
 //! The margin is never below that of Wilson's interval, so a count of zero also needs enough reads.
 
-use chinwag_history::metrics::Rate;
+use chinwag_history::statistics::{Rate, pool_over_seeds};
 
-use super::pool_over_seeds;
 use crate::spec::SamplingPlan;
 
 /// The number of seeds at which the variance is doubled. Crashes cause rare bursts of stale reads, which a small

@@ -1,11 +1,8 @@
 //! Tests of sweeps: cache keys, comparisons, confidence intervals, common random numbers and short simulations.
 
-use chinwag_history::metrics::Rate;
+use chinwag_history::statistics::{Rate, pool_over_seeds};
 
-use super::{
-    LatencyStats, MeanEstimate, Measurements, PairedDifference, RunSamples, SweepResults, SweepRow, SweepRun,
-    SweepSummary, pool_over_seeds,
-};
+use super::{LatencyStats, Measurements, RunSamples, SweepResults, SweepRow, SweepRun, SweepSummary};
 use crate::report::{SweepInfo, sweep_report};
 use crate::spec::{ExperimentFile, SweepGrid};
 
@@ -96,26 +93,6 @@ fn csv_begins_with_the_common_settings_and_ends_with_the_axes() {
     );
     assert!(header.ends_with(",links.drop"), "{header}");
     assert!(row.starts_with("4,3,one,one,64,,2ms,0,200,10,0.05,"), "{row}");
-}
-
-#[test]
-fn seeds_that_agree_give_no_interval_of_zero_width() {
-    // Newcombe (1998), table II, method 10: 56/70 - 48/80.
-    let published = PairedDifference::of(&[Rate::new(24, 40); 2], &[Rate::new(28, 35); 2]).unwrap();
-    assert_eq!(published.to_string(), "+20.00 (+5.24 to +33.39)");
-    let none = [Rate::new(0, 1_000_000); 2];
-    assert_eq!(PairedDifference::of(&none, &none).unwrap().to_string(), "+0.00 (-0.01 to +0.01)");
-    assert_eq!(MeanEstimate::of(&[0.1; 3]).unwrap().margin, None);
-}
-
-#[test]
-fn differences_are_paired_by_seed() {
-    let rates = |stale: [u64; 4]| stale.map(|stale| Rate::new(stale, 100));
-    let baseline = rates([5, 20, 50, 80]);
-    assert!(PairedDifference::of(&baseline, &rates([15, 30, 60, 90])).unwrap().low > 0.0);
-    assert!(PairedDifference::of(&baseline, &rates([90, 60, 30, 15])).unwrap().low < 0.0);
-    let unshared = [rates([15, 30, 60, 90]); 2].concat();
-    assert!(PairedDifference::of(&baseline, &unshared).unwrap().low < 0.0, "only shared seeds cancel");
 }
 
 #[test]

@@ -1,10 +1,8 @@
 //! The table cells of a sweep's results, for the terminal and the report.
 
-use std::fmt;
-
 use chinwag_history::text::{decimal, interval, percent};
 
-use super::{Measurements, PairedDifference, PointResult, SweepResults, SweepRow, SweepSummary};
+use super::{Measurements, PointResult, SweepResults, SweepRow, SweepSummary};
 use crate::spec::Precision;
 
 impl SweepRow<'_> {
@@ -104,14 +102,5 @@ impl SweepResults {
                 format!("{totals} Precision not reached (±{points} percentage points) in {count} of them.")
             }
         }
-    }
-}
-
-/// Formats the difference and its interval in percentage points. The bounds are rounded outwards.
-impl fmt::Display for PairedDifference {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let low = libm::floor(self.low * 1e4) / 100.0;
-        let high = libm::ceil(self.high * 1e4) / 100.0;
-        write!(f, "{:+.2} ({low:+.2} to {high:+.2})", self.difference * 100.0)
     }
 }

@@ -2,8 +2,9 @@
 
 use chinwag_history::history::DataModel;
 use chinwag_history::invariants::{Invariant, InvariantViolation};
-use chinwag_history::metrics::{NodePairStaleness, Rate};
+use chinwag_history::metrics::NodePairStaleness;
 use chinwag_history::pacing::LoadSummary;
+use chinwag_history::statistics::Rate;
 use chinwag_history::steady_state::{SteadyStateTest, SteadyStateVerdict};
 
 use super::{interval, milliseconds, percent, table};

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use chinwag_client::Guarantees;
-use chinwag_history::metrics::Rate;
 use chinwag_history::predict::{DelaySamples, LatencyFit};
+use chinwag_history::statistics::Rate;
 use chinwag_observer::advise::{AdviceQuery, CandidateResult, QuorumCandidate};
 use chinwag_observer::spec::ExperimentFile;
 use chinwag_observer::sweep::{Measurements, RunSamples, SweepRun};

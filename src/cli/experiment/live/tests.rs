@@ -1,7 +1,7 @@
 //! Tests of the live view's layout and contents.
 
 use chinwag_history::history::{ConsistencyLevel, HistoryHeader};
-use chinwag_history::metrics::Rate;
+use chinwag_history::statistics::Rate;
 use chinwag_observer::experiment::{HistoryStorage, Recorder};
 
 use super::*;

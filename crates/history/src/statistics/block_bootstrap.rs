@@ -2,10 +2,11 @@
 //! in the same time interval form a block, and whole blocks are resampled. The result is deterministic for a
 //! given seed.
 
-use super::Rate;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
+
+use super::Rate;
 
 /// The number of groups into which keys are divided.
 const KEY_GROUPS: usize = 50;
@@ -121,9 +122,10 @@ impl BlockedTrials {
 
 #[cfg(test)]
 mod tests {
-    use super::{BlockedTrials, BootstrapBlock};
     use rand::rngs::StdRng;
     use rand::{RngExt as _, SeedableRng as _};
+
+    use super::{BlockedTrials, BootstrapBlock};
 
     const RUN: u64 = 1000;
 

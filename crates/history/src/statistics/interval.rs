@@ -1,6 +1,8 @@
-//! Statistics helpers: Wilson score intervals for rates, normal intervals for means, and isotonic regression.
+//! Confidence intervals for independent observations (Wilson, normal and Student's t), and isotonic
+//! regression.
 
 use serde::{Deserialize, Serialize};
+use statrs::distribution::{ContinuousCDF as _, StudentsT};
 
 /// The standard normal quantile of a two-sided 95 % interval.
 const Z_95: f64 = 1.959_963_984_540_054;
@@ -36,6 +38,45 @@ impl Rate {
     }
 }
 
+/// A measured value and its confidence interval.
+#[derive(Debug, Clone, Copy)]
+pub struct IntervalEstimate {
+    /// The measured value.
+    pub value: f64,
+    /// The lower bound of the interval.
+    pub low: f64,
+    /// The upper bound of the interval.
+    pub high: f64,
+}
+
+impl IntervalEstimate {
+    /// Creates an estimate from a value and the bounds of its interval.
+    #[must_use]
+    pub fn new(value: f64, (low, high): (f64, f64)) -> Self {
+        Self { value, low, high }
+    }
+
+    /// Subtracts an independent estimate by the method of variance estimates recovery (Zou and Donner,
+    /// "Construction of confidence limits about effect measures", 2008), which preserves the asymmetry of the
+    /// intervals. For two Wilson intervals, this is method 10 of Newcombe (1998).
+    #[must_use]
+    pub fn minus(self, baseline: Self) -> Self {
+        let value = self.value - baseline.value;
+        Self {
+            value,
+            low: value - libm::hypot(self.value - self.low, baseline.high - baseline.value),
+            high: value + libm::hypot(self.high - self.value, baseline.value - baseline.low),
+        }
+    }
+}
+
+/// Returns the critical value of Student's t-distribution for a two-sided interval that misses with the
+/// probability `alpha`. Returns `None` for zero degrees of freedom, or if `alpha` is not a probability.
+pub(super) fn t_critical_value(alpha: f64, degrees_of_freedom: usize) -> Option<f64> {
+    let distribution = StudentsT::new(0.0, 1.0, degrees_of_freedom as f64).ok()?;
+    (0.0..=1.0).contains(&alpha).then(|| distribution.inverse_cdf(1.0 - alpha / 2.0))
+}
+
 /// Returns the 95 % Wilson score interval of the proportion `proportion` in `n` trials. `n` must be at least
 /// 1.
 pub fn wilson(proportion: f64, n: u64) -> (f64, f64) {
@@ -58,7 +99,7 @@ pub fn score_interval(proportion: f64, trials: f64, critical_value: f64) -> (f64
 
 /// Returns the 95 % normal-approximation interval of the mean of a histogram of `(value, count)` pairs, or
 /// `None` with fewer than two distinct values, which give no estimate of the variance.
-pub(super) fn mean_interval(counts: impl Iterator<Item = (u64, u64)> + Clone) -> Option<(f64, f64)> {
+pub(crate) fn mean_interval(counts: impl Iterator<Item = (u64, u64)> + Clone) -> Option<(f64, f64)> {
     let sum = |of: fn(f64) -> f64| counts.clone().map(|(value, n)| of(value as f64) * n as f64).sum::<f64>();
     let n = sum(|_| 1.0);
     if counts.clone().count() < 2 {
@@ -71,14 +112,14 @@ pub(super) fn mean_interval(counts: impl Iterator<Item = (u64, u64)> + Clone) ->
 }
 
 /// Returns the half-width of the 95 % interval of a quantile's rank, as a fraction of the `n` samples.
-pub(super) fn rank_spread(quantile: f64, n: u64) -> f64 {
+pub(crate) fn rank_spread(quantile: f64, n: u64) -> f64 {
     Z_95 * libm::sqrt(quantile * (1.0 - quantile) / n as f64)
 }
 
 /// Computes the weighted least-squares isotonic (non-decreasing) regression with the pool adjacent violators
 /// algorithm. Points are `(mean, weight)` pairs sorted by the independent variable. Weights must be positive.
 #[must_use]
-pub(super) fn isotonic(points: &[(f64, f64)]) -> Vec<f64> {
+pub(crate) fn isotonic(points: &[(f64, f64)]) -> Vec<f64> {
     // Each pool is its mean, weight and number of points.
     let mut pools: Vec<(f64, f64, usize)> = Vec::new();
     for &(mean, weight) in points {
@@ -94,8 +135,9 @@ pub(super) fn isotonic(points: &[(f64, f64)]) -> Vec<f64> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Rate, isotonic};
     use proptest::prelude::{prop, proptest};
+
+    use super::{Rate, isotonic, t_critical_value};
 
     fn near(left: f64, right: f64, within: f64) {
         assert!((left - right).abs() <= within, "{left} is not {right} within {within}");
@@ -113,6 +155,17 @@ mod tests {
         let newcombe = Rate::new(81, 263);
         near(newcombe.low, 0.2553, 0.000_05);
         near(newcombe.high, 0.3662, 0.000_05);
+    }
+
+    #[test]
+    fn students_t_matches_the_published_table() {
+        for (degrees_of_freedom, expected) in
+            [(1, 12.706), (2, 4.303), (9, 2.262), (30, 2.042), (120, 1.980), (1000, 1.962), (100_000, 1.960)]
+        {
+            near(t_critical_value(0.05, degrees_of_freedom).unwrap(), expected, 0.000_5);
+        }
+        assert_eq!(t_critical_value(0.05, 0), None);
+        assert_eq!(t_critical_value(f64::INFINITY, 12), None);
     }
 
     #[test]

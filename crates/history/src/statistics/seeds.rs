@@ -1,9 +1,10 @@
 //! Confidence intervals over seeds. The requests of one run are correlated, so each seed counts as one sample,
 //! and two configurations are compared seed by seed.
 
-use chinwag_history::metrics::Rate;
+use super::interval::{IntervalEstimate, Rate, t_critical_value};
 
-use crate::estimates::IntervalEstimate;
+/// The probability that an interval misses.
+const ALPHA: f64 = 0.05;
 
 /// The mean of independent samples.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -16,12 +17,13 @@ pub struct MeanEstimate {
 }
 
 impl MeanEstimate {
-    /// Returns `None` without samples.
-    pub(super) fn of(samples: &[f64]) -> Option<Self> {
+    /// Estimates the mean of `samples`. Returns `None` without samples.
+    #[must_use]
+    pub fn of(samples: &[f64]) -> Option<Self> {
         let mean = average(samples)?;
         let degrees_of_freedom = samples.len() - 1;
         let squares: f64 = samples.iter().map(|sample| (sample - mean) * (sample - mean)).sum();
-        let margin = t_quantile(degrees_of_freedom)
+        let margin = t_critical_value(ALPHA, degrees_of_freedom)
             .filter(|_| samples.iter().any(|sample| sample.total_cmp(&samples[0]).is_ne()))
             .map(|t| t * libm::sqrt(squares / degrees_of_freedom as f64 / samples.len() as f64));
         Some(Self { mean, margin })
@@ -44,7 +46,8 @@ pub struct PairedDifference {
 
 impl PairedDifference {
     /// Computes `other` minus `baseline` from one rate per seed. Returns `None` if either has no trials.
-    pub(super) fn of(baseline: &[Rate], other: &[Rate]) -> Option<Self> {
+    #[must_use]
+    pub fn of(baseline: &[Rate], other: &[Rate]) -> Option<Self> {
         let estimate = |runs| {
             let total = sum(runs);
             Some(IntervalEstimate::new(total.rate?, (total.low, total.high)))
@@ -73,7 +76,10 @@ fn paired_margin(baseline: &[Rate], other: &[Rate]) -> Option<f64> {
     let squares: f64 = contributions.iter().map(|contribution| contribution * contribution).sum();
     let shared = baseline.len().min(other.len());
     let degrees_of_freedom = shared.checked_sub(1)?;
-    Some(t_quantile(degrees_of_freedom)? * libm::sqrt(squares * shared as f64 / degrees_of_freedom as f64))
+    Some(
+        t_critical_value(ALPHA, degrees_of_freedom)?
+            * libm::sqrt(squares * shared as f64 / degrees_of_freedom as f64),
+    )
 }
 
 /// Pools the rates of several runs with one seed each. The trials within a run are correlated, so the 95 %
@@ -96,20 +102,33 @@ fn margin(samples: impl Iterator<Item = f64>) -> f64 {
     MeanEstimate::of(&samples.collect::<Vec<_>>()).and_then(|mean| mean.margin).unwrap_or(0.0)
 }
 
-pub(super) fn average(values: &[f64]) -> Option<f64> {
+/// Returns the arithmetic mean, or `None` without values.
+#[must_use]
+pub fn average(values: &[f64]) -> Option<f64> {
     (!values.is_empty()).then(|| values.iter().sum::<f64>() / values.len() as f64)
 }
 
-/// Returns the quantile of Student's t-distribution for a two-sided 95 % interval, or `None` for zero degrees
-/// of freedom. Beyond the table, the approximation is accurate to 0.1 %.
-fn t_quantile(degrees_of_freedom: usize) -> Option<f64> {
-    const TABLE: [f64; 30] = [
-        12.706, 4.303, 3.182, 2.776, 2.571, 2.447, 2.365, 2.306, 2.262, 2.228, 2.201, 2.179, 2.160, 2.145,
-        2.131, 2.120, 2.110, 2.101, 2.093, 2.086, 2.080, 2.074, 2.069, 2.064, 2.060, 2.056, 2.052, 2.048,
-        2.045, 2.042,
-    ];
-    let approximate = |degrees_of_freedom: usize| 1.96 + 2.4 / degrees_of_freedom as f64;
-    degrees_of_freedom
-        .checked_sub(1)
-        .map(|index| TABLE.get(index).copied().unwrap_or_else(|| approximate(degrees_of_freedom)))
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn seeds_that_agree_give_no_interval_of_zero_width() {
+        // Newcombe (1998), table II, method 10: 56/70 - 48/80.
+        let published = PairedDifference::of(&[Rate::new(24, 40); 2], &[Rate::new(28, 35); 2]).unwrap();
+        assert_eq!(published.to_string(), "+20.00 (+5.24 to +33.39)");
+        let none = [Rate::new(0, 1_000_000); 2];
+        assert_eq!(PairedDifference::of(&none, &none).unwrap().to_string(), "+0.00 (-0.01 to +0.01)");
+        assert_eq!(MeanEstimate::of(&[0.1; 3]).unwrap().margin, None);
+    }
+
+    #[test]
+    fn differences_are_paired_by_seed() {
+        let rates = |stale: [u64; 4]| stale.map(|stale| Rate::new(stale, 100));
+        let baseline = rates([5, 20, 50, 80]);
+        assert!(PairedDifference::of(&baseline, &rates([15, 30, 60, 90])).unwrap().low > 0.0);
+        assert!(PairedDifference::of(&baseline, &rates([90, 60, 30, 15])).unwrap().low < 0.0);
+        let unshared = [rates([15, 30, 60, 90]); 2].concat();
+        assert!(PairedDifference::of(&baseline, &unshared).unwrap().low < 0.0, "only shared seeds cancel");
+    }
 }

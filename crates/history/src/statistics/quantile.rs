@@ -1,9 +1,6 @@
 //! The rule that decides whether a sample is large enough for a quantile, and quantiles that follow the rule.
 
-use hdrhistogram::Histogram;
-
 use super::interval::rank_spread;
-use super::millis;
 
 /// Returns whether `samples` observations are enough to report `quantile` (0 to 1).
 ///
@@ -23,9 +20,11 @@ pub fn nearest_rank<T>(ascending: &[T], thousandths: usize) -> Option<&T> {
     ascending.get(rank.saturating_sub(1)).filter(|_| is_supported)
 }
 
-/// Returns a quantile of a histogram of nanoseconds, in milliseconds, or `None` with too few values.
-pub(crate) fn quantile_ms(nanoseconds: &Histogram<u64>, quantile: f64) -> Option<f64> {
-    supports_quantile(nanoseconds.len(), quantile).then(|| millis(nanoseconds.value_at_quantile(quantile)))
+/// Returns true if the latency that the fraction `tail` of requests exceed is that of a timeout, and therefore
+/// only a lower bound.
+#[must_use]
+pub fn is_among_timeouts(tail: f64, timeouts: u64, requests: u64) -> bool {
+    timeouts as f64 > tail * requests as f64
 }
 
 #[cfg(test)]

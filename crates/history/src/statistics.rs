@@ -1,0 +1,32 @@
+//! Confidence intervals and quantiles, which run summaries, checks, comparisons and sweeps share.
+//!
+//! The right interval depends on how the observations are correlated:
+//!
+//! | Observations | Method | Entry point |
+//! |---|---|---|
+//! | Independent trials | Wilson score interval | [`Rate`] |
+//! | The reads of one run | Block bootstrap | [`BlockedTrials`] |
+//! | The requests of two runs that are compared | Batch means | [`batch_design_effect`] |
+//! | Runs with different seeds | Student's t interval | [`pool_over_seeds`], [`PairedDifference`] |
+//!
+//! ```
+//! use chinwag_history::statistics::{Rate, pool_over_seeds};
+//!
+//! // Three runs that disagree give a wider interval than 300 independent trials.
+//! let pooled = pool_over_seeds(&[2, 10, 30].map(|stale| Rate::new(stale, 100)));
+//! assert_eq!(pooled.rate, Some(0.14));
+//! assert!(pooled.high > Rate::new(42, 300).high);
+//! ```
+
+mod batches;
+mod block_bootstrap;
+mod interval;
+mod quantile;
+mod seeds;
+
+pub use batches::{batch_critical_value, batch_design_effect, paired_design_effect};
+pub use block_bootstrap::{BlockedTrials, BootstrapBlock, BootstrapInterval, RateEstimate};
+pub use interval::{IntervalEstimate, Rate, score_interval, wilson};
+pub(crate) use interval::{isotonic, mean_interval, rank_spread};
+pub use quantile::{is_among_timeouts, nearest_rank, supports_quantile};
+pub use seeds::{MeanEstimate, PairedDifference, average, pool_over_seeds};
