@@ -40,6 +40,7 @@ pub use imported::check_imported;
 pub use metric::{CheckMetric, ParseMetricError};
 pub use per_read::ReadTable;
 pub use reads::{AckedAndObserved, KtCell, LevelReport, SiblingReport, StalenessAges};
+#[cfg(test)]
 pub(crate) use register::NoAppends;
 pub use register::{AtomicityDistances, LinearizabilityCounts, RegisterReport};
 pub use sessions::SESSIONS_MAX;

@@ -13,7 +13,6 @@
 //! - [`check`]: checkers for linearizability, session guarantees and other consistency models.
 //! - [`predict`]: staleness prediction with probabilistically bounded staleness (PBS).
 //! - [`pacing`] and [`steady_state`]: whether the load followed its schedule and was in a steady state.
-//! - [`oracle`]: reference implementations that test the checkers.
 //!
 //! ```
 //! use chinwag_history::history::{History, OperationKind, ConsistencyLevel, Operation, OperationOutcome};
@@ -40,7 +39,8 @@ pub mod history;
 pub mod import;
 pub mod invariants;
 pub mod metrics;
-pub mod oracle;
+#[cfg(test)]
+mod oracle;
 pub mod pacing;
 pub mod predict;
 pub mod statistics;

@@ -2,128 +2,41 @@
 //! definition on small histories, and simulated stores with a known ground truth. The oracles are implemented
 //! independently of the code that they test.
 
+use std::collections::BTreeMap;
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
 use crate::check::CheckMetric;
 use crate::history::{
     ConsistencyLevel, DataModel, History, Operation, OperationKind, OperationOutcome, RecordedDot,
     RecordedVersion,
 };
-use crate::text::percent;
-use rand::rngs::StdRng;
-use rand::{RngExt as _, SeedableRng as _};
-use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
-use std::fmt::Write as _;
 
 pub(crate) mod atomicity;
 mod compare;
-pub(crate) mod definitions;
+mod definitions;
 mod ground_truth;
-pub(crate) mod store;
-
-pub use ground_truth::AccuracyCounts;
+mod store;
 
 /// The number of simulation steps per generated history.
 const STEPS: usize = 100;
 
-/// The result of the checker's self-test.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct SelfTestReport {
-    /// One row per metric.
-    pub metrics: Vec<SelfTestRow>,
-    /// The number of operations simulated for the ground truth: for stores with causal contexts, for stores
-    /// without, and for registers.
-    pub operations: [u64; 3],
-}
+/// The number of store histories, and of register histories, to compare with the reference implementation.
+/// Three times as many call sets test the atomicity checks.
+const HISTORIES: u64 = 150;
 
-/// The self-test result of one metric.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct SelfTestRow {
-    /// The metric.
-    pub metric: CheckMetric,
-    /// The number of random histories compared with the reference implementation.
-    pub histories: u64,
-    /// The number of histories on which the checker and the reference implementation disagree.
-    pub disagreements: u64,
-    /// The accuracy against the ground truth of simulated stores that return causal contexts or, for register
-    /// metrics, of simulated registers.
-    pub truth: Option<AccuracyCounts>,
-    /// The accuracy against the ground truth of simulated stores that return no causal contexts.
-    pub truth_without_contexts: Option<AccuracyCounts>,
-}
+/// The minimum number of operations with a known ground truth, per metric.
+const OPERATIONS: usize = 1000;
 
-impl SelfTestReport {
-    /// Returns true if the checker always agreed with the reference implementations. False positives and
-    /// false negatives against the ground truth do not count, because client-side evidence can be incomplete.
-    #[must_use]
-    pub fn is_clean(&self) -> bool {
-        self.metrics.iter().all(|row| row.disagreements == 0)
-    }
-
-    /// Formats the result as a table.
-    #[must_use]
-    pub fn render(&self) -> String {
-        let mut out = format!(
-            "{:<22} {:>9} {:>13}   {:<28}   {}\n",
-            "metric", "histories", "disagreements", "false alarms / missed", "without contexts"
-        );
-        for row in &self.metrics {
-            let rates = |counts: &Option<AccuracyCounts>| {
-                counts.map_or_else(
-                    || "-".to_owned(),
-                    |counts| {
-                        let alarms = counts.false_positives();
-                        let missed = counts.false_negatives();
-                        format!("{} / {} of {}", percent(alarms.rate), percent(missed.rate), counts.broken)
-                    },
-                )
-            };
-            let SelfTestRow { metric, histories, disagreements, truth, truth_without_contexts } = row;
-            let [truth, without] = [truth, truth_without_contexts].map(rates);
-            // Writing to a string cannot fail.
-            writeln!(out, "{metric:<22} {histories:>9} {disagreements:>13}   {truth:<28}   {without}").ok();
-        }
-        let [with, without, registers] = self.operations;
-        writeln!(
-            out,
-            "\nFalse alarms are a share of the correct cases. Misses are a share of the true anomalies.\n\
-             Simulated operations: {with} with causal contexts, {without} without, {registers} on registers."
-        )
-        .ok();
-        out
-    }
-}
-
-/// The size of a self-test.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SelfTestSize {
-    /// The number of store histories, and of register histories, to compare with the reference
-    /// implementation. Three times as many call sets test the atomicity checks.
-    pub histories: u64,
-    /// The minimum number of operations with a known ground truth, per metric.
-    pub operations: usize,
-}
-
-impl SelfTestSize {
-    /// The full self-test, which takes about a minute.
-    pub const FULL: Self = Self { histories: 1000, operations: 10_000 };
-}
-
-/// Tests every metric against its reference implementation and against the ground truth.
-#[must_use]
-pub fn self_test(size: SelfTestSize) -> SelfTestReport {
-    let mut rows: BTreeMap<CheckMetric, SelfTestRow> = BTreeMap::new();
-    let mut record = |metric, agrees: bool| {
-        let row = rows.entry(metric).or_insert(SelfTestRow {
-            metric,
-            histories: 0,
-            disagreements: 0,
-            truth: None,
-            truth_without_contexts: None,
-        });
-        row.histories += 1;
-        row.disagreements += u64::from(!agrees);
+#[test]
+fn every_metric_matches_its_definition() {
+    let mut compared: BTreeMap<CheckMetric, u64> = BTreeMap::new();
+    let mut record = |metric, seed, agrees: bool| {
+        assert!(agrees, "{metric} differs from its definition with seed {seed}");
+        *compared.entry(metric).or_default() += 1;
     };
-    for seed in 0..size.histories {
+    for seed in 0..HISTORIES {
         let config = store::SimulatedRunConfig {
             seed,
             steps: STEPS,
@@ -134,25 +47,46 @@ pub fn self_test(size: SelfTestSize) -> SelfTestReport {
             converge: seed % 5 < 2,
         };
         for (metric, agrees) in compare::compare(&store::run(config).history, DataModel::Siblings) {
-            record(metric, agrees);
+            record(metric, seed, agrees);
         }
         for (metric, agrees) in compare::compare(&register_history(seed), DataModel::Register) {
-            record(metric, agrees);
+            record(metric, seed, agrees);
         }
     }
-    for seed in 0..3 * size.histories {
+    for seed in 0..3 * HISTORIES {
         for (metric, agrees) in atomicity::compare(seed) {
-            record(metric, agrees);
+            record(metric, seed, agrees);
         }
     }
-    let (with, truth) = ground_truth::measure_on_stores(true, size.operations);
-    let (without, truth_without) = ground_truth::measure_on_stores(false, size.operations);
-    let (registers, of_registers) = ground_truth::measure_on_registers(size.operations);
-    for row in rows.values_mut() {
-        row.truth = truth.get(&row.metric).or_else(|| of_registers.get(&row.metric)).copied();
-        row.truth_without_contexts = truth_without.get(&row.metric).copied();
+    for metric in CheckMetric::ALL {
+        assert!(compared.get(&metric) >= Some(&HISTORIES), "{metric} was compared too rarely: {compared:?}");
     }
-    SelfTestReport { metrics: rows.into_values().collect(), operations: [with, without, registers] }
+}
+
+#[test]
+fn checker_finds_actual_violations_and_no_others() {
+    // A tombstone cannot be matched to a delete whose client never learned its dot.
+    let by_tombstones = [
+        CheckMetric::MonotonicReads,
+        CheckMetric::MonotonicWrites,
+        CheckMetric::WritesFollowReads,
+        CheckMetric::Causal,
+    ];
+    let on_stores = ground_truth::measure_on_stores(true, OPERATIONS);
+    for (metric, truth) in on_stores.into_iter().chain(ground_truth::measure_on_registers(OPERATIONS)) {
+        assert!(truth.broken >= 5, "{metric} has too few violations to miss: {truth:?}");
+        assert_eq!(truth.false_alarms, 0, "{metric}: {truth:?}");
+        let most = if by_tombstones.contains(&metric) { truth.broken / 5 } else { 0 };
+        assert!(truth.missed <= most, "{metric}: {truth:?}");
+    }
+}
+
+/// Without causal contexts, a history does not show all superseded writes, so false positives are expected.
+#[test]
+fn checker_finds_most_violations_without_causal_contexts() {
+    for (metric, truth) in ground_truth::measure_on_stores(false, OPERATIONS) {
+        assert!(truth.missed * 2 < truth.broken, "{metric}: {truth:?}");
+    }
 }
 
 /// The anomalies injected into the generated histories, in rotation.
@@ -213,32 +147,4 @@ fn register_history(seed: u64) -> History {
         }
     }
     History { operations, ..History::default() }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{CheckMetric, SelfTestSize, self_test};
-
-    #[test]
-    fn every_metric_matches_definition_and_finds_injected_anomalies() {
-        let found = self_test(SelfTestSize { histories: 150, operations: 1000 });
-        let table = found.render();
-        assert!(found.is_clean(), "{table}");
-        assert_eq!(found.metrics.len(), CheckMetric::ALL.len(), "{table}");
-        for row in &found.metrics {
-            assert!(row.histories >= 150, "{table}");
-            let Some(truth) = row.truth else { continue };
-            assert!(truth.broken >= 5, "too few to miss: {table}");
-            assert_eq!(truth.false_alarms, 0, "{}: {table}", row.metric);
-            // A tombstone cannot be matched to a delete whose client never learned its dot.
-            let by_tombstones = [
-                CheckMetric::MonotonicReads,
-                CheckMetric::MonotonicWrites,
-                CheckMetric::WritesFollowReads,
-                CheckMetric::Causal,
-            ];
-            let most = if by_tombstones.contains(&row.metric) { truth.broken / 5 } else { 0 };
-            assert!(truth.missed <= most, "{}: {table}", row.metric);
-        }
-    }
 }

@@ -79,11 +79,6 @@ pub(crate) struct CheckCommand {
     /// Print the report as JSON, including all anomalies
     #[arg(long)]
     json: bool,
-    /// Test the checker itself, by comparing every metric with an independent implementation and with known
-    /// results
-    #[arg(long, conflicts_with_all = ["history", "model", "initial", "metrics", "strict", "clock_bound", "budget", "reads_out"])]
-    #[arg(hide_short_help = true)]
-    self_test: bool,
 }
 
 /// The values of `--model`.
@@ -165,9 +160,6 @@ pub(crate) fn read_history(location: &Path) -> Result<History, CheckError> {
 
 impl CheckCommand {
     pub(crate) fn run(self) -> Result<Exit, CliError> {
-        if self.self_test {
-            return self.self_test();
-        }
         let (verdict, interpretation) = match self.check_history()? {
             CheckOutcome::Report(report) => {
                 self.print(&*report, render)?;
@@ -263,17 +255,6 @@ impl CheckCommand {
             listed_max,
             ..CheckSettings::new(model)
         }
-    }
-
-    fn self_test(&self) -> Result<Exit, CliError> {
-        let report = chinwag_history::oracle::self_test(chinwag_history::oracle::SelfTestSize::FULL);
-        if self.json {
-            let document = serde_json::to_value(&report).expect("every map of a self-test has string keys");
-            output::print_json(&document)?;
-        } else {
-            output::print(&report.render())?;
-        }
-        Ok(if report.is_clean() { Exit::Success } else { Exit::Violation })
     }
 }
 

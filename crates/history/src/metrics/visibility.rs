@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ReadVerdict, millis};
+use super::millis;
 use crate::statistics::{Rate, isotonic, supports_quantile};
 
 /// The probabilities of a fresh read whose times are reported.
@@ -62,18 +62,6 @@ pub struct VisibilityThreshold {
     pub at_most_ms: Option<f64>,
     /// The rate of fresh reads in the bins whose fit reaches the target.
     pub fresh_beyond: Rate,
-}
-
-impl TVisibility {
-    pub(crate) fn from_verdicts(verdicts: &[ReadVerdict]) -> Self {
-        let mut bins = [VisibilityHistogram::default(), VisibilityHistogram::default()];
-        for read in verdicts {
-            if let Some(t) = read.since_write_ns {
-                bins[usize::from(read.contended)].add(t, read.acknowledged.missing == 0);
-            }
-        }
-        Self { uncontended: bins[0].curve(), contended: bins[1].curve() }
-    }
 }
 
 /// Accumulates reads in logarithmic bins of `t`.

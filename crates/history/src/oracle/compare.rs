@@ -6,7 +6,7 @@ use super::definitions::{OracleEvidence, ReferenceChecker};
 use crate::check::{CheckMetric, CheckReport, CheckSettings, check};
 use crate::compact::CompactHistory;
 use crate::history::{DataModel, History, Operation};
-use crate::metrics::{KStaleness, ReadVerdict, TVisibility, millis};
+use crate::metrics::{KStaleness, ReadVerdict, TVisibility, VisibilityHistogram, millis};
 use crate::statistics::{Rate, supports_quantile};
 
 /// Returns, for each metric, whether the checker and the reference implementation agree on the history.
@@ -113,7 +113,19 @@ fn ages_agree(report: &CheckReport, verdicts: &[ReadVerdict]) -> bool {
 
 fn visibility_agrees(report: &CheckReport, verdicts: &[ReadVerdict]) -> bool {
     let Some(level) = report.levels.first() else { return verdicts.is_empty() };
-    level.visibility.as_ref().is_some_and(|sides| sides.acknowledged == TVisibility::from_verdicts(verdicts))
+    let [uncontended, contended] = [false, true].map(|contended| {
+        let mut histogram = VisibilityHistogram::default();
+        for read in verdicts.iter().filter(|read| read.contended == contended) {
+            if let Some(t) = read.since_write_ns {
+                histogram.add(t, read.acknowledged.missing == 0);
+            }
+        }
+        histogram.curve()
+    });
+    level
+        .visibility
+        .as_ref()
+        .is_some_and(|sides| sides.acknowledged == TVisibility { uncontended, contended })
 }
 
 fn kt_agrees(report: &CheckReport, reference: &ReferenceChecker<'_>, reads: &[&Operation]) -> bool {

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
-use serde::{Deserialize, Serialize};
 
 use super::compare::offending_operations;
 use super::definitions::{OracleEvidence, ReferenceChecker};
@@ -13,7 +12,6 @@ use crate::atomicity::{KeyClusters, RegisterAction, RegisterCall, TimeNs};
 use crate::check::{CheckMetric, CheckSettings, check};
 use crate::compact::CompactHistory;
 use crate::history::{DataModel, Operation, OperationKind};
-use crate::statistics::Rate;
 
 /// The metrics that are tested against the simulated store's ground truth.
 const METRICS: [CheckMetric; 10] = [
@@ -30,16 +28,16 @@ const METRICS: [CheckMetric; 10] = [
 ];
 
 /// The checker's accuracy for one metric against the ground truth.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AccuracyCounts {
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct AccuracyCounts {
     /// The number of correct operations.
-    pub fine: u64,
+    pub(super) fine: u64,
     /// The number of correct operations that the checker reported as violations.
-    pub false_alarms: u64,
+    pub(super) false_alarms: u64,
     /// The number of actual violations.
-    pub broken: u64,
+    pub(super) broken: u64,
     /// The number of actual violations that the checker did not report.
-    pub missed: u64,
+    pub(super) missed: u64,
 }
 
 impl AccuracyCounts {
@@ -52,29 +50,15 @@ impl AccuracyCounts {
         *n += 1;
         *wrong += u64::from(truth != found);
     }
-
-    /// Returns the fraction of correct operations that were reported as violations.
-    #[must_use]
-    pub fn false_positives(&self) -> Rate {
-        Rate::new(self.false_alarms, self.fine)
-    }
-
-    /// Returns the fraction of actual violations that were not reported.
-    #[must_use]
-    pub fn false_negatives(&self) -> Rate {
-        Rate::new(self.missed, self.broken)
-    }
 }
 
 /// Simulates at least `operations` operations per metric, with or without causal contexts, and counts the
-/// checker's errors. Anomalies that the store does not produce by itself are injected. Also returns the
-/// largest number of operations simulated for a metric.
+/// checker's errors. Anomalies that the store does not produce by itself are injected.
 pub(super) fn measure_on_stores(
     with_contexts: bool,
     operations: usize,
-) -> (u64, BTreeMap<CheckMetric, AccuracyCounts>) {
+) -> BTreeMap<CheckMetric, AccuracyCounts> {
     let mut counts = BTreeMap::new();
-    let mut simulated = 0;
     // False dominance cannot occur without contexts.
     for metric in METRICS.into_iter().filter(|metric| with_contexts || *metric != CheckMetric::FalseDominance)
     {
@@ -89,9 +73,8 @@ pub(super) fn measure_on_stores(
                 break;
             }
         }
-        simulated = simulated.max(of_metric);
     }
-    (simulated as u64, counts)
+    counts
 }
 
 fn count_errors(run: &SimulatedRun, metric: CheckMetric, counts: &mut AccuracyCounts) {
@@ -144,7 +127,7 @@ fn actual_violations(run: &SimulatedRun, metric: CheckMetric) -> BTreeSet<u64> {
 
 /// Simulates atomic registers with known linearization points, and corrupts one read in every second history.
 /// Counts the errors of the zone-based checks: linearizability, Γ, Δ and 2-atomicity.
-pub(super) fn measure_on_registers(at_least: usize) -> (u64, BTreeMap<CheckMetric, AccuracyCounts>) {
+pub(super) fn measure_on_registers(at_least: usize) -> BTreeMap<CheckMetric, AccuracyCounts> {
     let mut counts: BTreeMap<CheckMetric, AccuracyCounts> = BTreeMap::new();
     let mut operations = 0;
     for seed in 0.. {
@@ -166,7 +149,7 @@ pub(super) fn measure_on_registers(at_least: usize) -> (u64, BTreeMap<CheckMetri
             add(CheckMetric::TwoAtomicity, behind > 1, !clusters.is_two_atomic());
         }
     }
-    (operations as u64, counts)
+    counts
 }
 
 /// Generates calls whose linearization points are ten nanoseconds apart, each within its call's interval.
