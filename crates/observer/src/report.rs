@@ -6,6 +6,7 @@ use chinwag_history::invariants::InvariantViolation;
 use chinwag_history::metrics::LevelMetrics;
 use chinwag_history::statistics::Rate;
 use chinwag_history::text::{interval, milliseconds, percent};
+use maud::{Markup, Render as _, html};
 
 use crate::regions::RegionTable;
 use crate::summary::RunSummary;
@@ -24,7 +25,7 @@ mod sweep;
 mod timeline;
 
 pub use comparison::comparison_report;
-use page::{escape, figure, group_digits, page, table, typeset};
+use page::{Page, Section, group_digits, typeset};
 pub use sweep::{SweepInfo, sweep_report};
 
 /// The maximum number of scenario steps, violations or nodes that the page lists.
@@ -40,33 +41,40 @@ pub fn report(summary: &RunSummary) -> String {
     };
     // If the load generator was the bottleneck, the reader must learn that before reading any results.
     let (load_warning, load_footnote) = match summary.load.bottleneck() {
-        Some(_) => (load_section(summary), String::new()),
-        None => (String::new(), load_section(summary)),
+        Some(_) => (Some(load_section(summary)), None),
+        None => (None, Some(load_section(summary))),
     };
     let sections = [
-        headline(summary),
         violations(&summary.violations),
         results::registers(summary),
         load_warning,
-        over_time::timeline_section(summary),
-        results::levels(summary),
+        Some(over_time::timeline_section(summary)),
+        Some(results::levels(summary)),
         regions::regions_section(
             "Regions",
             RegionTable::clients([("", summary)]).into_iter().chain(RegionTable::details(summary)),
         ),
         results::sessions(summary),
-        results::visibility(summary),
-        results::latency(summary),
-        results::distributions(summary),
+        Some(results::visibility(summary)),
+        Some(results::latency(summary)),
+        Some(results::distributions(summary)),
         over_time::coordinators_section(summary),
         space_time::worst_reads(&summary.worst_reads),
-        if summary.linearizability.is_none() { over_time::recovery_section(summary) } else { String::new() },
+        summary.linearizability.is_none().then(|| over_time::recovery_section(summary)),
         load_footnote,
-        reproduce::command(summary),
-        reproduce::definitions(),
+        Some(reproduce::command(summary)),
+        Some(reproduce::definitions()),
     ];
-    let footer = "The data is in the run's <code>summary.json</code>.";
-    page("Staleness report", &title, &facts(summary), &sections.concat(), &summary.program, footer)
+    let page = Page {
+        kind: "Staleness report",
+        title: &title,
+        facts: facts(summary),
+        headline: Some(headline(summary)),
+        sections: sections.into_iter().flatten().collect(),
+        program: &summary.program,
+        footer: html! { "The data is in the run's " code { "summary.json" } "." },
+    };
+    page.render().into_string()
 }
 
 fn facts(summary: &RunSummary) -> String {
@@ -81,7 +89,7 @@ fn facts(summary: &RunSummary) -> String {
     )
 }
 
-fn headline(summary: &RunSummary) -> String {
+fn headline(summary: &RunSummary) -> Markup {
     let stale = summary.stale.widest();
     let lead = match stale.rate {
         Some(rate) => format!("{} of reads were stale", percent(Some(rate))),
@@ -89,13 +97,11 @@ fn headline(summary: &RunSummary) -> String {
     };
     let at_level = summary.levels.iter().filter(|_| summary.levels.len() > 1).map(|level| {
         let stale = level.stale.widest();
-        let what = format!(
-            "stale at <em>{}</em>: {} of {} reads",
-            level.level,
-            typeset(&interval(&stale)),
-            group_digits(stale.n)
-        );
-        (typeset(&percent(stale.rate)), what)
+        let label = html! {
+            "stale at " em { (level.level) } ": " (typeset(&interval(&stale)))
+            " of " (group_digits(stale.n)) " reads"
+        };
+        (typeset(&percent(stale.rate)), label)
     });
     let converged = match summary.converged_after_ms {
         Some(after) => (milliseconds(Some(after)), "until all replicas converged, after writes stopped"),
@@ -109,7 +115,7 @@ fn headline(summary: &RunSummary) -> String {
         (group_digits(summary.rejected), "rejected requests, which had no effect"),
     ];
     let cards =
-        at_level.chain(converged.into_iter().chain(rest).map(|(number, what)| (number, what.to_owned())));
+        at_level.chain(converged.into_iter().chain(rest).map(|(number, label)| (number, label.render())));
     let meaning = match summary.model {
         DataModel::Siblings | DataModel::Set | DataModel::List => {
             "A read is stale if it missed any write that had been acknowledged before it was sent."
@@ -123,11 +129,11 @@ fn headline(summary: &RunSummary) -> String {
              acknowledged before the read was sent. A write is newer if it began after the returned write had ended."
         }
     };
-    format!(
-        "<section>\n<p class=\"lead\">{lead}</p>\n<p class=\"under\">{}. {meaning}</p>\n{}</section>\n",
-        with_interval(&stale),
-        page::cards(cards),
-    )
+    html! {
+        p.lead { (lead) }
+        p.under { (with_interval(&stale)) ". " (meaning) }
+        (page::cards(cards))
+    }
 }
 
 /// Formats a count of reads and the confidence interval of its fraction.
@@ -137,45 +143,43 @@ fn with_interval(rate: &Rate) -> String {
     format!("{count} of {n} answered reads (95 % confidence interval: {})", typeset(&interval(rate)))
 }
 
-fn violations(violations: &[InvariantViolation]) -> String {
+fn violations(violations: &[InvariantViolation]) -> Option<Section> {
     if violations.is_empty() {
-        return String::new();
+        return None;
     }
-    let item = |violation: &InvariantViolation| {
-        let operations = match violation.operations.as_slice() {
-            [] => String::new(),
-            ids => format!(" (operations {})", ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")),
-        };
-        let key = match violation.key.as_str() {
-            "" => String::new(),
-            key => format!("Key <code>{}</code>: ", escape(key)),
-        };
-        format!("<li>{key}{}{operations}</li>\n", escape(&violation.description))
+    let body = html! {
+        ul {
+            @for violation in violations.iter().take(MAX_LISTED) {
+                @let ids = Vec::from_iter(violation.operations.iter().map(u64::to_string));
+                li {
+                    @if !violation.key.is_empty() { "Key " code { (violation.key) } ": " }
+                    (violation.description)
+                    @if !ids.is_empty() { " (operations " (ids.join(", ")) ")" }
+                }
+            }
+        }
+        (and_more(violations.len()))
     };
-    format!(
-        "<section class=\"broken\">\n<h2>Invariant violations</h2>\n<ul>\n{}</ul>\n{}</section>\n",
-        violations.iter().take(MAX_LISTED).map(item).collect::<String>(),
-        and_more(violations.len()),
-    )
+    Some(Section { is_warning: true, ..Section::new("Invariant violations", body) })
 }
 
-fn and_more(count: usize) -> String {
-    match count.checked_sub(MAX_LISTED) {
-        None | Some(0) => String::new(),
-        Some(more) => format!("<p>Another {more} are listed in <code>summary.json</code>.</p>\n"),
+fn and_more(count: usize) -> Markup {
+    html! {
+        @if count > MAX_LISTED {
+            p { "Another " (count - MAX_LISTED) " are listed in " code { "summary.json" } "." }
+        }
     }
 }
 
 /// Renders the section on whether the workload kept to its schedule.
-fn load_section(summary: &RunSummary) -> String {
-    let unsent = format!("{} scheduled operations were never sent", summary.unsent);
-    let lines = [unsent].into_iter().chain(load(&summary.load));
-    let lines = lines.map(|line| format!("<li>{}</li>\n", escape(&line)));
-    let class = if summary.load.bottleneck().is_some() { " class=\"broken\"" } else { "" };
-    format!(
-        "<section{class}>\n<h2>Load generator</h2>\n<ul>\n{}</ul>\n</section>\n",
-        lines.collect::<String>()
-    )
+fn load_section(summary: &RunSummary) -> Section {
+    let body = html! {
+        ul {
+            li { (summary.unsent) " scheduled operations were never sent" }
+            @for line in load(&summary.load) { li { (line) } }
+        }
+    };
+    Section { is_warning: summary.load.bottleneck().is_some(), ..Section::new("Load generator", body) }
 }
 
 /// The data of one color in a chart: one consistency level of one run.

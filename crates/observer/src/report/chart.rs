@@ -4,9 +4,8 @@
 //! under the pointer, and buttons that export SVG and CSV. Vega-Lite cannot fit facets to a container, so
 //! small multiples are separate charts in a `<div class="pair">`.
 
+use maud::{Markup, PreEscaped, html};
 use serde_json::{Value, json};
-
-use super::page::escape;
 
 /// The scripts that draw the charts, in the order in which they must run.
 const SCRIPTS: [&str; 4] = [
@@ -23,9 +22,11 @@ const LICENSES: &str = include_str!("../../vendor/LICENSES.txt");
 const LOG_RATIO: f64 = 30.0;
 
 /// Renders the elements that draw a page's charts. They belong at the end of the body.
-pub(super) fn scripts() -> String {
-    let scripts = SCRIPTS.map(|script| format!("<script>\n{script}</script>\n")).concat();
-    format!("<script type=\"text/plain\" id=\"licenses\">\n{LICENSES}</script>\n{scripts}")
+pub(super) fn scripts() -> Markup {
+    html! {
+        script type="text/plain" id="licenses" { (PreEscaped(LICENSES)) }
+        @for source in SCRIPTS { script { (PreEscaped(source)) } }
+    }
 }
 
 /// Renders a chart, or a placeholder if there are no rows.
@@ -39,27 +40,28 @@ pub(super) fn chart(
     columns: &[&str],
     rows: impl IntoIterator<Item = Value>,
     spec: Value,
-) -> String {
+) -> Markup {
     let rows: Vec<Value> = rows.into_iter().collect();
     if rows.is_empty() {
-        return "<p class=\"nothing\">There is no data for this chart.</p>\n".to_owned();
+        return html! { p.nothing { "There is no data for this chart." } };
     }
     exportable(
         name,
         &Value::from_iter([("columns", json!(columns)), ("rows", rows.into()), ("spec", spec)]),
-        "",
+        &Markup::default(),
     )
 }
 
 /// Wraps a chart's JSON, and its SVG if it is already drawn, in the element that `chart.js` looks for.
-pub(super) fn exportable(name: &str, chart: &Value, svg: &str) -> String {
+pub(super) fn exportable(name: &str, chart: &Value, svg: &Markup) -> Markup {
     // Text from a run must not be able to end the script element.
     let chart = chart.to_string().replace('<', "\\u003c").replace('>', "\\u003e");
-    format!(
-        "<div class=\"chart\" role=\"group\" aria-label=\"{}\"><script type=\"application/json\">{chart}</script>\
-         <div class=\"plot\">{svg}</div></div>\n",
-        escape(name)
-    )
+    html! {
+        div.chart role="group" aria-label=(name) {
+            script type="application/json" { (PreEscaped(chart)) }
+            div.plot { (svg) }
+        }
+    }
 }
 
 /// Encodes a column on a linear axis that includes zero.

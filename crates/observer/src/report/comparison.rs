@@ -1,9 +1,10 @@
 //! The comparison page: the results of several runs or treatments side by side, and their differences.
 
+use maud::{Markup, Render, html};
 use serde_json::json;
 
 use super::chart::{categories, chart, linear, merged, percentage};
-use super::page::{escape, figure, page, section, table, typeset};
+use super::page::{Page, Section, figure, table, titled_figure, typeset};
 use super::regions::regions_section;
 use super::timeline::Timeline;
 use super::{Series, distributions, over_time};
@@ -18,26 +19,40 @@ use crate::table::format_quantile;
 /// Renders a comparison as a self-contained HTML page. `title` is plain text.
 #[must_use]
 pub fn comparison_report(title: &str, comparison: &Comparison) -> String {
-    let mut sections: String = comparison.groups.iter().map(group_sections).collect();
-    let notes = comparison.notes().map(|note| {
-        format!("<p>{}</p>\n", escape(&note).replacen('`', "<code>", 1).replacen('`', "</code>", 1))
-    });
-    sections += &section("How to read the differences", &notes.collect::<String>());
+    let mut sections: Vec<Section> = comparison.groups.iter().flat_map(group_sections).collect();
+    let notes = html! { @for note in comparison.notes() { p { (with_code_spans(&note)) } } };
+    sections.push(Section::new("How to read the differences", notes));
 
     let summaries = || comparison.groups.iter().flat_map(|group| &group.runs).map(|run| &run.summary);
     let first = summaries().next();
     let seed =
         first.and_then(|it| it.seed).filter(|seed| summaries().all(|summary| summary.seed == Some(*seed)));
     let seed = seed.map(|seed| format!(" · seed {seed}")).unwrap_or_default();
-    let facts = format!("{} runs{seed}", summaries().count());
-    let footer = "The data is in the <code>summary.json</code> of each run.";
-    page("Comparison", title, &facts, &sections, first.map_or("chinwag", |it| &it.program), footer)
+    let page = Page {
+        kind: "Comparison",
+        title,
+        facts: format!("{} runs{seed}", summaries().count()),
+        headline: None,
+        sections,
+        program: first.map_or("chinwag", |it| &it.program),
+        footer: html! { "The data is in the " code { "summary.json" } " of each run." },
+    };
+    page.render().into_string()
 }
 
-fn group_sections(group: &ComparisonGroup) -> String {
+/// Renders text in which backticks enclose code.
+fn with_code_spans(text: &str) -> Markup {
+    html! {
+        @for (index, part) in text.split('`').enumerate() {
+            @if index % 2 == 1 { code { (part) } } @else { (part) }
+        }
+    }
+}
+
+fn group_sections(group: &ComparisonGroup) -> Vec<Section> {
     let series: Vec<Series<'_>> = group.runs.iter().flat_map(series_of).collect();
     let sections = [
-        ("Results", conclusion(&group.runs) + &results(group)),
+        ("Results", html! { (conclusion(&group.runs)) (results(group)) }),
         ("Over time", timelines(&group.runs, &series)),
         ("Latency", distributions::latency_figures(&series)),
         ("Differences", differences(group)),
@@ -45,8 +60,8 @@ fn group_sections(group: &ComparisonGroup) -> String {
     ];
     let suffix = group.treatment.as_ref().map(|name| format!(": {name}")).unwrap_or_default();
     let by_region = RegionTable::clients(group.runs.iter().map(|run| (run.label.as_str(), &run.summary)));
-    sections.map(|(title, body)| section(&format!("{title}{suffix}"), &body)).concat()
-        + &regions_section(&format!("Regions{suffix}"), by_region)
+    let sections = sections.map(|(title, body)| Section::new(&format!("{title}{suffix}"), body));
+    sections.into_iter().chain(regions_section(&format!("Regions{suffix}"), by_region)).collect()
 }
 
 /// Returns the run's series, named after the run. A run that mixes consistency levels has one per level.
@@ -60,61 +75,65 @@ fn series_of(run: &ComparedRun) -> Vec<Series<'_>> {
 }
 
 /// Renders a table with one column per run, whose headers link to the runs' reports.
-fn table_by_run(runs: &[ComparedRun], rows: impl Iterator<Item = (String, Vec<String>)>) -> String {
+fn table_by_run(
+    runs: &[ComparedRun],
+    rows: impl IntoIterator<Item = (impl Render, Vec<impl Render>)>,
+) -> Markup {
     let header = |run: &ComparedRun| match &run.link {
-        Some(link) => format!("<a href=\"{}\">{}</a>", escape(link), escape(&run.label)),
-        None => escape(&run.label),
+        Some(link) => html! { a href=(link) { (run.label) } },
+        None => run.label.render(),
     };
-    let headers: Vec<String> = runs.iter().map(header).collect();
-    table("", &headers.iter().map(String::as_str).collect::<Vec<_>>(), rows)
+    table("", &Vec::from_iter(runs.iter().map(header)), rows)
 }
 
 /// Renders the trade-off between the runs, if they are the treatments of one experiment.
-fn conclusion(runs: &[ComparedRun]) -> String {
+fn conclusion(runs: &[ComparedRun]) -> Markup {
     let treatments: Option<Vec<RunSummary>> =
         runs.iter().map(|run| (run.label == run.summary.treatment).then(|| run.summary.clone())).collect();
     let text = treatments.and_then(|treatments| trade_off(&treatments));
-    text.map(|text| format!("<p class=\"conclusion\">{}</p>\n", escape(&text))).unwrap_or_default()
+    html! { @if let Some(text) = text { p.conclusion { (text) } } }
 }
 
-fn results(ComparisonGroup { runs, warnings, .. }: &ComparisonGroup) -> String {
-    let warnings = warnings.iter().map(|warning| format!("<p class=\"broken\">{}</p>\n", escape(warning)));
+fn results(ComparisonGroup { runs, warnings, .. }: &ComparisonGroup) -> Markup {
     let figures = [
-        (ComparedMetric::StaleRate, "<b>Stale reads</b> missed a write that had already been acknowledged."),
-        (ComparedMetric::FailureRate, "<b>Failed requests</b> were rejected, or got no response in time."),
-        (ComparedMetric::ReadP50Ms, "<b>Read latency</b> is the median response time of reads."),
+        (ComparedMetric::StaleRate, "Stale reads", " missed a write that had already been acknowledged."),
+        (ComparedMetric::FailureRate, "Failed requests", " were rejected, or got no response in time."),
+        (ComparedMetric::ReadP50Ms, "Read latency", " is the median response time of reads."),
     ];
-    let rows = ComparedMetric::ALL.map(|metric| {
-        (metric.name().to_owned(), runs.iter().map(|run| result_cell(metric, &run.summary)).collect())
-    });
+    let rows = ComparedMetric::ALL
+        .map(|metric| (metric.name(), runs.iter().map(|run| result_cell(metric, &run.summary)).collect()));
     let has_links = runs.iter().any(|run| run.link.is_some());
-    format!(
-        "{}<div class=\"trio\">\n{}</div>\n{}<p class=\"note\">p50 and p99 are the median and the 99th percentile of \
-         response time, with the service time in small type. A dash means that there were too few requests, and ≥ marks a \
-         percentile that falls among timeouts.{}</p>\n",
-        warnings.collect::<String>(),
-        figures.map(|(metric, caption)| figure(caption, "", &bars(runs, metric))).concat(),
-        table_by_run(runs, rows.into_iter()),
-        if has_links { " Each column heading links to the full report of its run." } else { "" },
-    )
+    html! {
+        @for warning in warnings { p.broken { (warning) } }
+        div.trio {
+            @for (metric, subject, rest) in figures { (titled_figure(subject, rest, bars(runs, metric))) }
+        }
+        (table_by_run(runs, rows))
+        p.note {
+            "p50 and p99 are the median and the 99th percentile of response time, with the service time in \
+             small type. A dash means that there were too few requests, and ≥ marks a percentile that falls \
+             among timeouts."
+            @if has_links { " Each column heading links to the full report of its run." }
+        }
+    }
 }
 
 /// Renders the value of a metric. A response time has the corresponding service time below it.
-fn result_cell(metric: ComparedMetric, summary: &RunSummary) -> String {
+fn result_cell(metric: ComparedMetric, summary: &RunSummary) -> Markup {
     let value = typeset(&metric.cell(summary));
     let (latency, quantile) = match metric {
-        ComparedMetric::StaleRate | ComparedMetric::FailureRate => return value,
+        ComparedMetric::StaleRate | ComparedMetric::FailureRate => return value.render(),
         ComparedMetric::ReadP50Ms => (&summary.service_time.reads, 0.5),
         ComparedMetric::ReadP99Ms => (&summary.service_time.reads, 0.99),
         ComparedMetric::WriteP50Ms => (&summary.service_time.writes, 0.5),
         ComparedMetric::WriteP99Ms => (&summary.service_time.writes, 0.99),
     };
     let service_time = format_quantile(latency, latency.at(quantile).map(|point| point.ms), 1.0 - quantile);
-    format!("{value}<small>{}</small>", typeset(&service_time))
+    html! { (value) small { (typeset(&service_time)) } }
 }
 
 /// Draws one bar per run, below a label with the run's name and value.
-fn bars(runs: &[ComparedRun], metric: ComparedMetric) -> String {
+fn bars(runs: &[ComparedRun], metric: ComparedMetric) -> Markup {
     let column = format!("{} ({})", metric.name(), if metric.is_rate() { "%" } else { "ms" });
     let value = |run: &ComparedRun| {
         metric.value(&run.summary).map(|value| if metric.is_rate() { percentage(value) } else { value })
@@ -146,8 +165,8 @@ fn bars(runs: &[ComparedRun], metric: ComparedMetric) -> String {
     chart(&format!("{} by run", metric.name()), &["run", &column, "label"], rows, spec)
 }
 
-fn timelines(runs: &[ComparedRun], series: &[Series<'_>]) -> String {
-    let Some(baseline) = runs.first() else { return String::new() };
+fn timelines(runs: &[ComparedRun], series: &[Series<'_>]) -> Markup {
+    let Some(baseline) = runs.first() else { return Markup::default() };
     let steps = |run: &ComparedRun| {
         let events = &run.summary.events;
         events
@@ -157,45 +176,42 @@ fn timelines(runs: &[ComparedRun], series: &[Series<'_>]) -> String {
     };
     if runs.iter().all(|run| steps(run) == steps(baseline)) {
         let timeline = Timeline::new(runs.iter().map(|run| &run.summary));
-        return timeline.figures(series) + &over_time::steps(&baseline.summary);
+        return html! { (timeline.figures(series)) (over_time::steps(&baseline.summary)) };
     }
-    let separately = runs.iter().map(|run| {
-        let figures = Timeline::new([&run.summary].into_iter()).figures(&series_of(run));
-        format!("<h3>{}</h3>\n{figures}{}", escape(&run.label), over_time::steps(&run.summary))
-    });
-    format!(
-        "<p>The runs had different faults, so each run has its own charts.</p>\n{}",
-        separately.collect::<String>()
-    )
+    html! {
+        p { "The runs had different faults, so each run has its own charts." }
+        @for run in runs {
+            h3 { (run.label) }
+            (Timeline::new([&run.summary].into_iter()).figures(&series_of(run)))
+            (over_time::steps(&run.summary))
+        }
+    }
 }
 
-fn differences(group: &ComparisonGroup) -> String {
+fn differences(group: &ComparisonGroup) -> Markup {
     let tables = group.pairs().map(|(baseline, run, differences)| {
         let rows = differences.iter().map(|difference| {
             let [size, interval, verdict] = difference.cells().map(|cell| typeset(&cell).replace('-', "−"));
             let verdict = match difference.verdict {
-                DifferenceVerdict::Lower | DifferenceVerdict::Higher => format!("<b>{verdict}</b>"),
-                DifferenceVerdict::NotSignificant | DifferenceVerdict::TooLittleData => verdict,
+                DifferenceVerdict::Lower | DifferenceVerdict::Higher => html! { b { (verdict) } },
+                DifferenceVerdict::NotSignificant | DifferenceVerdict::TooLittleData => verdict.render(),
             };
-            (difference.metric.name().to_owned(), vec![format!("{size}<small>{interval}</small>"), verdict])
+            (difference.metric.name(), vec![html! { (size) small { (interval) } }, verdict])
         });
-        let caption =
-            format!("<b>{}</b> compared with <b>{}</b>", escape(&run.label), escape(&baseline.label));
-        figure(&caption, "", &table("", &["difference", "significant"], rows))
+        let caption = html! { b { (run.label) } " compared with " b { (baseline.label) } };
+        figure(caption, table("", &["difference", "significant"], rows))
     });
-    format!(
-        "<p>The 95 % confidence interval is below each difference. Rates differ by percentage points (pp).</p>\n\
-         <div class=\"pair\">\n{}</div>\n",
-        tables.collect::<String>()
-    )
+    html! {
+        p { "The 95 % confidence interval is below each difference. Rates differ by percentage points (pp)." }
+        div.pair { @for table in tables { (table) } }
+    }
 }
 
-fn settings(group: &ComparisonGroup) -> String {
+fn settings(group: &ComparisonGroup) -> Markup {
     if group.settings.is_empty() {
-        return "<p>The runs have the same settings.</p>\n".to_owned();
+        return html! { p { "The runs have the same settings." } };
     }
-    let rows = group.settings.iter().map(|(path, values)| {
-        (escape(path), values.iter().map(|value| escape(&display_setting(value))).collect())
-    });
+    let rows =
+        group.settings.iter().map(|(path, values)| (path, values.iter().map(display_setting).collect()));
     table_by_run(&group.runs, rows)
 }

@@ -2,15 +2,16 @@
 
 use chinwag_history::metrics::{LatencyDistribution, LevelMetrics, OperationLatencies};
 use chinwag_history::statistics::{Rate, wilson};
+use maud::{Markup, html};
 use serde_json::{Value, json};
 
 use super::Series;
 use super::chart::{chart, dashes, fitted, hoverable_line, interval_band, linear, merged, percentage};
-use super::page::figure;
+use super::page::titled_figure;
 use crate::summary::Convergence;
 
 /// Draws the share of converged keys against the time since writes stopped.
-pub(super) fn convergence(convergence: &Convergence) -> String {
+pub(super) fn convergence(convergence: &Convergence) -> Markup {
     let columns @ [time, share, _] = ["time since writes stopped (ms)", "converged keys (%)", "keys"];
     let rows = convergence
         .steps
@@ -33,7 +34,7 @@ pub(super) fn freshness(
     model: &str,
     series: &[Series<'_>],
     points_of: impl Fn(&LevelMetrics) -> Vec<(f64, Rate, f64)>,
-) -> String {
+) -> Markup {
     let columns @ [_, time, fresh, low, high, ..] = [
         "series",
         "time since the last write (ms)",
@@ -78,15 +79,21 @@ pub(super) fn latency_measures(metrics: &LevelMetrics) -> [(&'static str, &Opera
 }
 
 /// Renders the latency percentiles of reads and of writes, on the same scales.
-pub(super) fn latency_figures(series: &[Series<'_>]) -> String {
-    format!(
-        "<p><em>Response time</em> starts when a request is scheduled, so it includes any wait in the load generator. \
-         <em>Service time</em> starts when the request is sent. Rejected requests are excluded, and a request with an unknown \
-         outcome counts as at least the timeout. The shading is the 95 % confidence interval for independent requests.</p>\n\
-         <div class=\"pair\">\n{}{}</div>\n",
-        figure("<b>Reads</b>", "", &percentiles("read latency", series, |latency| &latency.reads)),
-        figure("<b>Writes</b>", "", &percentiles("write latency", series, |latency| &latency.writes)),
-    )
+pub(super) fn latency_figures(series: &[Series<'_>]) -> Markup {
+    html! {
+        p {
+            em { "Response time" }
+            " starts when a request is scheduled, so it includes any wait in the load generator. "
+            em { "Service time" }
+            " starts when the request is sent. Rejected requests are excluded, and a request with an \
+             unknown outcome counts as at least the timeout. The shading is the 95 % confidence interval \
+             for independent requests."
+        }
+        div.pair {
+            (titled_figure("Reads", "", percentiles("read latency", series, |latency| &latency.reads)))
+            (titled_figure("Writes", "", percentiles("write latency", series, |latency| &latency.writes)))
+        }
+    }
 }
 
 /// Draws latency by percentile, on an axis that gives each additional nine the same width.
@@ -94,7 +101,7 @@ fn percentiles(
     name: &str,
     series: &[Series<'_>],
     select: fn(&OperationLatencies) -> &LatencyDistribution,
-) -> String {
+) -> Markup {
     let columns @ [.., latency, low, high] =
         ["series", "measure", "percentile", "latency (ms)", "low (ms)", "high (ms)"];
     let measures = || {
@@ -137,7 +144,7 @@ pub(super) fn read_shares(
     name: &str,
     series: &[Series<'_>],
     shares_of: fn(&LevelMetrics) -> Vec<f64>,
-) -> String {
+) -> Markup {
     let columns @ [.., share, low, high] = ["series", name, "reads (%)", "low (%)", "high (%)"];
     let mut rows: Vec<Value> = Vec::new();
     let mut bounds = Vec::new();

@@ -4,60 +4,59 @@
 use chinwag_history::history::ScenarioEvent;
 use chinwag_history::metrics::CoordinatorMetrics;
 use chinwag_history::text::{interval, milliseconds, percent};
+use maud::{Markup, html};
 
 use super::chart::percentage;
-use super::page::{cards, section};
+use super::page::{Section, cards, group_digits, table, titled_figure, typeset};
 use super::timeline::Timeline;
-use super::{MAX_LISTED, Series, and_more, distributions, escape, figure, group_digits, table, typeset};
+use super::{MAX_LISTED, Series, and_more, distributions};
 use crate::summary::RunSummary;
 
 /// A longer list of steps is collapsed.
 const MAX_EXPANDED_STEPS: usize = 12;
 
-pub(super) fn timeline_section(summary: &RunSummary) -> String {
+pub(super) fn timeline_section(summary: &RunSummary) -> Section {
     let figures = Timeline::new([summary].into_iter()).figures(&Series::by_level(summary));
-    section("Over time", &[figures, divergence(summary), steps(summary)].concat())
+    Section::new("Over time", html! { (figures) (divergence(summary)) (steps(summary)) })
 }
 
 /// Renders the scenario's steps as a list.
-pub(super) fn steps(summary: &RunSummary) -> String {
+pub(super) fn steps(summary: &RunSummary) -> Markup {
     if summary.events.is_empty() {
-        return "<p>The scenario has no steps.</p>\n".to_owned();
+        return html! { p { "The scenario has no steps." } };
     }
-    let steps = summary.events.iter().take(MAX_LISTED).map(step).collect::<String>();
-    let list = format!("<ol class=\"steps\">\n{steps}</ol>\n{}", and_more(summary.events.len()));
+    let list = html! {
+        ol.steps { @for event in summary.events.iter().take(MAX_LISTED) { (step(event)) } }
+        (and_more(summary.events.len()))
+    };
     match summary.events.len() {
-        ..=MAX_EXPANDED_STEPS => format!("<h3>Steps of the scenario</h3>\n{list}"),
-        many => format!("<details>\n<summary>The {many} steps of the scenario</summary>\n{list}</details>\n"),
+        ..=MAX_EXPANDED_STEPS => html! { h3 { "Steps of the scenario" } (list) },
+        many => html! { details { summary { "The " (many) " steps of the scenario" } (list) } },
     }
 }
 
-fn step(event: &ScenarioEvent) -> String {
-    format!(
-        "<li><span class=\"at\">{}</span> <span class=\"phase\">{}</span> {}</li>\n",
-        milliseconds(Some(event.at as f64 / 1e6)),
-        escape(&event.phase),
-        escape(&event.description),
-    )
+fn step(event: &ScenarioEvent) -> Markup {
+    let at = milliseconds(Some(event.at as f64 / 1e6));
+    html! { li { span.at { (at) } " " span.phase { (event.phase) } " " (event.description) } }
 }
 
 /// Renders the plot of divergent keys over time, if divergence was sampled.
-fn divergence(summary: &RunSummary) -> String {
+fn divergence(summary: &RunSummary) -> Markup {
     if summary.divergence.samples.is_empty() {
-        return String::new();
+        return Markup::default();
     }
     let caption = format!(
-        "<b>Divergent keys</b> have replicas with different versions, among {} sampled keys. A crashed node counts with the \
+        " have replicas with different versions, among {} sampled keys. A crashed node counts with the \
          data that it had at the crash.",
         group_digits(summary.divergence.keys)
     );
-    figure(&caption, "", &Timeline::new([summary].into_iter()).divergence(summary))
+    titled_figure("Divergent keys", &caption, Timeline::new([summary].into_iter()).divergence(summary))
 }
 
 /// Renders the stale reads and the latency by coordinator and time.
-pub(super) fn coordinators_section(summary: &RunSummary) -> String {
+pub(super) fn coordinators_section(summary: &RunSummary) -> Option<Section> {
     if summary.nodes.is_empty() {
-        return String::new();
+        return None;
     }
     let timeline = Timeline::new([summary].into_iter());
     let stale = timeline
@@ -68,28 +67,21 @@ pub(super) fn coordinators_section(summary: &RunSummary) -> String {
     let row = |node: &CoordinatorMetrics| {
         let counts = [node.operations, node.rejected, node.unknown, node.stale.n].map(group_digits);
         let rate = [percent(node.stale.rate), interval(&node.stale)].map(|cell| typeset(&cell));
-        (escape(&node.node), counts.into_iter().chain(rate).collect())
+        (node.node.clone(), counts.into_iter().chain(rate).collect())
     };
     let rows = summary.nodes.iter().take(MAX_LISTED).map(row);
-    format!(
-        "<section>\n<h2>Coordinators</h2>\n{}{}{}{}</section>\n",
-        figure(
-            "<b>Stale reads</b> by coordinator. A cell is blank if the node answered no read.",
-            "",
-            &stale
-        ),
-        figure(
-            "<b>Maximum response time</b> by coordinator. A cell is blank if the node accepted no request.",
-            "",
-            &slow
-        ),
-        table("coordinator", &headers, rows),
-        and_more(summary.nodes.len()),
-    )
+    let caption = |reason| format!(" by coordinator. A cell is blank if the node {reason}.");
+    let body = html! {
+        (titled_figure("Stale reads", &caption("answered no read"), stale))
+        (titled_figure("Maximum response time", &caption("accepted no request"), slow))
+        (table("coordinator", &headers, rows))
+        (and_more(summary.nodes.len()))
+    };
+    Some(Section::new("Coordinators", body))
 }
 
 /// Renders the section on repair, convergence and failure detection.
-pub(super) fn recovery_section(summary: &RunSummary) -> String {
+pub(super) fn recovery_section(summary: &RunSummary) -> Section {
     let repairs = summary.repairs;
     let detector = &summary.failure_detector;
     let if_measured = |time: Option<f64>, what| time.map(|time| (milliseconds(Some(time)), what));
@@ -107,22 +99,18 @@ pub(super) fn recovery_section(summary: &RunSummary) -> String {
             "times a reachable node was declared down",
         )),
     ];
-    let facts = facts.into_iter().flatten().map(|(number, what)| (number, what.to_owned()));
-    format!(
-        "<section>\n<h2>Repair and convergence</h2>\n<div class=\"pair\">\n{}{}</div>\n</section>\n",
-        convergence(summary),
-        cards(facts),
-    )
+    let body = html! { div.pair { (convergence(summary)) (cards(facts.into_iter().flatten())) } };
+    Section::new("Repair and convergence", body)
 }
 
 /// Renders the plot of converged keys over time, if convergence was measured.
-fn convergence(summary: &RunSummary) -> String {
+fn convergence(summary: &RunSummary) -> Markup {
     let convergence = &summary.convergence;
-    let Some(last) = convergence.steps.last() else { return String::new() };
+    let Some(last) = convergence.steps.last() else { return Markup::default() };
     let caption = format!(
-        "<b>Convergence</b>: the replicas of {} of {} keys converged after writes stopped.",
+        ": the replicas of {} of {} keys converged after writes stopped.",
         group_digits(last.converged.count),
         group_digits(convergence.keys)
     );
-    figure(&caption, "", &distributions::convergence(convergence))
+    titled_figure("Convergence", &caption, distributions::convergence(convergence))
 }

@@ -1,5 +1,7 @@
-//! HTML building blocks that all reports share: the document with its style sheet, escaping, figures and
-//! tables.
+//! HTML building blocks that all reports share: the document with its style sheet, sections, figures and
+//! tables. A `String` is always plain text, which `maud` escapes. Only [`Markup`] holds HTML.
+
+use maud::{DOCTYPE, Markup, PreEscaped, Render, html};
 
 use super::chart::scripts;
 
@@ -8,101 +10,127 @@ const STYLE: &str = include_str!("style.css");
 /// The content security policy, which makes the browser reject any request by the page.
 const POLICY: &str = "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'";
 
-/// Renders a self-contained page. `title`, `facts` and `program` are plain text; `sections` and `footer` are
-/// HTML. Every `<h2>` of `sections` is listed in the table of contents.
-pub(super) fn page(
-    kind: &str,
-    title: &str,
-    facts: &str,
-    sections: &str,
-    program: &str,
-    footer: &str,
-) -> String {
-    let title = escape(title);
-    let facts = escape(facts);
-    let program = escape(program);
-    let (contents, sections) = link_headings(sections);
-    let scripts = scripts();
-    format!(
-        "<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\"/>\n\
-         <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\"/>\n\
-         <meta name=\"color-scheme\" content=\"light dark\"/>\n\
-         <meta http-equiv=\"Content-Security-Policy\" content=\"{POLICY}\"/>\n\
-         <title>{title}: {}</title>\n<style>\n{STYLE}</style>\n</head>\n<body>\n\
-         <header>\n<p class=\"kind\">{kind}</p>\n<h1>{title}</h1>\n<p class=\"facts\">{facts}</p>\n</header>\n\
-         <nav aria-label=\"Contents\">\n<ul>\n{contents}</ul>\n</nav>\n\
-         <noscript><p>The charts on this page need JavaScript.</p></noscript>\n\
-         <main>\n{sections}</main>\n<footer><p>Written by {program}. {footer}</p></footer>\n{scripts}</body>\n</html>\n",
-        kind.to_lowercase(),
-    )
+/// A self-contained page with a table of contents.
+pub(super) struct Page<'a> {
+    /// The kind of report, which is shown above the title.
+    pub(super) kind: &'a str,
+    pub(super) title: &'a str,
+    /// The line below the title.
+    pub(super) facts: String,
+    /// The main result, which precedes the sections and is not listed in the table of contents.
+    pub(super) headline: Option<Markup>,
+    pub(super) sections: Vec<Section>,
+    /// The program that writes the page, with its version.
+    pub(super) program: &'a str,
+    pub(super) footer: Markup,
 }
 
-/// Gives each `<h2>` an id. Returns list items that link to the headings, and the changed sections.
-fn link_headings(sections: &str) -> (String, String) {
-    let mut parts = sections.split("<h2>");
-    let mut linked = parts.next().unwrap_or_default().to_owned();
-    let mut contents = String::new();
-    for part in parts {
-        let title = part.split("</h2>").next().unwrap_or_default();
-        let id = title.to_lowercase().replace(|character: char| !character.is_alphanumeric(), "-");
-        contents += &format!("<li><a href=\"#{id}\">{title}</a></li>\n");
-        linked += &format!("<h2 id=\"{id}\">{part}");
-    }
-    (contents, linked)
-}
-
-/// Renders a section. `title` is plain text, and `body` is HTML.
-pub(super) fn section(title: &str, body: &str) -> String {
-    format!("<section>\n<h2>{}</h2>\n{body}</section>\n", escape(title))
-}
-
-/// Renders a figure with its caption above it. All three arguments are HTML.
-pub(super) fn figure(caption: &str, legend: &str, svg: &str) -> String {
-    format!("<figure>\n<figcaption>{caption}</figcaption>\n{legend}{svg}</figure>\n")
-}
-
-/// Renders a table whose first column names the rows, under the header `first_header`. Names and cells are
-/// HTML.
-pub(super) fn table(
-    first_header: &str,
-    headers: &[&str],
-    rows: impl Iterator<Item = (String, Vec<String>)>,
-) -> String {
-    let headers: String = headers.iter().map(|header| format!("<th scope=\"col\">{header}</th>")).collect();
-    let rows = rows.map(|(name, cells)| {
-        let cells: String = cells.iter().map(|cell| format!("<td>{cell}</td>")).collect();
-        format!("<tr><th scope=\"row\">{name}</th>{cells}</tr>\n")
-    });
-    format!(
-        "<div class=\"scroll\">\n<table class=\"plain\">\n<thead><tr><th scope=\"col\">{first_header}</th>{headers}</tr></thead>\n\
-         <tbody>\n{}</tbody>\n</table>\n</div>\n",
-        rows.collect::<String>()
-    )
-}
-
-/// Renders highlighted numbers, each with a label. Both are HTML.
-pub(super) fn cards(cards: impl Iterator<Item = (String, String)>) -> String {
-    let cards = cards.map(|(number, label)| format!("<div><dt>{label}</dt><dd>{number}</dd></div>\n"));
-    format!("<dl class=\"cards\">\n{}</dl>\n", cards.collect::<String>())
-}
-
-/// Escapes text for use in HTML elements and quoted attributes.
-pub(super) fn escape(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for character in text.chars() {
-        match character {
-            '&' => escaped.push_str("&amp;"),
-            '<' => escaped.push_str("&lt;"),
-            '>' => escaped.push_str("&gt;"),
-            '"' => escaped.push_str("&quot;"),
-            '\'' => escaped.push_str("&#39;"),
-            _ => escaped.push(character),
+impl Render for Page<'_> {
+    fn render(&self) -> Markup {
+        html! {
+            (DOCTYPE)
+            html lang="en" {
+                head {
+                    meta charset="utf-8";
+                    meta name="viewport" content="width=device-width, initial-scale=1";
+                    meta name="color-scheme" content="light dark";
+                    meta http-equiv="Content-Security-Policy" content=(POLICY);
+                    title { (self.title) ": " (self.kind.to_lowercase()) }
+                    style { (PreEscaped(STYLE)) }
+                }
+                body {
+                    header { p.kind { (self.kind) } h1 { (self.title) } p.facts { (self.facts) } }
+                    nav aria-label="Contents" {
+                        ul {
+                            @for section in &self.sections {
+                                li { a href={ "#" (section.id()) } { (section.title) } }
+                            }
+                        }
+                    }
+                    noscript { p { "The charts on this page need JavaScript." } }
+                    main {
+                        @if let Some(headline) = &self.headline { section { (headline) } }
+                        @for section in &self.sections { (section) }
+                    }
+                    footer { p { "Written by " (self.program) ". " (self.footer) } }
+                    (scripts())
+                }
+            }
         }
     }
-    escaped
 }
 
-/// Converts a cell of the plain-text table to HTML, with typographic symbols and non-breaking spaces.
+/// A part of a page that has a heading and an entry in the table of contents.
+pub(super) struct Section {
+    pub(super) title: String,
+    pub(super) body: Markup,
+    /// Whether the section is highlighted because it reports a problem.
+    pub(super) is_warning: bool,
+}
+
+impl Section {
+    pub(super) fn new(title: &str, body: Markup) -> Self {
+        Self { title: title.to_owned(), body, is_warning: false }
+    }
+
+    /// Returns the URL fragment that links to the heading.
+    fn id(&self) -> String {
+        self.title.to_lowercase().replace(|character: char| !character.is_alphanumeric(), "-")
+    }
+}
+
+impl Render for Section {
+    fn render(&self) -> Markup {
+        html! {
+            section class=[self.is_warning.then_some("broken")] {
+                h2 id=(self.id()) { (self.title) }
+                (self.body)
+            }
+        }
+    }
+}
+
+/// Renders a figure with its caption above it.
+pub(super) fn figure(caption: impl Render, content: impl Render) -> Markup {
+    html! { figure { figcaption { (caption) } (content) } }
+}
+
+/// Renders a figure whose caption begins with `subject` in bold type, and continues with `rest`.
+pub(super) fn titled_figure(subject: &str, rest: &str, content: Markup) -> Markup {
+    figure(html! { b { (subject) } (rest) }, content)
+}
+
+/// Renders a table whose first column names the rows, under the header `first_header`.
+pub(super) fn table(
+    first_header: &str,
+    headers: &[impl Render],
+    rows: impl IntoIterator<Item = (impl Render, Vec<impl Render>)>,
+) -> Markup {
+    html! {
+        div.scroll {
+            table.plain {
+                thead {
+                    tr {
+                        th scope="col" { (first_header) }
+                        @for header in headers { th scope="col" { (header) } }
+                    }
+                }
+                tbody {
+                    @for (name, cells) in rows {
+                        tr { th scope="row" { (name) } @for cell in cells { td { (cell) } } }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Renders highlighted numbers, each with a label.
+pub(super) fn cards(cards: impl Iterator<Item = (String, impl Render)>) -> Markup {
+    html! { dl.cards { @for (number, label) in cards { div { dt { (label) } dd { (number) } } } } }
+}
+
+/// Gives a cell of the plain-text table typographic symbols and non-breaking spaces.
 pub(super) fn typeset(cell: &str) -> String {
     match cell.parse() {
         Ok(number) => group_digits(number),
@@ -111,8 +139,7 @@ pub(super) fn typeset(cell: &str) -> String {
             .replace(" - ", "\u{2060}–\u{2060}")
             .replace(">= ", "≥ ")
             .replace("<= ", "≤ ")
-            .replace(' ', "\u{a0}")
-            .replace('<', "&lt;"),
+            .replace(' ', "\u{a0}"),
     }
 }
 

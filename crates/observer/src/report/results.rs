@@ -4,10 +4,11 @@
 use chinwag_history::metrics::{LatencyDistribution, LevelMetrics, VisibilityCurve};
 use chinwag_history::predict::FreshnessComparison;
 use chinwag_history::text::{interval, percent};
+use maud::{Markup, Render as _, html};
 
+use super::Series;
 use super::distributions::{freshness, latency_figures, latency_measures, read_shares};
-use super::page::section;
-use super::{Series, figure, group_digits, table, typeset};
+use super::page::{Section, group_digits, table, titled_figure, typeset};
 use crate::summary::RunSummary;
 use crate::table::{INTERVAL_ROW, MetricRow, ROWS, format_quantile, quantile_interval};
 
@@ -16,69 +17,71 @@ const QUANTILES: [(f64, &str); 5] =
     [(0.5, "p50"), (0.9, "p90"), (0.99, "p99"), (0.999, "p99.9"), (0.9999, "p99.99")];
 
 /// Renders the table of results per level, with a confidence interval next to each number.
-pub(super) fn levels(summary: &RunSummary) -> String {
-    let header =
-        summary.levels.iter().map(|level| format!("<th scope=\"col\">{}<small></small></th>", level.level));
-    let row = |MetricRow { name, cell, within }: &MetricRow| {
-        let sub = if name.starts_with(' ') { " class=\"sub\"" } else { "" };
-        let cells = summary.levels.iter().map(|level| {
-            let [text, within] =
-                [cell, within].map(|format| format.map(|format| typeset(&format(level))).unwrap_or_default());
-            format!("<td>{text}<small>{within}</small></td>")
-        });
-        format!("<tr{sub}><th scope=\"row\">{}</th>{}</tr>\n", name.trim(), cells.collect::<String>())
+pub(super) fn levels(summary: &RunSummary) -> Section {
+    let rows = html! {
+        @for MetricRow { name, cell, within } in ROWS.iter().filter(|row| row.name != INTERVAL_ROW) {
+            tr class=[name.starts_with(' ').then_some("sub")] {
+                th scope="row" { (name.trim()) }
+                @for level in &summary.levels {
+                    td {
+                        @if let Some(cell) = cell { (typeset(&cell(level))) }
+                        small { @if let Some(within) = within { (typeset(&within(level))) } }
+                    }
+                }
+            }
+        }
     };
-    format!(
-        "<section>\n<h2>Statistics</h2>\n<p>The ranges in small type are 95 % confidence intervals.</p>\n\
-         <div class=\"scroll\">\n<table class=\"levels\">\n<thead><tr><td></td>{}</tr></thead>\n<tbody>\n{}</tbody>\n</table>\n</div>\n\
-         </section>\n",
-        header.collect::<String>(),
-        ROWS.iter().filter(|row| row.name != INTERVAL_ROW).map(row).collect::<String>(),
-    )
+    let headers = html! { @for level in &summary.levels { th scope="col" { (level.level) small {} } } };
+    let body = html! {
+        p { "The ranges in small type are 95 % confidence intervals." }
+        div.scroll { table.levels { thead { tr { td {} (headers) } } tbody { (rows) } } }
+    };
+    Section::new("Statistics", body)
 }
 
 /// Renders the linearizability verdict, if the keys were registers.
-pub(super) fn registers(summary: &RunSummary) -> String {
-    let section =
-        |verdict| format!("<section>\n<h2>Linearizability</h2>\n<p>Verdict: {verdict}.</p>\n</section>\n");
-    summary.linearizability.map(section).unwrap_or_default()
+pub(super) fn registers(summary: &RunSummary) -> Option<Section> {
+    let verdict = summary.linearizability?;
+    Some(Section::new("Linearizability", html! { p { "Verdict: " (verdict) "." } }))
 }
 
 /// Renders the effect and cost of the session guarantees, if the workload used any.
-pub(super) fn sessions(summary: &RunSummary) -> String {
-    let Some(sessions) = &summary.sessions else { return String::new() };
+pub(super) fn sessions(summary: &RunSummary) -> Option<Section> {
+    let sessions = summary.sessions.as_ref()?;
     let (headers, rows) = sessions.cells();
-    format!(
-        "<section>\n<h2>Session guarantees</h2>\n<p>{}.</p>\n{}</section>\n",
-        typeset(&sessions.describe()),
-        table("", &headers, rows.into_iter())
-    )
+    let body = html! { p { (typeset(&sessions.describe())) "." } (table("", &headers, rows)) };
+    Some(Section::new("Session guarantees", body))
 }
 
-pub(super) fn visibility(summary: &RunSummary) -> String {
+pub(super) fn visibility(summary: &RunSummary) -> Section {
     let plot = |caption: &str, curve_of: fn(&LevelMetrics) -> &VisibilityCurve| {
         let points = |level: &LevelMetrics| {
             curve_of(level).bins.iter().map(|bin| (bin.longest_ms, bin.fresh, bin.fit)).collect()
         };
         let chart =
             freshness(&format!("Visibility: {caption}"), "fit (%)", &Series::by_level(summary), points);
-        figure(&format!("<b>{caption}</b>"), "", &chart)
+        titled_figure(caption, "", chart)
     };
-    format!(
-        "<section>\n<h2>Write visibility</h2>\n<p>These charts show the share of fresh reads by the time since the last write \
-         of their key was acknowledged (t-visibility). The points are measurements, the vertical bars are 95 % confidence \
-         intervals, and the line is a monotone fit.</p>\n<div class=\"pair\">\n{}{}</div>\n{}</section>\n",
-        plot("Reads without a concurrent write", |level| &level.visibility.uncontended),
-        plot("Reads with a concurrent write", |level| &level.visibility.contended),
-        predictions(summary),
-    )
+    let body = html! {
+        p {
+            "These charts show the share of fresh reads by the time since the last write of their key was \
+             acknowledged (t-visibility). The points are measurements, the vertical bars are 95 % \
+             confidence intervals, and the line is a monotone fit."
+        }
+        div.pair {
+            (plot("Reads without a concurrent write", |level| &level.visibility.uncontended))
+            (plot("Reads with a concurrent write", |level| &level.visibility.contended))
+        }
+        (predictions(summary))
+    };
+    Section::new("Write visibility", body)
 }
 
 /// Renders predicted next to measured freshness, if the message delays were traced.
-fn predictions(summary: &RunSummary) -> String {
+fn predictions(summary: &RunSummary) -> Markup {
     let predictions = &summary.predictions;
     if predictions.reads.is_empty() {
-        return String::new();
+        return Markup::default();
     }
     let plot = |caption: &str, faults: bool| {
         let points = |level: &LevelMetrics| {
@@ -91,7 +94,7 @@ fn predictions(summary: &RunSummary) -> String {
         };
         let chart =
             freshness(&format!("Prediction: {caption}"), "predicted (%)", &Series::by_level(summary), points);
-        figure(&format!("<b>{caption}</b>"), "", &chart)
+        titled_figure(caption, "", chart)
     };
     let headers = ["reads", "fresh", "95 % interval", "predicted", "RMSE", "noise floor"];
     let row = |reads: &FreshnessComparison| {
@@ -107,23 +110,25 @@ fn predictions(summary: &RunSummary) -> String {
         (format!("{}{faults}", reads.level), [group_digits(reads.fresh.n)].into_iter().chain(cells).collect())
     };
     let excluded = &predictions.excluded;
-    format!(
-        "<h3>Measured and predicted</h3>\n<p>The lines are predictions by the model of probabilistically bounded staleness \
-         (PBS), from the message delays of this run. The model ignores crashes, network partitions and repair, so the measured \
-         points can differ from it.</p>\n<div class=\"pair\">\n{}{}</div>\n{}\
-         <p class=\"note\">The comparison excludes {} reads with a concurrent write, {} reads before the first write of their \
-         key, and {} reads that were not traced.</p>\n",
-        plot("Without faults", false),
-        plot("During faults", true),
-        table("reads at", &headers, predictions.reads.iter().map(row)),
-        group_digits(excluded.contended),
-        group_digits(excluded.before_any_write),
-        group_digits(excluded.not_traced),
-    )
+    html! {
+        h3 { "Measured and predicted" }
+        p {
+            "The lines are predictions by the model of probabilistically bounded staleness (PBS), from the \
+             message delays of this run. The model ignores crashes, network partitions and repair, so the \
+             measured points can differ from it."
+        }
+        div.pair { (plot("Without faults", false)) (plot("During faults", true)) }
+        (table("reads at", &headers, predictions.reads.iter().map(row)))
+        p.note {
+            "The comparison excludes " (group_digits(excluded.contended)) " reads with a concurrent write, "
+            (group_digits(excluded.before_any_write)) " reads before the first write of their key, and "
+            (group_digits(excluded.not_traced)) " reads that were not traced."
+        }
+    }
 }
 
 /// Renders latency by quantile, separately for reads and writes.
-pub(super) fn latency(summary: &RunSummary) -> String {
+pub(super) fn latency(summary: &RunSummary) -> Section {
     let headers: Vec<&str> = QUANTILES.map(|(_, name)| name).into_iter().chain(["maximum"]).collect();
     let mut rows = Vec::new();
     for level in &summary.levels {
@@ -132,49 +137,48 @@ pub(super) fn latency(summary: &RunSummary) -> String {
             latency_measures(level).map(|(measure, latencies)| ("write", measure, &latencies.writes));
         for (kind, measure, latency) in reads.into_iter().chain(writes).filter(|(.., latency)| latency.n > 0)
         {
-            let name = format!(
-                "{kind} {measure}<small>{} requests at {}</small>",
-                group_digits(latency.n),
-                level.level
-            );
+            let name = html! {
+                (kind) " " (measure) small { (group_digits(latency.n)) " requests at " (level.level) }
+            };
             let cells = QUANTILES.map(|(quantile, _)| quantile_cell(latency, quantile));
             let maximum = typeset(&format_quantile(latency, latency.max_ms, 0.0));
-            rows.push((name, cells.into_iter().chain([maximum]).collect()));
+            rows.push((name, cells.into_iter().chain([maximum.render()]).collect()));
         }
     }
-    let note = "<p class=\"note\">A dash means that there were too few requests for the percentile. A value with ≥ is a lower \
-                bound, because it falls among requests with an unknown outcome.</p>\n";
-    section(
-        "Latency",
-        &(latency_figures(&Series::by_level(summary)) + &table("", &headers, rows.into_iter()) + note),
-    )
+    let body = html! {
+        (latency_figures(&Series::by_level(summary)))
+        (table("", &headers, rows))
+        p.note {
+            "A dash means that there were too few requests for the percentile. A value with ≥ is a lower \
+             bound, because it falls among requests with an unknown outcome."
+        }
+    };
+    Section::new("Latency", body)
 }
 
 /// Renders a table cell with a quantile above its confidence interval.
-fn quantile_cell(latency: &LatencyDistribution, quantile: f64) -> String {
-    let Some(found) = latency.at(quantile) else { return typeset("-") };
+fn quantile_cell(latency: &LatencyDistribution, quantile: f64) -> Markup {
+    let Some(found) = latency.at(quantile) else { return typeset("-").render() };
     let value = typeset(&format_quantile(latency, Some(found.ms), 1.0 - quantile));
-    format!("{value}<small>{}</small>", typeset(&quantile_interval(latency, quantile)))
+    html! { (value) small { (typeset(&quantile_interval(latency, quantile))) } }
 }
 
-pub(super) fn distributions(summary: &RunSummary) -> String {
+pub(super) fn distributions(summary: &RunSummary) -> Section {
     let series = Series::by_level(summary);
     let missed =
         read_shares("more than k writes missed", &series, |level| level.k_staleness.exceeding.clone());
     let siblings = read_shares("values returned", &series, |level| {
         level.siblings.reads_by_count.iter().map(|&reads| reads as f64 / level.reads.max(1) as f64).collect()
     });
-    let figures = [
-        figure(
-            "<b>Reads that missed more than k writes</b> (k-staleness), with 95 % confidence intervals.",
-            "",
-            &missed,
-        ),
-        figure(
-            "<b>Reads by the number of values returned.</b> Two or more values are siblings, or the members of a set.",
-            "",
-            &siblings,
-        ),
-    ];
-    section("Missed writes and siblings", &format!("<div class=\"pair\">\n{}</div>\n", figures.concat()))
+    let missed = titled_figure(
+        "Reads that missed more than k writes",
+        " (k-staleness), with 95 % confidence intervals.",
+        missed,
+    );
+    let siblings = titled_figure(
+        "Reads by the number of values returned.",
+        " Two or more values are siblings, or the members of a set.",
+        siblings,
+    );
+    Section::new("Missed writes and siblings", html! { div.pair { (missed) (siblings) } })
 }

@@ -2,15 +2,15 @@
 //! messages as slanted lines. Each diagram is drawn from one explanation.
 
 use std::collections::BTreeSet;
-use std::fmt::Write as _;
 
 use chinwag_history::explain::{ReplicaTimeline, StaleReadExplanation};
 use chinwag_history::history::ReplicaSpan;
 use chinwag_history::metrics::millis;
+use maud::{Markup, html};
 use serde_json::{Value, json};
 
 use super::chart::{exportable, round_up};
-use super::page::{escape, figure};
+use super::page::{Section, figure};
 
 /// The approximate width of a character of a label, in pixels.
 const CHAR_WIDTH: f64 = 6.6;
@@ -28,25 +28,21 @@ const MAX_TICKS: u32 = 20;
 /// operations together.
 const GAP_THRESHOLD: f64 = 1.5;
 
-/// Renders the section on the worst stale reads. Returns an empty string if no read was stale.
-pub(super) fn worst_reads(reads: &[StaleReadExplanation]) -> String {
+/// Renders the section on the worst stale reads. Returns `None` if no read was stale.
+pub(super) fn worst_reads(reads: &[StaleReadExplanation]) -> Option<Section> {
     if reads.is_empty() {
-        return String::new();
+        return None;
     }
     let render = |read: &StaleReadExplanation| {
         // Without spans there is nothing to draw.
         if read.replicas.iter().all(|replica| replica.write.is_none() && replica.read.is_none()) {
-            return figure(&caption(read), "", "");
+            return figure(caption(read), "");
         }
-        let svg = draw(read, 900.0, "wide") + &draw(read, 380.0, "narrow");
-        figure(
-            &caption(read),
-            &legend(read),
-            &exportable(&format!("stale read {}", read.read.id), &spans(read), &svg),
-        )
+        let svg = html! { (draw(read, 900.0, "wide")) (draw(read, 380.0, "narrow")) };
+        let diagram = exportable(&format!("stale read {}", read.read.id), &spans(read), &svg);
+        figure(caption(read), html! { (legend(read)) (diagram) })
     };
-    let figures: String = reads.iter().map(render).collect();
-    format!("<section>\n<h2>Worst stale reads</h2>\n{figures}</section>\n")
+    Some(Section::new("Worst stale reads", html! { @for read in reads { (render(read)) } }))
 }
 
 /// Returns the times of the diagram's messages for the CSV export, relative to the write's send time.
@@ -68,32 +64,28 @@ fn spans(read: &StaleReadExplanation) -> Value {
     json!({ "columns": columns, "rows": rows.flatten().collect::<Value>() })
 }
 
-fn caption(read: &StaleReadExplanation) -> String {
-    let more = match read.missed - 1 {
-        0 => String::new(),
-        more => format!(" and {more} more"),
-    };
-    let id = read.read.id;
-    let missed = read.write.id;
-    format!(
-        "<strong>get {id}</strong> of key <code>{}</code> at <em>{}</em> missed {} {missed}{more}, because \
-         {}. <code>chinwag experiment explain history.jsonl --read {id}</code> shows the details.",
-        escape(&read.key),
-        read.read.level,
-        read.write.kind,
-        escape(&read.cause.description),
-    )
+fn caption(read: &StaleReadExplanation) -> Markup {
+    html! {
+        strong { "get " (read.read.id) } " of key " code { (read.key) } " at " em { (read.read.level) }
+        " missed " (read.write.kind) " " (read.write.id)
+        @if read.missed > 1 { " and " (read.missed - 1) " more" }
+        ", because " (read.cause.description) ". "
+        code { "chinwag experiment explain history.jsonl --read " (read.read.id) } " shows the details."
+    }
 }
 
-fn legend(read: &StaleReadExplanation) -> String {
+fn legend(read: &StaleReadExplanation) -> Markup {
     let write = format!("{} {}", read.write.kind, read.write.id);
-    let get = read.read.id;
-    format!(
-        "<ul class=\"legend\"><li><i class=\"line c0\"></i>{write} and its responses</li>\
-         <li><i class=\"line dashed c1\"></i>get {get} and its responses</li>\
-         <li><i class=\"swatch c2\"></i>replica has {write}</li><li><i class=\"swatch alarm\"></i>stale response</li>\
-         <li><b class=\"alarm\">×</b>lost message</li><li>a short line is a message that arrived later</li></ul>\n"
-    )
+    html! {
+        ul.legend {
+            li { i.line.c0 {} (write) " and its responses" }
+            li { i.line.dashed.c1 {} "get " (read.read.id) " and its responses" }
+            li { i.swatch.c2 {} "replica has " (write) }
+            li { i.swatch.alarm {} "stale response" }
+            li { b.alarm { "×" } "lost message" }
+            li { "a short line is a message that arrived later" }
+        }
+    }
 }
 
 /// A diagram under construction, with the mapping of times and nodes to pixels.
@@ -105,10 +97,10 @@ struct Diagram<'a> {
     right: f64,
     /// The points of a piecewise linear mapping from times to positions between 0 and 1.
     scale: Vec<(f64, f64)>,
-    svg: String,
+    shapes: Vec<Markup>,
 }
 
-fn draw(read: &StaleReadExplanation, width: f64, class: &str) -> String {
+fn draw(read: &StaleReadExplanation, width: f64, class: &str) -> Markup {
     let coordinators = [&*read.write.coordinator, &*read.read.coordinator];
     let nodes: BTreeSet<&str> = read.replicas.iter().map(|it| &*it.name).chain(coordinators).collect();
     let nodes: Vec<&str> = nodes.into_iter().collect();
@@ -117,7 +109,7 @@ fn draw(read: &StaleReadExplanation, width: f64, class: &str) -> String {
             as f64;
     let left = longest * CHAR_WIDTH + 12.0;
     let mut diagram =
-        Diagram { read, nodes, left, right: width - 14.0, scale: scale(read), svg: String::new() };
+        Diagram { read, nodes, left, right: width - 14.0, scale: scale(read), shapes: Vec::new() };
     diagram.lanes();
     diagram.axis();
     for replica in &read.replicas {
@@ -125,11 +117,20 @@ fn draw(read: &StaleReadExplanation, width: f64, class: &str) -> String {
     }
     diagram.clients();
     let height = diagram.lanes_bottom() + AXIS_HEIGHT;
-    format!(
-        "<svg class=\"{class}\" viewBox=\"0 0 {width} {height}\" role=\"img\" aria-label=\"Messages of get {} and {} {} \
-         over time; the numbers are in summary.json\">\n{}</svg>\n",
-        read.read.id, read.write.kind, read.write.id, diagram.svg,
-    )
+    let label = format!(
+        "Messages of get {} and {} {} over time; the numbers are in summary.json",
+        read.read.id, read.write.kind, read.write.id,
+    );
+    html! {
+        svg class=(class) viewBox={ "0 0 " (width) " " (height) } role="img" aria-label=(label) {
+            @for shape in &diagram.shapes { (shape) }
+        }
+    }
+}
+
+/// Formats a coordinate with one decimal.
+fn pixels(coordinate: f64) -> String {
+    format!("{coordinate:.1}")
 }
 
 /// Builds the time scale: from the write's send to the read's response, extended if the write arrives shortly
@@ -184,17 +185,17 @@ impl Diagram<'_> {
     fn line(&mut self, from: (f64, f64), to: (f64, f64), class: &str) {
         let (x1, y1) = from;
         let (x2, y2) = to;
-        writeln!(self.svg, "<path class=\"{class}\" d=\"M{x1:.1} {y1:.1}L{x2:.1} {y2:.1}\"/>").ok();
+        self.shapes.push(html! { path class=(class) d=(format!("M{x1:.1} {y1:.1}L{x2:.1} {y2:.1}")) {} });
     }
 
     fn text(&mut self, (x, y): (f64, f64), class: &str, text: &str) {
-        writeln!(self.svg, "<text class=\"{class}\" x=\"{x:.1}\" y=\"{y:.1}\">{text}</text>").ok();
+        self.shapes.push(html! { text class=(class) x=(pixels(x)) y=(pixels(y)) { (text) } });
     }
 
     fn lanes(&mut self) {
         let read = self.read;
         let writer = format!("{} {}", read.write.kind, read.write.id);
-        let nodes: Vec<String> = self.nodes.iter().map(|it| escape(it)).collect();
+        let nodes: Vec<String> = self.nodes.iter().map(ToString::to_string).collect();
         let names = std::iter::once(writer).chain(nodes).chain([format!("get {}", read.read.id)]);
         for (lane, name) in names.enumerate() {
             let y = self.lane(lane);
@@ -265,7 +266,7 @@ impl Diagram<'_> {
             let at = replica.read.as_ref().and_then(|span| span.served).unwrap_or(read.read.done);
             let x = self.x(at);
             let y = self.y(&replica.name);
-            writeln!(self.svg, "<circle class=\"alarm\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"5\"/>").ok();
+            self.shapes.push(html! { circle.alarm cx=(pixels(x)) cy=(pixels(y)) r="5" {} });
         }
     }
 

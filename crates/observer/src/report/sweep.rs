@@ -5,10 +5,11 @@ use std::cmp::Reverse;
 
 use chinwag_history::statistics::Rate;
 use chinwag_history::text::{milliseconds, percent};
+use maud::{Markup, Render as _, html};
 use serde_json::{Value, json};
 
 use super::chart::{categories, chart, fitted, merged, percentage};
-use super::page::{escape, figure, page, section, table, typeset};
+use super::page::{Page, Section, figure, table, typeset};
 use crate::sweep::{SweepCondition, SweepRow, SweepSummary, axis_name, group_by, is_choice};
 
 /// The number of conditions whose panels are expanded when the page opens.
@@ -31,34 +32,39 @@ pub struct SweepInfo<'a> {
 #[must_use]
 pub fn sweep_report(summary: &SweepSummary<'_>, info: SweepInfo<'_>) -> String {
     let sweep = summary.results;
-    let facts = sweep.describe_sampling();
     let mut axes: Vec<usize> = (0..sweep.axes.len()).collect();
     axes.sort_by_key(|&axis| !is_choice(&sweep.axes[axis]));
-    let reproduction = format!(
-        "<pre><code>{}</code></pre>\n<h3>The experiment file</h3>\n<pre><code>{}</code></pre>\n",
-        escape(info.command),
-        escape(info.file)
-    );
-    let sections = [
-        headline(summary),
-        trade_off(summary),
-        axes.into_iter().map(|axis| curves(summary, axis)).collect(),
-        section(
-            "All configurations",
-            &format!(
-                "<p>{}</p>\n<div class=\"dense\">{}</div>\n",
-                escape(&summary.legend().join(" ").replace(">=", "≥")),
-                panels(summary, results)
-            ),
-        ),
-        section("Reproducing this sweep", &reproduction),
+    let configurations = html! {
+        p { (summary.legend().join(" ").replace(">=", "≥")) }
+        div.dense { (panels(summary, results)) }
+    };
+    let reproduction = html! {
+        pre { code { (info.command) } }
+        h3 { "The experiment file" }
+        pre { code { (info.file) } }
+    };
+    let mut sections = Vec::from_iter(summary.has_choices.then(|| trade_off(summary)));
+    sections.extend(axes.into_iter().map(|axis| curves(summary, axis)));
+    sections.extend([
+        Section::new("All configurations", configurations),
+        Section::new("Reproducing this sweep", reproduction),
         definitions(),
-    ];
-    let footer = "Each configuration is a row of <code>results.csv</code>, in the same directory.";
-    page("Sweep", info.name, &facts, &sections.concat(), info.program, footer)
+    ]);
+    let page = Page {
+        kind: "Sweep",
+        title: info.name,
+        facts: sweep.describe_sampling(),
+        headline: Some(headline(summary)),
+        sections,
+        program: info.program,
+        footer: html! {
+            "Each configuration is a row of " code { "results.csv" } ", in the same directory."
+        },
+    };
+    page.render().into_string()
 }
 
-fn headline(summary: &SweepSummary<'_>) -> String {
+fn headline(summary: &SweepSummary<'_>) -> Markup {
     let range = |rate: fn(&SweepRow<'_>) -> Option<f64>| {
         let [lowest, highest] =
             [f64::min, f64::max].map(|pick| percent(summary.rows().filter_map(rate).reduce(pick)));
@@ -68,41 +74,41 @@ fn headline(summary: &SweepSummary<'_>) -> String {
             format!("{} to {}", typeset(&lowest), typeset(&highest))
         }
     };
-    format!(
-        "<section>\n<p class=\"lead\">Stale reads: {}</p>\n<p class=\"under\">Failed requests: {}. These figures are \
-         the lowest and the highest of any configuration.</p>\n</section>\n",
-        range(|row| row.point.stale.rate),
-        range(|row| row.failed.rate)
-    )
+    html! {
+        p.lead { "Stale reads: " (range(|row| row.point.stale.rate)) }
+        p.under {
+            "Failed requests: " (range(|row| row.failed.rate))
+            ". These figures are the lowest and the highest of any configuration."
+        }
+    }
 }
 
 /// Renders one collapsible panel for each condition.
-fn panels(summary: &SweepSummary<'_>, body: impl Fn(&SweepCondition<'_>) -> String) -> String {
-    let panel = |(index, condition): (usize, &SweepCondition<'_>)| {
-        if condition.name.is_empty() {
-            return body(condition);
+fn panels(summary: &SweepSummary<'_>, body: impl Fn(&SweepCondition<'_>) -> Markup) -> Markup {
+    html! {
+        @for (index, condition) in summary.conditions.iter().enumerate() {
+            @if condition.name.is_empty() {
+                (body(condition))
+            } @else {
+                details open[index < EXPANDED_MAX] { summary { (condition.name) } (body(condition)) }
+            }
         }
-        let open = if index < EXPANDED_MAX { " open=\"\"" } else { "" };
-        format!(
-            "<details{open}>\n<summary>{}</summary>\n{}</details>\n",
-            escape(&condition.name),
-            body(condition)
-        )
-    };
-    summary.conditions.iter().enumerate().map(panel).collect()
-}
-
-fn trade_off(summary: &SweepSummary<'_>) -> String {
-    if !summary.has_choices {
-        return String::new();
     }
-    let introduction = "<p>Each point is one choice of replication settings, with the 95\u{a0}% interval of its stale \
-        reads. The Pareto-optimal choices are labeled where there is room, and tooltips name all choices. Each panel \
-        has its own scales.</p>\n";
-    section("Staleness and latency", &format!("{introduction}{}", panels(summary, pareto_chart)))
 }
 
-fn pareto_chart(condition: &SweepCondition<'_>) -> String {
+fn trade_off(summary: &SweepSummary<'_>) -> Section {
+    let body = html! {
+        p {
+            "Each point is one choice of replication settings, with the 95\u{a0}% interval of its stale \
+             reads. The Pareto-optimal choices are labeled where there is room, and tooltips name all \
+             choices. Each panel has its own scales."
+        }
+        (panels(summary, pareto_chart))
+    };
+    Section::new("Staleness and latency", body)
+}
+
+fn pareto_chart(condition: &SweepCondition<'_>) -> Markup {
     const STATUSES: [&str; 2] = ["Pareto-optimal", "other"];
     let points = || {
         condition.rows.iter().filter_map(|row| Some((row, row.mean_ms?.mean, estimate(&row.point.stale)?)))
@@ -166,7 +172,7 @@ fn error_bars() -> Value {
 
 /// Plots each metric over the values of one axis. Another replication setting distinguishes the lines, and the
 /// reader selects the values of the remaining settings.
-fn curves(summary: &SweepSummary<'_>, axis: usize) -> String {
+fn curves(summary: &SweepSummary<'_>, axis: usize) -> Section {
     let sweep = summary.results;
     let name = axis_name(&sweep.axes[axis]);
     let mut fixed: Vec<usize> = (0..sweep.axes.len()).filter(|&other| other != axis).collect();
@@ -205,7 +211,7 @@ fn curves(summary: &SweepSummary<'_>, axis: usize) -> String {
             let layers = json!([extra, { "mark": { "type": "line", "point": { "size": 45 } } }]);
             let spec = merged(base.clone(), json!({ "encoding": { "y": y }, "layer": layers }));
             let columns = [&["value", "line", "other settings"], columns].concat();
-            figure(metric, "", &chart(&format!("{metric} by {name}"), &columns, rows, spec))
+            figure(metric, chart(&format!("{metric} by {name}"), &columns, rows, spec))
         };
     let times = ["response time (ms)", "service time (ms)"];
     let service = || json!({ "mark": { "type": "line", "strokeDash": [4, 3] }, "encoding": { "y": { "field": times[1] } } });
@@ -235,27 +241,28 @@ fn curves(summary: &SweepSummary<'_>, axis: usize) -> String {
             service(),
         ),
     ];
-    let note = "<p class=\"note\">Vertical bars are 95\u{a0}% intervals. Dashed lines show service time where it \
-        differs from response time.</p>";
-    section(
-        &format!("Effect of {name}"),
-        &format!("{note}\n<div class=\"pair\">\n{}</div>\n", plots.concat()),
-    )
+    let body = html! {
+        p.note {
+            "Vertical bars are 95\u{a0}% intervals. Dashed lines show service time where it differs from \
+             response time."
+        }
+        div.pair { @for plot in plots { (plot) } }
+    };
+    Section::new(&format!("Effect of {name}"), body)
 }
 
-fn results(condition: &SweepCondition<'_>) -> String {
+fn results(condition: &SweepCondition<'_>) -> Markup {
     let rows = condition.rows.iter().map(|row| {
         let margin =
             row.mean_ms.and_then(|it| it.margin).map(|margin| format!(" ± {}", milliseconds(Some(margin))));
         let mean = milliseconds(row.mean_ms.map(|it| it.mean)) + &margin.unwrap_or_default();
         let increase = row.increase.map_or_else(|| "-".to_owned(), |it| it.to_string());
-        let name = escape(&row.marked_name());
-        (name, row.cells().iter().chain([&mean, &increase]).map(|cell| typeset(cell)).collect())
+        (row.marked_name(), row.cells().iter().chain([&mean, &increase]).map(|cell| typeset(cell)).collect())
     });
     table("", &[&SweepRow::HEADINGS[..], &["mean latency", "change in stale reads"]].concat(), rows)
 }
 
-fn definitions() -> String {
+fn definitions() -> Section {
     let terms = [
         (
             "Stale read",
@@ -292,6 +299,6 @@ fn definitions() -> String {
             "The difference from the row above in percentage points, compared seed by seed.",
         ),
     ];
-    let terms = terms.map(|(term, meaning)| format!("<dt>{term}</dt><dd>{meaning}</dd>\n"));
-    section("Definitions", &format!("<dl class=\"terms\">\n{}</dl>\n", terms.concat()))
+    let body = html! { dl.terms { @for (term, meaning) in terms { dt { (term) } dd { (meaning) } } } };
+    Section::new("Definitions", body)
 }

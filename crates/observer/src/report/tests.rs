@@ -30,8 +30,7 @@ fn tags(page: &str) -> Vec<String> {
         let name = tag.split([' ', '/']).find(|name| !name.is_empty()).expect("a name").to_owned();
         if let Some(end) = tag.strip_prefix('/') {
             assert_eq!(open.pop().as_deref(), Some(end), "an end without its start");
-        } else if !tag.ends_with('/') {
-            assert!(!VOID.contains(&name.as_str()));
+        } else if !VOID.contains(&name.as_str()) {
             open.push(name.clone());
         }
         seen.push(name);
@@ -42,7 +41,7 @@ fn tags(page: &str) -> Vec<String> {
 
 /// Returns a page without its style sheet and its libraries.
 fn markup(page: &str) -> String {
-    page.replace(include_str!("style.css"), "").replace(&scripts(), "")
+    page.replace(include_str!("style.css"), "").replace(&scripts().into_string(), "")
 }
 
 /// Returns the JSON of the chart with the given name.
@@ -68,7 +67,7 @@ fn report_is_well_formed_and_lists_its_sections() {
 
 #[test]
 fn report_has_no_external_references() {
-    let page = report(&small_summary()).replace(&scripts(), "").replace("href=\"#", "");
+    let page = report(&small_summary()).replace(&scripts().into_string(), "").replace("href=\"#", "");
     for outside in ["//", "src=", "href=", "url(", "@import", "<link", "<iframe"] {
         assert!(!page.contains(outside), "{outside}");
     }

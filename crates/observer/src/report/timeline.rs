@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 
 use chinwag_history::metrics::TimelineBucket;
 use chinwag_history::statistics::Rate;
+use maud::{Markup, html};
 use serde_json::{Value, json};
 
 use super::chart::{
     categories, chart, dashes, fitted, hoverable_line, interval_band, linear, merged, percentage,
 };
-use super::page::figure;
+use super::page::titled_figure;
 use super::{MAX_LISTED, Series};
 use crate::summary::{FaultKind, FaultPeriod, RunSummary};
 
@@ -33,25 +34,28 @@ impl Timeline {
     }
 
     /// Renders the figures of stale reads, failed requests and response time.
-    pub(super) fn figures(&self, series: &[Series<'_>]) -> String {
+    pub(super) fn figures(&self, series: &[Series<'_>]) -> Markup {
         let figures = [
             (
-                "<b>Stale reads</b> as a share of answered reads. Point at a line to see its value and 95 % confidence interval.",
+                "Stale reads",
+                " as a share of answered reads. Point at a line to see its value and 95 % confidence interval.",
                 self.rates("stale reads", series, |bucket| bucket.stale),
             ),
             (
-                "<b>Failed requests</b> were rejected, or their outcome is unknown. A failed read is neither fresh nor stale.",
+                "Failed requests",
+                " were rejected, or their outcome is unknown. A failed read is neither fresh nor stale.",
                 self.rates("failed requests", series, TimelineBucket::failed),
             ),
             (
-                "<b>Response time</b> of reads and writes. A request with an unknown outcome counts as at least the timeout.",
+                "Response time",
+                " of reads and writes. A request with an unknown outcome counts as at least the timeout.",
                 self.latency(series),
             ),
         ];
-        figures.map(|(caption, chart)| figure(caption, "", &chart)).concat()
+        html! { @for (subject, rest, chart) in figures { (titled_figure(subject, rest, chart)) } }
     }
 
-    fn rates(&self, name: &str, series: &[Series<'_>], rate_of: fn(&TimelineBucket) -> Rate) -> String {
+    fn rates(&self, name: &str, series: &[Series<'_>], rate_of: fn(&TimelineBucket) -> Rate) -> Markup {
         let column = format!("{name} (%)");
         let rows = buckets(series).map(|(name, time, bucket)| {
             let Rate { rate, count, n, low, high } = rate_of(bucket);
@@ -71,7 +75,7 @@ impl Timeline {
         chart(&format!("{name} over time"), &columns, rows, self.with_faults(view))
     }
 
-    fn latency(&self, series: &[Series<'_>]) -> String {
+    fn latency(&self, series: &[Series<'_>]) -> Markup {
         const COLUMN: &str = "response time (ms)";
         let statistics = |bucket: &TimelineBucket| [("median", bucket.p50_ms), ("maximum", bucket.max_ms)];
         let rows = buckets(series).flat_map(|(name, time, bucket)| {
@@ -89,7 +93,7 @@ impl Timeline {
 
     /// Draws the share of divergent keys, with a tick for each anti-entropy exchange that changed data. The
     /// time axis extends to the last sample.
-    pub(super) fn divergence(mut self, summary: &RunSummary) -> String {
+    pub(super) fn divergence(mut self, summary: &RunSummary) -> Markup {
         const COLUMN: &str = "divergent keys (%)";
         let names = ["divergent keys", "anti-entropy repair"];
         let divergence = &summary.divergence;
@@ -125,7 +129,7 @@ impl Timeline {
         column: &str,
         ticks: [u32; 4],
         value_of: fn(&TimelineBucket) -> Option<f64>,
-    ) -> String {
+    ) -> Markup {
         let nodes = summary.nodes.iter().take(MAX_LISTED);
         let names: Vec<&str> = nodes.clone().map(|node| &*node.node).collect();
         let rows = nodes.flat_map(|node| {
