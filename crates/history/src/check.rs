@@ -39,7 +39,7 @@ pub use elements::ElementCounts;
 pub use imported::check_imported;
 pub use metric::{CheckMetric, ParseMetricError};
 pub use per_read::ReadTable;
-pub use reads::{AckedAndObserved, KtCell, LevelReport, SiblingReport, StalenessAges};
+pub use reads::{KtCell, LevelReport, StalenessAges};
 #[cfg(test)]
 pub(crate) use register::NoAppends;
 pub use register::{AtomicityDistances, LinearizabilityCounts, RegisterReport};

@@ -31,10 +31,8 @@ use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
 use crate::compact::{CompactHistory, CompactOperation};
-use crate::history::{ConsistencyLevel, Operation};
-use crate::statistics::{
-    BlockedTrials, BootstrapBlock, Rate, RateEstimate, mean_interval, supports_quantile,
-};
+use crate::history::ConsistencyLevel;
+use crate::statistics::{BlockedTrials, BootstrapBlock, Rate, RateEstimate, supports_quantile};
 
 mod chain;
 mod coordinators;
@@ -42,6 +40,7 @@ mod frontier;
 mod latency;
 mod latency_intervals;
 mod order;
+mod reads;
 mod regions;
 mod staleness;
 mod timeline;
@@ -56,6 +55,8 @@ use latency::{response_time_ns, service_time_ns};
 pub use latency_intervals::{LatencyIntervals, QuantileInterval};
 pub(crate) use order::CounterBounds;
 pub use order::{VisibilityEvidence, WriteOrder};
+pub use reads::{DISTRIBUTION_LEN_MAX, KStaleness, SiblingStats};
+pub(crate) use reads::{SiblingAccumulator, StalenessAccumulator};
 pub use regions::{RegionMetrics, WriterRegionStaleness};
 pub(crate) use staleness::for_each_missed_set;
 pub use staleness::{ReadStaleness, ReadVerdict, StalenessChecker};
@@ -63,10 +64,6 @@ pub use timeline::TimelineBucket;
 pub use visibility::{TVisibility, VisibilityBin, VisibilityCurve, VisibilityThreshold};
 pub(crate) use visibility::{VisibilityHistogram, bin_edges};
 pub use write_set::{WriteIndex, WriteSet};
-
-/// The maximum length of `KStaleness::exceeding` and of `SiblingStats::reads_by_count`. The last entry of the
-/// latter also counts all larger numbers.
-pub const DISTRIBUTION_LEN_MAX: usize = 17;
 
 /// The parameters of [`measure`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -155,39 +152,6 @@ pub struct LevelMetrics {
     pub timeline: Vec<TimelineBucket>,
 }
 
-/// The k-staleness: the distribution of the number of missed writes, `|M(r)|`, over answered reads.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct KStaleness {
-    /// The mean; `None` without reads.
-    pub mean: Option<f64>,
-    /// The 95 % confidence interval of the mean, assuming independent reads; `None` with fewer than two
-    /// distinct observations.
-    pub mean_interval: Option<(f64, f64)>,
-    /// The largest number of writes that one read missed.
-    pub max: u64,
-    /// At index `j`, the fraction of reads that missed more than `j` writes. The list ends when the fraction
-    /// reaches 0, or after [`DISTRIBUTION_LEN_MAX`] entries.
-    pub exceeding: Vec<f64>,
-}
-
-/// The distribution of the number of values per read. The mean and the percentile cover only reads that
-/// returned a value.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct SiblingStats {
-    /// The mean; `None` if no read returned a value.
-    pub mean: Option<f64>,
-    /// The 95 % confidence interval of the mean, assuming independent reads; `None` with fewer than two
-    /// distinct observations.
-    pub mean_interval: Option<(f64, f64)>,
-    /// The 99th percentile; `None` with [too few reads](supports_quantile).
-    pub p99: Option<u64>,
-    /// The largest number of values that one read returned.
-    pub max: u64,
-    /// At index `i`, the number of answered reads that returned `i` values. The last of
-    /// [`DISTRIBUTION_LEN_MAX`] entries also counts all larger numbers.
-    pub reads_by_count: Vec<u64>,
-}
-
 /// Returns the fraction of reads that were stale, as in [`HistoryMetrics::stale`]. Unlike [`measure`], the
 /// function computes no bootstrap interval and no other metric.
 #[must_use]
@@ -240,7 +204,8 @@ pub fn measure(history: &CompactHistory, settings: &MetricsSettings) -> HistoryM
             if let Some((_, write)) = checker.newest_before(verdict.sent_ns) {
                 accumulator.stale_after.add(node_of(at), node_of(order.operation_index(write)), is_stale);
             }
-            accumulator.add(block, &verdict, values_in(&operations[at]), bucket_index);
+            accumulator.add(block, &verdict, bucket_index);
+            accumulator.siblings.add(&operations[at], end_ns);
         }
     }
     let levels: Vec<LevelMetrics> = accumulators
@@ -281,34 +246,22 @@ const BOOTSTRAP_SEED: u64 = 1;
 struct LevelAccumulator<'a> {
     /// The entry indexes of the level's operations.
     entry_indexes: Vec<u32>,
-    stale: BlockedTrials,
-    stale_lenient: BlockedTrials,
-    stale_observed: BlockedTrials,
-    stale_lenient_observed: BlockedTrials,
+    acknowledged: StalenessAccumulator,
+    observed: StalenessAccumulator,
+    siblings: SiblingAccumulator,
     stale_after: NodePairAccumulator<'a>,
-    reads_by_missing: BTreeMap<u64, u64>,
-    reads_by_values: BTreeMap<usize, u64>,
-    visibility: [VisibilityHistogram; 2],
     /// For each timeline bucket, the number of answered reads and of stale reads.
     reads_by_bucket: BTreeMap<u64, (u64, u64)>,
 }
 
 impl LevelAccumulator<'_> {
-    fn add(&mut self, block: BootstrapBlock, verdict: &ReadVerdict, values: usize, bucket_index: u64) {
-        let ReadVerdict { acknowledged, observed, .. } = verdict;
-        let is_stale = acknowledged.missing > 0;
-        self.stale.add(block, is_stale);
-        self.stale_lenient.add(block, acknowledged.missed_all_newest);
-        self.stale_observed.add(block, observed.missing > 0);
-        self.stale_lenient_observed.add(block, observed.missed_all_newest);
-        *self.reads_by_missing.entry(acknowledged.missing).or_default() += 1;
-        *self.reads_by_values.entry(values).or_default() += 1;
-        if let Some(t) = verdict.since_write_ns {
-            self.visibility[usize::from(verdict.contended)].add(t, !is_stale);
-        }
+    fn add(&mut self, block: BootstrapBlock, verdict: &ReadVerdict, bucket_index: u64) {
+        self.acknowledged.add(block, verdict.acknowledged, verdict.since_write_ns, verdict.contended);
+        // A summary has no t-visibility of observed writes.
+        self.observed.add(block, verdict.observed, None, verdict.contended);
         let (reads, stale) = self.reads_by_bucket.entry(bucket_index).or_default();
         *reads += 1;
-        *stale += u64::from(is_stale);
+        *stale += u64::from(verdict.acknowledged.missing > 0);
     }
 
     fn metrics(
@@ -326,21 +279,18 @@ impl LevelAccumulator<'_> {
         LevelMetrics {
             level,
             operations: entry_indexes.len() as u64,
-            reads: self.reads_by_missing.values().sum(),
+            reads: self.acknowledged.reads(),
             writes: operations_of(CompactOperation::is_write),
             unknown: operations_of(CompactOperation::is_unknown),
             rejected: operations_of(CompactOperation::is_rejected),
-            stale: self.stale.estimate(BOOTSTRAP_SEED),
-            stale_lenient: self.stale_lenient.estimate(BOOTSTRAP_SEED),
-            stale_observed: self.stale_observed.estimate(BOOTSTRAP_SEED),
-            stale_lenient_observed: self.stale_lenient_observed.estimate(BOOTSTRAP_SEED),
+            stale: self.acknowledged.stale.estimate(BOOTSTRAP_SEED),
+            stale_lenient: self.acknowledged.lenient.estimate(BOOTSTRAP_SEED),
+            stale_observed: self.observed.stale.estimate(BOOTSTRAP_SEED),
+            stale_lenient_observed: self.observed.lenient.estimate(BOOTSTRAP_SEED),
             stale_after: self.stale_after.metrics(),
-            k_staleness: KStaleness::from_histogram(&self.reads_by_missing),
-            visibility: TVisibility {
-                uncontended: self.visibility[0].curve(),
-                contended: self.visibility[1].curve(),
-            },
-            siblings: SiblingStats::from_histogram(&self.reads_by_values),
+            k_staleness: self.acknowledged.k_staleness(),
+            visibility: self.acknowledged.visibility(),
+            siblings: self.siblings.stats(),
             latency: OperationLatencies::compute(history, entry_indexes, timeout_ns, response_time_ns),
             service_time: OperationLatencies::compute(history, entry_indexes, timeout_ns, service_time_ns),
             timeline: timeline::timeline(
@@ -354,65 +304,9 @@ impl LevelAccumulator<'_> {
     }
 }
 
-impl KStaleness {
-    /// Builds the distribution from a histogram of reads by the number of missed writes.
-    pub(crate) fn from_histogram(reads_by_missing: &BTreeMap<u64, u64>) -> Self {
-        let reads = reads_by_missing.values().sum();
-        let max = reads_by_missing.last_key_value().map_or(0, |(&missing, _)| missing);
-        let above = |j: u64| reads_by_missing.range(j + 1..).map(|(_, reads)| reads).sum();
-        let all = reads_by_missing.iter().map(|(missing, reads)| missing * reads).sum();
-        Self {
-            mean: fraction(all, reads),
-            mean_interval: mean_interval(reads_by_missing.iter().map(|(&missing, &reads)| (missing, reads))),
-            max,
-            exceeding: (0..=max)
-                .take(DISTRIBUTION_LEN_MAX)
-                .filter_map(|j| fraction(above(j), reads))
-                .collect(),
-        }
-    }
-}
-
-impl SiblingStats {
-    /// Builds the distribution from a histogram of answered reads by the number of values.
-    fn from_histogram(reads_by_values: &BTreeMap<usize, u64>) -> Self {
-        let max = reads_by_values.last_key_value().map_or(0, |(&values, _)| values);
-        let mut reads_by_count = vec![0; if reads_by_values.is_empty() { 0 } else { max + 1 }];
-        reads_by_count.truncate(DISTRIBUTION_LEN_MAX);
-        for (&values, reads) in reads_by_values {
-            reads_by_count[values.min(DISTRIBUTION_LEN_MAX - 1)] += reads;
-        }
-        let non_empty = || reads_by_values.range(1..);
-        let reads: u64 = non_empty().map(|(_, reads)| reads).sum();
-        let returned = non_empty().map(|(&values, reads)| values as u64 * reads).sum();
-        let within =
-            |at: usize| non_empty().take_while(|(values, _)| **values <= at).map(|(_, reads)| reads).sum();
-        let p99 = non_empty().map(|(&values, _)| values).find(|&values| {
-            let within: u64 = within(values);
-            within * 100 >= reads * 99
-        });
-        Self {
-            mean: fraction(returned, reads),
-            mean_interval: mean_interval(non_empty().map(|(&values, &reads)| (values as u64, reads))),
-            p99: p99.filter(|_| supports_quantile(reads, 0.99)).map(|values| values as u64),
-            max: max as u64,
-            reads_by_count,
-        }
-    }
-}
-
-fn values_in(read: &Operation) -> usize {
-    read.returned.iter().filter(|version| version.value.is_some()).count()
-}
-
 /// Counts the flags that are true.
 fn count(flags: impl Iterator<Item = bool>) -> u64 {
     flags.filter(|&flag| flag).count() as u64
-}
-
-/// Returns `part / whole`, or `None` if `whole` is 0.
-fn fraction(part: u64, whole: u64) -> Option<f64> {
-    (whole > 0).then(|| part as f64 / whole as f64)
 }
 
 /// Returns a quantile of a histogram of nanoseconds, in milliseconds, or `None` with too few values.

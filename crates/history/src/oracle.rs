@@ -6,12 +6,15 @@ use std::collections::BTreeMap;
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
+use serde_json::json;
 
-use crate::check::CheckMetric;
+use crate::check::{CheckMetric, CheckSettings, check};
+use crate::compact::CompactHistory;
 use crate::history::{
     ConsistencyLevel, DataModel, History, Operation, OperationKind, OperationOutcome, RecordedDot,
     RecordedVersion,
 };
+use crate::metrics::{MetricsSettings, measure};
 
 pub(crate) mod atomicity;
 mod compare;
@@ -86,6 +89,20 @@ fn checker_finds_actual_violations_and_no_others() {
 fn checker_finds_most_violations_without_causal_contexts() {
     for (metric, truth) in ground_truth::measure_on_stores(false, OPERATIONS) {
         assert!(truth.missed * 2 < truth.broken, "{metric}: {truth:?}");
+    }
+}
+
+#[test]
+fn summaries_and_checks_have_the_same_json_for_their_shared_metrics() {
+    let config =
+        store::SimulatedRunConfig { seed: 1, steps: 400, with_contexts: true, inject: None, converge: false };
+    let history = CompactHistory::from_history(&store::run(config).history);
+    let measured = json!(measure(&history, &MetricsSettings::default()).levels[0]);
+    let checked = json!(check(&history, &CheckSettings::new(DataModel::Siblings)).levels[0]);
+    assert!(measured["stale"]["count"].as_u64() > Some(0));
+    let rates = ["stale", "stale_observed", "stale_lenient", "stale_lenient_observed"];
+    for key in rates.into_iter().chain(["level", "reads", "k_staleness", "visibility", "siblings"]) {
+        assert_eq!(checked.get(key), Some(&measured[key]), "{key}");
     }
 }
 

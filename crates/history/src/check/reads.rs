@@ -9,7 +9,8 @@ use super::CheckSettings;
 use super::metric::CheckMetric;
 use crate::history::ConsistencyLevel;
 use crate::metrics::{
-    KStaleness, ReadStaleness, ReadVerdict, TVisibility, VisibilityHistogram, millis, quantile_ms,
+    KStaleness, ReadStaleness, ReadVerdict, SiblingAccumulator, SiblingStats, StalenessAccumulator,
+    TVisibility, millis, quantile_ms,
 };
 use crate::statistics::{BlockedTrials, BootstrapBlock, RateEstimate};
 
@@ -19,23 +20,14 @@ pub(crate) const K_MAX: usize = 5;
 /// The values of t of ⟨k,t⟩-staleness, in nanoseconds.
 pub(crate) const T_STEPS_NS: [u64; 5] = [0, 1_000_000, 10_000_000, 100_000_000, 1_000_000_000];
 
-/// The number of equal intervals into which a run is divided to show sibling growth.
-pub(crate) const TENTHS: usize = 10;
-
 /// The largest age recorded, in nanoseconds (one day). Larger ages are clamped.
 const AGE_MAX_NS: u64 = 86_400_000_000_000;
 
-/// A measurement taken twice: against acknowledged writes, and against acknowledged or observed writes.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct AckedAndObserved<T> {
-    /// The measurement against acknowledged writes.
-    pub acknowledged: T,
-    /// The measurement against acknowledged writes, plus writes with an unknown outcome that a read had
-    /// returned.
-    pub observed: T,
-}
-
 /// The read metrics of one consistency level. Metrics that were not requested are `None`.
+///
+/// A field that [`LevelMetrics`](crate::metrics::LevelMetrics) also has means the same in both. Reads are
+/// expected to see all acknowledged writes. In the `_observed` fields, reads are also expected to see each
+/// write with an unknown outcome that an earlier read returned.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct LevelReport {
     /// The consistency level.
@@ -45,24 +37,38 @@ pub struct LevelReport {
     /// The stale rate under the baseline rule; see [`CheckMetric::BaselineStale`].
     pub baseline_stale: Option<RateEstimate>,
     /// The rate of reads that missed at least one write.
-    pub stale: Option<AckedAndObserved<RateEstimate>>,
+    pub stale: Option<RateEstimate>,
+    /// Like `stale`, with observed writes.
+    pub stale_observed: Option<RateEstimate>,
     /// The rate of reads that missed all of the newest writes.
-    pub stale_lenient: Option<AckedAndObserved<RateEstimate>>,
+    pub stale_lenient: Option<RateEstimate>,
+    /// Like `stale_lenient`, with observed writes.
+    pub stale_lenient_observed: Option<RateEstimate>,
     /// The number of writes missed per read.
-    pub missed: Option<AckedAndObserved<KStaleness>>,
+    pub k_staleness: Option<KStaleness>,
+    /// Like `k_staleness`, with observed writes.
+    pub k_staleness_observed: Option<KStaleness>,
     /// The length of the longest chain of writes missed per read.
-    pub chain: Option<AckedAndObserved<KStaleness>>,
+    pub chain: Option<KStaleness>,
+    /// Like `chain`, with observed writes.
+    pub chain_observed: Option<KStaleness>,
     /// The age of the oldest write that each stale read missed.
-    pub age: Option<AckedAndObserved<StalenessAges>>,
+    pub age: Option<StalenessAges>,
+    /// Like `age`, with observed writes.
+    pub age_observed: Option<StalenessAges>,
     /// The t-visibility: the probability of a fresh read, by time since the last write.
-    pub visibility: Option<AckedAndObserved<TVisibility>>,
+    pub visibility: Option<TVisibility>,
+    /// Like `visibility`, with observed writes.
+    pub visibility_observed: Option<TVisibility>,
     /// The ⟨k,t⟩-staleness: among reads sent at least t after the end of the k-th latest write, the rate that
     /// missed all of the last k writes.
-    pub kt: Option<AckedAndObserved<Vec<KtCell>>>,
+    pub kt: Option<Vec<KtCell>>,
+    /// Like `kt`, with observed writes.
+    pub kt_observed: Option<Vec<KtCell>>,
     /// For each session guarantee, the fraction of reads (or pairs of reads) that violated it.
     pub guarantees: BTreeMap<CheckMetric, RateEstimate>,
     /// The number of values per read.
-    pub siblings: Option<SiblingReport>,
+    pub siblings: Option<SiblingStats>,
 }
 
 /// Quantiles of the age of the oldest missed write, over stale reads. A quantile is `None` if too few reads
@@ -90,57 +96,33 @@ pub struct KtCell {
     pub missed: RateEstimate,
 }
 
-/// The distribution of the number of values per answered read.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct SiblingReport {
-    /// At index `i`, the number of reads that returned `i` values. Index 16, the last, also counts all larger
-    /// numbers.
-    pub reads_by_count: Vec<u64>,
-    /// The largest number of values that one read returned.
-    pub max: u64,
-    /// The mean over reads that returned a value, for each tenth of the run. Shows whether siblings
-    /// accumulate.
-    pub mean_by_tenth: Vec<Option<f64>>,
-}
-
 /// Accumulates the read metrics of one consistency level.
 #[derive(Debug, Default)]
 pub(crate) struct ReadAccumulator {
-    reads: u64,
     baseline: BlockedTrials,
-    by_write_set: AckedAndObserved<StalenessAccumulator>,
+    acknowledged: DetailedStalenessAccumulator,
+    observed: DetailedStalenessAccumulator,
     guarantees: BTreeMap<CheckMetric, BlockedTrials>,
-    siblings: SiblingAccumulator,
+    pub(super) siblings: SiblingAccumulator,
 }
 
+/// Extends a [`StalenessAccumulator`] with the metrics that only a check reports.
 #[derive(Debug)]
-struct StalenessAccumulator {
-    stale: BlockedTrials,
-    lenient: BlockedTrials,
-    /// Histograms of reads by the number of missed writes, and by the length of the longest missed chain.
-    missed: BTreeMap<u64, u64>,
+struct DetailedStalenessAccumulator {
+    basic: StalenessAccumulator,
+    /// A histogram of reads by the length of the longest missed chain.
     chain: BTreeMap<u64, u64>,
     ages: Histogram<u64>,
-    bins: [VisibilityHistogram; 2],
     kt: Vec<BlockedTrials>,
 }
 
-#[derive(Debug, Default)]
-struct SiblingAccumulator {
-    by_count: BTreeMap<u64, u64>,
-    tenths: [(u64, u64); TENTHS],
-}
-
-impl Default for StalenessAccumulator {
+impl Default for DetailedStalenessAccumulator {
     fn default() -> Self {
         Self {
-            stale: BlockedTrials::default(),
-            lenient: BlockedTrials::default(),
-            missed: BTreeMap::new(),
+            basic: StalenessAccumulator::default(),
             chain: BTreeMap::new(),
             ages: Histogram::new_with_max(AGE_MAX_NS, 3)
                 .expect("a day at 3 digits is within the histogram's range"),
-            bins: [VisibilityHistogram::default(), VisibilityHistogram::default()],
             kt: vec![BlockedTrials::default(); K_MAX * T_STEPS_NS.len()],
         }
     }
@@ -164,28 +146,18 @@ impl ReadAccumulator {
         &mut self,
         block: BootstrapBlock,
         verdict: &ReadVerdict,
-        by_write_set: &AckedAndObserved<StalenessSample>,
+        acknowledged: &StalenessSample,
+        observed: &StalenessSample,
         is_stale_by_baseline: bool,
     ) {
-        self.reads += 1;
         self.baseline.add(block, is_stale_by_baseline);
-        self.by_write_set.acknowledged.add(block, verdict.contended, &by_write_set.acknowledged);
-        self.by_write_set.observed.add(block, verdict.contended, &by_write_set.observed);
-    }
-
-    /// Records the number of values that a read returned, in the given tenth of the run.
-    pub(crate) fn add_siblings(&mut self, tenth: usize, values: u64) {
-        *self.siblings.by_count.entry(values).or_default() += 1;
-        if values > 0 {
-            let (sum, n) = &mut self.siblings.tenths[tenth];
-            *sum += values;
-            *n += 1;
-        }
+        self.acknowledged.add(block, verdict.contended, acknowledged);
+        self.observed.add(block, verdict.contended, observed);
     }
 
     /// Returns true if any read was recorded.
     pub(crate) fn has_reads(&self) -> bool {
-        self.reads > 0
+        self.acknowledged.basic.reads() > 0
     }
 
     pub(crate) fn add_guarantee(&mut self, metric: CheckMetric, block: BootstrapBlock, is_violated: bool) {
@@ -195,55 +167,39 @@ impl ReadAccumulator {
     pub(crate) fn report(&self, level: ConsistencyLevel, settings: &CheckSettings) -> LevelReport {
         let seed = settings.seed;
         let wants = |metric| settings.wants(metric);
-        let both = |select: &dyn Fn(&StalenessAccumulator) -> RateEstimate| AckedAndObserved {
-            acknowledged: select(&self.by_write_set.acknowledged),
-            observed: select(&self.by_write_set.observed),
-        };
-        let counts = |select: &dyn Fn(&StalenessAccumulator) -> &BTreeMap<u64, u64>| AckedAndObserved {
-            acknowledged: KStaleness::from_histogram(select(&self.by_write_set.acknowledged)),
-            observed: KStaleness::from_histogram(select(&self.by_write_set.observed)),
-        };
-        let by_write_set = &self.by_write_set;
+        let Self { acknowledged, observed, .. } = self;
         let wanted = self.guarantees.iter().filter(|(metric, _)| wants(**metric));
         LevelReport {
             level,
-            reads: self.reads,
+            reads: acknowledged.basic.reads(),
             baseline_stale: wants(CheckMetric::BaselineStale).then(|| self.baseline.estimate(seed)),
-            stale: wants(CheckMetric::Stale).then(|| both(&|accumulator| accumulator.stale.estimate(seed))),
-            stale_lenient: wants(CheckMetric::Stale)
-                .then(|| both(&|accumulator| accumulator.lenient.estimate(seed))),
-            missed: wants(CheckMetric::KStaleness).then(|| counts(&|accumulator| &accumulator.missed)),
-            chain: wants(CheckMetric::KStaleness).then(|| counts(&|accumulator| &accumulator.chain)),
-            age: wants(CheckMetric::Age).then(|| AckedAndObserved {
-                acknowledged: by_write_set.acknowledged.ages(),
-                observed: by_write_set.observed.ages(),
-            }),
-            visibility: wants(CheckMetric::TVisibility).then(|| AckedAndObserved {
-                acknowledged: by_write_set.acknowledged.visibility(),
-                observed: by_write_set.observed.visibility(),
-            }),
-            kt: wants(CheckMetric::KtStaleness).then(|| AckedAndObserved {
-                acknowledged: by_write_set.acknowledged.kt(seed),
-                observed: by_write_set.observed.kt(seed),
-            }),
+            stale: wants(CheckMetric::Stale).then(|| acknowledged.basic.stale.estimate(seed)),
+            stale_observed: wants(CheckMetric::Stale).then(|| observed.basic.stale.estimate(seed)),
+            stale_lenient: wants(CheckMetric::Stale).then(|| acknowledged.basic.lenient.estimate(seed)),
+            stale_lenient_observed: wants(CheckMetric::Stale).then(|| observed.basic.lenient.estimate(seed)),
+            k_staleness: wants(CheckMetric::KStaleness).then(|| acknowledged.basic.k_staleness()),
+            k_staleness_observed: wants(CheckMetric::KStaleness).then(|| observed.basic.k_staleness()),
+            chain: wants(CheckMetric::KStaleness).then(|| KStaleness::from_histogram(&acknowledged.chain)),
+            chain_observed: wants(CheckMetric::KStaleness)
+                .then(|| KStaleness::from_histogram(&observed.chain)),
+            age: wants(CheckMetric::Age).then(|| acknowledged.ages()),
+            age_observed: wants(CheckMetric::Age).then(|| observed.ages()),
+            visibility: wants(CheckMetric::TVisibility).then(|| acknowledged.basic.visibility()),
+            visibility_observed: wants(CheckMetric::TVisibility).then(|| observed.basic.visibility()),
+            kt: wants(CheckMetric::KtStaleness).then(|| acknowledged.kt(seed)),
+            kt_observed: wants(CheckMetric::KtStaleness).then(|| observed.kt(seed)),
             guarantees: wanted.map(|(&metric, trials)| (metric, trials.estimate(seed))).collect(),
-            siblings: wants(CheckMetric::Siblings).then(|| self.siblings.report()),
+            siblings: wants(CheckMetric::Siblings).then(|| self.siblings.stats()),
         }
     }
 }
 
-impl StalenessAccumulator {
+impl DetailedStalenessAccumulator {
     fn add(&mut self, block: BootstrapBlock, contended: bool, read: &StalenessSample) {
-        let ReadStaleness { missing, chain, age_ns: age, missed_all_newest: nothing_new } = read.staleness;
-        self.stale.add(block, missing > 0);
-        self.lenient.add(block, nothing_new);
-        *self.missed.entry(missing).or_default() += 1;
-        *self.chain.entry(chain).or_default() += 1;
-        if let Some(age) = age {
+        self.basic.add(block, read.staleness, read.since_write_ns, contended);
+        *self.chain.entry(read.staleness.chain).or_default() += 1;
+        if let Some(age) = read.staleness.age_ns {
             self.ages.saturating_record(age);
-        }
-        if let Some(t) = read.since_write_ns {
-            self.bins[usize::from(contended)].add(t, missing == 0);
         }
         for (k, &(since_ns, missed)) in read.latest.iter().enumerate() {
             for (step, _) in T_STEPS_NS.iter().enumerate().filter(|(_, t)| since_ns >= **t) {
@@ -262,11 +218,6 @@ impl StalenessAccumulator {
         }
     }
 
-    fn visibility(&self) -> TVisibility {
-        let [settled, contended] = &self.bins;
-        TVisibility { uncontended: settled.curve(), contended: contended.curve() }
-    }
-
     fn kt(&self, seed: u64) -> Vec<KtCell> {
         let cells = self.kt.iter().enumerate().map(|(cell, trials)| KtCell {
             k: cell / T_STEPS_NS.len() + 1,
@@ -274,25 +225,5 @@ impl StalenessAccumulator {
             missed: trials.estimate(seed),
         });
         cells.filter(|cell| cell.missed.rate.n > 0).collect()
-    }
-}
-
-impl SiblingAccumulator {
-    fn report(&self) -> SiblingReport {
-        let mut reads_by_count = Vec::new();
-        for (&values, &reads) in &self.by_count {
-            let last = crate::metrics::DISTRIBUTION_LEN_MAX - 1;
-            let index = usize::try_from(values).map_or(last, |values| values.min(last));
-            if reads_by_count.len() <= index {
-                reads_by_count.resize(index + 1, 0);
-            }
-            reads_by_count[index] += reads;
-        }
-        let mean = |&(sum, n): &(u64, u64)| (n > 0).then(|| sum as f64 / n as f64);
-        SiblingReport {
-            reads_by_count,
-            max: self.by_count.last_key_value().map_or(0, |(&values, _)| values),
-            mean_by_tenth: self.tenths.iter().map(mean).collect(),
-        }
     }
 }

@@ -10,7 +10,7 @@ use super::imported::CallsByKey;
 use super::key::KeyCheck;
 use super::messages::{ReadViolation, describe, format_ids, format_operation};
 use super::metric::CheckMetric;
-use super::reads::{AckedAndObserved, K_MAX, ReadAccumulator, StalenessSample, TENTHS};
+use super::reads::{K_MAX, ReadAccumulator, StalenessSample};
 use super::register::{NoAppends, RegisterAccumulator, register_calls};
 use super::sessions::{SessionPositions, SessionViolation, ViolationCandidate, find_session_violations};
 use super::windows::{InconsistencyWindows, WriteWindow, write_windows};
@@ -160,18 +160,14 @@ impl<'a> CheckRun<'a> {
             let read = order.operations()[index];
             let sample =
                 |writes: &[(u64, WriteIndex)], staleness| staleness_sample(order, index, writes, staleness);
-            let samples = AckedAndObserved {
-                acknowledged: sample(&key.checker.acknowledged, verdict.acknowledged),
-                observed: sample(&key.checker.observed, verdict.observed),
-            };
+            let acknowledged = sample(&key.checker.acknowledged, verdict.acknowledged);
+            let observed = sample(&key.checker.observed, verdict.observed);
             let block = BootstrapBlock::new(key.number, read.sent, self.end_ns);
             let accumulator = self.levels.entry(read.level).or_default();
             let is_baseline_stale =
                 self.settings.wants(CheckMetric::BaselineStale) && is_stale_by_baseline(key, index);
-            accumulator.add(block, verdict, &samples, is_baseline_stale);
-            let tenth = u128::from(read.sent) * TENTHS as u128 / (u128::from(self.end_ns) + 1);
-            let values = read.returned.iter().filter(|version| version.value.is_some()).count() as u64;
-            accumulator.add_siblings(usize::try_from(tenth).unwrap_or(0).min(TENTHS - 1), values);
+            accumulator.add(block, verdict, &acknowledged, &observed, is_baseline_stale);
+            accumulator.siblings.add(read, self.end_ns);
             stale_reads.extend((verdict.acknowledged.missing > 0).then_some(index));
         }
         stale_reads

@@ -80,7 +80,7 @@ fn clean_history_has_no_anomalies_under_either_model() {
 fn stale_rate_includes_reads_reported_as_other_anomalies() {
     let report = check_file("read-your-writes", &CheckSettings::new(DataModel::Siblings));
     let level = report.level("one".parse().unwrap()).unwrap();
-    assert_eq!(level.stale.as_ref().unwrap().acknowledged.rate.count, 1);
+    assert_eq!(level.stale.as_ref().unwrap().rate.count, 1);
     let only =
         CheckSettings { only: Some([CheckMetric::Stale].into()), ..CheckSettings::new(DataModel::Siblings) };
     assert_eq!(listed_anomalies(&check_file("read-your-writes", &only)), [(CheckMetric::Stale, vec![2, 1])]);
@@ -174,7 +174,7 @@ fn with_repeated_values_only_certainly_stale_reads_count() {
     let stale = |operations: &[&str]| {
         let report = check_log(&register_log(operations), &settings);
         assert!(report.missing_information.writers);
-        let stale = report.levels[0].stale.as_ref().unwrap().acknowledged.rate.count;
+        let stale = report.levels[0].stale.as_ref().unwrap().rate.count;
         if stale > 0 {
             assert_eq!(report.registers.linearizable.unwrap().no, 1, "{operations:?}");
         }
@@ -220,7 +220,7 @@ proptest! {
         });
         let history = History { operations: operations.collect(), ..History::default() };
         let report = check(&CompactHistory::from_history(&history), &CheckSettings::new(DataModel::Register));
-        let stale = |level: &LevelReport| level.stale.as_ref().map_or(0, |stale| stale.acknowledged.rate.count);
+        let stale = |level: &LevelReport| level.stale.as_ref().map_or(0, |stale| stale.rate.count);
         if report.levels.iter().map(stale).sum::<u64>() > 0 {
             assert_eq!(report.registers.linearizable.unwrap().no, 1, "{}", render(&report));
         }

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use super::anomaly::AnomalyReport;
 use super::metric::CheckMetric;
-use super::reads::{AckedAndObserved, LevelReport, StalenessAges};
+use super::reads::{LevelReport, StalenessAges};
 use super::register::AtomicityDistances;
 use super::{CheckReport, CheckVerdict, DataModel, ElementCounts, MissingInformation};
 use crate::metrics::{KStaleness, VisibilityCurve};
@@ -93,17 +93,16 @@ fn render_level(out: &mut String, level: &LevelReport, missing: MissingInformati
     if let Some(seed) = &level.baseline_stale {
         write_line(out, "  stale (baseline rule)", &estimate(seed));
     }
-    write_both(out, "  stale", level.stale.as_ref(), estimate);
-    write_both(out, "  stale (lenient)", level.stale_lenient.as_ref(), estimate);
-    write_both(out, "  writes missed", level.missed.as_ref(), missed);
-    write_both(out, "  longest chain missed", level.chain.as_ref(), missed);
-    write_both(out, "  age of oldest missed write", level.age.as_ref(), ages);
-    write_both(out, "  fresh after (no write in flight)", level.visibility.as_ref(), |it| {
-        curve(&it.uncontended)
-    });
-    write_both(out, "  fresh after (write in flight)", level.visibility.as_ref(), |it| curve(&it.contended));
+    write_both(out, "  stale", [&level.stale, &level.stale_observed], estimate);
+    write_both(out, "  stale (lenient)", [&level.stale_lenient, &level.stale_lenient_observed], estimate);
+    write_both(out, "  writes missed", [&level.k_staleness, &level.k_staleness_observed], missed);
+    write_both(out, "  longest chain missed", [&level.chain, &level.chain_observed], missed);
+    write_both(out, "  age of oldest missed write", [&level.age, &level.age_observed], ages);
+    let visibility = [&level.visibility, &level.visibility_observed];
+    write_both(out, "  fresh after (no write in flight)", visibility, |it| curve(&it.uncontended));
+    write_both(out, "  fresh after (write in flight)", visibility, |it| curve(&it.contended));
     if let Some(kt) = &level.kt {
-        for cells in kt.acknowledged.chunk_by(|one, next| one.k == next.k) {
+        for cells in kt.chunk_by(|one, next| one.k == next.k) {
             let times =
                 cells.iter().map(|cell| format!("{} after {} ms", percent(cell.missed.rate.rate), cell.t_ms));
             let label = format!("  missed the last {}", cells[0].k);
@@ -128,13 +127,13 @@ fn render_level(out: &mut String, level: &LevelReport, missing: MissingInformati
 fn write_both<T: PartialEq>(
     out: &mut String,
     label: &str,
-    by_write_set: Option<&AckedAndObserved<T>>,
+    measurements: [&Option<T>; 2],
     text: impl Fn(&T) -> String,
 ) {
-    let Some(by_write_set) = by_write_set else { return };
-    write_line(out, label, &text(&by_write_set.acknowledged));
-    if by_write_set.observed != by_write_set.acknowledged {
-        write_line(out, "    with observed writes", &text(&by_write_set.observed));
+    let [Some(acknowledged), Some(observed)] = measurements else { return };
+    write_line(out, label, &text(acknowledged));
+    if observed != acknowledged {
+        write_line(out, "    with observed writes", &text(observed));
     }
 }
 
@@ -274,7 +273,7 @@ fn render_verdict(out: &mut String, report: &CheckReport) {
     let reasons: Vec<String> = report.undecided.iter().map(ToString::to_string).collect();
     let reasons = reasons.join("; ");
     let has_stale_reads =
-        |level: &LevelReport| level.stale.as_ref().is_some_and(|stale| stale.acknowledged.rate.count > 0);
+        |level: &LevelReport| level.stale.as_ref().is_some_and(|stale| stale.rate.count > 0);
     if report.unread_writes > 0 && report.verdict != CheckVerdict::NotChecked {
         let writes = counted(report.unread_writes, "acknowledged write");
         writeln!(out, "\nnot checked: the loss of {writes} that no final read followed").ok();

@@ -75,8 +75,8 @@ fn stale_agrees(report: &CheckReport, verdicts: &[ReadVerdict]) -> bool {
         count(|it| it.observed.missed_all_newest),
     ];
     let Some(level) = report.levels.first() else { return verdicts.is_empty() };
-    let sides = [&level.stale, &level.stale_lenient].into_iter().flatten();
-    let found = sides.flat_map(|sides| [sides.acknowledged.rate.count, sides.observed.rate.count]);
+    let rates = [&level.stale, &level.stale_observed, &level.stale_lenient, &level.stale_lenient_observed];
+    let found = rates.into_iter().flatten().map(|it| it.rate.count);
     found.eq(counts.map(|count| count as u64))
 }
 
@@ -95,8 +95,8 @@ fn k_staleness_agrees(report: &CheckReport, verdicts: &[ReadVerdict]) -> bool {
         of(|it| it.acknowledged.chain),
         of(|it| it.observed.chain),
     ];
-    let sides = [&level.missed, &level.chain].into_iter().flatten();
-    sides.flat_map(|sides| [&sides.acknowledged, &sides.observed]).eq(&expected)
+    let found = [&level.k_staleness, &level.k_staleness_observed, &level.chain, &level.chain_observed];
+    found.into_iter().flatten().eq(&expected)
 }
 
 fn ages_agree(report: &CheckReport, verdicts: &[ReadVerdict]) -> bool {
@@ -105,10 +105,8 @@ fn ages_agree(report: &CheckReport, verdicts: &[ReadVerdict]) -> bool {
         (ages.len() as u64, ages.iter().max().map(|&age| millis(age)))
     };
     let Some(level) = report.levels.first() else { return verdicts.is_empty() };
-    level.age.as_ref().is_some_and(|sides| {
-        [&sides.acknowledged, &sides.observed].map(|ages| (ages.n, ages.max_ms))
-            == [of(|it| it.acknowledged.age_ns), of(|it| it.observed.age_ns)]
-    })
+    let found = [&level.age, &level.age_observed].into_iter().flatten().map(|ages| (ages.n, ages.max_ms));
+    found.eq([of(|it| it.acknowledged.age_ns), of(|it| it.observed.age_ns)])
 }
 
 fn visibility_agrees(report: &CheckReport, verdicts: &[ReadVerdict]) -> bool {
@@ -122,15 +120,12 @@ fn visibility_agrees(report: &CheckReport, verdicts: &[ReadVerdict]) -> bool {
         }
         histogram.curve()
     });
-    level
-        .visibility
-        .as_ref()
-        .is_some_and(|sides| sides.acknowledged == TVisibility { uncontended, contended })
+    level.visibility == Some(TVisibility { uncontended, contended })
 }
 
 fn kt_agrees(report: &CheckReport, reference: &ReferenceChecker<'_>, reads: &[&Operation]) -> bool {
     let Some(level) = report.levels.first() else { return reads.is_empty() };
-    let cells = level.kt.iter().flat_map(|sides| &sides.acknowledged);
+    let cells = level.kt.iter().flatten();
     // These histories last only microseconds, so only the cells for t = 0 have reads.
     let at_once: BTreeMap<usize, Rate> =
         cells.filter(|cell| cell.t_ms == 0.0).map(|cell| (cell.k, cell.missed.rate)).collect();
