@@ -51,6 +51,11 @@ pub fn percent_digits(fraction: f64) -> String {
     }
 }
 
+/// Formats a fraction as a percentage with two decimals, so that the decimal points of a column line up.
+pub fn fixed_percent(fraction: Option<f64>) -> String {
+    fraction.map_or_else(|| "-".to_owned(), |fraction| format!("{:.2} %", fraction * 100.0))
+}
+
 /// Formats the confidence interval of a rate in percent.
 pub fn interval(rate: &Rate) -> String {
     if rate.n == 0 {
@@ -91,8 +96,9 @@ pub fn milliseconds(value: Option<f64>) -> String {
 }
 
 /// Formats a count with a noun whose plural ends in "s": `1 key`, `2 keys`.
-pub fn counted(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+pub fn counted(count: impl fmt::Display, noun: &str) -> String {
+    let count = count.to_string();
+    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
 }
 
 /// Formats a number with `digits` decimals.

@@ -1,12 +1,13 @@
 //! `chinwag bucket copy`: copies the keys of one bucket into another.
 
 use chinwag_client::Consistency;
+use chinwag_history::text::counted;
 use serde_json::json;
 
 use super::BucketRequestArgs;
 use crate::cli::cluster::backup::{TransferFailure, progress_callback, warn_if_degraded};
 use crate::cli::failure::{CliError, Exit};
-use crate::cli::output::{self, text};
+use crate::cli::output;
 
 /// Copy all keys into an empty bucket of the same kind
 ///
@@ -42,7 +43,7 @@ impl CopyBucketCommand {
                 &json!({ "from": from, "to": to, "keys": copied.keys, "bytes": copied.bytes }),
             )?;
         } else {
-            let keys = text::counted(copied.keys.try_into().unwrap_or(usize::MAX), "key", "keys");
+            let keys = counted(copied.keys, "key");
             output::print(&format!("copied {keys} from {from} to {to}\n"))?;
         }
         warn_if_degraded([&copied]);

@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 
 use chinwag_client::wire::{RepairFailure, RepairReport, RepairScope};
 use chinwag_client::{Client, RequestError};
+use chinwag_history::text::counted;
 use futures_util::future::try_join_all;
 
 use crate::cli::connection::{ConnectionArgs, OutputArgs};
 use crate::cli::failure::{CliError, Exit};
+use crate::cli::output;
 use crate::cli::output::progress::ProgressReporter;
 use crate::cli::output::table::{Align, table};
-use crate::cli::output::{self, text};
 use crate::cli::request::read_failed;
 
 /// The number of partitions that one request repairs. Progress is updated, and Ctrl-C takes effect, between
@@ -174,8 +175,7 @@ fn render(report: &RepairReport) -> String {
     let exchanges = report.exchanges.to_string();
     let mut out = table(&[(&exchanges, Align::Right), ("exchanges", Align::Left)], &rows);
     for RepairFailure { peer, partitions, reason } in &report.failed {
-        let partitions =
-            text::counted(usize::try_from(*partitions).unwrap_or(usize::MAX), "partition", "partitions");
+        let partitions = counted(partitions, "partition");
         out.push_str(&format!("{partitions} not compared with {peer}: {reason}\n"));
     }
     out

@@ -5,13 +5,14 @@ use std::ffi::OsString;
 use bytes::Bytes;
 use chinwag_client::wire::{LocateResponse, RingInfo};
 use chinwag_gateway::documents::{JsonBytes, OwnerRange, RingDocument};
+use chinwag_history::text::counted;
 use serde::Serialize;
 use serde_json::json;
 
 use crate::cli::connection::{BucketArgs, ConnectionArgs, OutputArgs};
 use crate::cli::failure::{CliError, Diagnostic, Exit};
+use crate::cli::output;
 use crate::cli::output::table::{Align, fields, table};
-use crate::cli::output::{self, text};
 use crate::cli::request::read_failed;
 
 /// The size of the integer key space, in which each key is one byte.
@@ -87,9 +88,9 @@ impl RingCommand {
 pub(crate) fn render(ring: &RingInfo) -> String {
     let summary = format!(
         "{} on {}, {} per key, partitioner {}\n\n",
-        text::counted(ring.owners.len(), "partition", "partitions"),
-        text::counted(ring.members.len(), "member", "members"),
-        text::counted(ring.n.into(), "replica", "replicas"),
+        counted(ring.owners.len(), "partition"),
+        counted(ring.members.len(), "member"),
+        counted(ring.n, "replica"),
         ring.partitioner
     );
     let ranges = RingDocument::from(ring).partitions;

@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use chinwag_client::admin::{ClusterStatus, MemberStatus};
 use chinwag_client::{Client, RequestError};
+use chinwag_history::text::counted;
 use tokio::time::sleep;
 
 use crate::cli::connection::{ConnectionArgs, OutputArgs};
 use crate::cli::failure::{CliError, Exit};
+use crate::cli::output;
 use crate::cli::output::progress::ProgressReporter;
 use crate::cli::output::table::{Align, fields, table};
-use crate::cli::output::{self, text};
 use crate::cli::request::read_failed;
 
 /// The interval between two status requests while waiting.
@@ -152,11 +153,7 @@ pub(super) fn render(status: &ClusterStatus) -> String {
         lines.extend(names.zip(items.into_iter().chain(otherwise)));
     };
     list("changes in progress", changes_in_progress(status), Some("none"));
-    let under_replicated = text::counted(
-        usize::try_from(status.under_replicated).unwrap_or(usize::MAX),
-        "partition",
-        "partitions",
-    );
+    let under_replicated = counted(status.under_replicated, "partition");
     list("under-replicated", vec![under_replicated], None);
     list(
         "reads",

@@ -7,13 +7,14 @@ mod session;
 mod words;
 
 use chinwag_client::Consistency;
+use chinwag_history::text::counted;
 
 use self::command::PromptCommand;
 use self::session::{ConsoleError, ConsoleSession};
 use crate::cli::connection::{BucketArgs, ConnectionArgs};
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::input::{InputLine, PromptInput};
-use crate::cli::output::{self, text};
+use crate::cli::output;
 use crate::cli::request::read_failed;
 
 /// Open an interactive prompt
@@ -62,7 +63,7 @@ impl ConsoleCommand {
             (start, words.into_iter().map(str::to_owned).collect())
         });
         if input.is_terminal() {
-            let members = text::counted(members.len(), "member", "members");
+            let members = counted(members.len(), "member");
             let coordinator = self.connection.first_address();
             output::print(&format!(
                 "Connected to {coordinator} ({members}). Type `help` for commands, or Ctrl-D to exit.\n"

@@ -6,6 +6,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use chinwag_history::text::fixed_percent;
 use chinwag_observer::experiment::{ExperimentProgress, LevelStats};
 use console::{Term, measure_text_width, truncate_str};
 
@@ -140,7 +141,7 @@ fn render_frame(
     lines.push(String::new());
     for (title, fractions) in [("stale", &series.stale), ("divergent", &series.differing)] {
         let max = fractions.iter().copied().fold(0.0, f64::max);
-        let label = format!("  max {}", format_percent(Some(max)));
+        let label = format!("  max {}", fixed_percent(Some(max)));
         let sparkline_width = width.saturating_sub(10 + label.len());
         lines.push(format!("{title:<10}{}{label}", sparkline(fractions, max, sparkline_width)));
     }
@@ -153,8 +154,8 @@ fn render_levels(levels: &[LevelStats]) -> String {
     let row = |level: &LevelStats| {
         vec![
             format!("{:<8}", level.level),
-            format_percent(level.stale.rate),
-            format_percent(level.stale_recent.rate),
+            fixed_percent(level.stale.rate),
+            fixed_percent(level.stale_recent.rate),
             format!("{:.0}", level.per_second),
             format_latency(level.p50_ms),
             format_latency(level.p99_ms),
@@ -169,8 +170,8 @@ fn render_line(progress: &ExperimentProgress, levels: &[LevelStats]) -> String {
         format!(
             "; {}: {} stale, {} in the last 5 s, {:.0} operations/s, p99 {}",
             stats.level,
-            format_percent(stats.stale.rate),
-            format_percent(stats.stale_recent.rate),
+            fixed_percent(stats.stale.rate),
+            fixed_percent(stats.stale_recent.rate),
             stats.per_second,
             format_latency(stats.p99_ms)
         )
@@ -229,10 +230,6 @@ fn sparkline(values: &[f64], max: f64, width: usize) -> String {
 
 fn or_none(text: &str) -> &str {
     if text.is_empty() { "none" } else { text }
-}
-
-fn format_percent(share: Option<f64>) -> String {
-    share.map_or_else(|| "-".to_owned(), |share| format!("{:.2} %", share * 100.0))
 }
 
 fn format_latency(milliseconds: Option<f64>) -> String {

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use chinwag_history::predict::{
     ComparisonSettings, FreshAfter, LatencyFit, MeasuredDelays, PbsPrediction, PredictError, predict,
 };
+use chinwag_history::text::fixed_percent;
 use chinwag_observer::results::DEFAULT_RUNS_DIRECTORY;
 use clap::Args;
 
@@ -146,11 +147,11 @@ fn render_predictions(predictions: &[PbsPrediction]) -> String {
         vec![
             prediction.r.to_string(),
             prediction.w.to_string(),
-            format_percent(prediction.fresh_immediately),
+            fixed_percent(Some(prediction.fresh_immediately)),
             after(1),
             after(2),
-            format_percent(prediction.misses_last[0]),
-            format_percent(prediction.misses_last[1]),
+            fixed_percent(Some(prediction.misses_last[0])),
+            fixed_percent(Some(prediction.misses_last[1])),
             format_ms(prediction.read_p99_9_ms),
             format_ms(prediction.write_p99_9_ms),
         ]
@@ -160,8 +161,4 @@ fn render_predictions(predictions: &[PbsPrediction]) -> String {
 
 fn format_ms(milliseconds: f64) -> String {
     if milliseconds < 100.0 { format!("{milliseconds:.2} ms") } else { format!("{milliseconds:.0} ms") }
-}
-
-fn format_percent(share: f64) -> String {
-    format!("{:.2} %", share * 100.0)
 }

@@ -1,4 +1,4 @@
-//! Formatting of bytes, dots and counts for terminals. Performs no I/O.
+//! Formatting of bytes and dots for terminals. Performs no I/O.
 
 use std::borrow::Cow;
 
@@ -29,11 +29,6 @@ fn affects_terminal(c: char) -> bool {
 /// Formats a dot, which identifies a version on every replica, as `actor:seq`.
 pub(crate) fn dot(dot: WireDot) -> String {
     format_dot(dot).to_string()
-}
-
-/// Formats a count with the singular or plural noun: `1 key`, `2 keys`.
-pub(crate) fn counted(count: usize, one: &str, many: &str) -> String {
-    format!("{count} {}", if count == 1 { one } else { many })
 }
 
 #[cfg(test)]

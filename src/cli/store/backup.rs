@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use chinwag_history::text::counted;
 use chinwag_node::storage::{
     BackupError, BackupPage, BackupSummary, BackupWriter, DiskEngine, Engine as _, EngineOpenError,
     ReadError, RestoreError, backup_page, is_backed_up, restore_backup, verify_backup,
@@ -20,7 +21,7 @@ use super::inspect::ScanProgress;
 use crate::cli::auth::identity::IdentityArgs;
 use crate::cli::connection::{OutputArgs, client_at};
 use crate::cli::failure::{CliError, Diagnostic, Exit};
-use crate::cli::output::{self, text};
+use crate::cli::output;
 use crate::cli::request::read_failed;
 
 /// The hint printed after a restore: repair this node before restoring or stopping the next one.
@@ -354,11 +355,7 @@ fn summary_json(path: &Path, BackupSummary { records, corrupt }: BackupSummary) 
 fn summary_text(path: &Path, BackupSummary { records, corrupt }: BackupSummary, relation: &str) -> String {
     let mut line = format!("{records} records {relation} {}\n", path.display());
     if corrupt > 0 {
-        let corrupt = text::counted(
-            usize::try_from(corrupt).unwrap_or(usize::MAX),
-            "corrupt region",
-            "corrupt regions",
-        );
+        let corrupt = counted(corrupt, "corrupt region");
         line.push_str(&format!("the backup omits {corrupt}\n"));
     }
     line

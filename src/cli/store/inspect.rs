@@ -4,6 +4,7 @@ use std::io::{self, BufWriter, Write};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use chinwag_history::text::counted;
 use chinwag_node::NodeMetadata;
 use chinwag_node::storage::{
     ColumnFamily, Content, DiskEngine, EngineOpenError, InspectedRecord, Inspection, KeyState, ReadError,
@@ -147,8 +148,7 @@ fn render_faults(inspection: &Inspection) -> String {
     if more > 0 {
         out.push_str(&format!("and {more} more\n"));
     }
-    let faults =
-        text::counted(usize::try_from(inspection.fault_count).unwrap_or(usize::MAX), "fault", "faults");
+    let faults = counted(inspection.fault_count, "fault");
     out.push_str(&format!("{} records checked, {faults}\n", record_count(inspection)));
     out
 }

@@ -9,13 +9,13 @@ use chinwag_client::admin::BucketKind;
 use chinwag_client::backup::{
     BackupHeader, BackupManifest, BucketContents, SupersededCredentials, TransferProgress,
 };
+use chinwag_history::text::counted;
 use serde::Serialize;
 
 use crate::cli::connection::OutputArgs;
 use crate::cli::output;
 use crate::cli::output::progress::ProgressReporter;
 use crate::cli::output::table::{Align, fields, table};
-use crate::cli::output::text::counted;
 
 /// The last second of the year 9999, after which RFC 3339 has no representation.
 const TIME_MAX: Duration = Duration::from_secs(253_402_300_799);
@@ -154,11 +154,9 @@ fn to_text(manifest: &BackupManifest, path: &Path) -> String {
     let header = &manifest.header;
     let state = if manifest.is_complete() { "complete" } else { "incomplete" };
     let access = match policy_counts(header) {
-        Some((roles, credentials)) => format!(
-            "{}, {}",
-            counted(roles, "role", "roles"),
-            counted(credentials, "credential", "credentials")
-        ),
+        Some((roles, credentials)) => {
+            format!("{}, {}", counted(roles, "role"), counted(credentials, "credential"))
+        }
         None => "missing".to_owned(),
     };
     let origin = fields(&[

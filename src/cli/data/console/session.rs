@@ -7,6 +7,7 @@ use chinwag_client::typed::{Expiry, TypedOp};
 use chinwag_client::{
     Client, Consistency, Expectation, GetResult, Guarantees, PutResult, RequestError, Sibling,
 };
+use chinwag_history::text::counted;
 
 use super::command::{self, CommandParseError, PromptCommand, Resolution};
 use super::context_cache::{CachedResponse, ContextCache, ResponseSource};
@@ -48,7 +49,7 @@ pub(super) enum ConsoleError {
     #[error("{0} was written since you last read it")]
     WrittenSinceRead(String),
     /// No sibling of the last read has this number. Nothing was sent.
-    #[error("{key} has no sibling {number}: the last read returned {}", text::counted(*.siblings, "value", "values"))]
+    #[error("{key} has no sibling {number}: the last read returned {}", counted(*.siblings, "value"))]
     NoSuchSibling {
         /// The key, formatted for display.
         key: String,
