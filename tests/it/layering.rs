@@ -17,7 +17,8 @@ const CRATE_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     ("lab", &["sim", "node", "client", "protocol", "consensus", "fuzz-net"]),
     ("observer", &["sim", "history", "node", "client", "protocol", "fuzz-net", "safety"]),
-    ("sim", &["node", "client", "protocol", "fuzz-net", "safety"]),
+    // Only the tests of `sim` use `gateway`.
+    ("sim", &["gateway", "node", "client", "protocol", "fuzz-net", "safety"]),
     ("server", &["node", "gateway", "client", "protocol"]),
     ("adapters", &["observer", "history", "client", "fuzz-net"]),
     ("gateway", &["client", "protocol"]),

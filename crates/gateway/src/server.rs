@@ -2,7 +2,7 @@
 //! are required on every address except loopback.
 
 use std::collections::VecDeque;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use chinwag_protocol::socket;
 use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{DuplexStream, duplex};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -25,6 +26,8 @@ use crate::shared::settings::{GatewaySettings, Protocol};
 use crate::shared::state::GatewayState;
 use crate::shared::tls::Certificate;
 
+/// The buffer size of each direction of an in-memory connection.
+const IN_MEMORY_BUFFER_BYTES: usize = 64 << 10;
 /// How long shutdown waits for requests in flight.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The delay after `accept` fails, for example for lack of file descriptors.
@@ -50,11 +53,14 @@ struct Port {
 
 /// A handle to a running gateway. Dropping it does not stop the gateway.
 #[derive(Debug)]
-pub struct Gateway(Arc<GatewayState>);
+pub struct Gateway {
+    state: Arc<GatewayState>,
+    resp_state: Arc<RespState>,
+}
 
 impl GatewayListener {
-    /// Binds an address for each protocol. `tls` gives the paths of the PEM files of a certificate chain and its
-    /// key. With TLS, clients of every protocol need a token.
+    /// Binds an address for each protocol. `tls` gives the paths of the PEM files of a certificate chain and
+    /// its key. With TLS, clients of every protocol need a token.
     ///
     /// # Errors
     /// - [`BindError::NeedsTls`]: `tls` is `None` and an address is not a loopback address.
@@ -102,7 +108,7 @@ impl GatewayListener {
             let accepting = port.accept(gateway.clone(), resp_state.clone());
             gateway.tasks.spawn(gateway.stop.clone().run_until_cancelled_owned(accepting));
         }
-        Gateway(gateway)
+        Gateway { state: gateway, resp_state }
     }
 }
 
@@ -192,6 +198,17 @@ async fn serve_connection(
             Ok(Err(_)) | Err(_) => return,
         },
     };
+    serve_stream(gateway, resp_state, protocol, class, remote, stream).await;
+}
+
+async fn serve_stream(
+    gateway: Arc<GatewayState>,
+    resp_state: Arc<RespState>,
+    protocol: Protocol,
+    class: ConnectionClass,
+    remote: IpAddr,
+    stream: Box<dyn ByteStream>,
+) {
     match protocol {
         Protocol::Http => http::serve(gateway, remote.into(), class, stream).await,
         Protocol::Resp => resp::serve(gateway, resp_state, remote, stream).await,
@@ -199,18 +216,38 @@ async fn serve_connection(
 }
 
 impl Gateway {
+    /// Opens a connection without a socket, for example in a simulation, and returns the client's end.
+    ///
+    /// The connection counts as coming from 127.0.0.1. It has no TLS and is exempt from the connection limit,
+    /// but it needs a token if other connections do.
+    ///
+    /// # Panics
+    /// Panics if called outside a tokio runtime.
+    pub fn connect_in_memory(&self, protocol: Protocol) -> DuplexStream {
+        let (client, server) = duplex(IN_MEMORY_BUFFER_BYTES);
+        self.state.tasks.spawn(serve_stream(
+            self.state.clone(),
+            self.resp_state.clone(),
+            protocol,
+            ConnectionClass::Regular,
+            Ipv4Addr::LOCALHOST.into(),
+            Box::new(server),
+        ));
+        client
+    }
+
     /// Reloads the certificate and its key from their files, for new connections. Does nothing without TLS.
     ///
     /// # Errors
     /// [`BindError`] if the files cannot be loaded. The gateway then keeps its previous certificate.
     pub fn reload_certificate(&self) -> Result<(), BindError> {
-        self.0.certificate.lock().as_mut().map_or(Ok(()), Certificate::reload)
+        self.state.certificate.lock().as_mut().map_or(Ok(()), Certificate::reload)
     }
 
     /// Stops accepting connections, and waits up to 3 s for the requests in flight.
     pub async fn stop(self) {
-        self.0.stop.cancel();
-        self.0.tasks.close();
-        timeout(STOP_TIMEOUT, self.0.tasks.wait()).await.ok();
+        self.state.stop.cancel();
+        self.state.tasks.close();
+        timeout(STOP_TIMEOUT, self.state.tasks.wait()).await.ok();
     }
 }

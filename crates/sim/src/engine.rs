@@ -10,8 +10,8 @@ use chinwag_node::storage::{
 
 /// A deliberate defect of a [`DefectiveEngine`]. The default methods behave correctly.
 pub trait EngineDefect: Debug + Send + Sync {
-    /// Returns the record to write under a raw key of [`ColumnFamily::Keys`] instead of `record`. `None` leaves
-    /// the stored record unchanged.
+    /// Returns the record to write under a raw key of [`ColumnFamily::Keys`] instead of `record`. `None`
+    /// leaves the stored record unchanged.
     fn rewrite(&self, _inner: &dyn Engine, _raw_key: &Bytes, record: &Bytes) -> Option<Bytes> {
         Some(record.clone())
     }
@@ -39,8 +39,8 @@ pub trait EngineDefect: Debug + Send + Sync {
 
 /// An engine with a defect. Give it to a node with [`SimCluster::start_with`](crate::SimCluster::start_with).
 ///
-/// The wrapper is meant for in-memory engines: it does not pass on scrubbing, salvage or compaction. For faults
-/// of the disk engine, see [`Disks`](crate::Disks).
+/// The wrapper is meant for in-memory engines: it does not pass on scrubbing, salvage or compaction. For
+/// faults of the disk engine, see [`Disks`](crate::Disks).
 #[derive(Debug)]
 pub struct DefectiveEngine {
     /// The engine that stores the records.

@@ -1,6 +1,6 @@
-//! Runs complete chinwag nodes in one process, with a simulated network, simulated clocks and simulated disks.
-//! Time is virtual, and the same seed gives the same run. Experiments, `chinwag lab` and the replication tests
-//! are built on this crate.
+//! Runs complete chinwag nodes in one process, with a simulated network, simulated clocks and simulated
+//! disks. Time is virtual, and the same seed gives the same run. Experiments, `chinwag lab` and the
+//! replication tests are built on this crate.
 //!
 //! Start at [`SimCluster`], which starts, kills and pauses nodes, and has an example. A [`Testbed`] builds
 //! the environment of each node, and [`Disks`] selects the storage engine. A [`DefectiveEngine`] makes an

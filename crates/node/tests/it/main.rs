@@ -1,5 +1,5 @@
-//! Tests of the transport, with several nodes in one process on real loopback sockets. The tests of replication
-//! run in virtual time, in `chinwag-sim`.
+//! Tests of the transport, with several nodes in one process on real loopback sockets. The tests of
+//! replication run in virtual time, in `chinwag-sim`.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail by panicking, as tests do")]
 

@@ -1,7 +1,9 @@
-//! Tests of the retries and the failover of the client and the gateway. The main fault is a node that executes
-//! requests, but whose responses are lost: a request that is wrongly repeated then takes effect twice.
+//! Tests of the retries and the failover of the client and the gateway. The main fault is a node that
+//! executes requests, but whose responses are lost: a request that is wrongly repeated then takes effect
+//! twice.
 
 mod client;
+mod gateway;
 
 use std::time::Duration;
 
@@ -15,7 +17,8 @@ use crate::support::{CLIENT_HOST, SmallCluster, TestNet, until, until_converged}
 /// A request timeout within which a client detects a dead connection, which takes at most 13 s.
 const LONG_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Starts a node for each letter of `names`, with N = 3, one partition, and the buckets `typed` and `registers`.
+/// Starts a node for each letter of `names`, with N = 3, one partition, and the buckets `typed` and
+/// `registers`.
 async fn start_cluster(names: &str) -> SmallCluster {
     let cluster = SmallCluster::start(&TestNet::new(), names, 3, 1, 0).await;
     cluster.create("typed", BucketKind::Typed, None).await;

@@ -1,5 +1,5 @@
-//! Test helpers that start nodes and clients on a simulated network. Unlike with a `SimCluster`, a test owns its
-//! nodes, their engines and their clocks, and can run several clusters side by side.
+//! Test helpers that start nodes and clients on a simulated network. Unlike with a `SimCluster`, a test owns
+//! its nodes, their engines and their clocks, and can run several clusters side by side.
 
 mod disk;
 mod restartable;

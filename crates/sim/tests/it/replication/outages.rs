@@ -9,7 +9,7 @@ use chinwag_node::storage::{
 };
 use chinwag_node::{Config, StartError};
 
-use crate::support::{TestNet, TestNode, client, quiet_config, two_node_config, until_converged};
+use crate::support::{TIMEOUT, TestNet, TestNode, client, quiet_config, two_node_config, until_converged};
 
 fn memory() -> Arc<MemoryEngine> {
     Arc::new(MemoryEngine::new())
@@ -65,16 +65,17 @@ async fn crashed_node_writes_nothing_more() {
     let engine = MemoryEngine::new();
     let a = net.start(preset(0, &[]), Arc::new(engine.reopen())).await;
     let b = net.start(preset(1, &[&a]), memory()).await;
-    until_converged(&[&a, &b]).await;
-    b.crash().await;
-    // Let the connection close first, so that the write below dials a closed port, which takes a while to
-    // fail.
+    let c = net.start(preset(2, &[&a]), memory()).await;
+    until_converged(&[&a, &b, &c]).await;
+    // The crash ends the write to this peer. A running node would store a hint for a write that fails.
+    net.faults().unplug("replica1");
     tokio::time::sleep(std::time::Duration::from_millis(300)).await;
     client(&a).put("10", "v").consistency(Consistency::One).await.unwrap();
     let stored_hints =
         |engine: &MemoryEngine| engine.reopen().scan(ColumnFamily::Hints, &[], None, 10).unwrap().len();
-    assert_eq!(stored_hints(&engine), 0, "the write to the dead peer is still in flight");
+    assert_eq!(stored_hints(&engine), 0, "the write to the unplugged peer is still in flight");
     a.crash().await;
+    tokio::time::sleep(TIMEOUT).await;
     assert_eq!(stored_hints(&engine), 0, "a node stored hints after its crash");
 }
 

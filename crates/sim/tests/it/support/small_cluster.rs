@@ -22,8 +22,8 @@ pub(crate) struct SmallCluster {
 }
 
 impl SmallCluster {
-    /// Starts one node for each letter of `names`, with a clock that is `ahead_ms` ahead of the true time. There
-    /// is no anti-entropy or read repair.
+    /// Starts one node for each letter of `names`, with a clock that is `ahead_ms` ahead of the true time.
+    /// There is no anti-entropy or read repair.
     pub(crate) async fn start(net: &Rc<TestNet>, names: &str, n: u8, partitions: u32, ahead_ms: i64) -> Self {
         let clock = ManualClock::off_by(ahead_ms);
         let mut cluster =
