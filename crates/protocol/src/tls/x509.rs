@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use rustls::pki_types::CertificateDer;
-use yasna::Tag;
-use yasna::tags::TAG_SEQUENCE;
+use x509_cert::Certificate;
+use x509_cert::der::Decode as _;
+use x509_cert::der::oid::db::rfc4519::COMMON_NAME;
+use x509_cert::ext::pkix::name::DirectoryString;
 
-/// The positions of two fields among the sequences of `tbsCertificate`.
-const VALIDITY: usize = 2;
-const SUBJECT: usize = 3;
-/// The object identifier `id-at-commonName`, and the attribute's maximum length.
-const COMMON_NAME: [u64; 4] = [2, 5, 4, 3];
+/// The maximum length of a common name.
 const COMMON_NAME_BYTES_MAX: usize = 64;
 
 /// Returns the earliest expiry of `certificates`, as the time since the Unix epoch. Returns zero if there is no
@@ -25,34 +23,60 @@ pub fn earliest_expiry<'a>(certificates: impl IntoIterator<Item = &'a Certificat
 }
 
 fn certificate_expiry(certificate: &[u8]) -> Option<Duration> {
-    let (_, end) = elements(&field(certificate, VALIDITY)?)?.pop()?;
-    let before_2050 = yasna::parse_der(&end, |reader| Ok(*reader.read_utctime()?.datetime()));
-    let end = before_2050
-        .or_else(|_| yasna::parse_der(&end, |reader| Ok(*reader.read_generalized_time()?.datetime())));
-    end.ok()?.unix_timestamp().try_into().ok().map(Duration::from_secs)
+    let certificate = Certificate::from_der(certificate).ok()?;
+    Some(certificate.tbs_certificate().validity().not_after.to_unix_duration())
 }
 
 /// Returns the common name of a certificate's subject, if the subject has exactly one.
 pub(super) fn common_name(certificate: &[u8]) -> Option<String> {
-    let read_attribute = |reader: yasna::BERReader<'_, '_>| {
-        reader.read_sequence(|reader| Ok((reader.next().read_oid()?, reader.next().read_tagged_der()?)))
-    };
-    let attributes = yasna::parse_der(&field(certificate, SUBJECT)?, |reader| {
-        reader.collect_sequence_of(|reader| reader.collect_set_of(read_attribute))
-    });
-    let mut names = attributes.ok()?.into_iter().flatten().filter(|(id, _)| *id.components() == COMMON_NAME);
-    let (Some((_, name)), None) = (names.next(), names.next()) else { return None };
-    name.as_str().filter(|name| name.len() <= COMMON_NAME_BYTES_MAX).map(str::to_owned)
+    let certificate = Certificate::from_der(certificate).ok()?;
+    let subject = certificate.tbs_certificate().subject();
+    let mut names = subject.iter().filter(|attribute| attribute.oid == COMMON_NAME);
+    let (Some(name), None) = (names.next(), names.next()) else { return None };
+    let name = String::from(DirectoryString::try_from(&name.value).ok()?);
+    (name.len() <= COMMON_NAME_BYTES_MAX).then_some(name)
 }
 
-fn field(certificate: &[u8], position: usize) -> Option<Vec<u8>> {
-    let fields = elements(&elements(certificate)?.first()?.1)?;
-    fields.into_iter().filter(|(tag, _)| *tag == TAG_SEQUENCE).nth(position).map(|(_, der)| der)
-}
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, DistinguishedName, DnType};
 
-fn elements(sequence: &[u8]) -> Option<Vec<(Tag, Vec<u8>)>> {
-    yasna::parse_der(sequence, |reader| {
-        reader.collect_sequence_of(|reader| Ok((reader.lookahead_tag()?, reader.read_der()?)))
-    })
-    .ok()
+    use super::*;
+    use crate::tls::{ed25519, to_date_time};
+
+    const IN_2027: Duration = Duration::from_secs(1_800_000_000);
+    /// Times from 2050 on have another encoding.
+    const IN_2065: Duration = Duration::from_secs(3_000_000_000);
+
+    /// Returns a certificate with up to two common names.
+    fn certificate(names: &[&str], expiry: Duration) -> CertificateDer<'static> {
+        let mut params = CertificateParams::default();
+        params.not_after = to_date_time(expiry);
+        params.distinguished_name = DistinguishedName::new();
+        params.distinguished_name.push(DnType::OrganizationName, "shop");
+        let attributes = [DnType::CommonName, DnType::CustomDnType(vec![2, 5, 4, 3])];
+        for (attribute, &name) in attributes.into_iter().zip(names) {
+            params.distinguished_name.push(attribute, name);
+        }
+        params.self_signed(&ed25519([1; 32]).unwrap()).unwrap().into()
+    }
+
+    #[test]
+    fn common_name_must_be_unique_and_short() {
+        let name = |names: &[&str]| common_name(&certificate(names, IN_2027));
+        assert_eq!(name(&["alice"]).as_deref(), Some("alice"));
+        for names in [&[][..], &["alice", "admin"], &[&"a".repeat(COMMON_NAME_BYTES_MAX + 1)]] {
+            assert_eq!(name(names), None, "{names:?}");
+        }
+    }
+
+    #[test]
+    fn expiry_is_the_earliest_or_zero_if_a_certificate_is_malformed() {
+        let late = certificate(&[], IN_2065);
+        assert_eq!(earliest_expiry([&late]), IN_2065);
+        assert_eq!(earliest_expiry([&late, &certificate(&[], IN_2027)]), IN_2027);
+        for length in 0..late.len() {
+            assert_eq!(earliest_expiry([&late, &late[..length].into()]), Duration::ZERO);
+        }
+    }
 }
