@@ -1,16 +1,13 @@
-//! `chinwag store`: the commands that work on a node's data directory.
+//! `chinwag store`: the commands that inspect a node's data directory.
 
-pub(crate) mod backup;
 pub(crate) mod inspect;
 
 use std::path::PathBuf;
 
-use self::backup::{BackupCommand, RestoreCommand};
-use crate::cli::block_on;
 use crate::cli::connection::OutputArgs;
 use crate::cli::failure::{CliError, Exit};
 
-/// Check, back up and restore a node's data directory
+/// Inspect a stopped node's data directory
 ///
 /// Stop the node before you run `check`, `stats` or `dump`. The node cannot start while one of these commands
 /// is running. These three commands do not modify the data directory; they write their scratch files to
@@ -39,8 +36,6 @@ pub(crate) enum StoreCommand {
   # Export the data of a stopped node
   chinwag store dump --data /var/lib/chinwag > node.jsonl")]
     Dump(StoreArgs),
-    Backup(BackupCommand),
-    Restore(RestoreCommand),
 }
 
 #[derive(Debug, clap::Args)]
@@ -59,8 +54,6 @@ impl StoreCommand {
             Self::Check(args) => inspect::check(&args.data, args.output.json),
             Self::Stats(args) => inspect::stats(&args.data, args.output.json),
             Self::Dump(args) => inspect::dump(&args.data),
-            Self::Backup(command) => block_on(command.run()),
-            Self::Restore(command) => command.run(),
         }
     }
 }

@@ -193,7 +193,6 @@ fn quic_samples() -> Vec<(Need, Request)> {
         (Admin, bulk(BulkRequest::Finish { bucket: bucket(), nonce: 1 })),
         (Admin, bulk(BulkRequest::Import(ImportRequest { bucket: bucket(), actor: 1, keys: Vec::new() }))),
         (Admin, Request::Dump { after: None }),
-        (Admin, Request::Backup { after: None }),
         (Admin, Request::Repair(RepairScope::default())),
         (Admin, Request::ChangeRing(RingChange { dry_run: true, ..RingChange::default() })),
         (Admin, Request::Recover { dry_run: true }),

@@ -108,6 +108,24 @@ impl TestCluster {
         self.launch(nodes).await;
     }
 
+    /// Saves a copy of a stopped node's data directory, with the commands of the backup guide.
+    pub(crate) async fn save_data(&self, name: &str) {
+        self.run_guide_section("## Save a node's data directory", name).await;
+    }
+
+    /// Replaces a stopped node's data directory with its saved copy, with the commands of the backup guide.
+    pub(crate) async fn restore_data(&self, name: &str) {
+        self.run_guide_section("## Restore a node", name).await;
+    }
+
+    /// Runs the first shell block below `heading` in the backup guide, on the data directory of the node `name`.
+    async fn run_guide_section(&self, heading: &str, name: &str) {
+        let (_, section) = include_str!("../../docs/how-to/backup.md").split_once(heading).unwrap();
+        let script = section.split("```").find_map(|block| block.strip_prefix("sh\n")).unwrap();
+        let mut shell = Command::new("sh");
+        CommandOutput::run(shell.args(["-ec", script]).env("DATA", self.data_dir(name)), b"").await.text();
+    }
+
     /// Starts nodes concurrently, and waits until each is serving.
     async fn launch(&mut self, nodes: Vec<(String, TestNode)>) {
         let spawn = |(name, node): (String, TestNode)| {

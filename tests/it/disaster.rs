@@ -102,16 +102,13 @@ async fn earlier_cluster_is_remembered_until_an_operator_removes_its_node() {
 #[tokio::test]
 async fn after_all_nodes_are_restored_no_version_or_fencing_token_is_issued_again() {
     let mut cluster = cluster_with_data().await;
-    let path = |path: std::path::PathBuf| path.display().to_string();
-    let paths =
-        NODES.map(|node| (path(cluster.data_dir(node)), path(cluster.path(&format!("{node}.backup")))));
-    let secret = path(cluster.secret_path());
-    for (data, backup) in &paths {
-        cluster
-            .run("a", &["store", "backup", "--data", data, "--out", backup, "--secret", &secret])
-            .await
-            .text();
+    cluster.terminate_all().await;
+    for node in NODES {
+        cluster.save_data(node).await;
     }
+    cluster.restart(&NODES).await;
+    cluster.wait_until_all_alive().await;
+    wait_for_exit_code(&cluster, "a", &["get", "register", "--bucket", "locks"], 0).await;
     let token = async |cluster: &TestCluster| -> u64 {
         let output =
             cluster.run("a", &["register", "lock", "job", "--", "printenv", "CHINWAG_FENCING_TOKEN"]).await;
@@ -119,10 +116,9 @@ async fn after_all_nodes_are_restored_no_version_or_fencing_token_is_issued_agai
     };
     let issued = [token(&cluster).await, token(&cluster).await];
     cluster.run("a", &["put", "register", "second", "--bucket", "locks"]).await.text();
-    for (node, (data, backup)) in NODES.into_iter().zip(&paths) {
+    for node in NODES {
         cluster.kill(node);
-        rename_directory(&cluster, node, "lost");
-        cluster.run("a", &["store", "restore", "--from", backup, "--data", data]).await.text();
+        cluster.restore_data(node).await;
     }
     cluster.restart(&NODES).await;
     cluster.wait_until_all_alive().await;

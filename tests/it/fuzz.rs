@@ -174,7 +174,6 @@ async fn client_seeds(connection: &mut FuzzConnection) -> Vec<Bytes> {
         }),
         Request::Locate { bucket: Some("lww".into()), key },
         Request::Dump { after: Some(vec![1; 24].into()) },
-        Request::Backup { after: Some(vec![3, 1, 0].into()) },
         Request::AntiEntropy { partition: Some(1) },
     ];
     requests.iter().map(encode).collect()

@@ -6,7 +6,6 @@
 mod access;
 mod adapters;
 mod admin_api;
-mod backup;
 mod browser;
 mod certificates;
 mod checking;
@@ -17,6 +16,7 @@ mod console;
 mod corruption;
 mod credentials;
 mod dashboard;
+mod data_directory;
 mod disaster;
 mod documentation;
 mod experiments;

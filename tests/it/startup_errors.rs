@@ -106,18 +106,12 @@ async fn rejected_start_leaves_the_data_directory_usable() {
     rejected.assert_failed(2, &["this node is configured with kind lww and n 2"]);
 
     // Neither the data directory nor a restored copy of it keeps the rejected bucket settings.
-    let path = |name: &str| cluster.path(name).to_str().unwrap().to_owned();
-    let data = data.to_str().unwrap().to_owned();
-    let backup = path("b.backup");
-    let copy = path("copy");
-    cluster.run("a", &["store", "backup", "--data", &data, "--out", &backup]).await.text();
-    cluster.run("a", &["store", "restore", "--from", &backup, "--data", &copy]).await.text();
+    cluster.save_data("b").await;
     cluster.restart(&["b"]).await;
     cluster.wait_until_all_alive().await;
     assert_eq!(cluster.dump("b").await.len(), 1);
     cluster.interrupt("b").await;
-    std::fs::remove_dir_all(&data).unwrap();
-    std::fs::rename(&copy, &data).unwrap();
+    cluster.restore_data("b").await;
     cluster.restart(&["b"]).await;
     cluster.wait_until_all_alive().await;
     assert_eq!(cluster.dump("b").await.len(), 1);

@@ -396,20 +396,6 @@ impl Client {
         }
     }
 
-    /// Returns one page of a backup of the contact node's store, and the cursor of the next page, if any.
-    /// Pass `None` for the first page.
-    ///
-    /// # Errors
-    /// [`RequestError::Invalid`] if `after` is not a page cursor, or another [`RequestError`] if the node
-    /// cannot read its store or does not respond within the client's timeout (5 s by default). Nothing was
-    /// changed.
-    pub async fn backup(&self, after: Option<Bytes>) -> Result<(Bytes, Option<Bytes>), RequestError> {
-        match self.send(Request::Backup { after }, self.timeout).await? {
-            Response::Backup { page, next } => Ok((page, next)),
-            other => Err(unexpected_response(other)),
-        }
-    }
-
     /// Returns the contact node's metrics, always in the same order.
     ///
     /// # Errors

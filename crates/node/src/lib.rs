@@ -49,7 +49,7 @@ pub use config::{Config, ConfigError, MemoryBudget, NodeLimits, PlacementConfig,
 pub use context::NodeFailure;
 pub use counters::QueueLoad;
 pub use environment::{Environment, SocketFactory, UdpSockets, WallClock};
-pub use metadata::{NodeMetadata, RingShare};
+pub use metadata::NodeMetadata;
 pub use node::{CrashReport, Node, NodeActivity, StartError};
 pub use repair::log::RepairLogEntry;
 pub use service::metrics::catalog::METRICS;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use chinwag_membership::{ClusterParameters, KeySpace, PersistedMember};
 use chinwag_storage::BucketId;
-use chinwag_topology::{ClusterConfiguration, StorageId};
+use chinwag_topology::ClusterConfiguration;
 
 use crate::buckets::bucket_id;
 
@@ -43,42 +43,14 @@ pub struct NodeMetadata {
     pub buckets: BTreeMap<BucketId, String>,
     /// The names of the known peers, by node id. Hints identify their targets by this id.
     pub names: BTreeMap<u64, String>,
-    /// The node's part of the ring. `None` if the configuration does not list this data directory.
-    pub share: Option<RingShare>,
-}
-
-/// The partitions of which one node is a replica, at the cluster's default replication factor.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RingShare {
-    /// The node's name.
-    pub node: String,
-    /// The number of partitions for which the node serves reads.
-    pub partitions: usize,
-    /// The number of partitions in the ring.
-    pub ring_partitions: u32,
-}
-
-impl RingShare {
-    fn of(configuration: &ClusterConfiguration, storage_id: StorageId) -> Option<Self> {
-        let (id, member) =
-            configuration.members().iter().find(|(_, member)| member.storage_id == Some(storage_id))?;
-        let parameters = configuration.parameters();
-        let owned = configuration.placements().filter(|(group, placement)| {
-            group.n == parameters.n.get() && placement.read_replicas().contains(id)
-        });
-        Some(Self {
-            node: member.name.to_string(),
-            partitions: owned.count(),
-            ring_partitions: parameters.partitions.count(),
-        })
-    }
 }
 
 impl NodeMetadata {
     /// Decodes the metadata records that [`inspect`](chinwag_storage::inspect) returns.
     pub fn read(records: &BTreeMap<String, Bytes>) -> Self {
         let parameters = records.get(CLUSTER_PARAMETERS).and_then(|bytes| postcard::from_bytes(bytes).ok());
-        let configuration = records.get(VOTER_STATE).and_then(|bytes| postcard::from_bytes(bytes).ok());
+        let configuration: Option<ClusterConfiguration> =
+            records.get(VOTER_STATE).and_then(|bytes| postcard::from_bytes(bytes).ok());
         let buckets = configuration.iter().flat_map(ClusterConfiguration::buckets);
         let buckets = buckets.map(|bucket| (bucket_id(bucket), bucket.name.clone())).collect();
         let members: Vec<PersistedMember> =
@@ -87,9 +59,7 @@ impl NodeMetadata {
             .iter()
             .map(|member| (member.record.name.id().0, member.record.name.to_string()))
             .collect();
-        let storage_id = records.get(STORAGE_ID).and_then(|bytes| postcard::from_bytes(bytes).ok());
-        let share = configuration.and_then(|configuration| RingShare::of(&configuration, storage_id?));
-        Self { parameters, buckets, names, share }
+        Self { parameters, buckets, names }
     }
 
     /// Converts a stored key to the form in which clients write it.

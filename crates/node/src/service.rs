@@ -1,6 +1,6 @@
 //! The request dispatcher for clients and peers. The transport has already authorized each request.
 //!
-//! `peer` dispatches the requests of other nodes. `pages` serves dumps and backups. `metrics` reports on this
+//! `peer` dispatches the requests of other nodes. `pages` serves dumps. `metrics` reports on this
 //! node and `status` on the cluster. `admin` executes operators' changes. `listing` and `watches` cover many
 //! keys, and query all primaries through `coverage`. `bulk` exports and imports buckets.
 
@@ -255,7 +255,6 @@ impl NodeService {
             Request::DeleteBucket(name) => self.delete_bucket(&name).await.and_then(|()| self.buckets()),
             Request::Bulk(request) => self.handle_bulk(*request).await.map(Response::Bulk),
             Request::Dump { after } => self.dump(after).await.map(Response::Dump),
-            Request::Backup { after } => self.backup(after).await,
             Request::Repair(scope) => anti_entropy::repair(&self.repair, &scope).await.map(Response::Repair),
             Request::AntiEntropy { partition } => {
                 let view = self.peers.view();

@@ -126,11 +126,6 @@ pub enum Request {
         /// The maximum time to wait for a change, in milliseconds.
         wait_ms: u32,
     },
-    /// Returns one page of this node's data in its storage format.
-    Backup {
-        /// The previous page's `next`, or `None` for the first page.
-        after: Option<Bytes>,
-    },
     /// Returns the status of the cluster.
     Status,
     /// Adds, decommissions or removes nodes. The response is sent once the new configuration is decided;
@@ -195,13 +190,6 @@ pub enum Response {
     /// The response to `AntiEntropy`. It has one entry for each replica group and each peer that also
     /// replicates the group, or was compared for it since this node started.
     AntiEntropy(Vec<AntiEntropyStatus>),
-    /// The response to `Backup`.
-    Backup {
-        /// One page of data, in a format that the node's storage layer can read.
-        page: Bytes,
-        /// The `after` for the next page, or `None` on the last page.
-        next: Option<Bytes>,
-    },
     /// The request failed, entirely or in part. Any request can get this response.
     Error(ErrorResponse),
     /// The response to `Metrics`.

@@ -20,26 +20,26 @@ mod sstables;
 mod wal;
 mod writer;
 
-pub use commit::{Commit, CommitError};
-pub use directory::EngineOpenError;
-pub use disk::{DiskEngine, DiskOptions, Durability};
-#[cfg(test)]
-pub(crate) use faulty_disk::{FaultyDisk, InjectedFault};
-pub use losses::{KeyRange, LossReport, LostRange};
-pub use memory::MemoryEngine;
-pub use simulated::{CorruptedRecords, CorruptionKind, FileKind, IoFault, SimulatedDisk};
-#[cfg(test)]
-pub(crate) use wal::batch_end_offsets;
-pub use writer::WalAppender;
-
-use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+
+use bytes::Bytes;
+pub use commit::{Commit, CommitError};
+pub use directory::{EngineOpenError, RESTORED_FILE};
+pub use disk::{DiskEngine, DiskOptions, Durability};
+#[cfg(test)]
+pub(crate) use faulty_disk::{FaultyDisk, InjectedFault};
+pub use losses::{KeyRange, LossReport, LostRange};
+pub use memory::MemoryEngine;
+use serde::{Deserialize, Serialize};
+pub use simulated::{CorruptedRecords, CorruptionKind, FileKind, IoFault, SimulatedDisk};
+use smallvec::SmallVec;
+#[cfg(test)]
+pub(crate) use wal::batch_end_offsets;
+pub use writer::WalAppender;
 
 /// The column families of an engine. Each is an ordered map from byte keys to byte records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -41,16 +41,18 @@
 //! Replicas compare key states by a keyed hash of key and body, so the body of a key state is also part of
 //! the cluster's protocol, and must stay stable across versions of this format.
 
-use crate::engine::{ColumnFamily, RawKey, WriteBatch};
-use crate::key::{BucketId, RegisterKey, StoreKey};
-use crate::version::{Actor, KeyState};
+use std::collections::BTreeMap;
+use std::io::Write as _;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use chinwag_merkle::{PrefixInterval, ReplicaGroup, TreeKeyId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
-use std::io::Write as _;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
+
+use crate::engine::{ColumnFamily, RawKey, WriteBatch};
+use crate::key::{BucketId, RegisterKey, StoreKey};
+use crate::version::{Actor, KeyState};
 
 /// The record format this code writes and reads.
 const VERSION: u8 = 3;
@@ -258,8 +260,8 @@ pub(crate) fn metadata_key(name: &str) -> Bytes {
     Bytes::from([b"note/", name.as_bytes()].concat())
 }
 
-/// True for a metadata record that is valid only in the data directory that wrote it. Such a record is not
-/// restored from a backup, and is dropped if metadata was lost.
+/// True for a metadata record that is valid only in the data directory that wrote it. Such a record is
+/// dropped from a restored copy, and if metadata was lost.
 pub(crate) fn is_local_metadata(family: ColumnFamily, raw_key: &[u8]) -> bool {
     family == ColumnFamily::Meta && raw_key.starts_with(b"note/own/")
 }

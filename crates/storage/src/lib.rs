@@ -16,7 +16,7 @@
 //! use std::sync::Arc;
 //!
 //! let open = |seed| {
-//!     let options = StoreOptions::new(TreeKey::new([7; 16]), seed, 1_700_000_000);
+//!     let options = StoreOptions::new(TreeKey::new([7; 16]), seed, 1_700_000_000_000);
 //!     Store::open(Arc::new(MemoryEngine::new()), &options)
 //! };
 //! let (here, there) = (open(1)?, open(2)?);
@@ -52,17 +52,12 @@ mod engine;
 
 mod format;
 
-mod backup;
-
-pub use backup::{
-    BackupCursor, BackupError, BackupPage, BackupRecord, BackupSummary, BackupWriter, RestoreError,
-    backup_page, is_backed_up, restore_backup, verify_backup,
-};
 pub use chinwag_merkle::{ReplicaGroup, TreeKey};
 pub use engine::{
     AdmissionError, CloseError, ColumnFamily, Commit, CommitError, CorruptedRecords, CorruptionKind,
     DiskEngine, DiskOptions, Durability, Engine, EngineHealth, EngineOpenError, FileKind, IoFault, KeyRange,
-    LossReport, LostRange, MemoryEngine, ReadError, RecordPage, SimulatedDisk, WalAppender, WriteBatch,
+    LossReport, LostRange, MemoryEngine, RESTORED_FILE, ReadError, RecordPage, SimulatedDisk, WalAppender,
+    WriteBatch,
 };
 pub use format::RecordError;
 pub use key::{BucketId, RegisterKey, StoreKey};

@@ -33,7 +33,12 @@ mod tombstone_gc;
 mod typed;
 mod vote_losses;
 
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use bytes::Bytes;
 pub use change_log::{ChangeLogOffset, ChangeLogs};
+use chinwag_merkle::{EntryHash, ReplicaGroup};
 pub use deleted_buckets::BucketPurge;
 pub use exchange::{ExchangeSnapshot, OfferResponse, StateExchange, StateExchangeError};
 pub use hints::{HintBacklog, StoreHintError, StoredHint};
@@ -45,21 +50,16 @@ pub use ownership::DroppedPage;
 pub use reclamation::ExpiredVersions;
 pub use recovery::LossRecovery;
 pub use registers::{RegisterBatch, RegisterPage, RegisterStore};
+use replica::{LoadedState, StoreState};
 pub use scan::{PartitionPage, StatePage};
 pub use scrub::ScrubStats;
 pub use stored_layout::StoredLayout;
 pub use tombstone_gc::{NodeGeneration, PurgeResult};
 pub use vote_losses::VoteIntegrity;
 
-use crate::backup::{BackupCursor, BackupPage, backup_page};
-use crate::engine::{AdmissionError, CloseError, ColumnFamily, Commit, Engine, ReadError, WriteBatch};
+use crate::engine::{AdmissionError, CloseError, Commit, Engine, ReadError, WriteBatch};
 use crate::key::StoreKey;
 use crate::version::{Actor, Dot, DotSet, HlcTimestamp, KeyState, NewVersion, ReplicaClocks};
-use bytes::Bytes;
-use chinwag_merkle::{EntryHash, ReplicaGroup};
-use replica::{LoadedState, StoreState};
-use std::convert::Infallible;
-use std::sync::{Arc, Mutex, MutexGuard};
 
 /// An idle store does not shrink a key cache of at most this many bytes.
 const IDLE_CACHE_BYTES_MAX: u64 = 1 << 20;
@@ -355,27 +355,6 @@ impl Store {
         }
     }
 
-    /// Reads one page of all stored records, for a backup.
-    ///
-    /// # Errors
-    /// See [`ReadError`]. If records were lost since the first page, the backup must be started again: its
-    /// replica clocks would cover writes that it lacks.
-    pub fn backup_page(&self, cursor: Option<&BackupCursor>) -> Result<BackupPage, ReadError> {
-        let recoveries = || {
-            let inner = self.lock();
-            (!inner.is_recovery_unfinished).then_some(inner.recoveries)
-        };
-        let interrupted = || ReadError::Salvaging {
-            family: ColumnFamily::Keys,
-            reason: "the corruption was found during this backup".to_owned(),
-        };
-        let current = recoveries().ok_or_else(interrupted)?;
-        let cursor = cursor.map(|cursor| cursor.without_tag(current).ok_or_else(interrupted)).transpose()?;
-        let mut page = backup_page(&*self.engine, cursor.as_ref())?;
-        page.next = page.next.map(|next| next.with_tag(current));
-        if recoveries() == Some(current) { Ok(page) } else { Err(interrupted()) }
-    }
-
     /// The replica group of a key.
     #[must_use]
     pub fn group_of(&self, key: &StoreKey) -> ReplicaGroup {
@@ -417,8 +396,8 @@ impl Store {
     /// Stores a small metadata record under `name`, replacing any earlier one. The commit resolves when the
     /// record survives a power loss.
     ///
-    /// A record whose name begins with `own/` is valid only in this data directory: it is not restored from a
-    /// backup, and is dropped if both copies of the metadata are corrupt.
+    /// A record whose name begins with `own/` is valid only in this data directory: it is dropped from a
+    /// [restored copy](crate::RESTORED_FILE), and if both copies of the metadata are corrupt.
     ///
     /// # Errors
     /// Only if the engine is closed or has failed. A full, busy or stalled disk delays the commit.

@@ -22,8 +22,8 @@ pub struct VoterState {
     /// The newest decided configuration that this node knows.
     pub configuration: ProposedConfiguration,
     acceptor: AcceptorState<ProposedConfiguration>,
-    /// The id of the data directory that holds this state. It is stored outside this record, because backups
-    /// include the record. A node that is restored from a backup may have forgotten promises, so it must not
+    /// The id of the data directory that holds this state. It is stored outside this record, because a
+    /// restored copy keeps the record. A restored node may have forgotten promises, so it must not
     /// inherit the id that entitles it to vote.
     #[serde(skip)]
     pub storage_id: StorageId,

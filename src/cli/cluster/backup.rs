@@ -19,7 +19,6 @@ use crate::cli::connection::{ConnectionArgs, OutputArgs};
 use crate::cli::failure::{CliError, Exit};
 use crate::cli::output;
 use crate::cli::signals::shutdown_signal;
-use crate::cli::store::backup::{BackupCommandError, ensure_absent, parent_directory, sync_parent_directory};
 
 /// The file name that stands for standard input or standard output.
 const STREAM: &str = "-";
@@ -129,12 +128,14 @@ impl ClusterBackupCommand {
 
     /// Writes a private temporary file, which gets its name once it is complete and durable.
     async fn write_file(&self) -> Result<BackupManifest, CliError> {
-        ensure_absent(&self.file)?;
-        let file_error = |source| BackupCommandError::File { path: self.file.clone(), source };
-        let partial = tempfile::Builder::new()
-            .prefix("chinwag-")
-            .suffix(".partial")
-            .tempfile_in(parent_directory(&self.file));
+        // The final rename would replace a file, a device or a symbolic link, even a dangling one.
+        if self.file.symlink_metadata().is_ok() {
+            return Err(BackupIoError::Exists(self.file.clone()).into());
+        }
+        let parent = self.file.parent().filter(|parent| !parent.as_os_str().is_empty());
+        let directory = parent.unwrap_or_else(|| Path::new("."));
+        let file_error = |source| BackupIoError::File { path: self.file.clone(), source };
+        let partial = tempfile::Builder::new().prefix("chinwag-").suffix(".partial").tempfile_in(directory);
         let partial = partial.map_err(file_error)?;
         let manifest = tokio::select! {
             manifest = self.write(partial.as_file()) => manifest?,
@@ -147,7 +148,7 @@ impl ClusterBackupCommand {
             self.file.with_added_extension("incomplete")
         };
         partial.persist(&path).map_err(|failure| file_error(failure.error))?;
-        sync_parent_directory(&path)?;
+        File::open(directory).and_then(|directory| directory.sync_all()).map_err(file_error)?;
         output::print(&describe(&manifest, &path, &self.output))?;
         Ok(manifest)
     }
@@ -221,8 +222,7 @@ impl ClusterRestoreCommand {
 /// Opens a backup file or standard input, and reads the header.
 fn open(path: &Path) -> Result<ClusterBackupReader<Box<dyn Read>>, CliError> {
     let input: Box<dyn Read> = if path != Path::new(STREAM) {
-        let file =
-            File::open(path).map_err(|source| BackupCommandError::File { path: path.to_owned(), source });
+        let file = File::open(path).map_err(|source| BackupIoError::File { path: path.to_owned(), source });
         Box::new(BufReader::new(file?))
     } else if io::stdin().is_terminal() {
         return Err(BackupIoError::Terminal.into());

@@ -34,7 +34,6 @@ use crate::cli::connection::AddressError;
 use crate::cli::failure::{CliError, Diagnostic, Exit, RandomnessError, RuntimeError};
 use crate::cli::log::Logger;
 use crate::cli::signals::ServerSignals;
-use crate::cli::store::backup::persist_client_address;
 use crate::cli::store::inspect::START_EMPTY_HINT;
 use crate::cli::unoptimized;
 
@@ -250,7 +249,6 @@ impl NodeCommand {
         // Install the signal handlers before announcing the node: a script that reads the announcement may
         // stop the node at once, and the shutdown must be clean.
         let signals = ServerSignals::new().map_err(NodeCommandError::Signal)?;
-        persist_client_address(&directory, node.address());
         persist_addresses(&directory, &startup_config, settings.advertise, &node);
         announce(&startup_config.name, &node, listener.as_ref(), &directory, is_new);
         let address = listen_address(&startup_config, &node);

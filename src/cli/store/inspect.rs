@@ -87,10 +87,10 @@ impl OfflineStore {
 }
 
 /// A progress bar for a scan of records. It stays hidden for the first `BAR_AFTER`.
-pub(crate) struct ScanProgress(ProgressBar, Instant);
+struct ScanProgress(ProgressBar, Instant);
 
 impl ScanProgress {
-    pub(crate) fn new(total: u64) -> Self {
+    fn new(total: u64) -> Self {
         let style = ProgressStyle::with_template("{bar:30} {human_pos} of about {human_len} records  {eta}");
         let style = style.unwrap_or_else(|_| ProgressStyle::default_bar());
         Self(ProgressBar::hidden().with_style(style), Instant::now()).sized(total)
@@ -101,11 +101,11 @@ impl ScanProgress {
         self
     }
 
-    pub(crate) fn finish(&self) {
+    fn finish(&self) {
         self.0.finish_and_clear();
     }
 
-    pub(crate) fn set_position(&self, records: u64) {
+    fn set_position(&self, records: u64) {
         if !records.is_multiple_of(BAR_STEP) || self.1.elapsed() < BAR_AFTER {
             return;
         }

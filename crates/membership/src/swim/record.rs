@@ -159,7 +159,7 @@ pub struct MemberRecord {
 }
 
 /// Identifies one run of a node. Compare these ids, and not generations, to detect a restart: a node that
-/// restarts at once with a new data directory can have the same generation as before.
+/// restarts with a new data directory can have the same generation as before, if its clock was set back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ProcessId {
     /// The id of the node.

@@ -121,6 +121,7 @@ async fn load(
     let cluster_time = Arc::new(ClusterTime::new(environment.clock.clone()));
     let hlc = Arc::new(HybridLogicalClock::new(cluster_time.clone()));
     let budget = config.limits.memory_budget();
+    let now_ms = u64::try_from(environment.clock.now().as_millis()).unwrap_or(u64::MAX);
     let options = StoreOptions {
         partitions: config.parameters.partitions.count(),
         n: config.parameters.n.get(),
@@ -129,7 +130,7 @@ async fn load(
         register_has_value: registers::has_value,
         cache_bytes: budget.key_cache,
         history_bytes: budget.merkle_history,
-        ..StoreOptions::new(tree_key(secret), rng.random(), environment.clock.now().as_secs())
+        ..StoreOptions::new(tree_key(secret), rng.random(), now_ms)
     };
     let store = Store::open(environment.engine.clone(), &options)?;
     let settings = chinwag_membership::Config::default().validate()?;

@@ -1,11 +1,11 @@
-//! Paged access to all data on a node, for dumps and backups.
+//! Paged access to all data on a node, for dumps.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::{NodeId, Position};
 use chinwag_protocol::codec;
-use chinwag_protocol::wire::{DumpEntry, DumpPage, ErrorResponse, Response, WireDot};
+use chinwag_protocol::wire::{DumpEntry, DumpPage, ErrorResponse, WireDot};
 use chinwag_storage::{Content, KeyState, ReadError, StoreKey, StoredSibling};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -71,14 +71,6 @@ impl NodeService {
             hint_for,
             versions: state.siblings().iter().map(|sibling| version(sibling, now_ms)).collect(),
         }
-    }
-
-    /// Returns one page of the node's records in their on-disk encoding.
-    pub(super) async fn backup(&self, after: Option<Bytes>) -> Result<Response, ErrorResponse> {
-        let cursor = read_cursor(after)?;
-        let page = after_salvage(|| self.store.backup_page(cursor.as_ref())).await?;
-        let next = page.next.as_ref().map(codec::encode);
-        Ok(Response::Backup { page: codec::encode(&page), next })
     }
 }
 

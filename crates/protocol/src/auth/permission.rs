@@ -148,7 +148,6 @@ impl Request {
                 BulkRequest::Import(_) => ("import", Admin),
             },
             Self::Dump { .. } => ("dump", Admin),
-            Self::Backup { .. } => ("backup", Admin),
             Self::Repair(_) => ("repair", Admin),
             Self::ChangeRing(_) => ("change-ring", Admin),
             Self::Recover { .. } => ("recover", Admin),

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use chinwag_client::Consistency::{All, One, Quorum};
 use chinwag_client::admin::{BucketSettings, NodeStatus};
+use chinwag_fuzz_net::ClockOffset;
 use chinwag_safety::SafetyRule;
 use chinwag_sim::virtual_time_runtime;
 use test_cluster::{ALL, ScriptedCluster};
@@ -74,7 +75,7 @@ async fn removed_node_rejoins_with_a_new_disk_and_an_unchanged_generation() {
         members.into_iter().find(|member| member.name == "f").unwrap().generation
     };
     let mut cluster = ScriptedCluster::new(false).await;
-    // The generation is unchanged only if both starts fall within one second, and if the new member record wins
+    // The generation is unchanged only if both starts see the same time, and if the new member record wins
     // an arbitrary tie-break against the old one. Several rounds make that happen.
     let mut rounds_with_unchanged_generation = 0;
     for _ in 0..6 {
@@ -85,7 +86,10 @@ async fn removed_node_rejoins_with_a_new_disk_and_an_unchanged_generation() {
         let first_generation = generation(&cluster).await;
         cluster.nodes.kill("f").await.unwrap();
         cluster.disks.remove(&'f');
+        let elapsed = cluster.nodes.wall_time() - Duration::from_millis(first_generation);
+        cluster.nodes.set_clock("f", ClockOffset::from_nanos(-i64::try_from(elapsed.as_nanos()).unwrap()));
         cluster.start("f").await;
+        cluster.nodes.set_clock("f", ClockOffset::NONE);
 
         rounds_with_unchanged_generation += usize::from(generation(&cluster).await == first_generation);
         let status = cluster.status().await;

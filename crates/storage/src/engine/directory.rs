@@ -1,10 +1,12 @@
 //! The data directory: its marker file, its layout version, and the lock that excludes other processes.
 
-use super::sstables::DATABASE;
-use super::wal::WalDirectories;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
+
+use super::files::sync_directory;
+use super::sstables::DATABASE;
+use super::wal::WalDirectories;
 
 /// The marker file, which identifies a chinwag data directory and carries the lock.
 const MARKER_FILE: &str = "chinwag-store";
@@ -12,6 +14,10 @@ const MARKER_FILE: &str = "chinwag-store";
 const MARKER_PREFIX: &str = "chinwag store, layout ";
 /// The version of the files and records in a data directory. Other layouts are rejected.
 const LAYOUT: u32 = 5;
+/// The name of the file with which an operator marks a data directory as a copy, which may lack votes and
+/// acknowledged writes. Opening such a directory drops the [metadata](crate::Store::put_metadata) that is valid
+/// only in the original, and then removes the file. The file's contents are ignored.
+pub const RESTORED_FILE: &str = "restored";
 /// The most bytes that are read from the marker file. A valid marker is one short line.
 const MARKER_BYTES_MAX: u64 = 64;
 
@@ -133,6 +139,17 @@ impl LockedDirectory {
         let text = read_marker(&mut file).map_err(unusable)?;
         check_marker(&text, path)?;
         Ok(Self { path: path.to_owned(), _lock: file })
+    }
+
+    /// Returns true if the directory has a [`RESTORED_FILE`].
+    pub(super) fn is_restored(&self) -> io::Result<bool> {
+        self.path.join(RESTORED_FILE).try_exists()
+    }
+
+    /// Removes the [`RESTORED_FILE`] durably.
+    pub(super) fn finish_restore(&self) -> io::Result<()> {
+        fs::remove_file(self.path.join(RESTORED_FILE))?;
+        sync_directory(&self.path)
     }
 
     /// The directory in which corrupt WAL segments are kept for inspection.

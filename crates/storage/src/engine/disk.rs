@@ -11,6 +11,15 @@
 //! that a failed sync left only in the page cache. Corruption is repaired where a second copy exists, and
 //! reported as [`LossReport`] otherwise.
 
+use std::num::NonZeroUsize;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, fs, io};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
 use super::background::{BackgroundWorkers, FlushJob, Flusher, MaintenanceQueue};
 use super::device::{Device, SystemDevice};
 use super::directory::{EngineOpenError, LockedDirectory};
@@ -28,15 +37,6 @@ use super::{
     WriteBatch,
 };
 use crate::format;
-use bytes::Bytes;
-use parking_lot::Mutex;
-use std::fmt;
-use std::fs;
-use std::io;
-use std::num::NonZeroUsize;
-use std::path::Path;
-use std::sync::Arc;
-use std::time::Duration;
 
 /// The size of a WAL segment, in bytes, that triggers a memtable flush.
 const WAL_SEGMENT_BYTES_MAX: u64 = 64 << 20;
@@ -214,6 +214,10 @@ impl RecoveredEngine {
         let files = EngineFiles::open(LockedDirectory::open(path)?, path, options, device)?;
         if_present(fs::remove_file(path.join(LEGACY_DAMAGE_FLAG))).map_err(unusable)?;
         let mut recovered = files.replay_wal()?;
+        let is_restored = files.directory.is_restored().map_err(unusable)?;
+        if is_restored {
+            recovered.drop_local_metadata();
+        }
         let memtable = std::mem::take(&mut recovered.memtable);
         if recovered.last_batch > 0 {
             files.sstables.flush(&memtable, recovered.last_batch).map_err(|error| open_error(path, error))?;
@@ -228,6 +232,14 @@ impl RecoveredEngine {
         }
         let opened = Self::new(files, path, recovered)?;
         directories.remove_through(replayed).map_err(unusable)?;
+        // The file is removed last, so that an interrupted start repeats the restore.
+        if is_restored {
+            opened.files.directory.finish_restore().map_err(unusable)?;
+            tracing::info!(
+                "the data directory was restored from a copy; this node will not vote until it has copied the \
+                 current state from its peers"
+            );
+        }
         opened.files.maintenance.request(|pending| pending.compaction = true);
         Ok(opened)
     }

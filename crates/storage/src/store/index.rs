@@ -3,6 +3,9 @@
 //! An index entry is written in the same batch as its key. It holds no versions, so overwriting a value does
 //! not change it.
 
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
 use super::identity::put_metadata;
 use super::replica::StoreState;
 use super::scan::{RecordCursor, read_state};
@@ -11,10 +14,8 @@ use crate::engine::{ColumnFamily, Commit, ReadError, WriteBatch};
 use crate::format::{self, IndexBody};
 use crate::key::{BucketId, GroupLayout, RegisterKey, StoreKey};
 use crate::version::KeyState;
-use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
-/// The name of the metadata record that says whether the index is complete. No backup has it.
+/// The name of the metadata record that says whether the index is complete.
 const STATUS: &str = "own/indexed";
 const COMPLETE: &[u8] = b"";
 const INCOMPLETE: &[u8] = b"rebuilding";
@@ -180,8 +181,7 @@ impl StoreState {
             format::is_intact(ColumnFamily::RegisterTombstones, key.as_ref(), &tombstone)
         });
         if has_value == is_listed_absent {
-            let now_ms =
-                self.forest.now_ms().unwrap_or_else(|| self.identity.generation.saturating_mul(1000));
+            let now_ms = self.forest.now_ms().unwrap_or(self.identity.generation);
             format::set(batch, ColumnFamily::RegisterTombstones, &key, (!has_value).then_some(&now_ms));
         }
         Ok(())

@@ -45,8 +45,9 @@ pub struct StoreOptions {
     /// The seed of the ids that this store generates. It must differ at every open: a data directory and its
     /// copy that have the same seed and generation would generate the same actor.
     pub seed: u64,
-    /// The lowest generation to open with. Pass the wall time in seconds since 1970, so that a data directory
-    /// that was wiped or restored from a copy still gets a higher generation than it ever had.
+    /// The lowest generation to open with. Pass the wall time in milliseconds since 1970, so that a data
+    /// directory that was wiped or restored from a copy still gets a higher generation than it ever had. With a
+    /// coarser unit, quick restarts would raise the generation above the time.
     pub first_generation: u64,
     /// The capacity of the key cache in bytes. 0 disables the cache.
     pub cache_bytes: u64,
@@ -184,7 +185,6 @@ fn open_with(
         known_corrupt: BTreeSet::new(),
         counters: StoreCounters::default(),
         last_corruption: None,
-        recoveries: 0,
         is_recovery_unfinished: false,
         vote_losses: Arc::new(VoteLosses::new(Arc::clone(engine))),
         index_rebuild: None,

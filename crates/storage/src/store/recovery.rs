@@ -16,6 +16,8 @@
 
 use std::collections::BTreeSet;
 
+use chinwag_merkle::{MerkleTree, ReplicaGroup};
+
 use super::replica::StoreState;
 use super::scan::RecordCursor;
 use super::stored_layout::buckets_of_keys;
@@ -24,7 +26,6 @@ use crate::engine::{ColumnFamily, Commit, KeyRange, LossReport, ReadError, Write
 use crate::format;
 use crate::key::{BucketId, RegisterKey};
 use crate::version::DotSet;
-use chinwag_merkle::{MerkleTree, ReplicaGroup};
 
 /// Losses that the store has responded to. Pass them to [`Store::finish_recovery`] once `commit` has
 /// resolved.
@@ -88,7 +89,6 @@ impl StoreState {
     /// after an error.
     pub(super) fn recover(&mut self, losses: &LossReport) -> Result<Commit, ReadError> {
         self.is_recovery_unfinished = true;
-        self.recoveries += 1;
         let plan = self.plan_recovery(losses);
         self.vote_losses.mark_lost(losses, self.forest.layout());
         self.withdraw_claims(&plan);

@@ -20,6 +20,16 @@
 //! read repair, a hint, an exchange or a restored backup. The record of a deleted key can therefore be purged
 //! ([`Store::purge`](super::Store::purge)), and the key stays deleted.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use chinwag_merkle::{Cutoff, EntryHash, ReplicaGroup};
+use chinwag_safety::without_rule;
+use rand::Rng;
+use rand::rngs::StdRng;
+use smallvec::SmallVec;
+
 use super::cache::KeyCache;
 use super::change_log::ChangeLogs;
 use super::expiry::ExpirySchedule;
@@ -38,14 +48,6 @@ use crate::engine::{ColumnFamily, Commit, Engine, ReadError, WriteBatch};
 use crate::format;
 use crate::key::{BucketId, StoreKey};
 use crate::version::{Actor, Dot, DotSet, HlcSource, KeyState, NewVersion, StoredSibling};
-use bytes::Bytes;
-use chinwag_merkle::{Cutoff, EntryHash, ReplicaGroup};
-use chinwag_safety::without_rule;
-use rand::Rng;
-use rand::rngs::StdRng;
-use smallvec::SmallVec;
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 static NO_STATE: KeyState = KeyState::context_only(DotSet::EMPTY);
 
@@ -83,8 +85,6 @@ pub(super) struct StoreState {
     pub(super) counters: StoreCounters,
     /// See [`Store::last_corruption`](super::Store::last_corruption).
     pub(super) last_corruption: Option<String>,
-    /// How often the store has begun to respond to losses since it was opened.
-    pub(super) recoveries: u64,
     /// True if an error has interrupted the response to losses.
     pub(super) is_recovery_unfinished: bool,
     pub(super) vote_losses: Arc<VoteLosses>,

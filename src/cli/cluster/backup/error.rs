@@ -1,5 +1,8 @@
 //! The messages, hints and exit codes of failed backups, restores and bucket copies.
 
+use std::io;
+use std::path::PathBuf;
+
 use chinwag_client::backup::{BackupFileError, BackupManifest, RestoreId, TransferError};
 
 use crate::cli::failure::{CliError, Diagnostic, Exit};
@@ -69,7 +72,7 @@ impl Diagnostic for BackupFileError {
     fn exit(&self) -> Exit {
         match self {
             Self::Truncated | Self::Corrupt(_) => Exit::Violation,
-            Self::Read(_) | Self::NotABackup | Self::NodeBackup | Self::Version => Exit::Failed,
+            Self::Read(_) | Self::NotABackup | Self::Version => Exit::Failed,
         }
     }
 }
@@ -84,9 +87,18 @@ pub(super) enum BackupIoError {
     Terminal,
     #[error("the backup was interrupted, and its partial file was removed")]
     Interrupted,
+    #[error("{} already exists", .0.display())]
+    Exists(PathBuf),
+    #[error("{}: {source}", path.display())]
+    File { path: PathBuf, source: io::Error },
 }
 
-impl Diagnostic for BackupIoError {}
+impl Diagnostic for BackupIoError {
+    fn hint(&self) -> Option<String> {
+        matches!(self, Self::Exists(_))
+            .then(|| "choose another path, or move the existing file away".to_owned())
+    }
+}
 
 /// A backup lacks some partitions.
 #[derive(Debug, thiserror::Error)]

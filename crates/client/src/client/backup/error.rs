@@ -18,9 +18,6 @@ pub enum BackupFileError {
         "the input is not a chinwag backup\nhint: if the backup is compressed or encrypted, decode it first"
     )]
     NotABackup,
-    /// The input is the backup of a single node.
-    #[error("the input is the backup of one node, not of a cluster\nhint: use `chinwag store restore`")]
-    NodeBackup,
     /// The backup is intact as far as it was read, but uses a format that this version does not know.
     #[error(
         "the backup was created by an incompatible version of chinwag\nhint: use the version that created it"

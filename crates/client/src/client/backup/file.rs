@@ -25,7 +25,7 @@ use super::BackupFileError;
 const MAGIC: &[u8] = b"chinwag cluster backup 2\n";
 /// The prefix that all versions of this format share.
 const MAGIC_PREFIX: &[u8] = b"chinwag cluster backup ";
-/// The prefix of the backup of a single node.
+/// The prefix of the single-node backups that earlier versions wrote.
 const NODE_MAGIC_PREFIX: &[u8] = b"chinwag backup ";
 /// The maximum length of a chunk's body.
 const CHUNK_BYTES_MAX: usize = 4 * MESSAGE_BYTES_MAX;
@@ -175,8 +175,9 @@ impl<R: Read> ClusterBackupReader<R> {
         match &read_up_to(&mut input, MAGIC.len())?[..] {
             MAGIC => {}
             start if MAGIC.starts_with(start) => return Err(BackupFileError::Truncated),
-            start if start.starts_with(MAGIC_PREFIX) => return Err(BackupFileError::Version),
-            start if start.starts_with(NODE_MAGIC_PREFIX) => return Err(BackupFileError::NodeBackup),
+            start if start.starts_with(MAGIC_PREFIX) || start.starts_with(NODE_MAGIC_PREFIX) => {
+                return Err(BackupFileError::Version);
+            }
             _ => return Err(BackupFileError::NotABackup),
         }
         let offset = MAGIC.len() as u64;

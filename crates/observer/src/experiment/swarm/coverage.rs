@@ -92,7 +92,7 @@ impl SwarmFeature {
             Request::Recover { .. } | Request::Salvage { .. } => {
                 Err("a forced recovery gives up the guarantees that the cases check")
             }
-            Request::WatchMembers { .. } | Request::Zones | Request::Backup { .. } => {
+            Request::WatchMembers { .. } | Request::Zones => {
                 Err("the request only reads the state of one node")
             }
         }

@@ -16,8 +16,7 @@ use chinwag_fuzz_net::{
     DiskFault, DiskFile, DiskSettings, FaultTable, FileCorruption, IoFaultKind, NodeSupervisor as _,
     RingAction,
 };
-use chinwag_node::storage::{BackupPage, BackupWriter, ColumnFamily, restore_backup};
-use chinwag_protocol::codec;
+use chinwag_node::storage::{ColumnFamily, RESTORED_FILE};
 use chinwag_sim::{Disks, Testbed, virtual_time_runtime};
 use tokio::time::{Instant, sleep};
 
@@ -36,7 +35,7 @@ const DEADLINE: Duration = Duration::from_secs(120);
 #[derive(Debug, Clone, Copy)]
 enum NodeOperation {
     Salvage(DiskFile),
-    BackupAndRestore,
+    Restore,
     Handoff,
     Decommission,
     Removal,
@@ -230,11 +229,9 @@ impl Fixture {
                 };
                 self.wait_for("status reports the corruption", is_reported).await;
             }
-            NodeOperation::BackupAndRestore => {
-                let backup = self.back_up().await;
+            NodeOperation::Restore => {
                 self.stop(SUBJECT).await;
-                self.cluster.lose_disk(SUBJECT).await.unwrap();
-                restore_backup(&backup[..], &self.data).unwrap();
+                std::fs::write(self.data.join(RESTORED_FILE), "").unwrap();
                 self.start(SUBJECT).await;
                 self.wait_for("the hints are restored", async |fixture| {
                     fixture.hints(Some(SUBJECT)).await > 0
@@ -305,19 +302,6 @@ impl Fixture {
     async fn subject_status(&self) -> Option<NodeStatus> {
         let members = self.operator().admin().status().await.ok()?.members;
         members.into_iter().find(|member| member.name == SUBJECT).map(|member| member.status)
-    }
-
-    async fn back_up(&self) -> Vec<u8> {
-        let mut writer = BackupWriter::new(Vec::new()).unwrap();
-        let mut after = None;
-        loop {
-            let (page, next) = self.cluster.clients()[SUBJECT].backup(after).await.unwrap();
-            writer.add(codec::decode::<BackupPage>(&page).unwrap()).unwrap();
-            after = next;
-            if after.is_none() {
-                return writer.finish().unwrap().0;
-            }
-        }
     }
 
     /// Returns, for each key, the number of nodes that store the value "new" and no other.
@@ -430,8 +414,8 @@ fn recovery_of_a_lost_wal_keeps_all_state() {
 }
 
 #[test]
-fn backup_and_restore_keep_all_state() {
-    keeps_all_state(NodeOperation::BackupAndRestore);
+fn a_restore_keeps_all_state() {
+    keeps_all_state(NodeOperation::Restore);
 }
 
 #[test]

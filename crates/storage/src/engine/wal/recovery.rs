@@ -47,6 +47,19 @@ pub(in crate::engine) struct RecoveredWal {
     pub(in crate::engine) losses: LossReport,
 }
 
+impl RecoveredWal {
+    /// Deletes the metadata records that are valid only in the data directory that wrote them.
+    pub(in crate::engine) fn drop_local_metadata(&mut self) {
+        self.metadata.retain(|key, _| {
+            let is_local = format::is_local_metadata(ColumnFamily::Meta, key);
+            if is_local {
+                self.memtable.set(ColumnFamily::Meta, key[..].into(), None);
+            }
+            !is_local
+        });
+    }
+}
+
 /// The state of the SSTables, from which recovery starts.
 #[derive(Debug, Default)]
 pub(in crate::engine) struct FlushedState {

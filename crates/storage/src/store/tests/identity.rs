@@ -52,6 +52,28 @@ fn restored_copy_does_not_reissue_dots() {
 }
 
 #[test]
+fn restored_directory_drops_its_local_metadata_once() {
+    let directory = TempDir::new().unwrap();
+    let open_engine = || DiskEngine::open(directory.path(), DiskOptions::default()).unwrap();
+    let open = || Store::open(Arc::new(open_engine()), &options()).unwrap();
+    // Each open flushes the WAL, so only the last of these records is not in an SSTable.
+    for name in ["shared", "own/flushed", "own/logged"] {
+        open().put_metadata(name, b"value").unwrap().wait().unwrap();
+    }
+    std::fs::write(directory.path().join(crate::RESTORED_FILE), "").unwrap();
+    // Neither an inspection nor a start that writes no batch may cancel the restore.
+    let scratch = TempDir::new().unwrap();
+    drop(DiskEngine::open_stopped(directory.path(), scratch.path()).unwrap());
+    drop(open_engine());
+
+    open().put_metadata("own/later", b"value").unwrap().wait().unwrap();
+    let store = open();
+    let mut names = vec!["shared", "own/flushed", "own/logged", "own/later"];
+    names.retain(|name| store.metadata(name).unwrap().is_some());
+    assert_eq!(names, ["shared", "own/later"]);
+}
+
+#[test]
 fn wiped_directory_gets_a_new_id_and_a_higher_generation() {
     let old = memory_store().identity();
     let later = StoreOptions { first_generation: 2000, ..options() };
