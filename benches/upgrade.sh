@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Tests a rolling upgrade of four nodes (see docs/how-to/upgrade.md) while clients of both versions write.
-# Usage: benches/upgrade.sh OLD_BINARY NEW_BINARY.
+# Usage: benches/upgrade.sh OLD_BINARY NEW_BINARY. Both binaries must have the same protocol version.
 set -euo pipefail
 old=$(realpath "${1:?missing path of the old binary}") new=$(realpath "${2:?missing path of the new binary}")
 work=$(mktemp -d)

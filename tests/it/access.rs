@@ -7,9 +7,7 @@ use bytes::Bytes;
 use chinwag_client::admin::{BucketKind, BucketSettings, RingChange};
 use chinwag_client::auth::{AccessRequest, PolicyChange};
 use chinwag_client::client::quic_config;
-use chinwag_client::wire::{
-    ErrorCode, Mutation, RepairScope, Request, RequestOptions, Response, WriteRequest,
-};
+use chinwag_client::wire::{ErrorCode, Mutation, PutRequest, RepairScope, Request, RequestOptions, Response};
 use chinwag_client::{Consistency, EndpointKind, KeySelector, OperationId};
 use chinwag_protocol::bulk::{Bucket, BucketRef, BulkRequest, ExportRequest, ImportRequest};
 use chinwag_protocol::codec;
@@ -142,11 +140,7 @@ fn quic_key_samples() -> Vec<(Need, Request)> {
         (Admin, get(true)),
         (
             WriteKey,
-            Request::Put { bucket: bucket(), key: key(), value: None, context: None, options, session: None },
-        ),
-        (
-            WriteKey,
-            Request::Write(WriteRequest { bucket: bucket(), key: key(), mutation, options, session: None }),
+            Request::Put(PutRequest { bucket: bucket(), key: key(), mutation, options, session: None }),
         ),
         (ReadKey, Request::Locate { bucket: bucket(), key: key() }),
         (ReadKey, register(RegisterOperation::Read)),

@@ -118,7 +118,7 @@ impl TestCluster {
         self.run_guide_section("## Restore a node", name).await;
     }
 
-    /// Runs the first shell block below `heading` in the backup guide, on the data directory of the node `name`.
+    /// Runs the first shell block below `heading` in the backup guide, on the data directory of `name`.
     async fn run_guide_section(&self, heading: &str, name: &str) {
         let (_, section) = include_str!("../../docs/how-to/backup.md").split_once(heading).unwrap();
         let script = section.split("```").find_map(|block| block.strip_prefix("sh\n")).unwrap();

@@ -63,6 +63,26 @@ async fn backup_streams_into_another_cluster_and_names_missing_partitions() {
 }
 
 #[tokio::test]
+async fn backup_of_an_older_format_is_rejected_and_restores_nothing() {
+    let source = single_node().await;
+    source.run("x", &["put", "cart", "tea"]).await.text();
+    let current = source.run("x", &["cluster", "backup", "-"]).await.stdout;
+    let chunks = current.strip_prefix(b"chinwag cluster backup 3\n").unwrap();
+    let target = single_node().await;
+    let file = target.path("old.backup");
+    for first_line in ["chinwag cluster backup 2\n", "chinwag backup 1\n", "chinwag backup 2\n"] {
+        let old = [first_line.as_bytes(), chunks].concat();
+        std::fs::write(&file, &old).unwrap();
+        for command in ["verify-backup", "restore"] {
+            let rejected = target.run("x", &["cluster", command, file.to_str().unwrap()]).await;
+            rejected.assert_failed(2, &["incompatible version", "use the version that created it"]);
+        }
+        assert_eq!(std::fs::read(&file).unwrap(), old);
+    }
+    assert_eq!(target.dump("x").await, []);
+}
+
+#[tokio::test]
 async fn restore_rejects_a_conflicting_role_and_names_superseded_credentials() {
     let source = TestCluster::start(&["a"], &["--n", "1", "--partitions", "4"]).await;
     source.run("a", &["put", "cart", "tea"]).await.text();

@@ -217,3 +217,19 @@ async fn wal_corruption_is_reported_and_lost_data_is_recovered_from_peers() {
         assert_eq!(values(&cluster, name).await, before, "nothing is refused, and nothing taken from {name}");
     }
 }
+
+#[tokio::test]
+async fn data_directory_of_an_older_layout_is_rejected_unchanged() {
+    let mut cluster = TestCluster::start(&["a"], &["--n", "1"]).await;
+    cluster.run("a", &["put", "key", "value"]).await.text();
+    cluster.kill("a");
+    let data = cluster.data_dir("a");
+    std::fs::write(data.join("chinwag-store"), "chinwag store, layout 5\n").unwrap();
+    let before = snapshot_files(&data);
+    let started = CommandOutput::run(cluster.node_command("a").arg("--data").arg(&data), b"").await;
+    let checked = cluster.run("a", &["store", "check", "--data", path_str(&data)]).await;
+    for rejected in [started, checked] {
+        rejected.assert_failed(2, &["has storage layout 5", "use the version that wrote the directory"]);
+    }
+    assert!(snapshot_files(&data) == before, "nothing in the directory has changed");
+}

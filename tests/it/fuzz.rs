@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use chinwag_client::typed::{Expiry, TypedOp};
-use chinwag_client::wire::{Mutation, Request, RequestOptions, Response, WriteRequest};
+use chinwag_client::wire::{Mutation, PutRequest, Request, RequestOptions, Response};
 use chinwag_client::{Consistency, EndpointKind, Expectation, Guarantees, OperationId, TlsIdentity};
 use chinwag_node::membership::{NodeId, Partitioner};
 use chinwag_node::storage::{Actor, BucketId, Content, Dot, DotSet, KeyState, RegisterKey, StoreKey};
@@ -112,13 +112,14 @@ async fn client_seeds(connection: &mut FuzzConnection) -> Vec<Bytes> {
     };
     let key = Bytes::from("k");
     let session = |sealed| Some(WireSessionToken { guarantees: Guarantees::CAUSAL, sealed });
-    let put = |context, sealed| Request::Put {
-        bucket: None,
-        key: key.clone(),
-        value: Some("v".into()),
-        context,
-        options,
-        session: session(sealed),
+    let put = |context, sealed| {
+        Request::Put(PutRequest {
+            bucket: None,
+            key: key.clone(),
+            mutation: Mutation::Put { value: Some("v".into()), context, expiry: None },
+            options,
+            session: session(sealed),
+        })
     };
     let response = connection.caller().await.call(&encode(&put(None, Bytes::new()))).await.unwrap();
     let Response::Put(written) = codec::decode(&response).unwrap() else { panic!("a put is taken") };
@@ -160,7 +161,7 @@ async fn client_seeds(connection: &mut FuzzConnection) -> Vec<Bytes> {
             timeout_ms: 9,
             session: None,
         }),
-        Request::Write(WriteRequest {
+        Request::Put(PutRequest {
             bucket: Some("typed".into()),
             key: key.clone(),
             mutation: Mutation::Apply(vec![

@@ -209,7 +209,7 @@ impl Client {
         Ok(())
     }
 
-    /// Sets the zone of this client and its clones. The nodes must run version 0.2.0 or later.
+    /// Sets the zone of this client and its clones.
     ///
     /// Requests at [`Consistency::LocalOne`] and [`Consistency::LocalQuorum`] go only to nodes of this zone, and
     /// fail with [`RequestError::Unavailable`] if none can be reached. Other gets and puts prefer the zone's
@@ -476,7 +476,7 @@ impl Client {
         request: &Request,
         timeout: Duration,
     ) -> Result<Response, RequestError> {
-        let is_write = matches!(request, Request::Put { .. } | Request::Write(_));
+        let is_write = matches!(request, Request::Put(_));
         let stays_in_zone = connections.must_stay_in_zone(request);
         let mut replicas = replicas.into_iter();
         let mut replica_error = None;
@@ -499,12 +499,7 @@ impl Client {
                     contact.map_err(|error| replica_error.take().unwrap_or(error))?
                 }
             };
-            let &NodeConnection { address, ref connection, ref caller, revision } = &*node;
-            if request.revision() > revision {
-                return Err(ErrorResponse::invalid(format!(
-                    "this request requires chinwag 0.2.0 or later, but the node at {address} runs an older version"
-                )).with_hint("upgrade all nodes first").into());
-            }
+            let &NodeConnection { address, ref connection, ref caller } = &*node;
             let error = match timeout_at(deadline, caller.request(request)).await {
                 Ok(Ok(response)) => match decode_response(&response) {
                     Err(error @ RequestError::Unavailable(_)) if is_replica => {

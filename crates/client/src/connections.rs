@@ -9,10 +9,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chinwag_protocol::codec;
 use chinwag_protocol::frame::Caller;
 use chinwag_protocol::tls::{DialError, EndpointKind};
 use chinwag_protocol::wire::{Request, Response};
-use chinwag_protocol::{Revision, codec};
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, timeout, timeout_at};
 use zone::ClientZone;
@@ -77,7 +77,6 @@ pub(crate) struct NodeConnection {
     pub(crate) address: SocketAddr,
     pub(crate) connection: quinn::Connection,
     pub(crate) caller: Caller,
-    pub(crate) revision: Revision,
 }
 
 impl ConnectionManager {
@@ -322,7 +321,7 @@ impl ConnectionManager {
         }
         let uses_zone = self.zone.lock().is_in_use();
         if uses_zone && let Some(node) = node {
-            self.refresh_zone(node.address, Instant::now() + CONNECT_TIMEOUT).await.ok();
+            self.refresh_zone(&node, Instant::now() + CONNECT_TIMEOUT).await.ok();
         }
     }
 
@@ -368,8 +367,7 @@ impl ConnectionManager {
             let connection = connecting.await?;
             let (send, recv) = connection.open_bi().await?;
             let (caller, driver) = Caller::new(connection.clone(), send, recv, None);
-            let revision = Revision::of(&connection);
-            Ok((Arc::new(NodeConnection { address, connection, caller, revision }), driver))
+            Ok((Arc::new(NodeConnection { address, connection, caller }), driver))
         };
         match timeout_at(deadline.min(Instant::now() + CONNECT_TIMEOUT), handshake).await {
             Ok(connected) => connected.map_err(|reason| (address, reason)),

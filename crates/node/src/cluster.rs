@@ -13,7 +13,6 @@
 
 mod access;
 mod changes;
-mod features;
 mod full_disks;
 pub(crate) mod gossip;
 pub(crate) mod levels;
@@ -27,7 +26,6 @@ pub(crate) mod view;
 pub(crate) mod wire;
 
 pub(crate) use access::AccessControl;
-pub(crate) use features::Feature;
 pub(crate) use peers::Peers;
 pub(crate) use replica_rpc::RootComparison;
 pub(crate) use rpc::{PEER_TIMEOUT, ResponseHandler, RpcError};

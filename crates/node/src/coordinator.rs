@@ -50,7 +50,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::cluster::levels::{check_zone_has_replicas, in_zone};
 use crate::cluster::view::{ClusterView, PerReplica, PreferenceList, ReplicaTarget};
 use crate::cluster::wire::{PeerRequest, PeerResponse};
-use crate::cluster::{Feature, PEER_TIMEOUT, Peers, ResponseHandler, RpcError, Topology};
+use crate::cluster::{PEER_TIMEOUT, Peers, ResponseHandler, RpcError, Topology};
 use crate::cluster_time::DISAGREEMENT_MAX_MS;
 use crate::config::Config;
 use crate::context::NodeContext;
@@ -230,8 +230,7 @@ impl Coordinator {
                     };
                     responder.respond_to_get(
                         &self.outcomes,
-                        response
-                            .map(|(response, extension)| (GetResponse { staleness, ..response }, extension)),
+                        response.map(|response| GetResponse { staleness, ..response }),
                     );
                 }
                 CoordinatorAction::RespondToPut { responder, view, version, replicas } => {
@@ -342,29 +341,11 @@ impl Coordinator {
         };
         // All primaries receive the same bytes, so encode them once.
         let to_primaries = LazyCell::new(|| {
-            let supports_deltas = || {
-                others
-                    .iter()
-                    .all(|(_, target)| replica_request.view.supports(target.replica, Feature::DeltaWrite))
-            };
             let delta_write = replica_request.new_dot.and_then(|dot| {
-                Some(if location.bucket.kind.is_typed() {
-                    PeerRequest::WriteTypedDelta {
-                        delta: Box::new(state.delta(dot)?),
-                        key: key.clone(),
-                        epoch_tag,
-                        trace,
-                    }
-                } else {
-                    PeerRequest::WriteDelta {
-                        delta: Box::new(state.delta(dot)?),
-                        key: key.clone(),
-                        epoch_tag,
-                        trace,
-                    }
-                })
+                let delta = Box::new(state.delta(dot)?);
+                Some(PeerRequest::WriteDelta { key: key.clone(), epoch_tag, delta, trace })
             });
-            codec::encode(&delta_write.filter(|_| supports_deltas()).unwrap_or_else(|| full_write(None)))
+            codec::encode(&delta_write.unwrap_or_else(|| full_write(None)))
         });
         for &tagged_target @ (_, ReplicaTarget { hint_for, .. }) in &others {
             match hint_for {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use chinwag_protocol::Revision;
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::{EnqueueError, FrameSender};
 use chinwag_protocol::wire::{ErrorResponse, Response};
@@ -25,7 +24,6 @@ const RESERVED_PERMITS: usize = 128;
 #[derive(Debug)]
 pub(crate) struct ResponseStream {
     pub(crate) connection: quinn::Connection,
-    pub(crate) revision: Revision,
     pub(crate) frames: FrameSender,
     pub(crate) queues: Arc<QueueHighWaterMarks>,
     /// Counts the connections that are closed for protocol errors.
@@ -157,7 +155,6 @@ impl ClientReply {
         let response = response.unwrap_or_else(Response::Error);
         match self.to {
             Recipient::Stream(reply) => {
-                let response = response.for_revision(reply.stream.revision);
                 reply.send(&response, |reason| Response::Error(ErrorResponse::internal(reason)))
             }
             Recipient::InProcess { sender, .. } => drop(sender.send(response)),

@@ -25,8 +25,7 @@ use chinwag_membership::KeySpace;
 use chinwag_protocol::frame::{Frame, FrameReader, FrameSender};
 use chinwag_protocol::register::OperationId;
 use chinwag_protocol::wire::{
-    ErrorResponse, LocateResponse, MemberInfo, Mutation, Request, RequestHandler, Response, RingInfo,
-    WriteRequest, ZoneInfo,
+    ErrorResponse, LocateResponse, MemberInfo, Request, RequestHandler, Response, RingInfo, ZoneInfo,
 };
 use chinwag_storage::Store;
 use rand::RngExt;
@@ -179,11 +178,11 @@ impl NodeService {
                 self.coordinator
                     .get(&ClientGet { bucket, key, options, local, session, accept_loss }, responder);
             }
-            Request::Put { bucket, key, value, context, options, session } => {
-                let mutation = Mutation::Put { value, context, expiry: None };
-                self.write(WriteRequest { bucket, key, mutation, options, session }, reply);
+            Request::Put(request) => {
+                self.context.foreground_load.record_request(reply.began);
+                let responder = Responder::Put { reply, is_delete: request.mutation.is_delete() };
+                self.coordinator.put(request, responder);
             }
-            Request::Write(request) => self.write(request, reply),
             Request::Register(request) => {
                 self.context.foreground_load.record_request(reply.began);
                 self.registers.handle_client_request(request, reply);
@@ -213,22 +212,14 @@ impl NodeService {
         }
     }
 
-    fn write(&self, request: WriteRequest, reply: ClientReply) {
-        self.context.foreground_load.record_request(reply.began);
-        let responder = Responder::Put { reply, is_delete: request.mutation.is_delete() };
-        self.coordinator.put(request, responder);
-    }
-
     /// Serves a client request that does not access a key's data.
     async fn handle_admin_request(&self, request: Request) -> Result<Response, ErrorResponse> {
         match request {
-            Request::Get { .. }
-            | Request::Put { .. }
-            | Request::Write(_)
-            | Request::Register(_)
-            | Request::Changes(_) => Err(ErrorResponse::internal(
-                "a read or write was routed to the handler for administrative requests",
-            )),
+            Request::Get { .. } | Request::Put(_) | Request::Register(_) | Request::Changes(_) => {
+                Err(ErrorResponse::internal(
+                    "a read or write was routed to the handler for administrative requests",
+                ))
+            }
             Request::Members => Ok(Response::Members(self.member_infos())),
             Request::Ring { bucket } => self.ring_info(bucket.as_deref()).map(Response::Ring),
             Request::Locate { bucket, key } => self.locate(bucket.as_deref(), &key).map(Response::Locate),

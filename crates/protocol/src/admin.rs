@@ -153,7 +153,6 @@ pub struct MemberMove {
 /// A bucket's settings. In a request, `None` keeps the current setting, or selects the default for a new
 /// bucket.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "EncodedSettings", into = "EncodedSettings")]
 pub struct BucketSettings {
     /// The bucket's name: 1 to 64 letters, digits, `.`, `_` or `-`.
     pub name: String,
@@ -174,58 +173,4 @@ pub struct BucketSettings {
     /// Whether a typed bucket accepts conditional writes, although several concurrent ones may succeed. The
     /// default is false.
     pub loose_conditions: Option<bool>,
-}
-
-impl BucketSettings {
-    /// Returns true if releases before 0.2.0 cannot decode these settings.
-    pub(crate) fn is_extended(&self) -> bool {
-        self.kind.is_some_and(BucketKind::is_typed) || self.db.is_some() || self.loose_conditions.is_some()
-    }
-}
-
-/// The encoding of [`BucketSettings`]. It is positional, so the settings that version 0.1 lacks are part of the
-/// kind, and a message without them keeps its bytes.
-#[derive(Serialize, Deserialize)]
-struct EncodedSettings {
-    name: String,
-    kind: EncodedKind,
-    n: Option<u8>,
-    ttl: Option<Duration>,
-    value_bytes_max: Option<usize>,
-    siblings_max: Option<usize>,
-}
-
-/// The first two variants have the encoding of an `Option<BucketKind>`.
-#[derive(Serialize, Deserialize)]
-enum EncodedKind {
-    None,
-    Some(BucketKind),
-    Extended { kind: Option<BucketKind>, db: Option<u32>, loose_conditions: Option<bool> },
-}
-
-impl From<BucketSettings> for EncodedSettings {
-    fn from(settings: BucketSettings) -> Self {
-        let is_extended = settings.is_extended();
-        let BucketSettings { name, kind, n, ttl, value_bytes_max, siblings_max, db, loose_conditions } =
-            settings;
-        let kind = if is_extended {
-            EncodedKind::Extended { kind, db, loose_conditions }
-        } else {
-            kind.map_or(EncodedKind::None, EncodedKind::Some)
-        };
-        Self { name, kind, n, ttl, value_bytes_max, siblings_max }
-    }
-}
-
-impl From<EncodedSettings> for BucketSettings {
-    fn from(EncodedSettings { name, kind, n, ttl, value_bytes_max, siblings_max }: EncodedSettings) -> Self {
-        let settings = Self { name, n, ttl, value_bytes_max, siblings_max, ..Self::default() };
-        match kind {
-            EncodedKind::None => settings,
-            EncodedKind::Some(kind) => Self { kind: Some(kind), ..settings },
-            EncodedKind::Extended { kind, db, loose_conditions } => {
-                Self { kind, db, loose_conditions, ..settings }
-            }
-        }
-    }
 }

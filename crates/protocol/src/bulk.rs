@@ -1,7 +1,8 @@
 //! The message types for exporting and importing whole buckets. Cluster backups, restores and bucket copies
 //! are built from these requests.
 //!
-//! [`BucketCatalog`] and [`ExportedKey`] are also stored in backup files, so their encodings must not change.
+//! [`BucketCatalog`] and [`ExportedKey`] are also stored in backup files, so a change to their encodings
+//! needs a new version of the backup format.
 
 use bytes::Bytes;
 use chinwag_membership::ClusterParameters;

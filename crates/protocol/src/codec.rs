@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 /// The protocol version. It is the first byte of every message, and part of the protocol name in the
 /// handshake. Raise it for any change that older builds would misread. Builds with different versions reject
 /// each other.
-pub const PROTOCOL_VERSION: u8 = 13;
+pub const PROTOCOL_VERSION: u8 = 14;
 
 /// The maximum size of a message from the network, in bytes. A larger message closes the connection.
 pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
@@ -91,7 +91,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::wire::{Request, RequestOptions, Response};
+    use crate::wire::{Mutation, PutRequest, Request, RequestOptions, Response};
 
     proptest! {
         #[test]
@@ -112,8 +112,9 @@ mod tests {
                 consistency: crate::Consistency::All,
                 trace: Some(timeout_ms.into()),
             };
+            let mutation = Mutation::Put { value: value.map(Bytes::from), context: None, expiry: None };
             let request =
-                Request::Put { bucket, key: key.into(), value: value.map(Bytes::from), context: None, options, session: None };
+                Request::Put(PutRequest { bucket, key: key.into(), mutation, options, session: None });
             let bytes = encode(&request);
             prop_assert_eq!(decode(&bytes), Ok(request));
             prop_assert_eq!(decode::<Request>(&bytes[..bytes.len() - 1]).ok(), None);

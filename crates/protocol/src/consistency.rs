@@ -11,8 +11,7 @@ use serde::{Deserialize, Serialize};
 /// get and W for a put (DeCandia et al., "Dynamo: Amazon's Highly Available Key-value Store", 2007). The
 /// default is `Quorum`.
 ///
-/// The zone-aware levels need version 0.2.0 on all members. In a cluster without zones, `LocalOne` equals
-/// `One`, and `LocalQuorum` and `EachQuorum` equal `Quorum`.
+/// In a cluster without zones, `LocalOne` equals `One`, and `LocalQuorum` and `EachQuorum` equal `Quorum`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize, Default)]
 pub enum Consistency {
     /// One replica. The first response decides.

@@ -67,7 +67,7 @@ pub fn initial_id_provider(rng: &mut StdRng) -> Arc<dyn Fn() -> ConnectionId + S
 /// Returns a random initial destination connection id that marks the connection as a client's.
 ///
 /// A node must choose a connection's transport settings before the handshake proves the other side's role.
-/// The mark affects only those settings, grants no rights, and is ignored by nodes of release 0.1.1.
+/// The mark affects only those settings, and grants no rights.
 ///
 /// # Panics
 /// Panics if the operating system provides no random numbers, as QUIC's default generator does.

@@ -20,12 +20,13 @@ mod error;
 pub mod frame;
 mod hint;
 pub mod ids;
+mod level;
 pub mod listing;
 pub mod metrics;
 #[cfg(feature = "pinned")]
 pub mod pinned;
+mod put;
 pub mod register;
-mod revision;
 pub mod secret;
 pub mod session;
 pub mod socket;
@@ -33,10 +34,9 @@ pub mod staleness;
 pub mod tls;
 pub mod typed;
 pub mod wire;
-mod write;
 
 pub use hint::split_hint;
-pub use revision::Revision;
+pub use level::{PROTOCOL_LEVEL, protocol_level};
 pub use secret::{ClusterSecret, SecretError};
 pub use session::{Guarantees, GuaranteesError};
 pub use tls::{DialError, EndpointKind, HandshakeMismatch, TlsEnvironment, TlsError, TlsIdentity};

@@ -31,14 +31,14 @@ pub use self::rejection::{
 pub use self::remote::RemoteParty;
 pub use self::x509::earliest_expiry;
 use crate::auth::AccessToken;
-use crate::revision::Revision;
+use crate::level::alpn_names;
 use crate::secret::ClusterSecret;
 
 /// The ALPN protocol names for request streams and for gossip datagrams, without the version.
 const ALPN_REQUESTS: &str = "chinwag";
 const ALPN_GOSSIP: &str = "chinwag-gossip";
 /// The ALPN protocol name of clients that do not hold the cluster secret. It selects the client protocol even for
-/// the holder of a node's certificate. Nodes before version 0.2.0, which enforce no roles, do not accept it.
+/// the holder of a node's certificate.
 const ALPN_CLIENT: &str = "chinwag-client";
 
 /// The common name of every authority that is derived from a cluster secret.
@@ -268,7 +268,7 @@ impl TlsIdentity {
                 .with_protocol_versions(&[&version::TLS13])?
                 .with_root_certificates(root_store(&self.certificates.authorities)?)
                 .with_client_auth_cert(self.certificates.chain.clone(), self.certificates.key.clone_key())?;
-        config.alpn_protocols = Revision::alpn_names(self.protocol);
+        config.alpn_protocols = alpn_names(self.protocol);
         config.resumption = rustls::client::Resumption::disabled();
         Ok(config.try_into()?)
     }
@@ -280,10 +280,10 @@ impl TlsIdentity {
     /// Returns a [`TlsError`] if the TLS library rejects the certificate.
     pub fn quic_server(&self) -> Result<quinn::crypto::rustls::QuicServerConfig, TlsError> {
         let mut verifier = self.client_verifier()?;
-        let mut protocols = Revision::alpn_names(self.protocol);
+        let mut protocols = alpn_names(self.protocol);
         if self.protocol == ALPN_REQUESTS {
             verifier = Arc::new(remote::TokenCertificateVerifier(verifier));
-            protocols.extend(Revision::alpn_names(ALPN_CLIENT));
+            protocols.extend(alpn_names(ALPN_CLIENT));
         }
         let mut config =
             rustls::ServerConfig::builder_with_details(self.tls.provider.clone(), self.tls.time.clone())
@@ -351,10 +351,13 @@ fn to_date_time(unix_time: Duration) -> time::OffsetDateTime {
 mod tests {
     use std::net::{Ipv4Addr, SocketAddr};
 
+    use quinn::crypto::rustls::QuicServerConfig;
     use rustls::pki_types::UnixTime;
 
     use super::*;
     use crate::auth::Identity;
+    use crate::codec::PROTOCOL_VERSION;
+    use crate::{PROTOCOL_LEVEL, protocol_level};
 
     const NOW: Duration = Duration::from_secs(1_800_000_000);
     const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -438,18 +441,20 @@ mod tests {
         }
     }
 
-    /// Connects `client` to `server`, and returns the client's error for the rejected handshake.
-    async fn handshake_error(
-        client: &TlsIdentity,
-        server: quinn::crypto::rustls::QuicServerConfig,
-    ) -> DialError {
+    /// Starts a handshake, and returns the client's attempt and the server's endpoint.
+    fn connect(client: &TlsIdentity, server: QuicServerConfig) -> (quinn::Connecting, quinn::Endpoint) {
         let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let server = quinn::ServerConfig::with_crypto(Arc::new(server));
         let server = quinn::Endpoint::server(server, any_port).unwrap();
         let config = quinn::ClientConfig::new(Arc::new(client.quic_client().unwrap()));
         let endpoint = quinn::Endpoint::client(any_port).unwrap();
         let name = EndpointKind::Member.server_name();
-        let dialling = endpoint.connect_with(config, server.local_addr().unwrap(), name).unwrap();
+        (endpoint.connect_with(config, server.local_addr().unwrap(), name).unwrap(), server)
+    }
+
+    /// Connects `client` to `server`, and returns the client's error for the rejected handshake.
+    async fn handshake_error(client: &TlsIdentity, server: QuicServerConfig) -> DialError {
+        let (dialling, server) = connect(client, server);
         let dial = async {
             let connection = match dialling.await {
                 Ok(connection) => connection,
@@ -479,8 +484,8 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn other_protocol_is_reported_as_protocol_mismatch() {
+    /// Returns the configuration of a node that accepts only the ALPN names `protocols`.
+    fn server_with_protocols(protocols: &[&str]) -> QuicServerConfig {
         let member = identity(1, EndpointKind::Member);
         let other = rustls::ServerConfig::builder_with_provider(member.tls.provider.clone())
             .with_protocol_versions(&[&version::TLS13])
@@ -488,9 +493,28 @@ mod tests {
             .with_no_client_auth()
             .with_single_cert(member.certificates.chain.clone(), member.certificates.key.clone_key());
         let mut other = other.unwrap();
-        other.alpn_protocols = vec![b"h3".to_vec()];
-        let other = quinn::crypto::rustls::QuicServerConfig::try_from(other).unwrap();
-        let error = handshake_error(&identity(1, EndpointKind::Client), other).await;
-        assert!(matches!(error, DialError::Rejected(_, HandshakeMismatch::Protocol)), "{error}");
+        other.alpn_protocols = protocols.iter().map(|&name| name.into()).collect();
+        other.try_into().unwrap()
+    }
+
+    #[tokio::test]
+    async fn other_protocol_or_older_version_is_reported_as_protocol_mismatch() {
+        for protocols in [&["h3"][..], &["chinwag/12"], &["chinwag/13.2", "chinwag/13"]] {
+            for kind in [EndpointKind::Member, EndpointKind::Client] {
+                let error = handshake_error(&identity(1, kind), server_with_protocols(protocols)).await;
+                assert!(matches!(error, DialError::Rejected(_, HandshakeMismatch::Protocol)), "{error}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn handshake_with_a_later_release_selects_the_level_of_this_build() {
+        let name = |level| format!("chinwag/{PROTOCOL_VERSION}.{level}");
+        let later = server_with_protocols(&[&name(PROTOCOL_LEVEL + 1), &name(PROTOCOL_LEVEL)]);
+        let (dialling, server) = connect(&identity(1, EndpointKind::Member), later);
+        let (dialled, accepted) = tokio::join!(dialling, async { server.accept().await.unwrap().await });
+        for connection in [dialled, accepted] {
+            assert_eq!(protocol_level(&connection.unwrap()), Some(PROTOCOL_LEVEL));
+        }
     }
 }

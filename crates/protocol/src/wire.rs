@@ -18,11 +18,11 @@ pub use crate::consistency::{Consistency, ConsistencyError};
 pub use crate::error::{ErrorCode, ErrorResponse};
 use crate::listing::{ChangesRequest, ChangesResponse, ListRequest, ListResponse};
 use crate::metrics::Metric;
+pub use crate::put::{Mutation, PutRequest};
 use crate::register::{OperationId, RegisterRequest, RegisterResponse};
 use crate::session::WireSessionToken;
 use crate::staleness::Staleness;
 use crate::typed::{Ttl, TypedResult, TypedValue};
-pub use crate::write::{Mutation, WriteRequest};
 
 /// The highest allowed value size limit, in bytes. It also limits the total size of a key's siblings at the
 /// coordinator of a put. A key's state therefore fits into one message even if the maximum number of replicas
@@ -74,22 +74,8 @@ pub enum Request {
         /// serves the read.
         accept_loss: bool,
     },
-    /// Writes a value, or a tombstone if `value` is `None`.
-    Put {
-        /// The key's bucket. `None` means `default`.
-        bucket: Option<String>,
-        /// The key, 1 byte to 4 KiB.
-        key: Bytes,
-        /// The value. `None` deletes the key.
-        value: Option<Bytes>,
-        /// The sealed causal context of the versions that the client has seen. In a bucket with siblings, a
-        /// delete requires a context. An LWW bucket does not accept one.
-        context: Option<Bytes>,
-        /// The consistency level, timeout and other options.
-        options: RequestOptions,
-        /// The session token, if the request belongs to a session.
-        session: Option<WireSessionToken>,
-    },
+    /// Writes a value, deletes a key, or applies operations to a typed key.
+    Put(PutRequest),
     /// Returns this node's member list.
     Members,
     /// Returns the replicas of each partition.
@@ -158,15 +144,13 @@ pub enum Request {
     List(ListRequest),
     /// A long poll for changed keys.
     Changes(ChangesRequest),
-    /// Returns the zones of this node and of all members. Nodes before version 0.2.0 close the connection.
+    /// Returns the zones of this node and of all members.
     Zones,
-    /// Writes a value with its own expiry, or applies operations to a typed key. Since version 0.2.0.
-    Write(WriteRequest),
-    /// Reads or changes roles and credentials. Since version 0.2.0.
+    /// Reads or changes roles and credentials.
     Access(AccessRequest),
-    /// Exports or imports the keys of a bucket. Since version 0.2.0.
+    /// Exports or imports the keys of a bucket.
     Bulk(Box<BulkRequest>),
-    /// Deletes the bucket of this name, with all its keys. Since version 0.2.0.
+    /// Deletes the bucket of this name, with all its keys.
     DeleteBucket(String),
 }
 
@@ -216,10 +200,6 @@ pub enum Response {
     Changes(ChangesResponse),
     /// The response to `Zones`.
     Zones(ZoneInfo),
-    /// The response to a get of a set, a hash or a key that expires. Since version 0.2.0.
-    ExtendedGet(GetResponse, GetExtension),
-    /// The response to [`Mutation::Apply`], with the result of each operation.
-    Applied(PutResponse, Vec<TypedResult>),
     /// The response to `Access`.
     Access(AccessResponse),
     /// The response to `Bulk`.
@@ -231,7 +211,7 @@ pub enum Response {
 pub type WireDot = (u64, u64);
 
 /// The response to a get.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetResponse {
     /// The concurrent values, in a stable order. It is empty if the key is missing, deleted or expired.
     pub siblings: Vec<WireSibling>,
@@ -246,11 +226,6 @@ pub struct GetResponse {
     pub waited: Option<Duration>,
     /// Whether the response is stale, if the request asked for that.
     pub staleness: Option<Staleness>,
-}
-
-/// The parts of a get's response that version 0.1 lacks.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GetExtension {
     /// The set or hash of a typed key. A string or a counter is returned as the only sibling instead.
     pub collection: Option<TypedValue>,
     /// The key's time to live. `None` if the key is missing or has a value that does not expire.
@@ -291,6 +266,8 @@ pub struct PutResponse {
     pub replicas: Vec<String>,
     /// The sealed session state for the session's next request. It is empty outside a session.
     pub session: Bytes,
+    /// The result of each operation of a [`Mutation::Apply`]. It is empty for any other mutation.
+    pub replies: Vec<TypedResult>,
 }
 
 /// One entry of a node's member list.

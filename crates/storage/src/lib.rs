@@ -72,5 +72,5 @@ pub use store::{
 pub use version::{
     Actor, Content, ContextKey, ContextTokenError, Dependencies, Dot, DotSet, Element, EntryName,
     ExpiryChange, HlcSource, HlcTimestamp, KeyState, LifetimeId, MergeReport, NewVersion, ReplicaClocks,
-    SessionState, SingleDelta, StateDelta, StoredSibling, TypedKey, WrittenAt,
+    SessionState, StateDelta, StoredSibling, TypedKey, WrittenAt,
 };

@@ -16,18 +16,18 @@ mod token;
 mod typed;
 mod wire;
 
-pub use delta::{SingleDelta, StateDelta};
+use std::fmt;
+
+pub use delta::StateDelta;
 pub use dependencies::{Dependencies, ReplicaClocks};
 pub use dot_set::DotSet;
 pub use hlc::{HlcSource, HlcTimestamp};
 pub(crate) use lww::DisplacedWrite;
+use serde::{Deserialize, Serialize};
 pub use session::SessionState;
 pub use state::{Content, KeyState, MergeReport, NewVersion, StoredSibling, WrittenAt};
 pub use token::{ContextKey, ContextTokenError};
 pub use typed::{Element, EntryName, ExpiryChange, LifetimeId, TypedKey};
-
-use serde::{Deserialize, Serialize};
-use std::fmt;
 
 /// The issuer of dots: one generation of one data directory.
 ///

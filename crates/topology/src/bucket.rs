@@ -3,9 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use chinwag_membership::ReplicationFactor;
+use serde::{Deserialize, Serialize};
 
 /// How a bucket resolves concurrent writes to a key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,7 +79,6 @@ impl fmt::Display for BucketKind {
 
 /// The settings of one bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "EncodedBucket", into = "EncodedBucket")]
 pub struct Bucket {
     /// The bucket's name: 1 to 64 letters, digits, `.`, `_` or `-`.
     pub name: String,
@@ -139,11 +137,6 @@ impl Bucket {
         }
     }
 
-    /// Returns true if the bucket has a kind or a setting that nodes before version 0.2.0 cannot decode.
-    pub fn is_extended(&self) -> bool {
-        matches!(EncodedKind::of(self), EncodedKind::Extended { .. })
-    }
-
     /// Returns the bucket's replication factor, given the cluster's default `n`.
     pub fn replication_factor(&self, n: ReplicationFactor) -> ReplicationFactor {
         self.n.unwrap_or(n)
@@ -153,59 +146,5 @@ impl Bucket {
     /// them. `n` is the cluster's default replication factor.
     pub fn immutable_settings(&self, n: ReplicationFactor) -> (BucketKind, ReplicationFactor) {
         (self.kind, self.replication_factor(n))
-    }
-}
-
-/// The encoding of a [`Bucket`]. It is positional, so the settings that version 0.1 lacks are part of the kind,
-/// and a bucket without them keeps its bytes.
-#[derive(Serialize, Deserialize)]
-struct EncodedBucket {
-    name: String,
-    kind: EncodedKind,
-    n: Option<ReplicationFactor>,
-    ttl: Option<Duration>,
-    value_bytes_max: Option<usize>,
-    siblings_max: Option<usize>,
-}
-
-#[derive(Serialize, Deserialize)]
-enum EncodedKind {
-    Siblings,
-    Lww,
-    Register,
-    Extended { kind: BucketKind, db: Option<u32>, loose_conditions: bool, lifecycle: BucketLifecycle },
-}
-
-impl EncodedKind {
-    fn of(&Bucket { kind, db, loose_conditions, lifecycle, .. }: &Bucket) -> Self {
-        let has_new_settings = db.is_some() || loose_conditions || lifecycle != BucketLifecycle::default();
-        match kind {
-            BucketKind::Siblings if !has_new_settings => Self::Siblings,
-            BucketKind::Lww if !has_new_settings => Self::Lww,
-            BucketKind::Register if !has_new_settings => Self::Register,
-            _ => Self::Extended { kind, db, loose_conditions, lifecycle },
-        }
-    }
-}
-
-impl From<Bucket> for EncodedBucket {
-    fn from(bucket: Bucket) -> Self {
-        let kind = EncodedKind::of(&bucket);
-        let Bucket { name, n, ttl, value_bytes_max, siblings_max, .. } = bucket;
-        Self { name, kind, n, ttl, value_bytes_max, siblings_max }
-    }
-}
-
-impl From<EncodedBucket> for Bucket {
-    fn from(EncodedBucket { name, kind, n, ttl, value_bytes_max, siblings_max }: EncodedBucket) -> Self {
-        let bucket = Self { n, ttl, value_bytes_max, siblings_max, ..Self::new(name) };
-        match kind {
-            EncodedKind::Siblings => Self { kind: BucketKind::Siblings, ..bucket },
-            EncodedKind::Lww => Self { kind: BucketKind::Lww, ..bucket },
-            EncodedKind::Register => Self { kind: BucketKind::Register, ..bucket },
-            EncodedKind::Extended { kind, db, loose_conditions, lifecycle } => {
-                Self { kind, db, loose_conditions, lifecycle, ..bucket }
-            }
-        }
     }
 }

@@ -90,8 +90,8 @@ impl AdminClient<'_> {
     ///
     /// # Errors
     /// - [`RequestError::Invalid`]: the change is not possible; see [`PolicyError`](crate::auth::PolicyError).
-    /// - [`RequestError::Unavailable`]: a node runs a version before 0.2.0, or the contact node cannot confirm
-    ///   that its policy is current. Nothing was changed.
+    /// - [`RequestError::Unavailable`]: the contact node cannot confirm that its policy is current. Nothing was
+    ///   changed.
     /// - [`RequestError::Unknown`] or [`RequestError::Internal`]: the change may have been applied. A retry is
     ///   safe.
     pub async fn set_role(self, name: &str, grants: Vec<Grant>) -> Result<PolicyChangeReport, RequestError> {

@@ -137,8 +137,8 @@ impl AdminClient<'_> {
     /// timeout is 30 s, whatever the client's timeout is.
     ///
     /// # Errors
-    /// [`RequestError::Invalid`] if the bucket is `default` or has never existed, or if a node runs a version
-    /// before 0.2.0. [`RequestError::Unavailable`] if a quorum of some key's replicas does not respond, and
+    /// [`RequestError::Invalid`] if the bucket is `default` or has never existed.
+    /// [`RequestError::Unavailable`] if a quorum of some key's replicas does not respond, and
     /// [`RequestError::Unknown`] if such a quorum stops responding during the deletion. The other errors are
     /// those of [`change_ring`](Self::change_ring).
     pub async fn delete_bucket(self, name: impl Into<String>) -> Result<Vec<BucketSettings>, RequestError> {

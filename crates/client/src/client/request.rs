@@ -9,8 +9,8 @@ use chinwag_protocol::session::WireSessionToken;
 use chinwag_protocol::staleness::Staleness;
 use chinwag_protocol::typed::{Expiry, Ttl, TypedOp, TypedResult, TypedValue};
 use chinwag_protocol::wire::{
-    CausalMetadata, Consistency, GetExtension, GetResponse, Mutation, PutResponse, Request, RequestOptions,
-    Response, WireDot, WriteRequest,
+    CausalMetadata, Consistency, GetResponse, Mutation, PutRequest, PutResponse, Request, RequestOptions,
+    Response, WireDot,
 };
 
 use super::{Client, RequestError, to_timeout_ms, unexpected_response};
@@ -65,7 +65,7 @@ pub struct GetResult {
     /// The set or hash, if the key is in a typed bucket and holds one.
     pub collection: Option<TypedValue>,
     /// The key's time to live; with siblings, that of the last to expire. `None` if the key is absent or does
-    /// not expire, or if the node is older than version 0.2.0.
+    /// not expire.
     pub ttl: Option<Ttl>,
     /// The causal context, which covers every sibling: a put with it replaces them all. Empty in a
     /// last-writer-wins or typed bucket.
@@ -244,8 +244,7 @@ impl<'a> Put<'a> {
         self.expiry(Expiry::After(ttl))
     }
 
-    /// Sets the value's expiry. The default is the bucket's TTL, or no expiry if the bucket has none. The put
-    /// fails with [`RequestError::Invalid`] while any node is older than version 0.2.0.
+    /// Sets the value's expiry. The default is the bucket's TTL, or no expiry if the bucket has none.
     pub fn expiry(mut self, expiry: Expiry) -> Self {
         self.expiry = Some(expiry);
         self
@@ -282,13 +281,12 @@ impl<'a> IntoFuture for Get<'a> {
                 session: self.session.as_deref().cloned(),
                 accept_loss: self.accept_loss,
             };
-            let (response, GetExtension { collection, ttl }) =
-                match self.client.send_with_failover(replicas, request, timeout).await? {
-                    Response::Get(response) => (response, GetExtension::default()),
-                    Response::ExtendedGet(response, extension) => (response, extension),
-                    other => return Err(unexpected_response(other)),
-                };
-            let GetResponse { siblings, context, metadata, session, waited, staleness } = response;
+            let response = match self.client.send_with_failover(replicas, request, timeout).await? {
+                Response::Get(response) => response,
+                other => return Err(unexpected_response(other)),
+            };
+            let GetResponse { siblings, context, metadata, session, waited, staleness, collection, ttl } =
+                response;
             update_session_token(self.session, session);
             let siblings = siblings
                 .into_iter()
@@ -310,15 +308,15 @@ impl<'a> IntoFuture for Put<'a> {
             let replicas = self.client.replicas(&self.key, &self.options);
             let context = self.context.as_ref().map(Context::sealed);
             let bucket = self.client.bucket.clone();
-            let request = WriteRequest {
+            let request = PutRequest {
                 bucket,
                 key: self.key,
                 mutation: Mutation::Put { value: self.value, context, expiry: self.expiry },
                 options: self.options,
                 session: self.session.as_deref().cloned(),
             };
-            match self.client.send_with_failover(replicas, request.into(), timeout).await? {
-                Response::Put(PutResponse { context, dot, replicas, session }) => {
+            match self.client.send_with_failover(replicas, Request::Put(request), timeout).await? {
+                Response::Put(PutResponse { context, dot, replicas, session, .. }) => {
                     update_session_token(self.session, session);
                     Ok(PutResult { context: Context::from_sealed(context), dot, replicas })
                 }
@@ -337,15 +335,15 @@ impl<'a> IntoFuture for Apply<'a> {
             let timeout = self.coordinator_timeout();
             let replicas = self.client.replicas(&self.key, &self.options);
             let count = self.operations.len();
-            let request = WriteRequest {
+            let request = PutRequest {
                 bucket: self.client.bucket.clone(),
                 key: self.key,
                 mutation: Mutation::Apply(self.operations),
                 options: self.options,
                 session: self.session.as_deref().cloned(),
             };
-            match self.client.send_with_failover(replicas, request.into(), timeout).await? {
-                Response::Applied(PutResponse { dot, replicas, session, .. }, replies)
+            match self.client.send_with_failover(replicas, Request::Put(request), timeout).await? {
+                Response::Put(PutResponse { dot, replicas, session, replies, .. })
                     if replies.len() == count =>
                 {
                     update_session_token(self.session, session);

@@ -2,9 +2,6 @@
 //!
 //! The zone is fixed once it is known. If the client failed over to another zone, a local read could miss
 //! the client's own local write.
-//!
-//! Nodes before version 0.2.0 close a connection on which they receive [`Request::Zones`]. A client therefore
-//! sends that request on a separate connection, and only after it was given a zone or has used a local level.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,7 +9,7 @@ use std::sync::Arc;
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::Caller;
 use chinwag_protocol::tls::certificate_rejection;
-use chinwag_protocol::wire::{Request, Response, ZoneInfo};
+use chinwag_protocol::wire::{ErrorResponse, Request, Response, ZoneInfo};
 use tokio::time::{Instant, timeout_at};
 
 use super::{ConnectionManager, NodeConnection};
@@ -69,8 +66,8 @@ impl ConnectionManager {
     /// route by key has a zone only if it was given one.
     pub(crate) fn must_stay_in_zone(&self, request: &Request) -> bool {
         let consistency = match request {
-            Request::Get { options, local: false, .. } | Request::Put { options, .. } => options.consistency,
-            Request::Write(write) => write.options.consistency,
+            Request::Get { options, local: false, .. } => options.consistency,
+            Request::Put(put) => put.options.consistency,
             Request::List(list) => list.coverage.consistency,
             Request::Changes(changes) => changes.coverage.consistency,
             _ => return false,
@@ -110,7 +107,7 @@ impl ConnectionManager {
         }
         let contact = self.contact(deadline).await;
         let contact = contact.map_err(|(address, reason)| RequestError::from_dial(address, reason))?;
-        let is_in_zone = self.refresh_zone(contact.address, deadline).await;
+        let is_in_zone = self.refresh_zone(&contact, deadline).await;
         if is_in_zone.inspect_err(|_| self.rotate_contact(&contact.caller))? {
             self.zone.lock().contact = Some(contact.clone());
             return Ok(contact);
@@ -123,34 +120,32 @@ impl ConnectionManager {
         let attempts = addresses.into_iter().map(|address| {
             let manager = self.clone();
             async move {
-                match manager.refresh_zone(address, deadline).await {
-                    Ok(true) => manager.connect(address, deadline).await.map_err(drop),
-                    Ok(false) | Err(_) => Err(()),
+                let (member, driver) = manager.clone().connect(address, deadline).await.map_err(drop)?;
+                tokio::spawn(driver);
+                if let Ok(true) = manager.refresh_zone(&member, deadline).await {
+                    return Ok(member);
                 }
+                member.connection.close(0u32.into(), b"done");
+                Err(())
             }
         });
-        let (_, (member, driver)) = first_success(attempts).await.ok()?;
-        tokio::spawn(driver);
+        let (_, member) = first_success(attempts).await.ok()?;
         self.zone.lock().contact = Some(member.clone());
         Some(member)
     }
 
-    /// Requests the zones from the node at `address`, and returns true if that node is in the client's zone. A
-    /// client without a zone adopts the node's zone.
+    /// Requests the zones from `node`, and returns true if that node is in the client's zone. A client
+    /// without a zone adopts the node's zone.
     pub(super) async fn refresh_zone(
-        self: &Arc<Self>,
-        address: SocketAddr,
+        &self,
+        node: &NodeConnection,
         deadline: Instant,
     ) -> Result<bool, RequestError> {
-        let connected = self.clone().connect(address, deadline).await;
-        let (node, driver) =
-            connected.map_err(|(address, reason)| RequestError::from_dial(address, reason))?;
-        tokio::spawn(driver);
+        let address = node.address;
         let response = timeout_at(deadline, node.caller.request(&Request::Zones)).await;
         if let Some(reason) = certificate_rejection(&node.connection) {
             return Err(RequestError::from_dial(address, reason));
         }
-        node.connection.close(0u32.into(), b"done");
         match response.ok().and_then(|bytes| codec::decode(&bytes.ok()?).ok()) {
             Some(Response::Zones(zones)) => {
                 let mut zone = self.zone.lock();
@@ -160,10 +155,7 @@ impl ConnectionManager {
                 Ok(is_in_zone)
             }
             Some(Response::Error(error)) => Err(error.into()),
-            _ => Err(RequestError::Unavailable(format!(
-                "{address} did not report its zone\n\
-                 hint: check that the node is running chinwag 0.2.0 or later"
-            ))),
+            _ => Err(ErrorResponse::unavailable(format!("{address} did not report its zone")).into()),
         }
     }
 

@@ -48,11 +48,7 @@ impl RequestHandler for FakeNode {
             Request::FirstId => Response::FirstId(OperationId { created_at_us: 1, client: 1 }),
             Request::Get { key, .. } if key == "large" => Response::Get(GetResponse {
                 siblings: vec![WireSibling { dot: (1, 1), value: vec![0; 1 << 20].into() }],
-                context: Bytes::new(),
-                metadata: None,
-                session: Bytes::new(),
-                waited: None,
-                staleness: None,
+                ..GetResponse::default()
             }),
             Request::Get { key, .. } if key == "never" => {
                 tokio::spawn(async move { sender.closed().await });

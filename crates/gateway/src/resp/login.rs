@@ -105,7 +105,7 @@ impl Login {
     /// Checks in advance that the client may write the keys with `prefix`, so that a denied command changes no key.
     pub(super) fn require_write(&self, database: &Database, prefix: &[u8]) -> Result<(), RequestError> {
         let permission = Permission::Keys { level: AccessLevel::Write, bucket: &database.bucket, prefix };
-        Ok(self.principal.require("write", permission)?)
+        Ok(self.principal.require("put", permission)?)
     }
 }
 

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_client::auth::{Authorizer, PolicyChange};
 use chinwag_client::wire::{
-    ErrorResponse, GetResponse, PutResponse, Request, RequestHandler, Response, WireSibling,
+    ErrorResponse, GetResponse, Mutation, PutRequest, PutResponse, Request, RequestHandler, Response,
+    WireSibling,
 };
 use chinwag_client::{Client, Consistency};
 use parking_lot::Mutex;
@@ -44,22 +45,21 @@ impl RequestHandler for FakeNode {
                     .unwrap();
                 return receiver;
             }
-            Request::Put { key, .. } if key == "down" => {
+            Request::Put(PutRequest { key, mutation: Mutation::Put { .. }, .. }) if key == "down" => {
                 Some(Response::Error(ErrorResponse::unavailable("down")))
             }
-            Request::Put { key, .. } if key != "never" => Some(Response::Put(PutResponse {
-                context: Bytes::new(),
-                dot: (1, 1),
-                replicas: Vec::new(),
-                session: key.clone(),
-            })),
+            Request::Put(PutRequest { key, mutation: Mutation::Put { .. }, .. }) if key != "never" => {
+                Some(Response::Put(PutResponse {
+                    context: Bytes::new(),
+                    dot: (1, 1),
+                    replicas: Vec::new(),
+                    session: key.clone(),
+                    replies: Vec::new(),
+                }))
+            }
             Request::Get { key, .. } if key != "never" => Some(Response::Get(GetResponse {
                 siblings: vec![WireSibling { dot: (1, 1), value: Bytes::from_static(&[0; 1 << 20]) }],
-                context: Bytes::new(),
-                metadata: None,
-                session: Bytes::new(),
-                waited: None,
-                staleness: None,
+                ..GetResponse::default()
             })),
             _ => None,
         };
@@ -145,7 +145,7 @@ async fn outage_gets_replies_by_the_deadline_and_no_write_is_repeated() {
     let elapsed =
         connection.expect("SELECT 1; INCR a; INCR a; GET never;", "+OK -UNKNOWN -TRYAGAIN -TRYAGAIN").await;
     assert_eq!(elapsed, COMMAND_TIMEOUT);
-    assert!(matches!(connection.node.requests.lock()[..], [Request::Write(_), Request::Get { .. }]));
+    assert!(matches!(connection.node.requests.lock()[..], [Request::Put(_), Request::Get { .. }]));
     connection.expect("SELECT 0; MSET down 1; MSET down 1 a 1;", "+OK -TRYAGAIN -UNKNOWN").await;
 }
 
@@ -177,7 +177,10 @@ async fn user_name_selects_the_level_and_the_session() {
     connection
         .expect("AUTH all+causal x; SET a 1; AUTH one+strict+causal x; SET b 1;", &"+OK ".repeat(4))
         .await;
-    let Some(Request::Put { options, session, .. }) = connection.node.requests.lock().pop() else { panic!() };
+    let Some(Request::Put(PutRequest { options, session, .. })) = connection.node.requests.lock().pop()
+    else {
+        panic!()
+    };
     assert_eq!((options.consistency, options.strict), (Consistency::One, true));
     assert_eq!(session.unwrap().sealed, "a");
 }

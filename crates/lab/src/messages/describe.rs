@@ -11,7 +11,7 @@ use chinwag_node::storage::{KeyState, StoreKey};
 use chinwag_protocol::codec::decode;
 use chinwag_protocol::frame::Frame;
 use chinwag_protocol::typed::TypedOp;
-use chinwag_protocol::wire::{GetExtension, Response};
+use chinwag_protocol::wire::{Mutation, Response};
 use quinn::Side;
 
 use super::MessageTopic::{self, AntiEntropy, Cluster, Data, Gossip};
@@ -62,20 +62,16 @@ fn peer_request(request: PeerRequest, names: &Names) -> (MessageTopic, String) {
             (Data, format!("{purpose} {} = {}", store_key(&key, names), versions(&state, names)))
         }
         PeerRequest::WriteDelta { key, .. } => {
-            (Data, format!("write one more sibling of {}", store_key(&key, names)))
-        }
-        PeerRequest::WriteTypedDelta { key, .. } => {
-            (Data, format!("write the new elements of {}", store_key(&key, names)))
-        }
-        PeerRequest::CoordinateWrite(write, _) => {
-            let key = quote(&qualified(write.bucket.as_deref(), &utf8(&write.key)));
-            (Data, format!("forward: write {key}"))
+            (Data, format!("write the new versions of {}", store_key(&key, names)))
         }
         PeerRequest::Coordinate(put, _) => {
             let key = quote(&qualified(put.bucket.as_deref(), &utf8(&put.key)));
-            match put.value {
-                Some(new) => (Data, format!("forward: put {key} {}", value(&new))),
-                None => (Data, format!("forward: delete {key}")),
+            match put.mutation {
+                Mutation::Put { value: Some(new), .. } => {
+                    (Data, format!("forward: put {key} {}", value(&new)))
+                }
+                Mutation::Put { value: None, .. } => (Data, format!("forward: delete {key}")),
+                Mutation::Apply(_) => (Data, format!("forward: write {key}")),
             }
         }
         PeerRequest::Register { key, request, .. } => {
@@ -130,7 +126,7 @@ fn peer_response(response: PeerResponse, names: &Names) -> String {
         }
         PeerResponse::Same | PeerResponse::StateWithClock(None, _) => "has the same version".to_owned(),
         PeerResponse::Stored => "stored".to_owned(),
-        PeerResponse::Coordinated(Ok(_)) | PeerResponse::Applied(..) => "ok".to_owned(),
+        PeerResponse::Coordinated(Ok(_)) => "ok".to_owned(),
         PeerResponse::Coordinated(Err(_)) => "error".to_owned(),
         PeerResponse::Failed(reason) | PeerResponse::NoSpace(reason) => {
             format!("error: {}", join(reason.lines().take(1), ""))
@@ -225,12 +221,10 @@ pub(crate) fn typed_request(key: &str, operation: &TypedOp) -> String {
 /// Describes a coordinator's response to a client.
 pub(crate) fn client_response(response: &Response) -> String {
     match response {
-        Response::Get(found) | Response::ExtendedGet(found, GetExtension { collection: None, .. }) => {
-            or_else(join(found.siblings.iter().map(|it| value(&it.value)), " | "), "no value")
-        }
-        Response::ExtendedGet(_, GetExtension { collection: Some(collection), .. }) => {
-            typed_value(collection)
-        }
+        Response::Get(found) => match &found.collection {
+            Some(collection) => typed_value(collection),
+            None => or_else(join(found.siblings.iter().map(|it| value(&it.value)), " | "), "no value"),
+        },
         Response::Register(response) => match &response.outcome {
             RegisterOutcome::Found(Some(found)) => value(&found.value),
             RegisterOutcome::Found(None) => "no value".to_owned(),

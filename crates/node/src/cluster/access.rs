@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::wire::{PeerRequest, PeerResponse, PolicyExchange};
-use super::{Feature, Peers, RpcError, Topology};
+use super::{Peers, RpcError, Topology};
 use crate::environment::WallClock;
 use crate::metadata;
 
@@ -155,7 +155,6 @@ impl AccessControl {
     async fn change(&self, change: PolicyChange) -> Result<PolicyChangeReport, ErrorResponse> {
         self.exchange_with(self.reachable_peers()).await;
         if !matches!(change, PolicyChange::RevokeCredential(_)) {
-            self.check_all_upgraded()?;
             self.check_caught_up()?;
         }
         self.update(|state| {
@@ -177,23 +176,10 @@ impl AccessControl {
         Ok(PolicyChangeReport { unconfirmed_nodes })
     }
 
-    fn check_all_upgraded(&self) -> Result<(), ErrorResponse> {
-        let view = self.peers.view();
-        let outdated =
-            view.configuration.current_members().find(|&node| !view.supports(node, Feature::AccessPolicy));
-        outdated.map_or(Ok(()), |node| {
-            Err(ErrorResponse::unavailable(
-                "roles and credentials require chinwag 0.2.0 or later on all nodes",
-            )
-            .with_hint(format!("upgrade {}", view.name(node))))
-        })
-    }
-
     fn check_caught_up(&self) -> Result<(), ErrorResponse> {
         if self.state.lock().has_caught_up {
             return Ok(());
         }
-        self.check_all_upgraded()?;
         Err(ErrorResponse::unavailable(
             "this node cannot fetch the roles and credentials from a majority of the voters",
         )
@@ -216,9 +202,7 @@ impl AccessControl {
     /// Returns the peers with which an exchange is possible.
     fn reachable_peers(&self) -> Vec<ProcessId> {
         let view = self.peers.view();
-        let is_eligible = |node| {
-            node != self.peers.me && view.is_reachable(node) && view.supports(node, Feature::AccessPolicy)
-        };
+        let is_eligible = |node| node != self.peers.me && view.is_reachable(node);
         let eligible = view.listed().filter(|&(node, _)| is_eligible(node));
         eligible.map(|(_, member)| member.record.process_id()).collect()
     }

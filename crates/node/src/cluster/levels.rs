@@ -4,7 +4,6 @@ use chinwag_membership::{Name, NodeId};
 use chinwag_protocol::wire::{Consistency, ErrorResponse};
 use chinwag_topology::{QuorumRequirement, QuorumRule};
 
-use super::Feature;
 use super::view::ClusterView;
 use crate::buckets::Bucket;
 use crate::config::Config;
@@ -34,17 +33,10 @@ impl ClusterView {
             Consistency::EachQuorum => Some(QuorumRule::MajorityInEachZone),
             Consistency::One | Consistency::Quorum | Consistency::All | Consistency::Count(_) => None,
         };
-        if let Some(rule) = zone_rule {
-            let mut members = self.configuration.current_members();
-            if let Some(outdated) = members.find(|&node| !self.supports(node, Feature::ZoneLevels)) {
-                return Err(ErrorResponse::unavailable(format!(
-                    "consistency level {consistency} requires chinwag 0.2.0 or later on all nodes"
-                ))
-                .with_hint(format!("upgrade {}", self.name(outdated))));
-            }
-            if self.configuration.uses_zones() {
-                return Ok(rule);
-            }
+        if let Some(rule) = zone_rule
+            && self.configuration.uses_zones()
+        {
+            return Ok(rule);
         }
         let n = bucket.replication_factor(self.configuration.parameters().n).get();
         consistency.needed(n).map(|needed| QuorumRule::Count(needed.into())).ok_or_else(|| {

@@ -6,15 +6,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_merkle::{Cutoff, ReplicaGroup, RootHashes};
-use chinwag_protocol::wire::WriteRequest;
+use chinwag_protocol::wire::{ErrorResponse, PutRequest, PutResponse};
 use chinwag_storage::{Actor, DotSet, ExpiredVersions, KeyState, StoreKey};
 use chinwag_topology::EpochTag;
 
 use super::wire::{
     FetchRegistersResponse, PeerRequest, PeerResponse, ReclamationQuery, ReplicaClocksResponse, ScanRequest,
-    ScanResponse, WriteOutcome,
+    ScanResponse,
 };
-use super::{Feature, Peers, RpcError, Topology};
+use super::{Peers, RpcError, Topology};
 
 /// The result of comparing Merkle roots with a peer.
 #[derive(Debug)]
@@ -64,11 +64,10 @@ impl ReplicaRpc<'_> {
         self,
         node: NodeId,
         epoch_tag: EpochTag,
-        put: WriteRequest,
-    ) -> Result<WriteOutcome, RpcError> {
-        match self.request_write(node, &PeerRequest::coordinate(put, epoch_tag)).await? {
-            PeerResponse::Coordinated(outcome) => Ok(outcome.map(|response| (response, None))),
-            PeerResponse::Applied(response, replies) => Ok(Ok((response, Some(replies)))),
+        put: PutRequest,
+    ) -> Result<Result<PutResponse, ErrorResponse>, RpcError> {
+        match self.request_write(node, &PeerRequest::Coordinate(put, epoch_tag)).await? {
+            PeerResponse::Coordinated(outcome) => Ok(outcome),
             other => Err(RpcError::from_response(other)),
         }
     }
@@ -100,11 +99,6 @@ impl ReplicaRpc<'_> {
         bucket: String,
         scan: ScanRequest,
     ) -> Result<(ScanResponse, Vec<u16>), RpcError> {
-        if !self.peers.view().supports(node, Feature::Scan) {
-            return Err(RpcError::NotSent(
-                "the peer runs version 0.0.0, which does not support listings or watches".to_owned(),
-            ));
-        }
         match self.send_and_wait(node, &PeerRequest::Scan { member: node, epoch_tag, bucket, scan }).await? {
             PeerResponse::Scanned(scanned, incomplete) => Ok((*scanned, incomplete)),
             other => Err(RpcError::from_response(other)),

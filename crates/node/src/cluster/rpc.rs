@@ -14,8 +14,8 @@ use chinwag_storage::{BucketId, ReplicaClocks};
 use chinwag_topology::{Epoch, ReplicaGroup};
 use tokio::time::{Instant, timeout_at};
 
+use super::Peers;
 use super::wire::{NodeSettings, PeerRequest, PeerResponse, StorageUsage};
-use super::{Feature, Peers};
 use crate::cluster_time::TimeResponse;
 use crate::transport::data::{CONNECT_TIMEOUT, PeerConnectionError, RawResponseHandler};
 
@@ -74,7 +74,6 @@ impl RpcError {
             | PeerResponse::Scanned(..)
             | PeerResponse::Stored
             | PeerResponse::Coordinated(_)
-            | PeerResponse::Applied(..)
             | PeerResponse::Membership(_)
             | PeerResponse::RootsCompared { .. }
             | PeerResponse::EarlierCutoff(_)
@@ -162,9 +161,6 @@ impl Peers {
 
     /// Fetches a peer's settings.
     pub(crate) async fn settings(&self, node: NodeId) -> Result<NodeSettings, RpcError> {
-        if !self.view().supports(node, Feature::SettingsReport) {
-            return Err(RpcError::NotSent("the peer's version does not report its settings".to_owned()));
-        }
         match self.send_and_wait(node, &PeerRequest::Settings).await? {
             PeerResponse::Settings(settings) => Ok(settings),
             other => Err(RpcError::from_response(other)),

@@ -10,9 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_membership::{
-    MemberRecord, Membership, NodeId, PartitionId, Position, ProcessId, ReplicationFactor, Ring,
-};
+use chinwag_membership::{MemberRecord, Membership, NodeId, PartitionId, Position, ProcessId, Ring};
 use chinwag_merkle::ReplicaGroup;
 use chinwag_protocol::wire::{ErrorResponse, MemberInfo, MemberState};
 use chinwag_safety::without_rule;
@@ -21,7 +19,6 @@ use chinwag_topology::{ClusterConfiguration, EpochTag, Placement, Quorum, Quorum
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use super::features::{Feature, FeatureLevel};
 use super::topology::survivors::{self, Survivors};
 use crate::buckets::{Buckets, bucket_id};
 use crate::key_location::KeyLocation;
@@ -30,9 +27,6 @@ use crate::key_location::KeyLocation;
 /// it has not heard from them yet. Otherwise it would consider them down, act as their fallback without
 /// having their data, and report keys as missing.
 const STARTUP_GRACE: Duration = Duration::from_secs(1);
-
-/// The highest replication factor that releases without [`Feature::HighReplicationFactor`] accept.
-const N_MAX_IN_ALL_RELEASES: u8 = 7;
 
 /// One member in the view.
 #[derive(Debug, Clone)]
@@ -44,8 +38,6 @@ pub(crate) struct KnownMember {
     down_since: Option<Instant>,
     /// Another live member has the same address, so one node's response could be counted for both.
     is_shadowed: bool,
-    /// The feature level of the version that the member announces.
-    feature_level: FeatureLevel,
     pub(crate) record: Arc<MemberRecord>,
 }
 
@@ -170,14 +162,7 @@ impl ClusterView {
                 .then(|| unchanged.and_then(|known| known.down_since).unwrap_or_else(Instant::now));
             members.insert(
                 member.id(),
-                KnownMember {
-                    info,
-                    is_unconfirmed: member.is_restored(),
-                    down_since,
-                    is_shadowed,
-                    feature_level: FeatureLevel::of_version(&record.version),
-                    record,
-                },
+                KnownMember { info, is_unconfirmed: member.is_restored(), down_since, is_shadowed, record },
             );
         }
         Self {
@@ -286,35 +271,6 @@ impl ClusterView {
 
     pub(crate) fn is_suspect(&self, node: NodeId) -> bool {
         self.members.get(&node).is_some_and(|member| member.info.state == MemberState::Suspect)
-    }
-
-    /// Returns false if `node` is known to run a release that lacks `feature`.
-    pub(crate) fn supports(&self, node: NodeId, feature: Feature) -> bool {
-        self.members.get(&node).is_none_or(|member| member.feature_level.supports(feature))
-    }
-
-    /// Returns a node that may be unable to decode a configuration with the replication factor `n`.
-    pub(crate) fn node_rejecting_replication_factor(&self, n: ReplicationFactor) -> Option<NodeId> {
-        if n.get() <= N_MAX_IN_ALL_RELEASES {
-            return None;
-        }
-        self.node_lacking(Feature::HighReplicationFactor)
-    }
-
-    /// Returns a node that may lack `feature`. Members that are down count too, as do members whose version is
-    /// unknown and nodes that wait to join.
-    pub(crate) fn node_lacking(&self, feature: Feature) -> Option<NodeId> {
-        let is_upgraded = |node| self.members.contains_key(&node) && self.supports(node, feature);
-        self.configuration.current_members().chain(self.reachable()).find(|&node| !is_upgraded(node))
-    }
-
-    /// Returns the error for a request that uses `what`, which `node` does not support.
-    pub(crate) fn upgrade_error(&self, what: &str, node: NodeId) -> ErrorResponse {
-        ErrorResponse::invalid(format!(
-            "{what} requires chinwag 0.2.0 or later on all nodes, but {} runs an older or unknown version",
-            self.name(node)
-        ))
-        .with_hint("upgrade that node first")
     }
 
     /// Returns the address at which `node` accepts requests.
@@ -449,7 +405,9 @@ impl ClusterView {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use chinwag_membership::{Generation, MonotonicTime, Name, Partitions, PersistedMember, Tokens};
+    use chinwag_membership::{
+        Generation, MonotonicTime, Name, Partitions, PersistedMember, ReplicationFactor, Tokens,
+    };
 
     use super::*;
     use crate::buckets::Bucket;
@@ -479,7 +437,6 @@ pub(crate) mod tests {
             is_unconfirmed: false,
             down_since: None,
             is_shadowed: false,
-            feature_level: FeatureLevel::Current,
             record: record("any", 1, 1),
         };
         let members = nodes.iter().copied().zip(states.map(member)).collect();
@@ -609,29 +566,10 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn replication_factor_above_7_requires_that_all_members_are_upgraded() {
-        use MemberState::{Alive, Down};
-        let (mut view, nodes) = view([Alive, Alive, Alive, Alive, Down]);
-        let rejecting = |view: &ClusterView| {
-            [7, 8, 15].map(|n| view.node_rejecting_replication_factor(ReplicationFactor::new(n).unwrap()))
-        };
-        assert_eq!(rejecting(&view), [None; 3]);
-        view.members.get_mut(&nodes[4]).unwrap().feature_level = FeatureLevel::of_version("0.1.1");
-        assert_eq!(rejecting(&view), [None, Some(nodes[4]), Some(nodes[4])]);
-        view.members.remove(&nodes[4]);
-        assert_eq!(rejecting(&view), [None, Some(nodes[4]), Some(nodes[4])], "its version is unknown");
-    }
-
-    #[test]
-    fn zone_aware_levels_require_that_all_members_are_upgraded() {
-        let (mut view, nodes) = view([MemberState::Alive; 5]);
-        let rule = |view: &ClusterView, level: &str| {
-            view.quorum_rule(level.parse().unwrap(), &Bucket::new("any"), None)
-        };
-        assert_eq!(rule(&view, "local_quorum"), rule(&view, "quorum"), "the cluster has no zones");
-        view.members.get_mut(&nodes[4]).unwrap().feature_level = FeatureLevel::of_version("0.1.1");
-        assert!(rule(&view, "local_quorum").unwrap_err().message.ends_with("upgrade m4"));
-        assert!(rule(&view, "quorum").is_ok());
+    fn local_quorum_equals_quorum_in_a_cluster_without_zones() {
+        let (view, _) = view([MemberState::Alive; 5]);
+        let rule = |level: &str| view.quorum_rule(level.parse().unwrap(), &Bucket::new("any"), None).unwrap();
+        assert_eq!(rule("local_quorum"), rule("quorum"));
     }
 
     #[test]

@@ -9,13 +9,11 @@ use chinwag_membership::NodeId;
 use chinwag_merkle::{Cutoff, EntryHash, MerkleMessage, RootHashes};
 use chinwag_protocol::auth::{AccessPolicy, Fingerprint};
 use chinwag_protocol::listing::{ChangeLogSegment, KeySelector, WireChangeLogOffset};
-use chinwag_protocol::session::WireSessionToken;
 use chinwag_protocol::staleness::StaleReads;
-use chinwag_protocol::typed::TypedResult;
-use chinwag_protocol::wire::{ErrorResponse, Mutation, PutResponse, RequestOptions, WriteRequest};
+use chinwag_protocol::wire::{ErrorResponse, PutRequest, PutResponse};
 use chinwag_storage::{
     Actor, BucketId, DotSet, ExpiredVersions, IndexPage, KeyState, PartitionPage, RegisterKey, RegisterPage,
-    ReplicaClocks, SingleDelta, StateDelta, StoreKey,
+    ReplicaClocks, StateDelta, StoreKey,
 };
 use chinwag_topology::{
     AcceptorStatus, ClusterConfiguration, ConfigurationId, Epoch, EpochTag, NodeReport, ReplicaGroup,
@@ -47,8 +45,9 @@ pub enum PeerRequest {
         hint_for: Option<NodeId>,
         trace: Option<u64>,
     },
-    /// Asks a replica of the key to coordinate a put on behalf of the sender.
-    Coordinate(ForwardedPut, EpochTag),
+    /// Asks a replica of the key to coordinate a put on behalf of the sender. The timeout is reduced to the
+    /// remaining time.
+    Coordinate(PutRequest, EpochTag),
     /// One push/pull of the membership protocol.
     Membership(Bytes),
     /// Compares Merkle roots. For the replica groups that are equal, each side also learns which dots the
@@ -94,14 +93,10 @@ pub enum PeerRequest {
     /// Announces that the sender's change log of this bucket has grown since the receiver read it.
     ChangeLogGrew(BucketId),
     /// A write to a primary that omits the siblings which the primary should already have.
-    WriteDelta { key: StoreKey, epoch_tag: EpochTag, delta: Box<SingleDelta>, trace: Option<u64> },
-    /// Requests the node's [settings](NodeSettings). Since version 0.2.0.
+    WriteDelta { key: StoreKey, epoch_tag: EpochTag, delta: Box<StateDelta>, trace: Option<u64> },
+    /// Requests the node's [settings](NodeSettings).
     Settings,
-    /// Like `Coordinate`, for a put with its own expiry or for typed operations. Since version 0.2.0.
-    CoordinateWrite(WriteRequest, EpochTag),
-    /// Like `WriteDelta`, for a typed write, which can create several siblings. Since version 0.2.0.
-    WriteTypedDelta { key: StoreKey, epoch_tag: EpochTag, delta: Box<StateDelta>, trace: Option<u64> },
-    /// Exchanges access policies. The receiver checks that it is `member`. Since version 0.2.0.
+    /// Exchanges access policies. The receiver checks that it is `member`.
     AccessPolicy { member: NodeId, message: Box<PolicyExchange> },
     /// Asks a primary of `group` what the sender must know before it reclaims space. The receiver checks that it
     /// is `member`.
@@ -109,20 +104,6 @@ pub enum PeerRequest {
 }
 
 impl PeerRequest {
-    /// Returns the request that forwards `write`. A plain put uses the form that all releases understand.
-    pub(crate) fn coordinate(write: WriteRequest, epoch_tag: EpochTag) -> Self {
-        match write {
-            WriteRequest {
-                bucket,
-                key,
-                mutation: Mutation::Put { value, context, expiry: None },
-                options,
-                session,
-            } => Self::Coordinate(ForwardedPut { bucket, key, value, context, options, session }, epoch_tag),
-            write => Self::CoordinateWrite(write, epoch_tag),
-        }
-    }
-
     /// Returns true for foreground requests on a key or register, and false for background and administrative
     /// requests.
     pub(crate) const fn is_foreground(&self) -> bool {
@@ -131,9 +112,7 @@ impl PeerRequest {
             Self::Read { .. }
                 | Self::Write { .. }
                 | Self::WriteDelta { .. }
-                | Self::WriteTypedDelta { .. }
                 | Self::Coordinate(..)
-                | Self::CoordinateWrite(..)
                 | Self::Register { .. }
         )
     }
@@ -170,8 +149,8 @@ pub enum ScanRequest {
     Index { prefix: Bytes, after: Bytes, limit: usize },
     /// Lists the keys that have changed, and registers `reader` to be notified of further changes.
     ChangeLog { keys: KeySelector, after: Option<WireChangeLogOffset>, reader: NodeId },
-    /// Reads a page of one partition for an export: the key states, or the keys of the registers. Since version
-    /// 0.2.0. Unless `is_strict` is set, a replica counts even if it has not confirmed its configuration.
+    /// Reads a page of one partition for an export: the key states, or the keys of the registers. Unless
+    /// `is_strict` is set, a replica counts even if it has not confirmed its configuration.
     Partition { partition: u16, after: Option<Bytes>, is_strict: bool },
 }
 
@@ -221,32 +200,6 @@ pub struct ReplicaClocksResponse {
     /// True if the node certainly holds no other versions by these actors, not even as hints.
     pub(crate) is_complete: bool,
 }
-
-/// A put that is forwarded to a replica, which then coordinates it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ForwardedPut {
-    /// The key's bucket. `None` means `default`.
-    pub bucket: Option<String>,
-    /// The key as the client gave it.
-    pub key: Bytes,
-    /// The value, or `None` for a delete.
-    pub value: Option<Bytes>,
-    /// The causal context, still sealed.
-    pub(crate) context: Option<Bytes>,
-    /// The client's options, with the timeout reduced to the remaining time.
-    pub(crate) options: RequestOptions,
-    /// The session token, still sealed.
-    pub(crate) session: Option<WireSessionToken>,
-}
-
-impl From<ForwardedPut> for WriteRequest {
-    fn from(ForwardedPut { bucket, key, value, context, options, session }: ForwardedPut) -> Self {
-        Self { bucket, key, mutation: Mutation::Put { value, context, expiry: None }, options, session }
-    }
-}
-
-/// The outcome of a write: its acknowledgment and, for typed operations, their results.
-pub(crate) type WriteOutcome = Result<(PutResponse, Option<Vec<TypedResult>>), ErrorResponse>;
 
 /// The response to a [`PeerRequest`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -310,8 +263,6 @@ pub enum PeerResponse {
     NeedFullState,
     /// The node's settings.
     Settings(NodeSettings),
-    /// The acknowledgment and the results of forwarded typed operations.
-    Applied(PutResponse, Vec<TypedResult>),
     /// The node's access policy, after it has merged the sender's.
     AccessPolicy(Box<PolicyExchange>),
     /// For each key of the request, whether the replica confirms the expiry.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use chinwag_protocol::session::WireSessionToken;
 use chinwag_protocol::typed::{Ttl, TypedValue};
 use chinwag_protocol::wire::{
-    CausalMetadata, ErrorResponse, GetExtension, GetResponse, RequestOptions, WireDot, WireSibling,
+    CausalMetadata, ErrorResponse, GetResponse, RequestOptions, WireDot, WireSibling,
 };
 use chinwag_storage::{Content, Dot, DotSet, KeyState, StoredSibling, TypedKey};
 use chinwag_topology::{Quorum, QuorumRequirement};
@@ -177,7 +177,7 @@ impl Coordinator {
         state: &KeyState,
         mut seen: DotSet,
         replicas: Option<Vec<String>>,
-    ) -> Result<(GetResponse, GetExtension), ErrorResponse> {
+    ) -> Result<GetResponse, ErrorResponse> {
         let SessionRead { mut session, waiting, .. } = read;
         let now_ms = self.context.cluster_time.now_ms();
         seen.union_with(&session.superseded(location.group, state, self.replica.max_timestamp()));
@@ -186,8 +186,8 @@ impl Coordinator {
         check_token_size(session.len())?;
         let waited = waiting.map(|(since, _)| since.elapsed()).inspect(|_| self.outcomes.waited.increment());
         seen.union_with(state.context());
-        let (response, extension) = self.build_response(location, state, now_ms, &seen, replicas);
-        Ok((GetResponse { session, waited, ..response }, extension))
+        let response = self.build_response(location, state, now_ms, &seen, replicas);
+        Ok(GetResponse { session, waited, ..response })
     }
 
     /// Builds the client's response from `state` at the cluster time `now_ms`. If `replicas` is given, the
@@ -199,8 +199,8 @@ impl Coordinator {
         now_ms: u64,
         seen: &DotSet,
         replicas: Option<Vec<String>>,
-    ) -> (GetResponse, GetExtension) {
-        let VisibleVersions { siblings, tombstones, extension } = if location.bucket.kind.is_typed() {
+    ) -> GetResponse {
+        let VisibleVersions { siblings, tombstones, collection, ttl } = if location.bucket.kind.is_typed() {
             VisibleVersions::of_typed(state, now_ms)
         } else {
             VisibleVersions::of(state, now_ms)
@@ -218,7 +218,7 @@ impl Coordinator {
             }
         });
         let session = Bytes::new();
-        (GetResponse { siblings, context, metadata, session, waited: None, staleness: None }, extension)
+        GetResponse { siblings, context, metadata, session, waited: None, staleness: None, collection, ttl }
     }
 }
 
@@ -227,7 +227,8 @@ impl Coordinator {
 struct VisibleVersions {
     siblings: Vec<WireSibling>,
     tombstones: Vec<WireDot>,
-    extension: GetExtension,
+    collection: Option<TypedValue>,
+    ttl: Option<Ttl>,
 }
 
 impl VisibleVersions {
@@ -240,7 +241,7 @@ impl VisibleVersions {
                 None => visible.tombstones.push(dot),
             }
         }
-        visible.extension.ttl = state.dead_since_ms().and_then(|time_ms| Ttl::at(now_ms, time_ms));
+        visible.ttl = state.dead_since_ms().and_then(|time_ms| Ttl::at(now_ms, time_ms));
         visible
     }
 
@@ -256,9 +257,9 @@ impl VisibleVersions {
                 let latest = elements.max_by_key(|sibling| sibling.written);
                 visible.siblings.extend(latest.map(|latest| WireSibling { dot: wire_dot(latest), value }));
             }
-            collection => visible.extension.collection = collection,
+            collection => visible.collection = collection,
         }
-        visible.extension.ttl = typed::ttl(&key);
+        visible.ttl = typed::ttl(&key);
         visible
     }
 }

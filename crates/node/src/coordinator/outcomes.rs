@@ -1,14 +1,14 @@
 //! The responder that receives a request's result, and the counters of request outcomes.
 
+use chinwag_membership::NodeId;
 use chinwag_protocol::metrics::Histogram;
-use chinwag_protocol::wire::{ErrorCode, ErrorResponse, GetExtension, GetResponse, Response};
+use chinwag_protocol::wire::{ErrorCode, ErrorResponse, GetResponse, PutResponse, Response};
 
 use super::typed::WaitingWrite;
 use crate::cluster::view::ClusterView;
-use crate::cluster::wire::{PeerResponse, WriteOutcome};
+use crate::cluster::wire::PeerResponse;
 use crate::counters::Counter;
 use crate::reply::{ClientReply, ReplyHandle};
-use chinwag_membership::NodeId;
 
 /// The outcome counters for each kind of request.
 #[derive(Debug, Default)]
@@ -71,21 +71,17 @@ impl Responder {
     pub(super) fn respond_to_get(
         self,
         outcomes: &RequestOutcomes,
-        outcome: Result<(GetResponse, GetExtension), ErrorResponse>,
+        outcome: Result<GetResponse, ErrorResponse>,
     ) {
-        let response = outcome.map(|(response, extension)| match extension {
-            GetExtension { collection: None, ttl: None } => Response::Get(response),
-            extension => Response::ExtendedGet(response, extension),
-        });
-        self.respond(outcomes, response);
+        self.respond(outcomes, outcome.map(Response::Get));
     }
 
-    pub(super) fn respond_to_put(self, outcomes: &RequestOutcomes, outcome: WriteOutcome) {
-        let response = outcome.map(|(response, replies)| match replies {
-            None => Response::Put(response),
-            Some(replies) => Response::Applied(response, replies),
-        });
-        self.respond(outcomes, response);
+    pub(super) fn respond_to_put(
+        self,
+        outcomes: &RequestOutcomes,
+        outcome: Result<PutResponse, ErrorResponse>,
+    ) {
+        self.respond(outcomes, outcome.map(Response::Put));
     }
 
     pub(super) fn reject(self, outcomes: &RequestOutcomes, error: ErrorResponse) {
@@ -115,7 +111,6 @@ impl Responder {
 fn respond_to_peer(reply: ReplyHandle, response: Result<Response, ErrorResponse>) {
     let response = match response {
         Ok(Response::Put(response)) => PeerResponse::Coordinated(Ok(response)),
-        Ok(Response::Applied(response, replies)) => PeerResponse::Applied(response, replies),
         Ok(_) => return reply.close_for_protocol_error(),
         Err(error) => PeerResponse::Coordinated(Err(error)),
     };

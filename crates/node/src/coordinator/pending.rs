@@ -25,6 +25,9 @@ use chinwag_protocol::staleness::Staleness;
 use chinwag_protocol::typed::TypedResult;
 use chinwag_protocol::wire::{ErrorResponse, RequestOptions, WireDot};
 use chinwag_storage::{Dot, DotSet, HlcTimestamp, KeyState};
+pub(super) use get::PendingGet;
+pub(super) use put::PendingPut;
+use request::PendingRequest;
 use smallvec::{SmallVec, smallvec};
 use tokio::time::Instant;
 
@@ -34,9 +37,6 @@ use super::staleness::StalenessCounts;
 use crate::cluster::view::{ClusterView, PerReplica, ReplicaTarget};
 use crate::cluster::wire::ReadOptions;
 use crate::key_location::KeyLocation;
-pub(super) use get::PendingGet;
-pub(super) use put::PendingPut;
-use request::PendingRequest;
 
 /// The number of tag bits for the index of a replica within a request. A request can contact the old and new
 /// primaries, and a fallback for each.
@@ -101,7 +101,7 @@ pub(super) struct WrittenVersion {
     /// The sealed session token to return to the client.
     pub(super) session: Bytes,
     /// The results of typed operations.
-    pub(super) replies: Option<Vec<TypedResult>>,
+    pub(super) replies: Vec<TypedResult>,
 }
 
 /// A replica's successful response.

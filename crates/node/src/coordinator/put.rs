@@ -9,7 +9,7 @@ use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_protocol::typed::TypedResult;
 use chinwag_protocol::wire::{
-    Consistency, ErrorCode, ErrorResponse, Mutation, PutResponse, RequestOptions, WriteRequest,
+    Consistency, ErrorCode, ErrorResponse, Mutation, PutRequest, PutResponse, RequestOptions,
 };
 use chinwag_storage::{Dot, DotSet, KeyState, NewVersion, StorePutResult};
 use chinwag_topology::QuorumRule;
@@ -23,10 +23,9 @@ use super::session::ActiveSession;
 use super::session_tokens::check_token_size;
 use super::{Coordinator, deadline, names, quorum_unavailable, remaining_ms};
 use crate::buckets::{BucketKind, content, may_set_expiry};
+use crate::cluster::RpcError;
 use crate::cluster::levels::{check_zone_has_replicas, in_zone};
 use crate::cluster::view::{ClusterView, PerReplica, ReplicaTarget};
-use crate::cluster::wire::WriteOutcome;
-use crate::cluster::{Feature, RpcError};
 use crate::key_location::KeyLocation;
 use crate::replica::ReplicaWriteError;
 use crate::tracer::TraceEvent;
@@ -50,12 +49,12 @@ const CLUSTER_TIME_UNRELIABLE: &str = "this node cannot set or change a TTL, bec
 pub(super) struct LocalWrite {
     pub(super) stored: StorePutResult,
     /// The results of typed operations.
-    pub(super) replies: Option<Vec<TypedResult>>,
+    pub(super) replies: Vec<TypedResult>,
 }
 
 impl Coordinator {
     /// Coordinates a put if this node is a primary of the key, and forwards it to a primary otherwise.
-    pub(crate) fn put(&self, mut put: WriteRequest, responder: Responder) {
+    pub(crate) fn put(&self, mut put: PutRequest, responder: Responder) {
         let view = self.peers.view();
         let (location, context) = match self.validate_put(&view, &put) {
             Ok(checked) => checked,
@@ -90,7 +89,7 @@ impl Coordinator {
     }
 
     /// Coordinates or rejects a put that a peer has forwarded. The put is never forwarded again.
-    pub(crate) fn put_forwarded(&self, put: WriteRequest, responder: Responder) {
+    pub(crate) fn put_forwarded(&self, put: PutRequest, responder: Responder) {
         let view = self.peers.view();
         let (location, context) = match self.validate_put(&view, &put) {
             Ok(checked) => checked,
@@ -113,19 +112,13 @@ impl Coordinator {
     fn validate_put(
         &self,
         view: &ClusterView,
-        put: &WriteRequest,
+        put: &PutRequest,
     ) -> Result<(KeyLocation, DotSet), ErrorResponse> {
         let location = view.locate(put.bucket.as_deref(), &put.key)?.reject_register()?;
         self.quorum_rule(view, &location, put.options)?;
         let context = match &put.mutation {
-            Mutation::Put { value, context, expiry } => {
+            Mutation::Put { value, context, .. } => {
                 location.check_value(value.as_ref(), self.config.limits.value_bytes)?;
-                let is_outdated = |&node: &NodeId| !view.supports(node, Feature::TypedKeys);
-                if expiry.is_some()
-                    && let Some(node) = view.configuration.current_members().find(is_outdated)
-                {
-                    return Err(view.upgrade_error("a put with its own expiry", node));
-                }
                 self.open_context(&location, context.as_ref(), value.is_none())?
             }
             Mutation::Apply(operations) => {
@@ -193,9 +186,9 @@ impl Coordinator {
     async fn forward(
         &self,
         location: &KeyLocation,
-        put: &mut WriteRequest,
+        put: &mut PutRequest,
         mut last_error: Option<ErrorResponse>,
-    ) -> Option<WriteOutcome> {
+    ) -> Option<Result<PutResponse, ErrorResponse>> {
         let Self { peers, topology, .. } = self;
         let deadline = deadline(put.options.timeout_ms);
         let view = peers.view();
@@ -284,7 +277,7 @@ impl Coordinator {
 
     /// Fails unless this node knows the time well enough for `put`. A timestamp may come from the node's own wall
     /// clock as a last resort. An expiry time may not, because a slow clock would make the value expire at once.
-    fn check_time(&self, location: &KeyLocation, put: &WriteRequest) -> Result<(), ErrorResponse> {
+    fn check_time(&self, location: &KeyLocation, put: &PutRequest) -> Result<(), ErrorResponse> {
         let cluster_time = &self.context.cluster_time;
         if !location.bucket.kind.has_siblings() && (!cluster_time.is_ready() || cluster_time.detect_jump()) {
             return Err(ErrorResponse::unavailable(CLUSTER_TIME_UNKNOWN));
@@ -296,7 +289,7 @@ impl Coordinator {
     }
 
     /// Waits until [`Self::check_time`] succeeds, for at most `CLUSTER_TIME_TIMEOUT`.
-    async fn await_time(&self, location: &KeyLocation, put: &WriteRequest) -> Result<(), ErrorResponse> {
+    async fn await_time(&self, location: &KeyLocation, put: &PutRequest) -> Result<(), ErrorResponse> {
         let deadline = Instant::now() + CLUSTER_TIME_TIMEOUT;
         self.context.cluster_time.wait_until(deadline, || self.check_time(location, put).is_ok()).await;
         self.check_time(location, put)
@@ -338,7 +331,7 @@ impl Coordinator {
             dot: (dot.actor.0, dot.seq),
             context: Bytes::new(),
             session: Bytes::new(),
-            replies: None,
+            replies: Vec::new(),
         };
         self.restart_put(location, state, written, options, deadline(timeout_ms), responder);
     }
@@ -379,7 +372,7 @@ impl Coordinator {
         &self,
         location: &KeyLocation,
         context: &DotSet,
-        put: WriteRequest,
+        put: PutRequest,
     ) -> Result<(LocalWrite, Bytes), ErrorResponse> {
         let mut session = self.open_session(put.session.as_ref())?;
         let written = match put.mutation {
@@ -390,7 +383,7 @@ impl Coordinator {
                     None => Bytes::new(),
                 };
                 let stored = self.replica.put(location, context, NewVersion { content, dependencies })?;
-                LocalWrite { stored, replies: None }
+                LocalWrite { stored, replies: Vec::new() }
             }
             mutation => self.write_typed(location, mutation, session.as_mut())?,
         };
@@ -445,7 +438,7 @@ impl Coordinator {
         view: Arc<ClusterView>,
         location: KeyLocation,
         context: &DotSet,
-        put: WriteRequest,
+        put: PutRequest,
         responder: Responder,
     ) {
         if self.needs_read(&view, &location, &put) {
@@ -461,7 +454,7 @@ impl Coordinator {
         view: Arc<ClusterView>,
         location: KeyLocation,
         context: &DotSet,
-        put: WriteRequest,
+        put: PutRequest,
         responder: Responder,
     ) {
         let me = self.peers.me;
@@ -512,6 +505,6 @@ pub(super) fn build_put_response(
     view: &ClusterView,
     WrittenVersion { dot, context, session, replies }: WrittenVersion,
     replicas: PerReplica<NodeId>,
-) -> (PutResponse, Option<Vec<TypedResult>>) {
-    (PutResponse { context, dot, replicas: names(view, replicas), session }, replies)
+) -> PutResponse {
+    PutResponse { context, dot, replicas: names(view, replicas), session, replies }
 }

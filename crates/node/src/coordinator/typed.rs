@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chinwag_protocol::typed::{NAMES_MAX, OPERATIONS_MAX, SetOptions, TypedOp};
-use chinwag_protocol::wire::{Consistency, ErrorCode, ErrorResponse, Mutation, RequestOptions, WriteRequest};
+use chinwag_protocol::wire::{Consistency, ErrorCode, ErrorResponse, Mutation, PutRequest, RequestOptions};
 use chinwag_storage::{Dependencies, DotSet, KeyState};
 use tokio::time::Instant;
 
@@ -21,7 +21,7 @@ use crate::typed;
 /// A typed write that waits for its read.
 #[derive(Debug)]
 pub(crate) struct WaitingWrite {
-    request: WriteRequest,
+    request: PutRequest,
     deadline: Instant,
     pub(super) responder: Responder,
 }
@@ -82,7 +82,7 @@ impl Coordinator {
         &self,
         view: &ClusterView,
         location: &KeyLocation,
-        request: &WriteRequest,
+        request: &PutRequest,
     ) -> bool {
         let RequestOptions { consistency, strict, .. } = request.options;
         location.bucket.kind.is_typed()
@@ -97,7 +97,7 @@ impl Coordinator {
         &self,
         view: Arc<ClusterView>,
         location: KeyLocation,
-        request: WriteRequest,
+        request: PutRequest,
         responder: Responder,
     ) {
         let session = match self.open_session(request.session.as_ref()) {
@@ -157,7 +157,7 @@ impl Coordinator {
         let now_ms = self.context.cluster_time.now_ms();
         let now_ms = session.as_ref().map_or(now_ms, |session| session.state.read_time_ms(now_ms));
         let outage = self.peers.view().outage_duration(location.group);
-        let mut replies = None;
+        let mut replies = Vec::new();
         let stored = self.replica.put_typed(location, now_ms, |key, state| {
             let inherited = self.stored_dependencies(state);
             if let Some(session) = &mut session {
@@ -172,7 +172,9 @@ impl Coordinator {
                 key.drop_lifetimes_of_outage(outage);
             }
             let results = typed::apply(key, &location.bucket, operations);
-            replies = wants_replies.then_some(results);
+            if wants_replies {
+                replies = results;
+            }
             let mut dependencies = inherited;
             if let Some(session) = session.filter(|session| session.has_dependencies()) {
                 dependencies.get_or_insert_default().union_with(&session.state.write_dependencies);

@@ -288,7 +288,7 @@ async fn fetch_page(
 }
 
 /// Converts a page to the form that peers see. A range with lost votes is reported as having no state, and an
-/// uncertain range as corrupt. Nodes of version 0.1.1 reject both.
+/// uncertain range as corrupt.
 fn to_response(
     status: AcceptorStatus,
     (page, gc_watermark, integrity): (RegisterPage<RegisterRecord>, GcWatermark, VoteIntegrity),

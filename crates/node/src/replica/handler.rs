@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use chinwag_membership::NodeId;
 use chinwag_merkle::{EntryHash, ReplicaGroup};
-use chinwag_storage::{KeyState, ReadError, StateDelta, StoreKey, StoredSibling};
+use chinwag_storage::{KeyState, ReadError, StateDelta, StoreKey};
 use chinwag_topology::EpochTag;
 
 use super::Replica;
@@ -143,7 +143,7 @@ impl ReplicaHandler {
         &self,
         key: &StoreKey,
         epoch_tag: EpochTag,
-        delta: StateDelta<impl IntoIterator<Item = StoredSibling>>,
+        delta: StateDelta,
         trace: Option<u64>,
         respond: impl FnOnce(PeerResponse) + Send + 'static,
     ) {

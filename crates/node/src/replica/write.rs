@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use chinwag_membership::NodeId;
 use chinwag_storage::{
-    AdmissionError, Commit, HlcTimestamp, KeyState, StateDelta, StoreHintError, StoreKey, StoredSibling,
-    WriteError,
+    AdmissionError, Commit, HlcTimestamp, KeyState, StateDelta, StoreHintError, StoreKey, WriteError,
 };
 use tracing::Instrument;
 
@@ -45,11 +44,7 @@ impl Replica {
     }
 
     /// Reconstructs the full state from `delta`. Returns `None` if this replica lacks the omitted siblings.
-    pub(super) fn expand_delta(
-        &self,
-        key: &StoreKey,
-        delta: StateDelta<impl IntoIterator<Item = StoredSibling>>,
-    ) -> Option<KeyState> {
+    pub(super) fn expand_delta(&self, key: &StoreKey, delta: StateDelta) -> Option<KeyState> {
         delta.reconstruct(&*self.store.get(key).ok()??).inspect(|_| self.deltas.increment())
     }
 

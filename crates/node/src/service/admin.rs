@@ -13,9 +13,9 @@ use tokio::time::timeout;
 
 use super::NodeService;
 use crate::buckets::{Bucket, Buckets, siblings_limit};
+use crate::cluster::PEER_TIMEOUT;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::StorageUsage;
-use crate::cluster::{Feature, PEER_TIMEOUT};
 
 /// The mean key size is estimated from this many keys in each of this many replica groups.
 const SAMPLE_SIZE: usize = 8;
@@ -110,10 +110,7 @@ impl NodeService {
                     ))
                 }
                 Some(known) => with_bucket(view, reports, Bucket::clone(known)),
-                None => {
-                    check_replication_factor(view, &bucket)?;
-                    with_bucket(view, reports, self.new_incarnation(view, reports, bucket.clone())?)
-                }
+                None => with_bucket(view, reports, self.new_incarnation(view, reports, bucket.clone())?),
             };
         self.topology.decide(&mut proposal_fn).await
     }
@@ -224,17 +221,8 @@ fn with_settings(bucket: &Bucket, settings: &BucketSettings) -> Result<Bucket, E
     })
 }
 
-/// Fails if some node runs a release that does not support the replication factor of a new bucket.
-fn check_replication_factor(view: &ClusterView, bucket: &Bucket) -> Result<(), ErrorResponse> {
-    let Some(n) = bucket.n else { return Ok(()) };
-    match view.node_rejecting_replication_factor(n) {
-        None => Ok(()),
-        Some(node) => Err(view.upgrade_error(&format!("n = {n}"), node)),
-    }
-}
-
 /// Returns the next configuration with `bucket` added or replaced. Fails if the resulting bucket table is
-/// invalid, or if some node could not decode it.
+/// invalid.
 pub(super) fn with_bucket(
     view: &ClusterView,
     reports: &NodeReports,
@@ -242,11 +230,6 @@ pub(super) fn with_bucket(
 ) -> Result<Option<ClusterConfiguration>, ErrorResponse> {
     let others = view.configuration.buckets().iter().filter(|it| it.name != bucket.name);
     Buckets::new(others.chain([&bucket]).cloned()).map_err(invalid)?;
-    let is_first_use = bucket.is_extended() && !view.configuration.buckets().iter().any(Bucket::is_extended);
-    if is_first_use && let Some(node) = view.node_lacking(Feature::TypedKeys) {
-        let what = if bucket.kind.is_typed() { "a typed bucket" } else { "the setting `db`" };
-        return Err(view.upgrade_error(what, node));
-    }
     view.configuration
         .next(&ConfigurationChange { bucket: Some(bucket), ..ConfigurationChange::default() }, reports)
         .map_err(invalid)

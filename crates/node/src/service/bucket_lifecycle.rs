@@ -10,7 +10,6 @@ use super::NodeService;
 use super::admin::{invalid, with_bucket};
 use super::bulk::check_bucket;
 use crate::buckets::{Bucket, DEFAULT, bucket_id};
-use crate::cluster::Feature;
 use crate::cluster::topology::ProposalFn;
 use crate::cluster::view::ClusterView;
 
@@ -46,9 +45,6 @@ impl NodeService {
         }
         let mut target = None;
         let mut proposal_fn = |view: &ClusterView, reports: &NodeReports| {
-            if let Some(node) = view.node_lacking(Feature::BucketLifecycle) {
-                return Err(view.upgrade_error("deleting a bucket", node));
-            }
             let was_deleted = view.configuration.deleted_buckets().iter().any(|bucket| bucket.name == name);
             let id = match view.buckets()?.bucket(Some(name)) {
                 Ok(bucket) => Some(bucket_id(bucket)),
@@ -71,9 +67,6 @@ impl NodeService {
     ) -> Result<(), ErrorResponse> {
         let floor = self.version_floor_now(source).max(source.lifecycle.version_floor);
         let mut proposal_fn = |view: &ClusterView, reports: &NodeReports| {
-            if let Some(node) = view.node_lacking(Feature::BucketLifecycle) {
-                return Err(view.upgrade_error("a restore or copy", node));
-            }
             let mut bucket = match view.buckets()?.by_name(&source.name) {
                 // The change is rejected if the kinds differ.
                 Some(known) => Bucket { kind: source.kind, ..Bucket::clone(known) },

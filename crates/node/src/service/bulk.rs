@@ -25,7 +25,6 @@ use tokio::time::Instant;
 
 use super::NodeService;
 use crate::buckets::{Bucket, bucket_id};
-use crate::cluster::Feature;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{ScanRequest, ScanResponse};
 use crate::coordinator::deadline;
@@ -43,11 +42,6 @@ const FIRST_EXPORTED_DOT: Dot = Dot::new(Actor(0), 1);
 
 impl NodeService {
     pub(super) async fn handle_bulk(&self, request: BulkRequest) -> Result<BulkResponse, ErrorResponse> {
-        // A member that is down does not prevent a backup, whatever its version is.
-        let view = self.peers.view();
-        if let Some(node) = view.reachable().find(|&node| !view.supports(node, Feature::BucketLifecycle)) {
-            return Err(view.upgrade_error("a cluster backup, restore or copy", node));
-        }
         match request {
             BulkRequest::Catalog => self.catalog().await.map(BulkResponse::Catalog),
             BulkRequest::Export(request) => self.export(request).await.map(BulkResponse::Exported),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
-use chinwag_protocol::wire::WriteRequest;
+use chinwag_protocol::wire::PutRequest;
 use chinwag_topology::EpochTag;
 use tracing::Instrument;
 
@@ -41,15 +41,7 @@ impl NodeService {
             PeerRequest::WriteDelta { key, epoch_tag, delta, trace } => {
                 self.replica_handler.handle_delta_write(&key, epoch_tag, *delta, trace, responder(reply()));
             }
-            PeerRequest::WriteTypedDelta { key, epoch_tag, delta, trace } => {
-                self.replica_handler.handle_delta_write(&key, epoch_tag, *delta, trace, responder(reply()));
-            }
-            PeerRequest::Coordinate(put, epoch_tag) => {
-                self.handle_forwarded_put(put.into(), epoch_tag, reply())
-            }
-            PeerRequest::CoordinateWrite(put, epoch_tag) => {
-                self.handle_forwarded_put(put, epoch_tag, reply())
-            }
+            PeerRequest::Coordinate(put, epoch_tag) => self.handle_forwarded_put(put, epoch_tag, reply()),
             PeerRequest::Register { key, epoch_tag, request } => {
                 self.registers.paxos.handle_request(&key, epoch_tag, request, responder(reply()));
             }
@@ -162,7 +154,7 @@ impl NodeService {
     }
 
     /// Coordinates a put on behalf of a peer that has the same configuration.
-    fn handle_forwarded_put(&self, put: WriteRequest, epoch_tag: EpochTag, reply: ReplyHandle) {
+    fn handle_forwarded_put(&self, put: PutRequest, epoch_tag: EpochTag, reply: ReplyHandle) {
         let view = self.peers.view();
         let location = view.locate(put.bucket.as_deref(), &put.key);
         let epoch_matches = location.is_ok_and(|location| view.epoch_tag(location.group) == epoch_tag);

@@ -9,7 +9,6 @@ use std::time::Duration;
 use std::vec::Drain;
 
 use bytes::Bytes;
-use chinwag_protocol::Revision;
 use chinwag_protocol::auth::{Authorizer, Principal};
 use chinwag_protocol::frame::{Frame, FrameError, FrameReader, FrameSender, GOODBYE, framed};
 use chinwag_protocol::tls::{CLOSE_INVALIDATED, RemoteParty, reject_connection};
@@ -203,14 +202,8 @@ async fn serve_stream<S: StreamService>(
     let rejections = context.rejections.clone();
     let _open = context.streams.token();
     let last_response_bytes = AtomicUsize::new(0);
-    let stream = Arc::new(ResponseStream {
-        revision: Revision::of(&connection),
-        connection,
-        frames: writer,
-        queues,
-        rejections,
-        last_response_bytes,
-    });
+    let stream =
+        Arc::new(ResponseStream { connection, frames: writer, queues, rejections, last_response_bytes });
     let outcome = tokio::select! {
         biased;
         () = context.closing.cancelled() => None,
@@ -334,8 +327,8 @@ async fn admit_client_requests<S: StreamService>(
 /// request's deadline.
 fn admission_timeout(request: &Request) -> Duration {
     let timeout_ms = match request {
-        Request::Get { options, .. } | Request::Put { options, .. } => options.timeout_ms,
-        Request::Write(request) => request.options.timeout_ms,
+        Request::Get { options, .. } => options.timeout_ms,
+        Request::Put(request) => request.options.timeout_ms,
         Request::Register(request) => request.timeout_ms,
         _ => u32::MAX,
     };

@@ -19,7 +19,7 @@ async fn only_marked_clients_of_a_node_with_many_connections_delay_their_acks() 
     let node = start(quiet_config("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
     let endpoint = quinn::Endpoint::client(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).unwrap();
     let marked = quic_config(&credential()).unwrap();
-    // Peers, and clients of release 0.1.1, have entirely random ids.
+    // Peers have entirely random ids.
     let mut unmarked = marked.clone();
     unmarked.initial_dst_cid_provider(initial_id_provider(&mut StdRng::seed_from_u64(1)));
 

@@ -102,8 +102,7 @@ impl Request {
             // Accepting a loss weakens the guarantees of other clients' sessions.
             Self::Get { accept_loss: true, .. } => ("accept-loss", Admin),
             Self::Get { bucket, key, .. } => ("get", Permission::keys(Read, bucket, key)),
-            Self::Put { bucket, key, .. } => ("put", Permission::keys(Write, bucket, key)),
-            Self::Write(write) => ("write", Permission::keys(Write, &write.bucket, &write.key)),
+            Self::Put(put) => ("put", Permission::keys(Write, &put.bucket, &put.key)),
             Self::Locate { bucket, key } => ("locate", Permission::keys(Read, bucket, key)),
             Self::Register(request) => {
                 let level = match request.operation {

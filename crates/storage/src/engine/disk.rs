@@ -15,7 +15,7 @@ use std::num::NonZeroUsize;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fmt, fs, io};
+use std::{fmt, io};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -23,7 +23,6 @@ use parking_lot::Mutex;
 use super::background::{BackgroundWorkers, FlushJob, Flusher, MaintenanceQueue};
 use super::device::{Device, SystemDevice};
 use super::directory::{EngineOpenError, LockedDirectory};
-use super::files::if_present;
 use super::losses::{KeyRange, LossReport, LostRange};
 use super::mirror::mirror_sstables;
 use super::sstables::{SsTables, describe_error, is_corruption};
@@ -46,8 +45,6 @@ const IDLE_MEMTABLE_BYTES_MAX: usize = 4 << 20;
 const FLUSH_FREE_BYTES_MIN: u64 = 8 << 20;
 /// A major compaction to reclaim space runs only if at least one in this many records was deleted.
 const RECLAIMED_ONE_IN: u64 = 16;
-/// The file in which version 0.1.1 noted that its SSTables have a corrupt block.
-const LEGACY_DAMAGE_FLAG: &str = "damaged";
 
 /// The point at which a write is acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -212,7 +209,6 @@ impl RecoveredEngine {
     fn recover(path: &Path, options: &DiskOptions, device: Arc<dyn Device>) -> Result<Self, EngineOpenError> {
         let unusable = |source| unusable(path, source);
         let files = EngineFiles::open(LockedDirectory::open(path)?, path, options, device)?;
-        if_present(fs::remove_file(path.join(LEGACY_DAMAGE_FLAG))).map_err(unusable)?;
         let mut recovered = files.replay_wal()?;
         let is_restored = files.directory.is_restored().map_err(unusable)?;
         if is_restored {
@@ -428,16 +424,6 @@ impl EngineFiles {
         let path = directory.path();
         let sstables =
             SsTables::open(root, options.memory_bytes / 8).map_err(|error| open_error(path, error))?;
-        if path.join(LEGACY_DAMAGE_FLAG).exists() {
-            sstables.salvage(None).map_err(|error| open_error(path, error))?;
-            if !sstables.has_unreported_losses() {
-                // Version 0.1.1 has already dropped the corrupt block, and with it tables that were intact.
-                let mut losses = LossReport::default();
-                losses.report("an earlier salvage was interrupted".to_owned());
-                ColumnFamily::ALL.into_iter().for_each(|family| losses.lose_family(family));
-                sstables.add_losses(losses).map_err(|source| unusable(path, source))?;
-            }
-        }
         let requests = MaintenanceQueue::default();
         Ok(Self {
             sstables,

@@ -1,11 +1,13 @@
 //! Tests of the `Engine` contract on every engine, and of failures that are specific to a data directory.
 
-use super::*;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::sync::Arc;
+
 use tempfile::TempDir;
+
+use super::*;
 
 /// Storage that keeps an engine's data across closing and reopening.
 trait Medium {
@@ -215,7 +217,7 @@ fn foreign_directory_is_rejected_unchanged() {
     assert!(matches!(error, EngineOpenError::NotAStore { .. }), "{error}");
     assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1, "nothing was added");
 
-    for layout in ["4", "7"] {
+    for layout in ["3", "5", "7"] {
         let directory = TempDir::new().unwrap();
         let path = directory.path().join("chinwag-store");
         let marker = format!("chinwag store, layout {layout}\n");

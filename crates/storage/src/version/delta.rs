@@ -2,10 +2,11 @@
 //!
 //! The receiver either reconstructs exactly the sender's state, or requests the full state.
 
-use super::{Dot, DotSet, KeyState, StoredSibling};
-use crate::format::encode_padded;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
+
+use super::{Dot, DotSet, KeyState, StoredSibling};
+use crate::format::encode_padded;
 
 /// The least saving for which a delta is used. Saving less than a packet is not worth the risk of a second
 /// round trip.
@@ -15,22 +16,19 @@ const SIBLING_BYTES: usize = 20;
 
 /// A key state that carries the siblings of one write in full, and only the dots of the others.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct StateDelta<New = Vec<StoredSibling>> {
-    new: New,
+pub struct StateDelta {
+    new: Vec<StoredSibling>,
     others: DotSet,
     context: DotSet,
     /// The hash of the full state, against which the reconstruction is verified.
     digest: u128,
 }
 
-/// The delta of a write with one dot, which has the encoding of version 0.1.1.
-pub type SingleDelta = StateDelta<[StoredSibling; 1]>;
-
 impl KeyState {
     /// Returns the delta for a replica that lacks only the write whose first dot is `first`. Returns `None`
-    /// if that would save less than 1,200 bytes, or if `New` cannot hold the siblings of that write.
+    /// if that would save less than 1,200 bytes.
     #[must_use]
-    pub fn delta<New: TryFrom<Vec<StoredSibling>>>(&self, first: Dot) -> Option<StateDelta<New>> {
+    pub fn delta(&self, first: Dot) -> Option<StateDelta> {
         let is_new = |sibling: &&StoredSibling| sibling.dot.actor == first.actor && sibling.dot >= first;
         let others = self.siblings.iter().filter(|sibling| !is_new(sibling));
         if others.clone().map(|sibling| SIBLING_BYTES + sibling.content.value_bytes()).sum::<usize>()
@@ -39,7 +37,7 @@ impl KeyState {
             return None;
         }
         Some(StateDelta {
-            new: Vec::from_iter(self.siblings.iter().filter(is_new).cloned()).try_into().ok()?,
+            new: self.siblings.iter().filter(is_new).cloned().collect(),
             others: others.map(|it| it.dot).collect(),
             context: self.context.clone(),
             digest: digest(self),
@@ -47,7 +45,7 @@ impl KeyState {
     }
 }
 
-impl<New: IntoIterator<Item = StoredSibling>> StateDelta<New> {
+impl StateDelta {
     /// Reconstructs the full state with the siblings of the local state `local`. Returns `None` unless
     /// `local` has all the other siblings.
     #[must_use]
@@ -65,9 +63,10 @@ fn digest(state: &KeyState) -> u128 {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
     use crate::version::{Actor, Content};
-    use proptest::prelude::*;
 
     const NEW: Dot = Dot::new(Actor(2), 1);
 
@@ -92,7 +91,7 @@ mod tests {
             held in prop::array::uniform5(prop::option::weighted(0.8, 0..2_u8)),
         ) {
             let sent = state([Some(0), None, Some(0), Some(1), None]);
-            let delta: SingleDelta = sent.delta(NEW).unwrap();
+            let delta = sent.delta(NEW).unwrap();
             prop_assert!(encode_padded(0, &delta, 0).len() < SAVED_BYTES_MIN + 64);
             prop_assert_eq!(delta.reconstruct(&state(held)), matches!(held, [Some(0), _, _, Some(1), _]).then_some(sent));
         }
@@ -100,6 +99,6 @@ mod tests {
 
     #[test]
     fn single_version_has_no_delta() {
-        assert!(state([None, None, Some(0), None, None]).delta::<Vec<_>>(NEW).is_none());
+        assert!(state([None, None, Some(0), None, None]).delta(NEW).is_none());
     }
 }

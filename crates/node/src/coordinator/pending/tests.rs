@@ -81,7 +81,7 @@ impl Fixture {
     fn put_with(requirement: impl Fn(&ClusterView) -> QuorumRequirement) -> Self {
         let client = WaitingClient { responder: Some(()), options: OPTIONS, allow_fallbacks: true };
         let written =
-            WrittenVersion { dot: (1, 1), context: Bytes::new(), session: Bytes::new(), replies: None };
+            WrittenVersion { dot: (1, 1), context: Bytes::new(), session: Bytes::new(), replies: Vec::new() };
         Self::begin(|view| {
             let write_quorum = WriteQuorum::new(requirement(view), &PreferenceList::default());
             RequestKind::Put(PendingPut {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use chinwag_protocol::typed::TypedOp;
-use chinwag_protocol::wire::{Mutation, Request, WriteRequest};
+use chinwag_protocol::wire::{Mutation, PutRequest, Request};
 use serde::{Deserialize, Serialize};
 use strum::VariantArray as _;
 
@@ -65,9 +65,12 @@ impl SwarmFeature {
     /// Returns the reason if no case sends such requests.
     pub fn of_request(request: &Request) -> Result<Self, &'static str> {
         match request {
-            Request::Get { .. } | Request::Put { .. } => Ok(Self::Siblings),
-            Request::Write(WriteRequest { mutation: Mutation::Put { .. }, .. }) => Ok(Self::Ttls),
-            Request::Write(WriteRequest { mutation: Mutation::Apply(operations), .. }) => {
+            Request::Get { .. }
+            | Request::Put(PutRequest { mutation: Mutation::Put { expiry: None, .. }, .. }) => {
+                Ok(Self::Siblings)
+            }
+            Request::Put(PutRequest { mutation: Mutation::Put { .. }, .. }) => Ok(Self::Ttls),
+            Request::Put(PutRequest { mutation: Mutation::Apply(operations), .. }) => {
                 operations.first().map_or(Err("a request without operations is invalid"), Self::of_operation)
             }
             Request::Register(_) | Request::FirstId => Ok(Self::Registers),

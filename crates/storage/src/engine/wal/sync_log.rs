@@ -16,12 +16,14 @@
 //! one sync. After a power loss the sync log may therefore understate how far the WAL was synced. It never
 //! overstates it, and it has every metadata change that was acknowledged.
 
-use super::{frame_at, next_frame};
-use crate::engine::{BatchEntry, ColumnFamily, Metadata, RecoverySource};
-use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{frame_at, next_frame};
+use crate::engine::{BatchEntry, ColumnFamily, Metadata, RecoverySource};
 
 /// One entry of the sync log. It is stored in a WAL frame, whose number is that of the last batch written so
 /// far.
@@ -94,7 +96,7 @@ impl SyncLogEntry {
 /// The contents of all sync log files of a data directory.
 #[derive(Debug, Default)]
 pub(super) struct SyncHistory {
-    /// False if there is no file, as in a directory of layout 3.
+    /// False if there is no file, because the directory is new or the sync log was lost.
     pub(super) exists: bool,
     /// All batches up to this number were synced.
     pub(super) synced: u64,

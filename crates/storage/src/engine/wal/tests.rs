@@ -1,11 +1,12 @@
 //! Tests of WAL encoding and recovery, including torn, corrupt and missing batches.
 
-use super::*;
-use crate::engine::device::SystemDevice;
-use crate::engine::losses::KeyRange;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use tempfile::TempDir;
+
+use super::*;
+use crate::engine::device::SystemDevice;
+use crate::engine::losses::KeyRange;
 
 fn batch(number: u64) -> WriteBatch {
     let mut batch = WriteBatch::default();
@@ -27,7 +28,7 @@ fn concat_pieces(batches: &WalBuffer) -> Vec<u8> {
 }
 
 /// Recovers segments with these bytes, numbered from 1, beside SSTables that have the first `flushed`
-/// batches. There is no sync log, as in a directory of version 0.1.1.
+/// batches. There is no sync log.
 fn recover_segments(files: &[&[u8]], flushed: u64) -> RecoveredWal {
     let directory = TempDir::new().unwrap();
     let directories = WalDirectories::within(directory.path());

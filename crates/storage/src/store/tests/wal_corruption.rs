@@ -1,12 +1,14 @@
 //! Tests with bit flips and torn tails in the WAL, after memtable flushes at different times. The store
 //! opens, claims no version that it lost, and accepts all lost versions again.
 
-use super::*;
-use crate::engine::batch_end_offsets;
-use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::LazyLock;
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::engine::batch_end_offsets;
 
 const KEYS: u32 = 9;
 const WRITES: u32 = 60;
@@ -105,7 +107,7 @@ impl WalFixture {
         let length = *ends.last().unwrap_or(&0);
         image.wal_segment(file).resize(length + ZEROS, 0);
         let with_sync_log = image.clone();
-        // As in a directory of version 0.1.1.
+        // The first image has lost its sync log.
         image.0.retain(|file, _| !file.starts_with("sync"));
         Self { image, with_sync_log, file, ends, other }
     }

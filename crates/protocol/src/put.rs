@@ -1,15 +1,15 @@
-//! The general form of a write to a key that is not a register.
+//! The request that writes to a key that is not a register.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::session::WireSessionToken;
 use crate::typed::{Expiry, TypedOp};
-use crate::wire::{Request, RequestOptions};
+use crate::wire::RequestOptions;
 
 /// A write to one key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WriteRequest {
+pub struct PutRequest {
     /// The key's bucket. `None` means `default`.
     pub bucket: Option<String>,
     /// The key, 1 byte to 4 KiB.
@@ -22,7 +22,7 @@ pub struct WriteRequest {
     pub session: Option<WireSessionToken>,
 }
 
-/// The change that a [`WriteRequest`] makes.
+/// The change that a [`PutRequest`] makes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mutation {
     /// Writes a value or deletes the key. In a typed bucket, the value is a string.
@@ -44,22 +44,6 @@ impl Mutation {
         match self {
             Self::Put { value, .. } => value.is_none(),
             Self::Apply(operations) => matches!(operations[..], [TypedOp::Delete | TypedOp::GetDelete]),
-        }
-    }
-}
-
-/// Uses [`Request::Put`] where possible, because all releases understand it.
-impl From<WriteRequest> for Request {
-    fn from(request: WriteRequest) -> Self {
-        match request {
-            WriteRequest {
-                bucket,
-                key,
-                mutation: Mutation::Put { value, context, expiry: None },
-                options,
-                session,
-            } => Self::Put { bucket, key, value, context, options, session },
-            request => Self::Write(request),
         }
     }
 }
