@@ -73,6 +73,10 @@ impl Diagnostic for ProtocolViolation {
     fn exit(&self) -> Exit {
         Exit::Violation
     }
+
+    fn hint(&self) -> Option<String> {
+        self.0.hint()
+    }
 }
 
 /// Accepts the values of `--store`, with `exec:` being optional.
@@ -123,17 +127,18 @@ impl TestCommand {
 fn exit_for(result: &ConformanceResult) -> Exit {
     match result.verdict {
         ConformanceVerdict::Passed => Exit::Success,
-        ConformanceVerdict::Undecided(_) => Exit::Undecided,
-        ConformanceVerdict::Failed(_) => Exit::Violation,
+        ConformanceVerdict::Undecided { .. } => Exit::Undecided,
+        ConformanceVerdict::Failed { .. } => Exit::Violation,
     }
 }
 
 fn describe(result: &ConformanceResult) -> String {
-    let (verdict, reason) = match &result.verdict {
-        ConformanceVerdict::Passed => ("ok", ""),
-        ConformanceVerdict::Undecided(reason) => ("undecided", reason.as_str()),
-        ConformanceVerdict::Failed(reason) => ("FAILED", reason.as_str()),
+    let (verdict, reason, hint) = match &result.verdict {
+        ConformanceVerdict::Passed => ("ok", "", None),
+        ConformanceVerdict::Undecided { reason } => ("undecided", reason.as_str(), None),
+        ConformanceVerdict::Failed { reason, hint } => ("FAILED", reason.as_str(), hint.as_ref()),
     };
-    let reason: String = reason.lines().map(|line| format!("    {line}\n")).collect();
-    format!("  {:<21}{verdict}\n{reason}", result.check)
+    let mut details: String = reason.lines().map(|line| format!("    {line}\n")).collect();
+    details.extend(hint.map(|hint| format!("    hint: {hint}\n")));
+    format!("  {:<21}{verdict}\n{details}", result.check)
 }

@@ -81,10 +81,14 @@ pub(crate) enum BucketCommand {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("deleting bucket {0:?} would permanently delete all its keys\nhint: pass --yes to confirm")]
+#[error("deleting bucket {0:?} would permanently delete all its keys")]
 struct UnconfirmedDeleteError(String);
 
-impl Diagnostic for UnconfirmedDeleteError {}
+impl Diagnostic for UnconfirmedDeleteError {
+    fn hint(&self) -> Option<String> {
+        Some("pass --yes to confirm".to_owned())
+    }
+}
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct BucketLimitArgs {

@@ -59,12 +59,9 @@ pub(crate) enum ExperimentCommandError {
     Data(#[source] io::Error),
     #[error(transparent)]
     Store(ExternalStoreError),
-    #[error(
-        "--nodes does not apply to a store that is already running\n\
-         hint: remove --nodes; the URL of --store determines the nodes"
-    )]
+    #[error("--nodes does not apply to a store that is already running")]
     StoreMembers,
-    #[error("the cluster reports no live node\nhint: check the nodes with `chinwag cluster members`")]
+    #[error("the cluster reports no live node")]
     NoLiveNodes,
     #[error("cannot generate a name for the run's data: {0}")]
     Random(getrandom::Error),
@@ -76,7 +73,19 @@ pub(crate) enum ExperimentCommandError {
     Interrupted,
 }
 
-impl Diagnostic for ExperimentCommandError {}
+impl Diagnostic for ExperimentCommandError {
+    fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::Settings(error) => return error.hint(),
+            Self::Store(error) => return error.hint(),
+            Self::StoreMembers => "remove --nodes; the URL of --store determines the nodes",
+            Self::NoLiveNodes => "check the nodes with `chinwag cluster members`",
+            Self::Experiment(error) => return error.hint(),
+            _ => return None,
+        };
+        Some(hint.to_owned())
+    }
+}
 
 impl From<ExperimentError> for ExperimentCommandError {
     fn from(error: ExperimentError) -> Self {
@@ -93,7 +102,11 @@ impl From<ExternalStoreError> for ExperimentCommandError {
     }
 }
 
-impl Diagnostic for SpecError {}
+impl Diagnostic for SpecError {
+    fn hint(&self) -> Option<String> {
+        Self::hint(self)
+    }
+}
 
 /// Creates a temporary directory for the data of an experiment's nodes. Dropping the result deletes the
 /// directory.

@@ -4,8 +4,6 @@
 use std::fmt;
 use std::process::ExitCode;
 
-use chinwag_client::split_hint;
-
 use super::output;
 
 /// The outcome of a command, which determines the process's exit code. Later variants are more severe.
@@ -71,7 +69,8 @@ pub(crate) trait Diagnostic: std::error::Error + Send + Sync + 'static {
         Exit::Failed
     }
 
-    /// Returns a remedy for the operator to try, if the message does not make it obvious.
+    /// Returns a remedy for the operator to try, if the message does not make it obvious. An error that wraps
+    /// another error returns the hint of that error, unless it has a more specific one.
     fn hint(&self) -> Option<String> {
         None
     }
@@ -88,21 +87,9 @@ pub(crate) trait Diagnostic: std::error::Error + Send + Sync + 'static {
 pub(crate) struct CliError(Box<dyn Diagnostic>);
 
 impl CliError {
-    /// Prints the error with its chain of causes, and at most one hint. The command's own hint takes
-    /// precedence over a hint in the message of a library's error.
+    /// Prints the error and its hint. Every error's message includes its cause.
     pub(crate) fn print(&self) {
-        let mut descriptions: Vec<String> = Vec::new();
-        let mut hint = self.hint();
-        for error in std::iter::successors(Some(self as &dyn std::error::Error), |error| error.source()) {
-            let text = error.to_string();
-            let (description, library_hint) = split_hint(&text);
-            hint = hint.or_else(|| library_hint.map(str::to_owned));
-            // Most errors already include their cause in their message.
-            if !descriptions.iter().any(|outer| outer.contains(description)) {
-                descriptions.push(description.to_owned());
-            }
-        }
-        output::print_error(descriptions.join(": ").trim_end(), hint.as_deref());
+        output::print_error(self.to_string().trim_end(), self.hint().as_deref());
     }
 }
 

@@ -1,6 +1,6 @@
 //! The messages, hints and exit codes for failed client requests.
 
-use chinwag_client::{DialError, HandshakeMismatch, RequestError, SetupError, split_hint};
+use chinwag_client::{DialError, ErrorCode, HandshakeMismatch, RequestError, SetupError};
 
 use super::failure::{CliError, Diagnostic, Exit};
 
@@ -67,20 +67,21 @@ impl Diagnostic for WriteRequestError {
 }
 
 /// The client could not be set up. Nothing was sent.
-impl Diagnostic for SetupError {}
-
-/// Formats a read error without the words "outcome unknown", which only make sense for writes.
-fn describe(error: &RequestError) -> String {
-    match error {
-        RequestError::Unknown(reason) => reason.to_string(),
-        other => other.to_string(),
+impl Diagnostic for SetupError {
+    fn hint(&self) -> Option<String> {
+        Self::hint(self)
     }
 }
 
-/// Returns a remedy for `error`, unless its message already contains one.
+/// Formats a read error without the words "outcome unknown", which only make sense for writes.
+fn describe(error: &RequestError) -> String {
+    if error.code() == ErrorCode::Unknown { error.message() } else { error.to_string() }
+}
+
+/// Returns a remedy for `error`, in terms of command-line flags where possible.
 pub(crate) fn hint(error: &RequestError) -> Option<String> {
     let hint = match error {
-        RequestError::Connect { reason: DialError::Failed(reason), .. } if split_hint(reason).1.is_none() => {
+        RequestError::Connect { reason: DialError::Failed(_), .. } => {
             "check that the node is running, and that --connect is its --listen address (UDP), not its \
              HTTP address"
         }
@@ -90,29 +91,30 @@ pub(crate) fn hint(error: &RequestError) -> Option<String> {
         }
         RequestError::Connect { reason: DialError::Rejected(_, HandshakeMismatch::Protocol), .. }
         | RequestError::Protocol(_) => "compare `chinwag --version` with the version of the node",
-        RequestError::DependencyNotMet(_) => {
+        _ if error.code() == ErrorCode::DependencyNotMet => {
             "retry with a longer --timeout or on another node, or omit --session to accept an older value"
         }
-        RequestError::DependencyLost(_) => {
+        _ if error.code() == ErrorCode::DependencyLost => {
             "start a new session, or accept the loss for all sessions with `chinwag get KEY --session \
              FILE --accept-loss`"
         }
-        _ => error.hint()?,
+        _ => return error.hint(),
     };
     Some(hint.to_owned())
 }
 
 #[cfg(test)]
 mod tests {
+    use chinwag_client::ErrorResponse;
+
     use super::*;
 
     #[test]
     fn only_a_write_that_may_have_been_applied_is_unknown() {
-        let unknown =
-            || RequestError::Unknown(chinwag_client::UnknownCause::Reported("2 of 3 replicas".to_owned()));
-        let unavailable = RequestError::Unavailable("1 of 3 replicas".to_owned());
+        let unknown = || ErrorResponse::unknown("2 of 3 replicas").into();
+        let unavailable = ErrorResponse::unavailable("1 of 3 replicas").into();
         assert_eq!(write_failed(unknown()).exit(), Exit::Unknown);
-        assert_eq!(write_failed(RequestError::Internal("disk".to_owned())).exit(), Exit::Unknown);
+        assert_eq!(write_failed(ErrorResponse::internal("disk").into()).exit(), Exit::Unknown);
         assert_eq!(write_failed(unavailable).exit(), Exit::Failed);
         assert_eq!(read_failed(unknown()).exit(), Exit::Failed);
         assert_eq!(read_failed(unknown()).to_string(), "2 of 3 replicas");

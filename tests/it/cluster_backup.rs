@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use chinwag_client::{Client, RequestError};
+use chinwag_client::{Client, ErrorCode};
 use serde_json::json;
 
 use crate::cluster::TestCluster;
@@ -53,7 +53,7 @@ async fn backup_streams_into_another_cluster_and_names_missing_partitions() {
     std::fs::write(target.path("shop.token"), token).unwrap();
     let shop = Client::connect_as(&target.address("x").to_string(), token_identity(&target, "shop")).unwrap();
     assert_eq!(shop.get("cart").await.unwrap().siblings[0].value, "tea");
-    assert!(matches!(shop.put("cart", "milk").await, Err(RequestError::Forbidden(_))));
+    assert!(matches!(shop.put("cart", "milk").await, Err(error) if error.code() == ErrorCode::Forbidden));
     target.run("x", &["cluster", "restore", path]).await.assert_failed(2, &["is not empty", "--into"]);
     let restore =
         target.run("x", &["cluster", "restore", path, "--bucket", "default", "--into", "old"]).await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chinwag_client::{Client, ClientIdentity, KeySelector, RequestError};
+use chinwag_client::{Client, ClientIdentity, ErrorCode, KeySelector};
 use chinwag_protocol::tls::authorities_pem;
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -141,7 +141,7 @@ async fn roles_and_credentials_are_managed_over_http() {
         assert!(error.to_string().contains("permission denied"), "{error}");
     }
     send("PUT", "roles/jobs", json!({ "grants": ["monitor"] }), 200).await;
-    assert!(matches!(client.read("jobs/nightly").await, Err(RequestError::Forbidden(_))));
+    assert!(matches!(client.read("jobs/nightly").await, Err(error) if error.code() == ErrorCode::Forbidden));
 
     send("DELETE", "roles/jobs", Value::Null, 409).await;
     send("DELETE", "credentials/cron", Value::Null, 200).await;

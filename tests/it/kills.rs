@@ -210,7 +210,7 @@ async fn run_writer(
                 model.stats.acknowledged += 1;
             }
             Err(error) if error.nothing_changed() => {}
-            Err(RequestError::Unknown(_) | RequestError::Internal(_)) => {
+            Err(error) if !matches!(error, RequestError::Protocol(_)) => {
                 record.unknown.push(value);
                 model.stats.unknown += 1;
             }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use chinwag_client::wire::{DumpEntry, WireDot};
-use chinwag_client::{Client, Consistency, RequestError};
+use chinwag_client::{Client, Consistency, ErrorCode, ErrorResponse, RequestError};
 
 use crate::cluster::TestCluster;
 use crate::process::{satisfied, wait_until};
@@ -49,7 +49,10 @@ async fn one_repair_round_syncs_two_replicas_in_both_directions() {
     // after all.
     wait_until("b counts on itself alone", async || {
         let both = b.get("any").consistency(Consistency::Quorum).timeout(Duration::from_millis(200)).await;
-        satisfied(matches!(both, Err(RequestError::Unavailable(_))), both)
+        satisfied(
+            matches!(both, Err(RequestError::Response(ErrorResponse { code: ErrorCode::Unavailable, .. }))),
+            both,
+        )
     })
     .await;
     put_all(&b, (0..EACH).map(|index| format!("b-{index}")), Consistency::One).await;

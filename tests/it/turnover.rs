@@ -6,7 +6,7 @@ use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
-use chinwag_client::{Client, Consistency, RequestError};
+use chinwag_client::{Client, Consistency, ErrorCode, RequestError};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::cluster::TestCluster;
@@ -117,7 +117,7 @@ async fn timed<T>(
     results.latencies.push((sent, sent.elapsed().unwrap_or_default()));
     match &outcome {
         Ok(_) => {}
-        Err(RequestError::Unknown(_)) => results.unknown += 1,
+        Err(error) if error.code() == ErrorCode::Unknown => results.unknown += 1,
         Err(error) => results.rejected.push(error.to_string()),
     }
     outcome.ok()

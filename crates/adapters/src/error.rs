@@ -4,7 +4,6 @@ use std::io;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use chinwag_client::split_hint;
 use chinwag_history::history::{ConsistencyLevel, OperationKind};
 use chinwag_observer::experiment::ExperimentError;
 
@@ -18,13 +17,10 @@ pub enum ExternalStoreError {
     #[error("the run was interrupted")]
     Interrupted,
     /// The cluster plan has regions. Nothing was started.
-    #[error(
-        "regions apply only to chinwag nodes that the experiment starts\n\
-         hint: remove the regions, or run without --store"
-    )]
+    #[error("regions apply only to chinwag nodes that the experiment starts")]
     Regions,
     /// The store does not support a consistency level. Nothing was started.
-    #[error("{store} does not support a {kind} at consistency level `{level}`\nhint: {instead}")]
+    #[error("{store} does not support a {kind} at consistency level `{level}`")]
     UnsupportedLevel {
         /// The name of the store.
         store: String,
@@ -38,35 +34,23 @@ pub enum ExternalStoreError {
     /// The read levels of one run have different default write levels. Nothing was started.
     #[error(
         "the write consistency level is ambiguous, because each of the given read levels has a different \
-         default for writes\n\
-         hint: choose one with --write-consistency"
+         default for writes"
     )]
     AmbiguousWriteLevel,
     /// The driver of this name was left out of the build.
-    #[error("this build has no {0} driver\nhint: build chinwag with the Cargo feature `store-{0}`")]
+    #[error("this build has no {0} driver")]
     DriverNotBuilt(&'static str),
     /// The URL for a built-in driver has a path or a query.
-    #[error(
-        "the driver does not support a path or a query in the URL\nhint: end the URL after the last port"
-    )]
+    #[error("the driver does not support a path or a query in the URL")]
     UrlOptions,
     /// The adapter of this name cannot start servers, and no URL was given.
-    #[error(
-        "the {0} adapter cannot start a local cluster\n\
-         hint: put the URL of a running store after the program, as in './adapter.py {0}://HOST:PORT'"
-    )]
+    #[error("the {0} adapter cannot start a local cluster")]
     UrlRequired(String),
     /// The conformance test was asked to test a built-in driver.
-    #[error(
-        "there is no adapter to test, because this store uses a built-in driver\n\
-         hint: pass the path of an adapter program"
-    )]
+    #[error("there is no adapter to test, because this store uses a built-in driver")]
     NoAdapterProgram,
     /// An adapter's program could not be started.
-    #[error(
-        "cannot run `{program}` for the adapter: {source}\n\
-         hint: check that the program is installed and executable; write ./NAME for a file in this directory"
-    )]
+    #[error("cannot run `{program}` for the adapter: {source}")]
     AdapterProgram {
         /// The name of the program.
         program: String,
@@ -82,7 +66,7 @@ pub enum ExternalStoreError {
         stderr: String,
     },
     /// An adapter responded to a setup or cleanup request with an error.
-    #[error("the adapter's `{request}` step failed: {error}{}", describe_hint(hint.as_deref()))]
+    #[error("the adapter's `{request}` step failed: {error}")]
     AdapterRequest {
         /// The request's `op`.
         request: &'static str,
@@ -92,13 +76,18 @@ pub enum ExternalStoreError {
         hint: Option<String>,
     },
     /// A fault of the scenario cannot be injected into the store. Nothing was started.
-    #[error("{0}")]
-    UnsupportedFault(&'static str),
+    #[error("{message}")]
+    UnsupportedFault {
+        /// A description of the fault, and of why it is unsupported.
+        message: &'static str,
+        /// The remedy.
+        hint: &'static str,
+    },
+    /// The nodes did not converge after the keys were reset through this node.
+    #[error("{0} and the other nodes did not converge")]
+    NotConverged(String),
     /// The store's server program could not be run.
-    #[error(
-        "cannot run {program}: {source}\n\
-         hint: install the program, or pass the URL of a running store to --store"
-    )]
+    #[error("cannot run {program}: {source}")]
     Program {
         /// The name of the program, or of its alternatives.
         program: String,
@@ -121,6 +110,35 @@ pub enum ExternalStoreError {
         /// The underlying error.
         source: io::Error,
     },
+}
+
+impl ExternalStoreError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::AdapterFailed { stderr, .. } => parse_stderr(stderr).1?,
+            Self::Experiment(error) => return error.hint(),
+            Self::Regions => "remove the regions, or run without --store",
+            Self::UnsupportedLevel { instead, .. } => instead,
+            Self::AmbiguousWriteLevel => "choose one with --write-consistency",
+            Self::DriverNotBuilt(name) => &format!("build chinwag with the Cargo feature `store-{name}`"),
+            Self::UrlOptions => "end the URL after the last port",
+            Self::UrlRequired(name) => &format!(
+                "put the URL of a running store after the program, as in './adapter.py {name}://HOST:PORT'"
+            ),
+            Self::NoAdapterProgram => "pass the path of an adapter program",
+            Self::AdapterProgram { .. } => {
+                "check that the program is installed and executable; write ./NAME for a file in this \
+                 directory"
+            }
+            Self::AdapterRequest { hint, .. } => return hint.clone(),
+            Self::UnsupportedFault { hint, .. } => hint,
+            Self::NotConverged(_) => "list only nodes of one cluster; for Redis, list the primary first",
+            Self::Program { .. } => "install the program, or pass the URL of a running store to --store",
+            _ => return None,
+        };
+        Some(hint.to_owned())
+    }
 }
 
 /// A violation of the adapter protocol that ends a run. The message completes the phrase "the adapter ...".
@@ -149,15 +167,15 @@ pub enum AdapterFault {
     InvalidResponse(&'static str, String),
 }
 
-/// Quotes an adapter's standard error. A hint in that output becomes the hint of the error.
+/// Separates an adapter's standard error from the remedy that the adapter protocol allows at its end.
+fn parse_stderr(stderr: &str) -> (&str, Option<&str>) {
+    stderr.split_once("\nhint: ").map_or((stderr, None), |(output, hint)| (output, Some(hint)))
+}
+
+/// Quotes an adapter's standard error, without its hint.
 fn describe_stderr(stderr: &str) -> String {
     if stderr.is_empty() {
         return "; its standard error is empty".to_owned();
     }
-    let (output, hint) = split_hint(stderr);
-    format!("; its standard error ends with:\n  | {}{}", output.replace('\n', "\n  | "), describe_hint(hint))
-}
-
-fn describe_hint(hint: Option<&str>) -> String {
-    hint.map(|hint| format!("\nhint: {hint}")).unwrap_or_default()
+    format!("; its standard error ends with:\n  | {}", parse_stderr(stderr).0.replace('\n', "\n  | "))
 }

@@ -241,34 +241,34 @@ impl ExternalStore {
             || scenario.nemesis().is_some()
             || *scenario.links() != LinkFaults::default();
         if has_faults && self.running_nodes().is_some() {
-            return Err(ExternalStoreError::UnsupportedFault(
-                "faults cannot be injected into a store that is already running\n\
-                 hint: use a scenario without faults, such as `quiet`, or omit the URL so that chinwag starts \
-                 the store",
-            ));
+            return Err(ExternalStoreError::UnsupportedFault {
+                message: "faults cannot be injected into a store that is already running",
+                hint: "use a scenario without faults, such as `quiet`, or omit the URL so that chinwag \
+                       starts the store",
+            });
         }
         let sets_clock = |action: &ScenarioAction| {
             matches!(action, ScenarioAction::ClockSkew { .. } | ScenarioAction::ClockJump { .. })
         };
         if scenario.steps().iter().any(|step| sets_clock(step.action())) {
-            return Err(ExternalStoreError::UnsupportedFault(
-                "clock faults cannot be injected into another store\n\
-                 hint: remove clock_skew and clock_jump from the scenario",
-            ));
+            return Err(ExternalStoreError::UnsupportedFault {
+                message: "clock faults cannot be injected into another store",
+                hint: "remove clock_skew and clock_jump from the scenario",
+            });
         }
         if scenario.steps().iter().any(|step| matches!(step.action(), ScenarioAction::Ring(_))) {
-            return Err(ExternalStoreError::UnsupportedFault(
-                "ring changes cannot be applied to another store\n\
-                 hint: remove the ring changes from the scenario",
-            ));
+            return Err(ExternalStoreError::UnsupportedFault {
+                message: "ring changes cannot be applied to another store",
+                hint: "remove the ring changes from the scenario",
+            });
         }
         let loses_disk =
             |action: &ScenarioAction| matches!(action, ScenarioAction::Crash { lose_disk: true, .. });
         if !self.can_lose_disk() && scenario.steps().iter().any(|step| loses_disk(step.action())) {
-            return Err(ExternalStoreError::UnsupportedFault(
-                "a node of this store cannot rejoin after losing its disk\n\
-                 hint: remove lose_disk from the scenario",
-            ));
+            return Err(ExternalStoreError::UnsupportedFault {
+                message: "a node of this store cannot rejoin after losing its disk",
+                hint: "remove lose_disk from the scenario",
+            });
         }
         Ok(())
     }

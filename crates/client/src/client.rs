@@ -30,7 +30,7 @@ use chinwag_protocol::wire::{
     Response, RingInfo, WatchCursor, WatchResponse,
 };
 use chinwag_protocol::{codec, socket};
-pub use error::{RequestError, SetupError, UnknownCause};
+pub use error::{RequestError, SetupError};
 pub use lock::{LEASE_DEFAULT, LEASE_RANGE, Lease, LeaseLost, LockError, LockRequest, LockWaitReason};
 pub use multi_key::{KeyEntry, KeyPage, List};
 pub use register::{RegisterChange, RegisterError};
@@ -40,6 +40,8 @@ use tokio::time::{Instant, timeout_at};
 pub use update::{MergeError, UpdateError};
 pub use watch::{ChangeBatch, ChangeCursor, CursorError, Watch};
 
+#[cfg(doc)]
+use crate::ErrorCode;
 use crate::connections::{ConnectionManager, NodeConnection};
 use crate::context::Context;
 use crate::ids::OperationIdGenerator;
@@ -212,7 +214,7 @@ impl Client {
     /// Sets the zone of this client and its clones.
     ///
     /// Requests at [`Consistency::LocalOne`] and [`Consistency::LocalQuorum`] go only to nodes of this zone, and
-    /// fail with [`RequestError::Unavailable`] if none can be reached. Other gets and puts prefer the zone's
+    /// fail with [`ErrorCode::Unavailable`] if none can be reached. Other gets and puts prefer the zone's
     /// replicas.
     ///
     /// By default, the first request at a local level sets the zone to that of the contact node. A client from
@@ -235,7 +237,7 @@ impl Client {
     /// separate key namespace. The default bucket is `default`.
     ///
     /// This call does not check that the bucket exists. If it does not, requests fail with
-    /// [`RequestError::Invalid`].
+    /// [`ErrorCode::Invalid`].
     ///
     /// # Examples
     /// ```no_run
@@ -278,12 +280,12 @@ impl Client {
     ///
     /// # Errors
     /// - [`RequestError::Connect`]: no node can be reached.
-    /// - [`RequestError::Unavailable`]: fewer than R replicas are reachable. Retry, or lower the consistency
+    /// - [`ErrorCode::Unavailable`]: fewer than R replicas are reachable. Retry, or lower the consistency
     ///   level.
-    /// - [`RequestError::Unknown`]: fewer than R replicas responded in time. A read is always safe to retry.
-    /// - [`RequestError::Invalid`]: the bucket does not exist, the key is invalid, or R exceeds the
+    /// - [`ErrorCode::Unknown`]: fewer than R replicas responded in time. A read is always safe to retry.
+    /// - [`ErrorCode::Invalid`]: the bucket does not exist, the key is invalid, or R exceeds the
     ///   replication factor.
-    /// - [`RequestError::WrongKind`]: the bucket holds registers; use [`Client::read`].
+    /// - [`ErrorCode::WrongKind`]: the bucket holds registers; use [`Client::read`].
     ///
     /// # Examples
     /// ```no_run
@@ -311,14 +313,14 @@ impl Client {
     /// the value replaces the existing one without a context. [`Put::ttl`] makes the value expire.
     ///
     /// # Errors
-    /// - [`RequestError::Connect`] or [`RequestError::Unavailable`]: no node, or fewer than W replicas, can
+    /// - [`RequestError::Connect`] or [`ErrorCode::Unavailable`]: no node, or fewer than W replicas, can
     ///   be reached. Nothing was changed.
-    /// - [`RequestError::Invalid`]: the bucket does not exist, the key or the context is invalid, the value
+    /// - [`ErrorCode::Invalid`]: the bucket does not exist, the key or the context is invalid, the value
     ///   is too large (over 1 MiB by default), the key would have too many siblings (over 100 by default), or
     ///   W exceeds the replication factor. Nothing was changed.
-    /// - [`RequestError::WrongKind`]: the bucket holds registers, or a context was given in a
+    /// - [`ErrorCode::WrongKind`]: the bucket holds registers, or a context was given in a
     ///   last-writer-wins bucket. Nothing was changed.
-    /// - [`RequestError::Unknown`] or [`RequestError::Internal`]: the request timed out or the node failed.
+    /// - [`ErrorCode::Unknown`] or [`ErrorCode::Internal`]: the request timed out or the node failed.
     ///   The write may have been applied, and a retry may create a duplicate sibling.
     ///
     /// # Examples
@@ -342,7 +344,7 @@ impl Client {
     /// 5 s.
     ///
     /// # Errors
-    /// The errors of [`Client::put`], and [`RequestError::WrongKind`] if `context` is `None` in a siblings
+    /// The errors of [`Client::put`], and [`ErrorCode::WrongKind`] if `context` is `None` in a siblings
     /// bucket.
     ///
     /// # Examples
@@ -373,7 +375,7 @@ impl Client {
     /// Returns the contact node's view of the ring for this client's bucket: the owners of each partition.
     ///
     /// # Errors
-    /// [`RequestError::Invalid`] if the bucket does not exist, or another [`RequestError`] if no node
+    /// [`ErrorCode::Invalid`] if the bucket does not exist, or another [`RequestError`] if no node
     /// responds within the client's timeout (5 s by default). Nothing was changed.
     pub async fn ring(&self) -> Result<RingInfo, RequestError> {
         match self.send(Request::Ring { bucket: self.bucket.clone() }, self.timeout).await? {
@@ -385,7 +387,7 @@ impl Client {
     /// Returns the partition and the replicas of `key` in this client's bucket.
     ///
     /// # Errors
-    /// [`RequestError::Invalid`] if the bucket does not exist or the key is invalid, or another
+    /// [`ErrorCode::Invalid`] if the bucket does not exist or the key is invalid, or another
     /// [`RequestError`] if no node responds within the client's timeout (5 s by default). Nothing was
     /// changed.
     pub async fn locate(&self, key: impl Into<Bytes>) -> Result<LocateResponse, RequestError> {
@@ -502,7 +504,7 @@ impl Client {
             let &NodeConnection { address, ref connection, ref caller } = &*node;
             let error = match timeout_at(deadline, caller.request(request)).await {
                 Ok(Ok(response)) => match decode_response(&response) {
-                    Err(error @ RequestError::Unavailable(_)) if is_replica => {
+                    Err(error) if is_replica && error.code().is_unavailable() => {
                         connections.mark_rings_stale();
                         replica_error = Some(error);
                         continue;
@@ -517,11 +519,11 @@ impl Client {
                     }
                 },
                 Ok(Err(CallError::TooLong)) => {
-                    return Err(RequestError::Invalid(CallError::TooLong.to_string()));
+                    return Err(ErrorResponse::invalid(CallError::TooLong.to_string()).into());
                 }
                 Ok(Err(error)) => error,
                 Err(_elapsed) => {
-                    return Err(RequestError::Unknown(UnknownCause::TimedOut(address)));
+                    return Err(RequestError::TimedOut(address));
                 }
             };
             if is_replica {
@@ -536,7 +538,7 @@ impl Client {
             }
             match error {
                 CallError::Lost if is_write || attempts_left == 0 => {
-                    return Err(RequestError::Unknown(UnknownCause::ConnectionLost(address)));
+                    return Err(RequestError::ConnectionLost(address));
                 }
                 error if attempts_left == 0 => {
                     return Err(RequestError::Connect {
@@ -620,7 +622,7 @@ async fn send_in_process(node: &Arc<dyn RequestHandler>, request: Request) -> Re
 fn lacks_coverage(request: &Request, response: &Result<Response, RequestError>) -> bool {
     match response {
         Ok(Response::List(listed)) => listed.incomplete.is_some(),
-        Err(RequestError::Unavailable(_)) => {
+        Err(error) if error.code().is_unavailable() => {
             matches!(request, Request::List(_) | Request::Changes(_) | Request::Access(_))
         }
         Ok(_) | Err(_) => false,

@@ -19,7 +19,7 @@ pub struct Context(Bytes);
 
 /// The error of parsing text that is not a causal context.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("malformed causal context\nhint: pass the context exactly as a get or put returned it")]
+#[error("malformed causal context: expected the exact text that a get or put returned")]
 pub struct ContextError;
 
 impl Context {

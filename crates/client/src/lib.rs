@@ -24,7 +24,7 @@
 //! [`Client::list`] lists keys, and a [`Watch`] follows their changes. [`Client::lock`] acquires a
 //! distributed lock. [`Client::admin`] has the requests for operators.
 //!
-//! A write that times out may still have been applied. It fails with [`RequestError::Unknown`], never with an
+//! A write that times out may still have been applied. It fails with [`ErrorCode::Unknown`], never with an
 //! error that claims that nothing was changed.
 //!
 //! Start reading at [`client`] (requests) and [`context`]. The types in responses are in [`wire`] and
@@ -44,17 +44,16 @@ pub use chinwag_protocol::register::{
     Expectation, OperationId, OperationIdError, RegisterVersion, VersionedValue,
 };
 pub use chinwag_protocol::tls::TlsFiles;
+pub use chinwag_protocol::wire::{ErrorCode, ErrorResponse};
 pub use chinwag_protocol::{
     ClusterSecret, Consistency, DialError, EndpointKind, Guarantees, GuaranteesError, HandshakeMismatch,
-    SecretError, TlsEnvironment, TlsError, TlsIdentity, admin, auth, metrics, split_hint, staleness, typed,
-    wire,
+    SecretError, TlsEnvironment, TlsError, TlsIdentity, admin, auth, metrics, staleness, typed, wire,
 };
 pub use client::{
     AdminClient, Apply, ApplyResult, ChangeBatch, ChangeCursor, Client, CursorError, Get, GetResult,
     KeyEntry, KeyPage, LEASE_DEFAULT, LEASE_RANGE, Lease, LeaseLost, List, LockError, LockRequest,
     LockWaitReason, MergeError, Put, PutResult, RegisterChange, RegisterError, RequestError, Session,
-    SessionToken, SessionTokenError, SetupError, Sibling, TIMEOUT_DEFAULT, UnknownCause, UpdateError, Watch,
-    backup,
+    SessionToken, SessionTokenError, SetupError, Sibling, TIMEOUT_DEFAULT, UpdateError, Watch, backup,
 };
 pub use context::{Context, ContextError};
 pub use system::ClientIdentity;

@@ -6,16 +6,17 @@
 
 mod latency;
 
-pub(crate) use latency::LATENCY_MAX;
-pub use latency::Latency;
-
-use crate::duration;
-use schemars::JsonSchema;
-use serde::de::Error as _;
-use serde::{Deserialize, Deserializer, Serialize};
 use std::fmt;
 use std::num::NonZeroU64;
 use std::time::Duration;
+
+pub(crate) use latency::LATENCY_MAX;
+pub use latency::Latency;
+use schemars::JsonSchema;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize};
+
+use crate::duration;
 
 /// The datagram size, in bytes, that every QUIC path must support (RFC 9000, section 14).
 const QUIC_PACKET_MIN: usize = 1200;
@@ -181,8 +182,8 @@ pub(crate) fn mtu<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u
     match usize::deserialize(deserializer)? {
         mtu if mtu >= QUIC_PACKET_MIN => Ok(Some(mtu)),
         mtu => Err(D::Error::custom(format!(
-            "`mtu` is {mtu}, but QUIC needs at least {QUIC_PACKET_MIN} bytes\n\
-             hint: to drop all packets, use `drop = 1`"
+            "`mtu` is {mtu}, but QUIC needs at least {QUIC_PACKET_MIN} bytes; to drop all packets, \
+             use `drop = 1`"
         ))),
     }
 }
@@ -190,8 +191,7 @@ pub(crate) fn mtu<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u
 fn leave<'de, D: Deserializer<'de>>(deserializer: D) -> Result<f64, D::Error> {
     match probability(deserializer)? {
         0.0 => Err(D::Error::custom(
-            "`leave` must be above 0, or a burst would never end\n\
-                 hint: to drop all packets, use `drop = 1`",
+            "`leave` must be above 0, or a burst would never end; to drop all packets, use `drop = 1`",
         )),
         leave => Ok(leave),
     }
@@ -200,7 +200,7 @@ fn leave<'de, D: Deserializer<'de>>(deserializer: D) -> Result<f64, D::Error> {
 fn rate<'de, D: Deserializer<'de>>(deserializer: D) -> Result<NonZeroU64, D::Error> {
     let rate = u64::deserialize(deserializer)?;
     NonZeroU64::new(rate).ok_or_else(|| {
-        D::Error::custom("`bytes_per_second` must be above 0\nhint: to drop all packets, use `drop = 1`")
+        D::Error::custom("`bytes_per_second` must be above 0; to drop all packets, use `drop = 1`")
     })
 }
 

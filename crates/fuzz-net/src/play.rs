@@ -1,15 +1,17 @@
 //! The scenario player: executes each step at its time. Network faults go to the fault table; process, disk
 //! and clock faults go to a [`NodeSupervisor`].
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use thiserror::Error;
+use tokio::time::{Instant, sleep_until};
+
 use crate::clock::ClockOffset;
 use crate::disk::DiskFault;
 use crate::scenario::{RingAction, Scenario, ScenarioAction, ScenarioStep};
 use crate::selector::NodeSelector;
 use crate::table::FaultTable;
-use std::collections::BTreeMap;
-use std::time::Duration;
-use thiserror::Error;
-use tokio::time::{Instant, sleep_until};
 
 /// Runs the nodes of an experiment, and applies process, disk and clock faults to them.
 pub trait NodeSupervisor {
@@ -73,13 +75,10 @@ pub trait NodeSupervisor {
 pub enum PlayError<E: std::error::Error + 'static> {
     /// The nemesis has not been expanded into steps; nothing was done. Play the scenario that
     /// [`with_nemesis`](Scenario::with_nemesis) returns.
-    #[error(
-        "the random faults of this scenario have not been generated\n\
-         hint: call `Scenario::with_nemesis` first"
-    )]
+    #[error("the random faults of this scenario have not been generated")]
     NotDrawn,
     /// The supervisor could not stop a node.
-    #[error("cannot crash {node:?} at {at:?}")]
+    #[error("cannot crash {node:?} at {at:?}: {source}")]
     Crash {
         /// The node.
         node: String,
@@ -89,7 +88,7 @@ pub enum PlayError<E: std::error::Error + 'static> {
         source: E,
     },
     /// The supervisor could not wipe a crashed node's disk.
-    #[error("cannot wipe the disk of {node:?} at {at:?}")]
+    #[error("cannot wipe the disk of {node:?} at {at:?}: {source}")]
     LoseDisk {
         /// The node.
         node: String,
@@ -102,7 +101,7 @@ pub enum PlayError<E: std::error::Error + 'static> {
     #[error("disk faults can only be injected in a simulation")]
     NoDiskFaults,
     /// The supervisor could not apply a disk fault.
-    #[error("cannot inject a fault into the disk of {node:?} at {at:?}")]
+    #[error("cannot inject a fault into the disk of {node:?} at {at:?}: {source}")]
     Disk {
         /// The node.
         node: String,
@@ -112,10 +111,10 @@ pub enum PlayError<E: std::error::Error + 'static> {
         source: E,
     },
     /// The supervisor failed while waiting between two steps.
-    #[error("cannot supervise the nodes")]
+    #[error("cannot supervise the nodes: {0}")]
     Supervise(#[source] E),
     /// The supervisor could not set a node's clock.
-    #[error("cannot set the clock of {node:?} at {at:?}")]
+    #[error("cannot set the clock of {node:?} at {at:?}: {source}")]
     SetClock {
         /// The node.
         node: String,
@@ -125,7 +124,7 @@ pub enum PlayError<E: std::error::Error + 'static> {
         source: E,
     },
     /// The supervisor could not start a joining node.
-    #[error("cannot change the ring at {at:?}")]
+    #[error("cannot change the ring at {at:?}: {source}")]
     Ring {
         /// The time of the step.
         at: Duration,
@@ -133,7 +132,7 @@ pub enum PlayError<E: std::error::Error + 'static> {
         source: E,
     },
     /// The supervisor could not restart a node; the node stays down.
-    #[error("cannot restart {node:?} at {at:?}")]
+    #[error("cannot restart {node:?} at {at:?}: {source}")]
     Restart {
         /// The node.
         node: String,
@@ -142,6 +141,13 @@ pub enum PlayError<E: std::error::Error + 'static> {
         /// The supervisor's error.
         source: E,
     },
+}
+
+impl<E: std::error::Error + 'static> PlayError<E> {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        matches!(self, Self::NotDrawn).then(|| "call `Scenario::with_nemesis` first".to_owned())
+    }
 }
 
 /// Plays `scenario` from now until its end, on tokio's clock. Sets the initial link faults, then executes

@@ -88,7 +88,7 @@ pub struct ReplicaTimeline {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotStaleError {
     /// No operation has the id.
-    #[error("operation {0} does not exist in this history\nhint: omit --read to list the worst stale reads")]
+    #[error("operation {0} does not exist in this history")]
     Absent(u64),
     /// The operation is a write.
     #[error("operation {0} is a {1}: only a get can be stale")]
@@ -102,10 +102,21 @@ pub enum NotStaleError {
     /// The keys are counters.
     #[error(
         "cannot explain a stale read of a counter, because the counter's value does not show which \
-         increments the read missed\n\
-         hint: run the experiment with `--workload sets`"
+         increments the read missed"
     )]
     Counter,
+}
+
+impl NotStaleError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::Absent(_) => "omit --read to list the worst stale reads",
+            Self::Counter => "run the experiment with `--workload sets`",
+            Self::Write(..) | Self::Unanswered(_) | Self::Fresh(..) => return None,
+        };
+        Some(hint.to_owned())
+    }
 }
 
 /// Explains why the read with the id `read` was stale.

@@ -47,14 +47,11 @@ pub enum ImportError {
         line: usize,
         /// A description of the problem.
         what: String,
+        /// A suggested remedy.
+        hint: Option<&'static str>,
     },
     /// The text is valid, but chinwag does not support its workload.
-    #[error(
-        "line {line}: unsupported workload: {what}\n\
-         hint: chinwag checks registers (read, write, cas), mutexes (acquire, release), sets (add, \
-         broadcast, remove), counters (add, increment, decrement), lists (append) and transactions (read, \
-         write, append)"
-    )]
+    #[error("line {line}: unsupported workload: {what}")]
     Unsupported {
         /// The line number, starting at 1.
         line: usize,
@@ -62,13 +59,47 @@ pub enum ImportError {
         what: String,
     },
     /// The file is not in a supported format, is too large, or does not fit the given initial value.
-    #[error("{0}")]
-    Format(String),
+    #[error("{message}")]
+    Format {
+        /// A description of the problem.
+        message: String,
+        /// A suggested remedy.
+        hint: Option<&'static str>,
+    },
 }
 
 impl ImportError {
     pub(crate) fn new(line: usize, what: impl Into<String>) -> Self {
-        Self::Malformed { line, what: what.into() }
+        Self::Malformed { line, what: what.into(), hint: None }
+    }
+
+    /// Creates an [`ImportError::Format`] without a hint.
+    pub fn format(message: impl Into<String>) -> Self {
+        Self::Format { message: message.into(), hint: None }
+    }
+
+    /// Sets the remedy of a `Malformed` or `Format` error. Other errors are returned unchanged.
+    #[must_use]
+    pub fn with_hint(mut self, remedy: &'static str) -> Self {
+        if let Self::Malformed { hint, .. } | Self::Format { hint, .. } = &mut self {
+            *hint = Some(remedy);
+        }
+        self
+    }
+
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::Malformed { hint, .. } => return hint.map(str::to_owned),
+            Self::Unsupported { .. } => {
+                "chinwag checks registers (read, write, cas), mutexes (acquire, release), sets (add, \
+                 broadcast, remove), counters (add, increment, decrement), lists (append) and transactions \
+                 (read, write, append)"
+            }
+            Self::Format { hint, .. } => return hint.map(str::to_owned),
+            Self::Io(_) => return None,
+        };
+        Some(hint.to_owned())
     }
 }
 
@@ -211,13 +242,10 @@ pub fn read_with_initial(source: impl BufRead, initial: Option<&str>) -> Result<
     source.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     let initial = initial.map(initial::parse).transpose()?.flatten();
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(ImportError::Format(
-            "the file exceeds the limit of 1 GiB for imported histories".to_owned(),
-        ));
+        return Err(ImportError::format("the file exceeds the limit of 1 GiB for imported histories"));
     }
     let format = FileFormat::detect(&bytes)?;
-    let text =
-        || str::from_utf8(&bytes).map_err(|_no_text| ImportError::Format(file_format::UNKNOWN.to_owned()));
+    let text = || str::from_utf8(&bytes).map_err(|_no_text| ImportError::format(file_format::UNKNOWN));
     let mut events = EventPairer::default();
     match format {
         FileFormat::Edn => {
@@ -241,7 +269,7 @@ pub fn read_with_initial(source: impl BufRead, initial: Option<&str>) -> Result<
     }
     let paired = events.finish();
     if paired.event_count == 0 {
-        return Err(ImportError::Format(file_format::UNKNOWN.to_owned()));
+        return Err(ImportError::format(file_format::UNKNOWN));
     }
     let interpretation = FileInterpretation {
         read_as: vec![format.description().to_owned()],

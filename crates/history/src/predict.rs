@@ -89,8 +89,15 @@ pub enum PredictError {
         n: usize,
     },
     /// There are too few trials for the predicted percentiles.
-    #[error("{0} trials are too few for a 99.9th percentile\nhint: use at least 4000 trials")]
+    #[error("{0} trials are too few for a 99.9th percentile")]
     TooFewTrials(usize),
+}
+
+impl PredictError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        matches!(self, Self::TooFewTrials(_)).then(|| "use at least 4000 trials".to_owned())
+    }
 }
 
 /// Predicts staleness and latency for each `(R, W)` pair in `choices`, with replication factor `n`. All pairs

@@ -1,6 +1,6 @@
 //! The errors of commands that ran. The lab prints such an error as output, and the script continues.
 
-use chinwag_client::{RegisterError, RequestError};
+use chinwag_client::{ErrorCode, RegisterError, RequestError};
 use chinwag_node::storage::ReadError;
 use chinwag_sim::ClusterError;
 
@@ -62,7 +62,7 @@ impl FailureCode {
     }
 
     pub(crate) fn because(self, message: impl ToString) -> Failure {
-        Failure { code: self, message: message.to_string() }
+        Failure { code: self, message: message.to_string(), hint: None }
     }
 }
 
@@ -72,11 +72,17 @@ impl FailureCode {
 pub(crate) struct Failure {
     pub(crate) code: FailureCode,
     pub(crate) message: String,
+    pub(crate) hint: Option<String>,
 }
 
 impl Failure {
     pub(crate) fn with_hint(self, hint: &str) -> Self {
-        self.code.because(format!("{}\nhint: {hint}", self.message))
+        Self { hint: Some(hint.to_owned()), ..self }
+    }
+
+    /// Formats the hint as a further line of output. Returns an empty string if there is no hint.
+    pub(crate) fn hint_line(&self) -> String {
+        self.hint.as_ref().map(|hint| format!("\nhint: {hint}")).unwrap_or_default()
     }
 
     pub(crate) fn of_register(key: &str, error: RegisterError) -> Self {
@@ -85,37 +91,35 @@ impl Failure {
                 FailureCode::Mismatch.because(key_values(key, current.map(|it| utf8(&it.value)).as_slice()))
             }
             RegisterError::NotApplied(error) => error.into(),
-            RegisterError::Unknown { reason, .. } => FailureCode::Unknown.because(reason),
+            RegisterError::Unknown { reason, .. } => FailureCode::Unknown.because(reason.message()),
         }
     }
 }
 
 impl From<RequestError> for Failure {
     fn from(error: RequestError) -> Self {
-        let code = match error {
-            RequestError::Connect { .. } => FailureCode::Unreachable,
-            RequestError::Invalid(_)
-            | RequestError::WrongKind(_)
-            | RequestError::TokenTooLarge(_)
-            | RequestError::Unauthenticated(_)
-            | RequestError::Forbidden(_) => FailureCode::Invalid,
-            RequestError::Unavailable(_) => FailureCode::Unavailable,
-            RequestError::Unknown(_) => FailureCode::Unknown,
-            RequestError::Internal(_) | RequestError::Protocol(_) => FailureCode::Internal,
-            RequestError::DependencyNotMet(_) => FailureCode::DependencyNotMet,
-            RequestError::DependencyLost(_) => FailureCode::DependencyLost,
+        let code = match error.code() {
+            _ if matches!(error, RequestError::Connect { .. }) => FailureCode::Unreachable,
+            ErrorCode::Invalid
+            | ErrorCode::WrongKind
+            | ErrorCode::TokenTooLarge
+            | ErrorCode::Unauthenticated
+            | ErrorCode::Forbidden
+            | ErrorCode::DataAtRisk => FailureCode::Invalid,
+            ErrorCode::Unavailable | ErrorCode::Overloaded | ErrorCode::DiskFull => FailureCode::Unavailable,
+            ErrorCode::Unknown => FailureCode::Unknown,
+            ErrorCode::Internal => FailureCode::Internal,
+            ErrorCode::DependencyNotMet => FailureCode::DependencyNotMet,
+            ErrorCode::DependencyLost => FailureCode::DependencyLost,
         };
-        // The code already says what these prefixes say.
-        let message = error.to_string();
-        let prefixes =
-            ["outcome unknown: ", "dependency not met: ", "dependency lost: ", "quorum unavailable: "];
-        code.because(prefixes.iter().find_map(|prefix| message.strip_prefix(prefix)).unwrap_or(&message))
+        // A node's hint is omitted, because it names commands and flags that do not exist in the lab.
+        code.because(error.message())
     }
 }
 
 impl From<ClusterError> for Failure {
     fn from(error: ClusterError) -> Self {
-        FailureCode::Invalid.because(error)
+        Self { hint: error.hint(), ..FailureCode::Invalid.because(error) }
     }
 }
 

@@ -93,7 +93,7 @@ impl Lab {
         let runtime = virtual_time_runtime();
         let simulation = runtime
             .block_on(Simulation::start(spec))
-            .map_err(|failure| SyntaxError { message: failure.message, hint: None })?;
+            .map_err(|failure| SyntaxError { message: failure.message, hint: failure.hint })?;
         self.running = Some((simulation, runtime));
         self.script.clear();
         Ok(())

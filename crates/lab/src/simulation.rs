@@ -154,7 +154,7 @@ impl Simulation {
         match result {
             Ok(Reply::Values { key, values }) => key_values(key, values),
             Ok(Reply::Done(text)) => text.clone(),
-            Err(failure) => self.traffic.lock().names.translate(&failure.to_string()),
+            Err(failure) => self.traffic.lock().names.translate(&format!("{failure}{}", failure.hint_line())),
         }
     }
 

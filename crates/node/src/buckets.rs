@@ -8,10 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-
 use chinwag_protocol::typed::{Expiry, TypedOp};
-use chinwag_protocol::wire::Mutation;
-use chinwag_protocol::wire::VALUE_BYTES_LIMIT;
+use chinwag_protocol::wire::{Mutation, VALUE_BYTES_LIMIT};
 use chinwag_storage::{BucketId, Content};
 pub use chinwag_topology::{Bucket, BucketKind};
 
@@ -122,20 +120,27 @@ pub enum BucketsError {
     #[error("bucket `{0}` is defined more than once")]
     Duplicate(String),
     /// Two bucket names hash to the same id, so the buckets would share their keys.
-    #[error(
-        "the bucket names `{0}` and `{1}` hash to the same internal id\n\
-         hint: choose another name for one of the buckets"
-    )]
+    #[error("the bucket names `{0}` and `{1}` hash to the same internal id")]
     IdCollision(String, String),
     /// Two buckets have the same database number.
-    #[error(
-        "the buckets `{0}` and `{1}` have the same Redis database number (db = {2})\nhint: choose \
-            another number for one of the buckets"
-    )]
+    #[error("the buckets `{0}` and `{1}` have the same Redis database number (db = {2})")]
     DuplicateDb(String, String, u32),
     /// The table has more than [`BUCKETS_MAX`] buckets.
     #[error("too many buckets: {0} exceeds the limit of {BUCKETS_MAX}")]
     TooMany(usize),
+}
+
+impl BucketsError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::Bucket { reason, .. } => return reason.hint(),
+            Self::IdCollision(..) => "choose another name for one of the buckets",
+            Self::DuplicateDb(..) => "choose another number for one of the buckets",
+            Self::Duplicate(_) | Self::TooMany(_) => return None,
+        };
+        Some(hint.to_owned())
+    }
 }
 
 /// The reason why a bucket's settings are invalid.
@@ -145,7 +150,7 @@ pub enum InvalidBucketReason {
     #[error("the name must consist of 1 to {NAME_BYTES_MAX} letters, digits, `.`, `_` or `-`")]
     Name,
     /// The `default` bucket sets its own replication factor.
-    #[error("the default bucket always uses the cluster's replication factor\nhint: remove the setting `n`")]
+    #[error("the default bucket always uses the cluster's replication factor")]
     DefaultN,
     /// The TTL is shorter than 1 ms.
     #[error("ttl must be at least 1ms")]
@@ -157,19 +162,31 @@ pub enum InvalidBucketReason {
     #[error("siblings-max must be at least 1")]
     ZeroSiblingLimit,
     /// A sibling limit is set for a bucket kind that has no siblings.
-    #[error("a bucket of kind {0} has no siblings\nhint: remove the setting `siblings-max`")]
+    #[error("a bucket of kind {0} has no siblings")]
     SiblingLimitUnsupported(BucketKind),
     /// A register bucket has a TTL. Nodes could not agree on the moment at which a value expires.
-    #[error("registers do not support expiry\nhint: remove the setting `ttl`")]
+    #[error("registers do not support expiry")]
     RegisterWithTtl,
     /// A bucket with siblings has a database number.
-    #[error(
-        "Redis clients cannot use a bucket of kind siblings\nhint: remove the setting `db`, or use the kind typed"
-    )]
+    #[error("Redis clients cannot use a bucket of kind siblings")]
     DbWithSiblings,
     /// `loose-conditions` is enabled for a bucket that is not typed.
     #[error("loose-conditions requires a bucket of kind typed, but this bucket is of kind {0}")]
     LooseConditionsUnsupported(BucketKind),
+}
+
+impl InvalidBucketReason {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::DefaultN => "remove the setting `n`",
+            Self::SiblingLimitUnsupported(_) => "remove the setting `siblings-max`",
+            Self::RegisterWithTtl => "remove the setting `ttl`",
+            Self::DbWithSiblings => "remove the setting `db`, or use the kind typed",
+            _ => return None,
+        };
+        Some(hint.to_owned())
+    }
 }
 
 /// The bucket table. It always contains the `default` bucket.
@@ -256,7 +273,8 @@ mod tests {
     use super::*;
 
     fn error_message(bucket: Bucket) -> String {
-        Buckets::new([bucket]).unwrap_err().to_string()
+        let error = Buckets::new([bucket]).unwrap_err();
+        format!("{error}; {}", error.hint().unwrap_or_default())
     }
 
     #[test]

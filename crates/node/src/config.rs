@@ -129,10 +129,7 @@ impl Default for NodeLimits {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// The listen address is unspecified and no advertised address is set, so peers could not reach the node.
-    #[error(
-        "cannot advertise the wildcard address {0} to other nodes\n\
-         hint: use --advertise to set the address at which other nodes can reach this node"
-    )]
+    #[error("cannot advertise the wildcard address {0} to other nodes")]
     Unspecified(SocketAddr),
     /// The value size limit is zero or exceeds [`VALUE_BYTES_LIMIT`].
     #[error("the value size limit must be from 1 to {VALUE_BYTES_LIMIT} bytes, but is {0}")]
@@ -150,15 +147,10 @@ pub enum ConfigError {
         limit: usize,
     },
     /// A preset is combined with buckets other than `default`.
-    #[error(
-        "a preset supports only the bucket `default`\nhint: remove the other buckets from the configuration"
-    )]
+    #[error("a preset supports only the bucket `default`")]
     PresetBuckets,
     /// The repair bandwidth is below 1 KiB per second, so repair would never finish.
-    #[error(
-        "the repair bandwidth must be at least {REPAIR_BANDWIDTH_MIN} bytes per second, but is {0}\n\
-         hint: raise the bandwidth, or turn anti-entropy off"
-    )]
+    #[error("the repair bandwidth must be at least {REPAIR_BANDWIDTH_MIN} bytes per second, but is {0}")]
     RepairBandwidth(u64),
     /// The memory budget is below 64 MiB.
     #[error("the memory limit must be at least {MEMORY_MIN_MIB} MiB, but is {0} bytes")]
@@ -169,6 +161,21 @@ pub enum ConfigError {
     /// The tokens are out of range.
     #[error(transparent)]
     Tokens(#[from] chinwag_membership::TokensError),
+}
+
+impl ConfigError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::Unspecified(_) => {
+                "use --advertise to set the address at which other nodes can reach this node"
+            }
+            Self::PresetBuckets => "remove the other buckets from the configuration",
+            Self::RepairBandwidth(_) => "raise the bandwidth, or turn anti-entropy off",
+            _ => return None,
+        };
+        Some(hint.to_owned())
+    }
 }
 
 impl Config {

@@ -36,15 +36,30 @@ pub(crate) struct NodeContext {
 /// operator.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NodeFailure {
-    /// The cluster rejected this node. The message gives the reason and the remedy.
-    #[error("{0}")]
-    Rejected(String),
+    /// The cluster rejected this node.
+    #[error("{reason}")]
+    Rejected {
+        /// A description of the conflict between this node and the cluster.
+        reason: String,
+        /// A suggested remedy.
+        hint: Option<String>,
+    },
     /// The disk has stalled or fails writes.
     #[error("storage failure: {0}")]
     Store(String),
     /// One of the node's tasks panicked, which is a bug. The text is the panic's message.
     #[error("a task panicked: {0}")]
     Panicked(String),
+}
+
+impl NodeFailure {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        match self {
+            Self::Rejected { hint, .. } => hint.clone(),
+            Self::Store(_) | Self::Panicked(_) => None,
+        }
+    }
 }
 
 impl NodeContext {

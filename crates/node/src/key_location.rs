@@ -39,11 +39,7 @@ impl Buckets {
         key: &Bytes,
     ) -> Result<KeyLocation, ErrorResponse> {
         let bucket = self.bucket(bucket)?.clone();
-        let key = match parameters
-            .key_space
-            .parse(key)
-            .map_err(|error| ErrorResponse::invalid(error.to_string()))?
-        {
+        let key = match parameters.key_space.parse(key)? {
             Cow::Borrowed(_) => key.clone(),
             Cow::Owned(stored) => stored.into(),
         };

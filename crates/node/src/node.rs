@@ -93,18 +93,21 @@ pub enum StartError {
     #[error(transparent)]
     Commit(#[from] CommitError),
     /// The data directory belongs to a cluster with different cluster parameters.
-    #[error("the data directory was created with {} = {}, but this node is configured with {}\n\
-             hint: use the original setting, or a different data directory", .0.field, .0.theirs, .0.ours)]
-    ParameterMismatch(ParameterMismatch),
-    /// A bucket's kind or N differs from the cluster's or from that of its stored keys. The message gives the
-    /// remedy.
-    #[error("{0}")]
-    Bucket(String),
-    /// The metadata record with this name cannot be decoded.
     #[error(
-        "cannot decode the metadata in the data directory: {0}\n\
-         hint: check whether a newer version of chinwag wrote the directory"
+        "the data directory was created with {} = {}, but this node is configured with {}",
+        .0.field, .0.theirs, .0.ours
     )]
+    ParameterMismatch(ParameterMismatch),
+    /// A bucket's kind or N differs from the cluster's or from that of its stored keys.
+    #[error("{reason}")]
+    Bucket {
+        /// A description of the difference.
+        reason: String,
+        /// A suggested remedy.
+        hint: Option<String>,
+    },
+    /// The metadata record with this name cannot be decoded.
+    #[error("cannot decode the metadata in the data directory: {0}")]
     Metadata(String),
     /// An endpoint could not be opened.
     #[error(transparent)]
@@ -118,6 +121,22 @@ pub enum StartError {
     /// The store could not be closed again after another error.
     #[error(transparent)]
     Close(#[from] CloseError),
+}
+
+impl StartError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::Config(error) => return error.hint(),
+            Self::Store(error) => return error.hint(),
+            Self::ParameterMismatch(_) => "use the original setting, or a different data directory",
+            Self::Bucket { hint, .. } => return hint.clone(),
+            Self::Metadata(_) => "check whether a newer version of chinwag wrote the directory",
+            Self::Endpoint(error) => return error.hint(),
+            _ => return None,
+        };
+        Some(hint.to_owned())
+    }
 }
 
 /// The final state of a node that was stopped with [`Node::crash`].
@@ -451,7 +470,7 @@ fn start_tasks(
 async fn renew_certificates_periodically(service: Arc<NodeService>) {
     while service.context.run_until_cancelled(sleep(CERTIFICATE_RENEWAL_INTERVAL)).await.is_some() {
         if let Err(error) = renew_certificates(&service, |_unchanged| ()) {
-            tracing::error!(%error, "failed to renew the certificates");
+            tracing::error!(%error, hint = error.hint(), "failed to renew the certificates");
         }
     }
 }

@@ -18,18 +18,19 @@ use std::sync::Arc;
 use chinwag_membership::NodeId;
 use chinwag_merkle::ReplicaGroup;
 use chinwag_storage::{HlcSource, HlcTimestamp, KeyStateChange, Store, StoreKey, StoreMergeResult};
-use parking_lot::Mutex;
-use tokio::sync::Notify;
-
-use crate::context::NodeContext;
-use crate::counters::{Counter, HighWaterMark};
-use crate::tracer::{MergeSource, RequestTracer, TraceEvent};
 use commit_queue::CommitQueue;
 pub(crate) use commit_queue::DurabilityError;
 pub(crate) use handler::{ReplicaHandler, ReplicaReadError};
 use hlc::HybridLogicalClock;
+use parking_lot::Mutex;
+pub(crate) use put::write_rejection;
 use stability::StableVersions;
+use tokio::sync::Notify;
 pub(crate) use write::ReplicaWriteError;
+
+use crate::context::NodeContext;
+use crate::counters::{Counter, HighWaterMark};
+use crate::tracer::{MergeSource, RequestTracer, TraceEvent};
 
 /// This node's replica of the data.
 #[derive(Debug)]

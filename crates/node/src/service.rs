@@ -159,7 +159,7 @@ impl NodeService {
             let rejects_writes = if node == self.peers.me {
                 self.store.admit().err().map(|error| error.to_string())
             } else {
-                self.peers.write_rejection_reason(node)
+                self.peers.write_rejection_reason(node).map(|reason| reason.message)
             };
             infos.push(MemberInfo { rejects_writes, ..member.info.clone() });
         }

@@ -2,23 +2,26 @@
 
 use std::fmt;
 
+use chinwag_membership::KeyError;
+use chinwag_topology::ChangeError;
 use serde::{Deserialize, Serialize};
 
-use crate::hint::{self, split_hint};
-
-/// The response to a request that failed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// The response to a request that failed. It is displayed as its message, without the hint.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error("{message}")]
 pub struct ErrorResponse {
     /// The class of the error, which tells whether a retry is safe.
     pub code: ErrorCode,
-    /// A human-readable description of the error, optionally followed by a [hint](split_hint).
+    /// A description of the error for people. Its wording may change, so programs must use the code.
     pub message: String,
+    /// A suggested remedy, if one is known.
+    pub hint: Option<String>,
 }
 
 impl ErrorResponse {
     /// Creates an error with the given code and message.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
-        Self { code, message: message.into() }
+        Self { code, message: message.into(), hint: None }
     }
 
     /// Creates an error with the code [`ErrorCode::Invalid`].
@@ -36,11 +39,9 @@ impl ErrorResponse {
         Self::new(ErrorCode::Unavailable, message)
     }
 
-    /// Creates the error for a request that admission control rejects. Its code is
-    /// [`ErrorCode::Unavailable`], because clients of version 0.1.1 cannot decode a new code. The word that
-    /// begins the message is for people: programs retry it like any other unavailable request.
-    pub fn overloaded(reason: impl fmt::Display) -> Self {
-        Self::unavailable(format!("overloaded: {reason}"))
+    /// Creates an error with the code [`ErrorCode::Overloaded`].
+    pub fn overloaded(message: impl Into<String>) -> Self {
+        Self::new(ErrorCode::Overloaded, message)
     }
 
     /// Creates an error with the code [`ErrorCode::Unknown`].
@@ -53,25 +54,37 @@ impl ErrorResponse {
         Self::new(ErrorCode::Internal, message)
     }
 
-    /// Sets the remedy, which clients show separately from the description.
+    /// Sets the remedy, which clients show separately from the message.
     #[must_use]
     pub fn with_hint(self, remedy: impl fmt::Display) -> Self {
-        Self::new(self.code, format!("{}{}{remedy}", self.description(), hint::SEPARATOR))
+        self.with_optional_hint(Some(remedy.to_string()))
     }
 
-    /// Appends `detail` to the description, and keeps the hint.
+    /// Replaces the remedy with `hint`, which is usually the hint of the error that caused this one.
+    #[must_use]
+    pub fn with_optional_hint(self, hint: Option<String>) -> Self {
+        Self { hint, ..self }
+    }
+
+    /// Appends `detail` to the message, after a semicolon.
     pub fn add_detail(&mut self, detail: &str) {
-        self.message.insert_str(self.description().len(), &format!("; {detail}"));
+        self.message.extend(["; ", detail]);
     }
+}
 
-    /// Returns the message without its hint.
-    pub fn description(&self) -> &str {
-        split_hint(&self.message).0
+impl From<KeyError> for ErrorResponse {
+    fn from(error: KeyError) -> Self {
+        Self::invalid(error.to_string()).with_optional_hint(error.hint())
     }
+}
 
-    /// Returns the remedy, if the message has one.
-    pub fn hint(&self) -> Option<&str> {
-        split_hint(&self.message).1
+impl From<ChangeError> for ErrorResponse {
+    fn from(error: ChangeError) -> Self {
+        let code = match error {
+            ChangeError::DataLoss(_) => ErrorCode::DataAtRisk,
+            _ => ErrorCode::Invalid,
+        };
+        Self { code, message: error.to_string(), hint: error.hint() }
     }
 }
 
@@ -97,9 +110,26 @@ pub enum ErrorCode {
     /// The session token would be too large. Nothing was changed. The token shrinks once all replicas are up
     /// to date.
     TokenTooLarge,
-    /// The client's credential is unknown, has expired or was revoked. Nothing was changed. Clients of version
-    /// 0.1.1 hold the cluster secret, and so never receive this code or the next.
+    /// The client's credential is unknown, has expired or was revoked. Nothing was changed.
     Unauthenticated,
     /// The client's roles do not permit the request. Nothing was changed.
     Forbidden,
+    /// The node has reached a limit on its requests or queued writes. Nothing was changed. Retry after a
+    /// delay, or on another node.
+    Overloaded,
+    /// Too few replicas accept the write, and at least one of them has a full disk. Nothing was changed, and
+    /// a retry is safe.
+    DiskFull,
+    /// The removal of a node could lose acknowledged writes, and the request does not accept that loss.
+    /// Nothing was changed.
+    DataAtRisk,
+}
+
+impl ErrorCode {
+    /// Returns true for [`Unavailable`](Self::Unavailable) and its special cases,
+    /// [`Overloaded`](Self::Overloaded) and [`DiskFull`](Self::DiskFull). Nothing was changed, and another
+    /// node may serve the request.
+    pub const fn is_unavailable(self) -> bool {
+        matches!(self, Self::Unavailable | Self::Overloaded | Self::DiskFull)
+    }
 }

@@ -18,7 +18,6 @@ pub mod codec;
 mod consistency;
 mod error;
 pub mod frame;
-mod hint;
 pub mod ids;
 mod level;
 pub mod listing;
@@ -35,7 +34,6 @@ pub mod tls;
 pub mod typed;
 pub mod wire;
 
-pub use hint::split_hint;
 pub use level::{PROTOCOL_LEVEL, protocol_level};
 pub use secret::{ClusterSecret, SecretError};
 pub use session::{Guarantees, GuaranteesError};

@@ -44,18 +44,25 @@ pub enum RotationPhase {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SecretError {
     /// The text does not look like a cluster secret at all.
-    #[error(
-        "invalid cluster secret: expected text that begins with `{PREFIX}`\n\
-         hint: use the cluster's secret file, or create a secret for a new cluster with `chinwag auth \
-         secret new`"
-    )]
+    #[error("invalid cluster secret: expected text that begins with `{PREFIX}`")]
     NotASecret,
     /// The text starts like a cluster secret, but is truncated, altered or followed by other text.
-    #[error(
-        "the cluster secret is truncated or corrupt\n\
-         hint: copy the complete secret file from one of the cluster's nodes"
-    )]
+    #[error("the cluster secret is truncated or corrupt")]
     Malformed,
+}
+
+impl SecretError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::NotASecret => {
+                "use the cluster's secret file, or create a secret for a new cluster with `chinwag auth \
+                 secret new`"
+            }
+            Self::Malformed => "copy the complete secret file from one of the cluster's nodes",
+        };
+        Some(hint.to_owned())
+    }
 }
 
 impl ClusterSecret {

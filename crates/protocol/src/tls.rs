@@ -109,10 +109,7 @@ pub struct TlsIdentity {
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// The key seed is all zeros, so the private key would be guessable.
-    #[error(
-        "the key seed is all zeros\n\
-         hint: fill the seed with random bytes, or use `Client::connect`, which generates a seed"
-    )]
+    #[error("the key seed is all zeros")]
     ZeroSeed,
     /// The certificate could not be generated.
     #[error("cannot create a certificate: {0}")]
@@ -137,15 +134,10 @@ pub enum TlsError {
     KeyMismatch(PathBuf, PathBuf),
     /// A node's CA file contains an authority that is derived from a secret. That secret would continue to grant
     /// access after a rotation, and in [`TlsMode::Require`].
-    #[error(
-        "{} contains an authority with the reserved name {DERIVED_AUTHORITY_NAME:?}\n\
-         hint: remove that authority from the file; the output of `chinwag auth secret ca` is only for \
-         clients",
-        .0.display()
-    )]
+    #[error("{} contains an authority with the reserved name {DERIVED_AUTHORITY_NAME:?}", .0.display())]
     DerivedAuthority(PathBuf),
     /// Nodes would reject the certificate.
-    #[error("cannot use {}: {problem} ({detail})\nhint: {}", path.display(), problem.hint())]
+    #[error("cannot use {}: {problem} ({detail})", path.display())]
     Unacceptable {
         /// The certificate's file.
         path: PathBuf,
@@ -154,6 +146,24 @@ pub enum TlsError {
         /// The TLS library's description.
         detail: String,
     },
+}
+
+impl TlsError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::ZeroSeed => {
+                "fill the seed with random bytes, or use `Client::connect`, which generates a seed"
+            }
+            Self::DerivedAuthority(_) => {
+                "remove that authority from the file; the output of `chinwag auth secret ca` is only for \
+                 clients"
+            }
+            Self::Unacceptable { problem, .. } => problem.hint(),
+            _ => return None,
+        };
+        Some(hint.to_owned())
+    }
 }
 
 impl TlsIdentity {

@@ -19,6 +19,16 @@ pub enum NodeGatewayError {
     Client(#[from] SetupError),
 }
 
+impl NodeGatewayError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        match self {
+            Self::Client(error) => error.hint(),
+            Self::Randomness(_) => None,
+        }
+    }
+}
+
 /// A node's gateway. It hands requests for keys to the node directly. Requests for registers go through a
 /// QUIC client, which sends them to the replica that all other clients use.
 #[derive(Debug)]
@@ -60,7 +70,11 @@ impl NodeGateway {
         let renew =
             |identity| Ok(self.register_client.set_tls_identity(&identity).map_err(SetupError::from)?);
         if let Err(error) = mint_client_identity(secret, tls).and_then(renew) {
-            tracing::warn!(%error, "cannot renew the gateway's client certificate; keeping the previous one");
+            tracing::warn!(
+                %error,
+                hint = error.hint(),
+                "cannot renew the gateway's client certificate; keeping the previous one"
+            );
         }
     }
 
@@ -74,7 +88,11 @@ impl NodeGateway {
 /// Reloads the gateway's TLS certificate from its files. Logs any problem.
 pub fn reload_gateway_certificate(gateway: &Gateway) {
     if let Err(error) = gateway.reload_certificate() {
-        tracing::warn!(%error, "cannot reload the TLS certificate; keeping the previous one");
+        tracing::warn!(
+            %error,
+            hint = error.hint(),
+            "cannot reload the TLS certificate; keeping the previous one"
+        );
     }
 }
 

@@ -39,7 +39,8 @@ impl SecretFileError {
             Self::Read { source, .. } if source.kind() == io::ErrorKind::PermissionDenied => {
                 Some("run the command as the user who owns the secret file".to_owned())
             }
-            Self::Read { .. } | Self::Content { .. } => None,
+            Self::Read { .. } => None,
+            Self::Content { source, .. } => source.hint(),
         }
     }
 }
@@ -83,7 +84,11 @@ impl ReloadableSecret {
                 )
             }
             Err(error) => {
-                tracing::warn!(%error, "cannot reload the cluster secret; keeping the previous one")
+                tracing::warn!(
+                    %error,
+                    hint = error.hint(),
+                    "cannot reload the cluster secret; keeping the previous one"
+                )
             }
         }
         None

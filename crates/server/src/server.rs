@@ -60,6 +60,16 @@ pub enum ShutdownError {
     Kubernetes(#[from] KubernetesError),
 }
 
+impl ShutdownError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        match self {
+            Self::Kubernetes(error) => error.hint(),
+            Self::Close(_) => None,
+        }
+    }
+}
+
 impl Server {
     /// Reports to systemd that the node accepts requests.
     pub fn notify_ready(&self) {
@@ -95,7 +105,11 @@ impl Server {
     pub fn refresh(&mut self) {
         let secret = self.secret_file.reload();
         if let Some(Err(error)) = secret.map(|secret| self.node.set_secret(secret)) {
-            tracing::error!(%error, "cannot apply the new cluster secret; keeping the previous one");
+            tracing::error!(
+                %error,
+                hint = error.hint(),
+                "cannot apply the new cluster secret; keeping the previous one"
+            );
         }
         if let Some(tls) = &mut self.tls {
             tls.reload(&self.node);

@@ -2,7 +2,7 @@
 
 use chinwag_node::Node;
 use chinwag_protocol::tls::{NodeTls, TlsFiles, TlsMode};
-use chinwag_protocol::{TlsEnvironment, TlsError, split_hint};
+use chinwag_protocol::{TlsEnvironment, TlsError};
 
 /// A node's certificates, with the files from which they are reloaded.
 #[derive(Debug)]
@@ -22,9 +22,11 @@ impl ReloadableTls {
     /// Rereads the files, and applies them to `node` if they have changed and are valid. Logs any problem.
     pub(crate) fn reload(&mut self, node: &Node) {
         if let Err(error) = self.try_reload(node) {
-            let message = error.to_string();
-            let (error, hint) = split_hint(&message);
-            tracing::warn!(%error, hint, "cannot reload the node's certificates; keeping the previous ones");
+            tracing::warn!(
+                %error,
+                hint = error.hint(),
+                "cannot reload the node's certificates; keeping the previous ones"
+            );
         }
     }
 

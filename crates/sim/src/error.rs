@@ -34,9 +34,7 @@ pub enum ClusterError {
         source: io::Error,
     },
     /// The temporary directory for simulated disks could not be created.
-    #[error(
-        "cannot create a directory for the simulated disks: {0}\nhint: set TMPDIR to a writable directory"
-    )]
+    #[error("cannot create a directory for the simulated disks: {0}")]
     TempDirectory(#[source] io::Error),
     /// The nodes did not discover each other in time.
     #[error("the nodes did not discover each other within {} s; {member} knows only {known:?}", timeout.as_secs())]
@@ -60,4 +58,19 @@ pub enum ClusterError {
     /// The client's socket could not be opened.
     #[error("cannot open a socket for the clients: {0}")]
     Socket(#[from] io::Error),
+}
+
+impl ClusterError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::Store { source, .. } => return source.hint(),
+            Self::Start { source, .. } => return source.hint(),
+            Self::TempDirectory(_) => "set TMPDIR to a writable directory",
+            Self::Client(error) => return error.hint(),
+            Self::Tls(error) => return error.hint(),
+            _ => return None,
+        };
+        Some(hint.to_owned())
+    }
 }

@@ -78,54 +78,60 @@ pub struct ConfigurationChange {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     /// No node of this name has ever joined.
-    #[error("{0} is not a member of the cluster\nhint: list the members with `chinwag cluster status`")]
+    #[error("{0} is not a member of the cluster")]
     UnknownMember(Name),
     /// A node that should join has not reported.
-    #[error(
-        "no node named {0} is waiting to join this cluster\n\
-         hint: start the node with `--seed-node ADDRESS`, using the address of any member"
-    )]
+    #[error("no node named {0} is waiting to join this cluster")]
     NotWaiting(Name),
     /// A node that should join has left or was removed earlier. It cannot join again with the same data
     /// directory, or while a placement still lists it as a replica.
-    #[error(
-        "{0} was decommissioned or removed, and cannot rejoin yet\n\
-         hint: wait until the node has handed off its data and exited, and then start it with a new data \
-         directory"
-    )]
+    #[error("{0} was decommissioned or removed, and cannot rejoin yet")]
     Retired(Name),
     /// A member that should be decommissioned has not reported.
-    #[error(
-        "{0} is not responding, so it cannot hand off its data\n\
-         hint: start the node or, if it is permanently lost, run `chinwag cluster remove {0}`"
-    )]
+    #[error("{0} is not responding, so it cannot hand off its data")]
     Unreachable(Name),
     /// A member that should be removed is still reporting.
-    #[error(
-        "cannot remove {0}, because it is still running\n\
-         hint: run `chinwag cluster decommission {0}`, which hands off the node's data first"
-    )]
+    #[error("cannot remove {0}, because it is still running")]
     StillRunning(Name),
     /// There would be too few members. Holds the number of members and the replication factor.
-    #[error(
-        "a replication factor of {1} requires at least {1} members, but the cluster would have only {0}\n\
-         hint: add a node first"
-    )]
+    #[error("a replication factor of {1} requires at least {1} members, but the cluster would have only {0}")]
     TooFewMembers(usize, u8),
     /// The removal may lose acknowledged writes in these partitions. See
     /// [`ClusterConfiguration::partitions_at_risk`].
-    #[error(
-        "the removal could lose acknowledged writes in {} partitions\n\
-         hint: restart one of the failed nodes, or accept the loss with --data-is-lost (add --dry-run to \
-         list the partitions first)", .0.len()
-    )]
+    #[error("the removal could lose acknowledged writes in {} partitions", .0.len())]
     DataLoss(BTreeSet<u16>),
     /// A bucket of this name exists with another kind or replication factor.
-    #[error(
-        "bucket `{0}` already exists with a different kind or replication factor\n\
-         hint: these settings cannot change; choose another name"
-    )]
+    #[error("bucket `{0}` already exists with a different kind or replication factor")]
     ImmutableBucketSettings(String),
+}
+
+impl ChangeError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::UnknownMember(_) => "list the members with `chinwag cluster status`",
+            Self::NotWaiting(_) => {
+                "start the node with `--seed-node ADDRESS`, using the address of any member"
+            }
+            Self::Retired(_) => {
+                "wait until the node has handed off its data and exited, and then start it with a new data \
+                 directory"
+            }
+            Self::Unreachable(name) => {
+                &format!("start the node or, if it is permanently lost, run `chinwag cluster remove {name}`")
+            }
+            Self::StillRunning(name) => {
+                &format!("run `chinwag cluster decommission {name}`, which hands off the node's data first")
+            }
+            Self::TooFewMembers(..) => "add a node first",
+            Self::DataLoss(_) => {
+                "restart one of the failed nodes, or accept the loss with --data-is-lost (add --dry-run to \
+                 list the partitions first)"
+            }
+            Self::ImmutableBucketSettings(_) => "these settings cannot change; choose another name",
+        };
+        Some(hint.to_owned())
+    }
 }
 
 impl ClusterConfiguration {

@@ -63,7 +63,7 @@ impl IdentityArgs {
         | ClientIdentity::Certificate(TlsFiles { key: private, .. })) = &identity;
         secret::warn_if_world_readable(private);
         Client::connect_as(&nodes.join(","), identity).map_err(|error| match error {
-            SetupError::Secret(path, source) => {
+            SetupError::Secret(path, source) if error.hint().is_none() => {
                 SecretFileError::Read { path: path.display().to_string(), source }.into()
             }
             other => other.into(),

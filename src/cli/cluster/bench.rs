@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_client::{Client, Consistency, Context, RequestError};
+use chinwag_client::{Client, Consistency, Context, ErrorCode, RequestError};
 use chinwag_history::statistics::supports_quantile;
 use chinwag_load::{
     Arrivals, KeyChoice, Load, LoadGenerator, LoadSession, LoadStats, OperationStats, ValueContents,
@@ -210,7 +210,7 @@ impl BenchSession {
                 put = put.context(context);
             }
             match put.await {
-                Err(error @ RequestError::Invalid(_)) => {
+                Err(error) if error.code() == ErrorCode::Invalid => {
                     self.read(key).await?;
                     if *self.contexts[key].lock() == context {
                         return Err(error);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use chinwag_client::wire::{MemberChange, MemberInfo, WatchCursor, WatchResponse, WatchUpdate};
-use chinwag_client::{Client, DialError, RequestError};
+use chinwag_client::{Client, DialError, ErrorCode, RequestError};
 use chinwag_gateway::documents::MemberList;
 use serde_json::{Value as Json, json};
 use tokio::time::sleep;
@@ -82,11 +82,16 @@ async fn watch_changes(client: &Client, as_json: bool) -> Result<(), CliError> {
                 is_disconnected = false;
             }
             // These errors are not retryable.
+            Err(error)
+                if matches!(
+                    error.code(),
+                    ErrorCode::Invalid | ErrorCode::Unauthenticated | ErrorCode::Forbidden
+                ) =>
+            {
+                return Err(read_failed(error));
+            }
             Err(
-                error @ (RequestError::Invalid(_)
-                | RequestError::Protocol(_)
-                | RequestError::Unauthenticated(_)
-                | RequestError::Forbidden(_)
+                error @ (RequestError::Protocol(_)
                 | RequestError::Connect { reason: DialError::Rejected(..), .. }),
             ) => return Err(read_failed(error)),
             Err(error) => {

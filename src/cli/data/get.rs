@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use bytes::Bytes;
 use chinwag_client::typed::ValueType;
 use chinwag_client::wire::{CausalMetadata, WireDot};
-use chinwag_client::{GetResult, RequestError, Sibling};
+use chinwag_client::{ErrorCode, GetResult, Sibling};
 use chinwag_gateway::documents::KeyDocument;
 
 use super::session::SessionArgs;
@@ -111,7 +111,7 @@ impl GetCommand {
             .staleness(self.metadata)
             .accept_loss(self.accept_loss)
             .await;
-        if let Err(RequestError::WrongKind(_)) = result {
+        if result.as_ref().is_err_and(|error| error.code() == ErrorCode::WrongKind) {
             if self.local {
                 return Err(GetCommandError::LocalRegister.into());
             }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_client::admin::{BucketKind, BucketSettings};
-use chinwag_client::{Client, LEASE_RANGE, Lease, LeaseLost, LockError, LockWaitReason, RequestError};
+use chinwag_client::{Client, ErrorCode, LEASE_RANGE, Lease, LeaseLost, LockError, LockWaitReason};
 use job::Job;
 pub(crate) use supervisor::LockHelperCommand;
 use tokio::time::{Instant, timeout_at};
@@ -89,6 +89,13 @@ impl Diagnostic for LockCommandError {
             Self::Lost(_) => Exit::Unknown,
         }
     }
+
+    fn hint(&self) -> Option<String> {
+        match self {
+            Self::Acquire(error) => error.hint(),
+            Self::WaitTimedOut | Self::Run(..) | Self::Lost(_) => None,
+        }
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -105,7 +112,7 @@ impl LockCommand {
         let key = Bytes::copy_from_slice(self.name.as_encoded_bytes());
         // The first read fails fast if the cluster is unreachable, and tells whether the bucket exists.
         match client.read(key.clone()).await {
-            Err(RequestError::Invalid(_)) if self.bucket == DEFAULT_BUCKET => {
+            Err(error) if error.code() == ErrorCode::Invalid && self.bucket == DEFAULT_BUCKET => {
                 ensure_default_bucket(&client).await?
             }
             Err(error) => return Err(read_failed(error)),

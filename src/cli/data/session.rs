@@ -48,7 +48,7 @@ pub(crate) enum SessionFileError {
     #[error("cannot open the session file {}: {}", .0.display(), .1)]
     Open(PathBuf, #[source] io::Error),
     /// The file does not contain a session token. Nothing was sent, and the file is unchanged.
-    #[error("{} is not a session file", .0.display())]
+    #[error("{} is not a session file: {}", .0.display(), .1)]
     InvalidToken(PathBuf, #[source] SessionTokenError),
     /// `--guarantee` differs from the guarantees of the stored session. Nothing was sent.
     #[error(

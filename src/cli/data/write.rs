@@ -5,7 +5,7 @@ use std::io::{self, Read};
 
 use bytes::Bytes;
 use chinwag_client::typed::Expiry;
-use chinwag_client::{Context, OperationId, PutResult, RegisterError, RequestError};
+use chinwag_client::{Context, ErrorCode, OperationId, PutResult, RegisterError};
 use chinwag_gateway::documents::WriteDocument;
 use chinwag_protocol::codec::MESSAGE_BYTES_MAX;
 
@@ -187,7 +187,7 @@ impl WriteArgs {
         let put = requester.put_or_delete(key.clone(), value.clone(), context);
         let put = if let Some(expiry) = expiry { put.expiry(expiry) } else { put };
         let response = put.consistency(self.level.consistency).strict(self.level.strict).await;
-        if let Err(RequestError::WrongKind(_)) = response {
+        if response.as_ref().is_err_and(|error| error.code() == ErrorCode::WrongKind) {
             if has_context {
                 return Err(WriteCommandError::ContextUnsupported.into());
             }
@@ -217,7 +217,9 @@ impl WriteArgs {
         requester.client.close().await;
         match changed {
             // Only a delete without a context in a `siblings` bucket is rejected in both forms.
-            Err(RegisterError::NotApplied(RequestError::WrongKind(_))) if self.operation.is_none() => {
+            Err(RegisterError::NotApplied(error))
+                if error.code() == ErrorCode::WrongKind && self.operation.is_none() =>
+            {
                 return Err(
                     WriteCommandError::ContextMissing { key: text::readable(&key).into_owned() }.into()
                 );

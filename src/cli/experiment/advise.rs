@@ -150,8 +150,8 @@ impl Diagnostic for UnsupportedFlagError {
 impl Diagnostic for AdviceError {
     fn hint(&self) -> Option<String> {
         let hint = match self {
-            Self::InvalidTarget(_) | Self::Predict(_) => return None,
-            Self::Batch(error) => return error.hint(),
+            Self::InvalidTarget(_) | Self::Predict(_) => return Self::hint(self),
+            Self::Batch(error) => return Diagnostic::hint(error),
             Self::TooFewNodes { .. } => "raise --nodes, or lower --n",
             Self::Registers => "use a bucket of the kind siblings or lww",
             Self::CoarsePrecision { .. } => "set --precision below the difference between --fresh and 100%",

@@ -99,7 +99,7 @@ impl Diagnostic for BatchError {
             Self::Interrupted { has_cache: true } => {
                 "run the same command again to resume from the cached runs"
             }
-            _ => return None,
+            _ => return Self::hint(self),
         };
         Some(hint.to_owned())
     }

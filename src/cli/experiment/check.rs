@@ -126,16 +126,10 @@ pub(crate) enum CheckError {
         source: io::Error,
     },
     /// `--initial` was given for a chinwag history.
-    #[error(
-        "{0}: --initial does not apply to chinwag histories, whose keys start without a value\n\
-         hint: remove --initial"
-    )]
+    #[error("{0}: --initial does not apply to chinwag histories, whose keys start without a value")]
     Initial(String),
     /// `--metrics` or `--reads-out` was given for a history of transactions, to which they do not apply.
-    #[error(
-        "{0}: --metrics and --reads-out do not apply to a history of transactions\n\
-         hint: remove these flags to check for isolation anomalies"
-    )]
+    #[error("{0}: --metrics and --reads-out do not apply to a history of transactions")]
     Transactions(String),
 }
 
@@ -147,7 +141,17 @@ enum CheckOutcome {
 
 impl Diagnostic for CheckError {
     fn hint(&self) -> Option<String> {
-        if let Self::Run(error) = self { error.hint() } else { None }
+        let hint = match self {
+            Self::Reads { source, .. } if source.kind() == io::ErrorKind::Unsupported => {
+                "use a .csv file, or build with --features parquet"
+            }
+            Self::Run(error) => return error.hint(),
+            Self::Import { source, .. } => return source.hint(),
+            Self::Initial(_) => "remove --initial",
+            Self::Transactions(_) => "remove these flags to check for isolation anomalies",
+            _ => return None,
+        };
+        Some(hint.to_owned())
     }
 }
 
@@ -265,10 +269,7 @@ fn write_parquet(reads: &ReadTable<'_>, file: &mut File) -> io::Result<()> {
 
 #[cfg(not(feature = "parquet"))]
 fn write_parquet(_: &ReadTable<'_>, _: &mut File) -> io::Result<()> {
-    Err(io::Error::other(
-        "this build of chinwag does not support Parquet\n\
-         hint: use a .csv file, or build with --features parquet",
-    ))
+    Err(io::Error::new(io::ErrorKind::Unsupported, "this build of chinwag does not support Parquet"))
 }
 
 /// Whether `head` is the start of a chinwag history, whose lines are JSON objects with one field that names

@@ -67,11 +67,16 @@ impl ExplainCommand {
             Ok(explanation) if self.json => output::print_json(&json!(explanation))?,
             Ok(explanation) => output::print(&explanation.to_string())?,
             Err(error @ (NotStaleError::Absent(_) | NotStaleError::Write(..))) => {
-                output::print_stderr(&format!("error: {error}"));
+                output::print_error(&error.to_string(), error.hint().as_deref());
                 return Ok(Exit::Failed);
             }
-            Err(reason) if self.json => output::print_json(&json!({ "reason": reason.to_string() }))?,
-            Err(reason) => output::print(&format!("{reason}\n"))?,
+            Err(reason) if self.json => {
+                output::print_json(&json!({ "reason": reason.to_string(), "hint": reason.hint() }))?
+            }
+            Err(reason) => {
+                let hint = reason.hint().map(|hint| format!("hint: {hint}\n")).unwrap_or_default();
+                output::print(&format!("{reason}\n{hint}"))?
+            }
         }
         Ok(if explained.is_ok() { Exit::Success } else { Exit::NotFound })
     }

@@ -41,10 +41,7 @@ pub(crate) enum ExportCommandError {
     #[error(transparent)]
     Run(#[from] LocateRunError),
     /// The history comes from standard input, so there is no default output path.
-    #[error(
-        "an output file is required when the history comes from standard input\n\
-         hint: run `chinwag experiment export - history.parquet`"
-    )]
+    #[error("an output file is required when the history comes from standard input")]
     FileMissing,
     /// The history cannot be opened.
     #[error(transparent)]
@@ -67,7 +64,15 @@ pub(crate) enum ExportCommandError {
 
 impl Diagnostic for ExportCommandError {
     fn hint(&self) -> Option<String> {
-        if let Self::Run(error) = self { error.hint() } else { None }
+        let hint = match self {
+            Self::Export { source, .. } if source.kind() == io::ErrorKind::Unsupported => {
+                "build chinwag with `--features parquet`"
+            }
+            Self::Run(error) => return error.hint(),
+            Self::FileMissing => "run `chinwag experiment export - history.parquet`",
+            Self::Open(_) | Self::Export { .. } | Self::Write { .. } => return None,
+        };
+        Some(hint.to_owned())
     }
 }
 
@@ -103,7 +108,5 @@ fn export(history: impl BufRead, file: &mut File) -> io::Result<u64> {
 
 #[cfg(not(feature = "parquet"))]
 fn export(_: impl BufRead, _: &mut File) -> io::Result<u64> {
-    Err(io::Error::other(
-        "this build cannot write Parquet files\nhint: build chinwag with `--features parquet`",
-    ))
+    Err(io::Error::new(io::ErrorKind::Unsupported, "this build cannot write Parquet files"))
 }

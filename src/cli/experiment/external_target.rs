@@ -67,7 +67,11 @@ pub(crate) enum ParseTargetError {
     Url(#[from] ParseStoreUrlError),
 }
 
-impl Diagnostic for ExternalStoreError {}
+impl Diagnostic for ExternalStoreError {
+    fn hint(&self) -> Option<String> {
+        Self::hint(self)
+    }
+}
 
 impl FromStr for ExternalTarget {
     type Err = ParseTargetError;

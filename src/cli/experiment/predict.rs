@@ -65,7 +65,11 @@ pub(crate) struct PredictCommand {
 }
 
 /// The parameters do not allow a prediction.
-impl Diagnostic for PredictError {}
+impl Diagnostic for PredictError {
+    fn hint(&self) -> Option<String> {
+        Self::hint(self)
+    }
+}
 
 impl PredictCommand {
     pub(crate) fn run(self) -> Result<Exit, CliError> {

@@ -72,13 +72,22 @@ pub(crate) struct ProbeCommand {
 enum ProbeError {
     #[error("expected a time from 1ms to 1h")]
     InvalidPeriod,
-    #[error("the probe needs a running store\nhint: pass a URL, as in --store redis://HOST:PORT,HOST:PORT")]
+    #[error("the probe needs a running store")]
     NoUrl,
-    #[error("cannot listen on {0}: {1}\nhint: choose another address with --listen")]
+    #[error("cannot listen on {0}: {1}")]
     Listen(SocketAddr, #[source] io::Error),
 }
 
-impl Diagnostic for ProbeError {}
+impl Diagnostic for ProbeError {
+    fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::NoUrl => "pass a URL, as in --store redis://HOST:PORT,HOST:PORT",
+            Self::Listen(..) => "choose another address with --listen",
+            Self::InvalidPeriod => return None,
+        };
+        Some(hint.to_owned())
+    }
+}
 
 fn parse_period(text: &str) -> Result<Duration, ProbeError> {
     let range = Duration::from_millis(1)..=Duration::from_hours(1);

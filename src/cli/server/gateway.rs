@@ -85,20 +85,25 @@ pub(crate) struct GatewayCommand {
     connection: ConnectionArgs,
 }
 
-impl Diagnostic for BindError {}
+impl Diagnostic for BindError {
+    fn hint(&self) -> Option<String> {
+        Self::hint(self)
+    }
+}
 
 /// `--connections-max` would leave too few file descriptors for the store.
 #[derive(Debug, PartialEq, thiserror::Error)]
-#[error(
-    "--connections-max is {requested}, which exceeds half of the open-file limit of {open_files}\n\
-     hint: lower the setting, or raise the limit with `ulimit -n` or systemd's LimitNOFILE"
-)]
+#[error("--connections-max is {requested}, which exceeds half of the open-file limit of {open_files}")]
 pub(crate) struct ConnectionLimitError {
     requested: usize,
     open_files: usize,
 }
 
-impl Diagnostic for ConnectionLimitError {}
+impl Diagnostic for ConnectionLimitError {
+    fn hint(&self) -> Option<String> {
+        Some("lower the setting, or raise the limit with `ulimit -n` or systemd's LimitNOFILE".to_owned())
+    }
+}
 
 /// Returns the connection limit of this process, given the value of `--connections-max`.
 pub(crate) fn connection_limit(requested: Option<NonZeroUsize>) -> Result<usize, ConnectionLimitError> {
@@ -151,13 +156,21 @@ impl GatewayCommand {
         });
         output::print(&format!("gateway serves {urls}\n"))?;
         if let Err(error) = client.admin().ready().await {
-            tracing::warn!(%error, "the cluster is not ready; each request will try to connect again");
+            tracing::warn!(
+                %error,
+                hint = error.hint(),
+                "the cluster is not ready; each request will try to connect again"
+            );
         }
         while let action @ (ServerAction::Reload | ServerAction::Refresh) = signals.next().await {
             if action == ServerAction::Reload
                 && let Err(error) = log.reopen(self.log_file.as_deref())
             {
-                tracing::warn!(%error, "cannot reopen the log file; keeping the previous destination");
+                tracing::warn!(
+                    %error,
+                    hint = error.hint(),
+                    "cannot reopen the log file; keeping the previous destination"
+                );
             }
             chinwag_server::reload_gateway_certificate(&gateway);
         }

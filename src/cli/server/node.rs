@@ -142,9 +142,7 @@ impl Diagnostic for NodeCommandError {
     fn hint(&self) -> Option<String> {
         let hint = match self {
             Self::Seed(error) => return error.hint(),
-            Self::Kubernetes(error) | Self::Shutdown(ShutdownError::Kubernetes(error)) => {
-                return error.hint();
-            }
+            Self::Kubernetes(error) => return error.hint(),
             Self::Start(StartError::Endpoint(EndpointError::Bind { channel, source, .. })) => {
                 let flag = if *channel == "gossip" { "--gossip-listen" } else { "--listen" };
                 return bind_error_hint(flag, source);
@@ -165,6 +163,15 @@ impl Diagnostic for NodeCommandError {
             Self::Time { .. } => "use off, or a number and a unit, e.g. 5s",
             Self::Buckets(BucketTableError::Ttl { .. }) => "use a number and a unit, e.g. 1h",
             Self::Size { .. } => "use a number and a unit, e.g. 512MiB",
+            Self::Replicas { source, .. } => return source.hint(),
+            Self::Certificate(error) => return error.hint(),
+            Self::Buckets(error) => return error.hint(),
+            Self::Open(error) => return error.hint(),
+            Self::Config(error) => return error.hint(),
+            Self::Start(error) => return error.hint(),
+            Self::Failed(error) => return error.hint(),
+            Self::Gateway(error) => return error.hint(),
+            Self::Shutdown(error) => return error.hint(),
             _ => return None,
         };
         Some(hint.to_owned())

@@ -46,7 +46,8 @@ impl Diagnostic for StoreCommandError {
             }
             Self::Open(EngineOpenError::Corrupt { .. }) => Some(START_EMPTY_HINT.to_owned()),
             Self::Scratch(_) => Some("set TMPDIR to a writable directory".to_owned()),
-            Self::Open(_) | Self::Read(_) => None,
+            Self::Open(error) => error.hint(),
+            Self::Read(_) => None,
         }
     }
 }

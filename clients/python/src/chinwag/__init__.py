@@ -5,7 +5,7 @@ these operations, blocking or with asyncio, on the connection pools in `_pools`.
 """
 
 from ._clients import AsyncClient, Client
-from ._errors import Error, Incomplete, Mismatch, Refused, Unavailable, UnknownOutcome
+from ._errors import DiskFull, Error, Incomplete, Mismatch, Overloaded, Refused, Unavailable, UnknownOutcome
 from ._operations import Changes, Entry, Page, Receipt
 
 __all__ = [
@@ -13,9 +13,11 @@ __all__ = [
     "Changes",
     "Client",
     "Entry",
+    "DiskFull",
     "Error",
     "Incomplete",
     "Mismatch",
+    "Overloaded",
     "Page",
     "Receipt",
     "Refused",

@@ -39,6 +39,14 @@ class Incomplete(Unavailable):
     """Too few replicas responded to guarantee a complete listing."""
 
 
+class Overloaded(Unavailable):
+    """A node has reached a limit on its requests or queued writes. Retry after a delay."""
+
+
+class DiskFull(Unavailable):
+    """Too few replicas accept the write, and at least one of them has a full disk."""
+
+
 class UnknownOutcome(Error):
     """A write may have been applied, or may still be. Read the key before you retry the write."""
 
@@ -62,7 +70,9 @@ def error_from_problem(problem: dict[str, Any]) -> Error:
     error_types = {412: Mismatch, 408: Unavailable, 429: Unavailable, 503: Unavailable, 504: UnknownOutcome}
     code = problem["code"]
     hint = _HINTS.get(code, problem["hint"])
-    error = error_types.get(problem["status"], Refused)(problem["detail"], code=code, hint=hint)
+    special_types = {"overloaded": Overloaded, "disk-full": DiskFull}
+    error_type = special_types.get(code) or error_types.get(problem["status"], Refused)
+    error = error_type(problem["detail"], code=code, hint=hint)
     if isinstance(error, UnknownOutcome):
         error.operation = problem.get("operation")
     return error

@@ -169,7 +169,7 @@ impl SystemUnderTest for &mut OpenedStore {
     ) -> LocalBoxFuture<'a, Result<(), ExperimentError>> {
         Box::pin(async move {
             let played = play(scenario, table, &mut self.servers, on_step).await;
-            played.map_err(|error| ExperimentError::Play(Box::new(error)))
+            played.map_err(|error| ExperimentError::from_play(error, ExternalStoreError::hint))
         })
     }
 

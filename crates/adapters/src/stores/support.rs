@@ -45,7 +45,5 @@ pub(super) async fn clear(nodes: StoreClients, placements: &Placements) -> Resul
     if replicas_converge(&nodes, placements, POLL_INTERVAL, deadline).await {
         return Ok(());
     }
-    let what = "and the other nodes did not converge\n\
-         hint: list only nodes of one cluster; for Redis, list the primary first";
-    Err(node_error(name, what.to_owned()))
+    Err(ExternalStoreError::NotConverged(name.to_owned()))
 }

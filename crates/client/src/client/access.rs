@@ -12,6 +12,8 @@ use chinwag_protocol::wire::{Request, Response};
 use super::{
     AdminClient, Client, RequestError, SetupError, Transport, bind_connections, unexpected_response,
 };
+#[cfg(doc)]
+use crate::ErrorCode;
 use crate::system::{self, ClientIdentity, ConnectConfig};
 
 /// Longer than the time for which a node waits for its peers' copies of the policy and for their confirmations.
@@ -61,7 +63,7 @@ impl AdminClient<'_> {
     /// Returns the roles and credentials that the reachable nodes know. The timeout is 10 s.
     ///
     /// # Errors
-    /// [`RequestError::Unavailable`] if the contact node cannot confirm that its policy is current, or another
+    /// [`ErrorCode::Unavailable`] if the contact node cannot confirm that its policy is current, or another
     /// [`RequestError`] if no node serves the request.
     pub async fn access_policy(self) -> Result<AccessPolicy, RequestError> {
         match self.client.send(Request::Access(AccessRequest::Read), POLICY_TIMEOUT).await? {
@@ -89,10 +91,10 @@ impl AdminClient<'_> {
     /// 10 s.
     ///
     /// # Errors
-    /// - [`RequestError::Invalid`]: the change is not possible; see [`PolicyError`](crate::auth::PolicyError).
-    /// - [`RequestError::Unavailable`]: the contact node cannot confirm that its policy is current. Nothing was
+    /// - [`ErrorCode::Invalid`]: the change is not possible; see [`PolicyError`](crate::auth::PolicyError).
+    /// - [`ErrorCode::Unavailable`]: the contact node cannot confirm that its policy is current. Nothing was
     ///   changed.
-    /// - [`RequestError::Unknown`] or [`RequestError::Internal`]: the change may have been applied. A retry is
+    /// - [`ErrorCode::Unknown`] or [`ErrorCode::Internal`]: the change may have been applied. A retry is
     ///   safe.
     pub async fn set_role(self, name: &str, grants: Vec<Grant>) -> Result<PolicyChangeReport, RequestError> {
         self.change_policy(PolicyChange::SetRole(name.to_owned(), grants)).await
@@ -125,7 +127,7 @@ impl AdminClient<'_> {
     /// Revokes a credential, which closes its connections and ends its watches. A revocation needs no quorum.
     ///
     /// # Errors
-    /// [`RequestError::Invalid`] if the credential does not exist, or another [`RequestError`] if no node serves
+    /// [`ErrorCode::Invalid`] if the credential does not exist, or another [`RequestError`] if no node serves
     /// the request within 10 s. A retry is safe.
     pub async fn revoke_credential(self, name: &str) -> Result<PolicyChangeReport, RequestError> {
         self.change_policy(PolicyChange::RevokeCredential(name.to_owned())).await

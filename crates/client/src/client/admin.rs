@@ -7,6 +7,8 @@ use chinwag_protocol::admin::{BucketSettings, ClusterStatus, RebalancePlan, Ring
 use chinwag_protocol::wire::{AntiEntropyStatus, DumpPage, RepairReport, RepairScope, Request, Response};
 
 use super::{Client, RequestError, unexpected_response};
+#[cfg(doc)]
+use crate::ErrorCode;
 
 /// Longer than the time that a node spends on trying to commit a reconfiguration.
 const RECONFIGURATION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -53,7 +55,7 @@ impl AdminClient<'_> {
     /// current. The node does not contact its peers for this check.
     ///
     /// # Errors
-    /// [`RequestError::Unavailable`] with the reason if the node is not ready, or another [`RequestError`] if
+    /// [`ErrorCode::Unavailable`] with the reason if the node is not ready, or another [`RequestError`] if
     /// no node responds within the client's timeout (5 s by default).
     pub async fn ready(self) -> Result<(), RequestError> {
         self.client.send(Request::Ready, self.client.timeout).await.map(drop)
@@ -64,9 +66,9 @@ impl AdminClient<'_> {
     /// the client's timeout is.
     ///
     /// # Errors
-    /// - [`RequestError::Invalid`]: the change is not possible; the message gives the reason.
-    /// - [`RequestError::Unavailable`]: no majority of the voters is reachable.
-    /// - [`RequestError::Unknown`]: the voters did not decide in time, and may still do so. A retry is safe.
+    /// - [`ErrorCode::Invalid`]: the change is not possible; the message gives the reason.
+    /// - [`ErrorCode::Unavailable`]: no majority of the voters is reachable.
+    /// - [`ErrorCode::Unknown`]: the voters did not decide in time, and may still do so. A retry is safe.
     pub async fn change_ring(self, change: RingChange) -> Result<RebalancePlan, RequestError> {
         match self.client.send(Request::ChangeRing(change), RECONFIGURATION_TIMEOUT).await? {
             Response::Plan(plan) => Ok(plan),
@@ -79,7 +81,7 @@ impl AdminClient<'_> {
     /// recovery is possible. The timeout is 30 s, whatever the client's timeout is.
     ///
     /// # Errors
-    /// [`RequestError::Invalid`] if a majority of the voters is reachable or the node is not a member, or
+    /// [`ErrorCode::Invalid`] if a majority of the voters is reachable or the node is not a member, or
     /// another [`RequestError`] if the node fails or does not respond in time.
     pub async fn recover(self, dry_run: bool) -> Result<ClusterStatus, RequestError> {
         self.request_status(Request::Recover { dry_run }, RECONFIGURATION_TIMEOUT).await
@@ -93,7 +95,7 @@ impl AdminClient<'_> {
     /// versions that were issued before.
     ///
     /// # Errors
-    /// [`RequestError::Unknown`] if a replica does not respond, or another [`RequestError`] if the contact
+    /// [`ErrorCode::Unknown`] if a replica does not respond, or another [`RequestError`] if the contact
     /// node does not. Some registers may have been recovered; a retry is safe.
     pub async fn salvage_registers(self, dry_run: bool) -> Result<Vec<u16>, RequestError> {
         match self.client.send(Request::Salvage { dry_run }, RECONFIGURATION_TIMEOUT).await? {
@@ -116,7 +118,7 @@ impl AdminClient<'_> {
     /// the client's timeout is.
     ///
     /// # Errors
-    /// [`RequestError::Invalid`] if a setting is invalid or the bucket exists with other settings. The other
+    /// [`ErrorCode::Invalid`] if a setting is invalid or the bucket exists with other settings. The other
     /// errors are those of [`change_ring`](Self::change_ring).
     pub async fn create_bucket(self, bucket: BucketSettings) -> Result<Vec<BucketSettings>, RequestError> {
         self.request_buckets(Request::CreateBucket(bucket), RECONFIGURATION_TIMEOUT).await
@@ -126,7 +128,7 @@ impl AdminClient<'_> {
     /// as they are. The timeout is 30 s, whatever the client's timeout is.
     ///
     /// # Errors
-    /// [`RequestError::Invalid`] if a setting is invalid or the bucket does not exist. The other errors are
+    /// [`ErrorCode::Invalid`] if a setting is invalid or the bucket does not exist. The other errors are
     /// those of [`change_ring`](Self::change_ring).
     pub async fn set_bucket(self, bucket: BucketSettings) -> Result<Vec<BucketSettings>, RequestError> {
         self.request_buckets(Request::SetBucket(bucket), RECONFIGURATION_TIMEOUT).await
@@ -137,9 +139,9 @@ impl AdminClient<'_> {
     /// timeout is 30 s, whatever the client's timeout is.
     ///
     /// # Errors
-    /// [`RequestError::Invalid`] if the bucket is `default` or has never existed.
-    /// [`RequestError::Unavailable`] if a quorum of some key's replicas does not respond, and
-    /// [`RequestError::Unknown`] if such a quorum stops responding during the deletion. The other errors are
+    /// [`ErrorCode::Invalid`] if the bucket is `default` or has never existed.
+    /// [`ErrorCode::Unavailable`] if a quorum of some key's replicas does not respond, and
+    /// [`ErrorCode::Unknown`] if such a quorum stops responding during the deletion. The other errors are
     /// those of [`change_ring`](Self::change_ring).
     pub async fn delete_bucket(self, name: impl Into<String>) -> Result<Vec<BucketSettings>, RequestError> {
         self.request_buckets(Request::DeleteBucket(name.into()), RECONFIGURATION_TIMEOUT).await
@@ -149,7 +151,7 @@ impl AdminClient<'_> {
     /// then each page's `next`.
     ///
     /// # Errors
-    /// [`RequestError::Invalid`] if `after` is not a page cursor, or another [`RequestError`] if the node
+    /// [`ErrorCode::Invalid`] if `after` is not a page cursor, or another [`RequestError`] if the node
     /// cannot read its store or does not respond within the client's timeout (5 s by default). Nothing was
     /// changed.
     pub async fn dump(self, after: Option<Bytes>) -> Result<DumpPage, RequestError> {
@@ -163,7 +165,7 @@ impl AdminClient<'_> {
     /// and waits for the result. The timeout is 10 minutes, whatever the client's timeout is.
     ///
     /// # Errors
-    /// [`RequestError::Unavailable`] if the node has not joined the cluster, or another [`RequestError`] if
+    /// [`ErrorCode::Unavailable`] if the node has not joined the cluster, or another [`RequestError`] if
     /// it fails or does not respond in time. An interrupted repair keeps the progress that it made, and is
     /// safe to repeat.
     pub async fn repair(self) -> Result<RepairReport, RequestError> {
@@ -174,7 +176,7 @@ impl AdminClient<'_> {
     /// scope covers all peers and partitions. The timeout is 10 minutes.
     ///
     /// # Errors
-    /// The errors of [`repair`](Self::repair), and [`RequestError::Invalid`] if `scope` names an unknown peer
+    /// The errors of [`repair`](Self::repair), and [`ErrorCode::Invalid`] if `scope` names an unknown peer
     /// or partition.
     pub async fn repair_within(self, scope: RepairScope) -> Result<RepairReport, RequestError> {
         match self.client.send(Request::Repair(scope), REPAIR_TIMEOUT).await? {

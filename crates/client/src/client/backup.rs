@@ -31,6 +31,7 @@ use std::time::Duration;
 use chinwag_protocol::Consistency;
 use chinwag_protocol::auth::AccessPolicy;
 pub use chinwag_protocol::bulk::{Bucket, BucketCatalog};
+use chinwag_protocol::wire::ErrorCode;
 pub use error::{BackupFileError, TransferError};
 pub use file::{BackupHeader, BackupManifest, BucketContents, ClusterBackupReader};
 use file::{ClusterBackupWriter, KeyChunk};
@@ -80,7 +81,7 @@ impl AdminClient<'_> {
             consistency: self.client.consistency,
             catalog: self.client.catalog().await?,
             access_policy: match self.policy_for_backup().await {
-                Err(error @ RequestError::Unavailable(_)) => Err(error.to_string()),
+                Err(RequestError::Response(error)) if error.code.is_unavailable() => Err(error.message),
                 policy => Ok(policy?),
             },
         };
@@ -96,13 +97,16 @@ impl AdminClient<'_> {
                     let page = match export.next_page(retry_for).await {
                         Ok(Some(page)) => page,
                         Ok(None) => break,
-                        Err(error @ RequestError::Unavailable(_)) => {
-                            found.missing.insert(partition, error.to_string());
+                        Err(RequestError::Response(error)) if error.code.is_unavailable() => {
+                            found.missing.insert(partition, error.message);
                             // The backup is incomplete in any case, so do not wait for each partition.
                             retry_for = Duration::ZERO;
                             break;
                         }
-                        Err(RequestError::Invalid(_)) if self.client.is_deleted(bucket).await? => {
+                        Err(error)
+                            if error.code() == ErrorCode::Invalid
+                                && self.client.is_deleted(bucket).await? =>
+                        {
                             for unread in partitions.by_ref().chain([partition]) {
                                 found
                                     .missing
@@ -126,8 +130,13 @@ impl AdminClient<'_> {
     /// Reads the roles and credentials. At consistency level `one`, the contact node's own copy suffices.
     async fn policy_for_backup(self) -> Result<AccessPolicy, RequestError> {
         match self.access_policy().await {
-            Err(error @ RequestError::Unavailable(_)) if self.client.consistency == Consistency::One => {
-                self.poll_access_policy(None).await?.map(|it| Arc::unwrap_or_clone(it.policy)).ok_or(error)
+            Err(RequestError::Response(error))
+                if error.code.is_unavailable() && self.client.consistency == Consistency::One =>
+            {
+                self.poll_access_policy(None)
+                    .await?
+                    .map(|it| Arc::unwrap_or_clone(it.policy))
+                    .ok_or_else(|| error.into())
             }
             result => result,
         }

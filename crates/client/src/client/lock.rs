@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_protocol::register::{Expectation, RegisterVersion, VersionedValue};
+use chinwag_protocol::wire::ErrorCode;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
@@ -46,7 +47,7 @@ pub enum LockError {
     #[error("invalid lease duration {0:?}: expected 1s to 24h")]
     InvalidLease(Duration),
     /// The register holds a value that is not a lock. The value was not changed.
-    #[error("the register contains a value that is not a lock\nhint: choose another name for the lock")]
+    #[error("the register contains a value that is not a lock")]
     NotALock,
     /// The lock was not acquired within the time set by [`LockRequest::wait`]. If a write of the claim was
     /// applied late, other contenders wait for one lease before they take over.
@@ -56,6 +57,18 @@ pub enum LockError {
     /// may not write that key.
     #[error(transparent)]
     Request(RequestError),
+}
+
+impl LockError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::NotALock => "choose another name for the lock",
+            Self::Request(error) => return error.hint(),
+            Self::InvalidLease(_) | Self::TimedOut => return None,
+        };
+        Some(hint.to_owned())
+    }
 }
 
 /// The reason why one attempt to acquire a lock failed. See [`LockRequest::on_wait`].
@@ -309,11 +322,8 @@ impl Contender<'_> {
 /// Returns true if waiting for the lock cannot help after `error`.
 const fn is_permanent(error: &RequestError) -> bool {
     matches!(
-        error,
-        RequestError::Invalid(_)
-            | RequestError::WrongKind(_)
-            | RequestError::Unauthenticated(_)
-            | RequestError::Forbidden(_)
+        error.code(),
+        ErrorCode::Invalid | ErrorCode::WrongKind | ErrorCode::Unauthenticated | ErrorCode::Forbidden
     )
 }
 

@@ -12,6 +12,8 @@ use futures_util::{Stream, StreamExt, stream};
 use super::request::ResponseFuture;
 use super::{Client, GetResult, PutResult, RequestError, to_timeout_ms, unexpected_response};
 use crate::Context;
+#[cfg(doc)]
+use crate::ErrorCode;
 
 /// The maximum number of a batch's requests in flight. Requests to the same node share packets.
 const BATCH_CONCURRENCY: usize = 32;
@@ -90,7 +92,7 @@ impl Client {
     /// page is marked as incomplete.
     ///
     /// # Errors
-    /// - [`RequestError::Invalid`]: the bucket does not exist, the limit is not from 1 to 1,000, the
+    /// - [`ErrorCode::Invalid`]: the bucket does not exist, the limit is not from 1 to 1,000, the
     ///   consistency level exceeds the replication factor, or a prefix was given in a cluster with integer
     ///   keys.
     /// - Another [`RequestError`]: no node served the request in time. A retry is safe.

@@ -13,12 +13,12 @@ use chinwag_protocol::register::{
 };
 use chinwag_protocol::session::WireSessionToken;
 use chinwag_protocol::tls::{DialError, certificate_rejection};
-use chinwag_protocol::wire::{Request, Response};
+use chinwag_protocol::wire::{ErrorCode, ErrorResponse, Request, Response};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    Client, RESPONSE_GRACE, RequestError, Transport, UnknownCause, decode_response, send_in_process,
-    to_timeout_ms, unexpected_response,
+    Client, RESPONSE_GRACE, RequestError, Transport, decode_response, send_in_process, to_timeout_ms,
+    unexpected_response,
 };
 use crate::connections::NodeConnection;
 use crate::ids::IssuedId;
@@ -49,13 +49,25 @@ pub enum RegisterError {
     NotApplied(RequestError),
     /// The change may have been applied, or may still be: no majority responded in time.
     /// [Repeat](RegisterChange::repeating) it or [resolve](Client::resolve) it.
-    #[error("outcome unknown: {reason}")]
+    #[error("outcome unknown: {}", reason.message())]
     Unknown {
         /// The operation id of the change.
         id: OperationId,
-        /// Why the last attempt failed.
-        reason: UnknownCause,
+        /// The error of the last attempt. Even if that attempt changed nothing, an earlier one may have.
+        reason: RequestError,
     },
+}
+
+impl RegisterError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::NotApplied(error) => return error.hint(),
+            Self::Unknown { .. } => "repeat the change with its operation id, or resolve that id",
+            Self::Mismatch { .. } => return None,
+        };
+        Some(hint.to_owned())
+    }
 }
 
 /// A builder for a register write, compare-and-set or delete. Await it to send the change and get the
@@ -100,9 +112,9 @@ impl Client {
     /// until the client's timeout (5 s by default) expires.
     ///
     /// # Errors
-    /// - [`RequestError::WrongKind`]: the bucket is not of kind `register`.
-    /// - [`RequestError::Invalid`]: the bucket does not exist, or the key is invalid.
-    /// - [`RequestError::Connect`], [`RequestError::Unavailable`] or [`RequestError::Unknown`]: no majority
+    /// - [`ErrorCode::WrongKind`]: the bucket is not of kind `register`.
+    /// - [`ErrorCode::Invalid`]: the bucket does not exist, or the key is invalid.
+    /// - [`RequestError::Connect`], [`ErrorCode::Unavailable`] or [`ErrorCode::Unknown`]: no majority
     ///   of the replicas responded before the timeout. A retry is safe.
     pub async fn read(&self, key: impl Into<Bytes>) -> Result<Option<VersionedValue>, RequestError> {
         self.read_in_session(key.into(), None).await
@@ -191,7 +203,7 @@ impl Client {
     /// never will be. Transient failures are retried until the client's timeout (5 s by default) expires.
     ///
     /// # Errors
-    /// The errors of [`read`](Self::read), and [`RequestError::Unknown`] if the register has changed so often
+    /// The errors of [`read`](Self::read), and [`ErrorCode::Unknown`] if the register has changed so often
     /// since then that it no longer remembers the outcome.
     pub async fn resolve(
         &self,
@@ -201,9 +213,7 @@ impl Client {
         match RegisterAttempts::new(self, key.into(), None).execute(RegisterOperation::Resolve(id)).await? {
             RegisterOutcome::Applied(version) => Ok(Some(version)),
             RegisterOutcome::Cancelled => Ok(None),
-            RegisterOutcome::Forgotten(_) => {
-                Err(RequestError::Unknown(UnknownCause::Reported(FORGOTTEN_MESSAGE.to_owned())))
-            }
+            RegisterOutcome::Forgotten(_) => Err(ErrorResponse::unknown(FORGOTTEN_MESSAGE).into()),
             RegisterOutcome::Found(_) | RegisterOutcome::Mismatch(_) => Err(unexpected_outcome()),
         }
     }
@@ -289,15 +299,14 @@ impl<'a> RegisterChange<'a> {
                         continue;
                     }
                     let reason = "the operation id can no longer be used: the operation was canceled, \
-                        failed its precondition, or expired\n\
-                        hint: send the write as a new operation";
-                    return Err(RegisterError::NotApplied(RequestError::Unavailable(reason.to_owned())));
+                        failed its precondition, or expired";
+                    let error =
+                        ErrorResponse::unavailable(reason).with_hint("send the write as a new operation");
+                    return Err(RegisterError::NotApplied(error.into()));
                 }
-                (Ok(RegisterOutcome::Forgotten(_)), true) => {
-                    UnknownCause::Reported(FORGOTTEN_MESSAGE.to_owned())
-                }
-                (Ok(RegisterOutcome::Found(_)), _) => UnknownCause::from_last_error(unexpected_outcome()),
-                (Err(error), true) => UnknownCause::from_last_error(error),
+                (Ok(RegisterOutcome::Forgotten(_)), true) => ErrorResponse::unknown(FORGOTTEN_MESSAGE).into(),
+                (Ok(RegisterOutcome::Found(_)), _) => unexpected_outcome(),
+                (Err(error), true) => error,
             };
             if let Some(issued) = issued {
                 issued.mark_unresolved();
@@ -365,8 +374,10 @@ impl<'a> RegisterAttempts<'a> {
             match self.send_with_retries(|_| Request::FirstId).await {
                 Ok(Response::FirstId(first)) => self.client.id_generator.initialize(first),
                 Ok(other) => return Err(unexpected_response(other)),
-                Err(RequestError::Unknown(reason)) => {
-                    return Err(RequestError::Unavailable(reason.to_string()));
+                Err(error) if error.code() == ErrorCode::Unknown => {
+                    return Err(ErrorResponse::unavailable(error.message())
+                        .with_optional_hint(error.hint())
+                        .into());
                 }
                 Err(error) => return Err(error),
             }
@@ -471,12 +482,12 @@ async fn call_node(
     let error = match timeout(attempt_timeout + RESPONSE_GRACE, node.caller.request(request)).await {
         Ok(Ok(response)) => return decode_response(&response),
         Ok(Err(error)) => error,
-        Err(_elapsed) => return Err(RequestError::Unknown(UnknownCause::TimedOut(address))),
+        Err(_elapsed) => return Err(RequestError::TimedOut(address)),
     };
     Err(match (certificate_rejection(&node.connection), error) {
         (Some(reason), _) => RequestError::from_dial(address, reason),
-        (None, CallError::Lost) => RequestError::Unknown(UnknownCause::ConnectionLost(address)),
-        (None, CallError::TooLong) => RequestError::Invalid(error.to_string()),
+        (None, CallError::Lost) => RequestError::ConnectionLost(address),
+        (None, CallError::TooLong) => ErrorResponse::invalid(error.to_string()).into(),
         (None, CallError::NotSent | CallError::Busy) => {
             RequestError::Connect { address, reason: DialError::Failed(error.to_string()) }
         }

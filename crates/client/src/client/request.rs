@@ -14,6 +14,8 @@ use chinwag_protocol::wire::{
 };
 
 use super::{Client, RequestError, to_timeout_ms, unexpected_response};
+#[cfg(doc)]
+use crate::ErrorCode;
 use crate::context::Context;
 
 pub(super) type ResponseFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, RequestError>> + Send + 'a>>;
@@ -191,7 +193,7 @@ impl<'a> Get<'a> {
         }
     }
 
-    /// If true, a read that would fail with [`RequestError::DependencyLost`] makes the cluster abandon the
+    /// If true, a read that would fail with [`ErrorCode::DependencyLost`] makes the cluster abandon the
     /// lost writes and respond instead. From then on, no session waits for those writes or is told of their
     /// loss, so this is an operator's decision. The default is false.
     pub fn accept_loss(mut self, accept_loss: bool) -> Self {

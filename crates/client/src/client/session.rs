@@ -12,6 +12,8 @@ use chinwag_protocol::session::{Guarantees, WireSessionToken};
 use chinwag_protocol::typed::TypedOp;
 
 use super::{Apply, Client, Get, MergeError, Put, RegisterChange, RequestError, UpdateError};
+#[cfg(doc)]
+use crate::ErrorCode;
 use crate::context::Context;
 
 /// A sequence of requests with session guarantees (Terry et al., "Session Guarantees for Weakly Consistent
@@ -87,11 +89,11 @@ impl Session {
     ///
     /// # Errors
     /// The errors of [`Client::get`], and:
-    /// - [`RequestError::DependencyNotMet`]: no replica had the session's dependencies in time. A retry is
+    /// - [`ErrorCode::DependencyNotMet`]: no replica had the session's dependencies in time. A retry is
     ///   safe.
-    /// - [`RequestError::DependencyLost`]: the session depends on writes that are lost.
-    /// - [`RequestError::TokenTooLarge`]: the token would exceed 16 KiB.
-    /// - [`RequestError::Invalid`]: the cluster rejects the token.
+    /// - [`ErrorCode::DependencyLost`]: the session depends on writes that are lost.
+    /// - [`ErrorCode::TokenTooLarge`]: the token would exceed 16 KiB.
+    /// - [`ErrorCode::Invalid`]: the cluster rejects the token.
     pub fn get(&mut self, key: impl Into<Bytes>) -> Get<'_> {
         self.client.get(key).in_session(Some(&mut self.token))
     }
@@ -100,8 +102,8 @@ impl Session {
     /// causal context, not the session, determines which siblings it replaces.
     ///
     /// # Errors
-    /// The errors of [`Client::put`]; also [`RequestError::TokenTooLarge`] if the token would exceed 16 KiB,
-    /// and [`RequestError::Invalid`] if the cluster rejects the token.
+    /// The errors of [`Client::put`]; also [`ErrorCode::TokenTooLarge`] if the token would exceed 16 KiB,
+    /// and [`ErrorCode::Invalid`] if the cluster rejects the token.
     pub fn put(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Put<'_> {
         self.client.put(key, value).in_session(Some(&mut self.token))
     }
@@ -109,8 +111,8 @@ impl Session {
     /// Deletes `key` in this session, with the options and defaults of [`Client::delete`].
     ///
     /// # Errors
-    /// The errors of [`Client::delete`]; also [`RequestError::TokenTooLarge`] if the token would exceed 16
-    /// KiB, and [`RequestError::Invalid`] if the cluster rejects the token.
+    /// The errors of [`Client::delete`]; also [`ErrorCode::TokenTooLarge`] if the token would exceed 16
+    /// KiB, and [`ErrorCode::Invalid`] if the cluster rejects the token.
     pub fn delete(&mut self, key: impl Into<Bytes>, context: impl Into<Option<Context>>) -> Put<'_> {
         self.client.delete(key, context).in_session(Some(&mut self.token))
     }
@@ -147,7 +149,7 @@ impl Session {
     /// the dependencies of the value's writer.
     ///
     /// # Errors
-    /// The errors of [`Client::read`], and [`RequestError::Invalid`] if the cluster rejects the token.
+    /// The errors of [`Client::read`], and [`ErrorCode::Invalid`] if the cluster rejects the token.
     pub async fn read(&mut self, key: impl Into<Bytes>) -> Result<Option<VersionedValue>, RequestError> {
         self.client.read_in_session(key.into(), Some(&mut self.token)).await
     }

@@ -17,13 +17,13 @@ impl Client {
     /// The client never resends a request that may have been applied.
     ///
     /// # Errors
-    /// - [`RequestError::Connect`] or [`RequestError::Unavailable`]: no node, or too few replicas, can be
+    /// - [`RequestError::Connect`] or [`ErrorCode::Unavailable`]: no node, or too few replicas, can be
     ///   reached. Nothing was changed.
-    /// - [`RequestError::Invalid`]: the bucket does not exist, the key is invalid, a value is too large, or the
+    /// - [`ErrorCode::Invalid`]: the bucket does not exist, the key is invalid, a value is too large, or the
     ///   number of operations is out of range. Nothing was changed.
-    /// - [`RequestError::WrongKind`]: the bucket is not typed, or an operation requires the bucket setting
+    /// - [`ErrorCode::WrongKind`]: the bucket is not typed, or an operation requires the bucket setting
     ///   `loose-conditions`. Nothing was changed.
-    /// - [`RequestError::Unknown`] or [`RequestError::Internal`]: the write may have been applied. A retry may
+    /// - [`ErrorCode::Unknown`] or [`ErrorCode::Internal`]: the write may have been applied. A retry may
     ///   count an increment twice.
     ///
     /// # Examples
@@ -49,7 +49,7 @@ impl Client {
     ///
     /// # Errors
     /// The errors of [`Client::apply`]. If the operation itself fails, the value is unchanged, and the error is
-    /// [`RequestError::WrongKind`] for a key of another type or [`RequestError::Invalid`] for any other
+    /// [`ErrorCode::WrongKind`] for a key of another type or [`ErrorCode::Invalid`] for any other
     /// [`TypedError`].
     ///
     /// # Examples
@@ -161,11 +161,7 @@ impl From<TypedError> for RequestError {
             TypedError::WrongType { .. } => ErrorCode::WrongKind,
             _ => ErrorCode::Invalid,
         };
-        let response = ErrorResponse::new(code, error.to_string());
-        match error.hint() {
-            Some(hint) => response.with_hint(hint).into(),
-            None => response.into(),
-        }
+        ErrorResponse { code, message: error.to_string(), hint: error.hint().map(str::to_owned) }.into()
     }
 }
 
@@ -180,7 +176,7 @@ mod tests {
 
     use super::*;
     use crate::client::quic_config;
-    use crate::{ClusterSecret, EndpointKind, TlsIdentity, UnknownCause};
+    use crate::{ClusterSecret, EndpointKind, TlsIdentity};
 
     /// Counts each request, and closes its connection without a response.
     async fn drop_requests(server: quinn::Endpoint, requests: Arc<AtomicUsize>) {
@@ -213,10 +209,7 @@ mod tests {
             Client::with_quic(quinn::Endpoint::client(any_port).unwrap(), config, &addresses).unwrap();
 
         let outcome = client.increment("key", 1).await;
-        assert!(
-            matches!(outcome, Err(RequestError::Unknown(UnknownCause::ConnectionLost(_)))),
-            "{outcome:?}"
-        );
+        assert!(matches!(outcome, Err(RequestError::ConnectionLost(_))), "{outcome:?}");
         assert_eq!(requests.swap(0, Relaxed), 1);
         client.get("key").await.unwrap_err();
         assert_eq!(requests.load(Relaxed), 2, "a get fails over to the other node");

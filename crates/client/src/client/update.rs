@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_protocol::register::Expectation;
 use chinwag_protocol::session::WireSessionToken;
+use chinwag_protocol::wire::{ErrorCode, ErrorResponse};
 use tokio::time::{Instant, sleep};
 
 use super::{Client, KeyEntry, RegisterError, RequestError};
@@ -30,9 +31,22 @@ pub enum UpdateError {
     /// A request failed. The update was not applied and never will be.
     #[error("not applied: {0}")]
     NotApplied(#[from] RequestError),
-    /// The update may have been applied, or may still be, but at most once.
-    #[error("outcome unknown: {0}")]
-    Unknown(String),
+    /// The update may have been applied, or may still be, but at most once. The inner error is that of the
+    /// last attempt.
+    #[error("outcome unknown: {}", .0.message())]
+    Unknown(RequestError),
+}
+
+impl UpdateError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::NotApplied(error) => return error.hint(),
+            Self::Unknown(_) => "read the key before you repeat the update",
+            Self::Merge(_) => return None,
+        };
+        Some(hint.to_owned())
+    }
 }
 
 /// Exponential backoff between attempts, until the client's timeout expires.
@@ -74,7 +88,7 @@ impl Client {
     /// # Errors
     /// - [`UpdateError::Merge`]: `merge` failed. Nothing was changed.
     /// - [`UpdateError::NotApplied`]: a request failed, and nothing was changed. In a last-writer-wins
-    ///   bucket, which would lose updates, the inner error is [`RequestError::WrongKind`].
+    ///   bucket, which would lose updates, the inner error is [`ErrorCode::WrongKind`].
     /// - [`UpdateError::Unknown`]: the update may have been applied.
     ///
     /// # Examples
@@ -97,7 +111,7 @@ impl Client {
     /// Updates `key` as [`Client::update`] does, and makes the result expire after `ttl`.
     ///
     /// # Errors
-    /// The errors of [`Client::update`]. Registers cannot expire, and fail with [`RequestError::WrongKind`].
+    /// The errors of [`Client::update`]. Registers cannot expire, and fail with [`ErrorCode::WrongKind`].
     pub async fn update_with_ttl(
         &self,
         key: impl Into<Bytes>,
@@ -120,10 +134,12 @@ impl Client {
             let KeyEntry { values, context, .. } =
                 match self.get(key.clone()).in_session(session.as_deref_mut()).await {
                     Ok(value) => KeyEntry::from_get(key.clone(), value),
-                    Err(RequestError::WrongKind(_)) if ttl.is_some() => {
-                        return Err(RequestError::WrongKind("registers cannot expire".to_owned()).into());
+                    Err(error) if error.code() == ErrorCode::WrongKind && ttl.is_some() => {
+                        return Err(UpdateError::NotApplied(
+                            ErrorResponse::wrong_kind("registers cannot expire").into(),
+                        ));
                     }
-                    Err(RequestError::WrongKind(_)) => {
+                    Err(error) if error.code() == ErrorCode::WrongKind => {
                         return Box::pin(self.update_register(key, merge, session, backoff)).await;
                     }
                     Err(error) => {
@@ -132,12 +148,11 @@ impl Client {
                     }
                 };
             let context = context.ok_or_else(|| {
-                RequestError::WrongKind(
+                let error = ErrorResponse::wrong_kind(
                     "a last-writer-wins or typed bucket does not support `update`, because concurrent \
-                     updates would be lost\n\
-                     hint: use a bucket of kind siblings or register"
-                        .to_owned(),
-                )
+                     updates would be lost",
+                );
+                RequestError::from(error.with_hint("use a bucket of kind siblings or register"))
             })?;
             // A put is rejected if it would leave too many siblings. A retry can succeed only if the key has
             // changed since.
@@ -162,10 +177,9 @@ impl Client {
                     break error;
                 }
             };
-            match error {
-                RequestError::Unknown(reason) => return Err(UpdateError::Unknown(reason.to_string())),
-                _ if unknown_outcomes > 0 => return Err(UpdateError::Unknown(error.to_string())),
-                RequestError::Invalid(_) => rejected = Some((values, error)),
+            match error.code() {
+                _ if unknown_outcomes > 0 => return Err(UpdateError::Unknown(error)),
+                ErrorCode::Invalid => rejected = Some((values, error)),
                 _ => return Err(error.into()),
             }
         }
@@ -189,14 +203,13 @@ impl Client {
                 Err(RegisterError::Mismatch { current }) => latest = current,
                 Err(RegisterError::NotApplied(error)) => return Err(error.into()),
                 Err(RegisterError::Unknown { id, reason }) => {
-                    return Err(UpdateError::Unknown(format!("operation {id}: {reason}")));
+                    let error = ErrorResponse::unknown(format!("operation {id}: {}", reason.message()));
+                    return Err(UpdateError::Unknown(error.into()));
                 }
             }
         }
-        Err(RequestError::Unavailable(
-            "the update timed out because other clients kept changing the register".to_owned(),
-        )
-        .into())
+        let message = "the update timed out because other clients kept changing the register";
+        Err(UpdateError::NotApplied(ErrorResponse::unavailable(message).into()))
     }
 }
 

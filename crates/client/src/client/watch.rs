@@ -13,13 +13,15 @@ use bytes::Bytes;
 use chinwag_protocol::listing::{
     ChangeLogSegment, ChangesRequest, ChangesResponse, KeySelector, WireChangeLogOffset,
 };
-use chinwag_protocol::wire::{Request, Response};
+use chinwag_protocol::wire::{ErrorResponse, Request, Response};
 use futures_util::StreamExt;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::update::Backoff;
 use super::{Client, KeyEntry, RequestError, to_timeout_ms, unexpected_response};
+#[cfg(doc)]
+use crate::ErrorCode;
 
 /// A batch of changes takes no more keys once its keys and values reach this size.
 const BATCH_BYTES: usize = 1 << 20;
@@ -71,8 +73,7 @@ pub struct ChangeCursor {
 /// The error of parsing text that is not a watch cursor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "malformed watch cursor\n\
-     hint: pass the cursor exactly as it was returned, or omit it to start a new watch"
+    "malformed watch cursor: expected the exact text that a watch returned, or no cursor for a new watch"
 )]
 pub struct CursorError;
 
@@ -123,7 +124,7 @@ impl Watch {
     /// Waits for the next batch of changes, without a time limit. This method is cancel-safe.
     ///
     /// # Errors
-    /// - [`RequestError::Invalid`]: the bucket does not exist, the key or prefix is invalid, or the
+    /// - [`ErrorCode::Invalid`]: the bucket does not exist, the key or prefix is invalid, or the
     ///   consistency level exceeds the replication factor.
     /// - Another [`RequestError`]: too few replicas responded for the duration of the client's timeout (5 s
     ///   by default). No change is lost: call this method again.
@@ -201,7 +202,7 @@ impl Watch {
     ) -> Result<Option<Bytes>, RequestError> {
         let listed = self.client.list(prefix.clone()).after(after).candidates().await?;
         if let Some(reason) = listed.incomplete {
-            return Err(RequestError::Unavailable(reason));
+            return Err(ErrorResponse::unavailable(reason).into());
         }
         let entries = self
             .read_batch(listed.keys.iter().map(|(key, _)| key.clone()).collect(), listed.has_registers)

@@ -162,10 +162,8 @@ impl ConnectionManager {
     fn zone_unreachable(&self) -> RequestError {
         let name = self.zone.lock().name.clone();
         let zone = name.map_or_else(|| "the client's zone".to_owned(), |name| format!("zone {name}"));
-        RequestError::Unavailable(format!(
-            "no node in {zone} is reachable\n\
-             hint: check the zones with `chinwag cluster status`, or use a consistency level that is not \
-             local"
-        ))
+        let hint =
+            "check the zones with `chinwag cluster status`, or use a consistency level that is not local";
+        ErrorResponse::unavailable(format!("no node in {zone} is reachable")).with_hint(hint).into()
     }
 }

@@ -104,7 +104,7 @@ pub struct OperationId {
 
 /// The string is not a valid operation id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("malformed operation id\nhint: pass the id exactly as an earlier attempt returned it")]
+#[error("malformed operation id: expected the exact text that an earlier attempt returned")]
 pub struct OperationIdError;
 
 impl OperationId {

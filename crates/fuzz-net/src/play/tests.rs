@@ -1,9 +1,10 @@
 //! Tests of the scenario player under tokio's paused clock, with a supervisor that records its calls.
 
-use super::*;
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
+
+use super::*;
 
 const SCENARIO: &str = "
     name = 'test'
@@ -148,12 +149,15 @@ async fn supervisor_error_stops_the_scenario() {
     let scenario = Scenario::parse(SCENARIO).unwrap();
     let mut steps_started = 0;
     let error = play(&scenario, &table, &mut FailingSupervisor, |_| steps_started += 1).await.unwrap_err();
-    assert_eq!(error.to_string(), "cannot restart \"a\" at 6s");
+    assert_eq!(error.to_string(), "cannot restart \"a\" at 6s: address in use");
     assert_eq!(steps_started, 4);
     assert_eq!(probe(), "blocked", "the partition stays");
     for (action, message) in [
-        ("crash = { node = 'a', lose_disk = true }", "cannot wipe the disk of \"a\" at 1s"),
-        ("clock_skew = { node = 'a', by = '1s' }", "cannot set the clock of \"a\" at 1s"),
+        (
+            "crash = { node = 'a', lose_disk = true }",
+            "cannot wipe the disk of \"a\" at 1s: permission denied",
+        ),
+        ("clock_skew = { node = 'a', by = '1s' }", "cannot set the clock of \"a\" at 1s: unsupported"),
     ] {
         let scenario = format!("name = 'x'\nduration = '2s'\n[[step]]\nat = '1s'\n{action}");
         let scenario = Scenario::parse(&scenario).unwrap();

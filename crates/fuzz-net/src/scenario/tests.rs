@@ -9,6 +9,10 @@ fn parse(steps: &str) -> Result<Scenario, ScenarioError> {
     Scenario::parse(&format!("{HEAD}{steps}"))
 }
 
+fn message_and_hint(error: &ScenarioError) -> String {
+    format!("{error}; {}", error.hint().unwrap_or_default())
+}
+
 fn secs(secs: u64) -> Duration {
     Duration::from_secs(secs)
 }
@@ -139,13 +143,9 @@ fn errors_report_their_line() {
         ("[[step]]\nat = '1s'\nlinks = { from = 3 }", 5, "expected \"all\", the name of a node, or a list"),
         ("[[step]]\nat = '1s'\nblock = { from = 'a' }", 5, "missing field `to`"),
         ("[[step]]\n\nat = '11s'\nheal = true", 5, "at 11s is after the end of the scenario (10s)"),
-        (
-            "[[step]]\nat = '1s'\nphase = 'x'",
-            4,
-            "has no action\nhint: add one of links, clear_links, partition",
-        ),
+        ("[[step]]\nat = '1s'\nphase = 'x'", 4, "has no action; add one of links, clear_links, partition"),
         ("[[step]]\nat = '1s'\nheal = true\ncrash = 'a'", 4, "several actions (heal, crash)"),
-        ("[[step]]\nat = '1s'\nheal = false", 5, "`heal = false` has no effect\nhint: write `heal = true`"),
+        ("[[step]]\nat = '1s'\nheal = false", 5, "`heal = false` has no effect; write `heal = true`"),
         ("[[step]]\nat = '1s'\nclear_links = false", 5, "write `clear_links = true`"),
         ("[[step]]\nat = '1s'\npartition = [['a', 'b']]", 5, "at least two groups"),
         ("[[step]]\nat = '1s'\npartition = [['a'], []]", 5, "has an empty group"),
@@ -159,11 +159,7 @@ fn errors_report_their_line() {
 #[test]
 fn nemesis_errors_report_their_line() {
     assert_errors(&[
-        (
-            "\n[nemesis]",
-            4,
-            "[nemesis] does not enable any random faults\nhint: set a rate for links, partition",
-        ),
+        ("\n[nemesis]", 4, "[nemesis] does not enable any random faults; set a rate for links, partition"),
         (
             "[nemesis]\nquiet = '10s'\nlinks = { per_minute = 1, mean = '1s' }",
             3,
@@ -238,7 +234,7 @@ fn assert_errors(cases: &[(&str, usize, &str)]) {
         let error = parse(text).unwrap_err();
         assert_eq!(error.line, line, "{text}: {error}");
         assert!(error.to_string().starts_with(&format!("line {line}: ")), "{error}");
-        assert!(error.to_string().contains(expected), "{text}: {error}");
+        assert!(message_and_hint(&error).contains(expected), "{text}: {error}");
     }
 }
 
@@ -263,7 +259,8 @@ fn unknown_nodes_are_found_wherever_they_are_named() {
     ] {
         let scenario = steps(&["at = '0s'\nheal = true", &format!("at = '1s'\n{step}")]);
         let error = scenario.check_nodes(["b", "a"]).unwrap_err();
-        assert_eq!(error.to_string(), "line 8: unknown node \"ghost\"\nhint: the nodes are a, b");
+        assert_eq!(error.to_string(), "line 8: unknown node \"ghost\"");
+        assert_eq!(error.hint().unwrap(), "the nodes are a, b");
         assert_eq!(scenario.check_nodes(["a", "b", "ghost"]), Ok(()));
     }
 }
@@ -400,7 +397,7 @@ fn a_disk_fault_that_cannot_be_played_is_rejected_with_a_remedy() {
         ("node = 'down', fault = 'rollback', for = '1s'", "take `for`"),
     ] {
         let error = with_disk_step(fields).unwrap_err();
-        assert!(error.line == 8 && error.to_string().contains(remedy), "{fields}: {error}");
+        assert!(error.line == 8 && message_and_hint(&error).contains(remedy), "{fields}: {error}");
     }
 }
 

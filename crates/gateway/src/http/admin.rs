@@ -1,8 +1,8 @@
 //! The administrative endpoints for buckets and nodes. All of them are idempotent.
 
 use axum_core::response::IntoResponse;
-use chinwag_client::RequestError;
 use chinwag_client::admin::{BucketSettings, RebalancePlan, RingChange};
+use chinwag_client::{ErrorCode, RequestError};
 use hyper::http::StatusCode;
 
 use super::call::{Access, ApiCall, HandlerResult, NAME_SEGMENT};
@@ -106,6 +106,7 @@ pub(crate) const REMOVE: Route = Route {
     summary: "Remove a dead node, and copy its partitions from the other replicas",
     path: "/v1/admin/nodes/{name}/remove",
     parameters: &[NODE, DRY_RUN, DATA_IS_LOST],
+    problems: &[Code::Refused, Code::DataAtRisk, Code::Unavailable, Code::Unknown],
     handler: |call| Box::pin(change_ring(call, |change| &mut change.remove)),
     ..JOIN
 };
@@ -165,7 +166,7 @@ async fn change_ring(call: ApiCall, nodes: fn(&mut RingChange) -> &mut Vec<Strin
 
 /// Like [`change_failed`], but reports a bucket that does not exist with its own code.
 async fn bucket_change_failed(call: &ApiCall, error: RequestError) -> Problem {
-    if matches!(error, RequestError::Invalid(_))
+    if error.code() == ErrorCode::Invalid
         && let Err(problem @ Problem { code: Code::NoBucket, .. }) = current_settings(call).await
     {
         return problem;

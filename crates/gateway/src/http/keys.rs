@@ -323,14 +323,12 @@ impl WriteRequest {
             )),
             // The operation id can no longer be applied, so a retry is pointless.
             Err(RegisterError::NotApplied(error)) if matches!(self.retry, RetryIdentity::Operation(_)) => {
-                Err(Problem::new(Code::Refused, error.to_string()))
+                Err(Problem::from_error(Code::Refused, &error))
             }
             Err(RegisterError::NotApplied(error)) => {
                 Err(self.unknown_if_retried(call, Problem::from_read_error(error)))
             }
-            Err(RegisterError::Unknown { id, reason }) => {
-                Err(Problem::unknown_outcome(id, reason.to_string()))
-            }
+            Err(RegisterError::Unknown { id, reason }) => Err(Problem::unknown_outcome(id, reason.message())),
         }
     }
 
@@ -338,7 +336,7 @@ impl WriteRequest {
     /// been applied.
     fn unknown_if_retried(&self, call: &ApiCall, problem: Problem) -> Problem {
         let id = match &self.retry {
-            _ if problem.code != Code::Unavailable => return problem,
+            _ if !problem.code.is_unavailable() => return problem,
             RetryIdentity::None => return problem,
             RetryIdentity::Operation(id) => *id,
             RetryIdentity::Keyed { key, age } => {

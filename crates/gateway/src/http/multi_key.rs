@@ -187,7 +187,7 @@ pub(crate) async fn watch(call: ApiCall) -> HandlerResult {
     }
     // A browser reconnects after a stream ends, but never after a status other than 200.
     let first = match poll(&call, &mut watch, Duration::ZERO).await {
-        Err(problem) if problem.code != Code::Unavailable => return Err(problem),
+        Err(problem) if !problem.code.is_unavailable() => return Err(problem),
         first => first,
     };
     let rest = stream::unfold(first.is_ok().then_some((call, watch)), move |state| async move {

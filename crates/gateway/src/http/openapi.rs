@@ -45,6 +45,9 @@ fn operation(route: &Route, schemas: &mut SchemaGenerator) -> Json {
         json!({ "operationId": route.id, "summary": route.summary, "parameters": parameters });
     let mut problems = route.problems.to_vec();
     problems.push(Code::TooMuch);
+    if problems.contains(&Code::Unavailable) {
+        problems.push(Code::Overloaded);
+    }
     if route.access != Access::Public {
         operation["security"] = if matches!(route.access, Access::BucketAdmin | Access::Admin) {
             json!([{ "token": [] }])

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use axum_core::response::{IntoResponse, Response};
 use chinwag_client::wire::ErrorResponse;
-use chinwag_client::{OperationId, RequestError, split_hint};
+use chinwag_client::{ErrorCode, OperationId, RequestError};
 use hyper::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use hyper::http::{HeaderValue, StatusCode};
 use schemars::JsonSchema;
@@ -103,6 +103,9 @@ define_codes! {
         "The request exceeds a limit of the bucket, combines incompatible options, or has an invalid key, \
          context or session token.",
         "Correct the request before you retry. An identical request will fail again.";
+    DataAtRisk("data-at-risk", CONFLICT),
+        "The removal of the node could lose acknowledged writes.",
+        "Restart one of the failed nodes, or accept the loss with the query parameter `data_is_lost`.";
     DependencyLost("dependency-lost", GONE),
         "The session depends on writes that all replicas have lost.",
         "Start a new session, or ask an operator to accept the loss with `chinwag get --accept-loss`.";
@@ -119,8 +122,14 @@ define_codes! {
         "The session token would exceed its size limit.",
         "Retry when all nodes are up, or start a new session.";
     Unavailable("unavailable", SERVICE_UNAVAILABLE),
-        "Too few replicas are available, or the node is overloaded, starting or stopping.",
+        "Too few replicas are available, or the node is starting or stopping.",
         "Retry the request on this node or another node.";
+    Overloaded("overloaded", SERVICE_UNAVAILABLE),
+        "The node has reached a limit on its requests or queued writes.",
+        "Retry after a short delay, or on another node.";
+    DiskFull("disk-full", SERVICE_UNAVAILABLE),
+        "Too few replicas accept the write, and at least one of them has a full disk.",
+        "Free space on the full disk, or enlarge the disk.";
     DependencyNotMet("dependency-not-met", SERVICE_UNAVAILABLE),
         "No replica that responded in time has the writes on which the session depends.",
         "Retry the request with a longer timeout or on another node.";
@@ -128,6 +137,32 @@ define_codes! {
         "The write timed out or was interrupted, so its outcome is unknown.",
         "For a register, retry with the same Idempotency-Key, or send the `operation` field as the \
          Chinwag-Operation header. For any other key, read the key before you repeat the write.";
+}
+
+impl Code {
+    /// Returns true for `Unavailable` and its special cases. See [`ErrorCode::is_unavailable`].
+    pub(crate) fn is_unavailable(self) -> bool {
+        matches!(self, Self::Unavailable | Self::Overloaded | Self::DiskFull)
+    }
+}
+
+impl From<ErrorCode> for Code {
+    fn from(code: ErrorCode) -> Self {
+        match code {
+            ErrorCode::Invalid => Self::Refused,
+            ErrorCode::WrongKind => Self::WrongKind,
+            ErrorCode::Unavailable => Self::Unavailable,
+            ErrorCode::Unknown | ErrorCode::Internal => Self::Unknown,
+            ErrorCode::DependencyNotMet => Self::DependencyNotMet,
+            ErrorCode::DependencyLost => Self::DependencyLost,
+            ErrorCode::TokenTooLarge => Self::SessionTooLarge,
+            ErrorCode::Unauthenticated => Self::Unauthorized,
+            ErrorCode::Forbidden => Self::Forbidden,
+            ErrorCode::Overloaded => Self::Overloaded,
+            ErrorCode::DiskFull => Self::DiskFull,
+            ErrorCode::DataAtRisk => Self::DataAtRisk,
+        }
+    }
 }
 
 /// The description of a failed request (RFC 9457).
@@ -156,16 +191,15 @@ enum Outcome {
 }
 
 impl Problem {
-    /// Creates a problem. Its hint is the one in `message`, if any, and otherwise the code's general hint.
-    pub(crate) fn new(code: Code, message: impl AsRef<str>) -> Self {
-        let (detail, specific_hint) = split_hint(message.as_ref());
+    /// Creates a problem with the code's general hint.
+    pub(crate) fn new(code: Code, detail: impl Into<String>) -> Self {
         let ErrorDescription { status, may_be_applied, hint, .. } = code.description();
         Self {
             title: code.status().canonical_reason().unwrap_or_default(),
             status,
             code,
-            detail: detail.to_owned(),
-            hint: specific_hint.map_or(Cow::Borrowed(hint), |hint| to_sentence(hint).into()),
+            detail: detail.into(),
+            hint: Cow::Borrowed(hint),
             outcome: if may_be_applied { Outcome::Unknown } else { Outcome::NotApplied },
             operation: None,
         }
@@ -183,27 +217,28 @@ impl Problem {
     /// Converts the error of a read. A read changes nothing, so an unknown outcome is reported as
     /// "unavailable".
     pub(crate) fn from_read_error(error: RequestError) -> Self {
-        match Self::from_write_error(error) {
-            Self { code: Code::Unknown, detail, .. } => Self::new(Code::Unavailable, detail),
-            problem => problem,
+        match error.code().into() {
+            Code::Unknown => Self::from_error(Code::Unavailable, &error),
+            code => Self::from_error(code, &error),
         }
     }
 
     pub(crate) fn from_write_error(error: RequestError) -> Self {
+        match error.code().into() {
+            // The general hint explains how to retry safely, which matters more than the remedy for the
+            // cause.
+            Code::Unknown => Self::new(Code::Unknown, error.message()),
+            code => Self::from_error(code, &error),
+        }
+    }
+
+    /// Creates a problem with the message of `error`, and with the node's hint if there is one. The hints of
+    /// other errors concern the gateway's own connection, which an HTTP client cannot change.
+    pub(crate) fn from_error(code: Code, error: &RequestError) -> Self {
+        let problem = Self::new(code, error.message());
         match error {
-            RequestError::Invalid(detail) => Self::new(Code::Refused, detail),
-            RequestError::WrongKind(detail) => Self::new(Code::WrongKind, detail),
-            RequestError::Connect { .. } => Self::new(Code::Unavailable, error.to_string()),
-            RequestError::Unavailable(detail) => Self::new(Code::Unavailable, detail),
-            RequestError::DependencyNotMet(detail) => Self::new(Code::DependencyNotMet, detail),
-            RequestError::DependencyLost(detail) => Self::new(Code::DependencyLost, detail),
-            RequestError::TokenTooLarge(detail) => Self::new(Code::SessionTooLarge, detail),
-            RequestError::Unauthenticated(detail) => Self::new(Code::Unauthorized, detail),
-            RequestError::Forbidden(detail) => Self::new(Code::Forbidden, detail),
-            RequestError::Unknown(cause) => Self::new(Code::Unknown, cause.to_string()),
-            RequestError::Internal(_) | RequestError::Protocol(_) => {
-                Self::new(Code::Unknown, error.to_string())
-            }
+            RequestError::Response(ErrorResponse { hint: Some(hint), .. }) => problem.with_hint(hint),
+            _ => problem,
         }
     }
 }
@@ -232,10 +267,36 @@ impl IntoResponse for Problem {
         let mut response = (self.code.status(), [(CONTENT_TYPE, MEDIA_TYPE)], json(&self)).into_response();
         let header = match self.code {
             Code::Unauthorized => Some((WWW_AUTHENTICATE, "Bearer")),
-            Code::TooMuch | Code::Unavailable | Code::DependencyNotMet => Some((RETRY_AFTER, "1")),
+            Code::TooMuch
+            | Code::Unavailable
+            | Code::Overloaded
+            | Code::DiskFull
+            | Code::DependencyNotMet => Some((RETRY_AFTER, "1")),
             _ => None,
         };
         response.headers_mut().extend(header.map(|(name, value)| (name, HeaderValue::from_static(value))));
         response
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_error_code_and_hint_of_a_node_reach_the_response() {
+        for (code, name, status) in [
+            (ErrorCode::Overloaded, "overloaded", 503),
+            (ErrorCode::DiskFull, "disk-full", 503),
+            (ErrorCode::DataAtRisk, "data-at-risk", 409),
+        ] {
+            let problem = Problem::from(ErrorResponse::new(code, "the cause").with_hint("the remedy"));
+            let body = serde_json::to_value(&problem).unwrap();
+            let fields = ["code", "detail", "hint", "outcome"].map(|field| body[field].as_str().unwrap());
+            assert_eq!(fields, [name, "the cause", "The remedy.", "not-applied"]);
+            let response = problem.into_response();
+            assert_eq!(response.status(), status);
+            assert_eq!(response.headers().contains_key(RETRY_AFTER), status == 503);
+        }
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_client::admin::BucketKind;
 use chinwag_client::typed::{SetOptions, TypedOp, TypedReply};
-use chinwag_client::{Client, Expectation, GetResult, RegisterError, RequestError, UnknownCause};
+use chinwag_client::{Client, ErrorResponse, Expectation, GetResult, RegisterError, RequestError};
 use tokio::time::{Instant, timeout_at};
 
 use super::databases::Database;
@@ -74,7 +74,7 @@ impl Backend {
     pub(super) async fn before_deadline<F: IntoFuture>(&self, request: F) -> Result<F::Output, RequestError> {
         timeout_at(self.deadline, request).await.map_err(|_elapsed| {
             let message = format!("the cluster did not respond within {COMMAND_TIMEOUT:?}");
-            RequestError::Unknown(UnknownCause::Reported(message))
+            ErrorResponse::unknown(message).into()
         })
     }
 

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use chinwag_client::typed::TypedError;
-use chinwag_client::{RegisterError, RequestError};
+use chinwag_client::{ErrorCode, RegisterError, RequestError};
 
 pub(super) type CommandResult<T> = Result<T, CommandError>;
 
@@ -118,25 +118,22 @@ impl CommandError {
 
 impl From<RequestError> for CommandError {
     fn from(error: RequestError) -> Self {
-        let prefix = match &error {
-            RequestError::Unknown(cause) => {
-                return Self::new(ErrorPrefix::Unknown, cause).with_hint(error.hint());
+        let prefix = match error.code() {
+            ErrorCode::Unknown => {
+                return Self::new(ErrorPrefix::Unknown, error.message()).with_hint(error.hint().as_deref());
             }
-            RequestError::Internal(_) | RequestError::Protocol(_) => ErrorPrefix::Unknown,
-            // The client protocol has no separate code for a full disk.
-            RequestError::Unavailable(message) if message.contains("until space is freed") => {
-                ErrorPrefix::Oom
-            }
-            RequestError::Connect { .. }
-            | RequestError::Unavailable(_)
-            | RequestError::DependencyNotMet(_)
-            | RequestError::TokenTooLarge(_) => ErrorPrefix::TryAgain,
-            RequestError::Invalid(_) | RequestError::DependencyLost(_) => ErrorPrefix::Err,
-            RequestError::WrongKind(_) => ErrorPrefix::WrongKind,
-            RequestError::Unauthenticated(_) => ErrorPrefix::NoAuth,
-            RequestError::Forbidden(_) => ErrorPrefix::NoPerm,
+            ErrorCode::Internal => ErrorPrefix::Unknown,
+            ErrorCode::DiskFull => ErrorPrefix::Oom,
+            ErrorCode::Unavailable
+            | ErrorCode::Overloaded
+            | ErrorCode::DependencyNotMet
+            | ErrorCode::TokenTooLarge => ErrorPrefix::TryAgain,
+            ErrorCode::Invalid | ErrorCode::DependencyLost | ErrorCode::DataAtRisk => ErrorPrefix::Err,
+            ErrorCode::WrongKind => ErrorPrefix::WrongKind,
+            ErrorCode::Unauthenticated => ErrorPrefix::NoAuth,
+            ErrorCode::Forbidden => ErrorPrefix::NoPerm,
         };
-        Self::new(prefix, &error).with_hint(error.hint())
+        Self::new(prefix, &error).with_hint(error.hint().as_deref())
     }
 }
 
@@ -146,7 +143,7 @@ impl From<RegisterError> for CommandError {
             RegisterError::Mismatch { .. } => Self::new(ErrorPrefix::TryAgain, error),
             RegisterError::NotApplied(error) => Self::from_read_error(error),
             RegisterError::Unknown { id, reason } => {
-                Self::new(ErrorPrefix::Unknown, format!("{reason} (operation {id})"))
+                Self::new(ErrorPrefix::Unknown, format!("{} (operation {id})", reason.message()))
             }
         }
     }
@@ -168,4 +165,24 @@ impl From<TypedError> for CommandError {
 /// Returns the beginning of a client's word in a form that is safe to include in an error.
 pub(super) fn excerpt(word: &[u8]) -> impl Display {
     word[..word.len().min(64)].escape_ascii()
+}
+
+#[cfg(test)]
+mod tests {
+    use chinwag_client::ErrorResponse;
+
+    use super::*;
+
+    #[test]
+    fn the_error_code_determines_the_prefix() {
+        for (code, reply) in [
+            (ErrorCode::DiskFull, "OOM the cause; hint: the remedy"),
+            (ErrorCode::Overloaded, "TRYAGAIN overloaded: the cause; hint: the remedy"),
+            (ErrorCode::Unavailable, "TRYAGAIN the cause; hint: the remedy"),
+            (ErrorCode::Unknown, "UNKNOWN the cause; hint: the remedy"),
+        ] {
+            let error = RequestError::from(ErrorResponse::new(code, "the cause").with_hint("the remedy"));
+            assert_eq!(CommandError::from(error).to_string(), reply);
+        }
+    }
 }

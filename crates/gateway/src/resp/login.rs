@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use bytes::Bytes;
 use chinwag_client::admin::BucketKind;
 use chinwag_client::auth::{AccessLevel, Permission, Principal};
-use chinwag_client::{Client, Consistency, Guarantees, RequestError, SessionToken};
+use chinwag_client::{Client, Consistency, ErrorCode, Guarantees, RequestError, SessionToken};
 use parking_lot::Mutex;
 
 use super::databases::Database;
@@ -66,11 +66,11 @@ impl Login {
         if !gateway.needs_token && !token.starts_with(TOKEN_PREFIX) {
             return Ok(Self::with_options(gateway, gateway.anonymous(remote), &options));
         }
-        let principal = gateway.authenticate(&token, remote).map_err(|error| match error {
-            RequestError::Unauthenticated(_) => {
-                CommandError::new(ErrorPrefix::WrongPass, &error).with_hint(error.hint())
+        let principal = gateway.authenticate(&token, remote).map_err(|error| match error.code() {
+            ErrorCode::Unauthenticated => {
+                CommandError::new(ErrorPrefix::WrongPass, &error).with_hint(error.hint().as_deref())
             }
-            error => error.into(),
+            _ => error.into(),
         })?;
         Ok(Self::with_options(gateway, principal, &options))
     }

@@ -12,10 +12,7 @@ use super::settings::Protocol;
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
     /// The address is not loopback and TLS is off, so anyone who can reach it could read and write all keys.
-    #[error(
-        "{0} on {1} requires TLS, because the address is reachable from other machines\n\
-         hint: set --http-cert and --http-key, or listen on 127.0.0.1"
-    )]
+    #[error("{0} on {1} requires TLS, because the address is reachable from other machines")]
     NeedsTls(Protocol, SocketAddr),
     /// A PEM file cannot be read, or contains no certificate or key.
     #[error("cannot read {} as PEM: {}", .0.display(), .1)]
@@ -26,4 +23,12 @@ pub enum BindError {
     /// The operating system cannot bind the address.
     #[error("cannot listen on {1} for {0}: {2}")]
     Socket(Protocol, SocketAddr, #[source] io::Error),
+}
+
+impl BindError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        matches!(self, Self::NeedsTls(..))
+            .then(|| "set --http-cert and --http-key, or listen on 127.0.0.1".to_owned())
+    }
 }

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use chinwag_client::auth::{AccessPolicy, Authorizer, Fingerprint, PolledPolicy};
-use chinwag_client::{Client, RequestError};
+use chinwag_client::{Client, ErrorCode, ErrorResponse, RequestError};
 use tokio::time::{Instant, sleep, timeout};
 
 /// The pause between two polls of the policy, and the timeout of one poll.
@@ -55,7 +55,7 @@ impl PolicyFollower {
                 Ok(()) if std::mem::take(&mut self.is_failing) => {
                     tracing::info!("accepting credentials again")
                 }
-                Err(error @ RequestError::Forbidden(_)) => {
+                Err(error) if error.code() == ErrorCode::Forbidden => {
                     self.discard_policy(&error);
                     sleep(DENIED_INTERVAL).await;
                 }
@@ -71,7 +71,9 @@ impl PolicyFollower {
         else {
             // The next poll connects to the first node that responds.
             self.client.close().await;
-            return Err(RequestError::Unavailable(format!("no node responded within {POLL_TIMEOUT:?}")));
+            return Err(
+                ErrorResponse::unavailable(format!("no node responded within {POLL_TIMEOUT:?}")).into()
+            );
         };
         if let Some(PolledPolicy { cluster, policy }) = response? {
             self.known = Some(policy.fingerprint());
@@ -87,7 +89,11 @@ impl PolicyFollower {
         self.known = None;
         self.authorizer.set_policy(None);
         if !std::mem::replace(&mut self.is_failing, true) {
-            tracing::warn!(%error, "cannot fetch the roles and credentials; rejecting all credentials");
+            tracing::warn!(
+                %error,
+                hint = error.hint(),
+                "cannot fetch the roles and credentials; rejecting all credentials"
+            );
         }
     }
 }
@@ -140,7 +146,7 @@ mod tests {
             *node.cluster_and_policy.lock() = (cluster, served.clone().into());
             follower.poll().await.unwrap();
             assert_eq!(*authorizer.policy().unwrap(), *expected);
-            follower.discard_policy(&RequestError::Unavailable(String::new()));
+            follower.discard_policy(&ErrorResponse::unavailable(String::new()).into());
         }
     }
 

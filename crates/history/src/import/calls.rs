@@ -146,12 +146,12 @@ fn key_layout(pairs: &[EventPair]) -> Result<KeyLayout, ImportError> {
         return Ok(majority);
     };
     let what = format!(
-        "this operation has {}, but {} others have {}\nhint: correct or remove this operation",
+        "this operation has {}, but {} others have {}",
         actual.shape(),
         support(majority),
         majority.shape()
     );
-    Err(ImportError::new(outlier.line, what))
+    Err(ImportError::new(outlier.line, what).with_hint("correct or remove this operation"))
 }
 
 /// Moves the key out of an operation's `[key value]` invocation and response.

@@ -79,11 +79,8 @@ fn order_calls(calls: &mut [ImportedCall]) -> Result<(), ImportError> {
         if let Some((other, end)) = previous.insert(call.process, (line, call.end))
             && end > Some(call.start)
         {
-            let what = format!(
-                "the operation overlaps the same client's operation on line {other}\n\
-                 hint: give each thread its own client name"
-            );
-            return Err(ImportError::new(line, what));
+            let what = format!("the operation overlaps the same client's operation on line {other}");
+            return Err(ImportError::new(line, what).with_hint("give each thread its own client name"));
         }
     }
     Ok(())

@@ -109,11 +109,8 @@ impl JepsenEvent {
     pub(super) fn from_edn(line: usize, form: &Edn) -> Result<Self, ImportError> {
         let field = |key: &str| form.get(key).filter(|value| **value != Edn::Nil).cloned();
         let missing = |what: &str| match form.get("valid?").or_else(|| form.get("workload")) {
-            Some(_) => ImportError::new(
-                line,
-                "the file contains Jepsen's results, not a history\n\
-                     hint: check history.edn in the same directory",
-            ),
+            Some(_) => ImportError::new(line, "the file contains Jepsen's results, not a history")
+                .with_hint("check history.edn in the same directory"),
             None => ImportError::new(
                 line,
                 format!("{what}: expected a map such as {{:process 0, :type :invoke, :f :read}}"),

@@ -25,27 +25,26 @@ pub(super) enum FileFormat {
     Csv,
 }
 
-/// The magic bytes of unsupported formats, each with its error message.
-const UNSUPPORTED_FORMATS: [(&[u8], &str); 7] = [
+/// The magic bytes of unsupported formats, each with its error message and hint.
+const UNSUPPORTED_FORMATS: [(&[u8], &str, &str); 7] = [
     (
         b"JEPSEN",
-        "Jepsen's binary format (test.jepsen) is not supported\n\
-         hint: check history.edn in the same directory",
+        "Jepsen's binary format (test.jepsen) is not supported",
+        "check history.edn in the same directory",
     ),
-    (
-        b"\x1f\x8b",
-        "the file is compressed with gzip\nhint: run `gunzip -c FILE | chinwag experiment check -`",
-    ),
+    (b"\x1f\x8b", "the file is compressed with gzip", "run `gunzip -c FILE | chinwag experiment check -`"),
     (
         b"\x28\xb5\x2f\xfd",
-        "the file is compressed with zstd\nhint: run `zstd -dc FILE | chinwag experiment check -`",
+        "the file is compressed with zstd",
+        "run `zstd -dc FILE | chinwag experiment check -`",
     ),
-    (b"PK\x03\x04", "the file is a zip archive\nhint: extract the history first"),
-    (b"PAR1", "Parquet files cannot be checked\nhint: check the history from which the file was exported"),
-    (b"<", "the file is an HTML or SVG document\nhint: check the history from which the file was generated"),
+    (b"PK\x03\x04", "the file is a zip archive", "extract the history first"),
+    (b"PAR1", "Parquet files cannot be checked", "check the history from which the file was exported"),
+    (b"<", "the file is an HTML or SVG document", "check the history from which the file was generated"),
     (
         b"id,sent_ms,",
-        "the file is a CSV table of reads\nhint: check the history from which the file was generated",
+        "the file is a CSV table of reads",
+        "check the history from which the file was generated",
     ),
 ];
 
@@ -67,8 +66,9 @@ impl FileFormat {
     /// Returns [`ImportError::Format`] for a format that is recognized but unsupported.
     pub(super) fn detect(bytes: &[u8]) -> Result<Self, ImportError> {
         let text = bytes.trim_ascii_start();
-        if let Some((_, what)) = UNSUPPORTED_FORMATS.iter().find(|(head, _)| text.starts_with(head)) {
-            return Err(ImportError::Format((*what).to_owned()));
+        if let Some((_, message, hint)) = UNSUPPORTED_FORMATS.iter().find(|(head, ..)| text.starts_with(head))
+        {
+            return Err(ImportError::format(*message).with_hint(hint));
         }
         let head = &text[..text.len().min(HEAD_BYTES)];
         let mut marks = head.iter().filter(|byte| !byte.is_ascii_whitespace() && **byte != b'[');

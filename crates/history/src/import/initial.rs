@@ -9,17 +9,15 @@ use crate::history::DataModel;
 /// Parses an initial value. Returns `None` for `nil`, which is the default.
 pub(super) fn parse(text: &str) -> Result<Option<Edn>, ImportError> {
     let invalid = || {
-        ImportError::Format(format!("the initial value `{text}` is not one EDN value, such as 0 or \"a\""))
+        ImportError::format(format!("the initial value `{text}` is not one EDN value, such as 0 or \"a\""))
     };
     Ok(Some(edn::parse_only(text).ok_or_else(invalid)?).filter(|value| *value != Edn::Nil))
 }
 
 /// Returns the error for an initial value given for a history without registers.
 pub(super) fn without_registers() -> ImportError {
-    ImportError::Format(
-        "--initial does not apply to sets or lists, which always start empty\nhint: remove --initial"
-            .to_owned(),
-    )
+    ImportError::format("--initial does not apply to sets or lists, which always start empty")
+        .with_hint("remove --initial")
 }
 
 /// Describes the initial value for the report.

@@ -15,7 +15,8 @@ fn import_operations(text: &str) -> ImportedHistory {
 }
 
 fn import_error(text: &str) -> String {
-    read(text.as_bytes()).unwrap_err().to_string()
+    let error = read(text.as_bytes()).unwrap_err();
+    error.hint().map_or_else(|| error.to_string(), |hint| format!("{error}; {hint}"))
 }
 
 fn some(text: &str) -> Option<String> {
@@ -240,9 +241,8 @@ fn data_model_is_inferred_from_operations() {
 fn unsupported_workload_is_named_in_error() {
     let f = |f: &str| import_error(&format!("{{:process 1 :type :invoke :f :{f} :value 1}}"));
     assert!(
-        f("enqueue").starts_with(
-            "line 1: unsupported workload: a queue (`:enqueue`)\nhint: chinwag checks registers"
-        )
+        f("enqueue")
+            .starts_with("line 1: unsupported workload: a queue (`:enqueue`); chinwag checks registers")
     );
     assert!(f("frobnicate").starts_with("line 1: unsupported workload: `:frobnicate`"));
     let counter = "{:process 0 :type :invoke :f :add :value 1}\n{:process 0 :type :ok :f :add :value 1}\n\

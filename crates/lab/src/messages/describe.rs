@@ -128,9 +128,8 @@ fn peer_response(response: PeerResponse, names: &Names) -> String {
         PeerResponse::Stored => "stored".to_owned(),
         PeerResponse::Coordinated(Ok(_)) => "ok".to_owned(),
         PeerResponse::Coordinated(Err(_)) => "error".to_owned(),
-        PeerResponse::Failed(reason) | PeerResponse::NoSpace(reason) => {
-            format!("error: {}", join(reason.lines().take(1), ""))
-        }
+        PeerResponse::Failed(reason) => format!("error: {reason}"),
+        PeerResponse::NoSpace(reason) => format!("error: {reason}"),
         PeerResponse::EpochMismatch => "rejected: the rings differ".to_owned(),
         PeerResponse::NeedFullState => "needs all siblings".to_owned(),
         PeerResponse::Register { response, .. } => match response {

@@ -15,7 +15,9 @@ type Finding = (bool, String);
 impl Simulation {
     /// Describes what was found if `assertion` does not hold, or if it cannot be evaluated.
     pub(crate) fn counterexample(&self, assertion: &Assertion) -> Option<String> {
-        let (holds, found) = self.evaluate(assertion).unwrap_or_else(|failure| (false, failure.message));
+        let (holds, found) = self
+            .evaluate(assertion)
+            .unwrap_or_else(|failure| (false, format!("{}{}", failure.message, failure.hint_line())));
         (!holds).then_some(found)
     }
 

@@ -77,7 +77,8 @@ impl Simulation {
     fn locate(&self, key: &str) -> Result<String, Failure> {
         let (bucket, key) = self.traffic.lock().names.split_key(key);
         let location = self.best_informed_node()?.locate(bucket, &Bytes::from(key.to_owned()));
-        let location = location.map_err(|error| FailureCode::Invalid.because(error.message))?;
+        let location = location
+            .map_err(|error| Failure { hint: error.hint, ..FailureCode::Invalid.because(error.message) })?;
         Ok(format!(
             "partition {}; primaries: {}; fallbacks: {}",
             location.partition,

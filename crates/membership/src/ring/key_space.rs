@@ -38,8 +38,19 @@ pub enum KeyError {
     OutOfRange(String),
     /// The integer has a sign or leading zeros. Only the canonical form is accepted, so that clients cannot
     /// mistake one key for two.
-    #[error("the integer key {0:?} must not have a sign or leading zeros\nhint: write the key as {1}")]
+    #[error("the integer key {0:?} must not have a sign or leading zeros")]
     NotCanonical(String, u8),
+}
+
+impl KeyError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::NotCanonical(_, canonical) => &format!("write the key as {canonical}"),
+            _ => return None,
+        };
+        Some(hint.to_owned())
+    }
 }
 
 impl KeySpace {
@@ -127,7 +138,10 @@ mod tests {
 
     #[test]
     fn invalid_integer_keys_are_rejected_with_hint() {
-        let error_for = |text: &str| KeySpace::Integers.parse(text.as_bytes()).unwrap_err().to_string();
+        let error_for = |text: &str| {
+            let error = KeySpace::Integers.parse(text.as_bytes()).unwrap_err();
+            format!("{error}; {}", error.hint().unwrap_or_default())
+        };
         for text in ["256", "-1", "99999999999999999999"] {
             assert!(error_for(text).contains(&format!("{text} is out of range")), "{}", error_for(text));
         }

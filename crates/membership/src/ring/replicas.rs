@@ -45,10 +45,7 @@ pub enum ReplicasError {
         found: String,
     },
     /// The second word is a wildcard address, which a node can listen on but peers cannot connect to.
-    #[error(
-        "line {line}: {ip} is a wildcard address\n\
-         hint: use the address at which other nodes can reach the node"
-    )]
+    #[error("line {line}: {ip} is a wildcard address")]
     Unspecified {
         /// The line number.
         line: usize,
@@ -73,6 +70,14 @@ pub enum ReplicasError {
         /// The number of the first line.
         first: usize,
     },
+}
+
+impl ReplicasError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        matches!(self, Self::Unspecified { .. })
+            .then(|| "use the address at which other nodes can reach the node".to_owned())
+    }
 }
 
 /// Parses the contents of a replicas file, and returns the entries in order. `#` starts a comment, and blank

@@ -164,16 +164,24 @@ pub enum JoinRejection {
         mismatch: ParameterMismatch,
     },
     /// Another live member has the same name.
-    #[error(
-        "the name {name} is in use by a running node at {address}\n\
-         hint: choose a different --name, or stop the other node first"
-    )]
+    #[error("the name {name} is in use by a running node at {address}")]
     NameInUse {
         /// The duplicate name.
         name: Name,
         /// The address of the other member.
         address: SocketAddr,
     },
+}
+
+impl JoinRejection {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::ParameterMismatch { mismatch, .. } => return mismatch.hint(),
+            Self::NameInUse { .. } => "choose a different --name, or stop the other node first",
+        };
+        Some(hint.to_owned())
+    }
 }
 
 /// Counts of the inputs that the state machine has rejected or ignored since it was created.

@@ -23,7 +23,7 @@ pub struct ClusterParameters {
 /// A node's parameter differs from the cluster's. The node cannot join until it is restarted as `remedy`
 /// says.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("this node has {field} = {ours}, but the cluster has {theirs}\nhint: {remedy}")]
+#[error("this node has {field} = {ours}, but the cluster has {theirs}")]
 pub struct ParameterMismatch {
     /// The name of the parameter that differs.
     pub field: &'static str,
@@ -33,6 +33,13 @@ pub struct ParameterMismatch {
     pub theirs: String,
     /// Instructions for the operator.
     pub remedy: String,
+}
+
+impl ParameterMismatch {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        Some(self.remedy.clone())
+    }
 }
 
 /// Appended to each remedy, because the stored data depends on the parameters that it was written with.
@@ -92,11 +99,14 @@ mod tests {
             n: ReplicationFactor::default(),
         };
         assert_eq!(cluster.compare(&cluster), Ok(()));
-        let message = |member: ClusterParameters| member.compare(&cluster).unwrap_err().to_string();
+        let message = |member: ClusterParameters| {
+            let error = member.compare(&cluster).unwrap_err();
+            format!("{error}; {}", error.hint().unwrap())
+        };
         assert_eq!(
             message(ClusterParameters { partitions: Partitions::new(128).unwrap(), ..cluster.clone() }),
-            "this node has partitions = 128, but the cluster has 256\n\
-             hint: start the node with --partitions 256, and use a new data directory if the current one \
+            "this node has partitions = 128, but the cluster has 256; \
+             start the node with --partitions 256, and use a new data directory if the current one \
              contains keys"
         );
         let member = ClusterParameters { partitioner: Partitioner::ByteOrdered, ..cluster.clone() };

@@ -163,7 +163,7 @@ impl AccessControl {
         .or_else(|error| {
             // A node that has not caught up cannot tell that a credential does not exist.
             self.check_caught_up()?;
-            Err(ErrorResponse::invalid(error.to_string()))
+            Err(ErrorResponse::invalid(error.to_string()).with_optional_hint(error.hint()))
         })?;
         let (persisted, confirmed) =
             tokio::join!(biased; self.persist(), self.exchange_with(self.reachable_peers()));

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use chinwag_membership::NodeId;
+use chinwag_protocol::wire::ErrorResponse;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
@@ -11,7 +12,7 @@ use super::{PEER_TIMEOUT, Peers, RpcError};
 
 /// The peers that reject writes, each with its reason.
 #[derive(Debug, Default)]
-pub(super) struct FullPeers(Mutex<BTreeMap<NodeId, String>>);
+pub(super) struct FullPeers(Mutex<BTreeMap<NodeId, ErrorResponse>>);
 
 impl Peers {
     /// Returns true if `peer` has reported a full disk, and does not accept writes again yet.
@@ -20,14 +21,19 @@ impl Peers {
     }
 
     /// Returns the reason why `peer` rejects writes, or `None` if it is not known to reject them.
-    pub(crate) fn write_rejection_reason(&self, peer: NodeId) -> Option<String> {
+    pub(crate) fn write_rejection_reason(&self, peer: NodeId) -> Option<ErrorResponse> {
         self.full_peers.0.lock().get(&peer).cloned()
     }
 
     /// Records that a peer rejected a write. Writes skip the peer until it accepts them again.
-    pub(crate) fn record_full_peer(&self, node: NodeId, reason: &str) {
-        if self.full_peers.0.lock().insert(node, reason.to_owned()).is_none() {
-            tracing::warn!(member = %self.view().name(node), %reason, "peer is rejecting writes");
+    pub(crate) fn record_full_peer(&self, node: NodeId, reason: &ErrorResponse) {
+        if self.full_peers.0.lock().insert(node, reason.clone()).is_none() {
+            tracing::warn!(
+                member = %self.view().name(node),
+                %reason,
+                hint = reason.hint,
+                "peer is rejecting writes"
+            );
         }
     }
 

@@ -320,7 +320,10 @@ impl GossipTask {
                 let is_new = self.rejected_addresses.insert(address);
                 if self.membership.members().count() == 1 && self.is_rejected_by_all_seeds() {
                     // This node has never met a peer, so its own settings must be wrong.
-                    self.context.fail(NodeFailure::Rejected(format!("cannot join the cluster: {reason}")));
+                    self.context.fail(NodeFailure::Rejected {
+                        reason: format!("cannot join the cluster: {reason}"),
+                        hint: None,
+                    });
                 } else if is_new {
                     tracing::warn!(%reason, "handshake with a peer failed");
                 }
@@ -451,7 +454,8 @@ impl GossipTask {
                 (MemberChangeKind::Accused, member_incarnation)
             }
             MembershipEvent::Rejected(rejection) => {
-                self.context.fail(NodeFailure::Rejected(rejection.to_string()));
+                self.context
+                    .fail(NodeFailure::Rejected { reason: rejection.to_string(), hint: rejection.hint() });
                 return None;
             }
             MembershipEvent::SeedUnreachable { address, attempts } => {

@@ -10,6 +10,7 @@ use chinwag_membership::NodeId;
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::{FrameReader, FrameSender};
 use chinwag_protocol::staleness::StaleReads;
+use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::{BucketId, ReplicaClocks};
 use chinwag_topology::{Epoch, ReplicaGroup};
 use tokio::time::{Instant, timeout_at};
@@ -39,7 +40,7 @@ pub(crate) enum RpcError {
     Failed(String),
     /// The peer's disk is full. The peer changed nothing and rejects writes until it has space again.
     #[error("{0}")]
-    NoSpace(String),
+    NoSpace(Box<ErrorResponse>),
     /// The peer uses a different configuration epoch. The request does not count towards any quorum.
     #[error("the peer has a different version of the ring")]
     EpochMismatch,
@@ -54,7 +55,7 @@ impl RpcError {
     pub(crate) fn from_response(response: PeerResponse) -> Self {
         match response {
             PeerResponse::Failed(reason) => Self::Failed(reason),
-            PeerResponse::NoSpace(reason) => Self::NoSpace(reason),
+            PeerResponse::NoSpace(reason) => Self::NoSpace(Box::new(reason)),
             PeerResponse::EpochMismatch => Self::EpochMismatch,
             PeerResponse::State(_)
             | PeerResponse::Incomplete(_)

@@ -19,17 +19,15 @@ mod propose;
 mod rollback;
 pub(crate) mod survivors;
 
-pub(crate) use acceptors::PendingAcceptor;
-pub(crate) use lifecycle::run;
-pub(crate) use persist::{check_buckets, persist_configuration};
-pub(crate) use propose::{ProposalFn, explain_no_majority};
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use acceptors::AcceptorTracker;
+pub(crate) use acceptors::PendingAcceptor;
 use chinwag_membership::NodeId;
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_safety::without_rule;
@@ -38,8 +36,13 @@ use chinwag_topology::{
     ClusterConfiguration, ConfigurationId, NodeReport, NodeReports, ReplicaGroup, RingStatus, StorageId,
     VoterState,
 };
+use dissemination::Dissemination;
 use futures_util::future::join_all;
+pub(crate) use lifecycle::run;
 use parking_lot::Mutex;
+pub(crate) use persist::{check_buckets, persist_configuration};
+pub(crate) use propose::{ProposalFn, explain_no_majority};
+use rollback::RollbackDetector;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -49,9 +52,6 @@ use super::view::ClusterView;
 use super::wire::{PeerRequest, PeerResponse};
 use crate::config::Config;
 use crate::context::{NodeContext, NodeFailure};
-use acceptors::AcceptorTracker;
-use dissemination::Dissemination;
-use rollback::RollbackDetector;
 
 /// The timeout of configuration sync and vote requests.
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
@@ -60,7 +60,7 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum NotServingError {
     /// Another node holds data of an earlier cluster to which this node belonged.
-    #[error("{}", .0.description())]
+    #[error(transparent)]
     Survivors(ErrorResponse),
     /// The read is strict, and this node may have missed a configuration while it was down.
     #[error(
@@ -263,7 +263,7 @@ impl Topology {
         let version = decided.id();
         if version.cluster_id() != before.id().cluster_id() {
             if let Err(error) = check_buckets(&self.config, &self.store, &before, decided) {
-                self.context.fail(NodeFailure::Rejected(error.to_string()));
+                self.context.fail(NodeFailure::Rejected { reason: error.to_string(), hint: error.hint() });
                 return Ok(());
             }
             tracing::info!(

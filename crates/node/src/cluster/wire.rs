@@ -224,9 +224,8 @@ pub enum PeerResponse {
     EarlierCutoff(Cutoff),
     /// The request failed, with a human-readable reason.
     Failed(String),
-    /// The disk is full, with a human-readable reason. Nothing was changed, and writes are rejected until
-    /// there is space.
-    NoSpace(String),
+    /// The disk is full or stalled. Nothing was changed, and writes are rejected until the disk recovers.
+    NoSpace(ErrorResponse),
     /// The response to a time request.
     Time(TimeResponse),
     /// The node uses a different configuration than the request's epoch tag or vote refers to. The request

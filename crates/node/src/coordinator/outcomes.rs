@@ -129,9 +129,18 @@ impl OutcomeCounters {
         let outcome = match error_code {
             None => &self.ok,
             Some(
-                ErrorCode::Invalid | ErrorCode::WrongKind | ErrorCode::Unauthenticated | ErrorCode::Forbidden,
+                ErrorCode::Invalid
+                | ErrorCode::WrongKind
+                | ErrorCode::Unauthenticated
+                | ErrorCode::Forbidden
+                | ErrorCode::DataAtRisk,
             ) => &self.invalid,
-            Some(ErrorCode::Unavailable | ErrorCode::TokenTooLarge) => &self.unavailable,
+            Some(
+                ErrorCode::Unavailable
+                | ErrorCode::Overloaded
+                | ErrorCode::DiskFull
+                | ErrorCode::TokenTooLarge,
+            ) => &self.unavailable,
             Some(ErrorCode::Unknown) => &self.unknown,
             Some(ErrorCode::Internal) => &self.internal,
             Some(ErrorCode::DependencyNotMet) => &self.dependency_not_met,

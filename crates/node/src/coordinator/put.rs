@@ -27,7 +27,7 @@ use crate::cluster::RpcError;
 use crate::cluster::levels::{check_zone_has_replicas, in_zone};
 use crate::cluster::view::{ClusterView, PerReplica, ReplicaTarget};
 use crate::key_location::KeyLocation;
-use crate::replica::ReplicaWriteError;
+use crate::replica::{ReplicaWriteError, write_rejection};
 use crate::tracer::TraceEvent;
 
 /// How long a put waits for this node to learn cluster time before another primary is tried.
@@ -39,11 +39,9 @@ const SIBLING_ERROR_DELAY: Duration = Duration::from_millis(200);
 /// dots and a timestamp, in each of its two dependency sets.
 const TOKEN_GROWTH_MAX: usize = 128;
 const CLUSTER_TIME_UNKNOWN: &str = "this node cannot timestamp the write, because it has not yet \
-    synchronized its time with the cluster\n\
-    hint: retry in a few seconds, or connect to another node";
+    synchronized its time with the cluster";
 const CLUSTER_TIME_UNRELIABLE: &str = "this node cannot set or change a TTL, because no majority of the nodes \
-    has agreed with it on the time\n\
-    hint: connect to another node, or run `chinwag cluster status` to find unreachable nodes and wrong clocks";
+    has agreed with it on the time";
 
 /// A write that the coordinator has applied to its own replica.
 pub(super) struct LocalWrite {
@@ -139,7 +137,9 @@ impl Coordinator {
         match (location.bucket.kind, sealed) {
             (BucketKind::Siblings, Some(sealed)) => {
                 let opened = self.context_key.open(sealed, &location.key);
-                opened.map_err(|error| ErrorResponse::invalid(error.to_string()))
+                opened.map_err(|error| {
+                    ErrorResponse::invalid(error.to_string()).with_optional_hint(error.hint())
+                })
             }
             (BucketKind::Siblings, None) if is_delete => {
                 Err(ErrorResponse::wrong_kind("a delete in a siblings bucket requires a causal context")
@@ -208,7 +208,7 @@ impl Coordinator {
             )
             .await
             {
-                Ok(Ok(Err(error))) if error.code == ErrorCode::Unavailable => last_error = Some(error),
+                Ok(Ok(Err(error))) if error.code.is_unavailable() => last_error = Some(error),
                 Ok(Ok(outcome)) => return Some(outcome),
                 Ok(Err(RpcError::EpochMismatch))
                     if peers.view().epoch_tag(location.group) != view.epoch_tag(location.group) =>
@@ -247,7 +247,8 @@ impl Coordinator {
         self.with_rejection_reasons(view, location, quorum_unavailable(0, 1, &what, view.members.len()))
     }
 
-    /// Appends to a put's error the reasons of the primaries that reject writes.
+    /// Appends to a put's error the reasons of the primaries that reject writes. A full disk or, failing
+    /// that, an overloaded disk determines the code and the hint.
     fn with_rejection_reasons(
         &self,
         view: &ClusterView,
@@ -257,6 +258,9 @@ impl Coordinator {
         for primary in view.primaries(location.group) {
             if let Some(reason) = self.write_rejection_reason(primary) {
                 error.add_detail(&format!("{} is rejecting writes: {reason}", view.name(primary)));
+                if reason.code != ErrorCode::Unavailable && error.code != ErrorCode::DiskFull {
+                    error = ErrorResponse { message: error.message, ..reason };
+                }
             }
         }
         error
@@ -268,9 +272,9 @@ impl Coordinator {
     }
 
     /// Returns the reason why `node`, which may be this node, is known to reject writes.
-    fn write_rejection_reason(&self, node: NodeId) -> Option<String> {
+    fn write_rejection_reason(&self, node: NodeId) -> Option<ErrorResponse> {
         if node == self.peers.me {
-            return self.replica.admit().err().map(|error| error.to_string());
+            return self.replica.admit().as_ref().err().map(write_rejection);
         }
         self.peers.write_rejection_reason(node)
     }
@@ -280,10 +284,14 @@ impl Coordinator {
     fn check_time(&self, location: &KeyLocation, put: &PutRequest) -> Result<(), ErrorResponse> {
         let cluster_time = &self.context.cluster_time;
         if !location.bucket.kind.has_siblings() && (!cluster_time.is_ready() || cluster_time.detect_jump()) {
-            return Err(ErrorResponse::unavailable(CLUSTER_TIME_UNKNOWN));
+            return Err(ErrorResponse::unavailable(CLUSTER_TIME_UNKNOWN)
+                .with_hint("retry in a few seconds, or connect to another node"));
         }
         if may_set_expiry(&location.bucket, &put.mutation) && cluster_time.reliable_ms().is_none() {
-            return Err(ErrorResponse::unavailable(CLUSTER_TIME_UNRELIABLE));
+            return Err(ErrorResponse::unavailable(CLUSTER_TIME_UNRELIABLE).with_hint(
+                "connect to another node, or run `chinwag cluster status` to find unreachable nodes and \
+                 wrong clocks",
+            ));
         }
         Ok(())
     }
@@ -363,7 +371,9 @@ impl Coordinator {
                     &targets,
                 );
             }
-            Err(error) => responder.reject(&self.outcomes, ErrorResponse::unknown(error.message)),
+            Err(error) => {
+                responder.reject(&self.outcomes, ErrorResponse { code: ErrorCode::Unknown, ..error })
+            }
         }
     }
 

@@ -260,9 +260,10 @@ pub(crate) fn check_token_size(bytes: usize) -> Result<(), ErrorResponse> {
     }
     let message = format!(
         "the session token would grow to {bytes} bytes, which exceeds the limit of {TOKEN_BYTES_MAX} \
-         bytes\n\
-         hint: the token shrinks when all replicas are up to date; retry when all nodes are up, or start a \
-         new session"
+         bytes"
     );
-    Err(ErrorResponse::new(ErrorCode::TokenTooLarge, message))
+    Err(ErrorResponse::new(ErrorCode::TokenTooLarge, message).with_hint(
+        "the token shrinks when all replicas are up to date; retry when all nodes are up, or start a new \
+         session",
+    ))
 }

@@ -203,7 +203,7 @@ async fn load_membership(
         storage_id,
     );
     check_buckets(config, store, &before.configuration, &voter_state.configuration)
-        .map_err(|error| StartError::Bucket(error.to_string()))?;
+        .map_err(|error| StartError::Bucket { reason: error.to_string(), hint: error.hint() })?;
     let membership = Membership::new(
         settings,
         record,

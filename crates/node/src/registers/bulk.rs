@@ -7,14 +7,14 @@ use chinwag_consensus::register::{
     RegisterUpdate, VersionedValue,
 };
 use chinwag_merkle::ReplicaGroup;
-use chinwag_protocol::wire::ErrorResponse;
+use chinwag_protocol::wire::{ErrorCode, ErrorResponse};
 use chinwag_storage::{BucketId, ColumnFamily, IndexPage, ReadError, RegisterKey};
 use rand::RngExt;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::RegisterService;
-use super::requests::NO_MAJORITY;
+use super::requests::no_majority;
 use crate::key_location::KeyLocation;
 
 impl RegisterService {
@@ -48,7 +48,7 @@ impl RegisterService {
     ) -> Result<Option<VersionedValue>, ErrorResponse> {
         match self.decide(key, RegisterOperation::Read, deadline).await {
             Some(RegisterOutcome::Found(found)) => Ok(found),
-            Some(_) | None => Err(ErrorResponse::unavailable(NO_MAJORITY)),
+            Some(_) | None => Err(no_majority(ErrorCode::Unavailable)),
         }
     }
 
@@ -81,7 +81,7 @@ impl RegisterService {
         });
         match self.decide(RegisterKey::new(location.group, &location.key), operation, deadline).await {
             Some(RegisterOutcome::Applied(_) | RegisterOutcome::Mismatch(_)) => Ok(()),
-            Some(_) | None => Err(ErrorResponse::unknown(NO_MAJORITY)),
+            Some(_) | None => Err(no_majority(ErrorCode::Unknown)),
         }
     }
 

@@ -8,7 +8,7 @@ use chinwag_consensus::register::ProposerResult;
 use chinwag_protocol::register::{
     RegisterOperation, RegisterOutcome, RegisterRequest, RegisterResponse, RegisterUpdate,
 };
-use chinwag_protocol::wire::{ErrorResponse, Response};
+use chinwag_protocol::wire::{ErrorCode, ErrorResponse, Response};
 use chinwag_storage::RegisterKey;
 
 use super::RegisterService;
@@ -22,8 +22,13 @@ use crate::reply::ClientReply;
 /// The maximum time by which an operation id may lie in the future: a thousand years, more than any wrong
 /// clock. The bound ensures that later ids can still exceed it.
 const ID_AHEAD_MAX_MS: u64 = 1000 * 365 * 86_400_000;
-pub(super) const NO_MAJORITY: &str = "timed out waiting for a majority of the register's replicas to agree\n\
-    hint: check the nodes with `chinwag cluster status`";
+
+/// Returns the error for an operation that timed out. `code` tells whether the operation may have been
+/// applied.
+pub(super) fn no_majority(code: ErrorCode) -> ErrorResponse {
+    ErrorResponse::new(code, "timed out waiting for a majority of the register's replicas to agree")
+        .with_hint("check the nodes with `chinwag cluster status`")
+}
 
 impl RegisterService {
     /// Runs an operation on a register as its proposer.
@@ -123,8 +128,8 @@ impl RegisterService {
         session: Option<Box<ActiveSession>>,
     ) -> Result<RegisterResponse, ErrorResponse> {
         match (result, session) {
-            (ProposerResult::NotApplied, _) => Err(ErrorResponse::unavailable(NO_MAJORITY)),
-            (ProposerResult::Unknown, _) => Err(ErrorResponse::unknown(NO_MAJORITY)),
+            (ProposerResult::NotApplied, _) => Err(no_majority(ErrorCode::Unavailable)),
+            (ProposerResult::Unknown, _) => Err(no_majority(ErrorCode::Unknown)),
             (ProposerResult::Decided(outcome, _), None) => {
                 Ok(RegisterResponse { outcome, session: Bytes::new() })
             }

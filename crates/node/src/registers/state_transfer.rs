@@ -175,7 +175,7 @@ async fn transfer_pending(
         due.retain(|(_, sources)| !sources.iter().any(|it| failed.sources.contains(it)));
     }
     if needs_epoch && let Err(error) = topology.renew_epoch().await {
-        tracing::debug!(reason = %error.description(), "register state transfer cannot start yet");
+        tracing::debug!(reason = %error.message, "register state transfer cannot start yet");
     }
 }
 

@@ -8,7 +8,7 @@ use chinwag_merkle::{EntryHash, ReplicaGroup};
 use chinwag_storage::{KeyState, ReadError, StateDelta, StoreKey};
 use chinwag_topology::EpochTag;
 
-use super::Replica;
+use super::{Replica, write_rejection};
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{PeerResponse, ReadOptions};
 use crate::cluster::{NotServingError, Peers, Topology};
@@ -155,6 +155,6 @@ impl ReplicaHandler {
 
     /// Returns the response with which this node rejects writes, if its disk is full or stalled.
     pub(crate) fn write_rejection(&self) -> Option<PeerResponse> {
-        self.replica.check_writable().err().map(|error| PeerResponse::NoSpace(error.to_string()))
+        self.replica.check_writable().err().map(|error| PeerResponse::NoSpace(write_rejection(&error)))
     }
 }

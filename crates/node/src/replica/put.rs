@@ -1,8 +1,8 @@
 //! The creation of a new version on the replica that coordinates a put.
 
 use bytes::Bytes;
-use chinwag_protocol::wire::{ErrorResponse, VALUE_BYTES_LIMIT};
-use chinwag_storage::{DotSet, KeyState, NewVersion, StorePutResult, TypedKey, WriteError};
+use chinwag_protocol::wire::{ErrorCode, ErrorResponse, VALUE_BYTES_LIMIT};
+use chinwag_storage::{AdmissionError, DotSet, KeyState, NewVersion, StorePutResult, TypedKey, WriteError};
 
 use super::Replica;
 use crate::buckets::{BucketKind, SIBLINGS_MAX};
@@ -117,7 +117,24 @@ fn check_siblings(
     ))
 }
 
-/// Converts a store's write error to `Unavailable`, because a rejected write has changed nothing.
+/// Converts the reason why this node's storage engine rejects writes.
+pub(crate) fn write_rejection(error: &AdmissionError) -> ErrorResponse {
+    let message = error.to_string();
+    match error {
+        AdmissionError::NoSpace { .. } => ErrorResponse::new(ErrorCode::DiskFull, message)
+            .with_hint("free space on the full disk, or enlarge the disk"),
+        AdmissionError::Busy => ErrorResponse::overloaded(message).with_hint("retry after a short delay"),
+        AdmissionError::Stalled { .. } | AdmissionError::Poisoned | AdmissionError::Closed => {
+            ErrorResponse::unavailable(message)
+        }
+    }
+}
+
+/// Converts a store's write error. A rejected write has changed nothing.
 fn cannot_write(error: &WriteError) -> ErrorResponse {
-    ErrorResponse::unavailable(format!("the coordinator cannot write: {error}"))
+    let message = format!("the coordinator cannot write: {error}");
+    match error {
+        WriteError::Rejected(cause) => ErrorResponse { message, ..write_rejection(cause) },
+        _ => ErrorResponse::unavailable(message),
+    }
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chinwag_membership::{Name, ReplicationFactor};
 use chinwag_protocol::admin::{BucketSettings, MemberMove, RebalancePlan, RingChange};
-use chinwag_protocol::wire::{ErrorResponse, Response};
+use chinwag_protocol::wire::{ErrorCode, ErrorResponse, Response};
 use chinwag_topology::{ChangeError, ClusterConfiguration, ConfigurationChange, NodeReports};
 use futures_util::future::join_all;
 use tokio::time::timeout;
@@ -28,7 +28,7 @@ impl NodeService {
             view.check_has_cluster()?;
             let newest = &view.configuration;
             let change = to_configuration_change(view, request)?;
-            let next = newest.next(&change, reports).map_err(invalid)?;
+            let next = newest.next(&change, reports)?;
             let partitions_at_risk = newest.partitions_at_risk(&change.remove, reports).into_iter().collect();
             planned = Some((next.as_ref().unwrap_or(newest).clone(), partitions_at_risk, reports.clone()));
             Ok(next.filter(|_| !request.dry_run))
@@ -132,7 +132,7 @@ impl NodeService {
     }
 }
 
-pub(super) fn invalid(error: impl ToString) -> ErrorResponse {
+fn invalid(error: impl ToString) -> ErrorResponse {
     ErrorResponse::invalid(error.to_string())
 }
 
@@ -152,14 +152,17 @@ fn to_configuration_change(
     }
     let with_tokens = |name: Name| match view.members.get(&name.id()) {
         Some(known) => Ok((name, known.record.tokens.clone())),
-        None => Err(invalid(ChangeError::NotWaiting(name))),
+        None => Err(ErrorResponse::from(ChangeError::NotWaiting(name))),
     };
     let remove = names(&request.remove)?;
     let is_survivor = |name: &&Name| view.survivors.contains_key(&name.id());
     if let Some(name) = remove.iter().find(is_survivor).filter(|_| !request.data_is_lost) {
-        return Err(ErrorResponse::invalid(format!(
-            "cannot remove {name}: this cluster was recreated, and has no copy of the node's older data"
-        ))
+        return Err(ErrorResponse::new(
+            ErrorCode::DataAtRisk,
+            format!(
+                "cannot remove {name}: this cluster was recreated, and has no copy of the node's older data"
+            ),
+        )
         .with_hint(
             "run `chinwag cluster status` for instructions to recover the data, or pass --data-is-lost to \
              continue without it",
@@ -229,8 +232,9 @@ pub(super) fn with_bucket(
     bucket: Bucket,
 ) -> Result<Option<ClusterConfiguration>, ErrorResponse> {
     let others = view.configuration.buckets().iter().filter(|it| it.name != bucket.name);
-    Buckets::new(others.chain([&bucket]).cloned()).map_err(invalid)?;
+    Buckets::new(others.chain([&bucket]).cloned())
+        .map_err(|error| invalid(&error).with_optional_hint(error.hint()))?;
     view.configuration
         .next(&ConfigurationChange { bucket: Some(bucket), ..ConfigurationChange::default() }, reports)
-        .map_err(invalid)
+        .map_err(ErrorResponse::from)
 }

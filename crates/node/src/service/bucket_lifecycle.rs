@@ -7,7 +7,7 @@ use chinwag_protocol::wire::ErrorResponse;
 use chinwag_topology::{BucketLifecycle, ConfigurationChange, NodeReports};
 
 use super::NodeService;
-use super::admin::{invalid, with_bucket};
+use super::admin::with_bucket;
 use super::bulk::check_bucket;
 use crate::buckets::{Bucket, DEFAULT, bucket_id};
 use crate::cluster::topology::ProposalFn;
@@ -54,7 +54,7 @@ impl NodeService {
             // A later ballot must not delete a bucket that was created after this request's deletion.
             let delete_bucket = (*target.get_or_insert(id) == id).then(|| name.to_owned());
             let change = ConfigurationChange { delete_bucket, ..ConfigurationChange::default() };
-            view.configuration.next(&change, reports).map_err(invalid)
+            view.configuration.next(&change, reports).map_err(ErrorResponse::from)
         };
         self.decide_with_replicas(name, &mut proposal_fn).await
     }

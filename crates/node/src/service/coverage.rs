@@ -27,7 +27,7 @@ use crate::replica::DurabilityError;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ScanError {
     /// The primary does not know the bucket, or serves no requests.
-    #[error("{}", .0.description())]
+    #[error(transparent)]
     Bucket(ErrorResponse),
     #[error(transparent)]
     Read(#[from] ReadError),
@@ -252,7 +252,7 @@ impl NodeService {
         } else {
             self.config.parameters.key_space.parse(key).map(Vec::from)
         };
-        stored.map(Bytes::from).map_err(|error| ErrorResponse::invalid(error.to_string()))
+        stored.map(Bytes::from).map_err(ErrorResponse::from)
     }
 
     /// Converts a stored key to the form in which clients write it.

@@ -184,7 +184,7 @@ impl NodeService {
         mut request: ChangesRequest,
     ) -> Result<ChangesResponse, ErrorResponse> {
         let _permit = self.watches.wait_permits.try_acquire().map_err(|_full| {
-            ErrorResponse::overloaded(format_args!(
+            ErrorResponse::overloaded(format!(
                 "this node has reached its limit of {WAITING_MAX} waiting watches"
             ))
             .with_hint("connect to another node")

@@ -348,9 +348,7 @@ fn from_dial_error(address: SocketAddr, error: &DialError) -> PeerConnectionErro
     let reason = error.to_string();
     match error {
         DialError::Failed(_) => PeerConnectionError::NotSent { address, reason },
-        DialError::Rejected(..) | DialError::Unauthenticated(_) => {
-            PeerConnectionError::Rejected { address, reason }
-        }
+        DialError::Rejected(..) | DialError::Denied(_) => PeerConnectionError::Rejected { address, reason },
     }
 }
 

@@ -97,6 +97,16 @@ pub enum EndpointError {
     Tls(#[from] TlsError),
 }
 
+impl EndpointError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        match self {
+            Self::Tls(error) => error.hint(),
+            Self::Bind { .. } => None,
+        }
+    }
+}
+
 /// A listening QUIC endpoint that can also dial peers.
 #[derive(Debug, Clone)]
 pub(crate) struct Endpoint {

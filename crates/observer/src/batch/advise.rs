@@ -47,6 +47,17 @@ pub enum AdviceError {
     Batch(#[from] BatchError),
 }
 
+impl AdviceError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        match self {
+            Self::Predict(error) => error.hint(),
+            Self::Batch(error) => error.hint(),
+            _ => None,
+        }
+    }
+}
+
 impl BatchRunner {
     /// Simulates the candidates of `query`, cheapest first, until one meets the target. Returns the results
     /// of the candidates that were tried, of which only the last can meet the target.

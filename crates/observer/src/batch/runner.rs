@@ -64,6 +64,16 @@ pub enum BatchError {
     },
 }
 
+impl BatchError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        match self {
+            Self::Simulation { source, .. } => source.hint(),
+            Self::Panicked { .. } | Self::Spawn(_) | Self::Interrupted { .. } => None,
+        }
+    }
+}
+
 impl Default for BatchRunner {
     /// Returns a runner with one thread for each available CPU core, and without a cache.
     fn default() -> Self {

@@ -3,6 +3,7 @@
 
 mod connections;
 mod plan;
+mod ring_change;
 mod supervisor;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,9 +31,6 @@ use crate::summary::{ExchangeRecord, QueuePeak};
 
 /// How long to wait for all nodes to discover each other.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
-/// The number of attempts for a rejected ring change, and the pause between them. Each attempt goes to the
-/// next node.
-const RING_CHANGE_RETRY: (usize, Duration) = (6, Duration::from_millis(500));
 /// How often a condition is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -438,22 +436,7 @@ impl NodeSupervisor for Cluster {
         let first = self.nodes.rng().random_range(0..=clients.len());
         let replicas = self.replicas.clone();
         self.ring_changes.spawn(async move {
-            for client in clients.iter().cycle().skip(first).take(RING_CHANGE_RETRY.0) {
-                let before = replicas.settled_without(&change.remove);
-                let error = client.admin().change_ring(change.clone()).await.err()?.to_string();
-                if error.contains("--data-is-lost")
-                    && before.is_some()
-                    && before == replicas.settled_without(&change.remove)
-                {
-                    return Some(format!(
-                        "the removal of {} was rejected: {error}",
-                        change.remove.join(", ")
-                    ));
-                }
-                tracing::debug!(%error, "the ring change failed");
-                sleep(RING_CHANGE_RETRY.1).await;
-            }
-            None
+            ring_change::request(&clients, first, &change, || replicas.settled_without(&change.remove)).await
         });
         Ok(())
     }

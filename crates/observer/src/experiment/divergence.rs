@@ -141,13 +141,17 @@ impl ReplicaInspector {
         running.into_iter().filter(|(_, node)| !is_settled(node)).map(|(name, _)| name).collect()
     }
 
-    /// Returns the current epoch and the number of node starts so far, if `removed` is a single node and all
-    /// other nodes are running and settled. Two equal results mean that the ring did not change and that no
-    /// node restarted between them.
+    /// Returns the current epoch and the number of node starts so far, if `removed` is a single node, all
+    /// other nodes are running and settled, and every key has several replicas. Two equal results mean that
+    /// the ring did not change and that no node restarted between them.
     pub(super) fn settled_without(&self, removed: &[String]) -> Option<(Epoch, u64)> {
         let is_rest_running =
             self.nodes().iter().all(|(name, is_running)| *is_running || removed == [name.clone()]);
-        let epoch = self.0.lock().running().first()?.1.configuration().id().epoch();
+        let configuration = self.0.lock().running().first()?.1.configuration();
+        if configuration.uses_replication_factor(1) {
+            return None;
+        }
+        let epoch = configuration.id().epoch();
         let starts = self.0.lock().starts;
         (removed.len() == 1 && is_rest_running && self.unsettled().is_empty()).then_some((epoch, starts))
     }

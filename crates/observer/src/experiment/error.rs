@@ -1,8 +1,10 @@
 //! The errors that end an experiment early.
 
+use std::error::Error;
 use std::io;
 
 use chinwag_client::RequestError;
+use chinwag_fuzz_net::PlayError;
 use chinwag_sim::ClusterError;
 
 use crate::workload::WorkloadError;
@@ -14,23 +16,25 @@ pub enum ExperimentError {
     #[error(transparent)]
     Cluster(#[from] ClusterError),
     /// A step of the scenario could not be applied.
-    #[error(transparent)]
-    Play(Box<dyn std::error::Error + Send + Sync>),
+    #[error("{source}")]
+    Play {
+        /// The [`PlayError`].
+        source: Box<dyn Error + Send + Sync>,
+        /// A suggested remedy.
+        hint: Option<String>,
+    },
     /// The workload is invalid.
     #[error(transparent)]
     Workload(#[from] WorkloadError),
     /// The scenario has simulated disks, and the experiment is not a simulation. Nothing was started.
-    #[error(
-        "disk faults and the [disk] table work only in a simulation\nhint: run without --live or --store"
-    )]
+    #[error("disk faults and the [disk] table work only in a simulation")]
     NeedsSimulation,
     /// The placement of the keys could not be fetched from the cluster.
     #[error("cannot fetch the ring from the cluster: {0}")]
     Ring(#[source] RequestError),
     /// A node's data could not be read after the workload. The history is complete.
     #[error(
-        "cannot check for lost writes, because the final read of {node} failed{}\n\
-         hint: check that every node is running and can be read at the end of the run",
+        "cannot check for lost writes, because the final read of {node} failed{}",
         reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default()
     )]
     UnreadableReplica {
@@ -42,4 +46,48 @@ pub enum ExperimentError {
     /// The history could not be written.
     #[error("cannot write the history: {0}")]
     History(#[source] io::Error),
+}
+
+impl ExperimentError {
+    /// Converts the error of a scenario. `cause_hint` returns the hint of an error of the nodes' supervisor.
+    pub fn from_play<E: Error + Send + Sync + 'static>(
+        error: PlayError<E>,
+        cause_hint: fn(&E) -> Option<String>,
+    ) -> Self {
+        let hint = error.hint().or_else(|| cause_hint(error.source()?.downcast_ref()?));
+        Self::Play { source: Box::new(error), hint }
+    }
+
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::Cluster(error) => return error.hint(),
+            Self::Play { hint, .. } => return hint.clone(),
+            Self::Workload(error) => return error.hint(),
+            Self::NeedsSimulation => "run without --live or --store",
+            Self::Ring(error) => return error.hint(),
+            Self::UnreadableReplica { .. } => {
+                "check that every node is running and can be read at the end of the run"
+            }
+            Self::History(_) => return None,
+        };
+        Some(hint.to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chinwag_node::StartError;
+
+    use super::*;
+
+    #[test]
+    fn a_failed_step_keeps_the_cause_and_the_hint_of_the_node() {
+        let cause =
+            StartError::Bucket { reason: "the cause".to_owned(), hint: Some("the remedy".to_owned()) };
+        let start = ClusterError::Start { member: "a".to_owned(), source: Box::new(cause) };
+        let error = ExperimentError::from_play(PlayError::Supervise(start), ClusterError::hint);
+        assert_eq!(error.to_string(), "cannot supervise the nodes: cannot start a: the cause");
+        assert_eq!(error.hint().unwrap(), "the remedy");
+    }
 }

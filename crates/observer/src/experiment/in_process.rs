@@ -11,6 +11,7 @@ use chinwag_history::history::{ConsistencyLevel, DataModel};
 use chinwag_history::invariants::{
     Invariant, InvariantViolation, check_data_type_invariants, missed_by_quorums,
 };
+use chinwag_sim::ClusterError;
 use futures_util::future::LocalBoxFuture;
 use tokio::time::Instant;
 
@@ -81,7 +82,7 @@ impl SystemUnderTest for InProcessSystem {
     ) -> LocalBoxFuture<'a, Result<(), ExperimentError>> {
         Box::pin(async move {
             let played = play(scenario, table, &mut self.cluster, on_step).await;
-            played.map_err(|error| ExperimentError::Play(Box::new(error)))
+            played.map_err(|error| ExperimentError::from_play(error, ClusterError::hint))
         })
     }
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use chinwag_client::{Client, Expectation, RegisterError, RequestError, VersionedValue};
+use chinwag_client::{Client, Expectation, RegisterError, VersionedValue};
 use chinwag_history::history::{Operation, OperationKind, OperationOutcome, RecordedDot, RecordedVersion};
 use futures_util::future::BoxFuture;
 
@@ -67,7 +67,10 @@ impl StoreClient for RegisterClient {
                     outcome: OperationOutcome::Rejected { reason: error.to_string() },
                     should_fail_over: error.is_node_failure(),
                 }),
-                Err(RegisterError::Unknown { reason, .. }) => Err(RequestError::Unknown(reason).into()),
+                Err(RegisterError::Unknown { reason, .. }) => Err(OperationFailure {
+                    outcome: OperationOutcome::Unknown { reason: reason.message() },
+                    should_fail_over: reason.is_node_failure(),
+                }),
             }
         })
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use chinwag_client::typed::TypedOp;
 use chinwag_client::{
-    Client, Consistency, Context, GetResult, Guarantees, RequestError, Session, SessionToken,
+    Client, Consistency, Context, ErrorCode, GetResult, Guarantees, RequestError, Session, SessionToken,
 };
 use chinwag_history::history::{
     ConsistencyLevel, Operation, OperationOutcome, RecordedContext, RecordedDot, RecordedVersion,
@@ -282,8 +282,8 @@ pub(super) async fn traced_get(
         let token = session.token.insert(resumed.token());
         session.recorder.session_counts(|counts| match &result {
             Ok(value) => counts.record_read(value.waited, token.size()),
-            Err(RequestError::DependencyNotMet(_)) => counts.timed_out += 1,
-            Err(RequestError::DependencyLost(_)) => counts.lost += 1,
+            Err(error) if error.code() == ErrorCode::DependencyNotMet => counts.timed_out += 1,
+            Err(error) if error.code() == ErrorCode::DependencyLost => counts.lost += 1,
             Err(_) => {}
         });
     }
@@ -355,10 +355,10 @@ fn to_consistency(level: ConsistencyLevel) -> Result<Consistency, OperationFailu
 
 impl From<RequestError> for OperationFailure {
     fn from(error: RequestError) -> Self {
-        let outcome = match &error {
-            error if error.nothing_changed() => OperationOutcome::Rejected { reason: error.to_string() },
-            RequestError::Unknown(cause) => OperationOutcome::Unknown { reason: cause.to_string() },
-            error => OperationOutcome::Unknown { reason: error.to_string() },
+        let outcome = if error.nothing_changed() {
+            OperationOutcome::Rejected { reason: error.to_string() }
+        } else {
+            OperationOutcome::Unknown { reason: error.message() }
         };
         Self { outcome, should_fail_over: error.is_node_failure() }
     }

@@ -16,6 +16,13 @@ pub struct SpecError {
     pub problem: SpecProblem,
 }
 
+impl SpecError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        self.problem.hint()
+    }
+}
+
 /// A setting that contradicts other settings.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[error("{path}: {problem}")]
@@ -24,6 +31,13 @@ pub struct InvalidSetting {
     pub path: &'static str,
     /// The contradiction.
     pub problem: SpecProblem,
+}
+
+impl InvalidSetting {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        self.problem.hint()
+    }
 }
 
 /// The kinds of mistake in an experiment's settings.
@@ -61,10 +75,10 @@ pub enum SpecProblem {
         table: &'static str,
     },
     /// A dotted path leads through a value that is not a table, or beyond the end of a list.
-    #[error("`{0}` is not a setting of this experiment\nhint: the entries of a list are numbered from 0")]
+    #[error("`{0}` is not a setting of this experiment")]
     NoSuchPath(String),
     /// Two settings exclude each other.
-    #[error("`{0}` and `{1}` cannot be combined\nhint: remove one of the two settings")]
+    #[error("`{0}` and `{1}` cannot be combined")]
     Exclusive(String, String),
     /// A setting has no effect without another one, which is described here.
     #[error("this setting requires {0}")]
@@ -73,10 +87,7 @@ pub enum SpecProblem {
     #[error("{0} is listed twice")]
     Duplicate(String),
     /// The replication factor exceeds the number of nodes.
-    #[error(
-        "a replication factor of {n} needs {n} nodes, but the cluster has {nodes}\n\
-         hint: raise `nodes` (--nodes)"
-    )]
+    #[error("a replication factor of {n} needs {n} nodes, but the cluster has {nodes}")]
     TooFewNodes {
         /// The replication factor.
         n: u8,
@@ -90,10 +101,7 @@ pub enum SpecProblem {
     )]
     UnknownLevel(ConsistencyLevel),
     /// R or W exceeds the replication factor.
-    #[error(
-        "a request cannot wait for {required} replicas, because the replication factor is {n}\n\
-         hint: choose 1 to {n}, or raise `n` (--n)"
-    )]
+    #[error("a request cannot wait for {required} replicas, because the replication factor is {n}")]
     TooFewReplicas {
         /// R or W.
         required: u8,
@@ -101,28 +109,19 @@ pub enum SpecProblem {
         n: u8,
     },
     /// The workload needs keys that the four-node preset does not have.
-    #[error("the four-node preset has only the keys 0 to 255\nhint: set `nodes` (--nodes) to use other keys")]
+    #[error("the four-node preset has only the keys 0 to 255")]
     PresetKeys,
     /// Only this many keys fit the key pattern.
-    #[error("only {0} keys match the key placement pattern (--pattern)\nhint: lower `records` (--records)")]
+    #[error("only {0} keys match the key placement pattern (--pattern)")]
     TooFewKeys(usize),
     /// The ramp and the warm-up cover the whole run.
-    #[error(
-        "the ramp and the warm-up take up the whole run and leave no time to measure\n\
-         hint: shorten them, or raise `duration` (--duration)"
-    )]
+    #[error("the ramp and the warm-up take up the whole run and leave no time to measure")]
     NothingMeasured,
     /// The setting does not apply to registers.
-    #[error(
-        "this setting does not apply to linearizable registers\n\
-         hint: remove the setting, or use another bucket kind"
-    )]
+    #[error("this setting does not apply to linearizable registers")]
     NotForRegisters,
     /// The setting applies only to the chinwag nodes that an experiment starts.
-    #[error(
-        "this setting applies only to chinwag nodes that the experiment starts\n\
-         hint: remove the setting, or run without --store"
-    )]
+    #[error("this setting applies only to chinwag nodes that the experiment starts")]
     NotForExternalStores,
     /// A swept setting has no list of values.
     #[error("`{0}` needs a list of one or more values to sweep over, such as [1, 2]")]
@@ -134,7 +133,7 @@ pub enum SpecProblem {
     )]
     NoValidCombination,
     /// A sweep has more combinations than this limit.
-    #[error("the sweep has more than {0} combinations\nhint: remove some values")]
+    #[error("the sweep has more than {0} combinations")]
     TooManyCombinations(usize),
 }
 
@@ -142,5 +141,26 @@ impl SpecProblem {
     /// Attributes the problem to the setting at `path`.
     pub(super) const fn at(self, path: &'static str) -> InvalidSetting {
         InvalidSetting { path, problem: self }
+    }
+
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::Scenario(problem) => return problem.hint(),
+            Self::Regions(problem) => return problem.hint(),
+            Self::Workload(error) => return error.hint(),
+            Self::NoSuchPath(_) => "the entries of a list are numbered from 0",
+            Self::Exclusive(..) => "remove one of the two settings",
+            Self::TooFewNodes { .. } => "raise `nodes` (--nodes)",
+            Self::TooFewReplicas { n, .. } => &format!("choose 1 to {n}, or raise `n` (--n)"),
+            Self::PresetKeys => "set `nodes` (--nodes) to use other keys",
+            Self::TooFewKeys(_) => "lower `records` (--records)",
+            Self::NothingMeasured => "shorten them, or raise `duration` (--duration)",
+            Self::NotForRegisters => "remove the setting, or use another bucket kind",
+            Self::NotForExternalStores => "remove the setting, or run without --store",
+            Self::TooManyCombinations(_) => "remove some values",
+            _ => return None,
+        };
+        Some(hint.to_owned())
     }
 }

@@ -43,17 +43,13 @@ fn share<'de, D: Deserializer<'de>>(deserializer: D) -> Result<f64, D::Error> {
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum RegionProblem {
     /// This name is malformed, reserved or already in use.
-    #[error(
-        "invalid region name {0:?}\n\
-         hint: use a short name of letters, digits, `.`, `_` and `-` that is not \"all\" or the name of a \
-         node or another region"
-    )]
+    #[error("invalid region name {0:?}")]
     Name(String),
     /// The regions have this many nodes, which is too many.
     #[error("the regions have {0} nodes in total, but the limit is {NODES_MAX}")]
     TooManyNodes(usize),
     /// All client shares are 0.
-    #[error("no region has clients\nhint: give at least one region a `client_share` above 0")]
+    #[error("no region has clients")]
     NoClients,
     /// The matrix does not have a row and a column for each of this many regions.
     #[error("`rtt_ms` needs one row and one column for each of the {0} regions")]
@@ -62,14 +58,32 @@ pub enum RegionProblem {
     #[error("a round-trip time must be above 0 and at most {RTT_MAX_MS} ms, not {0}")]
     RoundTrip(f64),
     /// The matrix has two different round-trip times for one pair of regions.
-    #[error("the round-trip time between {} and {} is {} ms in one direction but {} ms in the \
-        other\nhint: make `rtt_ms` symmetric", regions[0], regions[1], rtt_ms[0], rtt_ms[1])]
+    #[error(
+        "the round-trip time between {} and {} is {} ms in one direction but {} ms in the other",
+        regions[0], regions[1], rtt_ms[0], rtt_ms[1]
+    )]
     Asymmetric {
         /// The names of the two regions.
         regions: [String; 2],
         /// The two times, in milliseconds.
         rtt_ms: [f64; 2],
     },
+}
+
+impl RegionProblem {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::Name(_) => {
+                "use a short name of letters, digits, `.`, `_` and `-` that is not \"all\" or the name of a \
+                 node or another region"
+            }
+            Self::NoClients => "give at least one region a `client_share` above 0",
+            Self::Asymmetric { .. } => "make `rtt_ms` symmetric",
+            Self::TooManyNodes(_) | Self::MatrixShape(_) | Self::RoundTrip(_) => return None,
+        };
+        Some(hint.to_owned())
+    }
 }
 
 impl ExperimentSpec {

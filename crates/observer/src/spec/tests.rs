@@ -32,7 +32,8 @@ fn assert_errors<T: std::fmt::Debug>(
     for (text, line, message) in cases {
         let error = read(text, &[]).unwrap_err();
         assert_eq!(error.location, format!("x.toml, line {line}"), "{text}: {error}");
-        assert!(error.to_string().contains(message), "{text}: {error}");
+        let found = format!("{error}; {}", error.hint().unwrap_or_default());
+        assert!(found.contains(message), "{text}: {found}");
     }
 }
 

@@ -30,6 +30,16 @@ pub enum SimulationError {
     Experiment(#[from] ExperimentError),
 }
 
+impl SimulationError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        match self {
+            Self::Setting(error) => error.hint(),
+            Self::Experiment(error) => error.hint(),
+        }
+    }
+}
+
 impl TrialConfiguration {
     /// Simulates the configuration once, with [`RunOptions::history_only`].
     ///

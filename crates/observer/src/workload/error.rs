@@ -17,10 +17,10 @@ pub enum WorkloadError {
     #[error("probes need at least two clients: a writer and a reader")]
     NoReader,
     /// Probes were requested in a closed loop, but they need planned send times.
-    #[error("the probe workload cannot run in a closed loop\nhint: use poisson or fixed arrivals")]
+    #[error("the probe workload cannot run in a closed loop")]
     ProbesInClosedLoop,
     /// Inserts were requested in a closed loop, which has no global order for new keys.
-    #[error("a workload with inserts cannot run in a closed loop\nhint: use poisson or fixed arrivals")]
+    #[error("a workload with inserts cannot run in a closed loop")]
     InsertsInClosedLoop,
     /// Inserts were requested, but the key set cannot grow.
     #[error("the workload inserts new keys, but is configured with a fixed set of keys")]
@@ -59,4 +59,16 @@ pub enum WorkloadError {
     /// The key set is invalid.
     #[error(transparent)]
     Keys(#[from] WorkloadKeysError),
+}
+
+impl WorkloadError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::ProbesInClosedLoop | Self::InsertsInClosedLoop => "use poisson or fixed arrivals",
+            Self::Trace(error) => return error.hint(),
+            _ => return None,
+        };
+        Some(hint.to_owned())
+    }
 }

@@ -48,6 +48,14 @@ pub struct TraceError {
     pub line: Option<usize>,
     /// A description of the problem.
     pub problem: String,
+    hint: Option<String>,
+}
+
+impl TraceError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        self.hint.clone()
+    }
 }
 
 impl TraceFile {
@@ -87,11 +95,12 @@ impl TraceFile {
     }
 
     fn error(&self, error: ImportError) -> TraceError {
+        let hint = error.hint();
         let (line, problem) = match error {
-            ImportError::Malformed { line, what } => (Some(line), what),
+            ImportError::Malformed { line, what, .. } => (Some(line), what),
             other => (None, other.to_string()),
         };
-        TraceError { path: self.path.clone(), line, problem }
+        TraceError { path: self.path.clone(), line, problem, hint }
     }
 
     /// Returns the path of the file.
@@ -207,7 +216,7 @@ impl TraceCursor {
         let next = reader.next_row().and_then(|row| {
             row.filter(|row| file.keys.get(row.key.as_str()).is_some_and(|first| *first <= row.at))
                 .and_then(|row| Some((*file.clients.get(&row.client)?, row)))
-                .ok_or_else(|| ImportError::Format("the trace changed during the run".to_owned()))
+                .ok_or_else(|| ImportError::format("the trace changed during the run"))
         });
         let (client, mut row) = next.map_err(|error| self.reader = Err(error)).ok()?;
         self.rows_read += 1;

@@ -68,7 +68,7 @@ impl DenialLog {
     ) {
         let Some(omitted) = self.0.lock().admit(now_ms / 1000) else { return };
         let omitted = (omitted > 0).then_some(omitted);
-        tracing::warn!(target: "audit", principal, %remote, action, omitted, "denied: {}", error.description());
+        tracing::warn!(target: "audit", principal, %remote, action, omitted, "denied: {}", error.message);
     }
 }
 

@@ -88,28 +88,23 @@ pub enum PolicyChange {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PolicyError {
     /// The name has an invalid length or character.
-    #[error("invalid name {0:?}\nhint: use 1 to 64 letters, digits, `.`, `_` or `-`")]
+    #[error("invalid name {0:?}")]
     InvalidName(String),
     /// The name belongs to a built-in role or principal.
-    #[error("the name {0:?} is built in, and cannot be redefined or deleted\nhint: choose another name")]
+    #[error("the name {0:?} is built in, and cannot be redefined or deleted")]
     BuiltIn(String),
     /// No role has this name.
-    #[error("role {0:?} does not exist\nhint: list the roles with `chinwag auth role list`")]
+    #[error("role {0:?} does not exist")]
     UnknownRole(String),
     /// The role with the first name is assigned to the active credential with the second name.
-    #[error("role {0:?} is assigned to credential {1:?}\nhint: revoke the credential first")]
+    #[error("role {0:?} is assigned to credential {1:?}")]
     RoleInUse(String, String),
     /// An imported policy defines a role differently, and an active credential depends on the definition that the
     /// merge would discard.
     #[error(
-        "a restore would change the permissions of credential {credential:?}, because its role {role:?} {} in \
-         the backup but {} in the cluster\n\
-         hint: run `chinwag auth role set {role} {}`, and repeat the restore. The command changes the grants \
-         of every credential that has this role. If a credential needs different grants, replace that \
-         credential first",
-        describe_role(imported.as_deref()),
-        describe_role(current.as_deref()),
-        shell_words(imported.as_deref().or(current.as_deref()).unwrap_or_default())
+        "a restore would change the permissions of credential {credential:?}, because its role {role:?} {} \
+         in the backup but {} in the cluster",
+        describe_role(imported.as_deref()), describe_role(current.as_deref())
     )]
     RoleConflict {
         /// The name of the role.
@@ -122,28 +117,45 @@ pub enum PolicyError {
         current: Option<Vec<Grant>>,
     },
     /// No credential has this name.
-    #[error(
-        "credential {0:?} does not exist\nhint: list the credentials with `chinwag auth credential list`"
-    )]
+    #[error("credential {0:?} does not exist")]
     UnknownCredential(String),
     /// Another credential has this name.
-    #[error("credential {0:?} already exists\nhint: choose another name, or revoke the credential first")]
+    #[error("credential {0:?} already exists")]
     CredentialExists(String),
     /// The name belonged to a revoked certificate, which a new credential would make valid again.
-    #[error(
-        "certificates with the name {0:?} were revoked, so the name cannot be used again\n\
-         hint: choose another name"
-    )]
+    #[error("certificates with the name {0:?} were revoked, so the name cannot be used again")]
     NameRetired(String),
     /// The lifetime is out of range.
     #[error("the lifetime of a credential must be from 1 second to 100 years")]
     Lifetime,
     /// The policy would exceed 1 MiB.
-    #[error(
-        "the roles and credentials would exceed the limit of {POLICY_BYTES_MAX} bytes\n\
-         hint: reuse the name of a revoked or expired credential, which replaces its stored entry"
-    )]
+    #[error("the roles and credentials would exceed the limit of {POLICY_BYTES_MAX} bytes")]
     TooLarge,
+}
+
+impl PolicyError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::InvalidName(_) => "use 1 to 64 letters, digits, `.`, `_` or `-`",
+            Self::BuiltIn(_) | Self::NameRetired(_) => "choose another name",
+            Self::UnknownRole(_) => "list the roles with `chinwag auth role list`",
+            Self::RoleInUse(..) => "revoke the credential first",
+            Self::RoleConflict { role, imported, current, .. } => &format!(
+                "run `chinwag auth role set {role} {}`, and repeat the restore. The command changes the \
+                 grants of every credential that has this role. If a credential needs different grants, \
+                 replace that credential first",
+                shell_words(imported.as_deref().or(current.as_deref()).unwrap_or_default())
+            ),
+            Self::UnknownCredential(_) => "list the credentials with `chinwag auth credential list`",
+            Self::CredentialExists(_) => "choose another name, or revoke the credential first",
+            Self::TooLarge => {
+                "reuse the name of a revoked or expired credential, which replaces its stored entry"
+            }
+            Self::Lifetime => return None,
+        };
+        Some(hint.to_owned())
+    }
 }
 
 /// A role.

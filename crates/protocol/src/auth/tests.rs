@@ -74,7 +74,7 @@ fn a_denial_without_a_policy_states_the_claimed_name() {
     let authorizer = Authorizer::new(|| Duration::ZERO);
     let error = authorizer.authenticate(token(1).into_identity(), [127, 0, 0, 1].into()).unwrap_err();
     assert_eq!(error.code, ErrorCode::Unavailable);
-    assert!(error.description().contains("\"app.eu\""), "{}", error.message);
+    assert!(error.message.contains("\"app.eu\""), "{}", error.message);
 }
 
 #[test]
@@ -138,9 +138,12 @@ fn an_import_never_gives_a_credential_the_grants_of_an_unrelated_role() {
         (&with_credential, &wider_role, "'admin:*' in the backup but grants 'read:carts'", "admin:*"),
         (&with_credential, &deleted_role, "is deleted in the backup but grants 'read:carts'", "read:carts"),
     ] {
-        let error = import(cluster, backup, 40).unwrap_err().to_string();
-        assert!(error.contains(difference), "{error}");
-        assert!(error.contains(&format!("`chinwag auth role set shop '{remedy}'`")), "{error}");
+        let error = import(cluster, backup, 40).unwrap_err();
+        assert!(error.to_string().contains(difference), "{error}");
+        assert!(
+            error.hint().unwrap().contains(&format!("`chinwag auth role set shop '{remedy}'`")),
+            "{error}"
+        );
         import(&with_shop_role(cluster, &[remedy], 40), backup, 50).expect("the hint resolves the conflict");
         import(cluster, backup, 100_000).expect("an expired credential has no permissions");
     }
@@ -179,7 +182,7 @@ async fn a_principal_is_rejected_without_a_policy_and_after_its_expiry() {
     principal.require("test", Permission::Monitor).unwrap();
     let (error, ()) =
         tokio::join!(biased; principal.invalidated(), async { SECONDS.store(60, Ordering::Relaxed) });
-    assert_eq!(error.description(), r#"credential "app.eu" has expired"#);
+    assert_eq!(error.message, r#"credential "app.eu" has expired"#);
 }
 
 /// Generates a change, and the time at which a node with an arbitrary clock makes it.

@@ -33,11 +33,15 @@ pub struct TokenVerifier {
 
 /// The text is not a valid [`AccessToken`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "invalid token: expected `{PREFIX}NAME.SECRET`\n\
-     hint: use the complete output of `chinwag auth credential create`"
-)]
+#[error("invalid token: expected `{PREFIX}NAME.SECRET`")]
 pub struct AccessTokenError;
+
+impl AccessTokenError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        Some("use the complete output of `chinwag auth credential create`".to_owned())
+    }
+}
 
 impl AccessToken {
     /// Creates the token of the credential `name`. `secret` must be fresh randomness.

@@ -3,7 +3,7 @@
 use quinn::{ConnectionError, VarInt};
 use rustls::AlertDescription;
 
-use crate::split_hint;
+use crate::codec;
 use crate::wire::{ErrorCode, ErrorResponse};
 
 /// The QUIC application error codes with which a node closes a connection before it has read any request.
@@ -94,31 +94,51 @@ impl HandshakeMismatch {
 /// A connection to a node could not be established. No request was processed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DialError {
-    /// The node did not respond, is unreachable or is not ready. A retry may succeed.
-    #[error("{}", split_hint(.0).0)]
+    /// The node did not respond or is unreachable. A retry may succeed.
+    #[error("{0}")]
     Failed(String),
     /// One side rejected the other. Retries fail until the cause is fixed.
     #[error("TLS handshake failed: {1} ({0})")]
     Rejected(String, HandshakeMismatch),
-    /// The client's credential is unknown, has expired or was revoked.
-    #[error("{}", split_hint(.0).0)]
-    Unauthenticated(String),
+    /// The node did not accept the client's credential. The code is [`ErrorCode::Unauthenticated`], or
+    /// [`ErrorCode::Unavailable`] if the node cannot check credentials now.
+    #[error(transparent)]
+    Denied(Box<ErrorResponse>),
 }
 
 impl DialError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::Failed(_) => {
+                "check that the node is running, that UDP is not blocked, and that this is the node's QUIC \
+                 address (its --listen), not its HTTP address"
+            }
+            Self::Rejected(_, mismatch) => mismatch.hint(),
+            Self::Denied(response) => return response.hint.clone(),
+        };
+        Some(hint.to_owned())
+    }
+
+    /// Decodes the reason of [`reject_connection`]. QUIC truncates a reason that does not fit into one
+    /// packet, in which case only `code` is known.
+    fn denied(code: ErrorCode, reason: &[u8]) -> Self {
+        let fallback = |_truncated| ErrorResponse::new(code, "the node did not accept the credential");
+        Self::Denied(Box::new(codec::decode(reason).unwrap_or_else(fallback)))
+    }
+
     /// Returns the error if `error` means that a certificate or a credential was rejected.
     fn from_rejection(error: &ConnectionError) -> Option<Self> {
         let mismatch = HandshakeMismatch::from_error(error).filter(|it| *it != HandshakeMismatch::Protocol);
-        let text = |reason: &[u8]| String::from_utf8_lossy(reason).into_owned();
         Some(match error {
             ConnectionError::ApplicationClosed(close) if close.error_code == CLOSE_UNAUTHENTICATED => {
-                Self::Unauthenticated(text(&close.reason))
+                Self::denied(ErrorCode::Unauthenticated, &close.reason)
             }
             ConnectionError::ApplicationClosed(close) if close.error_code == CLOSE_UNAVAILABLE => {
-                Self::Failed(text(&close.reason))
+                Self::denied(ErrorCode::Unavailable, &close.reason)
             }
             ConnectionError::ConnectionClosed(close) => {
-                let reason = text(&close.reason);
+                let reason = String::from_utf8_lossy(&close.reason);
                 Self::Rejected(format!("the remote node rejected the local certificate: {reason}"), mismatch?)
             }
             ConnectionError::TransportError(local) => Self::Rejected(
@@ -151,5 +171,22 @@ pub fn certificate_rejection(connection: &quinn::Connection) -> Option<DialError
 /// Closes a connection whose client could not be authenticated. No request may have been read from it.
 pub fn reject_connection(connection: &quinn::Connection, error: &ErrorResponse) {
     let code = if error.code == ErrorCode::Unavailable { CLOSE_UNAVAILABLE } else { CLOSE_UNAUTHENTICATED };
-    connection.close(code, error.message.as_bytes());
+    connection.close(code, &codec::encode(error));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_denial_keeps_its_hint_and_a_truncated_denial_keeps_its_code() {
+        let dial_error = |reason| {
+            let close = quinn::ApplicationClose { error_code: CLOSE_UNAUTHENTICATED, reason };
+            DialError::from(ConnectionError::ApplicationClosed(close))
+        };
+        let sent = ErrorResponse::new(ErrorCode::Unauthenticated, "the cause").with_hint("the remedy");
+        let reason = codec::encode(&sent);
+        assert!(matches!(dial_error(reason.slice(..5)), DialError::Denied(error) if error.code == sent.code));
+        assert_eq!(dial_error(reason), DialError::Denied(Box::new(sent)));
+    }
 }

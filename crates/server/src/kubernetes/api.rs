@@ -28,6 +28,11 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// A failure of TCP, TLS, HTTP or JSON decoding. Callers treat all of these alike.
 type RequestFailure = Box<dyn std::error::Error + Send + Sync>;
 
+/// Formats `error` with its causes, which the errors of hyper leave out of their messages.
+fn with_causes(error: &dyn std::error::Error) -> String {
+    error.source().map_or_else(|| error.to_string(), |cause| format!("{error}: {}", with_causes(cause)))
+}
+
 /// The Kubernetes API could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum KubernetesApiError {
@@ -43,7 +48,7 @@ pub enum KubernetesApiError {
         source: io::Error,
     },
     /// The request got no valid response.
-    #[error("cannot get {path} from the Kubernetes API: {source}")]
+    #[error("cannot get {path} from the Kubernetes API: {}", with_causes(&**source))]
     Request {
         /// The path that was accessed.
         path: String,

@@ -36,6 +36,16 @@ enum ScalingError {
     Cluster(#[from] RequestError),
 }
 
+impl ScalingError {
+    /// Returns a suggested remedy, if one is known.
+    fn hint(&self) -> Option<String> {
+        match self {
+            Self::Cluster(error) => error.hint(),
+            Self::Api(_) => None,
+        }
+    }
+}
+
 /// The reason why Kubernetes would terminate a pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Termination {
@@ -116,9 +126,11 @@ impl StatefulPod {
     async fn reconcile(&self, node: &Client) -> Infallible {
         let mut last_error = None;
         loop {
-            let error = self.remove_vanished_members(node).await.err().map(|error| error.to_string());
+            let error = self.remove_vanished_members(node).await.err();
+            let hint = error.as_ref().and_then(ScalingError::hint);
+            let error = error.map(|error| error.to_string());
             if let Some(error) = error.as_ref().filter(|_| error != last_error) {
-                tracing::warn!(%error, "cannot reconcile the cluster's members with the StatefulSet's \
+                tracing::warn!(%error, hint, "cannot reconcile the cluster's members with the StatefulSet's \
                     replica count; retrying");
             }
             last_error = error;

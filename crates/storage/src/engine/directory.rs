@@ -38,11 +38,7 @@ pub enum EngineOpenError {
         path: PathBuf,
     },
     /// The directory has the files of a store, but its marker file is missing or corrupt.
-    #[error(
-        "{} contains a database, but its {MARKER_FILE} file is missing or corrupt\n\
-         hint: if this is a node's data directory, write the line \"{MARKER_PREFIX}{LAYOUT}\" to that file",
-        .path.display()
-    )]
+    #[error("{} contains a database, but its {MARKER_FILE} file is missing or corrupt", .path.display())]
     MissingMarker {
         /// The data directory.
         path: PathBuf,
@@ -55,8 +51,10 @@ pub enum EngineOpenError {
     },
     /// The directory was written by another version of chinwag. Use that version, or start with an empty
     /// directory and let the other replicas restore the node's data.
-    #[error("{} has storage layout {found}, but this version of chinwag supports only layout {LAYOUT}\n\
-             hint: use the version that wrote the directory, or another directory", .path.display())]
+    #[error(
+        "{} has storage layout {found}, but this version of chinwag supports only layout {LAYOUT}",
+        .path.display()
+    )]
     Layout {
         /// The data directory.
         path: PathBuf,
@@ -80,6 +78,20 @@ pub enum EngineOpenError {
         /// A description of the corruption.
         reason: String,
     },
+}
+
+impl EngineOpenError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::MissingMarker { .. } => &format!(
+                "if this is a node's data directory, write the line \"{MARKER_PREFIX}{LAYOUT}\" to that file"
+            ),
+            Self::Layout { .. } => "use the version that wrote the directory, or another directory",
+            _ => return None,
+        };
+        Some(hint.to_owned())
+    }
 }
 
 /// A chinwag data directory, locked until this value is dropped.

@@ -98,8 +98,7 @@ pub enum StoreOpenError {
     /// the right configuration.
     #[error(
         "the data directory was created with partitions = {stored}, but this node is configured with \
-         {configured}\n\
-         hint: use --partitions {stored}, or a different data directory"
+         {configured}"
     )]
     PartitionCountMismatch {
         /// The number with which the directory's records were written.
@@ -117,6 +116,19 @@ pub enum StoreOpenError {
     /// The new generation could not be made durable. See [`CommitError`].
     #[error(transparent)]
     Commit(#[from] CommitError),
+}
+
+impl StoreOpenError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::PartitionCountMismatch { stored, .. } => {
+                &format!("use --partitions {stored}, or a different data directory")
+            }
+            _ => return None,
+        };
+        Some(hint.to_owned())
+    }
 }
 
 /// Opens or creates the store in `engine`. Starts again after each corrupt file that the engine salvages.

@@ -12,15 +12,17 @@
 //! tag = SipHash-2-4-128( secret, version | bucket u32 BE | key length u64 BE | key | DotSet bytes )
 //! ```
 
-use super::DotSet;
-use crate::format::encode_padded;
-use crate::key::StoreKey;
+use std::fmt;
+use std::hash::Hasher;
+
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use siphasher::sip128::{Hasher128, SipHasher24};
-use std::fmt;
-use std::hash::Hasher;
+
+use super::DotSet;
+use crate::format::encode_padded;
+use crate::key::StoreKey;
 
 const VERSION: u8 = 1;
 /// The highest plausible format version. Versions count up from 1, so a token that starts with a higher byte
@@ -40,25 +42,30 @@ pub struct ContextKey([u8; 16]);
 pub enum ContextTokenError {
     /// The token is too short or cannot be decoded. The client must send back exactly the token that it
     /// received.
-    #[error("malformed causal context\nhint: pass the context exactly as a get or put returned it")]
+    #[error("malformed causal context")]
     Malformed,
     /// Another version of chinwag issued the token. The client should read the key again and use the new
     /// context.
-    #[error(
-        "the causal context has format version {found}, but this node supports version {VERSION}\n\
-         hint: get the key again to obtain a new context"
-    )]
+    #[error("the causal context has format version {found}, but this node supports version {VERSION}")]
     Version {
         /// The format version in the token.
         found: u8,
     },
     /// The token was issued for another key or by another cluster, or was altered. The client should read
     /// this key and use the new context.
-    #[error(
-        "the causal context is corrupt, or belongs to another key or cluster\n\
-         hint: get the key again to obtain a new context"
-    )]
+    #[error("the causal context is corrupt, or belongs to another key or cluster")]
     Foreign,
+}
+
+impl ContextTokenError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::Malformed => "pass the context exactly as a get or put returned it",
+            Self::Version { .. } | Self::Foreign => "get the key again to obtain a new context",
+        };
+        Some(hint.to_owned())
+    }
 }
 
 impl ContextKey {

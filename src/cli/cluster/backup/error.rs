@@ -63,7 +63,7 @@ impl Diagnostic for TransferFailure {
             Self::Copy(NotEmpty(_) | WrongKind { .. }) => {
                 "create a new bucket of the same kind with `chinwag bucket create`".to_owned()
             }
-            Self::Unchanged(_) | Self::Copy(_) => return None,
+            Self::Unchanged(error) | Self::Copy(error) => error.hint()?,
         })
     }
 }
@@ -75,15 +75,16 @@ impl Diagnostic for BackupFileError {
             Self::Read(_) | Self::NotABackup | Self::Version => Exit::Failed,
         }
     }
+
+    fn hint(&self) -> Option<String> {
+        Self::hint(self)
+    }
 }
 
 /// The command cannot use its input or output.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BackupIoError {
-    #[error(
-        "a backup is binary data, and cannot be written to or read from a terminal\n\
-         hint: name a file, or use a pipe"
-    )]
+    #[error("a backup is binary data, and cannot be written to or read from a terminal")]
     Terminal,
     #[error("the backup was interrupted, and its partial file was removed")]
     Interrupted,
@@ -95,14 +96,18 @@ pub(super) enum BackupIoError {
 
 impl Diagnostic for BackupIoError {
     fn hint(&self) -> Option<String> {
-        matches!(self, Self::Exists(_))
-            .then(|| "choose another path, or move the existing file away".to_owned())
+        let hint = match self {
+            Self::Terminal => "name a file, or use a pipe",
+            Self::Exists(_) => "choose another path, or move the existing file away",
+            _ => return None,
+        };
+        Some(hint.to_owned())
     }
 }
 
 /// A backup lacks some partitions.
 #[derive(Debug, thiserror::Error)]
-#[error("the backup is incomplete{details}\nhint: {hint}")]
+#[error("the backup is incomplete{details}")]
 struct IncompleteBackupError {
     details: String,
     hint: &'static str,
@@ -111,6 +116,10 @@ struct IncompleteBackupError {
 impl Diagnostic for IncompleteBackupError {
     fn exit(&self) -> Exit {
         Exit::Violation
+    }
+
+    fn hint(&self) -> Option<String> {
+        Some(self.hint.to_owned())
     }
 }
 

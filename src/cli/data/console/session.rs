@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use chinwag_client::typed::{Expiry, TypedOp};
 use chinwag_client::{
-    Client, Consistency, Expectation, GetResult, Guarantees, PutResult, RequestError, Sibling,
+    Client, Consistency, ErrorCode, Expectation, GetResult, Guarantees, PutResult, Sibling,
 };
 use chinwag_history::text::counted;
 
@@ -224,7 +224,9 @@ impl ConsoleSession {
         match delete.consistency(self.consistency).await {
             Ok(put_result) => Ok(self.record_write("deleted", key, &put_result, cached.as_ref())),
             // Only a siblings bucket requires a context.
-            Err(RequestError::WrongKind(_)) => Err(ConsoleError::NoContext(readable(&key).into_owned())),
+            Err(error) if error.code() == ErrorCode::WrongKind => {
+                Err(ConsoleError::NoContext(readable(&key).into_owned()))
+            }
             Err(error) => Err(write_failed(error).into()),
         }
     }

@@ -35,6 +35,16 @@ pub(crate) enum BucketTableError {
     Buckets(#[from] BucketsError),
 }
 
+impl BucketTableError {
+    /// Returns a suggested remedy, if one is known.
+    pub(crate) fn hint(&self) -> Option<String> {
+        match self {
+            Self::Buckets(error) => error.hint(),
+            _ => None,
+        }
+    }
+}
+
 /// Converts the tables to buckets. `last_write_wins` makes the default bucket an LWW bucket.
 pub(crate) fn parse_buckets(
     tables: &BTreeMap<String, toml::Table>,

@@ -6,7 +6,7 @@ use chinwag_server::Server;
 use super::settings::NodeSettings;
 use super::{NodeCommand, NodeCommandError};
 use crate::allocator;
-use crate::cli::failure::{CliError, Exit};
+use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::log::Logger;
 use crate::cli::signals::{ServerAction, ServerSignals};
 
@@ -32,13 +32,13 @@ impl NodeProcess {
             Some(failure @ (NodeFailure::Store(_) | NodeFailure::Panicked(_))) => {
                 tracing::error!("shutting down: {failure}")
             }
-            Some(NodeFailure::Rejected(_)) => {}
+            Some(NodeFailure::Rejected { .. }) => {}
         }
         tokio::select! {
             biased;
             stopped = self.server.shutdown() => match failure {
                 Some(NodeFailure::Store(_) | NodeFailure::Panicked(_)) => Ok(Exit::Failed),
-                Some(failure @ NodeFailure::Rejected(_)) => Err(failure.into()),
+                Some(failure @ NodeFailure::Rejected { .. }) => Err(failure.into()),
                 None => Ok(stopped.map(|()| Exit::Success)?),
             },
             () = signals.shutdown.recv() => Ok(Exit::Failed),
@@ -70,7 +70,11 @@ impl NodeProcess {
     fn reload(&mut self) {
         let needs_restart = self.reload_settings();
         if let Err(error) = self.log.reopen(self.initial_settings.log_file.as_deref()) {
-            tracing::warn!(%error, "cannot reopen the log file; keeping the previous destination");
+            tracing::warn!(
+                %error,
+                hint = error.hint(),
+                "cannot reopen the log file; keeping the previous destination"
+            );
         }
         self.server.refresh();
         match needs_restart {
@@ -80,7 +84,11 @@ impl NodeProcess {
                  and `repair-bandwidth`"
             ),
             Err(error) => {
-                tracing::warn!(%error, "cannot reload the configuration; keeping the previous settings")
+                tracing::warn!(
+                    %error,
+                    hint = error.hint(),
+                    "cannot reload the configuration; keeping the previous settings"
+                )
             }
         }
     }

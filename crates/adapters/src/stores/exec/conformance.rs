@@ -51,20 +51,40 @@ pub struct ConformanceResult {
 
 /// The verdict of a conformance check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(tag = "verdict", content = "reason", rename_all = "snake_case")]
+#[serde(tag = "verdict", rename_all = "snake_case")]
 pub enum ConformanceVerdict {
     /// The adapter behaved correctly.
     Passed,
-    /// The check could not create the situation that it tests, for this reason.
-    Undecided(String),
-    /// The adapter made this mistake.
-    Failed(String),
+    /// The check could not create the situation that it tests.
+    Undecided {
+        /// The reason why the situation did not occur.
+        reason: String,
+    },
+    /// The adapter made a mistake.
+    Failed {
+        /// A description of the mistake.
+        reason: String,
+        /// A suggested correction.
+        hint: Option<String>,
+    },
 }
 
 use ConformanceVerdict::{Failed, Passed, Undecided};
 
 /// A check ends early with any verdict other than `Passed`.
 type CheckResult<T = ()> = Result<T, ConformanceVerdict>;
+
+fn undecided(reason: impl Into<String>) -> ConformanceVerdict {
+    Undecided { reason: reason.into() }
+}
+
+fn failed(reason: impl Into<String>) -> ConformanceVerdict {
+    Failed { reason: reason.into(), hint: None }
+}
+
+fn failed_with_hint(reason: impl Into<String>, hint: &str) -> ConformanceVerdict {
+    Failed { reason: reason.into(), hint: Some(hint.to_owned()) }
+}
 
 impl AdapterProgram {
     /// Opens the store behind proxies, and runs all checks at the first levels of `plan`.
@@ -120,7 +140,8 @@ impl AdapterProgram {
         };
         let finished = plan.context.interrupt.run_until_cancelled(Box::pin(checks)).await;
         test.clear_faults();
-        report("close", connection.close().await.map_err(|error| Failed(error.to_string())));
+        let closed = connection.close().await;
+        report("close", closed.map_err(|error| Failed { reason: error.to_string(), hint: error.hint() }));
         finished.ok_or(ExternalStoreError::Interrupted)
     }
 }
@@ -177,17 +198,16 @@ impl ConformanceTest<'_> {
         };
         let ((response, read_at), ping_period) = tokio::join!(biased; slow, ping);
         if response.is_some_and(|response| response.status == ResponseStatus::Ok) {
-            return Err(Failed(
-                "a read succeeded although no node could reply\n\
-                 hint: connect only to the addresses in `nodes`, cache nothing, and do not report an error as an \
-                 absent key".to_owned(),
+            return Err(failed_with_hint(
+                "a read succeeded although no node could reply",
+                "connect only to the addresses in `nodes`, cache nothing, and do not report an error as an \
+                 absent key",
             ));
         }
         if ping_period.is_none_or(|period| period.contains(&read_at)) {
-            return Err(Failed(
-                "the adapter did not respond to a ping while a read was waiting for the store\n\
-                 hint: serve requests concurrently"
-                    .to_owned(),
+            return Err(failed_with_hint(
+                "the adapter did not respond to a ping while a read was waiting for the store",
+                "serve requests concurrently",
             ));
         }
         self.clear_faults();
@@ -207,32 +227,28 @@ impl ConformanceTest<'_> {
         if !self.proxies.borrow().is_injected {
             let error = response.and_then(|response| response.error).map(|error| format!(": {error}"));
             let error = error.unwrap_or_default();
-            return Err(Undecided(format!(
+            return Err(undecided(format!(
                 "the proxies saw no reply to a put of {LARGE_VALUE_BYTES} bytes{error}"
             )));
         }
         let is_applied = !self.proxies.borrow().is_resent && self.wait_for(key, &[&value]).await.is_ok();
         if self.proxies.borrow().is_resent {
-            return Err(Failed(
-                "the adapter sent a write again after getting no reply\n\
-                 hint: turn off the retries of the client library"
-                    .to_owned(),
+            return Err(failed_with_hint(
+                "the adapter sent a write again after getting no reply",
+                "turn off the retries of the client library",
             ));
         }
         match response.map(|response| response.status) {
             None | Some(ResponseStatus::Unknown) => Ok(()),
-            Some(ResponseStatus::NotApplied) if is_applied => Err(Failed(
-                "the adapter reported `not_applied` for a write that the store applied\n\
-                 hint: report a timeout or a closed connection as `unknown`"
-                    .to_owned(),
+            Some(ResponseStatus::NotApplied) if is_applied => Err(failed_with_hint(
+                "the adapter reported `not_applied` for a write that the store applied",
+                "report a timeout or a closed connection as `unknown`",
             )),
-            Some(ResponseStatus::NotApplied) => Err(Undecided(
-                "the adapter reported `not_applied` without a reply, and the write did not become visible"
-                    .to_owned(),
+            Some(ResponseStatus::NotApplied) => Err(undecided(
+                "the adapter reported `not_applied` without a reply, and the write did not become visible",
             )),
-            Some(ResponseStatus::Ok) => Err(Undecided(
-                "the adapter reported `ok` without a reply, which is correct only for unacknowledged writes"
-                    .to_owned(),
+            Some(ResponseStatus::Ok) => Err(undecided(
+                "the adapter reported `ok` without a reply, which is correct only for unacknowledged writes",
             )),
         }
     }
@@ -241,9 +257,10 @@ impl ConformanceTest<'_> {
     async fn pinned_reads(&self) -> CheckResult {
         let key = "pinned";
         let not_pinned = |mistake| {
-            Failed(format!(
-                "{mistake}\nhint: read only from the requested node, or do not declare the level as pinned"
-            ))
+            failed_with_hint(
+                mistake,
+                "read only from the requested node, or do not declare the level as pinned",
+            )
         };
         self.create(key).await?;
         self.table.partition(self.nodes.iter().map(|node| [node.as_str()]));
@@ -315,7 +332,7 @@ impl ConformanceTest<'_> {
             Some(response) => response.error_message(),
             None => "the adapter did not respond".to_owned(),
         };
-        Err(Failed(format!("a {} through {node} failed: {error}", request.op())))
+        Err(failed(format!("a {} through {node} failed: {error}", request.op())))
     }
 
     async fn write(&self, node: &str, key: &str, value: Option<&str>, context: Option<&str>) -> CheckResult {
@@ -326,7 +343,7 @@ impl ConformanceTest<'_> {
     async fn read(&self, node: &str, key: &str) -> CheckResult<ValuesResponse> {
         let response = self.expect_ok(node, &self.get(node, key, TIMEOUT)).await?;
         let mut read: ValuesResponse = serde_json::from_value(response.body)
-            .map_err(|error| Failed(self.connection.reject("get", error).to_string()))?;
+            .map_err(|error| failed(self.connection.reject("get", error).to_string()))?;
         read.values.sort_unstable();
         Ok(read)
     }
@@ -341,11 +358,10 @@ impl ConformanceTest<'_> {
     async fn read_own_value(&self, node: &str, key: &str) -> CheckResult {
         match self.read(node, key).await?.values.iter().find(|value| *value != key) {
             None => Ok(()),
-            Some(value) => Err(Failed(format!(
-                "a read of `{key}` returned the value of `{}`\n\
-                 hint: respond with each request's own `id`, and discard a connection after a timeout",
-                value_name(value.as_bytes())
-            ))),
+            Some(value) => Err(failed_with_hint(
+                format!("a read of `{key}` returned the value of `{}`", value_name(value.as_bytes())),
+                "respond with each request's own `id`, and discard a connection after a timeout",
+            )),
         }
     }
 
@@ -361,7 +377,7 @@ impl ConformanceTest<'_> {
                     read => {
                         let values = read?.values;
                         let seconds = VISIBILITY_TIMEOUT.as_secs();
-                        return Err(Failed(format!(
+                        return Err(failed(format!(
                             "after {seconds} s, {node} returns {values:?} for `{key}` instead of {expected:?}"
                         )));
                     }

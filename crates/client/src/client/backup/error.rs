@@ -14,21 +14,30 @@ pub enum BackupFileError {
     #[error("cannot read the backup: {0}")]
     Read(#[source] io::Error),
     /// The input is not a backup.
-    #[error(
-        "the input is not a chinwag backup\nhint: if the backup is compressed or encrypted, decode it first"
-    )]
+    #[error("the input is not a chinwag backup")]
     NotABackup,
     /// The backup is intact as far as it was read, but uses a format that this version does not know.
-    #[error(
-        "the backup was created by an incompatible version of chinwag\nhint: use the version that created it"
-    )]
+    #[error("the backup was created by an incompatible version of chinwag")]
     Version,
     /// The backup ends before its last chunk.
-    #[error("the backup is truncated\nhint: use another copy of the backup")]
+    #[error("the backup is truncated")]
     Truncated,
     /// The chunk that starts at this byte offset is corrupt.
-    #[error("the backup is corrupt in the chunk at byte {0}\nhint: use another copy of the backup")]
+    #[error("the backup is corrupt in the chunk at byte {0}")]
     Corrupt(u64),
+}
+
+impl BackupFileError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::NotABackup => "if the backup is compressed or encrypted, decode it first",
+            Self::Version => "use the version that created it",
+            Self::Truncated | Self::Corrupt(_) => "use another copy of the backup",
+            Self::Read(_) => return None,
+        };
+        Some(hint.to_owned())
+    }
 }
 
 /// The reason why a backup, a restore or a bucket copy failed.
@@ -44,10 +53,10 @@ pub enum TransferError {
     #[error("cannot write the backup: {0}")]
     Write(#[from] io::Error),
     /// The cluster has no bucket of this name.
-    #[error("bucket {0:?} does not exist\nhint: check the name, or create it with `chinwag bucket create`")]
+    #[error("bucket {0:?} does not exist")]
     NoBucket(String),
     /// The backup has no bucket of this name.
-    #[error("the backup has no bucket {0:?}\nhint: list its buckets with `chinwag cluster verify-backup`")]
+    #[error("the backup has no bucket {0:?}")]
     NotInBackup(String),
     /// The target bucket has another kind than the source.
     #[error("bucket {name:?} is of kind {found}, but the data requires kind {required}")]
@@ -63,23 +72,37 @@ pub enum TransferError {
     #[error("bucket {0:?} is not empty")]
     NotEmpty(String),
     /// Another restore or copy into the target bucket is running, or was interrupted.
-    #[error(
-        "another restore or copy into bucket {0:?} has not finished\n\
-         hint: if that operation was interrupted, resume it, delete the bucket, or use another bucket"
-    )]
+    #[error("another restore or copy into bucket {0:?} has not finished")]
     UnfinishedImport(String),
     /// The target is a last-writer-wins bucket with tombstones, which would supersede the imported values.
-    #[error(
-        "bucket {0:?} has tombstones of recent deletes, which would hide the values to be imported\n\
-         hint: start all nodes, and retry once anti-entropy has purged the tombstones"
-    )]
+    #[error("bucket {0:?} has tombstones of recent deletes, which would hide the values to be imported")]
     HasTombstones(String),
     /// The backup's roles and credentials cannot be merged with the cluster's.
     #[error(transparent)]
     Policy(#[from] PolicyError),
     /// The id of the restore to resume is mistyped, or belongs to another backup.
-    #[error(
-        "the restore id does not match this backup\nhint: pass the id that the interrupted restore printed"
-    )]
+    #[error("the restore id does not match this backup")]
     WrongRestoreId,
+}
+
+impl TransferError {
+    /// Returns a suggested remedy, if one is known.
+    pub fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::Request(error) => return error.hint(),
+            Self::File(error) => return error.hint(),
+            Self::NoBucket(_) => "check the name, or create it with `chinwag bucket create`",
+            Self::NotInBackup(_) => "list its buckets with `chinwag cluster verify-backup`",
+            Self::UnfinishedImport(_) => {
+                "if that operation was interrupted, resume it, delete the bucket, or use another bucket"
+            }
+            Self::HasTombstones(_) => {
+                "start all nodes, and retry once anti-entropy has purged the tombstones"
+            }
+            Self::Policy(error) => return error.hint(),
+            Self::WrongRestoreId => "pass the id that the interrupted restore printed",
+            Self::Write(_) | Self::WrongKind { .. } | Self::NotEmpty(_) => return None,
+        };
+        Some(hint.to_owned())
+    }
 }

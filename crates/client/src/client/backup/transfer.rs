@@ -8,7 +8,7 @@ use chinwag_protocol::bulk::{
     Bucket, BucketCatalog, BucketRef, BulkRequest, BulkResponse, ExportPage, ExportRequest, ExportedData,
     ExportedKey, ImportRequest,
 };
-use chinwag_protocol::wire::{Request, Response};
+use chinwag_protocol::wire::{ErrorResponse, Request, Response};
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -76,7 +76,9 @@ impl<'a> PartitionExport<'a> {
     /// Returns the next page, or an error if that page may lack keys.
     pub(super) async fn next_complete_page(&mut self) -> Result<Option<ExportPage>, RequestError> {
         match self.next_page(self.client.timeout).await? {
-            Some(ExportPage { shortfall: Some(reason), .. }) => Err(RequestError::Unavailable(reason)),
+            Some(ExportPage { shortfall: Some(reason), .. }) => {
+                Err(ErrorResponse::unavailable(reason).into())
+            }
             page => Ok(page),
         }
     }
@@ -182,7 +184,7 @@ impl<'a> BucketImport<'a> {
     fn assign_dots(&mut self, exported: ExportedKey) -> Result<(u64, ExportedKey), RequestError> {
         let ExportedData::Siblings { count, .. } = exported.data else { return Ok((0, exported)) };
         let ClusterParameters { partitions, partitioner, key_space, .. } = &self.parameters;
-        let key = key_space.parse(&exported.key).map_err(|error| RequestError::Invalid(error.to_string()))?;
+        let key = key_space.parse(&exported.key).map_err(ErrorResponse::from)?;
         let assigned = self.assigned.entry(partitions.of(partitioner.position(&key))).or_default();
         let first = *assigned + 1;
         *assigned += u64::from(count);

@@ -184,17 +184,15 @@ fn parameter_mismatch_is_rejected_with_both_values() {
     cluster.start(3, &[0]);
     cluster.run(SECOND);
     let rejected = cluster.events.iter().find_map(|(_, host, event)| match event {
-        MembershipEvent::Rejected(rejected) if *host == 3 => Some(rejected.to_string()),
+        MembershipEvent::Rejected(rejected) if *host == 3 => Some(rejected),
         _ => None,
     });
-    let message = rejected.expect("it was refused");
+    let rejection = rejected.expect("it was refused");
     assert!(
-        message.contains(
-            "this node has partitions = 128, but the cluster has 256\n\
-             hint: start the node with --partitions 256"
-        ),
-        "{message}"
+        rejection.to_string().ends_with("this node has partitions = 128, but the cluster has 256"),
+        "{rejection}"
     );
+    assert!(rejection.hint().unwrap().starts_with("start the node with --partitions 256"), "{rejection:?}");
     assert!(cluster.node(0).member(cluster.hosts[3].record.id()).is_none());
     assert!(cluster.node(0).counters().foreign > 0);
 }

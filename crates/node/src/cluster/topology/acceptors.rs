@@ -215,9 +215,7 @@ impl Topology {
             self.pending_acceptors().into_iter().filter(|it| it.needs_epoch).map(|it| it.group);
         let change = ConfigurationChange { bump_epoch_for: Some(self.me), ..ConfigurationChange::default() };
         let mut proposal_fn = |view: &ClusterView, reports: &NodeReports| {
-            view.configuration
-                .next(&change, reports)
-                .map_err(|error| ErrorResponse::invalid(error.to_string()))
+            view.configuration.next(&change, reports).map_err(ErrorResponse::from)
         };
         let storage_id = self.voter_state.lock().storage_id;
         self.decide(&mut proposal_fn).await?;

@@ -63,25 +63,34 @@ pub(crate) fn persist_configuration(
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BucketCheckError {
     #[error(
-        "the data directory contains registers of another cluster, and registers cannot be merged into \
-         this cluster\n\
-         hint: use a different data directory"
+        "the data directory contains registers of another cluster, and registers cannot be merged into this \
+         cluster"
     )]
     ForeignRegisters,
     #[error(
-        "the data directory contains keys of bucket `{name}` ({stored}), but the cluster has no bucket \
-         with that name and those settings\n\
-         hint: use a different data directory"
+        "the data directory contains keys of bucket `{name}` ({stored}), but the cluster has no bucket with \
+         that name and those settings"
     )]
     StoredKeys { name: String, stored: String },
-    #[error(
-        "bucket `{name}` has {cluster} in the cluster, but this node is configured with {configured}\n\
-         hint: a bucket's kind and n cannot change; remove [buckets.{name}]{} from this node's settings",
-        if .name == DEFAULT { " and --last-write-wins" } else { "" }
-    )]
+    #[error("bucket `{name}` has {cluster} in the cluster, but this node is configured with {configured}")]
     Settings { name: String, cluster: String, configured: String },
     #[error(transparent)]
     Read(#[from] ReadError),
+}
+
+impl BucketCheckError {
+    /// Returns a suggested remedy, if one is known.
+    pub(crate) fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::ForeignRegisters | Self::StoredKeys { .. } => "use a different data directory",
+            Self::Settings { name, .. } => &format!(
+                "a bucket's kind and n cannot change; remove [buckets.{name}]{} from this node's settings",
+                if name == DEFAULT { " and --last-write-wins" } else { "" }
+            ),
+            Self::Read(_) => return None,
+        };
+        Some(hint.to_owned())
+    }
 }
 
 /// Fails if a bucket of the cluster has a different kind or N than this node's settings or stored keys

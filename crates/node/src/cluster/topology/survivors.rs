@@ -113,7 +113,7 @@ impl Topology {
         save(self);
         match updated.check_no_survivors() {
             Err(error) if view.survivors.is_empty() => {
-                tracing::error!(hint = error.hint(), "{}", error.description())
+                tracing::error!(hint = error.hint, "{error}")
             }
             Err(_) => {}
             Ok(()) => {

@@ -23,8 +23,7 @@ use crate::coordinator::session::SessionRead;
 use crate::key_location::KeyLocation;
 
 const NO_PRIMARY_RESPONDED: &str = "cannot determine whether the key exists: no primary replica with \
-    complete data responded, and fallback nodes store only recent writes\n\
-    hint: check which nodes are down with `chinwag cluster members`";
+    complete data responded, and fallback nodes store only recent writes";
 
 /// The state of a get in flight.
 #[derive(Debug)]
@@ -114,7 +113,8 @@ impl<A> PendingGet<A> {
         if let Some(responder) = self.client.responder.take_if(|_| has_quorum) {
             let merged = self.read_quorum.merged((context.max_timestamp)(request.location));
             if merged.siblings().is_empty() && self.read_quorum.has_only_fallbacks() {
-                let error = ErrorResponse::unavailable(NO_PRIMARY_RESPONDED);
+                let error = ErrorResponse::unavailable(NO_PRIMARY_RESPONDED)
+                    .with_hint("check which nodes are down with `chinwag cluster members`");
                 actions.push(CoordinatorAction::Reject { responder, error });
                 return NextStep::Finish;
             }

@@ -39,8 +39,8 @@ impl StatusSnapshot<'_> {
         let mut warnings = Vec::from_iter(self.conflicting_configurations());
         warnings.extend(self.split_cluster());
         if let Some(error) = explain_no_majority(self.view, &self.reports) {
-            let remedy = error.hint().map(|hint| format!(". To fix this, {hint}")).unwrap_or_default();
-            warnings.push(format!("{}{remedy}", error.description()));
+            let remedy = error.hint.map(|hint| format!(". To fix this, {hint}")).unwrap_or_default();
+            warnings.push(format!("{}{remedy}", error.message));
         }
         warnings.extend(self.unresponsive_members());
         if let count @ 1.. = self.newest.lost_registers(&self.reports).len() {

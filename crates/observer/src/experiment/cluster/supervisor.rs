@@ -56,7 +56,7 @@ impl Supervisor {
         let failure = node.failure().now_or_never()?;
         let is_expected = match failure {
             NodeFailure::Store(_) => self.allowed_to_exit.contains(name),
-            NodeFailure::Rejected(_) => return None,
+            NodeFailure::Rejected { .. } => return None,
             NodeFailure::Panicked(_) => false,
         };
         self.unexpected.extend((!is_expected).then(|| format!("{name} stopped: {failure}")));

@@ -106,11 +106,9 @@ impl TraceReader {
     /// Opens a trace, which must have at least one row, and detects its layout.
     pub(super) fn open(path: &Path) -> Result<Self, ImportError> {
         if !path.metadata()?.is_file() {
-            return Err(ImportError::Format(
-                "a trace is read more than once, so it must be a regular file".to_owned(),
-            ));
+            return Err(ImportError::format("a trace is read more than once, so it must be a regular file"));
         }
-        let empty = || ImportError::Format("the trace has no requests".to_owned());
+        let empty = || ImportError::format("the trace has no requests");
         let mut rows = CsvRows::new(File::open(path)?);
         if !rows.advance()? {
             return Err(empty());
@@ -140,13 +138,14 @@ impl TraceReader {
         row.require_width(self.columns.width)?;
         let time_ns = row.time_ns(self.columns.time)?;
         if time_ns < self.previous_ns {
-            return Err(row.error("the time is earlier than the previous row's\nhint: sort the rows by time"));
+            return Err(row
+                .error("the time is earlier than the previous row's")
+                .with_hint("sort the rows by time"));
         }
         if self.has_whole_seconds() && !time_ns.is_multiple_of(SECONDS.unit_ns) {
-            return Err(row.error(
-                "times in Twitter's trace format must be whole seconds\n\
-                 hint: add a header to use fractional times",
-            ));
+            return Err(row
+                .error("times in Twitter's trace format must be whole seconds")
+                .with_hint("add a header to use fractional times"));
         }
         self.previous_ns = time_ns;
         let kind = row.operation(self.columns.operation, &OPERATIONS)?;

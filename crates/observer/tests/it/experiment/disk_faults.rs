@@ -1,10 +1,10 @@
 //! Tests with random disk faults under the real storage engine: a few seeds of the runs that
 //! `benches/disk-faults.sh` makes.
 
+use chinwag_observer::spec::ExperimentFile;
 use chinwag_safety::SafetyRule;
 
 use super::*;
-use crate::spec::ExperimentFile;
 
 const DISK_FAULTS: &str = include_str!("../../../../../scenarios/disk-faults.toml");
 const DISK_OUTAGE: &str = include_str!("../../../../../scenarios/disk-outage.toml");

@@ -1,7 +1,7 @@
 //! Tests of deleting buckets.
 
 use chinwag_client::admin::{BucketKind, RingChange};
-use chinwag_client::{Consistency, RequestError};
+use chinwag_client::{Consistency, ErrorCode};
 use chinwag_node::storage::{ColumnFamily, Engine as _};
 
 use crate::support::{SmallCluster, TestNet, client, until, values};
@@ -29,7 +29,7 @@ async fn node_that_was_down_drops_a_deleted_bucket_whose_name_was_reused() {
     for name in ["carts", "locks", "locks"] {
         carts.admin().delete_bucket(name).await.unwrap();
     }
-    assert!(matches!(carts.get("k0").await, Err(RequestError::Invalid(_))));
+    assert!(matches!(carts.get("k0").await, Err(error) if error.code() == ErrorCode::Invalid));
     let counts =
         |cluster: &SmallCluster, node| [Keys, Index, Hints, Registers].map(|it| records(cluster, node, it));
     until("a has removed the records", || counts(&cluster, 'a') == [1, 1, 0, 0]).await;
@@ -59,7 +59,7 @@ async fn replication_factors_of_deleted_buckets_do_not_restrict_the_cluster() {
     cluster.create("wide", BucketKind::Siblings, Some(5)).await.put("k", "v").await.unwrap();
     cluster.create("narrow", BucketKind::Register, Some(1)).await.write("k", "v").await.unwrap();
     let leave = RingChange { leave: vec!["e".to_owned()], ..RingChange::default() };
-    assert!(matches!(operator.admin().change_ring(leave.clone()).await, Err(RequestError::Invalid(_))));
+    assert_eq!(operator.admin().change_ring(leave.clone()).await.unwrap_err().code(), ErrorCode::Invalid);
     operator.admin().delete_bucket("wide").await.unwrap();
     operator.admin().delete_bucket("narrow").await.unwrap();
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use chinwag_client::admin::BucketSettings;
 use chinwag_client::metrics::MetricSample;
 use chinwag_client::wire::DumpEntry;
-use chinwag_client::{Client, Consistency, RequestError};
+use chinwag_client::{Client, Consistency, ErrorCode};
 use chinwag_node::membership::ReplicationFactor;
 use chinwag_node::storage::MemoryEngine;
 use chinwag_node::{Bucket, BucketKind, Buckets, Config, SIBLINGS_MAX, StartError};
@@ -116,7 +116,7 @@ async fn each_bucket_is_stored_and_repaired_on_n_nodes() {
             let error = at(&b, bucket).get("k1").consistency(level).await.unwrap_err();
             let expected_message = format!("bucket {bucket:?} (N = {copies})");
             assert!(
-                matches!(&error, RequestError::Invalid(text) if text.contains(&expected_message)),
+                error.code() == ErrorCode::Invalid && error.message().contains(&expected_message),
                 "{error}"
             );
         }
@@ -335,7 +335,7 @@ async fn requests_that_violate_bucket_rules_are_rejected_with_a_reason() {
 
     let nowhere = client(&a).bucket("sene").get("k").await.unwrap_err();
     assert_eq!(nowhere.to_string(), "bucket \"sene\" does not exist");
-    assert_eq!(nowhere.hint(), Some("existing buckets: default, seen, small"));
+    assert_eq!(nowhere.hint().as_deref(), Some("existing buckets: default, seen, small"));
 
     let context = default.put("k", "v").await.unwrap().context;
     for error in [
@@ -343,7 +343,7 @@ async fn requests_that_violate_bucket_rules_are_rejected_with_a_reason() {
         seen.delete("k", context.clone()).await.unwrap_err(),
     ] {
         assert!(
-            matches!(&error, RequestError::WrongKind(text) if text.contains("bucket \"seen\"")),
+            error.code() == ErrorCode::WrongKind && error.message().contains("bucket \"seen\""),
             "{error}"
         );
         assert!(error.nothing_changed());

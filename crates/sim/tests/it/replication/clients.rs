@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use chinwag_client::admin::{BucketSettings, RingChange};
-use chinwag_client::{Consistency, Guarantees, KeySelector, MergeError, RequestError, UpdateError};
+use chinwag_client::{
+    Consistency, ErrorCode, ErrorResponse, Guarantees, KeySelector, MergeError, RequestError, UpdateError,
+};
 use chinwag_node::BucketKind;
 use chinwag_node::membership::{Partitions, ReplicationFactor};
 use tokio::task::JoinSet;
@@ -30,7 +32,7 @@ async fn put_that_would_overflow_the_token_fails_without_writing() {
         }
         assert!(session.token().size() <= 16 << 10 && key < 4096);
     };
-    assert!(matches!(error, RequestError::TokenTooLarge(_)), "{error}");
+    assert_eq!(error.code(), ErrorCode::TokenTooLarge, "{error}");
     assert_eq!(client.get(key.to_string()).local(true).await.unwrap().siblings, []);
     cluster.restart(&["b"]).await;
     poll_until("the token has shrunk", async || {
@@ -99,7 +101,13 @@ async fn a_hundred_writers_lose_no_increment() {
         assert_eq!(merged.len() / 2, 100 * each, "{bucket}");
     }
     let rejected = clients[0].bucket("lww").update("visits", adding(0)).await;
-    assert!(matches!(rejected, Err(UpdateError::NotApplied(RequestError::WrongKind(_)))));
+    assert!(matches!(
+        rejected,
+        Err(UpdateError::NotApplied(RequestError::Response(ErrorResponse {
+            code: ErrorCode::WrongKind,
+            ..
+        })))
+    ));
 }
 
 /// Returns a merge function that adds `element` to a set of two-byte numbers.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use chinwag_client::admin::RingChange;
 use chinwag_client::wire::{MemberChangeKind, MemberInfo};
-use chinwag_client::{Consistency, RequestError};
+use chinwag_client::{Consistency, ErrorCode, ErrorResponse, RequestError};
 use chinwag_node::NodeFailure;
 use chinwag_node::storage::MemoryEngine;
 use chinwag_safety::SafetyRule;
@@ -58,7 +58,11 @@ async fn writes_skip_a_full_node_which_catches_up_once_it_has_space() {
     let result = client(&nodes[first]).put("k", "two").consistency(Consistency::All).await.unwrap();
     assert!(result.replicas.contains(&located.fallbacks[0]), "{result:?}");
     let strict = client(&nodes[first]).put("k", "three").consistency(Consistency::All).strict(true).await;
-    let Err(RequestError::Unavailable(message)) = strict else { panic!("{strict:?}") };
+    let Err(RequestError::Response(ErrorResponse { code: ErrorCode::DiskFull, message, hint: Some(_) })) =
+        strict
+    else {
+        panic!("{strict:?}")
+    };
     assert!(
         message.contains(&format!("{} is rejecting writes: the disk of /full", located.owners[1])),
         "{message}"
@@ -104,7 +108,11 @@ async fn write_is_rejected_without_effect_when_all_primaries_are_full() {
     disks.iter().for_each(|disk| disk.set(DiskState::Full));
     for node in &nodes {
         let result = client(node).put("k", "w").await;
-        let Err(RequestError::Unavailable(message)) = result else { panic!("{result:?}") };
+        let Err(RequestError::Response(ErrorResponse { code: ErrorCode::DiskFull, message, hint: Some(_) })) =
+            result
+        else {
+            panic!("{result:?}")
+        };
         assert!(message.contains("is rejecting writes: the disk of /full is full"), "{message}");
     }
     let got = client(&nodes[0]).get("k").consistency(Consistency::Quorum).await.unwrap();

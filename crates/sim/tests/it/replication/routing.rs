@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use chinwag_client::wire::MemberState;
-use chinwag_client::{Client, Consistency, RequestError};
+use chinwag_client::{Client, Consistency, ErrorCode, ErrorResponse, RequestError};
 use chinwag_node::storage::MemoryEngine;
 use futures_util::future::join_all;
 use tokio::time::timeout;
@@ -119,5 +119,8 @@ async fn client_routes_to_primaries_and_fails_over_when_one_stops() {
 
     until("all know that it has left", || nodes.iter().all(|it| has_left(it, "f"))).await;
     let strict = application.put(key, "fourth").consistency(Consistency::All).strict(true).await;
-    assert!(matches!(strict, Err(RequestError::Unavailable(_))), "no member can do it: {strict:?}");
+    assert!(
+        matches!(strict, Err(RequestError::Response(ErrorResponse { code: ErrorCode::Unavailable, .. }))),
+        "no member can do it: {strict:?}"
+    );
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use chinwag_client::Consistency::{EachQuorum, LocalOne, LocalQuorum};
 use chinwag_client::wire::MemberState;
-use chinwag_client::{Guarantees, RequestError};
+use chinwag_client::{ErrorCode, Guarantees, RequestError};
 use chinwag_node::membership::{Name, Partitions};
 use chinwag_node::storage::MemoryEngine;
 
@@ -41,10 +41,8 @@ fn count_by_zone(replicas: &[String]) -> [usize; 2] {
 
 #[track_caller]
 fn assert_unavailable<T: std::fmt::Debug>(result: &Result<T, RequestError>, words: &str) {
-    assert!(
-        matches!(result, Err(RequestError::Unavailable(message)) if message.contains(words)),
-        "{result:?}"
-    );
+    let Err(RequestError::Response(error)) = result else { panic!("{result:?}") };
+    assert!(error.code == ErrorCode::Unavailable && error.message.contains(words), "{error:?}");
 }
 
 #[tokio::test(start_paused = true)]

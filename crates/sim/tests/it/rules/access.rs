@@ -1,6 +1,6 @@
 //! Tests of the access policy on nodes that have lost their disks.
 
-use chinwag_client::RequestError;
+use chinwag_client::{ErrorCode, ErrorResponse, RequestError};
 use chinwag_sim::virtual_time_runtime;
 
 use super::test_cluster::{ALL, ScriptedCluster};
@@ -15,7 +15,13 @@ fn a_node_with_a_new_disk_does_not_assume_an_empty_policy() {
         cluster.wipe("a").await;
         cluster.node('a').authorizer().policy().unwrap_err();
         let revoked = cluster.client('a').admin().revoke_credential("app").await;
-        assert!(matches!(revoked, Err(RequestError::Unavailable(_))), "{revoked:?}");
+        assert!(
+            matches!(
+                revoked,
+                Err(RequestError::Response(ErrorResponse { code: ErrorCode::Unavailable, .. }))
+            ),
+            "{revoked:?}"
+        );
 
         cluster.partition_only("", "").await;
         cluster.client('a').admin().ready().await.unwrap();

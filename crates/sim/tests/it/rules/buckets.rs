@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use chinwag_client::RequestError;
 use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_client::backup::{ClusterBackupReader, RestoreOptions, TransferError};
+use chinwag_client::{ErrorCode, ErrorResponse, RequestError};
 use tokio::time::sleep;
 
 use super::test_cluster::ScriptedCluster;
@@ -35,7 +35,7 @@ async fn bucket_does_not_change_while_a_quorum_of_its_replicas_is_unreachable() 
         operator.admin().delete_bucket("cache").await.unwrap_err(),
         operator.admin().delete_bucket("locks").await.unwrap_err(),
     ] {
-        assert!(matches!(&error, RequestError::Unavailable(why) if why.contains("(a, b)")), "{error}");
+        assert!(error.code() == ErrorCode::Unavailable && error.message().contains("(a, b)"), "{error}");
     }
     cluster.client('a').bucket("cache").put("key", "value").await.unwrap();
     cluster.client('a').bucket("locks").write("key", "value").await.unwrap();
@@ -63,9 +63,12 @@ async fn name_is_not_reused_until_the_replicas_know_of_the_deletion() {
         cluster.freeze_disks("");
     };
     let (deleted, ()) = tokio::join!(operator.admin().delete_bucket("carts"), partitioning);
-    assert!(matches!(deleted, Err(RequestError::Unknown(_))), "{deleted:?}");
+    assert!(matches!(&deleted, Err(error) if error.code() == ErrorCode::Unknown), "{deleted:?}");
     operator.admin().delete_bucket("carts").await.unwrap_err();
-    assert!(matches!(create().await, Err(RequestError::Unavailable(_))));
+    assert!(matches!(
+        create().await,
+        Err(RequestError::Response(ErrorResponse { code: ErrorCode::Unavailable, .. }))
+    ));
 
     cluster.partition_only("", "").await;
     operator.admin().delete_bucket("carts").await.unwrap();

@@ -4,9 +4,7 @@
 use std::time::Duration;
 
 use chinwag_client::admin::{BucketKind, BucketSettings};
-use chinwag_client::{
-    Client, Consistency, Expectation, Guarantees, OperationId, RegisterError, RequestError,
-};
+use chinwag_client::{Client, Consistency, ErrorCode, Expectation, Guarantees, OperationId, RegisterError};
 use chinwag_node::storage::{ColumnFamily, Engine, WriteBatch};
 use chinwag_node::topology::{MovePhase, ReplicaGroup};
 use chinwag_safety::SafetyRule;
@@ -373,7 +371,7 @@ fn register_read_inherits_the_writers_dependencies() {
         reader.read("cover").await.unwrap();
         assert!(matches!(
             cluster.client('b').resume(reader.token()).get("photo").await,
-            Err(RequestError::DependencyNotMet(_))
+            Err(error) if error.code() == ErrorCode::DependencyNotMet
         ));
     });
 }
@@ -435,7 +433,7 @@ fn operation_id_from_a_clock_far_ahead_blocks_no_writes() {
     play(async |cluster| {
         let a = cluster.registers('a');
         let resolve = async |born| a.resolve("key", OperationId { created_at_us: born, client: 1 }).await;
-        assert!(matches!(resolve(u64::MAX).await, Err(RequestError::Invalid(_))));
+        assert!(matches!(resolve(u64::MAX).await, Err(error) if error.code() == ErrorCode::Invalid));
         assert_eq!(resolve(1 << 53).await.unwrap(), None);
         sleep(GC_TIME).await;
         assert_eq!(a.write("key", "value").await.unwrap(), 1);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use chinwag_client::Consistency::{All, One};
 use chinwag_client::admin::{BucketKind, BucketSettings};
-use chinwag_client::{Client, Guarantees, RequestError, Session, SessionToken};
+use chinwag_client::{Client, ErrorCode, ErrorResponse, Guarantees, RequestError, Session, SessionToken};
 use tokio::time::sleep;
 
 use super::test_cluster::{ALL, ScriptedCluster};
@@ -57,7 +57,11 @@ impl ScriptedCluster {
 
 #[track_caller]
 fn assert_not_met<T: std::fmt::Debug>(result: &Result<T, RequestError>, words: &[&str]) {
-    let Err(RequestError::DependencyNotMet(message)) = result else { panic!("{result:?}") };
+    let Err(RequestError::Response(ErrorResponse { code: ErrorCode::DependencyNotMet, message, .. })) =
+        result
+    else {
+        panic!("{result:?}")
+    };
     assert!(words.iter().all(|word| message.contains(word)), "{message}");
 }
 
@@ -206,7 +210,7 @@ async fn dependency_on_no_node_is_reported_lost_until_the_loss_is_accepted() {
     cluster.change("", "", "a").await;
     for coordinator in ['b', 'f'] {
         let result = cluster.sees(coordinator, &token, "key").await;
-        assert!(matches!(result, Err(RequestError::DependencyLost(_))), "{result:?}");
+        assert!(matches!(&result, Err(error) if error.code() == ErrorCode::DependencyLost), "{result:?}");
     }
     assert_eq!(cluster.resume('b', &token).get("key").accept_loss(true).await.unwrap().siblings, []);
     cluster.crash("f").await;

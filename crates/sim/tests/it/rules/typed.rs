@@ -5,7 +5,7 @@ use std::time::Duration;
 use chinwag_client::Consistency::{All, One, Quorum};
 use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_client::typed::{Expiry, NAMES_MAX, TypedOp, TypedReply, TypedValue};
-use chinwag_client::{Client, Guarantees, KeySelector, RequestError};
+use chinwag_client::{Client, ErrorCode, ErrorResponse, Guarantees, KeySelector, RequestError};
 use chinwag_safety::SafetyRule;
 use tokio::time::sleep;
 
@@ -106,12 +106,18 @@ async fn an_increment_with_an_unknown_outcome_is_not_repeated() {
         }
     };
     let (outcome, ()) = tokio::join!(forwarder.increment("n", 1), isolate_coordinator);
-    assert!(matches!(outcome, Err(RequestError::Unknown(_))), "{outcome:?}");
+    assert!(matches!(&outcome, Err(error) if error.code() == ErrorCode::Unknown), "{outcome:?}");
     cluster.partition_only("", "").await;
 
     cluster.partition("a", "bc");
     let failed_read = cluster.typed('a').increment("n", 10).await;
-    assert!(matches!(failed_read, Err(RequestError::Unavailable(_))), "{failed_read:?}");
+    assert!(
+        matches!(
+            failed_read,
+            Err(RequestError::Response(ErrorResponse { code: ErrorCode::Unavailable, .. }))
+        ),
+        "{failed_read:?}"
+    );
     cluster.partition_only("", "").await;
     assert_eq!(forwarder.consistency(All).increment("n", 0).await.unwrap(), 1);
 }
@@ -126,7 +132,7 @@ async fn a_typed_write_in_a_session_observes_the_sessions_earlier_writes() {
         let mut session = cluster.typed('b').consistency(One).resume(session.token());
         let remove = || [TypedOp::RemoveMembers(vec!["red".into()])];
         let outcome = session.apply(key, remove()).await;
-        assert!(matches!(outcome, Err(RequestError::DependencyNotMet(_))), "{outcome:?}");
+        assert!(matches!(&outcome, Err(error) if error.code() == ErrorCode::DependencyNotMet), "{outcome:?}");
         cluster.partition_only("", "").await;
         assert_eq!(session.apply(key, remove()).await.unwrap().replies, [Ok(TypedReply::Integer(1))]);
     }
@@ -152,7 +158,7 @@ async fn the_dependencies_of_an_increment_outlast_later_increments() {
     let mut reader = counters.session(Guarantees::CAUSAL);
     reader.get("count").await.unwrap();
     let photo = counters.bucket("photos").resume(reader.token()).get("photo").await;
-    assert!(matches!(photo, Err(RequestError::DependencyNotMet(_))), "{photo:?}");
+    assert!(matches!(&photo, Err(error) if error.code() == ErrorCode::DependencyNotMet), "{photo:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -198,10 +204,13 @@ async fn a_key_with_its_own_ttl_expires_in_gets_listings_and_watches() {
 async fn operations_require_a_typed_bucket_and_conditions_require_its_setting() {
     let cluster = ScriptedCluster::with_typed_bucket(false).await;
     let client = cluster.typed('a');
-    assert!(matches!(cluster.client('a').increment("n", 1).await, Err(RequestError::WrongKind(_))));
-    assert!(matches!(client.apply("n", []).await, Err(RequestError::Invalid(_))));
-    assert!(matches!(client.apply("n", [TypedOp::GetDelete]).await, Err(RequestError::WrongKind(_))));
-    assert!(matches!(client.add_members("n", vec![""; NAMES_MAX + 1]).await, Err(RequestError::Invalid(_))));
+    assert_eq!(cluster.client('a').increment("n", 1).await.unwrap_err().code(), ErrorCode::WrongKind);
+    assert!(matches!(client.apply("n", []).await, Err(error) if error.code() == ErrorCode::Invalid));
+    assert_eq!(client.apply("n", [TypedOp::GetDelete]).await.unwrap_err().code(), ErrorCode::WrongKind);
+    assert_eq!(
+        client.add_members("n", vec![""; NAMES_MAX + 1]).await.unwrap_err().code(),
+        ErrorCode::Invalid
+    );
     let loose = BucketSettings {
         name: "bucket".to_owned(),
         db: Some(3),
