@@ -37,7 +37,7 @@ mod watches;
 pub use cluster::{Cluster, ClusterPlan, ClusterShape};
 pub use convergence::{ConvergencePolicy, replicas_converge};
 pub use divergence::ReplicaInspector;
-pub use driver::{DriverConfig, PreloadedRecords, drive, preload, session_clients};
+pub use driver::session_clients;
 pub use error::ExperimentError;
 pub use launch::Experiment;
 pub use live_stats::LevelStats;

@@ -37,30 +37,30 @@ const PING_COUNT: usize = 5;
 
 /// The timing and outputs of the workload driver.
 #[derive(Debug, Clone)]
-pub struct DriverConfig {
+pub(super) struct DriverConfig {
     /// The history's time zero.
-    pub zero: Instant,
+    pub(super) zero: Instant,
     /// The plan's time zero, which is not before the history's.
-    pub start: Instant,
+    pub(super) start: Instant,
     /// Operations planned later than this are not sent.
-    pub duration: Duration,
+    pub(super) duration: Duration,
     /// Writes planned later than this are not sent, so that the rest of the run shows how the cluster
     /// recovers.
-    pub writes_until: Duration,
+    pub(super) writes_until: Duration,
     /// The clients' request timeout.
-    pub timeout: Duration,
+    pub(super) timeout: Duration,
     /// Counts finished operations, for the progress display.
-    pub finished: Arc<AtomicU64>,
+    pub(super) finished: Arc<AtomicU64>,
     /// Receives operations as they finish. Operation i of the plan has the id 2i + 1, and the read that
     /// precedes a read-modify-write has the id 2i. The put of probe i has the id 2i, and its get 2i + 1. The
     /// puts of a preload count as the plan's first operations. In a closed loop of n sessions, the i-th
     /// operation of session s is operation i * n + s.
-    pub recorder: Recorder,
+    pub(super) recorder: Recorder,
 }
 
 /// The records that were written before the workload began.
-#[derive(Debug, Default)]
-pub struct PreloadedRecords {
+#[derive(Debug)]
+pub(super) struct PreloadedRecords {
     /// The number of plan operations that the preload used.
     records: u64,
     contexts: Arc<ContextsByKey>,
@@ -102,7 +102,7 @@ fn are_near(round_trips: &[Duration]) -> Vec<bool> {
 }
 
 /// Writes the plan's initial records at the clients' preload level. Does nothing if the plan has no preload.
-pub async fn preload(
+pub(super) async fn preload(
     plan: &mut WorkloadPlan,
     clients: &[NodeClient],
     config: &DriverConfig,
@@ -136,7 +136,7 @@ pub async fn preload(
 ///
 /// # Errors
 /// [`WorkloadError::Trace`] if the plan's trace changed or became unreadable after its validation.
-pub async fn drive(
+pub(super) async fn drive(
     mut plan: WorkloadPlan,
     clients: &[NodeClient],
     loaded: PreloadedRecords,

@@ -7,4 +7,5 @@ mod advise;
 mod experiment;
 mod shrink;
 mod swarm;
+mod sweep;
 mod validation;

@@ -1,0 +1,83 @@
+//! Tests that simulate the configurations of short sweeps.
+
+use chinwag_history::statistics::{Rate, pool_over_seeds};
+use chinwag_observer::spec::{ExperimentFile, SweepGrid};
+use chinwag_observer::sweep::{Measurements, RunSamples};
+
+fn grid(text: &str) -> SweepGrid {
+    ExperimentFile::parse("test.toml", text).unwrap().grid(&[]).unwrap()
+}
+
+fn simulate(text: &str) -> Vec<Measurements> {
+    let grid = grid(text);
+    let run = |point, seed| RunSamples::from(grid.configuration(point).simulate(seed).unwrap());
+    grid.points.iter().map(|point| (1..=2).map(|seed| run(point, seed)).collect()).collect()
+}
+
+fn stale(measured: &Measurements) -> Rate {
+    pool_over_seeds(&measured.stale_by_seed())
+}
+
+#[test]
+fn configurations_share_the_requests_and_crashes_of_a_seed() {
+    let grid = grid(
+        "duration = '2s'\ntopology.nodes = 3\nworkload = { workload = 'a', rate = 20, records = 3 }\n\
+         nemesis = { quiet = '0s', crash = { per_minute = 120, mean = '100ms' } }\n\
+         sweep = { n = [2, 3], r = [1, 2], links = { drop = [0, 0.05], latency = ['1ms', '9ms'] } }",
+    );
+    let observe = |index: usize, seed| {
+        let point = &grid.points[index];
+        let history = grid.configuration(point).simulate(seed).unwrap().history;
+        let mut operations = history.operations;
+        operations.retain(|operation| operation.intended >= history.measured_from_ns);
+        operations.sort_by_key(|operation| operation.intended);
+        let start = operations[0].intended;
+        let requests = operations.into_iter().map(|it| (it.intended - start, it.session, it.kind, it.key));
+        let crashes = point.spec.experiment(seed).unwrap().scenario.steps().to_vec();
+        (requests.take(15).collect::<Vec<_>>(), crashes)
+    };
+    let first = observe(0, 1);
+    assert_eq!(first, observe(15, 1), "these two configurations differ on every axis");
+    let other_seed = observe(0, 2);
+    assert!(first.0 != other_seed.0 && first.1 != other_seed.1);
+}
+
+#[test]
+fn latency_is_weighted_by_the_numbers_of_reads_and_writes() {
+    let measured = &simulate(
+        "duration = '1s'\ntopology.nodes = 3\nlinks.latency = '20ms'\nreplication = { r = 1, write_consistency = 3 }\n\
+         workload = { reads = 0.9, rate = 50, records = 3 }",
+    )[0];
+    assert!(measured.mean_ms().unwrap().mean < measured.write.mean_ms.unwrap() / 3.0, "{measured:?}");
+}
+
+/// The only client sends each read at the simulated instant at which its previous write is acknowledged.
+#[test]
+fn closed_loop_reads_miss_their_own_writes_unless_quorums_overlap() {
+    let base = "duration = '300ms'\ntopology.nodes = 3\nlinks.latency = '3ms'\n\
+                workload = { workload = 'a', arrivals = 'closed', clients = 1, routing = 'roaming', records = 1 }\n";
+    let measured = simulate(&format!("{base}sweep = {{ kind = ['siblings', 'lww'], r = [1, 2] }}"));
+    let has_stale: Vec<bool> = measured.iter().map(|it| stale(it).count > 0).collect();
+    assert_eq!(has_stale, [true, false, true, false], "{measured:?}");
+    assert_eq!(measured[0].read.p99_ms, None, "too few reads");
+    assert_eq!(
+        simulate(&format!("{base}replication.r = 2")),
+        measured[1..2],
+        "other configurations have no effect"
+    );
+
+    let registers = &simulate(&format!("{base}replication.kind = 'register'"))[0];
+    assert_eq!((stale(registers).rate, registers.failed().rate), (Some(0.0), Some(0.0)), "{registers:?}");
+}
+
+#[test]
+fn short_outage_fails_requests_and_queues_the_later_ones() {
+    let measured = &simulate(
+        "duration = '2s'\ntopology.nodes = 3\nreplication.consistency = 'strict_all'\n\
+         workload = { workload = 'a', rate = 50, clients = 3, routing = 'pinned', records = 3 }\n\
+         step = [{ at = '100ms', crash = 'node1' }, { at = '900ms', restart = 'node1' }]",
+    )[0];
+    assert!(measured.failed().count > 0, "{measured:?}");
+    assert!(measured.read.p99_is_lower_bound && measured.write_service.p99_is_lower_bound, "{measured:?}");
+    assert!(measured.read.mean_ms > measured.read_service.mean_ms.map(|mean| mean + 10.0), "{measured:?}");
+}
