@@ -38,6 +38,7 @@ const HEADINGS: [(&str, &[&str]); 3] = [
 
 /// A parsed command line. Only the documented commands appear in help, completions and man pages.
 #[derive(Debug, clap::Subcommand)]
+#[expect(clippy::large_enum_variant, reason = "a process has only one command line")]
 pub(crate) enum Invocation {
     #[command(flatten)]
     Documented(Command),

@@ -248,7 +248,8 @@ impl Simulation {
                 self.retire(&name).await
             } else if let Some(error) = node.failure().now_or_never() {
                 let failure = FailureCode::Internal.because(format!("node {name} has exited: {error}"));
-                self.kill(&name).await.and(Err(Failure { hint: error.hint(), ..failure }))
+                let failure = Failure { hint: error.hint(), ..failure };
+                self.kill(&name).await.and(Err(failure))
             } else {
                 continue;
             };

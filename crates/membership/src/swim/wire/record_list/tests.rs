@@ -76,8 +76,8 @@ fn hundred_members_fit_in_two_packets() {
             let entry = full_update(&format!("m{i}"), &format!("{host}:7000"), &gossip);
             changed(&entry, |record| {
                 record.directory_id = scattered(i.into());
-                // A start time within one day, in seconds.
-                let started = 1_800_000_000 + scattered(u64::from(i) + 100) % 86_400;
+                // A start time within one day, in milliseconds.
+                let started = 1_800_000_000_000 + scattered(u64::from(i) + 100) % 86_400_000;
                 record.generation = Generation::new(started).unwrap();
             })
         })
@@ -85,7 +85,7 @@ fn hundred_members_fit_in_two_packets() {
     list.sort_by(|one, other| one.record.name.cmp(&other.record.name));
     let plain_size: usize = list.iter().map(|it| encode(&*it.record).len()).sum();
     let compact_size = write(&list).len();
-    assert!(compact_size < 1_750 && plain_size > 4_000, "{compact_size} bytes in place of {plain_size}");
+    assert!(compact_size < 1_850 && plain_size > 4_000, "{compact_size} bytes in place of {plain_size}");
     assert_eq!(read(&write(&list)).unwrap(), list);
 }
 
