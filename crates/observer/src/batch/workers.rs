@@ -65,12 +65,8 @@ impl<K: Send + 'static, T: Send + 'static> Workers<K, T> {
         }
     }
 
-    /// Starts a job from `next_job` for each idle worker, and waits for any job to finish. Returns `None` if
-    /// no job is running.
-    pub(super) fn advance(
-        &mut self,
-        mut next_job: impl FnMut() -> Option<(K, Job<T>)>,
-    ) -> Result<Option<FinishedJob<K, T>>, BatchError> {
+    /// Starts a job from `next_job` for each idle worker.
+    fn start(&mut self, mut next_job: impl FnMut() -> Option<(K, Job<T>)>) -> Result<(), BatchError> {
         while self.running < self.limit
             && let Some((key, job)) = next_job()
         {
@@ -82,6 +78,16 @@ impl<K: Send + 'static, T: Send + 'static> Workers<K, T> {
             thread.spawn(move || sender.send((key, job.run())).ok()).map_err(BatchError::Spawn)?;
             self.running += 1;
         }
+        Ok(())
+    }
+
+    /// Starts a job from `next_job` for each idle worker, and waits for any job to finish. Returns `None` if
+    /// no job is running.
+    pub(super) fn advance(
+        &mut self,
+        next_job: impl FnMut() -> Option<(K, Job<T>)>,
+    ) -> Result<Option<FinishedJob<K, T>>, BatchError> {
+        self.start(next_job)?;
         while self.running > 0 {
             self.check_interrupt()?;
             if let Ok(finished) = self.receiver.recv_timeout(INTERRUPT_POLL_INTERVAL) {
@@ -110,13 +116,19 @@ impl BatchRunner {
         let mut workers = Workers::new(self);
         let mut jobs = jobs.enumerate();
         let mut finished: BTreeMap<usize, Result<T, BatchError>> = BTreeMap::new();
-        let mut wait_for = move |wanted| {
+        let mut wait_for = move |wanted| -> Result<Option<T>, BatchError> {
             while !finished.contains_key(&wanted)
                 && let Some((index, outcome)) = workers.advance(|| jobs.next())?
             {
                 finished.insert(index, outcome);
             }
-            finished.remove(&wanted).transpose()
+            let output = finished.remove(&wanted).transpose()?;
+            // The workers stay busy while the caller processes the output. A single worker waits, so that
+            // only one run is in memory at a time.
+            if workers.limit > 1 {
+                workers.start(|| jobs.next())?;
+            }
+            Ok(output)
         };
         let mut next_index = Some(0);
         iter::from_fn(move || {
