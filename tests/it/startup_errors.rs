@@ -279,7 +279,7 @@ async fn config_file_supplies_settings_and_flags_override_it() {
 
     let settings = format!(
         "name = \"c\"\nsecret = \"cluster.secret\"\nlisten = \"127.0.0.1:0\"\ndata = \"c.data\"\n\
-         seed = [\"{}\"]\nread-repair = \"off\"\nanti-entropy = \"off\"\nn = 3\n",
+         seed-node = [\"{}\"]\nread-repair = \"off\"\nanti-entropy = \"off\"\nn = 3\n",
         cluster.address("b"),
     );
     std::fs::write(cluster.path("whole.toml"), settings).unwrap();

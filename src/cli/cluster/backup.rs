@@ -221,6 +221,9 @@ impl ClusterRestoreCommand {
 
 /// Opens a backup file or standard input, and reads the header.
 fn open(path: &Path) -> Result<ClusterBackupReader<Box<dyn Read>>, CliError> {
+    if path.is_dir() {
+        return Err(BackupIoError::Directory(path.to_owned()).into());
+    }
     let input: Box<dyn Read> = if path != Path::new(STREAM) {
         let file = File::open(path).map_err(|source| BackupIoError::File { path: path.to_owned(), source });
         Box::new(BufReader::new(file?))

@@ -16,7 +16,7 @@ use chinwag_observer::results::{DEFAULT_RUNS_DIRECTORY, LocateRunError, RunFile,
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
-use super::runs::locate;
+use super::runs::{OTHER_VERSION_HINT, locate};
 use super::source;
 use super::source::OpenInputError;
 use crate::cli::failure::{CliError, Diagnostic, Exit};
@@ -147,6 +147,7 @@ impl Diagnostic for CheckError {
             }
             Self::Run(error) => return error.hint(),
             Self::Import { source, .. } => return source.hint(),
+            Self::History { source: HistoryReadError::Version { .. }, .. } => OTHER_VERSION_HINT,
             Self::Initial(_) => "remove --initial",
             Self::Transactions(_) => "remove these flags to check for isolation anomalies",
             _ => return None,

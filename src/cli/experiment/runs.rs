@@ -36,7 +36,15 @@ impl Diagnostic for ResultFileError {
     }
 }
 
-impl Diagnostic for ReadSummaryError {}
+/// The remedy for a summary or a history of another format version.
+pub(crate) const OTHER_VERSION_HINT: &str =
+    "use the version that wrote the file, or run the experiment again";
+
+impl Diagnostic for ReadSummaryError {
+    fn hint(&self) -> Option<String> {
+        matches!(self, Self::Version { .. }).then(|| OTHER_VERSION_HINT.to_owned())
+    }
+}
 
 impl Diagnostic for OpenInputError {}
 

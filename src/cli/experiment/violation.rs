@@ -140,7 +140,7 @@ mod tests {
         let text = r#"
             name = "brief"
             duration = "1s"
-            workload = { rate = 20, sessions = 2 }
+            workload = { rate = 20, clients = 2 }
             [[step]]
             at = "200ms"
             pause = { node = "replica0", for = "100ms" }

@@ -151,6 +151,9 @@ impl Diagnostic for NodeCommandError {
             Self::Open(EngineOpenError::InUse { .. }) => {
                 "stop the other process, or give each node its own directory with --data"
             }
+            Self::Open(EngineOpenError::NotAStore { .. }) => {
+                "set --data to a new directory, or to a complete copy of a data directory"
+            }
             Self::Addresses(_) => "pass --listen IP:PORT to replace the saved addresses",
             Self::NameMissing => "pass --name with a name that is unique in the cluster, such as --name a",
             Self::NotInReplicas { .. } => "set --name to a name from the file, or add a line for this node",

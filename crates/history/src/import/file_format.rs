@@ -105,8 +105,8 @@ mod tests {
         {
             assert_eq!(detected(columns), FileFormat::Columns, "{columns}");
         }
-        let error = |bytes: &[u8]| FileFormat::detect(bytes).unwrap_err().to_string();
-        assert!(error(b"JEPSEN\0\0").contains("history.edn"));
-        assert!(error(b"\x1f\x8b\x08").contains("gunzip"));
+        let hint = |bytes: &[u8]| FileFormat::detect(bytes).unwrap_err().hint().unwrap();
+        assert!(hint(b"JEPSEN\0\0").contains("history.edn"));
+        assert!(hint(b"\x1f\x8b\x08").contains("gunzip"));
     }
 }

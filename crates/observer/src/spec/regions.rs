@@ -211,7 +211,8 @@ mod tests {
         ] {
             let error = resolve(&VALID.replace(valid, invalid)).unwrap_err();
             assert_eq!(error.location, format!("x.toml, line {line}"), "{error}");
-            assert!(error.to_string().contains(message), "{error}");
+            let found = format!("{error}; {}", error.hint().unwrap_or_default());
+            assert!(found.contains(message), "{found}");
         }
     }
 }

@@ -204,8 +204,8 @@ fn missing_marker_error_explains_the_remedy() {
     std::fs::write(&marker, "xx").unwrap();
     assert!(matches!(open(), Err(EngineOpenError::MissingMarker { .. })));
     std::fs::remove_file(&marker).unwrap();
-    let message = open().unwrap_err().to_string();
-    std::fs::write(&marker, message.split('"').nth(1).unwrap()).unwrap();
+    let hint = open().unwrap_err().hint().unwrap();
+    std::fs::write(&marker, hint.split('"').nth(1).unwrap()).unwrap();
     open().unwrap();
 }
 

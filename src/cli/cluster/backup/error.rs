@@ -90,6 +90,8 @@ pub(super) enum BackupIoError {
     Interrupted,
     #[error("{} already exists", .0.display())]
     Exists(PathBuf),
+    #[error("{} is a directory, not a cluster backup", .0.display())]
+    Directory(PathBuf),
     #[error("{}: {source}", path.display())]
     File { path: PathBuf, source: io::Error },
 }
@@ -97,6 +99,7 @@ pub(super) enum BackupIoError {
 impl Diagnostic for BackupIoError {
     fn hint(&self) -> Option<String> {
         let hint = match self {
+            Self::Directory(_) => "check a saved data directory with `chinwag store check`",
             Self::Terminal => "name a file, or use a pipe",
             Self::Exists(_) => "choose another path, or move the existing file away",
             _ => return None,

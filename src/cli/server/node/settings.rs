@@ -532,7 +532,7 @@ mod tests {
 
     #[test]
     fn flags_override_config_file() {
-        let file = settings("name = \"a\"\nn = 5\nread-repair = \"off\"\nseeds = [\"127.0.0.1:1\"]");
+        let file = settings("name = \"a\"\nn = 5\nread-repair = \"off\"\nseed-node = [\"127.0.0.1:1\"]");
         let flags = NodeSettings { name: Some("b".to_owned()), ..NodeSettings::default() };
         let merged = flags.with_fallback(file);
         let config = merged.config().unwrap();

@@ -1,7 +1,7 @@
 //! Tests with random disk faults under the real storage engine: a few seeds of the runs that
 //! `benches/disk-faults.sh` makes.
 
-use chinwag_observer::spec::ExperimentFile;
+use chinwag_observer::spec::{ExperimentFile, Override};
 use chinwag_safety::SafetyRule;
 
 use super::*;
@@ -12,7 +12,10 @@ const DISK_OUTAGE: &str = include_str!("../../../../../scenarios/disk-outage.tom
 fn simulate_disks(scenario: &str, kind: BucketKind, seed: u64) -> ExperimentResults {
     let shape = ClusterShape::Nodes(5);
     let names = shape.names().into_iter().map(|name| name.to_string());
-    let spec = ExperimentFile::parse("disks.toml", scenario).unwrap().resolve(&[]).unwrap();
+    let spec = ExperimentFile::parse("disks.toml", scenario)
+        .unwrap()
+        .resolve(&[Override::new("--nodes", "nodes", 5)])
+        .unwrap();
     let scenario = spec.scenario.with_nemesis(seed, names);
     let keys: Vec<String> = (0..60).map(|index| format!("key{index}")).collect();
     let workload = Workload {

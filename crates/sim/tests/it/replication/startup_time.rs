@@ -1,11 +1,14 @@
 //! Tests of how a starting node with a wrong wall clock learns cluster time. Each schedule runs with and without
 //! the rule that it tests.
 
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_client::Consistency;
 use chinwag_fuzz_net::{ClockOffset, NodeSelector};
-use chinwag_node::{Bucket, BucketKind, Buckets};
+use chinwag_node::{Bucket, BucketKind, Buckets, SocketFactory};
 use chinwag_safety::SafetyRule;
 use chinwag_sim::virtual_time_runtime;
 use tokio::time::sleep;
@@ -55,12 +58,37 @@ fn later_write_wins_although_the_only_reachable_peer_does_not_know_the_time() {
     });
 }
 
+/// Binds gossip to a port that the peers do not know, as a restarted process does by default.
+#[derive(Debug)]
+struct NewGossipPort {
+    sockets: Arc<dyn SocketFactory>,
+    listen: SocketAddr,
+}
+
+impl SocketFactory for NewGossipPort {
+    fn bind(
+        &self,
+        mut address: SocketAddr,
+        runtime: &dyn quinn::Runtime,
+    ) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>> {
+        if address != self.listen {
+            address.set_port(0);
+        }
+        self.sockets.bind(address, runtime)
+    }
+}
+
 #[test]
 fn wiped_node_with_an_unreachable_seed_learns_the_time_from_a_peer_that_connects() {
     assert_rule_needed(SafetyRule::TimeFromInboundPeers, async |cluster| {
         isolate(cluster, "a");
         cluster.nodes.wipe("b").unwrap();
-        cluster.restart(&["b"]).await;
+        let config = cluster.configs["b"].clone();
+        let listen = config.listen;
+        let starting = cluster.nodes.start_with(config, |environment| {
+            environment.sockets = Arc::new(NewGossipPort { sockets: environment.sockets.clone(), listen });
+        });
+        Box::pin(starting).await.unwrap();
         // The first request only reveals that the connection from before the crash is closed.
         for _ in 0..2 {
             cluster.client("c").get("key").timeout(Duration::from_millis(100)).await.ok();
