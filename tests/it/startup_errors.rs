@@ -267,7 +267,7 @@ async fn config_file_supplies_settings_and_flags_override_it() {
     let mut cluster = TestCluster::start(&["a"], &[]).await;
     let taken = UdpSocket::bind("127.0.0.1:0").unwrap();
     let settings = format!(
-        "name = \"not-this\"\nsecret = \"/absent\"\nlisten = \"{}\"\ndata = \"/proc/absent\"\nseed = [\"{}\"]\n",
+        "name = \"not-this\"\nsecret = \"/absent\"\nlisten = \"{}\"\ndata = \"/proc/absent\"\nseed-node = [\"{}\"]\n",
         taken.local_addr().unwrap(),
         cluster.address("a"),
     );

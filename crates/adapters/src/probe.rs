@@ -33,7 +33,8 @@ const REREAD_DELAY_MIN: Duration = Duration::from_millis(2);
 /// # use chinwag_adapters::{ContinuousProbe, ExternalStoreError, ExternalStore, ProbeMetrics, StoreContext};
 /// # async fn example(store: ExternalStore, context: StoreContext) -> Result<(), ExternalStoreError> {
 /// let second = Duration::from_secs(1);
-/// let probe = ContinuousProbe { levels: Vec::new(), write_level: None, interval: second, timeout: second };
+/// let probe =
+///     ContinuousProbe { consistency: Vec::new(), write_consistency: None, interval: second, timeout: second };
 /// let metrics = ProbeMetrics::default();
 /// probe.run(&store, context, &metrics).await?;
 /// println!("{metrics}");

@@ -24,6 +24,8 @@ fn assert_rule_needed(rule: SafetyRule, goes_wrong: impl AsyncFn(&mut Restartabl
                 Buckets::new(vec![Bucket { kind: BucketKind::Lww, ..Bucket::new("default") }]).unwrap();
             let mut cluster =
                 RestartableCluster::start(&["a", "b", "c"], |config| config.buckets = buckets.clone()).await;
+            // New nodes exchange their member lists more often than they do later.
+            sleep(Duration::from_secs(120)).await;
             cluster.nodes.kill("b").await.unwrap();
             cluster.nodes.set_clock("b", ClockOffset::from_nanos(-3_600_000_000_000));
             goes_wrong(&mut cluster).await
