@@ -24,7 +24,7 @@ impl Client {
     /// files for each connection.
     ///
     /// # Errors
-    /// The errors of [`Client::connect`] and of [`ClientIdentity::credential`].
+    /// The errors of [`Client::connect`] and of [`ClientIdentity::tls_identity`].
     ///
     /// # Panics
     /// Panics if called outside a tokio runtime.
