@@ -257,7 +257,7 @@ async fn schemathesis_finds_nothing() {
             generation.allow-extra-parameters = false";
         std::fs::write(cluster.path("schemathesis.toml"), settings).unwrap();
         for phases in ["examples,coverage", "fuzzing,stateful"] {
-            run_schemathesis(&cluster, &["--phases", phases]).await;
+            run_schemathesis(&cluster, &["--phases", phases]);
         }
     }
 }
@@ -277,14 +277,15 @@ async fn schemathesis_finds_nothing_in_the_admin_api() {
             // the roles and nodes that exist.
             ["--exclude-checks", "positive_data_acceptance"],
         ];
-        run_schemathesis(&cluster, flags.as_flattened()).await;
+        run_schemathesis(&cluster, flags.as_flattened());
     }
 }
 
-async fn run_schemathesis(cluster: &TestCluster, flags: &[&str]) {
+fn run_schemathesis(cluster: &TestCluster, flags: &[&str]) {
     let mut command = Command::new("schemathesis");
     command.args(["run", &format!("{}/v1/openapi.json", cluster.url("a"))]);
     command.args(["--max-examples", "10", "--seed", "1"]).args(flags);
-    let output = CommandOutput::run(command.env("no_proxy", "*").current_dir(cluster.path("")), b"").await;
-    assert_eq!(output.code, Some(0), "{}", String::from_utf8_lossy(&output.stdout));
+    // The generation of requests is CPU-bound, so only each request has a timeout, which Schemathesis applies.
+    let output = command.env("no_proxy", "*").current_dir(cluster.path("")).output().unwrap();
+    assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stdout));
 }
