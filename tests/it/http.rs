@@ -282,10 +282,12 @@ async fn schemathesis_finds_nothing_in_the_admin_api() {
 }
 
 fn run_schemathesis(cluster: &TestCluster, flags: &[&str]) {
-    let mut command = Command::new("schemathesis");
+    // The generation of requests is CPU-bound, so the limit is on CPU seconds, which load does not affect.
+    // Schemathesis applies a timeout to each request.
+    let mut command = Command::new("sh");
+    command.args(["-c", r#"ulimit -t 300 && exec schemathesis "$@""#, "sh"]);
     command.args(["run", &format!("{}/v1/openapi.json", cluster.url("a"))]);
     command.args(["--max-examples", "10", "--seed", "1"]).args(flags);
-    // The generation of requests is CPU-bound, so only each request has a timeout, which Schemathesis applies.
     let output = command.env("no_proxy", "*").current_dir(cluster.path("")).output().unwrap();
     assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stdout));
 }

@@ -9,13 +9,17 @@ async fn node_stays_within_its_memory_limit_with_more_data_than_memory() {
     let client = cluster.client(&["a"]);
     let value = |key: u8| vec![key; 1 << 20];
     for key in 0..250 {
-        // The node rejects writes while memtable flushes are behind, so retry.
-        let put =
-            async || client.put(key.to_string(), value(key)).await.map(drop).map_err(|it| it.to_string());
-        wait_until("it takes a value", put).await;
+        // Writes are rejected or time out while memtable flushes are behind. A write that timed out may have
+        // been stored, so each attempt replaces what it reads. Two siblings would exceed the key's size limit.
+        let replace = async || {
+            let context = client.get(key.to_string()).await?.context;
+            client.put(key.to_string(), value(key)).context(context).await
+        };
+        wait_until("the node stores a value", async || replace().await.map_err(|it| it.to_string())).await;
     }
     for key in 0..250 {
-        assert!(client.get(key.to_string()).await.unwrap().siblings[0].value == value(key));
+        let get = async || client.get(key.to_string()).await.map_err(|it| it.to_string());
+        assert!(wait_until("the node returns a value", get).await.siblings[0].value == value(key));
     }
     let rss_mib = || resident_mib(cluster.pid("a"), "VmRSS:").unwrap();
     wait_until("it is within its limit", async || satisfied(rss_mib() < 192, rss_mib())).await;
