@@ -4,6 +4,7 @@
 #![cfg(test)]
 
 mod advise;
+mod calibration;
 mod experiment;
 mod shrink;
 mod swarm;

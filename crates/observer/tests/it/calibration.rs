@@ -1,0 +1,28 @@
+//! The calibration suite. Each test compares figures that chinwag prints with answers that are known without
+//! chinwag: closed forms, planted delays and independent recounts. The tests also generate the tables of
+//! `docs/reference/calibration.md`.
+
+mod advice;
+mod checker;
+mod cluster;
+mod intervals;
+mod load;
+mod network;
+mod node_metrics;
+mod staleness;
+mod table;
+
+use chinwag_observer::experiment::{ExperimentResults, RunOptions};
+use chinwag_observer::spec::ExperimentFile;
+use chinwag_observer::summary::RunSummary;
+
+/// Simulates the first treatment of the experiment file `text`.
+fn simulate(text: &str, seed: u64) -> ExperimentResults {
+    let spec = ExperimentFile::parse("calibration.toml", text).unwrap().resolve(&[]).unwrap();
+    spec.experiment(seed).unwrap().simulate(RunOptions::default()).unwrap()
+}
+
+/// Returns the summary from which every output of a run is rendered.
+fn summarize(results: &ExperimentResults) -> RunSummary {
+    results.summarize("calibration".to_owned(), String::new())
+}

@@ -1,0 +1,1 @@
+//! Calibrates convergence, repair and failure detection.

@@ -1,0 +1,1 @@
+//! Calibrates intervals and comparisons.

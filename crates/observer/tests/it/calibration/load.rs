@@ -1,0 +1,1 @@
+//! Calibrates latency and failures.

@@ -1,0 +1,1 @@
+//! Calibrates the simulated network and nodes.

@@ -1,0 +1,1 @@
+//! Calibrates the nodes' metrics.

@@ -1,0 +1,99 @@
+//! A table of known and measured values, which is both an assertion and a part of the manual.
+
+use std::fmt::{self, Display};
+
+use parking_lot::Mutex;
+
+pub(super) const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/calibration.md");
+const END_MARKER: &str = "<!-- end -->";
+const UPDATE_COMMAND: &str = "UPDATE_DOCS=1 cargo test -p chinwag-observer --test it calibration";
+
+/// Keeps concurrent tests from overwriting each other's tables.
+pub(super) static PAGE_LOCK: Mutex<()> = Mutex::new(());
+
+/// The answer that a figure must have.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Known {
+    /// This value, except for floating-point rounding.
+    Exactly(f64),
+    /// The first value, with a tolerance of the second value in percent.
+    WithinPercent(f64, f64),
+    /// A value in this closed interval.
+    Between(f64, f64),
+}
+
+impl Known {
+    fn admits(self, measured: f64) -> bool {
+        match self {
+            Self::Exactly(value) => Self::WithinPercent(value, 1e-7).admits(measured),
+            Self::WithinPercent(value, percent) => (measured - value).abs() <= value.abs() * percent / 100.0,
+            Self::Between(low, high) => (low..=high).contains(&measured),
+        }
+    }
+}
+
+impl Display for Known {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::Exactly(value) => write!(f, "{}", rounded(value)),
+            Self::WithinPercent(value, percent) => write!(f, "{} ± {percent} %", rounded(value)),
+            Self::Between(low, high) => write!(f, "{} to {}", rounded(low), rounded(high)),
+        }
+    }
+}
+
+/// Rounds to four significant digits, but keeps all digits before the decimal point.
+fn rounded(value: f64) -> f64 {
+    if value.abs() >= 1000.0 { value.round() } else { format!("{value:.3e}").parse().unwrap() }
+}
+
+/// The rows of one table.
+#[derive(Debug, Default)]
+pub(super) struct Table {
+    rows: Vec<String>,
+    wrong_rows: Vec<String>,
+}
+
+impl Table {
+    /// Adds a row. `figure` is a path in a JSON output or the name of a metric, and `case` describes the input
+    /// and the source of the known answer.
+    pub(super) fn row(&mut self, figure: &str, case: impl Display, known: Known, measured: f64) {
+        let row = format!("| `{figure}` | {case} | {known} | {} |\n", rounded(measured));
+        if !known.admits(measured) {
+            self.wrong_rows.push(row.clone());
+        }
+        self.rows.push(row);
+    }
+
+    /// Asserts that every measured value agrees with its known answer, and that the manual shows this table
+    /// after the marker `<!-- table: NAME -->`. Updates the manual if `UPDATE_DOCS` is set.
+    #[track_caller]
+    pub(super) fn verify(self, name: &str) {
+        assert!(!self.rows.is_empty(), "the table has no rows");
+        let table =
+            format!("\n\n| Figure | Case | Known | Measured |\n|---|---|--:|--:|\n{}\n", self.rows.concat());
+        assert!(
+            self.wrong_rows.is_empty(),
+            "wrong figures:\n{}\nall figures:{table}",
+            self.wrong_rows.concat()
+        );
+
+        let _guard = PAGE_LOCK.lock();
+        let page = std::fs::read_to_string(PAGE).unwrap();
+        let marker = format!("<!-- table: {name} -->");
+        let (before, rest) = page.split_once(&marker).unwrap_or_else(|| panic!("{PAGE} lacks {marker}"));
+        let (published, after) = rest.split_once(END_MARKER).unwrap();
+        if std::env::var_os("UPDATE_DOCS").is_some() {
+            std::fs::write(PAGE, [before, &marker, &table, END_MARKER, after].concat()).unwrap();
+        } else {
+            assert!(published == table, "the manual is out of date; run `{UPDATE_COMMAND}`{table}");
+        }
+    }
+}
+
+#[test]
+fn wrong_and_missing_values_are_not_admitted() {
+    for known in [Known::Exactly(2.0), Known::WithinPercent(2.0, 5.0), Known::Between(1.9, 2.1)] {
+        assert_eq!([2.0, 1.89, 2.11, f64::NAN].map(|it| known.admits(it)), [true, false, false, false]);
+    }
+}
