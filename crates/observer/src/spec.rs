@@ -108,11 +108,7 @@ impl ExperimentSpec {
     /// Returns the nodes and the ring.
     #[must_use]
     pub fn shape(&self) -> ClusterShape {
-        self.topology.shape(
-            self.replication.replication_factor(),
-            &self.scenario,
-            self.workload.trace.is_some() || self.workload.workload.has_inserts(),
-        )
+        self.topology.shape(self.replication.replication_factor(), &self.scenario)
     }
 
     /// Builds the experiment of the first treatment. `seed` determines the workload, the faults and the nodes'
@@ -188,13 +184,9 @@ impl ExperimentSpec {
 
     /// Returns the settings that `history.jsonl` and `summary.json` record.
     fn configuration(&self, cluster: &ClusterPlan, scenario: &Scenario, workload: &Workload) -> Json {
-        let preset = match cluster.shape {
-            ClusterShape::Preset(preset, _) => Some(preset.to_string()),
-            ClusterShape::Nodes(_) | ClusterShape::Custom { .. } => None,
-        };
         let mut configuration = json!({
             "nodes": cluster.shape.names().len(),
-            "preset": preset,
+            "preset": self.topology.preset,
             "n": self.replication.replication_factor().get(),
             "kind": cluster.kind,
             "consistency": self.treatment().levels,

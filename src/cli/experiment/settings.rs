@@ -40,6 +40,7 @@ const FLAGS: [(&str, &[Flag]); 3] = [
         "Experiment",
         &[
             flag("nodes", "nodes", Named("COUNT")),
+            flag("preset", "preset", Named("PRESET")),
             flag("duration", "duration", Named("TIME"))
                 .help("How long the workload runs, e.g. 2m. Default: 20s"),
         ],
@@ -90,7 +91,8 @@ const FLAGS: [(&str, &[Flag]); 3] = [
 const COMMON: [&str; 4] = ["nodes", "duration", "n", "consistency"];
 
 /// The pairs of flags that exclude each other.
-const CONFLICTS: [(&str, &str); 3] = [("consistency", "r"), ("closed", "rate"), ("closed", "arrivals")];
+const CONFLICTS: [(&str, &str); 4] =
+    [("nodes", "preset"), ("consistency", "r"), ("closed", "rate"), ("closed", "arrivals")];
 
 /// The name of the flag that overrides any setting.
 const SET: &str = "set";

@@ -15,9 +15,10 @@ use super::schema::full_path;
 /// A TOML value and its position in [`Document::text`].
 pub(super) type SpannedValue<'a> = Spanned<DeValue<'a>>;
 
-/// Two paths that set the same thing. A file may use only one of them, and overriding one removes
+/// Pairs of paths that set the same thing. A file may use only one path of a pair, and overriding one removes
 /// the other.
-pub(super) const ALTERNATIVES: [&str; 2] = ["replication.consistency", "replication.r"];
+pub(super) const ALTERNATIVES: [[&str; 2]; 2] =
+    [["replication.consistency", "replication.r"], ["topology.nodes", "topology.preset"]];
 
 /// A value that replaces a setting of an experiment file.
 #[derive(Debug, Clone, PartialEq)]
@@ -43,7 +44,7 @@ pub(super) fn replaces(path: &str, other: &str) -> bool {
 }
 
 fn alternatives(path: &str) -> impl Iterator<Item = &str> {
-    ALTERNATIVES.into_iter().filter(move |_| ALTERNATIVES.contains(&path))
+    ALTERNATIVES.into_iter().filter(move |pair| pair.contains(&path)).flatten()
 }
 
 /// An editable TOML document.

@@ -153,7 +153,7 @@ impl SpecProblem {
             Self::Exclusive(..) => "remove one of the two settings",
             Self::TooFewNodes { .. } => "raise `nodes` (--nodes)",
             Self::TooFewReplicas { n, .. } => &format!("choose 1 to {n}, or raise `n` (--n)"),
-            Self::PresetKeys => "set `nodes` (--nodes) to use other keys",
+            Self::PresetKeys => "remove `preset` to use a trace, inserts or more records",
             Self::TooFewKeys(_) => "lower `records` (--records)",
             Self::NothingMeasured => "shorten them, or raise `duration` (--duration)",
             Self::NotForRegisters => "remove the setting, or use another bucket kind",

@@ -47,9 +47,10 @@ impl ExperimentFile {
             traces: TraceCache::default(),
         };
         let document = file.document()?;
-        let [one, other] = ALTERNATIVES;
-        if document.get(one).is_some() && document.get(other).is_some() {
-            return Err(document.error(other, SpecProblem::Exclusive(one.to_owned(), other.to_owned())));
+        for [one, other] in ALTERNATIVES {
+            if document.get(one).is_some() && document.get(other).is_some() {
+                return Err(document.error(other, SpecProblem::Exclusive(one.to_owned(), other.to_owned())));
+            }
         }
         let name = file.path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         Ok(file.with_default("name", name).with_default("duration", DEFAULT_DURATION))

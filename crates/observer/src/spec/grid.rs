@@ -6,9 +6,9 @@ use super::document::{Document, Override, SpannedValue, replaces};
 use super::error::{SpecError, SpecProblem};
 use super::file::{ExperimentFile, first_duplicate};
 use super::schema::full_path;
+use super::topology::DEFAULT_NODES;
 use super::values::label;
 use super::{ExperimentSpec, SamplingPlan};
-use crate::experiment::ClusterShape;
 use crate::workload::WritesUntil;
 
 const COMBINATIONS_MAX: usize = 100_000;
@@ -168,13 +168,13 @@ impl SweepGrid {
     /// Gives all configurations the largest default cluster. The default grows with N, but only N should vary.
     fn share_default_cluster(&mut self) {
         let specs = self.points.iter_mut().map(|point| &mut point.spec);
-        let specs: Vec<_> =
-            specs.filter(|spec| spec.topology.nodes.is_none() && spec.topology.regions.is_empty()).collect();
-        let sizes = specs.iter().filter_map(|spec| match spec.shape() {
-            ClusterShape::Custom { nodes, n, .. } if nodes == u16::from(n.get()) => Some(nodes),
-            _ => None,
-        });
-        self.nodes_from_largest_n = sizes.max();
+        let specs: Vec<_> = specs
+            .filter(|ExperimentSpec { topology, .. }| {
+                topology.nodes.is_none() && topology.preset.is_none() && topology.regions.is_empty()
+            })
+            .collect();
+        let largest_n = specs.iter().map(|spec| spec.replication.replication_factor().get().into()).max();
+        self.nodes_from_largest_n = largest_n.filter(|&n| n > DEFAULT_NODES);
         for spec in specs {
             spec.topology.nodes = self.nodes_from_largest_n;
         }

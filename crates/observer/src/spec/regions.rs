@@ -111,7 +111,7 @@ impl ExperimentSpec {
 
 /// Checks the regions and the matrix of round-trip times.
 pub(super) fn check_regions(document: &Document<'_>, spec: &ExperimentSpec) -> Result<(), SpecError> {
-    let TopologySpec { nodes, regions, rtt_ms } = &spec.topology;
+    let TopologySpec { nodes, preset, regions, rtt_ms } = &spec.topology;
     let error = |path: &str, problem| Err(document.error(&format!("topology.{path}"), problem));
     let invalid = |path: &str, problem| error(path, SpecProblem::Regions(problem));
     match (regions.is_empty(), rtt_ms.is_empty()) {
@@ -122,11 +122,8 @@ pub(super) fn check_regions(document: &Document<'_>, spec: &ExperimentSpec) -> R
         }
         (false, false) => {}
     }
-    if nodes.is_some() {
-        return error(
-            "nodes",
-            SpecProblem::Exclusive("topology.nodes".to_owned(), "topology.regions".to_owned()),
-        );
+    if let Some(key) = nodes.map(|_| "nodes").or_else(|| preset.map(|_| "preset")) {
+        return error(key, SpecProblem::Exclusive(format!("topology.{key}"), "topology.regions".to_owned()));
     }
     let total = regions.iter().map(|region| usize::from(region.nodes)).sum();
     if total > NODES_MAX {

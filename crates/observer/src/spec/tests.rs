@@ -116,6 +116,17 @@ fn overrides_take_precedence_over_the_file_and_the_file_over_defaults() {
 }
 
 #[test]
+fn default_cluster_hashes_its_keys_and_the_preset_is_chosen_by_name() {
+    let default = resolve("workload.records = 300", &[]).unwrap();
+    assert!(matches!(default.shape(), ClusterShape::Custom { nodes: 4, name_prefix: "node", .. }));
+
+    let preset = resolve("topology.nodes = 9", &[flag("preset", "four-node")]).unwrap();
+    let lists = preset.shape().by_preference_list(&preset.experiment(1).unwrap().keys, &[]);
+    assert_eq!(Vec::from_iter(lists.iter().map(Vec::len)), [64; 4]);
+    assert_eq!(resolve(&preset.to_toml(), &[]).unwrap(), preset);
+}
+
+#[test]
 fn mistakes_name_their_line_and_the_valid_choices() {
     assert_errors(
         resolve,
@@ -127,7 +138,9 @@ fn mistakes_name_their_line_and_the_valid_choices() {
             ("[workload]\nreads = 95", 2, "a number from 0 to 1"),
             ("[workload]\nvalue_bytes = '20..10'", 2, "1 to 1048576 bytes"),
             ("[workload]\nvalue_bytes = 0", 2, "1 to 1048576 bytes"),
-            ("[workload]\nrecords = 300", 2, "--nodes"),
+            ("topology.preset = 'four-node'\nworkload.records = 300", 1, "remove `preset`"),
+            ("topology.preset = 'four-node'\nworkload.workload = 'd'", 1, "only the keys 0 to 255"),
+            ("[topology]\nnodes = 4\npreset = 'four-node'", 3, "cannot be combined"),
             ("[workload]\nworkload = 'e'\n[replication]\nkind = 'register'", 2, "linearizable registers"),
             (
                 "topology.nodes = 4\n[workload]\nworkload = 'd'\npattern = 'distributed'",
@@ -137,7 +150,7 @@ fn mistakes_name_their_line_and_the_valid_choices() {
             ("[workload]\nworkload = 'a'\ndeletes = 0.1", 3, "`mixed`, `registers` or `sets`"),
             ("[workload]\nthink = '1s'", 2, "--closed"),
             ("[workload]\nwarm_up = '1h'", 2, "no time to measure"),
-            ("[workload]\npattern = 'clustered'\nlists = [9]", 3, "preference list 9 does not exist"),
+            ("[workload]\npattern = 'clustered'\nlists = [99]", 3, "preference list 99 does not exist"),
             ("[workload]\nworkload = 'probe'\nclients = 1", 3, "two clients"),
             ("[replication]\nn = 16", 2, "1 to 15"),
             ("topology.nodes = 4\n[replication]\nn = 5", 3, "the cluster has 4"),
@@ -148,7 +161,8 @@ fn mistakes_name_their_line_and_the_valid_choices() {
             ("[replication]\nkind = 'register'\nconsistency = 'one'", 3, "linearizable"),
             ("[replication]\nanti_entropy = 5", 2, "such as 5s"),
             ("\ntopology.nodes = 0", 2, "from 1 to 1000"),
-            ("[[step]]\nat = '1s'\ncrash = 'a'", 3, "replica0"),
+            ("[[step]]\nat = '1s'\ncrash = 'a'", 3, "node0"),
+            ("step = [{ at = '1s', crash = 'replica0' },\n{ at = '1s', crash = 'replica9' }]", 2, "replica3"),
         ],
     );
 }
@@ -222,7 +236,7 @@ fn recorded_settings_have_the_names_of_the_file() {
     let mut others =
         Vec::from_iter(keys.filter(|key| setting_description(key.trim_end_matches("_ms")).is_none()));
     others.sort();
-    assert_eq!(others, ["durability", "preset", "scenario"]);
+    assert_eq!(others, ["durability", "scenario"]);
 }
 
 #[test]

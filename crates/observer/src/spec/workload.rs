@@ -343,8 +343,8 @@ impl WorkloadSpec {
     /// Rejects the settings that would have no effect, or that the cluster cannot serve.
     fn check(&self, shape: ClusterShape) -> Result<(), InvalidSetting> {
         let is_preset = matches!(shape, ClusterShape::Preset(..));
-        if is_preset && self.records > PRESET_KEYS {
-            return Err(SpecProblem::PresetKeys.at("workload.records"));
+        if is_preset && (self.records > PRESET_KEYS || self.trace.is_some() || self.workload.has_inserts()) {
+            return Err(SpecProblem::PresetKeys.at("topology.preset"));
         }
         if self.pattern.is_some() && self.workload.has_inserts() {
             return Err(SpecProblem::Requires("a workload other than `d` and `e`, which insert keys")
