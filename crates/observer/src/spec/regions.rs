@@ -55,19 +55,8 @@ pub enum RegionProblem {
     #[error("`rtt_ms` needs one row and one column for each of the {0} regions")]
     MatrixShape(usize),
     /// This round-trip time, in milliseconds, is out of range.
-    #[error("a round-trip time must be above 0 and at most {RTT_MAX_MS} ms, not {0}")]
+    #[error("a round-trip time must be from 0 to {RTT_MAX_MS} ms, not {0}")]
     RoundTrip(f64),
-    /// The matrix has two different round-trip times for one pair of regions.
-    #[error(
-        "the round-trip time between {} and {} is {} ms in one direction but {} ms in the other",
-        regions[0], regions[1], rtt_ms[0], rtt_ms[1]
-    )]
-    Asymmetric {
-        /// The names of the two regions.
-        regions: [String; 2],
-        /// The two times, in milliseconds.
-        rtt_ms: [f64; 2],
-    },
 }
 
 impl RegionProblem {
@@ -79,7 +68,6 @@ impl RegionProblem {
                  node or another region"
             }
             Self::NoClients => "give at least one region a `client_share` above 0",
-            Self::Asymmetric { .. } => "make `rtt_ms` symmetric",
             Self::TooManyNodes(_) | Self::MatrixShape(_) | Self::RoundTrip(_) => return None,
         };
         Some(hint.to_owned())
@@ -87,16 +75,22 @@ impl RegionProblem {
 }
 
 impl ExperimentSpec {
-    /// Returns the regions, which take consecutive nodes of the cluster.
+    /// Returns the regions, which take consecutive nodes of the cluster. Both entries for a pair of regions
+    /// measure the same round trip, so the pair gets their mean.
     pub(super) fn regions(&self) -> Vec<Region> {
         let mut names = self.shape().names().into_iter().map(|name| name.to_string());
-        let regions = self.topology.regions.iter().zip(&self.topology.rtt_ms);
+        let matrix = &self.topology.rtt_ms;
+        let regions = self.topology.regions.iter().zip(matrix).enumerate();
         regions
-            .map(|(region, rtt_ms)| Region {
+            .map(|(from, (region, row))| Region {
                 name: region.name.clone(),
                 nodes: names.by_ref().take(region.nodes.into()).collect(),
                 client_share: region.client_share,
-                rtt_ms: rtt_ms.clone(),
+                rtt_ms: row
+                    .iter()
+                    .zip(matrix)
+                    .filter_map(|(rtt, other_row)| Some(rtt.midpoint(*other_row.get(from)?)))
+                    .collect(),
             })
             .collect()
     }
@@ -145,15 +139,8 @@ pub(super) fn check_regions(document: &Document<'_>, spec: &ExperimentSpec) -> R
         if row.len() != regions.len() {
             return invalid(&path, RegionProblem::MatrixShape(regions.len()));
         }
-        if let Some(&rtt) = row.iter().find(|&&rtt| !(rtt > 0.0 && rtt <= RTT_MAX_MS)) {
+        if let Some(&rtt) = row.iter().find(|&rtt| !(0.0..=RTT_MAX_MS).contains(rtt)) {
             return invalid(&path, RegionProblem::RoundTrip(rtt));
-        }
-        if let Some(to) = (0..from).find(|&to| row[to].total_cmp(&rtt_ms[to][from]).is_ne()) {
-            let regions = [to, from].map(|index| regions[index].name.clone());
-            return invalid(
-                &path,
-                RegionProblem::Asymmetric { regions, rtt_ms: [rtt_ms[to][from], row[to]] },
-            );
         }
     }
     Ok(())
@@ -188,6 +175,14 @@ mod tests {
     }
 
     #[test]
+    fn measured_matrix_may_be_asymmetric_and_have_zeros_on_its_diagonal() {
+        let text = VALID.replace("[1, 50]", "[0, 205.970]").replace("[50,", "[205.968,");
+        let regions = resolve(&text).unwrap().regions();
+        let rows = Vec::from_iter(regions.iter().map(|region| format!("{:.3?}", region.rtt_ms)));
+        assert_eq!(rows, ["[0.000, 205.969]", "[205.969, 0.500]"]);
+    }
+
+    #[test]
     fn mistakes_are_reported_with_their_line() {
         let block = "block = { from = 'b', to = ['a', 'node3'] }";
         for (valid, invalid, line, message) in [
@@ -203,8 +198,8 @@ mod tests {
             ("nodes = 4", "nodes = 4, client_share = 0", 3, "no region has clients"),
             ("[1, 50],", "", 5, "each of the 2 regions"),
             ("[50, 0.5]", "[50]", 6, "each of the 2 regions"),
-            ("0.5", "nan", 6, "above 0"),
-            ("[50,", "[60,", 6, "between a and b is 50 ms in one direction but 60 ms in the other"),
+            ("0.5", "nan", 6, "from 0 to 1000 ms"),
+            ("[50,", "[-50,", 6, "from 0 to 1000 ms"),
         ] {
             let error = resolve(&VALID.replace(valid, invalid)).unwrap_err();
             assert_eq!(error.location, format!("x.toml, line {line}"), "{error}");

@@ -36,10 +36,10 @@ pub struct TopologySpec {
     /// nodes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub regions: Vec<RegionSpec>,
-    /// Round-trip times between the regions in milliseconds, above 0 and at most 1000.
+    /// Round-trip times between the regions in milliseconds, from 0 to 1000.
     ///
-    /// The matrix is symmetric, and has one row for each region. The values on the diagonal are the
-    /// round-trip times within each region.
+    /// The matrix has one row for each region. The values on the diagonal are the round-trip times within
+    /// each region. If the two entries for a pair of regions differ, their mean applies.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub rtt_ms: Vec<Vec<f64>>,
 }
