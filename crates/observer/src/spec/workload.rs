@@ -139,9 +139,9 @@ pub struct WorkloadSpec {
     pub writes_until: Option<WritesUntil>,
     /// CSV file of requests to replay instead of generated operations.
     ///
-    /// The file has the columns time, client, operation, key and size, or is in the format of Twitter's cache
-    /// traces (see docs/how-to/traces.md). A path in an experiment file is relative to that file. The
-    /// duration defaults to the length of the trace.
+    /// The file has the columns time, operation and key, and optionally client and size, or is in the format
+    /// of Twitter's cache traces (see docs/how-to/traces.md). A path in an experiment file is relative to
+    /// that file. The duration defaults to the length of the trace.
     pub trace: Option<PathBuf>,
     /// Speed of the replay: 2 is twice as fast as the trace, and 0.5 is half as fast. Default: 1.
     #[serde(deserialize_with = "trace_speed")]

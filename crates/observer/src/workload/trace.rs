@@ -32,7 +32,7 @@ pub struct TraceFile {
     span: Duration,
     /// The time of each key's first row.
     keys: BTreeMap<Box<str>, Duration>,
-    /// The number of each client, in order of appearance.
+    /// The number of each client, in order of appearance. Empty if the trace names no clients.
     clients: BTreeMap<String, usize>,
     /// The number of rows in each second, if the layout has only whole seconds.
     rows_by_second: BTreeMap<Duration, u64>,
@@ -83,8 +83,10 @@ impl TraceFile {
             self.rows += 1;
             self.span = row.at;
             self.keys.entry(row.key.into()).or_insert(row.at);
-            let next = self.clients.len();
-            self.clients.entry(row.client).or_insert(next);
+            if let Some(client) = row.client {
+                let next = self.clients.len();
+                self.clients.entry(client).or_insert(next);
+            }
             if reader.has_whole_seconds() {
                 *self.rows_by_second.entry(row.at).or_default() += 1;
                 self.span += Duration::from_nanos(999_999_999);
@@ -160,10 +162,13 @@ impl TraceReplay {
         &self.file
     }
 
-    /// Returns the default number of sessions: one for each client, up to 2,048.
+    /// Returns the default number of sessions: one for each client, up to 2,048. In a trace that names no
+    /// clients, each row counts as a client.
     #[must_use]
     pub fn sessions(&self) -> u32 {
-        self.file.clients.len().min(GUARANTEED_MAX).try_into().unwrap_or(u32::MAX)
+        let clients =
+            if self.file.clients.is_empty() { self.file.rows } else { self.file.clients.len() as u64 };
+        clients.min(GUARANTEED_MAX as u64).try_into().unwrap_or(u32::MAX)
     }
 
     /// Returns the keys that a run of `duration` uses, and the workload that replays the trace.
@@ -213,9 +218,13 @@ impl TraceCursor {
     pub(super) fn next_row(&mut self) -> Option<(usize, TraceRow)> {
         let file = &self.replay.file;
         let reader = self.reader.as_mut().ok().filter(|_| self.rows_read < file.rows)?;
+        let client_of = |row: &TraceRow| match &row.client {
+            Some(name) => file.clients.get(name).copied(),
+            None => self.rows_read.try_into().ok(),
+        };
         let next = reader.next_row().and_then(|row| {
             row.filter(|row| file.keys.get(row.key.as_str()).is_some_and(|first| *first <= row.at))
-                .and_then(|row| Some((*file.clients.get(&row.client)?, row)))
+                .and_then(|row| Some((client_of(&row)?, row)))
                 .ok_or_else(|| ImportError::format("the trace changed during the run"))
         });
         let (client, mut row) = next.map_err(|error| self.reader = Err(error)).ok()?;

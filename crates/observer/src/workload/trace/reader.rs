@@ -16,20 +16,32 @@ const OPERATIONS: [(OperationKind, &[&str]); 3] = [
     (OperationKind::Get, &["get", "read", "gets"]),
     (
         OperationKind::Put,
-        &["put", "write", "set", "add", "replace", "cas", "append", "prepend", "incr", "decr"],
+        &[
+            "put", "write", "set", "insert", "update", "add", "replace", "cas", "append", "prepend", "incr",
+            "decr",
+        ],
     ),
-    (OperationKind::Delete, &["delete"]),
+    (OperationKind::Delete, &["delete", "del"]),
 ];
 
 const SECONDS: TimeColumn = TimeColumn { index: 0, unit_ns: 1_000_000_000 };
 
 /// The layouts of files without a header, which differ in their width. Twitter's columns are the timestamp, key,
 /// key size, value size, client, operation and TTL.
-const HEADERLESS: [TraceColumns; 2] = [
+const HEADERLESS: [TraceColumns; 3] = [
+    TraceColumns {
+        width: 3,
+        time: SECONDS,
+        client: None,
+        operation: 1,
+        key: 2,
+        size: None,
+        has_whole_seconds: false,
+    },
     TraceColumns {
         width: 5,
         time: SECONDS,
-        client: 1,
+        client: Some(1),
         operation: 2,
         key: 3,
         size: Some(4),
@@ -38,7 +50,7 @@ const HEADERLESS: [TraceColumns; 2] = [
     TraceColumns {
         width: 7,
         time: SECONDS,
-        client: 4,
+        client: Some(4),
         operation: 5,
         key: 1,
         size: Some(3),
@@ -51,7 +63,8 @@ const HEADERLESS: [TraceColumns; 2] = [
 pub(crate) struct TraceRow {
     /// The time since the first row.
     pub(crate) at: Duration,
-    pub(crate) client: String,
+    /// The name of the client, if the trace has that column.
+    pub(crate) client: Option<String>,
     pub(crate) kind: OperationKind,
     pub(crate) key: String,
     /// The size of a put's value, if the row has one.
@@ -63,7 +76,7 @@ pub(crate) struct TraceRow {
 struct TraceColumns {
     width: usize,
     time: TimeColumn,
-    client: usize,
+    client: Option<usize>,
     operation: usize,
     key: usize,
     size: Option<usize>,
@@ -74,18 +87,19 @@ impl TraceColumns {
     fn from_header(header: &CsvRows<File>) -> Result<Self, ImportError> {
         let missing = |name: &str| {
             header.error(format!(
-                "no column {name:?}: a trace is an uncompressed CSV file with the header \
-                 time,client,operation,key,size, or with the seven columns of Twitter's cache traces"
+                "no column {name:?}: a trace is an uncompressed CSV file whose header names the columns \
+                 time, operation and key, or one with the seven columns of Twitter's cache traces"
             ))
         };
-        let column = |name| header.column(name).ok_or_else(|| missing(name));
+        let column = |names: &[&str]| names.iter().find_map(|name| header.column(name));
+        let time = ["time", "timestamp", "ts"].into_iter().find_map(|name| header.time_column(name));
         Ok(Self {
             width: header.width(),
-            time: header.time_column("time").ok_or_else(|| missing("time"))?,
-            client: column("client")?,
-            operation: column("operation")?,
-            key: column("key")?,
-            size: header.column("size"),
+            time: time.ok_or_else(|| missing("time"))?,
+            client: column(&["client", "client_id"]),
+            operation: column(&["operation", "op", "command"]).ok_or_else(|| missing("operation"))?,
+            key: header.column("key").ok_or_else(|| missing("key"))?,
+            size: column(&["value_size", "size"]),
             has_whole_seconds: false,
         })
     }
@@ -155,7 +169,7 @@ impl TraceReader {
         }
         Ok(Some(TraceRow {
             at: Duration::from_nanos(time_ns - self.first_ns),
-            client: row.text(self.columns.client)?.to_owned(),
+            client: self.columns.client.map(|index| row.text(index).map(str::to_owned)).transpose()?,
             kind,
             key: key.to_owned(),
             value_bytes: if kind == OperationKind::Put { self.value_bytes()? } else { None },

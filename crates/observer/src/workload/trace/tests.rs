@@ -47,6 +47,14 @@ fn rows_are_planned_at_their_scaled_times() {
 }
 
 #[test]
+fn rows_without_a_client_do_not_wait_for_each_other() {
+    for header in ["", "time,operation,key\n", "Timestamp,Op,Key\n"] {
+        let file = file(&format!("{header}1,UPDATE,a\n1,GET,a\n2,DEL,a\n"));
+        assert_eq!(planned(&replay(&file, 1.0)), [(0, 0, Put, 0), (0, 1, Get, 0), (1000, 2, Delete, 0)]);
+    }
+}
+
+#[test]
 fn twitter_rows_are_spread_over_their_second() {
     let file = file("4,n:a,3,80,11,add,60\n4,n:a,3,80,12,gets,0\n6,n:b,3,0,11,get,0\n6,n:b,3,8,13,incr,0\n");
     let replay = replay(&file, 1.0);
@@ -71,7 +79,7 @@ fn bad_rows_are_reported_with_file_and_line() {
     for (text, expected) in [
         ("", "no requests"),
         ("time,client,operation,key", "no requests"),
-        ("time,key", "no column \"client\""),
+        ("time,key", "no column \"operation\""),
     ] {
         assert!(TraceFile::open(file(text).path()).unwrap_err().problem.contains(expected), "{text}");
     }
