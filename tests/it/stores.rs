@@ -89,7 +89,7 @@ async fn assert_delays_make_reads_at_one_stale(store: &str) {
 async fn measuring_a_running_cluster_leaves_its_keys_alone() {
     let cluster = TestCluster::start(&["a", "b", "c"], &["--anti-entropy", "1s"]).await;
     let client = cluster.client(&["a"]);
-    client.put("0", "not the experiment's").await.unwrap();
+    client.put("key0", "not the experiment's").await.unwrap();
     let directory = TempDir::new().unwrap();
     let store = format!("chinwag://{}", cluster.address("b"));
     let mut command = observe(directory.path(), &store, "", "--consistency one,quorum --json --secret");
@@ -103,6 +103,21 @@ async fn measuring_a_running_cluster_leaves_its_keys_alone() {
     let stored = client.admin().dump(None).await.unwrap().entries;
     let values = stored.iter().flat_map(|entry| entry.versions.iter().filter_map(|(_, value)| value.clone()));
     assert_eq!(values.collect::<Vec<_>>(), ["not the experiment's"]);
+}
+
+#[tokio::test]
+async fn running_cluster_is_measured_with_strict_quorums_guarantees_and_many_records() {
+    let cluster = TestCluster::start(&["a", "b", "c"], &[]).await;
+    let directory = TempDir::new().unwrap();
+    let flags = "--consistency strict_quorum --guarantee causal --records 300 --rate 60 --duration 1s --json";
+    let mut command = chinwag();
+    command.args(["experiment", "run", "--store", &format!("chinwag://{}", cluster.address("a"))]);
+    command.args(flags.split(' ')).arg("--secret").arg(cluster.secret_path());
+    let summary = CommandOutput::run(command.current_dir(directory.path()), &[]).await.json();
+    assert_eq!(summary["configuration"]["strict"], true);
+    assert_eq!(summary["convergence"]["keys"], 300);
+    assert_eq!(summary["stale"]["rate"], 0.0);
+    assert!(summary["sessions"].is_object(), "{summary}");
 }
 
 #[tokio::test]
@@ -174,5 +189,8 @@ async fn unsupported_options_of_other_stores_are_rejected_before_the_run() {
     .await;
     assert_rejected("redis://127.0.0.1:1", "drop = 0.1", "--consistency one", &["faults", "`quiet`"]).await;
     assert_rejected("redis://127.0.0.1", "", "--consistency one", &["expected HOST:PORT"]).await;
+    assert_rejected("redis", "", "--consistency strict_quorum", &["strict quorums apply only to"]).await;
+    assert_rejected("etcd", "", "--guarantee causal", &["session guarantees apply only to"]).await;
+    assert_rejected("etcd", "", "--pattern clustered", &["--store", "--pattern"]).await;
     assert_rejected("mongo", "", "--consistency one", &["expected redis"]).await;
 }

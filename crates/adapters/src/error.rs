@@ -19,6 +19,9 @@ pub enum ExternalStoreError {
     /// The cluster plan has regions. Nothing was started.
     #[error("regions apply only to chinwag nodes that the experiment starts")]
     Regions,
+    /// The workload uses this feature of chinwag on another store. Nothing was started.
+    #[error("{0} apply only to chinwag")]
+    ChinwagOnly(&'static str),
     /// The store does not support a consistency level. Nothing was started.
     #[error("{store} does not support a {kind} at consistency level `{level}`")]
     UnsupportedLevel {
@@ -119,6 +122,7 @@ impl ExternalStoreError {
             Self::AdapterFailed { stderr, .. } => parse_stderr(stderr).1?,
             Self::Experiment(error) => return error.hint(),
             Self::Regions => "remove the regions, or run without --store",
+            Self::ChinwagOnly(_) => "remove the setting, or run without --store",
             Self::UnsupportedLevel { instead, .. } => instead,
             Self::AmbiguousWriteLevel => "choose one with --write-consistency",
             Self::DriverNotBuilt(name) => &format!("build chinwag with the Cargo feature `store-{name}`"),

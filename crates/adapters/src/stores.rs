@@ -183,7 +183,15 @@ impl ExternalStore {
         if !cluster.regions.is_empty() {
             return Err(ExternalStoreError::Regions);
         }
-        Ok(levels)
+        if !matches!(self.driver, StoreDriver::Chinwag(_)) {
+            if workload.strict {
+                return Err(ExternalStoreError::ChinwagOnly("strict quorums"));
+            }
+            if workload.guarantee.is_some() {
+                return Err(ExternalStoreError::ChinwagOnly("session guarantees"));
+            }
+        }
+        Ok(RunLevels { is_strict: workload.strict, ..levels })
     }
 
     /// Runs the conformance test of the store's adapter program at the level `read`, and passes the result of
@@ -296,7 +304,7 @@ impl ExternalStore {
             (None, Some(program)) => program.capabilities.common_write_level(&reads)?,
             _ => write,
         };
-        let levels = RunLevels { reads, write };
+        let levels = RunLevels { reads, write, is_strict: false };
         levels
             .writes()
             .iter()
@@ -336,7 +344,7 @@ impl ExternalStore {
         };
         match (&self.driver, self.url.as_ref()) {
             (StoreDriver::Chinwag(clients), _) => {
-                run_task(Box::pin(chinwag::attach(clients, &context.namespace))).await
+                run_task(Box::pin(chinwag::attach(clients, &context.namespace, plan.levels.is_strict))).await
             }
             #[cfg(feature = "store-redis")]
             (StoreDriver::Redis(_), Some(url)) => run_task(Box::pin(async { redis::attach(url) })).await,

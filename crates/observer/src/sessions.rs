@@ -137,7 +137,7 @@ impl GuaranteeOutcome {
 
 impl SessionResults {
     /// Evaluates a run, and appends the violations of the guarantees to `violations`.
-    pub(crate) fn evaluate(
+    pub fn evaluate(
         history: &CompactHistory,
         guarantees: Guarantees,
         counters: SessionCounters,

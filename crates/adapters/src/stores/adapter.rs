@@ -9,6 +9,7 @@ use chinwag_observer::experiment::{
     ConvergencePolicy, ExperimentError, ExperimentResults, FinishedRun, KeyPlacement, NodeClient, Placements,
     Recorder, StoreClients, SystemUnderTest, owners, session_clients,
 };
+use chinwag_observer::sessions::SessionResults;
 use chinwag_observer::workload::Workload;
 use futures_util::future::LocalBoxFuture;
 use serde_json::{Map, Value as Json};
@@ -187,6 +188,14 @@ impl SystemUnderTest for &mut OpenedStore {
                 return Err(ExperimentError::UnreadableReplica { node, reason });
             }
             results.violations = self.adapter.violations(&run, results);
+            results.sessions = run.workload.guarantee.map(|guarantees| {
+                SessionResults::evaluate(
+                    &results.compact_history,
+                    guarantees,
+                    run.session_counts,
+                    &mut results.violations,
+                )
+            });
             results.leader = self.leader.take();
             Ok(())
         })

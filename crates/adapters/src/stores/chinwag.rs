@@ -8,7 +8,7 @@ use chinwag_client::{Client, Consistency, RequestError};
 use chinwag_history::history::{
     ConsistencyLevel, DataModel, Operation, OperationKind, RecordedDot, RecordedVersion,
 };
-use chinwag_history::invariants::InvariantViolation;
+use chinwag_history::invariants::{InvariantViolation, missed_by_quorums};
 use chinwag_observer::experiment::{
     ExperimentResults, FinishedRun, OpaqueContext, OperationFuture, Placements, ReplicaDump, SessionHandle,
     StoreClient, StoreClients, data_violations, fetch_placements, store_clients,
@@ -54,9 +54,10 @@ pub(super) fn check_level(kind: OperationKind, level: ConsistencyLevel) -> Resul
 pub(super) async fn attach(
     clients: &BTreeMap<String, Client>,
     namespace: &str,
+    is_strict: bool,
 ) -> Result<OpenedStore, ExternalStoreError> {
     let wrap = |client: &Client| PrefixedClient {
-        client: client.clone(),
+        client: client.strict(is_strict),
         key_prefix: format!("chinwag:{namespace}:"),
     };
     let nodes: BTreeMap<_, _> = clients.iter().map(|(name, client)| (name.clone(), wrap(client))).collect();
@@ -97,13 +98,17 @@ impl Adapter for ChinwagAdapter {
     }
 
     fn violations(&self, run: &FinishedRun<'_>, results: &ExperimentResults) -> Vec<InvariantViolation> {
-        data_violations(
+        let mut violations = data_violations(
             &results.history,
             &results.compact_history,
             &run.state,
             run.placements,
             run.disks_lost,
-        )
+        );
+        if run.workload.strict && self.model != DataModel::Register {
+            violations.extend(missed_by_quorums(&results.compact_history, u64::MAX));
+        }
+        violations
     }
 
     fn placements<'a>(

@@ -51,6 +51,8 @@ pub(crate) struct RunLevels {
     pub(crate) reads: Vec<ConsistencyLevel>,
     /// `None` if writes use the levels of reads.
     pub(crate) write: Option<ConsistencyLevel>,
+    /// Whether only primaries count towards the levels. Only chinwag supports this.
+    pub(crate) is_strict: bool,
 }
 
 impl RunLevels {

@@ -21,7 +21,7 @@ const IN_PROCESS_ONLY: [&str; 8] = [
     "replication.read_repair",
     "replication.hinted_handoff",
     "replication.anti_entropy",
-    "workload.guarantee",
+    "workload.pattern",
 ];
 
 /// The text of an experiment file. See the [module documentation](super) for an example.
@@ -118,11 +118,7 @@ impl ExperimentFile {
     pub fn resolve_for_external_store(&self, overrides: &[Override]) -> Result<ExperimentSpec, SpecError> {
         let (document, spec) = self.complete(self.document()?, overrides)?;
         let unsupported = IN_PROCESS_ONLY.map(|path| (path, document.is_set(path))).into_iter().chain([
-            ("replication.strict", spec.replication.strict),
-            (
-                "replication.consistency",
-                spec.replication.consistency.iter().any(|treatment| treatment.is_strict),
-            ),
+            ("topology.preset", spec.topology.preset.is_some()),
             (
                 "workload.workload",
                 spec.kind().has_registers()
