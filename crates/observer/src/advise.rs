@@ -218,7 +218,7 @@ impl AdviceQuery {
             workload: OperationMix::Probe,
             rate: self.probes() as f64 / self.runs() as f64 / self.probing_seconds(),
             clients: (2 * SESSION_PAIRS).into(),
-            records: SESSION_PAIRS,
+            records: SESSION_PAIRS.into(),
             routing: spec.workload.routing,
             guarantee: spec.workload.guarantee,
             value_bytes: spec.workload.value_bytes,

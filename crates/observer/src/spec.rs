@@ -30,6 +30,7 @@ mod topology;
 mod trace;
 mod values;
 mod workload;
+mod ycsb;
 
 use chinwag_fuzz_net::{DiskDurability, Scenario};
 use chinwag_history::history::ConsistencyLevel;
@@ -173,7 +174,7 @@ impl ExperimentSpec {
             ("replication.consistency", consistency.iter().any(|it| it.levels != [ConsistencyLevel::Quorum])),
             ("replication.r", r.is_some_and(|level| level != ConsistencyLevel::Quorum)),
             ("replication.write_consistency", write_consistency.is_some()),
-            ("workload.workload", self.workload.workload == OperationMix::E),
+            ("workload.workload", self.workload.has_scans()),
             ("workload.guarantee", self.workload.guarantee.is_some()),
         ];
         match conflicts.into_iter().find(|(_, conflicts)| *conflicts) {

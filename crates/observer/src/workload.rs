@@ -68,8 +68,10 @@ pub struct Workload {
     pub guarantee: Option<Guarantees>,
     /// The fraction of operations that are gets, from 0 to 1.
     pub reads: f64,
-    /// The maximum number of following keys that a read also fetches, up to 1,000. Each read draws its number
-    /// uniformly from 0 to this value. With the default of 0, there are no scans.
+    /// The fraction of gets that are scans, from 0 to 1.
+    pub scans: f64,
+    /// The maximum number of following keys that a scan also fetches, up to 1,000. Each scan draws its number
+    /// uniformly from 0 to this value.
     pub scan_ahead_max: u16,
     /// The fraction of writes that are deletes, from 0 to 1.
     pub deletes: f64,
@@ -79,8 +81,9 @@ pub struct Workload {
     /// The fraction of the remaining puts that supply a context, from 0 to 1. The others are blind. Deletes
     /// always read first.
     pub context_share: f64,
-    /// The source of the context for puts that supply one.
-    pub update: ContextSource,
+    /// The fraction of the puts with a context that read their key first, from 0 to 1. The others supply the
+    /// context that their session last received.
+    pub read_modify_writes: f64,
     /// The sizes of written values.
     pub value_bytes: ValueSize,
     /// The consistency levels, each with a positive, finite weight for the random choice.
@@ -286,11 +289,12 @@ impl Workload {
             routing: SessionRouting::Pinned,
             guarantee: None,
             reads: 0.6,
+            scans: 0.0,
             scan_ahead_max: 0,
             deletes: 0.03,
             insert_share: 0.0,
             context_share: 0.95,
-            update: ContextSource::Read,
+            read_modify_writes: 1.0,
             value_bytes: ValueSize::Name,
             consistency: vec![(ConsistencyLevel::One, 1.0), (ConsistencyLevel::Quorum, 1.0)],
             write_consistency: None,
@@ -334,6 +338,8 @@ impl Workload {
         }
         let shares = [
             ("share of reads", self.reads),
+            ("share of scans", self.scans),
+            ("share of read-modify-writes", self.read_modify_writes),
             ("share of deletes", self.deletes),
             ("share of inserts", self.insert_share),
             ("share of puts with a context", self.context_share),
@@ -447,8 +453,8 @@ impl WorkloadPlan {
     fn mixed(&mut self, intended: Duration) -> PlannedOperation<PlannedKey> {
         let drawn = self.rng.random_range(0..self.workload.clients);
         let session = self.only_session.unwrap_or(drawn);
-        let [kind, write, context, level] = [(); 4].map(|()| self.rng.random::<f64>());
-        let Workload { reads, deletes, insert_share, context_share, update, .. } = self.workload;
+        let [kind, variant, context, level] = [(); 4].map(|()| self.rng.random::<f64>());
+        let Workload { reads, deletes, insert_share, context_share, read_modify_writes, .. } = self.workload;
         let key = if insert_share > 0.0 {
             PlannedKey::Existing(self.key_rng.random())
         } else {
@@ -457,14 +463,22 @@ impl WorkloadPlan {
         let inserts = deletes + (1.0 - deletes) * insert_share;
         let (kind, key, basis) = if kind < reads {
             (OperationKind::Get, key, ContextSource::Blind)
-        } else if write < deletes {
+        } else if variant < deletes {
             (OperationKind::Delete, key, ContextSource::Read)
-        } else if write < inserts {
+        } else if variant < inserts {
             (OperationKind::Put, PlannedKey::New, ContextSource::Blind)
+        } else if context < context_share * read_modify_writes {
+            (OperationKind::Put, key, ContextSource::Read)
+        } else if context < context_share {
+            (OperationKind::Put, key, ContextSource::Cached)
         } else {
-            (OperationKind::Put, key, if context < context_share { update } else { ContextSource::Blind })
+            (OperationKind::Put, key, ContextSource::Blind)
         };
-        self.operation(intended, session, kind, key, level, basis)
+        let mut planned = self.operation(intended, session, kind, key, level, basis);
+        if kind == OperationKind::Get && variant < self.workload.scans {
+            planned.scan_ahead = self.size_rng.random_range(0..=self.workload.scan_ahead_max);
+        }
+        planned
     }
 
     fn probe(&mut self, intended: Duration) -> PlannedOperation<PlannedKey> {
@@ -501,10 +515,6 @@ impl WorkloadPlan {
             format!("s{session}-{written}")
         });
         let value_bytes = if value.is_some() { self.value_bytes() } else { 0 };
-        let scan_ahead = match (kind, self.workload.scan_ahead_max) {
-            (OperationKind::Get, max @ 1..) => self.size_rng.random_range(0..=max),
-            _ => 0,
-        };
         let then_read = None;
         PlannedOperation {
             intended,
@@ -516,7 +526,7 @@ impl WorkloadPlan {
             basis,
             value,
             value_bytes,
-            scan_ahead,
+            scan_ahead: 0,
             then_read,
         }
     }

@@ -2,7 +2,7 @@
 //! every value remembers its origin, so one validation serves the file, the flags and the swept values.
 
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use chinwag_fuzz_net::{Scenario, ScenarioError};
 use serde::de::{DeserializeOwned, IntoDeserializer as _};
@@ -128,6 +128,13 @@ impl<'a> Document<'a> {
     pub(super) fn is_from_file(&self, path: &str) -> bool {
         let line = self.get(path).map(|value| self.line(value.span().start));
         line.is_some_and(|line| self.origins.iter().all(|(origin_line, _)| *origin_line != line))
+    }
+
+    /// Returns the file that the setting at `path` names. A name in the experiment file is relative to that
+    /// file.
+    pub(super) fn file_path(&self, path: &str) -> Result<PathBuf, SpecError> {
+        let name: PathBuf = self.get_or_default(path)?;
+        Ok(if self.is_from_file(path) { self.path.with_file_name("").join(name) } else { name })
     }
 
     pub(super) fn deserialize<T: DeserializeOwned>(&self, value: &SpannedValue<'a>) -> Result<T, SpecError> {

@@ -55,6 +55,14 @@ pub enum SpecProblem {
     /// The workload is invalid.
     #[error(transparent)]
     Workload(WorkloadError),
+    /// A property of a YCSB workload file is invalid, or has no equivalent.
+    #[error("{message}")]
+    Ycsb {
+        /// A description of the problem.
+        message: String,
+        /// The setting that would replace the property, if there is one.
+        setting: Option<&'static str>,
+    },
     /// The workload's keys are invalid.
     #[error(transparent)]
     Keys(WorkloadKeysError),
@@ -149,6 +157,7 @@ impl SpecProblem {
             Self::Scenario(problem) => return problem.hint(),
             Self::Regions(problem) => return problem.hint(),
             Self::Workload(error) => return error.hint(),
+            Self::Ycsb { setting: Some(key), .. } => &format!("replace the property with --set {key}=VALUE"),
             Self::NoSuchPath(_) => "the entries of a list are numbered from 0",
             Self::Exclusive(..) => "remove one of the two settings",
             Self::TooFewNodes { .. } => "raise `nodes` (--nodes)",

@@ -7,7 +7,7 @@ use super::error::{SpecError, SpecProblem};
 use super::regions::check_regions;
 use super::schema::{SETTING_TABLES, table_of, top_level_keys};
 use super::trace::TraceCache;
-use super::{ExperimentSpec, OperationMix};
+use super::{ExperimentSpec, ycsb};
 
 /// The duration of an experiment whose file sets none.
 const DEFAULT_DURATION: &str = "20s";
@@ -121,9 +121,7 @@ impl ExperimentFile {
             ("topology.preset", spec.topology.preset.is_some()),
             (
                 "workload.workload",
-                spec.kind().has_registers()
-                    || spec.kind().is_typed()
-                    || spec.workload.workload == OperationMix::E,
+                spec.kind().has_registers() || spec.kind().is_typed() || spec.workload.has_scans(),
             ),
         ]);
         for (path, is_used) in unsupported {
@@ -148,13 +146,17 @@ impl ExperimentFile {
         for replacement in overrides {
             document.apply(replacement)?;
         }
-        let replay = self.traces.load(&mut document, &self.path)?;
+        let ycsb_settings = ycsb::load(&mut document)?;
+        let replay = self.traces.load(&mut document)?;
         for default in &self.defaults {
             if !document.is_set(&default.path) {
                 document.apply(default)?;
             }
         }
         let mut spec = read(&document)?;
+        if let Some(settings) = ycsb_settings {
+            spec.workload = settings.apply_to(&spec.workload);
+        }
         if let Some(replay) = &replay
             && !document.is_set("workload.clients")
         {

@@ -18,10 +18,14 @@ use crate::workload::{TraceError, TraceFile, TraceReplay};
 const TRACE: &str = "workload.trace";
 
 /// The keys of `[workload]` that apply only to generated operations.
-const GENERATOR_SETTINGS: [&str; 13] = [
+const GENERATOR_SETTINGS: [&str; 17] = [
     "workload",
     "reads",
     "deletes",
+    "inserts",
+    "read_modify_writes",
+    "scans",
+    "scan_length",
     "rate",
     "arrivals",
     "think",
@@ -39,18 +43,10 @@ const GENERATOR_SETTINGS: [&str; 13] = [
 pub(super) struct TraceCache(Arc<Mutex<BTreeMap<PathBuf, Arc<TraceFile>>>>);
 
 impl TraceCache {
-    /// Returns the replay that `document` asks for, and makes its length the default duration. `file` is the
-    /// path of the experiment file.
-    pub(super) fn load(
-        &self,
-        document: &mut Document<'_>,
-        file: &Path,
-    ) -> Result<Option<TraceReplay>, SpecError> {
+    /// Returns the replay that `document` asks for, and makes its length the default duration.
+    pub(super) fn load(&self, document: &mut Document<'_>) -> Result<Option<TraceReplay>, SpecError> {
         let Some(value) = document.get(TRACE).cloned() else { return Ok(None) };
-        let mut path: PathBuf = document.deserialize(&value)?;
-        if document.is_from_file(TRACE) {
-            path = file.with_file_name("").join(path);
-        }
+        let path = document.file_path(TRACE)?;
         let workload: WorkloadSpec = document.get_or_default("workload")?;
         remove_generator_settings(document, &workload)?;
         let replay = self

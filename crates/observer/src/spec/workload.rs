@@ -12,7 +12,7 @@ use serde_json::{Value as Json, json};
 use super::error::{InvalidSetting, SpecProblem};
 use super::values::{
     integer, number_in, parsed_list, parsed_list_schema, parsed_schema, some_displayed, some_fraction,
-    some_parsed,
+    some_integer, some_parsed,
 };
 use crate::experiment::{ClusterShape, WorkloadDataType};
 use crate::workload::{
@@ -21,11 +21,11 @@ use crate::workload::{
 };
 
 /// The number of keys of the four-node preset, which is also the default number of keys.
-const PRESET_KEYS: u16 = 256;
+const PRESET_KEYS: u32 = 256;
 /// The prefix of the keys on an MD5 ring.
 const KEY_PREFIX: &str = "key";
 /// The number of key names that are searched for keys on particular preference lists.
-const CANDIDATE_KEYS: u16 = 4096;
+const CANDIDATE_KEYS: u32 = 4096;
 /// The customary skew parameter of the Zipf distribution.
 const ZIPF_THETA: f64 = 0.99;
 
@@ -33,7 +33,8 @@ const ZIPF_THETA: f64 = 0.99;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct WorkloadSpec {
-    /// Mix of operations: mixed, probe, registers, counters, sets, or a YCSB workload (a to f). Default: mixed.
+    /// Mix of operations: mixed, probe, registers, counters, sets, a YCSB workload (a to f, or ycsb), or the
+    /// path of a YCSB workload file. Default: mixed.
     ///
     /// `mixed`: 60% reads and 40% writes. Most writes read their key first.
     ///
@@ -48,7 +49,12 @@ pub struct WorkloadSpec {
     ///
     /// The YCSB workloads run on preloaded keys. `a`: 50% reads and 50% updates. `b`: 95% reads and 5%
     /// updates. `c`: only reads. `d`: 95% reads of recent keys and 5% inserts. `e`: 95% scans of up to 100 keys
-    /// and 5% inserts. `f`: 50% reads and 50% read-modify-writes.
+    /// and 5% inserts. `f`: 50% reads and 50% read-modify-writes. `ycsb`: a custom mix, which equals `b`
+    /// unless other settings change its fractions.
+    ///
+    /// A YCSB workload file selects `ycsb`, and supplies the defaults of other settings (see
+    /// docs/reference/workloads.md). A path in an experiment file is relative to that file.
+    #[schemars(with = "String")]
     pub workload: OperationMix,
     /// Fraction of operations that are reads, from 0 to 1. Default: the fraction of the mix.
     ///
@@ -62,6 +68,24 @@ pub struct WorkloadSpec {
     #[serde(deserialize_with = "some_fraction")]
     #[schemars(range(min = 0, max = 1))]
     pub deletes: Option<f64>,
+    /// Fraction of writes that insert a new key, from 0 to 1; only for YCSB workloads. Default: 1 for `d` and
+    /// `e`, otherwise 0.
+    #[serde(deserialize_with = "some_fraction")]
+    #[schemars(range(min = 0, max = 1))]
+    pub inserts: Option<f64>,
+    /// Fraction of the writes to existing keys that read the key first, from 0 to 1; only for YCSB workloads.
+    /// Default: 1 for `f`, otherwise 0.
+    #[serde(deserialize_with = "some_fraction")]
+    #[schemars(range(min = 0, max = 1))]
+    pub read_modify_writes: Option<f64>,
+    /// Fraction of reads that are scans, from 0 to 1; only for YCSB workloads. Default: 1 for `e`, otherwise 0.
+    #[serde(deserialize_with = "some_fraction")]
+    #[schemars(range(min = 0, max = 1))]
+    pub scans: Option<f64>,
+    /// Maximum number of keys in a scan, from 1 to 1000; only for YCSB workloads. Default: 100.
+    #[serde(deserialize_with = "some_integer::<_, _, 1, 1000>")]
+    #[schemars(range(min = 1, max = 1000))]
+    pub scan_length: Option<u16>,
     /// Operations per second across all clients; for `probe`, write-read pairs per second. Default: 500.
     #[serde(deserialize_with = "rate")]
     pub rate: f64,
@@ -97,10 +121,10 @@ pub struct WorkloadSpec {
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub probe_until: Duration,
-    /// Initial number of keys; at most 256 with the four-node preset. Default: 256.
-    #[serde(deserialize_with = "integer::<_, _, 1, 65_535>")]
-    #[schemars(range(min = 1))]
-    pub records: u16,
+    /// Initial number of keys, up to 100000, or up to 256 with the four-node preset. Default: 256.
+    #[serde(deserialize_with = "integer::<_, _, 1, 100_000>")]
+    #[schemars(range(min = 1, max = 100_000))]
+    pub records: u32,
     /// Distribution of keys: uniform, zipfian, zipf, latest, hotspot, exponential or sequential. Default: latest
     /// for the workload `d`, otherwise zipfian.
     ///
@@ -157,6 +181,10 @@ impl Default for WorkloadSpec {
             workload: OperationMix::Mixed,
             reads: None,
             deletes: None,
+            inserts: None,
+            read_modify_writes: None,
+            scans: None,
+            scan_length: None,
             rate: 500.0,
             arrivals: Arrivals::Poisson,
             think: Duration::ZERO,
@@ -213,6 +241,8 @@ pub enum OperationMix {
     E,
     /// YCSB workload F: 50% reads and 50% read-modify-writes.
     F,
+    /// A YCSB workload with custom fractions, which default to those of workload B.
+    Ycsb,
 }
 
 impl OperationMix {
@@ -225,9 +255,9 @@ impl OperationMix {
         }
     }
 
-    /// Returns true if the mix inserts new keys.
-    pub(super) const fn has_inserts(self) -> bool {
-        matches!(self, Self::D | Self::E)
+    /// Returns true if the mix is a YCSB workload.
+    const fn is_ycsb(self) -> bool {
+        matches!(self, Self::A | Self::B | Self::C | Self::D | Self::E | Self::F | Self::Ycsb)
     }
 }
 
@@ -322,7 +352,7 @@ impl WorkloadSpec {
                 Workload { probe, reads: 0.5, deletes: 0.0, ..common }
             }
             OperationMix::A => YcsbWorkload::A.apply_to(common),
-            OperationMix::B => YcsbWorkload::B.apply_to(common),
+            OperationMix::B | OperationMix::Ycsb => YcsbWorkload::B.apply_to(common),
             OperationMix::C => YcsbWorkload::C.apply_to(common),
             OperationMix::D => YcsbWorkload::D.apply_to(common),
             OperationMix::E => YcsbWorkload::E.apply_to(common),
@@ -330,6 +360,10 @@ impl WorkloadSpec {
         };
         workload.reads = self.reads.unwrap_or(workload.reads);
         workload.deletes = self.deletes.unwrap_or(workload.deletes);
+        workload.insert_share = self.inserts.unwrap_or(workload.insert_share);
+        workload.read_modify_writes = self.read_modify_writes.unwrap_or(workload.read_modify_writes);
+        workload.scans = self.scans.unwrap_or(workload.scans);
+        workload.scan_ahead_max = self.scan_length.map_or(workload.scan_ahead_max, |it| it.saturating_sub(1));
         workload.clone().plan().map_err(|error| {
             let path = match error {
                 WorkloadError::TooManySessions | WorkloadError::NoReader => "workload.clients",
@@ -340,15 +374,33 @@ impl WorkloadSpec {
         Ok((keys, workload))
     }
 
+    fn has_inserts(&self) -> bool {
+        self.inserts.map_or(matches!(self.workload, OperationMix::D | OperationMix::E), |share| share > 0.0)
+    }
+
+    /// Returns true if some reads are scans.
+    pub(super) fn has_scans(&self) -> bool {
+        self.scans.map_or(self.workload == OperationMix::E, |share| share > 0.0)
+    }
+
     /// Rejects the settings that would have no effect, or that the cluster cannot serve.
     fn check(&self, shape: ClusterShape) -> Result<(), InvalidSetting> {
         let is_preset = matches!(shape, ClusterShape::Preset(..));
-        if is_preset && (self.records > PRESET_KEYS || self.trace.is_some() || self.workload.has_inserts()) {
+        if is_preset && (self.records > PRESET_KEYS || self.trace.is_some() || self.has_inserts()) {
             return Err(SpecProblem::PresetKeys.at("topology.preset"));
         }
-        if self.pattern.is_some() && self.workload.has_inserts() {
-            return Err(SpecProblem::Requires("a workload other than `d` and `e`, which insert keys")
-                .at("workload.pattern"));
+        if self.pattern.is_some() && self.has_inserts() {
+            return Err(SpecProblem::Requires("a workload without inserts").at("workload.pattern"));
+        }
+        for (path, is_set) in [
+            ("workload.inserts", self.inserts.is_some()),
+            ("workload.read_modify_writes", self.read_modify_writes.is_some()),
+            ("workload.scans", self.scans.is_some()),
+            ("workload.scan_length", self.scan_length.is_some()),
+        ] {
+            if is_set && !self.workload.is_ycsb() {
+                return Err(SpecProblem::Requires("a YCSB workload").at(path));
+            }
         }
         if self.deletes.is_some()
             && !matches!(self.workload, OperationMix::Mixed | OperationMix::Registers | OperationMix::Sets)
@@ -379,7 +431,7 @@ impl WorkloadSpec {
     }
 
     fn initial_keys(&self, shape: ClusterShape, regions: &[Region]) -> Result<Vec<String>, InvalidSetting> {
-        let records = usize::from(self.records);
+        let records = self.records as usize;
         let candidates = || shape.by_preference_list(&key_names(shape, CANDIDATE_KEYS), regions);
         let mut keys = match self.pattern {
             None | Some(KeyPattern::Distributed | KeyPattern::Clustered) => key_names(shape, self.records),
@@ -416,9 +468,7 @@ impl WorkloadSpec {
             KeyChoice::Sequential => KeyDistribution::Sequential,
         };
         let chooser = match self.pattern {
-            None if self.workload.has_inserts() => {
-                WorkloadKeys::records(KEY_PREFIX, keys.len(), distribution)
-            }
+            None if self.has_inserts() => WorkloadKeys::records(KEY_PREFIX, keys.len(), distribution),
             None | Some(KeyPattern::DifferentLists | KeyPattern::SameList) => {
                 WorkloadKeys::distributed(vec![keys.to_vec()], distribution)
             }
@@ -476,12 +526,20 @@ impl WorkloadSpec {
             ("ramp_ms", json!(milliseconds(self.ramp))),
             ("probe_until_ms", json!(workload.probe.as_ref().map(|delays| milliseconds(*delays.end())))),
         ]);
+        if self.workload.is_ycsb() {
+            settings.extend([
+                ("inserts", json!(workload.insert_share)),
+                ("read_modify_writes", json!(workload.read_modify_writes)),
+                ("scans", json!(workload.scans)),
+                ("scan_length", json!(self.has_scans().then_some(workload.scan_ahead_max + 1))),
+            ]);
+        }
         settings
     }
 }
 
 /// Returns the first `count` keys of a cluster, or all keys of a preset that has fewer.
-fn key_names(shape: ClusterShape, count: u16) -> Vec<String> {
+fn key_names(shape: ClusterShape, count: u32) -> Vec<String> {
     match shape {
         ClusterShape::Preset(..) => (0..count.min(PRESET_KEYS)).map(|number| number.to_string()).collect(),
         ClusterShape::Nodes(_) | ClusterShape::Custom { .. } => {

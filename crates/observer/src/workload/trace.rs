@@ -258,7 +258,7 @@ impl WorkloadPlan {
         let session = u32::try_from(client).unwrap_or(u32::MAX) % self.workload.clients;
         let basis = match row.kind {
             OperationKind::Delete => ContextSource::Read,
-            OperationKind::Put if self.workload.context_share > 0.0 => self.workload.update,
+            OperationKind::Put if self.workload.context_share > 0.0 => ContextSource::Read,
             OperationKind::Put | OperationKind::Get => ContextSource::Blind,
         };
         let level = self.rng.random();

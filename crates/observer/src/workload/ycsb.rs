@@ -1,7 +1,7 @@
 //! YCSB's core workloads (Cooper et al., "Benchmarking Cloud Serving Systems with YCSB", SoCC 2010, and its
 //! `workloads/workload*` files) as settings of a [`Workload`].
 
-use super::{ContextSource, Workload};
+use super::Workload;
 
 /// YCSB's `maxscanlength` in workload E.
 const SCAN_LENGTH_MAX: u16 = 100;
@@ -33,18 +33,19 @@ impl YcsbWorkload {
     /// without a preceding read.
     #[must_use]
     pub fn apply_to(self, workload: Workload) -> Workload {
-        let (reads, insert_share, update) = match self {
-            Self::A => (0.5, 0.0, ContextSource::Cached),
-            Self::B => (0.95, 0.0, ContextSource::Cached),
-            Self::C => (1.0, 0.0, ContextSource::Cached),
-            Self::D | Self::E => (0.95, 1.0, ContextSource::Cached),
-            Self::F => (0.5, 0.0, ContextSource::Read),
+        let (reads, insert_share, read_modify_writes) = match self {
+            Self::A => (0.5, 0.0, 0.0),
+            Self::B => (0.95, 0.0, 0.0),
+            Self::C => (1.0, 0.0, 0.0),
+            Self::D | Self::E => (0.95, 1.0, 0.0),
+            Self::F => (0.5, 0.0, 1.0),
         };
         Workload {
             reads,
-            scan_ahead_max: if self == Self::E { SCAN_LENGTH_MAX - 1 } else { 0 },
+            scans: if self == Self::E { 1.0 } else { 0.0 },
+            scan_ahead_max: SCAN_LENGTH_MAX - 1,
             insert_share,
-            update,
+            read_modify_writes,
             deletes: 0.0,
             context_share: 1.0,
             preload: true,
