@@ -10,7 +10,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::error::{InvalidSetting, SpecError, SpecProblem};
-use super::schema::full_path;
+use super::schema::{W_ALIAS, full_path};
 
 /// A TOML value and its position in [`Document::text`].
 pub(super) type SpannedValue<'a> = Spanned<DeValue<'a>>;
@@ -64,6 +64,15 @@ impl<'a> Document<'a> {
         let mut document = Self { path, text: text.to_owned(), origins: Vec::new(), root: DeTable::new() };
         let root = DeTable::parse(text).map_err(|error| document.malformed(&error))?;
         document.root = root.into_inner();
+        let [alias, setting] = W_ALIAS;
+        if let Some(value) = document.take(alias) {
+            if document.is_set(setting) {
+                return Err(
+                    document.error(setting, SpecProblem::Exclusive(alias.to_owned(), setting.to_owned()))
+                );
+            }
+            document.set(setting, value)?;
+        }
         Ok(document)
     }
 

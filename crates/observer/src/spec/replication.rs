@@ -37,7 +37,7 @@ pub struct ReplicationSpec {
     #[serde(deserialize_with = "parsed_list", skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "parsed_list_schema")]
     pub consistency: Vec<Treatment>,
-    /// Consistency level R of reads, for a single run. An alternative to `consistency`.
+    /// Consistency level R of reads, for a single run. Short for `consistency` with one level.
     #[serde(deserialize_with = "some_parsed")]
     #[schemars(schema_with = "parsed_schema")]
     pub r: Option<ConsistencyLevel>,

@@ -14,6 +14,9 @@ use super::{ReplicationSpec, TopologySpec, WorkloadSpec};
 /// The tables whose names may be omitted from a path. No key occurs in two of them.
 pub(super) const SETTING_TABLES: [&str; 3] = ["topology", "replication", "workload"];
 
+/// The symbol W of the Dynamo paper, and the setting for which it stands in files and overrides.
+pub(super) const W_ALIAS: [&str; 2] = ["replication.w", "replication.write_consistency"];
+
 /// The schema of each of the [`SETTING_TABLES`].
 static TABLE_SCHEMAS: LazyLock<[Schema; 3]> =
     LazyLock::new(|| [schema_for!(TopologySpec), schema_for!(ReplicationSpec), schema_for!(WorkloadSpec)]);
@@ -35,6 +38,9 @@ pub fn json_schema() -> &'static Json {
         for (name, table) in SETTING_TABLES.into_iter().zip(tables) {
             schema["properties"][name] = table.to_value();
         }
+        let replication = &mut schema["definitions"]["ReplicationSpec"]["properties"];
+        replication["w"] = replication["write_consistency"].clone();
+        replication["w"]["description"] = json!("Short for `write_consistency`.");
         schema["properties"]["sweep"] = json!({
             "description": "The settings that `chinwag experiment sweep` varies, each with a list of values.",
             "type": "object",
@@ -83,8 +89,12 @@ pub(super) fn table_of(key: &str) -> Option<&'static str> {
     setting(key).map(|(table, _)| table)
 }
 
-/// Adds the table to a path that omits it: `n` becomes `replication.n`.
+/// Adds the table to a path that omits it: `n` becomes `replication.n`. Also resolves [`W_ALIAS`].
 pub(super) fn full_path(path: &str) -> String {
+    let [alias, setting] = W_ALIAS;
+    if path == "w" || path == alias {
+        return setting.to_owned();
+    }
     let first = path.split('.').next().unwrap_or_default();
     // `workload` is both a table and one of its keys.
     if first != path && SETTING_TABLES.contains(&first) {

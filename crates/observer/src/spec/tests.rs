@@ -99,6 +99,17 @@ fn each_level_is_a_treatment_unless_levels_are_mixed_by_name() {
 }
 
 #[test]
+fn w_stands_for_write_consistency_in_files_overrides_and_sweeps() {
+    let text = "replication = { r = 1, w = 2 }\nsweep.w = [1, 3]";
+    assert_eq!(treatment_names(text, &[]), ["R=1_W=2"]);
+    for path in ["w", "replication.w", "write_consistency"] {
+        assert_eq!(treatment_names(text, &[flag(path, 3)]), ["R=1_W=3"]);
+    }
+    assert_eq!(grid(text, &[]).unwrap().axes, ["replication.write_consistency"]);
+    assert_errors(resolve, &[("replication = { w = 1, write_consistency = 2 }", 1, "cannot be combined")]);
+}
+
+#[test]
 fn overrides_take_precedence_over_the_file_and_the_file_over_defaults() {
     let nodes = |text: &str, overrides: &[Override]| {
         let file = ExperimentFile::parse("x.toml", text).unwrap().with_default("nodes", 8);
