@@ -29,8 +29,13 @@ fn main() {
         for line in std::fs::read_to_string(path).unwrap().lines() {
             let point: Value = serde_json::from_str(line).unwrap();
             let pool = serde_json::from_str::<Measurements>(line).unwrap().stale_by_seed();
-            let settings = ["/replication/n", "/links/latency", "/links/drop", "/nemesis/crash/per_minute"]
-                .map(|path| format!("{path}={}", point["settings"].pointer(path).unwrap_or(&Value::Null)));
+            let settings = [
+                "/n",
+                "/scenario/links/latency",
+                "/scenario/links/drop",
+                "/scenario/nemesis/crash/per_minute",
+            ]
+            .map(|path| format!("{path}={}", point["configuration"].pointer(path).unwrap_or(&Value::Null)));
             println!("{}: {}", settings.join(" "), describe_coverage(&pool));
         }
     }

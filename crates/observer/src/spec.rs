@@ -32,7 +32,7 @@ mod values;
 mod workload;
 mod ycsb;
 
-use chinwag_fuzz_net::{DiskDurability, Scenario};
+use chinwag_fuzz_net::Scenario;
 use chinwag_history::history::ConsistencyLevel;
 use chinwag_node::BucketKind;
 pub use document::Override;
@@ -50,7 +50,7 @@ pub use values::{AntiEntropyInterval, ParseSettingError};
 pub use workload::{Arrivals, KeyChoice, KeyPattern, OperationMix, WorkloadSpec};
 
 use crate::experiment::{ClusterPlan, ClusterShape, Experiment, WorkloadDataType};
-use crate::workload::Workload;
+use crate::workload::{Workload, WritesUntil};
 
 /// All settings of an experiment. A spec serializes to an equivalent experiment file.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -148,6 +148,17 @@ impl ExperimentSpec {
         Ok(Experiment { cluster, scenario, workload, keys, seed, configuration })
     }
 
+    /// Returns the settings that a sweep records. They are those of a single run, except that writes continue
+    /// to the end and that a nemesis is not replaced by the faults of one seed.
+    pub(crate) fn sweep_configuration(&self) -> Result<Json, InvalidSetting> {
+        let mut configuration = self.experiment(self.scenario.seed)?.configuration;
+        configuration["writes_until"] = json!(WritesUntil::End);
+        if self.scenario.nemesis().is_some() {
+            configuration["scenario"] = json!(self.scenario);
+        }
+        Ok(configuration)
+    }
+
     /// Serializes the spec as an experiment file.
     #[must_use]
     pub fn to_toml(&self) -> String {
@@ -196,7 +207,6 @@ impl ExperimentSpec {
             "read_repair": cluster.read_repair,
             "hinted_handoff": cluster.hinted_handoff,
             "anti_entropy_ms": cluster.anti_entropy.map(|interval| interval.as_secs_f64() * 1000.0),
-            "durability": scenario.disk().map_or(DiskDurability::Buffered, |disk| disk.durability),
             "scenario": scenario,
         });
         if !cluster.regions.is_empty() {

@@ -244,7 +244,7 @@ fn recorded_settings_have_the_names_of_the_file() {
     let mut others =
         Vec::from_iter(keys.filter(|key| setting_description(key.trim_end_matches("_ms")).is_none()));
     others.sort();
-    assert_eq!(others, ["durability", "scenario"]);
+    assert_eq!(others, ["scenario"]);
 }
 
 #[test]

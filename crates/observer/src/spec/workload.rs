@@ -505,7 +505,7 @@ impl WorkloadSpec {
         if let Some(trace) = self.replay.as_ref().map(TraceReplay::file) {
             settings.extend([
                 ("workload", json!("trace")),
-                ("trace", json!(trace.path().to_string_lossy())),
+                ("trace", json!(trace.path().file_name().unwrap_or_default().to_string_lossy())),
                 ("trace_rows", json!(trace.rows())),
                 ("trace_sha256", json!(trace.sha256())),
                 ("trace_speed", json!(self.trace_speed)),

@@ -28,8 +28,8 @@ pub struct PointResult {
     pub values: Vec<String>,
     /// The name of the consistency levels, such as `strict_quorum`.
     pub treatment: String,
-    /// Every setting that affects the results, in the structure of an experiment file.
-    pub settings: Value,
+    /// The settings, in the structure of the field `configuration` of a summary.
+    pub configuration: Value,
     /// The figures that were measured.
     pub measured: Measurements,
     /// The fraction of successful reads that were stale.
@@ -44,7 +44,7 @@ pub struct PointResult {
 impl PointResult {
     fn new(grid: &SweepGrid, index: usize, measured: Measurements) -> Self {
         let point = &grid.points[index];
-        let settings = point.spec.effective_settings();
+        let configuration = point.spec.sweep_configuration().expect("a grid has valid settings");
         let stale_by_seed = measured.stale_by_seed();
         Self {
             index,
@@ -54,7 +54,7 @@ impl PointResult {
                 .map(|(name, value)| (name.to_owned(), value))
                 .into(),
             latency: point.spec.scenario.links().latency.to_string(),
-            settings,
+            configuration,
             measured,
             stale: grid.sampling.estimate(&stale_by_seed),
             precision_reached: grid.sampling.is_precise(&stale_by_seed),
@@ -71,7 +71,7 @@ impl PointResult {
         for (name, value) in self.leading_fields() {
             line[name] = value;
         }
-        line["settings"] = self.settings.clone();
+        line["configuration"] = self.configuration.clone();
         line["stale_rate"] = json!(self.stale.rate);
         line["low"] = json!(self.stale.low);
         line["high"] = json!(self.stale.high);
@@ -133,7 +133,7 @@ impl SweepResults {
     /// Collects the measurements of some or all configurations, each with its index in `grid`.
     ///
     /// # Panics
-    /// If an index is not that of a configuration.
+    /// If an index is not that of a configuration, or if that configuration is invalid.
     pub fn new(grid: &SweepGrid, measured: impl IntoIterator<Item = (usize, Measurements)>) -> Self {
         let mut results = Self { axes: grid.axes.clone(), sampling: grid.sampling, points: Vec::new() };
         results.extend(measured.into_iter().map(|(index, measured)| PointResult::new(grid, index, measured)));
@@ -181,7 +181,7 @@ fn common_settings(spec: &ExperimentSpec) -> [(&'static str, Value); 8] {
     [
         ("nodes", json!(nodes)),
         ("n", json!(spec.replication.replication_factor())),
-        ("r", json!(r)),
+        ("consistency", json!(spec.treatment())),
         ("write_consistency", json!(spec.replication.write_consistency.map_or(r, |w| w.to_string()))),
         ("clients", json!(spec.workload.clients)),
         ("pattern", json!(spec.workload.pattern)),

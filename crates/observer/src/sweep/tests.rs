@@ -51,12 +51,21 @@ fn csv_begins_with_the_common_settings_and_ends_with_the_axes() {
     let grid = grid("links.latency = '2ms'\n[sweep]\nseeds = 2\nr = ['one']\nlinks.drop = [0, 0.1]");
     let csv = invented(&grid, &[(5, 1, Some(4.0))]).to_csv();
     let (header, row) = csv.split_once('\n').unwrap();
-    assert!(
-        header
-            .starts_with("nodes,n,r,write_consistency,clients,pattern,latency,drop,reads,stale,stale_rate,")
-    );
+    assert!(header.starts_with(
+        "nodes,n,consistency,write_consistency,clients,pattern,latency,drop,reads,stale,stale_rate,"
+    ));
     assert!(header.ends_with(",links.drop"), "{header}");
     assert!(row.starts_with("4,3,one,one,64,,2ms,0,200,10,0.05,"), "{row}");
+}
+
+#[test]
+fn sweep_records_its_settings_as_a_single_run_does() {
+    let grid = grid("replication = { r = 1, w = 2 }\nsweep.seeds = 2");
+    let line = invented(&grid, &[(5, 1, Some(4.0))]).to_json_lines();
+    let line: serde_json::Value = serde_json::from_str(&line).unwrap();
+    let mut run = grid.points[0].spec.experiment(0).unwrap().configuration;
+    run["writes_until"] = "end".into();
+    assert_eq!(line["configuration"], run);
 }
 
 #[test]
