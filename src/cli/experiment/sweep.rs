@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use chinwag_observer::results::{
     DEFAULT_RUNS_DIRECTORY, Shard, ShardResults, ShardWriter, SweepReport, check_writable,
 };
-use chinwag_observer::spec::{Override, SeedRange, SweepGrid};
+use chinwag_observer::spec::{Override, SweepGrid};
 use chinwag_observer::sweep::{SweepRow, SweepSummary};
 
 use super::batch::{TrialArgs, print_totals, with_progress};
@@ -48,7 +48,7 @@ pub(crate) struct SweepCommand {
     /// A sweep needs 2 to 1000 seeds. The default is the file's `sweep.seeds`, or 10. With --precision, the
     /// sweep starts with these seeds and adds more as needed.
     #[arg(long)]
-    seeds: Option<SeedRange>,
+    seeds: Option<String>,
 
     #[command(flatten)]
     trials: TrialArgs,
@@ -77,7 +77,7 @@ impl SweepCommand {
     pub(crate) fn run(self) -> Result<Exit, CliError> {
         let file = file::load(&self.sweep)?;
         let mut overrides = self.settings.overrides();
-        overrides.extend(self.seeds.map(|seeds| Override::new("--seeds", "sweep.seeds", seeds.to_string())));
+        overrides.extend(self.seeds.as_deref().map(|seeds| Override::new("--seeds", "sweep.seeds", seeds)));
         overrides.extend(self.trials.overrides());
         let grid = file.grid(&overrides)?;
         let name = self.sweep.file_stem().unwrap_or_default().to_string_lossy().into_owned();
@@ -102,7 +102,7 @@ impl SweepCommand {
     /// Returns the command line of the whole sweep, with only the flags that affect its results.
     fn replay_command(&self) -> String {
         let file = quote(&self.sweep.to_string_lossy());
-        let seeds = self.seeds.map(|seeds| format!(" --seeds {seeds}")).unwrap_or_default();
+        let seeds = self.seeds.as_deref().map(|seeds| format!(" --seeds {seeds}")).unwrap_or_default();
         format!("chinwag experiment sweep {file}{}{seeds}{}", self.settings.flags(), self.trials.flags())
     }
 }
