@@ -157,7 +157,7 @@ fn render(value: &GetResult) -> String {
     }
     if let Some(metadata) = &value.metadata {
         let versions: Vec<WireDot> = value.siblings.iter().map(|sibling| sibling.dot).collect();
-        rows.push(("versions".to_owned(), format_dots(&versions)));
+        rows.push(("dots".to_owned(), format_dots(&versions)));
         rows.push(("tombstones".to_owned(), format_dots(&metadata.tombstones)));
         rows.push(("covers".to_owned(), format_covered(metadata)));
         rows.push(("replicas".to_owned(), metadata.replicas.join(", ")));
@@ -243,7 +243,7 @@ mod tests {
             render(&value),
             "value       tea\n\
              context     Y29udGV4dA\n\
-             versions    00000000000000ab:1\n\
+             dots        00000000000000ab:1\n\
              tombstones  none\n\
              covers      00000000000000ab:1-3, 00000000000000cd:1, 00000000000000cd:9\n\
              replicas    a, b\n"

@@ -263,7 +263,7 @@ pub(crate) fn print_write_result(text: &str) -> Result<Exit, CliError> {
 }
 
 fn render(put_result: &PutResult) -> String {
-    let mut rows = vec![("version", text::dot(put_result.dot)), ("replicas", put_result.replicas.join(", "))];
+    let mut rows = vec![("dot", text::dot(put_result.dot)), ("replicas", put_result.replicas.join(", "))];
     if !put_result.context.is_empty() {
         rows.push(("context", put_result.context.to_string()));
     }
@@ -288,7 +288,7 @@ mod tests {
     fn put_result_renders_as_text_and_json() {
         assert_eq!(
             render(&put_result()),
-            "version   00000000000000ab:7\nreplicas  a, c\ncontext   Y29udGV4dA\n"
+            "dot       00000000000000ab:7\nreplicas  a, c\ncontext   Y29udGV4dA\n"
         );
         let expected = json!({
             "key": "cart", "dot": "00000000000000ab:7", "replicas": ["a", "c"], "context": "Y29udGV4dA",

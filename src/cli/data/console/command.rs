@@ -128,7 +128,7 @@ pub(super) const HELP_ENTRIES: &[HelpEntry] = &[
         name: "siblings",
         usage: "siblings KEY",
         summary: "read a key and number its siblings",
-        detail: "Prints each concurrent value with its version, and a number for `resolve`.",
+        detail: "Prints each concurrent value with its dot, and a number for `resolve`.",
     },
     HelpEntry {
         name: "resolve",

@@ -319,7 +319,7 @@ fn render_siblings(key: &[u8], value: &GetResult) -> String {
         vec![number.to_string(), text::dot(sibling.dot), readable(&sibling.value).into_owned()]
     };
     let rows: Vec<_> = (1..).zip(&value.siblings).map(row).collect();
-    table(&[("#", Align::Right), ("version", Align::Left), ("value", Align::Left)], &rows)
+    table(&[("#", Align::Right), ("dot", Align::Left), ("value", Align::Left)], &rows)
 }
 
 /// Formats the result of a write. `verb` is "replaced" or "deleted"; `cached` gives the source and age of the
@@ -375,7 +375,7 @@ mod tests {
         );
         assert_eq!(
             render_siblings(b"cart", &value(&["tea", "milk"])),
-            "#  version             value\n1  00000000000000ab:1  tea\n2  00000000000000ab:2  milk\n"
+            "#  dot                 value\n1  00000000000000ab:1  tea\n2  00000000000000ab:2  milk\n"
         );
     }
 
