@@ -205,6 +205,12 @@ pub(crate) fn describe_failure_detection(stats: &FailureDetectorStats) -> String
     if let Some(after) = stats.converged_after_ms {
         text.push_str(&format!("; membership converged {after:.0} ms after the last heal"));
     }
+    if let runs @ 1.. = stats.unconverged_runs {
+        text.push_str(&format!("; runs in which membership never converged: {runs}"));
+    }
+    if let restarts @ 1.. = stats.unnoticed_restarts {
+        text.push_str(&format!("; restarts that a peer never detected: {restarts}"));
+    }
     if let Some(after) = stats.restart_known_after_ms {
         text.push_str(&format!("; all nodes detected each restart within {after:.0} ms"));
     }

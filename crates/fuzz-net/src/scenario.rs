@@ -353,11 +353,17 @@ impl Scenario {
     }
 
     /// Returns true if the two nodes were separated at any moment of `when`, by a blocked link in either
-    /// direction or by a pause of either node. Packet loss, latency and crashes do not count.
+    /// direction or by a pause of either node. A link that drops every packet counts as blocked. Lower
+    /// packet loss, latency and crashes do not count.
     #[must_use]
     pub fn were_separated(&self, one: &str, other: &str, when: RangeInclusive<Duration>) -> bool {
         let mut plan = FaultPlan::default();
-        let is_blocked = |plan: &FaultPlan| plan.is_blocked(one, other) || plan.is_blocked(other, one);
+        plan.set_links(&NodeSelector::All, &NodeSelector::All, self.links.clone());
+        let is_blocked = |plan: &FaultPlan| {
+            [(one, other), (other, one)]
+                .into_iter()
+                .any(|(from, to)| plan.is_blocked(from, to) || plan.faults(from, to).drop >= 1.0)
+        };
         for step in self.steps.iter().take_while(|step| step.at <= *when.end()) {
             // Check the state that applied until this step.
             if step.at >= *when.start() && is_blocked(&plan) {
@@ -374,9 +380,9 @@ impl Scenario {
                         return true;
                     }
                 }
-                ScenarioAction::Links { .. }
-                | ScenarioAction::ClearLinks
-                | ScenarioAction::Crash { .. }
+                ScenarioAction::Links { from, to, faults } => plan.set_links(from, to, faults.clone()),
+                ScenarioAction::ClearLinks => plan.clear_links(),
+                ScenarioAction::Crash { .. }
                 | ScenarioAction::Restart(_)
                 | ScenarioAction::Pause { .. }
                 | ScenarioAction::Disk { .. }

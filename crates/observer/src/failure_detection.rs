@@ -51,9 +51,13 @@ pub struct FailureDetectorStats {
     /// Milliseconds from the last heal until every node first considered every other node alive. `None` if
     /// that never happened, or if nothing was healed.
     pub converged_after_ms: Option<f64>,
-    /// Milliseconds from a node's restart until all its peers had seen it come back; the maximum over all
-    /// restarts.
+    /// The number of experiment runs whose nodes never all considered each other alive after the last heal.
+    pub unconverged_runs: u64,
+    /// Milliseconds from a node's restart until each of its peers had seen it come back or had crashed; the
+    /// maximum over all restarts. `None` if no node restarted, or if a restart went unnoticed.
     pub restart_known_after_ms: Option<f64>,
+    /// The number of restarts that a running peer had still not noticed at the end.
+    pub unnoticed_restarts: u64,
 }
 
 impl FailureDetectorStats {
@@ -62,24 +66,33 @@ impl FailureDetectorStats {
     pub fn new(runs: &[NodeRun], scenario: &Scenario) -> Self {
         let time_to_converge =
             |heal| views_converged_at(runs, heal).map(|at| milliseconds(at.saturating_sub(heal)));
+        let convergence = scenario.last_heal().map(time_to_converge);
+        let is_restart =
+            |run: &&NodeRun| runs.iter().any(|earlier| earlier.node == run.node && earlier.from < run.from);
+        let restarts: Vec<_> =
+            runs.iter().filter(is_restart).map(|run| restart_detection_time(run, runs)).collect();
+        let unnoticed_restarts = restarts.iter().filter(|time| time.is_none()).count() as u64;
+        let slowest_restart = restarts.into_iter().flatten().max().filter(|_| unnoticed_restarts == 0);
         Self {
             false_positives: false_positives(runs, scenario),
-            converged_after_ms: scenario.last_heal().and_then(time_to_converge),
-            restart_known_after_ms: runs
-                .iter()
-                .filter_map(|run| restart_detection_time(run, runs))
-                .max()
-                .map(milliseconds),
+            converged_after_ms: convergence.flatten(),
+            unconverged_runs: (convergence == Some(None)).into(),
+            restart_known_after_ms: slowest_restart.map(milliseconds),
+            unnoticed_restarts,
         }
     }
 
     /// Adds the results of another experiment run: appends its false positives and keeps the maximum of each
-    /// time.
+    /// time. An event that never happened in one run has no maximum time.
     pub fn add(&mut self, other: Self) {
         self.false_positives.extend(other.false_positives);
+        self.unconverged_runs += other.unconverged_runs;
+        self.unnoticed_restarts += other.unnoticed_restarts;
         let longer = |one: Option<f64>, other: Option<f64>| one.into_iter().chain(other).reduce(f64::max);
-        self.converged_after_ms = longer(self.converged_after_ms, other.converged_after_ms);
-        self.restart_known_after_ms = longer(self.restart_known_after_ms, other.restart_known_after_ms);
+        self.converged_after_ms =
+            longer(self.converged_after_ms, other.converged_after_ms).filter(|_| self.unconverged_runs == 0);
+        self.restart_known_after_ms = longer(self.restart_known_after_ms, other.restart_known_after_ms)
+            .filter(|_| self.unnoticed_restarts == 0);
     }
 }
 
@@ -115,7 +128,8 @@ fn false_positives(runs: &[NodeRun], scenario: &Scenario) -> Vec<FalsePositive> 
     positives
 }
 
-/// Returns the first time at or after `heal` at which every running node considers every other alive.
+/// Returns the first time at or after `heal` at which every node runs and considers every other alive.
+/// In real time, a node starts slightly later than the step that restarts it.
 fn views_converged_at(runs: &[NodeRun], heal: Duration) -> Option<Duration> {
     // Events at the same time are ordered: crashes, then starts, then membership changes.
     let mut events: BTreeSet<(Duration, u8, usize, usize)> = BTreeSet::new();
@@ -128,14 +142,16 @@ fn views_converged_at(runs: &[NodeRun], heal: Duration) -> Option<Duration> {
     }
     let mut running: BTreeMap<&str, &NodeRun> = BTreeMap::new();
     let mut alive: BTreeMap<(&str, &str), u64> = BTreeMap::new();
+    let nodes: BTreeSet<&String> = runs.iter().map(|run| &run.node).collect();
     let views_agree = |running: &BTreeMap<&str, &NodeRun>, alive: &BTreeMap<(&str, &str), u64>| {
         let sees_alive = |observer: &str, peer: &str, generation: u64| {
             observer == peer
                 || alive.get(&(observer, peer)).is_some_and(|&seen_generation| seen_generation >= generation)
         };
-        running
-            .keys()
-            .all(|observer| running.iter().all(|(peer, run)| sees_alive(observer, peer, run.generation)))
+        running.len() == nodes.len()
+            && running
+                .keys()
+                .all(|observer| running.iter().all(|(peer, run)| sees_alive(observer, peer, run.generation)))
     };
     let mut healed = false;
     for (at, event_kind, index, change_index) in events {
@@ -179,11 +195,10 @@ fn apply_change<'a>(
     }
 }
 
-/// Returns the time from a restart until all peers had seen it, ignoring peers that crashed first. Returns
-/// `None` for a first start.
+/// Returns the time from a restart until each peer had seen it or had crashed. Returns `None` if a peer did
+/// neither.
 fn restart_detection_time(run: &NodeRun, runs: &[NodeRun]) -> Option<Duration> {
-    runs.iter().find(|earlier| earlier.node == run.node && earlier.from < run.from)?;
-    let peers = runs.iter().filter(|peer| peer.node != run.node && peer.is_running_at(run.from));
+    let mut peers = runs.iter().filter(|peer| peer.node != run.node && peer.is_running_at(run.from));
     let detection_time = |other: &NodeRun| {
         let up_event = other.changes.iter().find(|(at, change)| {
             *at >= run.from
@@ -191,9 +206,9 @@ fn restart_detection_time(run: &NodeRun, runs: &[NodeRun]) -> Option<Duration> {
                 && change.name == run.node
                 && change.generation >= run.generation
         });
-        up_event.map(|(at, _)| *at - run.from)
+        up_event.map(|(at, _)| *at).or(other.until).map(|at| at - run.from)
     };
-    peers.filter_map(detection_time).max()
+    peers.try_fold(Duration::ZERO, |longest, peer| Some(detection_time(peer)?.max(longest)))
 }
 
 #[cfg(test)]

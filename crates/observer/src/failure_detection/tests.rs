@@ -77,6 +77,10 @@ fn blocked_links_and_pauses_are_not_false_positives() {
     let runs = [a, b, c];
     let block = "[[step]]\nat = \"5s\"\nblock = { from = \"a\", to = \"b\" }\n";
     assert_eq!(pairs(&FailureDetectorStats::new(&runs, &scenario(block))), [("b", "c")]);
+    for (drop, expected) in [(1.0, 1), (0.5, 3)] {
+        let lossy = format!("step = [{{ at = '5s', links = {{ from = 'a', to = 'b', drop = {drop} }} }}]");
+        assert_eq!(pairs(&FailureDetectorStats::new(&runs, &scenario(&lossy))).len(), expected);
+    }
     let pause = "[[step]]\nat = \"5s\"\npause = { node = \"b\", for = \"4s\" }\n";
     assert_eq!(pairs(&FailureDetectorStats::new(&runs, &scenario(pause))), []);
     let long_ago = "[[step]]\nat = \"1s\"\npause = { node = \"b\", for = \"1s\" }\n";
@@ -126,4 +130,32 @@ fn restart_is_detected_when_all_peers_see_the_new_generation() {
     let stats = FailureDetectorStats::new(&[a, b, c, restarted], &scenario(steps));
     assert_eq!(stats.restart_known_after_ms, Some(4000.0));
     assert_eq!(stats.converged_after_ms, Some(4000.0));
+}
+
+#[test]
+fn peer_that_misses_a_restart_is_not_ignored() {
+    let [mut a, mut b, mut c] = three_nodes();
+    b.until = Some(seconds(10));
+    // The node starts later than its step, as in a live run.
+    let restarted = node_run("b", 21, None, 2);
+    a.changes.push(change(22, MemberChangeKind::Up, "b", 2));
+    let steps = scenario("step = [{ at = '10s', crash = 'b' }, { at = '20s', restart = 'b' }]");
+    let missed = FailureDetectorStats::new(&[a.clone(), b.clone(), c.clone(), restarted.clone()], &steps);
+    let expected = FailureDetectorStats {
+        unconverged_runs: 1,
+        unnoticed_restarts: 1,
+        ..FailureDetectorStats::default()
+    };
+    assert_eq!(missed, expected);
+
+    let mut total = FailureDetectorStats {
+        converged_after_ms: Some(1.0),
+        restart_known_after_ms: Some(1.0),
+        ..FailureDetectorStats::default()
+    };
+    total.add(missed);
+    assert_eq!(total, expected);
+
+    c.until = Some(seconds(30));
+    assert_eq!(FailureDetectorStats::new(&[a, b, c, restarted], &steps).restart_known_after_ms, Some(9000.0));
 }

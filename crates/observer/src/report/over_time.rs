@@ -93,6 +93,8 @@ pub(super) fn recovery_section(summary: &RunSummary) -> Section {
             detector.converged_after_ms,
             "from the last heal until all nodes considered each other alive",
         ),
+        (detector.unnoticed_restarts > 0)
+            .then(|| (group_digits(detector.unnoticed_restarts), "restarts that a peer never noticed")),
         if_measured(detector.restart_known_after_ms, "longest time until all nodes knew of a restart"),
         Some((
             group_digits(detector.false_positives.len() as u64),
