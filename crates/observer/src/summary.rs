@@ -233,8 +233,8 @@ pub struct DivergenceSample {
 }
 
 /// How soon after the end of writes the replicas of each key converged and stayed
-/// converged. Replicas are polled about every 50 ms, and each time is that of the first poll that showed
-/// convergence.
+/// converged. Each time is that of the first poll that showed convergence. For nodes in this process, the
+/// pause between polls is 5 % of the time since the end of writes, but from 1 to 50 ms.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Convergence {
     /// The total number of keys. Keys that did not converge during the run are in no step.

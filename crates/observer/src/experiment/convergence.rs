@@ -1,5 +1,5 @@
 //! Convergence detection: reads each replica's local state directly, so that the reads trigger no read
-//! repair.
+//! repair. Nodes in this process are inspected without requests, whose delays would count as convergence time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,13 +8,17 @@ use chinwag_history::invariants::{FinalState, not_converged};
 use futures_util::stream::{self, StreamExt as _};
 use tokio::time::{Instant, sleep};
 
-use super::divergence::ClusterFingerprint;
+use super::divergence::ReplicaInspector;
 use super::placement::{Placements, owners};
 use super::store_client::StoreClients;
 
 /// How often the replicas are read while they differ and their fingerprint is unchanged. A replica may have
 /// changed and changed back between two polls.
 const UNCHANGED_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The shortest pause between two inspections.
+const INSPECTION_INTERVAL_MIN: Duration = Duration::from_millis(1);
+/// The pause between two inspections is the time waited so far divided by this number, for a resolution of 5 %.
+const INSPECTIONS_PER_ELAPSED: u32 = 20;
 /// The number of replicas that are read at the same time.
 const CONCURRENT_READS: usize = 32;
 
@@ -23,7 +27,8 @@ const CONCURRENT_READS: usize = 32;
 pub struct ConvergencePolicy {
     /// How long the replicas may take to converge after the scenario ends. The default is 60 s.
     pub timeout: Duration,
-    /// The pause between two comparisons. The default is 50 ms.
+    /// The pause between two comparisons. The default is 50 ms. Nodes in this process are compared more often
+    /// at first.
     pub poll_interval: Duration,
     /// True if a comparison would distort the workload's latency, and so must wait for the scenario's end.
     pub waits_for_workload: bool,
@@ -71,58 +76,72 @@ pub async fn replicas_converge(
     poll_interval: Duration,
     deadline: Instant,
 ) -> bool {
-    let owners = || owners(placements);
-    wait_for_convergence(clients, owners, || None, || true, poll_interval, deadline).await.all.is_some()
+    wait_for_convergence(clients, placements, None, || true, poll_interval, deadline).await.all.is_some()
 }
 
 /// Waits until all replicas of each key hold the same versions and `is_finished` returns true, or until
-/// `deadline`. Converged replicas are not read again while their `fingerprint`, if they have one, is
-/// unchanged.
+/// `deadline`. With an `inspector`, the `clients` only confirm the final state.
 pub(super) async fn wait_for_convergence(
     clients: &StoreClients,
-    owners: impl Fn() -> BTreeMap<String, Vec<String>>,
-    fingerprint: impl Fn() -> Option<ClusterFingerprint>,
+    placements: &Placements,
+    inspector: Option<&ReplicaInspector>,
     is_finished: impl Fn() -> bool,
     poll_interval: Duration,
     deadline: Instant,
 ) -> ConvergenceTimes {
-    let all_keys: Vec<String> = owners().into_keys().collect();
-    let mut converged_since = None;
+    let start = Instant::now();
+    let keys: Vec<String> = placements.keys().cloned().collect();
+    let mut converged_since = vec![None; keys.len()];
+    // Records the result of a comparison that has just ended, and returns true if all keys have converged.
+    let mut record = |unconverged: BTreeSet<String>| {
+        let now = Instant::now();
+        for (key, since) in keys.iter().zip(&mut converged_since) {
+            *since = (!unconverged.contains(key)).then(|| since.unwrap_or(now));
+        }
+        unconverged.is_empty()
+    };
+    let mut is_converged = false;
     let mut last_fingerprint = None;
-    let mut last_read_at = Instant::now();
-    let mut keys: BTreeMap<String, Instant> = BTreeMap::new();
+    let mut inspected_at = start;
     loop {
         let was_finished = is_finished();
-        let current_fingerprint = fingerprint();
-        let may_have_changed = current_fingerprint.is_none() || current_fingerprint != last_fingerprint;
-        let is_overdue = converged_since.is_none() && last_read_at.elapsed() >= UNCHANGED_POLL_INTERVAL;
-        if may_have_changed || is_overdue {
-            let owners = owners();
-            let state = read_replicas(clients, &all_keys).await;
-            // Taken after the last response, so convergence happened no later than this.
-            let now = Instant::now();
-            let divergent: BTreeSet<String> =
-                not_converged(&state, &owners).into_iter().map(|it| it.key).collect();
-            for (key, owners) in &owners {
-                let all_responded = owners.iter().all(|owner| state.replicas.contains_key(owner));
-                if all_responded && !divergent.contains(key) {
-                    keys.entry(key.clone()).or_insert(now);
-                } else {
-                    keys.remove(key);
-                }
+        let mut pause = poll_interval;
+        if let Some(inspector) = inspector {
+            let fingerprint = Some(inspector.fingerprint());
+            let is_overdue = !is_converged && inspected_at.elapsed() >= UNCHANGED_POLL_INTERVAL;
+            if fingerprint != last_fingerprint || is_overdue {
+                is_converged = record(inspector.unconverged_keys());
+                last_fingerprint = fingerprint;
+                inspected_at = Instant::now();
             }
-            let is_converged = keys.len() == owners.len() && divergent.is_empty();
-            converged_since = if is_converged { converged_since.or(Some(now)) } else { None };
-            (last_fingerprint, last_read_at) =
-                (current_fingerprint.filter(|_| state.replicas.len() == clients.len()), now);
+            if is_converged && was_finished {
+                is_converged = record(read_unconverged_keys(clients, &keys, &inspector.placements()).await);
+            }
+            pause = pause.min((start.elapsed() / INSPECTIONS_PER_ELAPSED).max(INSPECTION_INTERVAL_MIN));
+        } else {
+            is_converged = record(read_unconverged_keys(clients, &keys, placements).await);
         }
-        let is_done = converged_since.is_some() && was_finished;
+        let is_done = is_converged && was_finished;
         if is_done || Instant::now() >= deadline {
-            return ConvergenceTimes {
-                all: converged_since.filter(|_| is_done),
-                keys: keys.into_values().collect(),
-            };
+            let times: Vec<Instant> = converged_since.into_iter().flatten().collect();
+            let all = is_done.then(|| times.iter().copied().fold(start, Instant::max));
+            return ConvergenceTimes { all, keys: times };
         }
-        sleep(poll_interval).await;
+        sleep(pause).await;
     }
+}
+
+/// Reads all replicas, and returns the keys whose replicas differ or do not all respond.
+async fn read_unconverged_keys(
+    clients: &StoreClients,
+    keys: &[String],
+    placements: &Placements,
+) -> BTreeSet<String> {
+    let owners = owners(placements);
+    let state = read_replicas(clients, keys).await;
+    let divergent = not_converged(&state, &owners).into_iter().map(|violation| violation.key);
+    let unread = owners
+        .into_iter()
+        .filter(|(_, owners)| !owners.iter().all(|owner| state.replicas.contains_key(owner)));
+    divergent.chain(unread.map(|(key, _)| key)).collect()
 }

@@ -48,6 +48,13 @@ impl InspectorState {
         self.nodes.iter().filter_map(running).collect()
     }
 
+    /// Returns true if the replicas of `key` do not all hold the same versions.
+    fn is_divergent(&self, key: &str, placement: &KeyPlacement) -> bool {
+        let mut versions = placement.owners.iter().map(|it| self.nodes.get(it).map(|it| it.versions(key)));
+        let first = versions.next();
+        versions.any(|other| first.as_ref() != Some(&other))
+    }
+
     /// Records the nodes' current configurations, and updates the key placements from the newest one.
     fn refresh_placements(&mut self) {
         for (name, node) in self.running() {
@@ -190,13 +197,19 @@ impl ReplicaInspector {
 
     /// Returns the number of keys whose replicas do not all hold the same versions.
     fn count_divergent_keys(&self) -> u64 {
-        let InspectorState { placements, nodes, .. } = &*self.0.lock();
-        let differs = |(key, placement): &(&String, &KeyPlacement)| {
-            let mut versions = placement.owners.iter().map(|it| nodes.get(it).map(|it| it.versions(key)));
-            let first = versions.next();
-            versions.any(|other| first.as_ref() != Some(&other))
-        };
-        placements.iter().filter(differs).count() as u64
+        let state = self.0.lock();
+        state.placements.iter().filter(|(key, placement)| state.is_divergent(key, placement)).count() as u64
+    }
+
+    /// Returns the keys whose replicas differ or are not all running.
+    pub(super) fn unconverged_keys(&self) -> BTreeSet<String> {
+        let mut state = self.0.lock();
+        state.refresh_placements();
+        let is_running = |node: &String| matches!(state.nodes.get(node), Some(ReplicaHandle::Running(_)));
+        let unconverged = state.placements.iter().filter(|(key, placement)| {
+            !placement.owners.iter().all(is_running) || state.is_divergent(key, placement)
+        });
+        unconverged.map(|(key, _)| key.clone()).collect()
     }
 }
 

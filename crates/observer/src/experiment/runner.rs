@@ -20,7 +20,6 @@ use super::driver::{DriverConfig, PreloadedRecords, drive, preload};
 use super::error::ExperimentError;
 use super::events::FaultTimeline;
 use super::final_reads::read_final_values;
-use super::placement::owners;
 use super::recorder::{HistoryStorage, Recorder};
 use super::regions::bytes_between;
 use super::results::{ExperimentProgress, ExperimentResults};
@@ -162,10 +161,8 @@ impl Runner<'_> {
         let converging = async {
             sleep_until(start + if policy.waits_for_workload { duration } else { writes_until }).await;
             let inspector = inspector.as_ref();
-            let owners = || inspector.map_or_else(|| owners(&placements), |it| owners(&it.placements()));
-            let fingerprint = || inspector.map(ReplicaInspector::fingerprint);
             let is_finished = || is_load_done.get() && inspector.is_none_or(|it| it.unsettled().is_empty());
-            wait_for_convergence(&nodes, owners, fingerprint, is_finished, policy.poll_interval, deadline)
+            wait_for_convergence(&nodes, &placements, inspector, is_finished, policy.poll_interval, deadline)
                 .await
         };
         let reporting = every(PROGRESS_INTERVAL, || {

@@ -30,6 +30,8 @@ pub struct TraceFile {
     sha256: String,
     /// The time from the first row to the last.
     span: Duration,
+    /// The time from the first row to the last put or delete.
+    write_span: Duration,
     /// The time of each key's first row.
     keys: BTreeMap<Box<str>, Duration>,
     /// The number of each client, in order of appearance. Empty if the trace names no clients.
@@ -69,6 +71,7 @@ impl TraceFile {
             rows: 0,
             sha256: String::new(),
             span: Duration::ZERO,
+            write_span: Duration::ZERO,
             keys: BTreeMap::new(),
             clients: BTreeMap::new(),
             rows_by_second: BTreeMap::new(),
@@ -90,6 +93,9 @@ impl TraceFile {
             if reader.has_whole_seconds() {
                 *self.rows_by_second.entry(row.at).or_default() += 1;
                 self.span += Duration::from_nanos(999_999_999);
+            }
+            if row.kind != OperationKind::Get {
+                self.write_span = self.span;
             }
         }
         self.sha256 = hash_file(&self.path)?;
@@ -154,6 +160,11 @@ impl TraceReplay {
     #[must_use]
     pub fn duration(&self) -> Duration {
         Duration::from_millis((self.scaled(self.file.span).as_millis() + 1).try_into().unwrap_or(u64::MAX))
+    }
+
+    /// Returns the first time at which every put and delete is past due.
+    pub(super) fn writes_end(&self) -> Duration {
+        self.scaled(self.file.write_span).saturating_add(Duration::from_nanos(1))
     }
 
     /// Returns the trace.

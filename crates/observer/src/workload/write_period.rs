@@ -21,10 +21,10 @@ pub enum WritesUntil {
 }
 
 impl Workload {
-    /// Returns the time from the start of the plan until writes stop. A trace writes until its last row.
+    /// Returns the time from the start of the plan until writes stop. A trace sends all of its writes.
     pub(crate) fn last_write(&self, scenario: &Scenario) -> Duration {
         match (&self.trace, self.writes_until) {
-            (Some(trace), _) => trace.duration().min(scenario.duration()),
+            (Some(trace), _) => trace.writes_end().min(scenario.duration()),
             (None, WritesUntil::LastHeal) => scenario.last_heal().unwrap_or_else(|| scenario.duration()),
             (None, WritesUntil::End) => scenario.duration(),
         }
