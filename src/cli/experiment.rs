@@ -155,7 +155,7 @@ pub(crate) fn exit_for_summaries(summaries: &[RunSummary]) -> Exit {
 /// Returns the exit status of a run: 0 if all invariants held, 5 if not, and 4 if no operation was answered
 /// or the linearizability check was undecided.
 fn exit_for_summary(summary: &RunSummary) -> Exit {
-    let invariants_held = summary.violations.is_empty() && summary.converged_after_ms.is_some();
+    let invariants_held = summary.violations.is_empty() && !summary.failed_to_converge();
     let answered = summary.operations.saturating_sub(summary.unknown + summary.rejected);
     match (invariants_held, answered) {
         (false, _) => Exit::Violation,
@@ -173,11 +173,11 @@ pub(crate) fn describe_details(results: &ExperimentResults, summary: &RunSummary
     let mut text = format!("== {}\n{}", summary.treatment, table(summary));
     let unsent = format!("Operations never sent: {}\n", results.unsent);
     // For another store only the responses are known, not the nodes' activity.
-    if results.activity.is_empty() {
-        text.push_str(&format!("\n{unsent}"));
-    } else {
-        text.push_str(&format!("\n{}\n{unsent}", describe_repairs(summary.repairs)));
+    if let Some(repairs) = summary.repairs {
+        text.push_str(&format!("\n{}\n{unsent}", describe_repairs(repairs)));
         text.push_str(&describe_failure_detection(&results.failure_detector));
+    } else {
+        text.push_str(&format!("\n{unsent}"));
     }
     if results.verdicts().reads() > 0 {
         text.push_str(&format!("Staleness as counted by the nodes: {}\n", results.verdicts()));

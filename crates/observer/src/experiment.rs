@@ -44,7 +44,7 @@ pub use live_stats::LevelStats;
 pub use placement::{KeyPlacement, Placements, fetch_placements, owners};
 pub use recorder::{HistoryStorage, Recorder};
 pub use registers::RegisterClient;
-pub use results::{ExperimentProgress, ExperimentResults};
+pub use results::{ExperimentProgress, ExperimentResults, QueuePeak};
 pub use runner::{RunOptions, Runner};
 pub use session::ClientSession;
 pub use shrink::{ShrunkExperiment, shrink};

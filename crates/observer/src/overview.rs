@@ -130,7 +130,7 @@ fn verdicts(runs: &[RunSummary]) -> String {
                     run.unsent
                 )
             }),
-            run.converged_after_ms.is_none().then(|| "the replicas did not converge".to_owned()),
+            run.failed_to_converge().then(|| "the replicas did not converge".to_owned()),
             run.violations.first().map(|first| {
                 format!("INVARIANT VIOLATIONS: {}; the first: {}", run.violations.len(), first.description)
             }),
@@ -138,7 +138,7 @@ fn verdicts(runs: &[RunSummary]) -> String {
         lines.extend(remarks.into_iter().flatten().map(|remark| format!("{}: {remark}", title(run, runs))));
     }
     lines.extend(runs.first().and_then(|run| run.load.writes_stopped).map(|stop| format!("Note: {stop}")));
-    if runs.iter().all(|run| run.violations.is_empty() && run.converged_after_ms.is_some()) {
+    if runs.iter().all(|run| run.violations.is_empty() && !run.failed_to_converge()) {
         lines.push("No invariant was violated.".to_owned());
     }
     lines.into_iter().map(|line| line + "\n").collect()

@@ -14,7 +14,7 @@ use chinwag_history::metrics::{
 use chinwag_history::pacing::LoadSummary;
 use chinwag_history::predict::{ComparisonSettings, MeasuredDelays, PbsComparison};
 use chinwag_history::statistics::{Rate, RateEstimate};
-use chinwag_node::{NodeActivity, QueueLoad};
+use chinwag_node::NodeActivity;
 use serde::{Deserialize, Serialize};
 
 use crate::failure_detection::FailureDetectorStats;
@@ -90,18 +90,16 @@ pub struct RunSummary {
     pub faults: Vec<FaultPeriod>,
     /// Intervals of response time that allow for correlation, for comparisons between runs.
     pub latency_intervals: LatencyIntervals,
-    /// The counts of read repairs, delivered hints and anti-entropy repairs.
-    pub repairs: RepairTotals,
+    /// The counts of read repairs, delivered hints and anti-entropy repairs. `None` for an external store.
+    pub repairs: Option<RepairTotals>,
     /// The anti-entropy exchanges that changed a node's data, in time order.
     pub exchanges: Vec<ExchangeRecord>,
     /// The number of divergent keys over time.
     pub divergence: Divergence,
     /// How soon after the end of writes the replicas converged.
     pub convergence: Convergence,
-    /// The high-water marks of the nodes' bounded queues.
-    pub queues: Vec<QueuePeak>,
-    /// The accuracy and speed of the failure detector.
-    pub failure_detector: FailureDetectorStats,
+    /// The accuracy and speed of the failure detector. `None` for an external store.
+    pub failure_detector: Option<FailureDetectorStats>,
     /// The staleness that the model predicts from the traced message delays, next to the measured staleness.
     pub predictions: PbsComparison,
     /// One of the worst stale reads for each kind of cause.
@@ -248,8 +246,8 @@ pub struct Convergence {
 pub struct ConvergenceStep {
     /// Milliseconds since the end of writes.
     pub after_ms: f64,
-    /// The keys that had converged by then, with the 95 % confidence interval of their fraction.
-    pub converged: Rate,
+    /// The number of keys that had converged by then.
+    pub converged: u64,
 }
 
 impl Convergence {
@@ -263,7 +261,7 @@ impl Convergence {
         let mut converged = 0;
         let steps = counts.into_iter().map(|(time, count)| {
             converged += count;
-            ConvergenceStep { after_ms: time.as_secs_f64() * 1000.0, converged: Rate::new(converged, keys) }
+            ConvergenceStep { after_ms: time.as_secs_f64() * 1000.0, converged }
         });
         Self { keys, steps: steps.collect() }
     }
@@ -272,30 +270,8 @@ impl Convergence {
     /// never did.
     #[must_use]
     pub fn time_to_reach_ms(&self, fraction: f64) -> Option<f64> {
-        let step = self.steps.iter().find(|step| step.converged.rate.is_some_and(|rate| rate >= fraction));
+        let step = self.steps.iter().find(|step| step.converged as f64 / self.keys as f64 >= fraction);
         step.map(|step| step.after_ms)
-    }
-}
-
-/// The highest high-water mark of one kind of bounded queue, over all nodes and all their runs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct QueuePeak {
-    /// The name of the queue.
-    pub name: String,
-    /// The largest number of items that were queued at once.
-    pub high_water: u64,
-    /// The queue's capacity. A full queue blocks its producers or drops new items.
-    pub bound: u64,
-    /// The node on which the high-water mark was reached.
-    pub node: String,
-}
-
-impl QueuePeak {
-    /// Converts the load that the node `node` reported for one of its queues.
-    #[must_use]
-    pub fn new(load: QueueLoad, member: &str) -> Self {
-        let QueueLoad { name, high_water, bound } = load;
-        Self { name: name.to_owned(), high_water, bound, node: member.to_owned() }
     }
 }
 
@@ -320,18 +296,16 @@ pub struct RunDetails {
     pub unsent: u64,
     /// How well the workload kept to its schedule.
     pub load: LoadSummary,
-    /// The counts of read repairs, delivered hints and anti-entropy repairs.
-    pub repairs: RepairTotals,
+    /// The counts of read repairs, delivered hints and anti-entropy repairs. `None` for an external store.
+    pub repairs: Option<RepairTotals>,
     /// The anti-entropy exchanges that changed a node's data.
     pub exchanges: Vec<ExchangeRecord>,
     /// The number of divergent keys over time.
     pub divergence: Divergence,
     /// How soon after the end of writes the replicas converged.
     pub convergence: Convergence,
-    /// The high-water marks of the nodes' queues.
-    pub queues: Vec<QueuePeak>,
-    /// The accuracy and speed of the failure detector.
-    pub failure_detector: FailureDetectorStats,
+    /// The accuracy and speed of the failure detector. `None` for an external store.
+    pub failure_detector: Option<FailureDetectorStats>,
     /// See [`RunSummary::region_bytes`].
     pub region_bytes: Vec<Vec<u64>>,
     /// The effect of the session guarantees, if the workload used any.
@@ -395,7 +369,6 @@ impl RunSummary {
             exchanges: details.exchanges,
             divergence: details.divergence,
             convergence: details.convergence,
-            queues: details.queues,
             failure_detector: details.failure_detector,
             sessions: details.sessions,
             linearizability: details.linearizability,
@@ -403,6 +376,12 @@ impl RunSummary {
             predictions: delays.compare(&ComparisonSettings::default()),
             worst_reads: worst_by_cause(history),
         }
+    }
+
+    /// Returns true if the replicas had to converge but did not. The acceptors of registers need not converge.
+    #[must_use]
+    pub const fn failed_to_converge(&self) -> bool {
+        self.converged_after_ms.is_none() && self.linearizability.is_none()
     }
 
     /// Serializes the summary as indented JSON with a final newline: the contents of `summary.json`.

@@ -12,7 +12,7 @@ use chinwag_history::text::{aligned, decimal, interval, milliseconds, percent, t
 
 use crate::regions::RegionTable;
 use crate::sessions::SessionResults;
-use crate::summary::{QueuePeak, RunSummary};
+use crate::summary::RunSummary;
 
 /// Formats one cell from the metrics of a consistency level.
 type CellFormatter = fn(&LevelMetrics) -> String;
@@ -118,16 +118,6 @@ pub fn table(summary: &RunSummary) -> String {
     for line in load(&summary.load) {
         text.push_str(&format!("{line}\n"));
     }
-    if !summary.queues.is_empty() {
-        let row = |queue: &QueuePeak| {
-            let cells = [queue.high_water, queue.bound].map(|count| count.to_string());
-            (format!("  {}", queue.name), cells.into())
-        };
-        let mut lines = vec![("node queues".to_owned(), vec!["peak".to_owned(), "capacity".to_owned()])];
-        lines.extend(summary.queues.iter().map(row));
-        text.push('\n');
-        text.push_str(&aligned(&lines));
-    }
     text
 }
 
@@ -157,7 +147,8 @@ fn describe_replicas(summary: &RunSummary) -> String {
                 "Convergence: {all} after writes stopped (50 % of keys within {p50}, 99 % within {p99})\n"
             )
         }
-        None => "Convergence: not observed\n".to_owned(),
+        None if summary.failed_to_converge() => "Convergence: not observed\n".to_owned(),
+        None => String::new(),
     });
     text
 }

@@ -25,9 +25,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::divergence::ReplicaInspector;
 use super::regions::set_latencies;
+use super::results::QueuePeak;
 use super::tracing::{TraceCollector, TraceResolver};
 use crate::failure_detection::NodeRun;
-use crate::summary::{ExchangeRecord, QueuePeak};
+use crate::summary::ExchangeRecord;
 
 /// How long to wait for all nodes to discover each other.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(20);

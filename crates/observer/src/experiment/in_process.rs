@@ -23,7 +23,7 @@ use super::events::is_buffered;
 use super::placement::{Placements, fetch_placements};
 use super::recorder::Recorder;
 use super::registers::RegisterClient;
-use super::results::ExperimentResults;
+use super::results::{ExperimentResults, QueuePeak};
 use super::routing::coordinators;
 use super::store_client::{NodeClient, StoreClient, StoreClients, store_clients};
 use super::system::{FinishedRun, SystemUnderTest, data_violations};
@@ -33,7 +33,6 @@ use super::watches::Watchers;
 use crate::failure_detection::FailureDetectorStats;
 use crate::registers::LinearizabilityResult;
 use crate::sessions::SessionResults;
-use crate::summary::QueuePeak;
 use crate::workload::{ArrivalProcess, SessionRouting, Workload};
 
 /// A cluster in this process.

@@ -8,7 +8,7 @@ use chinwag_history::compact::CompactHistory;
 use chinwag_history::history::History;
 use chinwag_history::invariants::InvariantViolation;
 use chinwag_history::pacing::LoadSummary;
-use chinwag_node::NodeActivity;
+use chinwag_node::{NodeActivity, QueueLoad};
 use chinwag_protocol::staleness::FreshnessCounts;
 
 use super::live_stats::LevelStats;
@@ -16,7 +16,7 @@ use super::recorder::Recorder;
 use crate::failure_detection::FailureDetectorStats;
 use crate::registers::LinearizabilityResult;
 use crate::sessions::SessionResults;
-use crate::summary::{Convergence, Divergence, ExchangeRecord, FaultPeriod, QueuePeak};
+use crate::summary::{Convergence, Divergence, ExchangeRecord, FaultPeriod};
 
 /// A snapshot of a running experiment's progress.
 #[derive(Debug, Clone)]
@@ -49,6 +49,28 @@ impl ExperimentProgress {
     #[must_use]
     pub fn levels(&self) -> Vec<LevelStats> {
         self.recorder.live_stats(self.now_ns)
+    }
+}
+
+/// The highest high-water mark of one kind of bounded queue, over all nodes and all their runs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct QueuePeak {
+    /// The name of the queue.
+    pub name: String,
+    /// The largest number of items that were queued at once.
+    pub high_water: u64,
+    /// The queue's capacity. A full queue blocks its producers or drops new items.
+    pub bound: u64,
+    /// The node on which the high-water mark was reached.
+    pub node: String,
+}
+
+impl QueuePeak {
+    /// Converts the load that the node `node` reported for one of its queues.
+    #[must_use]
+    pub fn new(load: QueueLoad, node: &str) -> Self {
+        let QueueLoad { name, high_water, bound } = load;
+        Self { name: name.to_owned(), high_water, bound, node: node.to_owned() }
     }
 }
 

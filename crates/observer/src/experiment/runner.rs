@@ -142,7 +142,7 @@ impl Runner<'_> {
         let inspector = system.inspector();
         let mut sampler = inspector
             .clone()
-            .filter(|_| samples_divergence)
+            .filter(|_| samples_divergence && !placements.is_empty())
             .map(|inspector| DivergenceSampler::new(inspector, zero));
         let (loaded, config) = prepare(&mut plan, &clients, &recorder, zero, duration, writes_until).await;
         let start = config.start;

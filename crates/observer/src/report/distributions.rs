@@ -13,10 +13,9 @@ use crate::summary::Convergence;
 /// Draws the share of converged keys against the time since writes stopped.
 pub(super) fn convergence(convergence: &Convergence) -> Markup {
     let columns @ [time, share, _] = ["time since writes stopped (ms)", "converged keys (%)", "keys"];
-    let rows = convergence
-        .steps
-        .iter()
-        .map(|step| json!([step.after_ms, step.converged.rate.map(percentage), step.converged.count]));
+    let rows = convergence.steps.iter().map(|step| {
+        json!([step.after_ms, percentage(step.converged as f64 / convergence.keys as f64), step.converged])
+    });
     let spec = json!({
         "mark": { "type": "line", "interpolate": "step-after", "point": true },
         "encoding": {

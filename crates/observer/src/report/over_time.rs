@@ -82,8 +82,9 @@ pub(super) fn coordinators_section(summary: &RunSummary) -> Option<Section> {
 
 /// Renders the section on repair, convergence and failure detection.
 pub(super) fn recovery_section(summary: &RunSummary) -> Section {
-    let repairs = summary.repairs;
-    let detector = &summary.failure_detector;
+    let Some((repairs, detector)) = summary.repairs.zip(summary.failure_detector.as_ref()) else {
+        return Section::new("Convergence", convergence(summary));
+    };
     let if_measured = |time: Option<f64>, what| time.map(|time| (milliseconds(Some(time)), what));
     let facts = [
         Some((group_digits(repairs.read_repairs), "read repairs")),
@@ -111,7 +112,7 @@ fn convergence(summary: &RunSummary) -> Markup {
     let Some(last) = convergence.steps.last() else { return Markup::default() };
     let caption = format!(
         ": the replicas of {} of {} keys converged after writes stopped.",
-        group_digits(last.converged.count),
+        group_digits(last.converged),
         group_digits(convergence.keys)
     );
     titled_figure("Convergence", &caption, distributions::convergence(convergence))

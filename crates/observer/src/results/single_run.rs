@@ -44,23 +44,25 @@ impl ExperimentResults {
     /// Builds the summary of a run. `command` is the command line that repeats the run.
     #[must_use]
     pub fn summarize(&self, treatment: String, command: String) -> RunSummary {
+        let has_inspected_nodes = !self.activity.is_empty();
+        // The replicas of registers are not compared.
+        let converged_after = self.converged_after.filter(|_| self.linearizability.is_none());
         let about = RunDetails {
             treatment,
             command,
             program: concat!("chinwag ", env!("CARGO_PKG_VERSION")).to_owned(),
             leader: self.leader.clone(),
-            converged_after_ms: self.converged_after.map(|it| it.as_secs_f64() * 1000.0),
+            converged_after_ms: converged_after.map(|it| it.as_secs_f64() * 1000.0),
             violations: self.violations.clone(),
             unsent: self.unsent,
             load: self.load,
-            repairs: RepairTotals::of(self.activity.values()),
+            repairs: has_inspected_nodes.then(|| RepairTotals::of(self.activity.values())),
             exchanges: self.exchanges.clone(),
             divergence: self.divergence.clone(),
             convergence: self.convergence.clone(),
-            queues: self.queues.clone(),
             faults: self.faults.clone(),
             region_bytes: self.region_bytes.clone(),
-            failure_detector: self.failure_detector.clone(),
+            failure_detector: has_inspected_nodes.then(|| self.failure_detector.clone()),
             sessions: self.sessions.clone(),
             linearizability: self.linearizability,
             bounds_only_counters: self.bounds_only_counters,

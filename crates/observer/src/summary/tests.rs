@@ -10,8 +10,8 @@ use chinwag_history::metrics::{MetricsSettings, measure};
 use chinwag_history::pacing::LoadSummary;
 
 use super::{
-    Convergence, Divergence, DivergenceSample, ExchangeRecord, QueuePeak, RepairTotals, RunDetails,
-    RunSummary, SCHEMA_VERSION,
+    Convergence, Divergence, DivergenceSample, ExchangeRecord, RepairTotals, RunDetails, RunSummary,
+    SCHEMA_VERSION,
 };
 use crate::failure_detection::FailureDetectorStats;
 
@@ -71,7 +71,12 @@ pub(crate) fn small_summary() -> RunSummary {
         program: "chinwag 0.0.0".to_owned(),
         converged_after_ms: Some(812.5),
         violations: Vec::new(),
-        repairs: RepairTotals { read_repairs: 3, hints_delivered: 2, keys_by_anti_entropy: 1, rounds: 9 },
+        repairs: Some(RepairTotals {
+            read_repairs: 3,
+            hints_delivered: 2,
+            keys_by_anti_entropy: 1,
+            rounds: 9,
+        }),
         exchanges: vec![ExchangeRecord {
             at: 26 * ms,
             node: "replica1".to_owned(),
@@ -86,16 +91,10 @@ pub(crate) fn small_summary() -> RunSummary {
                 .into(),
         },
         convergence: Convergence::new(8, [300, 812, 300].map(Duration::from_millis).into_iter()),
-        queues: vec![QueuePeak {
-            name: "frames".to_owned(),
-            high_water: 3,
-            bound: 1024,
-            node: "replica2".to_owned(),
-        }],
-        failure_detector: FailureDetectorStats {
+        failure_detector: Some(FailureDetectorStats {
             converged_after_ms: Some(640.0),
             ..FailureDetectorStats::default()
-        },
+        }),
     };
     RunSummary::new(
         &history,
@@ -130,7 +129,7 @@ fn summary_round_trips_through_json() {
 #[test]
 fn convergence_counts_keys_by_time() {
     let convergence = small_summary().convergence;
-    let steps: Vec<_> = convergence.steps.iter().map(|step| (step.after_ms, step.converged.count)).collect();
+    let steps: Vec<_> = convergence.steps.iter().map(|step| (step.after_ms, step.converged)).collect();
     assert_eq!(steps, [(300.0, 2), (812.0, 3)]);
     assert_eq!(
         [0.25, 0.3, 0.5].map(|share| convergence.time_to_reach_ms(share)),

@@ -133,7 +133,7 @@ fn replicas_without_repair_do_not_converge() {
     let not_converged = results.violations.iter().filter(|it| it.invariant == Invariant::Converged);
     let not_converged = not_converged.count() as u64;
     assert!(not_converged > 0, "{:?}", results.violations);
-    let agreed = results.convergence.steps.last().map_or(0, |step| step.converged.count);
+    let agreed = results.convergence.steps.last().map_or(0, |step| step.converged);
     assert_eq!((results.convergence.keys, agreed), (8, 8 - not_converged), "{:?}", results.convergence);
 }
 
@@ -143,7 +143,7 @@ fn correct_run_passes_and_forged_histories_are_detected() {
     assert_eq!(results.violations, []);
     let converged = results.converged_after.unwrap().as_secs_f64() * 1000.0;
     let last = results.convergence.steps.last().unwrap();
-    assert_eq!((last.after_ms, last.converged.count), (converged, 8), "{:?}", results.convergence);
+    assert_eq!((last.after_ms, last.converged), (converged, 8), "{:?}", results.convergence);
     let history = results.history;
     reuse_a_dot(history.clone());
     invent_a_value(history.clone());
