@@ -16,7 +16,8 @@ pub const TOKEN_BYTES_MAX: usize = 16 << 10;
 /// A set of session guarantees: any of the four of Terry et al. (1994), combined with `|`, or causal
 /// consistency.
 ///
-/// The text format is a comma-separated list of names, such as `read-your-writes,monotonic-reads`.
+/// The text format is a comma-separated list of names, such as `read-your-writes,monotonic-reads`. The parser
+/// also accepts underscores, as in the names of consistency levels.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "u8", into = "u8")]
 pub struct Guarantees(u8);
@@ -88,7 +89,8 @@ impl FromStr for Guarantees {
 
     fn from_str(text: &str) -> Result<Self, GuaranteesError> {
         text.split(',').try_fold(Self(0), |all, word| {
-            let named = Self::NAMED.into_iter().find(|(_, name)| name.eq_ignore_ascii_case(word.trim()));
+            let hyphenated = word.trim().replace('_', "-");
+            let named = Self::NAMED.into_iter().find(|(_, name)| name.eq_ignore_ascii_case(&hyphenated));
             named.map(|(one, _)| all | one).ok_or_else(|| GuaranteesError(word.to_owned()))
         })
     }
@@ -130,6 +132,7 @@ mod tests {
         assert_eq!(all.len(), 16);
         assert!(all.iter().all(|guarantees| guarantees.to_string().parse() == Ok(*guarantees)
             && Guarantees::CAUSAL.contains(*guarantees)));
+        assert_eq!("read_your_writes".parse(), Ok(Guarantees::READ_YOUR_WRITES));
         for text in ["", "causal,", "strong"] {
             assert!(text.parse::<Guarantees>().unwrap_err().to_string().contains("monotonic-reads"));
         }
