@@ -79,7 +79,11 @@ async fn assert_delays_make_reads_at_one_stale(store: &str) {
         let after = summary["levels"][0]["stale_after"].as_array().unwrap();
         assert!(after.iter().any(of_leader), "writes go through the leader, too: {after:?}");
         assert_eq!(summary["levels"][0]["stale"]["count"], after.iter().map(stale).sum::<u64>());
-        rates.push(rate(0));
+        // Many probes read so early that they are stale even without network delays.
+        let bins = summary["levels"][0]["visibility"]["uncontended"]["bins"].as_array().unwrap();
+        let later = bins.iter().filter(|bin| bin["mean_ms"].as_f64() > Some(4.0));
+        let sum = |field: &str| later.clone().map(|bin| bin["fresh"][field].as_f64().unwrap()).sum::<f64>();
+        rates.push(1.0 - sum("count") / sum("n"));
         assert_eq!(processes_in(directory.path()), 0);
     }
     assert!(rates[0] > 0.1 && rates[1] < rates[0] / 4.0, "{rates:?}");

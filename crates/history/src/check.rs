@@ -20,6 +20,7 @@ mod anomaly;
 mod collection;
 mod counter;
 mod elements;
+mod final_reads;
 mod imported;
 mod key;
 mod messages;
@@ -28,6 +29,7 @@ mod per_read;
 mod reads;
 mod register;
 mod run;
+mod session_order;
 mod sessions;
 mod text;
 mod transactions;
@@ -73,6 +75,8 @@ pub struct CheckSettings {
 pub struct MissingInformation {
     /// Events have an order but no timestamps.
     pub times: bool,
+    /// The history has only completions, so the operations of different sessions have no known order.
+    pub invocations: bool,
     /// Values were written more than once, so the write that a read returned is ambiguous. Only violations
     /// that hold for every candidate write are counted, so each rate is a lower bound.
     pub writers: bool,
@@ -112,12 +116,17 @@ impl CheckSettings {
         self.can_compute(metric) && self.only.as_ref().map_or(by_default, |only| only.contains(&metric))
     }
 
+    /// Returns true if `metric` was requested explicitly.
+    fn requests(&self, metric: CheckMetric) -> bool {
+        self.only.as_ref().is_some_and(|only| only.contains(&metric))
+    }
+
     /// Returns true if a violation of `metric` is an anomaly. Counters and sets are expected to be eventually
     /// consistent, so a stronger guarantee is only measured unless it is requested explicitly.
     fn reports(&self, metric: CheckMetric) -> bool {
         let by_default = match metric {
             _ if !self.model.is_mergeable() => true,
-            CheckMetric::UnwrittenValue | CheckMetric::LostUpdate => true,
+            CheckMetric::UnwrittenValue | CheckMetric::LostUpdate | CheckMetric::NotConverged => true,
             CheckMetric::Stale => self.is_strict,
             _ => false,
         };
@@ -134,6 +143,7 @@ impl CheckSettings {
         };
         model_supports
             && !(self.missing.times && metric.needs_times())
+            && !(self.missing.invocations && metric.needs_invocations(self.model))
             && !(self.missing.writers && metric.needs_writers())
             && !(self.missing.read_values && metric != CheckMetric::Linearizability)
     }

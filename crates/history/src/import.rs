@@ -162,6 +162,8 @@ pub struct ImportedHistory {
     pub skipped: u64,
     /// Whether every client event has a timestamp. Otherwise times only reflect the order in the file.
     pub is_timed: bool,
+    /// Whether the file shows when operations began. Otherwise all calls except the final reads are concurrent.
+    pub has_invocations: bool,
     /// Whether each read can be traced to the writes that produced its value. String appends can make this
     /// impossible.
     pub has_known_writers: bool,
@@ -273,11 +275,11 @@ pub fn read_with_initial(source: impl BufRead, initial: Option<&str>) -> Result<
     }
     let interpretation = FileInterpretation {
         read_as: vec![format.description().to_owned()],
-        not_checked: paired.describe_other_processes().into_iter().collect(),
+        not_checked: paired.describe_unchecked(),
         ..FileInterpretation::default()
     };
     if calls::are_transactions(&paired.pairs) {
-        return transactions::import_transactions(paired.pairs, initial.as_ref(), interpretation)
+        return transactions::import_transactions(paired, initial.as_ref(), interpretation)
             .map(ImportedFile::Transactions);
     }
     initial::apply(calls::import_calls(paired, interpretation)?, initial.as_ref())

@@ -61,8 +61,8 @@ pub use regions::{RegionMetrics, WriterRegionStaleness};
 pub(crate) use staleness::for_each_missed_set;
 pub use staleness::{ReadStaleness, ReadVerdict, StalenessChecker};
 pub use timeline::TimelineBucket;
-pub use visibility::{TVisibility, VisibilityBin, VisibilityCurve, VisibilityThreshold};
-pub(crate) use visibility::{VisibilityHistogram, bin_edges};
+pub(crate) use visibility::bin_edges;
+pub use visibility::{TVisibility, VisibilityBin, VisibilityCurve, VisibilitySamples, VisibilityThreshold};
 pub use write_set::{WriteIndex, WriteSet};
 
 /// The parameters of [`measure`].
@@ -158,17 +158,35 @@ pub struct LevelMetrics {
 pub fn stale_rate(history: &CompactHistory) -> Rate {
     let mut stale = 0;
     let mut reads = 0;
-    for key in 0..history.key_count() {
-        let operations = history.operations(key);
-        let order =
-            WriteOrder::new(operations.iter().collect(), VisibilityEvidence::for_model(history.model()));
-        let verdicts = StalenessChecker::new(&order).verdicts();
-        for verdict in verdicts.iter().filter(|verdict| verdict.sent_ns >= history.measured_from_ns()) {
-            stale += u64::from(verdict.acknowledged.missing > 0);
-            reads += 1;
-        }
+    for verdict in measured_verdicts(history) {
+        stale += u64::from(verdict.acknowledged.missing > 0);
+        reads += 1;
     }
     Rate::new(stale, reads)
+}
+
+/// Returns the reads of all consistency levels that had no concurrent write, for a t-visibility curve that
+/// [pools](VisibilitySamples::pool) several runs.
+#[must_use]
+pub fn uncontended_reads(history: &CompactHistory) -> VisibilitySamples {
+    let end_ns = history.end_ns();
+    let mut samples = VisibilitySamples::default();
+    for verdict in measured_verdicts(history).filter(|verdict| !verdict.contended) {
+        if let Some(t_ns) = verdict.since_write_ns {
+            samples.add(verdict.sent_ns, end_ns, t_ns, verdict.acknowledged.missing == 0);
+        }
+    }
+    samples
+}
+
+/// Returns the staleness of the answered reads from the start of the measurement on, key by key.
+fn measured_verdicts(history: &CompactHistory) -> impl Iterator<Item = ReadVerdict> {
+    let verdicts = history.by_key().flat_map(|(_, operations)| {
+        let order =
+            WriteOrder::new(operations.iter().collect(), VisibilityEvidence::for_model(history.model()));
+        StalenessChecker::new(&order).verdicts()
+    });
+    verdicts.filter(|verdict| verdict.sent_ns >= history.measured_from_ns())
 }
 
 /// Computes the metrics of a history. Operations sent before the start of the measurement are not counted,
@@ -204,7 +222,7 @@ pub fn measure(history: &CompactHistory, settings: &MetricsSettings) -> HistoryM
             if let Some((_, write)) = checker.newest_before(verdict.sent_ns) {
                 accumulator.stale_after.add(node_of(at), node_of(order.operation_index(write)), is_stale);
             }
-            accumulator.add(block, &verdict, bucket_index);
+            accumulator.add(block, &verdict, bucket_index, end_ns);
             accumulator.siblings.add(&operations[at], end_ns);
         }
     }
@@ -255,10 +273,10 @@ struct LevelAccumulator<'a> {
 }
 
 impl LevelAccumulator<'_> {
-    fn add(&mut self, block: BootstrapBlock, verdict: &ReadVerdict, bucket_index: u64) {
-        self.acknowledged.add(block, verdict.acknowledged, verdict.since_write_ns, verdict.contended);
+    fn add(&mut self, block: BootstrapBlock, verdict: &ReadVerdict, bucket_index: u64, end_ns: u64) {
+        self.acknowledged.add(block, verdict.acknowledged, verdict.since_write_ns, verdict, end_ns);
         // A summary has no t-visibility of observed writes.
-        self.observed.add(block, verdict.observed, None, verdict.contended);
+        self.observed.add(block, verdict.observed, None, verdict, end_ns);
         let (reads, stale) = self.reads_by_bucket.entry(bucket_index).or_default();
         *reads += 1;
         *stale += u64::from(verdict.acknowledged.missing > 0);

@@ -27,6 +27,6 @@ mod seeds;
 pub use batches::{batch_critical_value, batch_design_effect, paired_design_effect};
 pub use block_bootstrap::{BlockedTrials, BootstrapBlock, BootstrapInterval, RateEstimate};
 pub use interval::{IntervalEstimate, Rate, score_interval, wilson};
-pub(crate) use interval::{isotonic, mean_interval, rank_spread};
+pub(crate) use interval::{isotonic, mean_interval, rank_spread, t_critical_value};
 pub use quantile::{is_among_timeouts, nearest_rank, supports_quantile};
 pub use seeds::{MeanEstimate, PairedDifference, average, pool_over_seeds};

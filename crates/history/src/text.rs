@@ -6,7 +6,7 @@ use std::iter::once;
 use comfy_table::presets::NOTHING;
 use comfy_table::{CellAlignment, ColumnConstraint, Table, Width};
 
-use crate::metrics::VisibilityCurve;
+use crate::metrics::{VisibilityCurve, VisibilityThreshold};
 use crate::statistics::{PairedDifference, Rate};
 
 /// The minimum width of every column except the first.
@@ -107,17 +107,42 @@ pub fn decimal(value: Option<f64>, digits: usize) -> String {
 }
 
 /// Formats the time at which a curve reaches its target probability with the index `target`. If the reads do
-/// not determine that time, formats an upper bound or the reason.
+/// not determine that time, formats a bound or the reason.
 pub fn threshold_time(curve: &VisibilityCurve, target: usize) -> String {
     let Some(reached) = curve.reached.get(target).filter(|_| !curve.bins.is_empty()) else {
         return "-".to_owned();
     };
-    match (reached.t_ms, reached.at_most_ms) {
-        _ if curve.bins.iter().all(|bin| bin.fresh.count == bin.fresh.n) => "no stale read".to_owned(),
-        (Some(_), _) => milliseconds(reached.t_ms),
-        (None, Some(_)) => format!("<= {}", milliseconds(reached.at_most_ms)),
-        (None, None) if reached.fresh_beyond.n == 0 => "not reached".to_owned(),
-        (None, None) => "too few reads".to_owned(),
+    if curve.bins.iter().all(|bin| bin.fresh.count == bin.fresh.n) {
+        return "no stale read".to_owned();
+    }
+    reached.to_string()
+}
+
+/// Formats the confidence interval of [`threshold_time`], or a dash if that time is only a bound.
+pub fn threshold_interval(curve: &VisibilityCurve, target: usize) -> String {
+    curve.reached.get(target).map_or_else(|| "-".to_owned(), VisibilityThreshold::interval)
+}
+
+/// Formats the time, or else the one bound that the reads determine.
+impl fmt::Display for VisibilityThreshold {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.low_ms, self.high_ms) {
+            (Some(_), Some(_)) => f.write_str(&milliseconds(self.t_ms)),
+            (None, Some(_)) => write!(f, "<= {}", milliseconds(self.high_ms.map(|high| high.max(0.01)))),
+            (Some(0.005..), None) => write!(f, "> {}", milliseconds(self.low_ms)),
+            (_, None) => f.write_str("too few reads"),
+        }
+    }
+}
+
+impl VisibilityThreshold {
+    /// Formats the confidence interval, or a dash if it lacks a bound.
+    #[must_use]
+    pub fn interval(&self) -> String {
+        if self.t_ms.is_none() {
+            return "-".to_owned();
+        }
+        format!("{} - {}", milliseconds(self.low_ms), milliseconds(self.high_ms))
     }
 }
 

@@ -188,7 +188,8 @@ fn level_measurements(level: &LevelMetrics) -> Vec<Measurement> {
     all.extend(level.visibility.uncontended.reached.iter().map(|reached| Measurement {
         qualifier: Some(Qualifier::Probability(reached.probability)),
         value: reached.t_ms,
-        n: Some(reached.fresh_beyond.n),
+        interval: reached.low_ms.or_else(|| reached.high_ms.map(|_| 0.0)).map(|low| (low, reached.high_ms)),
+        n: Some(level.visibility.uncontended.bins.iter().map(|bin| bin.fresh.n).sum()),
         ..Measurement::new("fresh_after", help, Unit::Milliseconds)
     }));
     all.extend(latencies("latency_reads", "Response time of reads, by quantile.", &level.latency.reads));

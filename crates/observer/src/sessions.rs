@@ -26,10 +26,6 @@ pub struct SessionCounters {
     pub timed_out: u64,
     /// The number of reads that depended on a write that no replica has any more.
     pub lost: u64,
-    /// The total size of the session tokens that reads returned, in bytes.
-    pub token_bytes: u64,
-    /// The size of the largest session token, in bytes.
-    pub token_bytes_max: u64,
     /// The wait time of each read that waited.
     #[serde(skip)]
     waits: Vec<Duration>,
@@ -65,13 +61,11 @@ pub struct GuaranteeOutcome {
 }
 
 impl SessionCounters {
-    /// Records a successful read that returned a token of `token_bytes` bytes.
-    pub(crate) fn record_read(&mut self, waited: Option<Duration>, token_bytes: usize) {
+    /// Records a successful read.
+    pub(crate) fn record_read(&mut self, waited: Option<Duration>) {
         self.reads += 1;
         self.waited += u64::from(waited.is_some());
         self.waits.extend(waited);
-        self.token_bytes += token_bytes as u64;
-        self.token_bytes_max = self.token_bytes_max.max(token_bytes as u64);
     }
 
     /// Returns the median and the 99th percentile of the wait times, in milliseconds.
@@ -88,15 +82,13 @@ impl SessionCounters {
     }
 
     fn describe_with_waits(&self, waits_ms: [Option<f64>; 2]) -> String {
-        let Self { reads, waited, timed_out, lost, token_bytes, token_bytes_max, .. } = *self;
+        let Self { reads, waited, timed_out, lost, .. } = *self;
         let [p50, p99] = waits_ms.map(milliseconds);
         let share = percent((reads > 0).then(|| waited as f64 / reads as f64));
         let how_long = if waited > 0 { format!(" ({share}; p50 {p50}, p99 {p99})") } else { String::new() };
         format!(
             "{waited} of {reads} successful reads waited for dependencies{how_long}; {timed_out} reads timed \
-             out waiting, and {lost} depended on a lost write; session token size: mean {} bytes, max \
-             {token_bytes_max}",
-            token_bytes / reads.max(1)
+             out waiting, and {lost} depended on a lost write"
         )
     }
 }
@@ -107,8 +99,6 @@ impl AddAssign for SessionCounters {
         self.waited += other.waited;
         self.timed_out += other.timed_out;
         self.lost += other.lost;
-        self.token_bytes += other.token_bytes;
-        self.token_bytes_max = self.token_bytes_max.max(other.token_bytes_max);
         self.waits.extend(other.waits);
     }
 }

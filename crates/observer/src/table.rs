@@ -8,7 +8,9 @@ use chinwag_history::metrics::{LatencyDistribution, LevelMetrics, NodePairStalen
 use chinwag_history::pacing::LoadSummary;
 use chinwag_history::statistics::{Rate, is_among_timeouts, wilson};
 use chinwag_history::steady_state::{SteadyStateTest, SteadyStateVerdict};
-use chinwag_history::text::{aligned, decimal, interval, milliseconds, percent, threshold_time};
+use chinwag_history::text::{
+    aligned, decimal, interval, milliseconds, percent, threshold_interval, threshold_time,
+};
 
 use crate::regions::RegionTable;
 use crate::sessions::SessionResults;
@@ -67,10 +69,18 @@ pub(crate) const ROWS: &[MetricRow] = &[
     }),
     MetricRow::new("  max", |level| level.k_staleness.max.to_string()),
     MetricRow::heading("fresh after (no write in flight)"),
-    MetricRow::new("  50 % of reads", |level| threshold_time(&level.visibility.uncontended, 0)),
-    MetricRow::new("  90 %", |level| threshold_time(&level.visibility.uncontended, 1)),
-    MetricRow::new("  99 %", |level| threshold_time(&level.visibility.uncontended, 2)),
-    MetricRow::new("  99.9 %", |level| threshold_time(&level.visibility.uncontended, 3)),
+    MetricRow::new("  50 % of reads", |level| threshold_time(&level.visibility.uncontended, 0))
+        .within(|level| threshold_interval(&level.visibility.uncontended, 0)),
+    MetricRow::new(INTERVAL_ROW, |level| threshold_interval(&level.visibility.uncontended, 0)),
+    MetricRow::new("  90 %", |level| threshold_time(&level.visibility.uncontended, 1))
+        .within(|level| threshold_interval(&level.visibility.uncontended, 1)),
+    MetricRow::new(INTERVAL_ROW, |level| threshold_interval(&level.visibility.uncontended, 1)),
+    MetricRow::new("  99 %", |level| threshold_time(&level.visibility.uncontended, 2))
+        .within(|level| threshold_interval(&level.visibility.uncontended, 2)),
+    MetricRow::new(INTERVAL_ROW, |level| threshold_interval(&level.visibility.uncontended, 2)),
+    MetricRow::new("  99.9 %", |level| threshold_time(&level.visibility.uncontended, 3))
+        .within(|level| threshold_interval(&level.visibility.uncontended, 3)),
+    MetricRow::new(INTERVAL_ROW, |level| threshold_interval(&level.visibility.uncontended, 3)),
     MetricRow::new("values per read", |level| decimal(level.siblings.mean, 3))
         .within(|level| mean_interval(level.siblings.mean_interval)),
     MetricRow::new("  p99", |level| decimal(level.siblings.p99.map(|values| values as f64), 0)),

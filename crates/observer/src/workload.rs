@@ -94,7 +94,7 @@ pub struct Workload {
     /// sloppy.
     pub strict: bool,
     /// If set, plans staleness probes instead of a mix of operations. A probe is a put by one session,
-    /// followed by a get by another at a delay after the acknowledgement. The delays cover this range evenly.
+    /// followed by a get by another at a delay after the acknowledgement. The delays lie in this range.
     /// The shares are then ignored, the rate counts probes, and half of the sessions write.
     pub probe: Option<RangeInclusive<Duration>>,
     /// If set, the trace decides the time, session, kind, key and size of each operation. Its puts are blind if

@@ -2,17 +2,18 @@
 
 use std::collections::BTreeSet;
 
+use super::final_reads::FinalReads;
 use super::key::KeyCheck;
 use super::{Anomaly, AnomalyReport, CheckMetric, CheckSettings};
 use crate::metrics::CounterBounds;
 
-/// The numbers of counters whose check was inconclusive.
-#[derive(Debug, Default)]
-pub(super) struct UndecidedCounters {
-    /// The last read was stale while increments were in progress, so it may or may not show a lost increment.
-    pub(super) without_final_read: u64,
+/// The inconclusive parts of the check of one counter.
+#[derive(Debug)]
+pub(super) struct UndecidedCounter {
+    /// The last read missed an increment, which may be lost or only delayed.
+    pub(super) lacks_final_read: bool,
     /// Too many increments had an unknown outcome, so only the bounds of the total were checked.
-    pub(super) without_exact_total: u64,
+    pub(super) lacks_exact_total: bool,
 }
 
 /// Adds the anomalies of the counter `key` to `anomalies`. Reads are given as operation indexes.
@@ -20,18 +21,17 @@ pub(super) fn check_counter(
     key: &str,
     KeyCheck { order, checker, .. }: &KeyCheck<'_>,
     stale_reads: &BTreeSet<usize>,
-    final_reads: &[usize],
+    final_reads: &FinalReads,
     settings: &CheckSettings,
     anomalies: &mut AnomalyReport,
-    undecided: &mut UndecidedCounters,
-) {
+) -> UndecidedCounter {
     let bounds = CounterBounds::new(order);
     let last_write_ns = checker.acknowledged.last().map(|&(end_ns, _)| end_ns);
     let mut lacks_final_read = false;
     let mut lacks_exact_total = false;
     for index in &checker.reads {
         let read = order.operations()[*index];
-        let is_final = final_reads.contains(index) && settings.reports(CheckMetric::LostUpdate);
+        let is_final = final_reads.reads.contains(index) && settings.reports(CheckMetric::LostUpdate);
         let follows_all_writes = is_final && last_write_ns < Some(read.sent);
         let (name, description) = match bounds.describe_impossible(read) {
             Some(description) => (CheckMetric::UnwrittenValue, description),
@@ -39,9 +39,13 @@ pub(super) fn check_counter(
                 let inexact = follows_all_writes.then(|| order.describe_inexact_total(read));
                 lacks_exact_total |= matches!(inexact, Some(Err(_)));
                 let Some(Ok(Some(description))) = inexact else { continue };
+                if !final_reads.is_conclusive {
+                    lacks_final_read = true;
+                    continue;
+                }
                 (CheckMetric::LostUpdate, description)
             }
-            None if follows_all_writes => {
+            None if follows_all_writes && final_reads.is_conclusive => {
                 (CheckMetric::LostUpdate, format!("the final {}", bounds.describe_stale(read)))
             }
             None => {
@@ -58,6 +62,5 @@ pub(super) fn check_counter(
             });
         }
     }
-    undecided.without_final_read += u64::from(lacks_final_read);
-    undecided.without_exact_total += u64::from(lacks_exact_total);
+    UndecidedCounter { lacks_final_read, lacks_exact_total }
 }

@@ -21,6 +21,7 @@ pub struct ElementCounts {
     /// Elements that were known to exist, and are absent from every read from some read on.
     pub lost: u64,
     /// Elements with no evidence either way: they were never known to exist, or no read was sent after that.
+    /// Also counts elements whose final state is unknown, because the final reads failed or disagree.
     pub never_read: u64,
     /// Elements that a client removed, or may have removed.
     pub removed: u64,
@@ -65,6 +66,7 @@ struct ElementObservations {
     last_absent: Option<usize>,
     write: Option<WriteIndex>,
     may_be_removed: bool,
+    is_in_final_read: bool,
     /// An acknowledged add and an acknowledged remove that a final read missed.
     lost_add: Option<WriteIndex>,
     lost_remove: Option<WriteIndex>,
@@ -99,12 +101,14 @@ impl ElementOutcomes {
             }
         }
         for (read, &index) in checker.reads.iter().enumerate() {
+            let is_final = final_reads.contains(&index);
             for value in operations[index].returned.iter().filter_map(|version| version.value.as_deref()) {
                 let Some(element) = observations.get_mut(value) else { continue };
                 if element.last_present.map_or(0, |last_present| last_present + 1) < read {
                     element.last_absent = Some(read - 1);
                 }
                 element.last_present = Some(read);
+                element.is_in_final_read |= is_final;
                 element.record_known(operations[index].done);
             }
         }
@@ -137,7 +141,7 @@ impl ElementOutcomes {
         } else if element.last_absent < element.last_present {
             *stable += 1;
             *stale += u64::from(is_missed);
-        } else if is_missed {
+        } else if is_missed && !element.is_in_final_read {
             *lost += 1;
             self.lost.extend(element.write);
         } else {

@@ -2,10 +2,11 @@
 //! is checked on the original operations, because a compare-and-set constrains the order more than a write
 //! does.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use super::{CheckReport, CheckSettings, CheckVerdict, MissingInformation, UndecidedReason, run};
+use super::session_order::find_regressions;
+use super::{Anomaly, CheckReport, CheckSettings, CheckVerdict, MissingInformation, UndecidedReason, run};
 use crate::atomicity::search::Concatenate;
 use crate::atomicity::{ABSENT, AFTER_ALL, RegisterAction, RegisterCall, ValueId};
 use crate::compact::CompactHistory;
@@ -20,6 +21,7 @@ impl ImportedHistory {
         let mut settings = settings.clone();
         settings.missing = MissingInformation {
             times: !self.is_timed,
+            invocations: !self.has_invocations,
             writers: self.model != DataModel::Counter && self.repeats_values(),
             levels: true,
             read_values: !self.has_known_writers,
@@ -60,7 +62,7 @@ pub fn check_imported(
 #[derive(Debug)]
 pub(crate) struct CallsByKey<'a> {
     keys: BTreeMap<&'a str, Vec<&'a ImportedCall>>,
-    final_reads: &'a BTreeSet<u64>,
+    pub(crate) history: &'a ImportedHistory,
 }
 
 impl<'a> CallsByKey<'a> {
@@ -69,12 +71,24 @@ impl<'a> CallsByKey<'a> {
         for call in imported.calls.iter().filter(|call| call.outcome != CallOutcome::Failed) {
             keys.entry(&call.key).or_default().push(call);
         }
-        Self { keys, final_reads: &imported.final_reads }
+        Self { keys, history: imported }
     }
 
     /// Returns true if the file marks the read with this id as final.
     pub(crate) fn is_final(&self, id: u64) -> bool {
-        self.final_reads.contains(&id)
+        self.history.final_reads.contains(&id)
+    }
+
+    /// Checks read-your-writes and monotonic reads on one key, using only the order within each session.
+    pub(crate) fn session_regressions(&self, key: &str) -> Vec<Anomaly> {
+        match self.keys.get(key).map_or(&[][..], Vec::as_slice) {
+            [ImportedCall { action: CallAction::Write(initial), .. }, calls @ ..]
+                if self.history.initial_writes > 0 =>
+            {
+                find_regressions(calls, initial)
+            }
+            calls => find_regressions(calls, &None),
+        }
     }
 
     /// Returns true if any response reveals the store's state: that of a read or of a compare-and-set.

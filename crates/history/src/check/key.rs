@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::elements::{ElementCounts, ElementOutcomes};
+use super::final_reads::{FinalReads, after_all_writes};
 use super::sessions::{SessionPositions, ViolationCandidate};
 use crate::history::{DataModel, Operation, OperationKind, RecordedVersion};
 use crate::metrics::{StalenessChecker, WriteIndex, WriteOrder, WriteSet, for_each_missed_set};
@@ -21,6 +22,8 @@ pub(crate) struct KeyCheck<'a> {
     /// Whether lost updates can be detected: the key was read after its last write ended, and the last two
     /// such reads returned the same versions. For a set or list: some element is stable, lost or removed.
     pub(crate) is_quiescent: bool,
+    /// Whether the last reads missed a write, but [do not prove](FinalReads::is_conclusive) its loss.
+    pub(crate) has_suspected_loss: bool,
     /// The history index of the last read, which is the evidence for lost updates.
     pub(crate) last_read: Option<u32>,
     /// The element counts, if the key is a set or list.
@@ -37,7 +40,7 @@ impl<'a> KeyCheck<'a> {
         order: &'a WriteOrder<'a>,
         checker: &'a StalenessChecker<'a>,
         model: DataModel,
-        final_reads: &[usize],
+        final_reads: &FinalReads,
     ) -> Self {
         let mut key = Self {
             number,
@@ -46,14 +49,22 @@ impl<'a> KeyCheck<'a> {
             checker,
             lost: BTreeSet::new(),
             is_quiescent: false,
+            has_suspected_loss: false,
             last_read: None,
             elements: ElementCounts::default(),
         };
         match model {
-            DataModel::Siblings | DataModel::Register => key.find_lost_updates(),
-            DataModel::Set | DataModel::List => key.find_lost_elements(final_reads),
+            DataModel::Siblings | DataModel::Register => key.find_lost_updates(final_reads),
+            DataModel::Set | DataModel::List => key.find_lost_elements(&final_reads.reads),
             // A total does not identify the lost increments.
             DataModel::Counter => {}
+        }
+        if !final_reads.is_conclusive && !key.lost.is_empty() {
+            key.has_suspected_loss = true;
+            key.is_quiescent = false;
+            key.lost.clear();
+            key.elements.never_read += std::mem::take(&mut key.elements.lost);
+            key.elements.resurrected = 0;
         }
         key
     }
@@ -85,18 +96,17 @@ impl<'a> KeyCheck<'a> {
     /// Finds lost updates: acknowledged writes that are visible to no read sent after the last write ended,
     /// provided that the last two such reads agree. A delete explains the absence of the writes that it
     /// superseded, and itself counts as preserved if no such read returns any of them.
-    fn find_lost_updates(&mut self) {
-        let ends = self.order.writes().map(|(_, write)| write.done.unwrap_or(u64::MAX));
-        let last_write_end_ns = ends.max().unwrap_or(0);
-        let sent = |index: usize| self.order.operations()[index].sent;
-        let final_reads: Vec<usize> =
-            self.checker.reads.iter().copied().filter(|&at| sent(at) > last_write_end_ns).collect();
+    ///
+    /// If the file marks final reads, only those reads count, and one is enough.
+    fn find_lost_updates(&mut self, selected: &FinalReads) {
+        let reads = if selected.is_marked { &selected.reads } else { &self.checker.reads };
+        let final_reads = after_all_writes(self.order, reads);
         self.last_read = final_reads.last().map(|&at| self.entry_indexes[at]);
         let versions = |index: usize| -> BTreeSet<&RecordedVersion> {
             self.order.operations()[index].returned.iter().collect()
         };
-        self.is_quiescent =
-            matches!(final_reads.as_slice(), [.., one, other] if versions(*one) == versions(*other));
+        self.is_quiescent = (selected.is_marked && !final_reads.is_empty())
+            || matches!(final_reads.as_slice(), [.., one, other] if versions(*one) == versions(*other));
         if !self.is_quiescent {
             return;
         }

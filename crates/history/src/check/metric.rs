@@ -5,6 +5,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::history::DataModel;
+
 /// A metric or guarantee to check. [`reports_anomalies`](Self::reports_anomalies) says which ones report
 /// anomalies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -15,6 +17,8 @@ pub enum CheckMetric {
     UnwrittenValue,
     /// An acknowledged write is visible to no read sent after the last write to its key ended.
     LostUpdate,
+    /// Two reads that the history marks as final returned different states.
+    NotConverged,
     /// A read returned two siblings, although one superseded the other.
     FalseConcurrency,
     /// A read's causal context covers a write that the read did not return and that no returned version
@@ -61,9 +65,10 @@ pub enum CheckMetric {
 
 impl CheckMetric {
     /// All metrics. The ones that report anomalies come first, from the most to the least specific.
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 22] = [
         Self::UnwrittenValue,
         Self::LostUpdate,
+        Self::NotConverged,
         Self::FalseConcurrency,
         Self::FalseDominance,
         Self::ReadYourWrites,
@@ -97,6 +102,19 @@ impl CheckMetric {
         matches!(self, Age | TVisibility | KtStaleness | Window | Gamma | Delta)
     }
 
+    /// Returns true if the metric needs the real-time order of operations of different sessions. Without that
+    /// order, the linearizability check can still find results that fit no order at all.
+    pub(crate) fn needs_invocations(self, model: DataModel) -> bool {
+        use CheckMetric::{
+            Linearizability, LostUpdate, MonotonicReads, NotConverged, ReadYourWrites, UnwrittenValue,
+        };
+        match self {
+            UnwrittenValue | LostUpdate | NotConverged | ReadYourWrites | MonotonicReads => false,
+            Linearizability => model.is_mergeable(),
+            _ => true,
+        }
+    }
+
     /// Returns true if the metric needs to know which write a read returned.
     pub(crate) fn needs_writers(self) -> bool {
         matches!(self, Self::BaselineStale | Self::TVisibility | Self::KtStaleness | Self::Window)
@@ -120,7 +138,15 @@ impl CheckMetric {
 
     /// Returns true if the metric can be computed from the totals of a counter.
     pub(crate) fn applies_to_counters(self) -> bool {
-        matches!(self, Self::UnwrittenValue | Self::LostUpdate | Self::Stale | Self::Age | Self::TVisibility)
+        matches!(
+            self,
+            Self::UnwrittenValue
+                | Self::LostUpdate
+                | Self::NotConverged
+                | Self::Stale
+                | Self::Age
+                | Self::TVisibility
+        )
     }
 
     /// Returns the metric's name on the command line and in JSON.
@@ -129,6 +155,7 @@ impl CheckMetric {
         match self {
             Self::UnwrittenValue => "unwritten-value",
             Self::LostUpdate => "lost-update",
+            Self::NotConverged => "not-converged",
             Self::FalseConcurrency => "false-concurrency",
             Self::FalseDominance => "false-dominance",
             Self::ReadYourWrites => "read-your-writes",

@@ -54,7 +54,7 @@ impl<'a> ReadTable<'a> {
         let missing = self.settings.missing;
         self.rows.iter().map(move |&(entry_index, staleness)| {
             let entry = &self.history.entries()[entry_index as usize];
-            let staleness = Some(staleness).filter(|_| !missing.read_values);
+            let staleness = Some(staleness).filter(|_| !missing.read_values && !missing.invocations);
             ReadRow {
                 id: entry.id,
                 sent_ms: (!missing.times).then(|| millis(entry.sent_ns)),

@@ -141,7 +141,7 @@ pub(crate) struct StalenessSample {
 
 impl ReadAccumulator {
     /// Records a read: its verdict, its staleness against both sets of writes, and whether it is stale under
-    /// the baseline rule.
+    /// the baseline rule. The history ends at `end_ns`.
     pub(crate) fn add(
         &mut self,
         block: BootstrapBlock,
@@ -149,10 +149,11 @@ impl ReadAccumulator {
         acknowledged: &StalenessSample,
         observed: &StalenessSample,
         is_stale_by_baseline: bool,
+        end_ns: u64,
     ) {
         self.baseline.add(block, is_stale_by_baseline);
-        self.acknowledged.add(block, verdict.contended, acknowledged);
-        self.observed.add(block, verdict.contended, observed);
+        self.acknowledged.add(block, verdict, acknowledged, end_ns);
+        self.observed.add(block, verdict, observed, end_ns);
     }
 
     /// Returns true if any read was recorded.
@@ -195,8 +196,8 @@ impl ReadAccumulator {
 }
 
 impl DetailedStalenessAccumulator {
-    fn add(&mut self, block: BootstrapBlock, contended: bool, read: &StalenessSample) {
-        self.basic.add(block, read.staleness, read.since_write_ns, contended);
+    fn add(&mut self, block: BootstrapBlock, verdict: &ReadVerdict, read: &StalenessSample, end_ns: u64) {
+        self.basic.add(block, read.staleness, read.since_write_ns, verdict, end_ns);
         *self.chain.entry(read.staleness.chain).or_default() += 1;
         if let Some(age) = read.staleness.age_ns {
             self.ages.saturating_record(age);

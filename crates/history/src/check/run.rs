@@ -4,8 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::anomaly::Anomaly;
-use super::counter::{UndecidedCounters, check_counter};
+use super::counter::check_counter;
 use super::elements::ElementCounts;
+use super::final_reads::{FinalReads, after_all_writes, agree};
 use super::imported::CallsByKey;
 use super::key::KeyCheck;
 use super::messages::{ReadViolation, describe, format_ids, format_operation};
@@ -50,7 +51,9 @@ struct CheckRun<'a> {
     lost_writes: BTreeSet<u32>,
     registers: RegisterAccumulator,
     elements: ElementCounts,
-    undecided_counters: UndecidedCounters,
+    keys_without_final_read: BTreeSet<usize>,
+    counters_without_exact_total: u64,
+    has_compared_final_reads: bool,
     /// Pairs of a read and a write that it returned, as history indexes.
     returned: Vec<(u32, u32)>,
     candidates: Vec<ViolationCandidate>,
@@ -76,7 +79,9 @@ impl<'a> CheckRun<'a> {
             lost_writes: BTreeSet::new(),
             registers: RegisterAccumulator::default(),
             elements: ElementCounts::default(),
-            undecided_counters: UndecidedCounters::default(),
+            keys_without_final_read: BTreeSet::new(),
+            counters_without_exact_total: 0,
+            has_compared_final_reads: false,
             returned: Vec::new(),
             candidates: Vec::new(),
             read_violations: Vec::new(),
@@ -88,29 +93,28 @@ impl<'a> CheckRun<'a> {
         let order =
             WriteOrder::new(operations.iter().collect(), VisibilityEvidence::for_model(self.settings.model));
         let checker = StalenessChecker::new(&order);
-        let final_reads = self.final_reads(&operations, &checker.reads);
+        let final_reads = FinalReads::select(&order, &checker, self.imported);
         let entry_indexes = self.history.entry_indexes(number);
         let key = KeyCheck::new(number, entry_indexes, &order, &checker, self.settings.model, &final_reads);
         self.elements += key.elements;
-        if self.settings.model.is_mergeable() {
-            let last_read_ns = final_reads.iter().map(|&read| operations[read].sent).max();
-            let unread = checker.acknowledged.iter().filter(|&&(end_ns, _)| Some(end_ns) >= last_read_ns);
-            self.report.unread_writes += unread.count() as u64;
-        }
+        self.record_unverified_writes(&key, &final_reads);
 
         let before = self.violation_count();
         let stale_reads = self.measure_staleness(&key);
         if self.settings.model == DataModel::Counter {
             let name = self.history.key(number);
-            check_counter(
+            let lost_before = self.lost_update_count();
+            let undecided = check_counter(
                 name,
                 &key,
                 &stale_reads,
                 &final_reads,
                 self.settings,
                 &mut self.report.anomalies,
-                &mut self.undecided_counters,
             );
+            self.keys_without_final_read.extend(undecided.lacks_final_read.then_some(number));
+            self.counters_without_exact_total += u64::from(undecided.lacks_exact_total);
+            self.check_convergence(&key, &final_reads, self.lost_update_count() > lost_before);
             return;
         }
         self.report_stale_reads(&key, &stale_reads);
@@ -127,7 +131,9 @@ impl<'a> CheckRun<'a> {
                     .map(|write_index| (key.entry_index(index), key.entry_index_of_write(write_index))),
             );
         }
+        let lost_before = self.lost_update_count();
         self.check_lost_updates(&key);
+        self.check_convergence(&key, &final_reads, self.lost_update_count() > lost_before);
         self.check_unwritten_values(&key);
         if self.settings.model == DataModel::Siblings {
             self.check_siblings(number, &operations);
@@ -136,13 +142,49 @@ impl<'a> CheckRun<'a> {
         self.check_register(&key, is_explained);
     }
 
-    /// Selects the reads that must reflect all earlier writes to a counter, set or list: the reads that the
-    /// file marks as final, or else the last read.
-    fn final_reads(&self, operations: &[Operation], reads: &[usize]) -> Vec<usize> {
-        let is_marked =
-            |read: &usize| self.imported.is_some_and(|calls| calls.is_final(operations[*read].id));
-        let marked = Vec::from_iter(reads.iter().copied().filter(is_marked));
-        if marked.is_empty() { Vec::from_iter(reads.last().copied()) } else { marked }
+    /// Counts the writes that no final read followed, and records whether the lack of a final read leaves the
+    /// key undecided.
+    fn record_unverified_writes(&mut self, key: &KeyCheck<'_>, final_reads: &FinalReads) {
+        let last_read_ns = final_reads.reads.iter().map(|&read| key.order.operations()[read].sent).max();
+        let unread =
+            key.checker.acknowledged.iter().filter(|&&(end_ns, _)| Some(end_ns) >= last_read_ns).count();
+        let is_unverified = if self.settings.model.is_mergeable() {
+            self.report.unread_writes += unread as u64;
+            unread > 0
+        } else {
+            self.settings.requests(CheckMetric::LostUpdate) && (unread > 0 || !key.is_quiescent)
+        };
+        let is_wanted = self.settings.wants(CheckMetric::LostUpdate)
+            || (final_reads.is_marked && self.settings.wants(CheckMetric::NotConverged));
+        if is_wanted
+            && !final_reads.is_conclusive
+            && (final_reads.is_marked || key.has_suspected_loss || is_unverified)
+        {
+            self.keys_without_final_read.insert(key.number);
+        }
+    }
+
+    /// Checks that the final reads agree. If `is_explained`, a lost update was reported for the key, and a
+    /// disagreement is not reported again.
+    fn check_convergence(&mut self, key: &KeyCheck<'_>, final_reads: &FinalReads, is_explained: bool) {
+        let reads = after_all_writes(key.order, &final_reads.reads);
+        self.has_compared_final_reads |= reads.len() > 1;
+        let mut pairs = reads.array_windows().map(|pair| pair.map(|read| key.order.operations()[read]));
+        if let Some([one, other]) = pairs.find(|&pair| !agree(self.settings.model, pair))
+            && self.settings.reports(CheckMetric::NotConverged)
+            && !is_explained
+        {
+            self.report.anomalies.add(CheckMetric::NotConverged, || Anomaly {
+                name: CheckMetric::NotConverged,
+                key: self.history.key(key.number).to_owned(),
+                operations: vec![other.id, one.id],
+                description: format!("the final gets {} and {} returned different values", one.id, other.id),
+            });
+        }
+    }
+
+    fn lost_update_count(&self) -> u64 {
+        self.report.anomalies.counts.get(&CheckMetric::LostUpdate).copied().unwrap_or(0)
     }
 
     /// Returns the number of anomalies and read violations found so far.
@@ -166,7 +208,7 @@ impl<'a> CheckRun<'a> {
             let accumulator = self.levels.entry(read.level).or_default();
             let is_baseline_stale =
                 self.settings.wants(CheckMetric::BaselineStale) && is_stale_by_baseline(key, index);
-            accumulator.add(block, verdict, &acknowledged, &observed, is_baseline_stale);
+            accumulator.add(block, verdict, &acknowledged, &observed, is_baseline_stale, self.end_ns);
             accumulator.siblings.add(read, self.end_ns);
             stale_reads.extend((verdict.acknowledged.missing > 0).then_some(index));
         }
@@ -187,6 +229,14 @@ impl<'a> CheckRun<'a> {
 
     /// Checks the session guarantees within one key: monotonic reads and read-your-writes.
     fn check_key_sessions(&mut self, key: &KeyCheck<'_>) {
+        if let Some(imported) = self.imported.filter(|_| self.settings.missing.invocations) {
+            for anomaly in imported.session_regressions(self.history.key(key.number)) {
+                if self.settings.reports(anomaly.name) {
+                    self.report.anomalies.add(anomaly.name, || anomaly);
+                }
+            }
+            return;
+        }
         for ((first, second), missed_write) in key.consecutive_reads(&self.sessions) {
             self.record_guarantee_trial(
                 CheckMetric::MonotonicReads,
@@ -402,13 +452,23 @@ impl<'a> CheckRun<'a> {
         }
         let has_observations =
             self.report.reads > 0 || self.imported.is_some_and(CallsByKey::has_observations);
-        if let keys @ 1.. = self.undecided_counters.without_final_read {
+        if let keys @ 1.. = self.keys_without_final_read.len() as u64 {
             self.report.undecided.push(UndecidedReason::NoFinalRead(keys));
         }
-        if let keys @ 1.. = self.undecided_counters.without_exact_total {
+        if let keys @ 1.. = self.counters_without_exact_total {
             self.report.undecided.push(UndecidedReason::UncertainIncrements(keys));
         }
+        if settings.only.is_some()
+            && settings.wants(CheckMetric::NotConverged)
+            && !self.has_compared_final_reads
+        {
+            self.report.undecided.push(UndecidedReason::MissingInformation(CheckMetric::NotConverged));
+        }
         self.report.conclude(settings, has_observations);
+        if settings.missing.invocations {
+            // A key that fits some order may still not be linearizable.
+            self.report.registers.linearizable = None;
+        }
         self.report
     }
 }

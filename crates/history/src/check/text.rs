@@ -10,7 +10,7 @@ use super::register::AtomicityDistances;
 use super::{CheckReport, CheckVerdict, DataModel, ElementCounts, MissingInformation};
 use crate::metrics::{KStaleness, VisibilityCurve};
 use crate::statistics::{Rate, RateEstimate};
-use crate::text::{counted, decimal, interval, milliseconds, percent, threshold_time};
+use crate::text::{counted, decimal, interval, milliseconds, percent, threshold_interval, threshold_time};
 
 /// The maximum number of anomalies printed per metric.
 pub(super) const SHOWN_MAX: usize = 5;
@@ -177,22 +177,29 @@ fn curve(curve: &VisibilityCurve) -> String {
         return "no reads".to_owned();
     }
     let targets = ["50 %", "90 %", "99 %", "99.9 %"].into_iter().enumerate();
-    let times = targets.map(|(target, share)| format!("{share} {}", threshold_time(curve, target)));
+    let times = targets.map(|(target, share)| {
+        let time = threshold_time(curve, target);
+        match curve.reached.get(target).and_then(|it| it.t_ms) {
+            Some(_) => format!("{share} {time} ({})", threshold_interval(curve, target)),
+            None => format!("{share} {time}"),
+        }
+    });
     times.collect::<Vec<_>>().join(", ")
 }
 
 fn render_history_metrics(out: &mut String, report: &CheckReport) {
     out.push('\n');
     if let Some(windows) = &report.windows {
-        let closed = windows.closed.iter().map(|closed| {
-            format!("{} within {}", percent(Some(closed.share)), milliseconds(closed.after_ms))
-        });
+        let closed = windows
+            .closed
+            .iter()
+            .map(|closed| format!("p{} {}", closed.share * 100.0, milliseconds(closed.after_ms)));
         let closed = closed.collect::<Vec<_>>().join(", ");
         let of = format!("{}, {} of them censored", counted(windows.writes, "write"), windows.censored);
         write_line(
             out,
             "inconsistency windows",
-            &format!("{closed}; longest {} ({of})", milliseconds(Some(windows.longest_ms))),
+            &format!("at least: {closed}; longest {} ({of})", milliseconds(Some(windows.longest_ms))),
         );
     }
     if let Some(ElementCounts { attempted, stable, stale, lost, never_read, removed, resurrected }) =

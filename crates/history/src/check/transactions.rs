@@ -28,6 +28,8 @@ pub struct IsolationReport {
     pub transactions: u64,
     /// Whether keys are `lists` or `registers`.
     pub keys: String,
+    /// The isolation level that the history was checked for.
+    pub checked_for: String,
     /// How the file was interpreted.
     pub interpretation: FileInterpretation,
     /// The overall verdict.
@@ -51,18 +53,26 @@ pub struct IsolationAnomaly {
     pub description: String,
 }
 
-/// Checks a history of transactions against strict serializability.
+/// Checks a history of transactions against strict serializability. A history without invocations has no
+/// real-time order, and is checked against strong session serializability.
 #[must_use]
 pub fn check_transactions(imported: &ImportedTransactions) -> IsolationReport {
     let workload = if imported.are_lists { Workload::ListAppend } else { Workload::RwRegister };
-    let options = Opts { timeout: SEARCH_TIME_MAX, ..Opts::default() };
+    let (model, checked_for) = if imported.has_invocations {
+        ("strict-serializable", "strict serializability")
+    } else {
+        ("strong-session-serializable", "strong session serializability")
+    };
+    let options = Opts { models: vec![model.to_owned()], timeout: SEARCH_TIME_MAX, ..Opts::default() };
     let mut result = adya::check(&imported.history, workload, &options);
     if !imported.are_lists && result.valid == Valid::True {
-        // Registers do not reveal the order of their writes. Under strict serializability that order agrees
-        // with real time, so a contradiction found under this assumption rules out only that level.
-        result = adya::check(&imported.history, workload, &Opts { linearizable_keys: true, ..options });
+        // Registers do not reveal the order of their writes. Under the checked level that order agrees with
+        // real time or with each session, so a contradiction under this assumption rules out only that level.
+        let linearizable_keys = imported.has_invocations;
+        let options = Opts { linearizable_keys, sequential_keys: !linearizable_keys, ..options };
+        result = adya::check(&imported.history, workload, &options);
         if result.valid == Valid::False {
-            (result.not, result.also_not) = (vec!["strict-serializable".to_owned()], Vec::new());
+            (result.not, result.also_not) = (vec![model.to_owned()], Vec::new());
         }
     }
     let mut anomalies: BTreeMap<String, Vec<IsolationAnomaly>> = BTreeMap::new();
@@ -91,6 +101,7 @@ pub fn check_transactions(imported: &ImportedTransactions) -> IsolationReport {
     IsolationReport {
         transactions: imported.count,
         keys: if imported.are_lists { "lists" } else { "registers" }.to_owned(),
+        checked_for: checked_for.to_owned(),
         interpretation: imported.interpretation.clone(),
         verdict: CheckVerdict::new(!anomalies.is_empty(), !undecided.is_empty()),
         undecided,
@@ -113,7 +124,7 @@ impl IsolationReport {
         for part in &self.interpretation.not_checked {
             writeln!(out, "not checked  {part}").ok();
         }
-        out.push_str("checked for  strict serializability\n");
+        writeln!(out, "checked for  {}", self.checked_for).ok();
         for (name, all) in &self.anomalies {
             // Writing to a string cannot fail.
             writeln!(out, "\n{name}: {}", all.len()).ok();

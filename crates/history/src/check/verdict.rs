@@ -49,7 +49,7 @@ pub enum UndecidedReason {
     Repeated(u64),
     /// This many sets had elements removed, which the linearizability check does not support.
     Removals(u64),
-    /// The last read of this many counters was stale, and was sent while increments were in progress.
+    /// This many keys may have lost writes, because their final reads failed or may have preceded a write.
     NoFinalRead(u64),
     /// This many counters had too many increments of unknown outcome to check their exact totals.
     UncertainIncrements(u64),
@@ -91,12 +91,9 @@ impl fmt::Display for UndecidedReason {
                 )
             }
             Self::Removals(n) => write!(f, "linearizability was not checked for {} with removals", keys(n)),
-            Self::NoFinalRead(n) => write!(
-                f,
-                "increments may have been lost on {}, where the last read was stale and no read followed the \
-                 last increment",
-                keys(n)
-            ),
+            Self::NoFinalRead(n) => {
+                write!(f, "writes may have been lost on {} without a successful final read", keys(n))
+            }
             Self::UncertainIncrements(n) => write!(
                 f,
                 "only the bounds of the total were checked for {}, where too many increments have an \
@@ -125,7 +122,6 @@ impl CheckReport {
     ///
     /// `has_observations` is true if any response reveals the store's state.
     pub(super) fn conclude(&mut self, settings: &CheckSettings, has_observations: bool) {
-        let is_requested = |metric| settings.only.as_ref().is_some_and(|only| only.contains(&metric));
         let unavailable = settings.only.iter().flatten().filter(|metric| !settings.can_compute(**metric));
         let mut undecided: Vec<UndecidedReason> =
             unavailable.map(|metric| UndecidedReason::MissingInformation(*metric)).collect();
@@ -134,6 +130,18 @@ impl CheckReport {
             return;
         }
         undecided.extend(settings.missing.clocks.then_some(UndecidedReason::Clocks));
+        // Without real-time order, a search can refute linearizability but cannot confirm it.
+        let needs_real_time = [
+            (
+                CheckMetric::Linearizability,
+                settings.requests(CheckMetric::Linearizability) && !self.model.is_mergeable(),
+            ),
+            (CheckMetric::Stale, settings.is_strict),
+        ];
+        for (metric, is_requested) in needs_real_time {
+            let is_unavailable = is_requested && settings.missing.invocations;
+            undecided.extend(is_unavailable.then_some(UndecidedReason::MissingInformation(metric)));
+        }
         if !has_observations {
             undecided.push(UndecidedReason::NoReads);
         }
@@ -156,7 +164,7 @@ impl CheckReport {
         }
         // Most histories end while writes are still running, so mention this only if lost updates were
         // requested explicitly.
-        if is_requested(CheckMetric::LostUpdate)
+        if settings.requests(CheckMetric::LostUpdate)
             && has_observations
             && self.model != DataModel::Counter
             && self.lost.as_ref().is_none_or(|lost| lost.n == 0)

@@ -2,6 +2,8 @@
 //! ends at the last stale read, not at the first fresh one (Bermbach and Tai, "Eventual Consistency: How Soon
 //! Is Eventual?", 2011). A window is right-censored if the write is overwritten, or the key is no longer
 //! read, before a read shows that the window has closed. Quantiles use the Kaplan-Meier estimator.
+//!
+//! A write becomes visible at some time between two reads, so a window is a lower bound on that time.
 
 use std::collections::BTreeSet;
 

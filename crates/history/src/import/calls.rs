@@ -51,7 +51,10 @@ pub(super) fn import_calls(
     paired: PairedEvents,
     mut interpretation: FileInterpretation,
 ) -> Result<ImportedHistory, ImportError> {
-    let PairedEvents { mut pairs, event_count, is_timed, .. } = paired;
+    let PairedEvents { mut pairs, event_count, is_timed, has_invocations, .. } = paired;
+    if !has_invocations {
+        clear_read_inputs(&mut pairs);
+    }
     let layout = key_layout(&pairs)?;
     interpretation.read_as.push(layout.description().to_owned());
     if layout == KeyLayout::InValue {
@@ -59,6 +62,9 @@ pub(super) fn import_calls(
     }
     drop_unsupported_keys(&mut pairs, &mut interpretation);
     let model = infer_model(&pairs)?;
+    if !has_invocations {
+        make_concurrent(&mut pairs, model);
+    }
     let final_reads = pairs.iter().filter(|pair| pair.is_final).map(|pair| pair.id).collect();
     let calls: Result<Vec<ImportedCall>, ImportError> =
         pairs.into_iter().map(|pair| import_call(pair, model)).collect();
@@ -71,11 +77,42 @@ pub(super) fn import_calls(
         events: event_count,
         skipped: 0,
         is_timed,
+        has_invocations,
         has_known_writers,
         has_unapplied_skew: false,
         initial_writes: 0,
         interpretation,
     })
+}
+
+fn is_read(pair: &EventPair) -> bool {
+    matches!(pair.f.as_deref(), Some("read" | "get"))
+}
+
+/// Gives the reads of a history without invocations the input that their invocations would have had:
+/// `[key nil]` if the values of all operations are pairs, and otherwise nil.
+fn clear_read_inputs(pairs: &mut [EventPair]) {
+    let has_keys =
+        pairs.iter().all(|pair| matches!(KeyLayout::implied_by(pair), None | Some(KeyLayout::InValue)));
+    for read in pairs.iter_mut().filter(|pair| is_read(pair)) {
+        match &mut read.input {
+            Edn::Sequence(items) if has_keys => items[1] = Edn::Nil,
+            input => *input = Edn::Nil,
+        }
+    }
+}
+
+/// Makes the operations of a history without invocations concurrent. Only the final reads follow the other
+/// operations: the marked reads, and the last read of each counter or set.
+fn make_concurrent(pairs: &mut [EventPair], model: DataModel) {
+    let duration = pairs.last().map_or(0, |last| last.start + 1);
+    let mut read_keys = BTreeSet::new();
+    for pair in pairs.iter_mut().rev() {
+        if is_read(pair) && ((model.is_mergeable() && read_keys.insert(pair.key.clone())) || pair.is_final) {
+            pair.start += 2 * duration;
+        }
+        pair.end = pair.end.map(|_| pair.start + duration);
+    }
 }
 
 /// Where a history stores the key of an operation.
@@ -220,7 +257,7 @@ fn infer_model(pairs: &[EventPair]) -> Result<DataModel, ImportError> {
             }
         }
     }
-    let mut reads = pairs.iter().filter(|pair| matches!(pair.f.as_deref(), Some("read" | "get")));
+    let mut reads = pairs.iter().filter(|pair| is_read(pair));
     let appends = pairs.iter().any(|pair| pair.f.as_deref() == Some("append"));
     if model == DataModel::Set {
         let reads_numbers = reads.any(|read| matches!(read.output, Edn::Number(_)));

@@ -59,5 +59,6 @@ fn parse_event(line: usize, text: &str) -> Result<Option<JepsenEvent>, ImportErr
         time: None,
         index: None,
         is_final: false,
+        has_process: true,
     }))
 }

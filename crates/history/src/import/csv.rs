@@ -53,6 +53,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<ImportedHistory, ImportError> {
         model: DataModel::Register,
         skipped: 0,
         is_timed: true,
+        has_invocations: true,
         has_known_writers: true,
         has_unapplied_skew: false,
         initial_writes: 0,

@@ -5,13 +5,14 @@
 
 use std::collections::BTreeMap;
 
+use serde::Deserialize;
+
 use super::edn::Edn;
 use super::file_format::FileFormat;
 use super::{
     CallAction, CallOutcome, FileInterpretation, ImportError, ImportedCall, ImportedHistory, RegisterValue,
 };
 use crate::history::DataModel;
-use serde::Deserialize;
 
 /// One line of `operations.json`, without the fields that the check does not need.
 #[derive(Debug, Deserialize)]
@@ -239,6 +240,7 @@ impl EtcdImporter {
             events: self.event_count,
             skipped: self.skipped,
             is_timed: true,
+            has_invocations: true,
             has_known_writers: true,
             has_unapplied_skew: false,
             initial_writes: 0,

@@ -10,11 +10,18 @@ use crate::text::counted;
 /// The largest accepted time since the first event, in nanoseconds (about 36 years).
 pub(super) const TIME_MAX_NS: u64 = 1 << 60;
 
+/// Fields that identify a summary, the results of a sweep, and the report of a check.
+const CHINWAG_RESULT_FIELDS: [&str; 3] = ["schema_version", "stale_rate", "verdict"];
+
+const NO_INVOCATION: &str = "the response has no matching invocation by the same process";
+
 /// One Jepsen event.
 #[derive(Debug, Clone)]
 pub(super) struct JepsenEvent {
     pub(super) line: usize,
     pub(super) process: Edn,
+    /// Whether the event names its process.
+    pub(super) has_process: bool,
     pub(super) kind: Edn,
     /// The operation's name. Elle's histories omit it.
     pub(super) f: Option<String>,
@@ -64,6 +71,8 @@ pub(super) struct CompletionEvent {
 #[derive(Debug, Default)]
 pub(super) struct EventPairer {
     pairs: Vec<EventPair>,
+    /// The completions before the first invocation, each with its id and its outcome.
+    leading_completions: Vec<(JepsenEvent, u64, CallOutcome)>,
     /// For each process, the index of its pending invocation.
     pending: BTreeMap<Edn, usize>,
     processes: BTreeMap<Edn, u32>,
@@ -88,13 +97,29 @@ pub(super) struct PairedEvents {
     pub(super) pairs: Vec<EventPair>,
     pub(super) event_count: u64,
     pub(super) is_timed: bool,
+    /// False if the file has only completions. The times of the pairs are then positions in the file.
+    pub(super) has_invocations: bool,
     other_processes: BTreeMap<Edn, u64>,
 }
 
 impl PairedEvents {
+    /// Describes the parts of the history that cannot be checked.
+    pub(super) fn describe_unchecked(&self) -> Vec<String> {
+        let mut notes = Vec::from_iter(self.describe_other_processes());
+        if !self.has_invocations {
+            notes
+                .push("the real-time order of operations, because the history has no invocations".to_owned());
+        }
+        let failed = self.pairs.iter().filter(|pair| pair.is_final && pair.outcome != CallOutcome::Answered);
+        if let reads @ 1.. = failed.count() {
+            notes.push(format!("{} without a result", counted(reads, "final read")));
+        }
+        notes
+    }
+
     /// Describes the events that were skipped because their process is not a number. Returns `None` if there
     /// are none.
-    pub(super) fn describe_other_processes(&self) -> Option<String> {
+    fn describe_other_processes(&self) -> Option<String> {
         const NAMED_MAX: usize = 3;
         let events: u64 = self.other_processes.values().sum();
         let mut names: Vec<_> = self.other_processes.keys().take(NAMED_MAX).map(Edn::to_string).collect();
@@ -111,6 +136,10 @@ impl JepsenEvent {
         let missing = |what: &str| match form.get("valid?").or_else(|| form.get("workload")) {
             Some(_) => ImportError::new(line, "the file contains Jepsen's results, not a history")
                 .with_hint("check history.edn in the same directory"),
+            None if CHINWAG_RESULT_FIELDS.iter().any(|name| form.get(name).is_some()) => {
+                ImportError::format("the file contains chinwag's results, not a history")
+                    .with_hint("pass the directory of a run, or the history file in that directory")
+            }
             None => ImportError::new(
                 line,
                 format!("{what}: expected a map such as {{:process 0, :type :invoke, :f :read}}"),
@@ -134,6 +163,7 @@ impl JepsenEvent {
             kind: field("type").ok_or_else(|| missing("the event has no :type"))?,
             // Elle assigns events without a process to a single process.
             process: field("process").unwrap_or_else(|| Edn::Number("0".to_owned())),
+            has_process: field("process").is_some(),
             f: field("f").map(|f| f.keyword().map_or_else(|| f.to_string(), str::to_owned)),
             key: field("key"),
             value: field("value").unwrap_or(Edn::Nil),
@@ -188,11 +218,15 @@ impl EventPairer {
                 return Err(malformed(what));
             }
         };
+        if self.pairs.is_empty() {
+            self.leading_completions.push((event, id, outcome));
+            return Ok(());
+        }
         let Some(pair_index) = self.pending.remove(&event.process) else {
             // A client may log an `:info` event that belongs to no operation.
             return match outcome {
                 CallOutcome::Unknown => Ok(()),
-                _ => Err(malformed("the response has no matching invocation by the same process".to_owned())),
+                _ => Err(malformed(NO_INVOCATION.to_owned())),
             };
         };
         let pair = &mut self.pairs[pair_index];
@@ -224,8 +258,12 @@ impl EventPairer {
     }
 
     fn invoke(&mut self, event: JepsenEvent, id: u64, start: u64) -> Result<(), ImportError> {
-        let next = u32::try_from(self.processes.len()).expect("there are fewer processes than lines");
-        let process = *self.processes.entry(event.process.clone()).or_insert(next);
+        let unmatched =
+            self.leading_completions.drain(..).find(|(.., outcome)| *outcome != CallOutcome::Unknown);
+        if let Some((completion, ..)) = unmatched {
+            return Err(ImportError::new(completion.line, NO_INVOCATION));
+        }
+        let process = self.process_number(event.process.clone());
         if let Some(&pending) = self.pending.get(&event.process) {
             let what = format!(
                 "the process invokes an operation while its operation on line {} is still pending",
@@ -251,7 +289,40 @@ impl EventPairer {
         Ok(())
     }
 
+    fn process_number(&mut self, process: Edn) -> u32 {
+        let next = u32::try_from(self.processes.len()).expect("there are fewer processes than lines");
+        *self.processes.entry(process).or_insert(next)
+    }
+
+    /// Adds the operation of a completion in a history without invocations.
+    fn add_completion(&mut self, event: JepsenEvent, id: u64, outcome: CallOutcome) {
+        let start = 2 * self.pairs.len() as u64;
+        let is_known = outcome != CallOutcome::Unknown;
+        // An operation without a process or without a known outcome precedes no other operation.
+        let process =
+            if event.has_process && is_known { event.process } else { Edn::Symbol(start.to_string()) };
+        let process = self.process_number(process);
+        self.pairs.push(EventPair {
+            line: event.line,
+            id,
+            process,
+            f: event.f,
+            key: event.key,
+            output: if is_known { event.value.clone() } else { Edn::Nil },
+            input: event.value,
+            start,
+            end: is_known.then_some(start + 1),
+            completion: Some(CompletionEvent { line: event.line, id, time: start + 1 }),
+            outcome,
+            is_final: event.is_final,
+        });
+    }
+
     pub(super) fn finish(mut self) -> PairedEvents {
+        let has_invocations = self.leading_completions.is_empty();
+        for (event, id, outcome) in std::mem::take(&mut self.leading_completions) {
+            self.add_completion(event, id, outcome);
+        }
         if !self.shares_lines {
             for pair in &mut self.pairs {
                 pair.id = pair.line as u64;
@@ -260,11 +331,12 @@ impl EventPairer {
                     .map(|completion| CompletionEvent { id: completion.line as u64, ..completion });
             }
         }
-        let is_timed = self.timed_events > 0 && self.timed_events == self.client_events;
+        let is_timed = has_invocations && self.timed_events > 0 && self.timed_events == self.client_events;
         PairedEvents {
             pairs: self.pairs,
             event_count: self.event_count,
             is_timed,
+            has_invocations,
             other_processes: self.other_processes,
         }
     }

@@ -276,6 +276,7 @@ fn errors_name_their_line() {
         2
     );
     assert_eq!(line("{\"type\":\"invoke\",\"process\":0,\"f\":\"read\"}\n\n{\"type\":"), 3);
+    assert_eq!(line(&format!("{{:process 1 :type :ok :f :read}}\n{first}")), 1);
     assert!(import_error("{:valid? true}").contains("history.edn"));
     assert!(import_error("what is this\n").starts_with("no operation found"));
 }

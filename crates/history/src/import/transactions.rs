@@ -3,11 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use super::edn::Edn;
-use super::events::EventPair;
-use super::{CallOutcome, FileInterpretation, ImportError, initial};
 use adya::History;
 use adya::history::{Id, Interner, Mop, Op, OpType, ReadValue, Scalar};
+
+use super::edn::Edn;
+use super::events::{EventPair, PairedEvents};
+use super::{CallOutcome, FileInterpretation, ImportError, initial};
 
 /// An imported history of transactions. A transaction is identified by the line of its response, or by that
 /// event's index if events share lines.
@@ -22,13 +23,15 @@ pub struct ImportedTransactions {
     pub(crate) ambiguous_keys: u64,
     /// Whether any successful transaction read a key that was not skipped.
     pub(crate) has_reads: bool,
+    /// Whether the file shows when transactions began. Otherwise their real-time order is unknown.
+    pub(crate) has_invocations: bool,
     /// How the file was interpreted.
     pub(crate) interpretation: FileInterpretation,
 }
 
 /// Converts paired events to the event history of the `adya` crate.
 pub(super) fn import_transactions(
-    mut pairs: Vec<EventPair>,
+    PairedEvents { mut pairs, has_invocations, .. }: PairedEvents,
     initial: Option<&Edn>,
     mut interpretation: FileInterpretation,
 ) -> Result<ImportedTransactions, ImportError> {
@@ -85,6 +88,7 @@ pub(super) fn import_transactions(
         has_reads: ops.iter().any(|op| op.kind == OpType::Ok && op.value.iter().any(is_read)),
         history: History::from_ops(ops, interner),
         are_lists,
+        has_invocations,
         count: pairs.len() as u64,
         ambiguous_keys: ambiguous.len() as u64,
         interpretation,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ReadStaleness, TVisibility, VisibilityHistogram};
+use super::{ReadStaleness, ReadVerdict, TVisibility, VisibilitySamples};
 use crate::history::Operation;
 use crate::statistics::{BlockedTrials, BootstrapBlock, mean_interval, supports_quantile};
 
@@ -58,24 +58,30 @@ pub(crate) struct StalenessAccumulator {
     pub(crate) lenient: BlockedTrials,
     reads_by_missing: BTreeMap<u64, u64>,
     /// The reads without and with a concurrent write.
-    visibility: [VisibilityHistogram; 2],
+    visibility: [VisibilitySamples; 2],
 }
 
 impl StalenessAccumulator {
     /// Records a read. `since_write_ns` is the time since the end of the key's latest write. A read without
-    /// that time does not count towards t-visibility.
+    /// that time does not count towards t-visibility. The history ends at `end_ns`.
     pub(crate) fn add(
         &mut self,
         block: BootstrapBlock,
         read: ReadStaleness,
         since_write_ns: Option<u64>,
-        contended: bool,
+        verdict: &ReadVerdict,
+        end_ns: u64,
     ) {
         self.stale.add(block, read.missing > 0);
         self.lenient.add(block, read.missed_all_newest);
         *self.reads_by_missing.entry(read.missing).or_default() += 1;
         if let Some(t) = since_write_ns {
-            self.visibility[usize::from(contended)].add(t, read.missing == 0);
+            self.visibility[usize::from(verdict.contended)].add(
+                verdict.sent_ns,
+                end_ns,
+                t,
+                read.missing == 0,
+            );
         }
     }
 

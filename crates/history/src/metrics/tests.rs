@@ -349,28 +349,33 @@ fn visibility_bins_reads_by_their_distance_from_the_last_write() {
         }
     }
     let settled = builder.measure().levels.remove(0).visibility.uncontended;
-    let bins: Vec<_> = settled.bins.iter().map(|bin| (bin.longest_ms, bin.fresh.count, bin.fit)).collect();
+    let bins: Vec<_> = settled.bins.iter().map(|bin| (bin.mean_ms, bin.fresh.count, bin.fit)).collect();
     assert_eq!(bins, [(2.0, 2, 0.5), (20.0, 3, 0.75), (200.0, 4, 1.0)]);
-    let reached: Vec<_> = settled.reached.iter().map(|r| (r.probability, r.t_ms, r.fresh_beyond.n)).collect();
-    assert_eq!(reached, [(0.5, None, 12), (0.9, None, 4), (0.99, None, 4), (0.999, None, 4)]);
+    let reached: Vec<_> = settled.reached.iter().map(|r| (r.probability, r.t_ms, r.low_ms)).collect();
+    assert_eq!(
+        reached,
+        [(0.5, None, None), (0.9, None, Some(2.0)), (0.99, None, Some(20.0)), (0.999, None, Some(20.0))]
+    );
 }
 
 #[test]
 fn fresh_after_is_reported_only_where_reads_determine_it() {
     // Each bin is a time in milliseconds, a number of reads, and the number of stale reads among them.
     let texts = |bins: &[(u64, u64, u64)]| {
-        let mut histogram = super::VisibilityHistogram::default();
+        let mut samples = super::VisibilitySamples::default();
         for &(t_ms, reads, stale) in bins {
-            (0..reads).for_each(|read| histogram.add(t_ms * 1_000_000, read >= stale));
+            let t_ns = t_ms * 1_000_000;
+            (0..reads).for_each(|read| samples.add(read + t_ns, u64::MAX, t_ns, read >= stale));
         }
-        [0, 1, 2, 3].map(|target| crate::text::threshold_time(&histogram.curve(), target))
+        [0, 1, 2, 3].map(|target| crate::text::threshold_time(&samples.curve(), target))
     };
     assert_eq!(
-        texts(&[(2, 100, 30), (20, 100, 0), (200, 300, 0)]),
-        ["<= 2.00 ms", "20.0 ms", "<= 200 ms", "too few reads"]
+        texts(&[(2, 100, 30), (3, 100, 0), (200, 300, 0)]),
+        ["<= 2.00 ms", "2.50 ms", "2.50 ms", "> 2.00 ms"]
     );
     assert_eq!(texts(&[(2, 100, 0)]), ["no stale read"; 4]);
-    assert_eq!(texts(&[(2, 100, 60)]), ["not reached"; 4]);
+    assert_eq!(texts(&[(2, 100, 70)]), ["> 2.00 ms"; 4]);
+    assert_eq!(texts(&[(2, 100, 55)])[0], "too few reads");
     assert_eq!(texts(&[]), ["-"; 4]);
 }
 

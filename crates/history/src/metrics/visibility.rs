@@ -1,11 +1,22 @@
 //! t-visibility (Bailis et al., "Probabilistically Bounded Staleness for Practical Partial Quorums", 2012):
 //! the probability that a read sent `t` after the key's latest acknowledged write is fresh. Reads that are
 //! concurrent with a write to their key are reported separately, because an overwrite shortens the wait.
+//!
+//! Each read shows only whether a write was visible at one time. The maximum likelihood estimate of the curve
+//! from such data is the isotonic regression of the individual reads (Ayer et al., "An Empirical Distribution
+//! Function for Sampling with Incomplete Information", 1955).
 
 use serde::{Deserialize, Serialize};
 
-use super::millis;
+use super::{count, millis};
 use crate::statistics::{Rate, isotonic, supports_quantile};
+
+mod interval;
+
+use interval::plausible_crossings;
+
+/// The number of batches of reads that count as independent: periods of one run, or groups of whole runs.
+const BATCHES: usize = 20;
 
 /// The probabilities of a fresh read whose times are reported.
 const TARGETS: [f64; 4] = [0.5, 0.9, 0.99, 0.999];
@@ -35,103 +46,134 @@ pub struct VisibilityCurve {
     pub reached: Vec<VisibilityThreshold>,
 }
 
-/// The reads whose `t` lies in one range.
+/// The reads whose `t` lies in one range. Bins serve only to plot the curve.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct VisibilityBin {
-    /// The lower bound of the range, in milliseconds.
-    pub from_ms: f64,
-    /// The largest `t` of a read in the bin, in milliseconds.
-    pub longest_ms: f64,
+    /// The mean `t` of the reads, in milliseconds.
+    pub mean_ms: f64,
     /// The rate of fresh reads.
     pub fresh: Rate,
-    /// The probability according to the isotonic regression over all bins.
+    /// The fitted probability of a fresh read at `mean_ms`.
     pub fit: f64,
 }
 
-/// The time at which the probability of a fresh read reaches a target.
+/// The time at which the probability of a fresh read reaches a target, with its 95 % confidence interval.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct VisibilityThreshold {
     /// The target probability.
     pub probability: f64,
-    /// The largest `t` in the first bin whose fit reaches the target, in milliseconds. `None` if no bin does,
-    /// if that bin has [too few reads](supports_quantile), or if it is the earliest bin, whose `t` shows only
-    /// when reads were sent.
+    /// The time in milliseconds: halfway between the last read whose fit is below the target and the next
+    /// read. `None` unless the interval has both bounds.
     pub t_ms: Option<f64>,
-    /// An upper bound of the time, in milliseconds: the `t` by which enough reads had met the target. `None`
-    /// if the fit does not reach the target, or if too few reads follow.
-    pub at_most_ms: Option<f64>,
-    /// The rate of fresh reads in the bins whose fit reaches the target.
-    pub fresh_beyond: Rate,
+    /// The lower bound in milliseconds. `None` if even the earliest reads may meet the target.
+    pub low_ms: Option<f64>,
+    /// The upper bound in milliseconds. `None` if even the latest reads may miss the target, or if the reads
+    /// followed [too few writes](supports_quantile).
+    pub high_ms: Option<f64>,
 }
 
-/// Accumulates reads in logarithmic bins of `t`.
-#[derive(Debug, Clone)]
-pub(crate) struct VisibilityHistogram {
-    edges: Vec<u64>,
-    /// For each bin: the number of reads, the number of fresh reads, and the largest `t`.
-    filled: Vec<(u64, u64, u64)>,
+/// The individual reads to which a [`VisibilityCurve`] is fitted.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VisibilitySamples {
+    reads: Vec<PackedRead>,
+    /// The number of distinct writes that the reads followed.
+    writes: u64,
+    /// The acknowledgment time of the write that the last recorded read followed, in nanoseconds.
+    last_write_ns: Option<u64>,
 }
 
-impl Default for VisibilityHistogram {
-    fn default() -> Self {
+/// A read's `t` in nanoseconds, its batch and its freshness in one word, which sorts by `t`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct PackedRead(u64);
+
+impl PackedRead {
+    /// The number of combinations of a batch and a freshness.
+    const LABELS: u64 = 2 * BATCHES as u64;
+
+    /// Packs a read. `t_ns` is clamped to about 14 years, and `batch` wraps around.
+    fn new(t_ns: u64, batch: u64, is_fresh: bool) -> Self {
+        let t_ns = t_ns.min(u64::MAX / Self::LABELS - 1);
+        Self(t_ns * Self::LABELS + (2 * batch) % Self::LABELS + u64::from(is_fresh))
+    }
+
+    fn t_ns(self) -> u64 {
+        self.0 / Self::LABELS
+    }
+
+    fn batch(self) -> usize {
+        usize::try_from(self.0 % Self::LABELS / 2).unwrap_or_default()
+    }
+
+    fn is_fresh(self) -> bool {
+        self.0 % 2 == 1
+    }
+}
+
+impl VisibilitySamples {
+    /// Records a read that was sent at `sent_ns`, `t_ns` after a write, in a history that ends at `end_ns`.
+    /// The reads that follow one write must be recorded consecutively.
+    pub(crate) fn add(&mut self, sent_ns: u64, end_ns: u64, t_ns: u64, is_fresh: bool) {
+        let write_ns = sent_ns.saturating_sub(t_ns);
+        self.writes += u64::from(self.last_write_ns.replace(write_ns) != Some(write_ns));
+        self.reads.push(PackedRead::new(t_ns, write_ns / (end_ns / BATCHES as u64 + 1), is_fresh));
+    }
+
+    /// Pools runs with different seeds. The intervals of the pool allow for the variation between its runs.
+    #[must_use]
+    pub fn pool(runs: &[&Self]) -> Self {
+        if let [only] = runs {
+            return (*only).clone();
+        }
+        let mut pooled = Self::default();
+        for (batch, run) in (0..).zip(runs) {
+            pooled.writes = pooled.writes.saturating_add(run.writes);
+            pooled
+                .reads
+                .extend(run.reads.iter().map(|read| PackedRead::new(read.t_ns(), batch, read.is_fresh())));
+        }
+        pooled
+    }
+
+    /// Fits the curve to the reads.
+    #[must_use]
+    pub fn curve(&self) -> VisibilityCurve {
+        let mut reads = self.reads.clone();
+        reads.sort_unstable();
+        let points = Vec::from_iter(reads.chunk_by(|one, next| one.t_ns() == next.t_ns()));
+        let weighted_rate =
+            |point: &&[PackedRead]| (fresh_count(point) as f64 / point.len() as f64, point.len() as f64);
+        let fit = isotonic(&Vec::from_iter(points.iter().map(weighted_rate)));
+        let time_ms = |index: usize| Some(millis(points.get(index)?[0].t_ns()));
+
+        let threshold = |probability| {
+            let crossing = fit.partition_point(|&fitted| fitted < probability);
+            let (first, last) = plausible_crossings(&points, crossing, probability);
+            let low_ms = first.checked_sub(1).and_then(time_ms);
+            let high_ms = time_ms(last).filter(|_| supports_quantile(self.writes, probability));
+            let t_ms =
+                low_ms.and(high_ms).and_then(|_| Some(time_ms(crossing - 1)?.midpoint(time_ms(crossing)?)));
+            VisibilityThreshold { probability, t_ms, low_ms, high_ms }
+        };
+        let bin = |reads: &[PackedRead]| {
+            let mean_ns =
+                reads.iter().map(|read| u128::from(read.t_ns())).sum::<u128>() / reads.len() as u128;
+            VisibilityBin {
+                mean_ms: mean_ns as f64 / 1e6,
+                fresh: Rate::new(fresh_count(reads), reads.len() as u64),
+                fit: fit[points.partition_point(|point| u128::from(point[0].t_ns()) < mean_ns)],
+            }
+        };
         let edges = bin_edges();
-        Self { filled: vec![(0, 0, 0); edges.len()], edges }
-    }
-}
-
-impl VisibilityHistogram {
-    /// Records a read with its `t` in nanoseconds.
-    pub(crate) fn add(&mut self, t: u64, fresh: bool) {
-        let at = self.edges.partition_point(|&edge| edge <= t) - 1;
-        let (n, fresh_n, longest) = &mut self.filled[at];
-        *n += 1;
-        *fresh_n += u64::from(fresh);
-        *longest = t.max(*longest);
-    }
-
-    /// Fits the curve to the recorded reads.
-    pub(crate) fn curve(&self) -> VisibilityCurve {
-        let filled =
-            self.edges.iter().copied().zip(self.filled.iter().copied()).filter(|(_, (n, ..))| *n > 0);
-        let mut bins: Vec<VisibilityBin> = filled
-            .map(|(from, (n, fresh, longest))| VisibilityBin {
-                from_ms: millis(from),
-                longest_ms: millis(longest),
-                fresh: Rate::new(fresh, n),
-                fit: 0.0,
-            })
-            .collect();
-        let points: Vec<(f64, f64)> = bins
-            .iter()
-            .map(|bin| (bin.fresh.count as f64 / bin.fresh.n as f64, bin.fresh.n as f64))
-            .collect();
-        for (bin, fit) in bins.iter_mut().zip(isotonic(&points)) {
-            bin.fit = fit;
-        }
+        let bin_index = |read: &PackedRead| edges.partition_point(|&edge| edge <= read.t_ns());
         VisibilityCurve {
-            reached: TARGETS.iter().map(|&chance| VisibilityThreshold::find(&bins, chance)).collect(),
-            bins,
+            bins: reads.chunk_by(|one, next| bin_index(one) == bin_index(next)).map(bin).collect(),
+            reached: TARGETS.map(threshold).into(),
         }
     }
 }
 
-impl VisibilityThreshold {
-    fn find(bins: &[VisibilityBin], probability: f64) -> Self {
-        let from = bins.partition_point(|bin| bin.fit < probability);
-        let sum = |of: fn(&VisibilityBin) -> u64| bins[from..].iter().map(of).sum();
-        let mut reads = 0;
-        let supported = (from..bins.len()).find(|&index| {
-            reads += bins[index].fresh.n;
-            supports_quantile(reads, probability)
-        });
-        let at_most_ms = supported.map(|index| bins[index].longest_ms);
-        Self {
-            probability,
-            t_ms: at_most_ms.filter(|_| from > 0 && supported == Some(from)),
-            at_most_ms,
-            fresh_beyond: Rate::new(sum(|bin| bin.fresh.count), sum(|bin| bin.fresh.n)),
-        }
-    }
+fn fresh_count(reads: &[PackedRead]) -> u64 {
+    count(reads.iter().map(|read| read.is_fresh()))
 }
 
 /// Returns the lower bounds of all bins in nanoseconds: 0, and then five per decade from 10 µs on.

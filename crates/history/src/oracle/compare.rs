@@ -6,7 +6,7 @@ use super::definitions::{OracleEvidence, ReferenceChecker};
 use crate::check::{CheckMetric, CheckReport, CheckSettings, check};
 use crate::compact::CompactHistory;
 use crate::history::{DataModel, History, Operation};
-use crate::metrics::{KStaleness, ReadVerdict, TVisibility, VisibilityHistogram, millis};
+use crate::metrics::{KStaleness, ReadVerdict, VisibilitySamples, millis};
 use crate::statistics::{Rate, supports_quantile};
 
 /// Returns, for each metric, whether the checker and the reference implementation agree on the history.
@@ -112,15 +112,18 @@ fn ages_agree(report: &CheckReport, verdicts: &[ReadVerdict]) -> bool {
 fn visibility_agrees(report: &CheckReport, verdicts: &[ReadVerdict]) -> bool {
     let Some(level) = report.levels.first() else { return verdicts.is_empty() };
     let [uncontended, contended] = [false, true].map(|contended| {
-        let mut histogram = VisibilityHistogram::default();
+        let mut samples = VisibilitySamples::default();
         for read in verdicts.iter().filter(|read| read.contended == contended) {
             if let Some(t) = read.since_write_ns {
-                histogram.add(t, read.acknowledged.missing == 0);
+                samples.add(read.sent_ns, u64::MAX, t, read.acknowledged.missing == 0);
             }
         }
-        histogram.curve()
+        samples.curve().bins
     });
-    level.visibility == Some(TVisibility { uncontended, contended })
+    level
+        .visibility
+        .as_ref()
+        .is_some_and(|found| found.uncontended.bins == uncontended && found.contended.bins == contended)
 }
 
 fn kt_agrees(report: &CheckReport, reference: &ReferenceChecker<'_>, reads: &[&Operation]) -> bool {

@@ -256,7 +256,8 @@ impl<'a> ReferenceChecker<'a> {
     pub(crate) fn lost(&self, key: &'a str) -> Option<(usize, BTreeSet<u64>)> {
         let writes: Vec<Op<'a>> =
             self.of_key(key).filter(|op| op.is_write() && may_have_happened(op)).collect();
-        let last_write_end_ns = writes.iter().map(|write| write.done.unwrap_or(u64::MAX)).max().unwrap_or(0);
+        let last_write_end_ns =
+            writes.iter().map(|write| write.done.unwrap_or(write.sent)).max().unwrap_or(0);
         let final_reads: Vec<Op<'a>> =
             self.reads().filter(|read| read.key == key && read.sent > last_write_end_ns).collect();
         let mut in_order = final_reads.clone();
@@ -280,8 +281,11 @@ impl<'a> ReferenceChecker<'a> {
         };
         let acknowledged: Vec<Op<'a>> =
             writes.iter().copied().filter(|write| self.is_acknowledged(write)).collect();
-        let lost = acknowledged.iter().filter(|write| !is_preserved(write)).map(|write| write.id).collect();
-        Some((acknowledged.len(), lost))
+        let lost: BTreeSet<u64> =
+            acknowledged.iter().filter(|write| !is_preserved(write)).map(|write| write.id).collect();
+        let is_later_attempt =
+            |op: Op<'a>| !op.is_write() && !op.is_answered() && Some(op.sent) >= other.done;
+        (lost.is_empty() || !self.of_key(key).any(is_later_attempt)).then_some((acknowledged.len(), lost))
     }
 
     /// Counts the pairs of returned versions in which one superseded the other.

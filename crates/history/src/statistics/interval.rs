@@ -72,7 +72,7 @@ impl IntervalEstimate {
 
 /// Returns the critical value of Student's t-distribution for a two-sided interval that misses with the
 /// probability `alpha`. Returns `None` for zero degrees of freedom, or if `alpha` is not a probability.
-pub(super) fn t_critical_value(alpha: f64, degrees_of_freedom: usize) -> Option<f64> {
+pub(crate) fn t_critical_value(alpha: f64, degrees_of_freedom: usize) -> Option<f64> {
     let distribution = StudentsT::new(0.0, 1.0, degrees_of_freedom as f64).ok()?;
     (0.0..=1.0).contains(&alpha).then(|| distribution.inverse_cdf(1.0 - alpha / 2.0))
 }

@@ -18,6 +18,7 @@ use super::recorder::Recorder;
 use super::routing::SessionPlacement;
 use super::session::{ClientSession, ContextsByKey};
 use super::store_client::{NodeClient, SessionHandle, StoreClients};
+use super::time::sleep_precisely_until;
 use crate::workload::{
     ArrivalProcess, ContextSource, PlannedKey, PlannedOperation, ProbeRead, RecordSet, SessionRouting,
     WorkloadError, WorkloadPlan,
@@ -337,7 +338,7 @@ impl SessionDriver {
         self.config.recorder.operation(put);
         let Some(acknowledged) = acknowledged else { return };
         let due = self.config.zero + Duration::from_nanos(acknowledged) + after;
-        sleep_until(due).await;
+        sleep_precisely_until(due).await;
         if self.may_send(OperationKind::Get) {
             reader.not_before_ns = self.session.not_before_ns;
             reader.handle = self.session.handle.take();

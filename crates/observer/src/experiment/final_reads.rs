@@ -14,7 +14,8 @@ const FIRST_ID: u64 = 1_000_000_000_000;
 const SESSION: u32 = u32::MAX;
 
 /// Reads each key from all of its replicas, and adds the reads to the history. Tries every node, because some
-/// may have left the cluster. The result omits the keys that no node could read.
+/// may have left the cluster. If no node can read a key, the last attempt is recorded with an unknown outcome,
+/// so that a checker does not mistake an earlier read for the final one.
 pub(super) async fn read_final_values(
     clients: &[NodeClient],
     keys: &[String],
@@ -23,12 +24,12 @@ pub(super) async fn read_final_values(
     let mut clients = VecDeque::from_iter(clients);
     let mut reads = Vec::new();
     for (id, key) in (FIRST_ID..).zip(keys) {
-        for _ in 0..clients.len() {
+        for attempt in 1..=clients.len() {
             let NodeClient { node, client } = clients[0];
             let mut read = Operation::new(id, SESSION, node, OperationKind::Get, ConsistencyLevel::All, key);
             read.sent = nanos(config.zero.elapsed());
             read.intended = read.sent;
-            if client.get(&mut read, config.timeout, None).await.is_ok() {
+            if client.get(&mut read, config.timeout, None).await.is_ok() || attempt == clients.len() {
                 read.done = Some(nanos(config.zero.elapsed()));
                 config.recorder.unmeasured_operation(read.clone());
                 reads.push(read);

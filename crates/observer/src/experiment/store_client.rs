@@ -279,9 +279,9 @@ pub(super) async fn traced_get(
     let request = request.include_metadata(true).trace(operation.id);
     let result = request.consistency(to_consistency(operation.level)?).timeout(timeout).await;
     if let Some((session, resumed)) = session.zip(resumed) {
-        let token = session.token.insert(resumed.token());
+        session.token = Some(resumed.token());
         session.recorder.session_counts(|counts| match &result {
-            Ok(value) => counts.record_read(value.waited, token.size()),
+            Ok(value) => counts.record_read(value.waited),
             Err(error) if error.code() == ErrorCode::DependencyNotMet => counts.timed_out += 1,
             Err(error) if error.code() == ErrorCode::DependencyLost => counts.lost += 1,
             Err(_) => {}

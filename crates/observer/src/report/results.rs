@@ -56,7 +56,7 @@ pub(super) fn sessions(summary: &RunSummary) -> Option<Section> {
 pub(super) fn visibility(summary: &RunSummary) -> Section {
     let plot = |caption: &str, curve_of: fn(&LevelMetrics) -> &VisibilityCurve| {
         let points = |level: &LevelMetrics| {
-            curve_of(level).bins.iter().map(|bin| (bin.longest_ms, bin.fresh, bin.fit)).collect()
+            curve_of(level).bins.iter().map(|bin| (bin.mean_ms, bin.fresh, bin.fit)).collect()
         };
         let chart =
             freshness(&format!("Visibility: {caption}"), "fit (%)", &Series::by_level(summary), points);

@@ -1,7 +1,10 @@
 //! Reduces the simulations of one configuration, one per seed, to staleness, failure and latency figures.
 
 use chinwag_history::history::{Operation, OperationOutcome};
-use chinwag_history::metrics::{LatencySamples, MetricsSettings, latencies, stale_rate};
+use chinwag_history::metrics::{
+    LatencySamples, MetricsSettings, VisibilityCurve, VisibilitySamples, latencies, stale_rate,
+    uncontended_reads,
+};
 use chinwag_history::statistics::{
     MeanEstimate, Rate, average, is_among_timeouts, nearest_rank, pool_over_seeds,
 };
@@ -22,6 +25,8 @@ pub struct Measurements {
     pub read_service: LatencyStats,
     /// The service time of writes.
     pub write_service: LatencyStats,
+    /// The t-visibility of the reads without a concurrent write, pooled over the seeds.
+    pub visibility: VisibilityCurve,
 }
 
 /// The results of one configuration with one seed.
@@ -71,6 +76,7 @@ pub struct RunSamples {
     pub counts: SweepRun,
     reads: RequestTimes,
     writes: RequestTimes,
+    visibility: VisibilitySamples,
 }
 
 /// The latencies of the reads or the writes of one simulation, rounded to microseconds.
@@ -141,6 +147,7 @@ impl From<ExperimentResults> for RunSamples {
             counts,
             reads: RequestTimes::new(reads, timeouts(false)),
             writes: RequestTimes::new(writes, timeouts(true)),
+            visibility: uncontended_reads(&compact_history),
         }
     }
 }
@@ -162,6 +169,8 @@ impl FromIterator<RunSamples> for Measurements {
             write,
             read_service,
             write_service,
+            visibility: VisibilitySamples::pool(&Vec::from_iter(runs.iter().map(|run| &run.visibility)))
+                .curve(),
             runs: runs.into_iter().map(|run| run.counts).collect(),
         }
     }

@@ -24,7 +24,7 @@ fn one_column_per_level() {
         ["stale reads", "1", "0"],
         ["rate", "100.0 %", "0 %"],
         ["95 % interval", "20.7 - 100.0 %", "0 - 79.3 %"],
-        ["99 %", "not reached", "no stale read"],
+        ["99 %", "> 18.0 ms", "no stale read"],
         ["p99.9", "too few ops", "too few ops"],
     ] {
         assert!(rows.iter().any(|row| *row == expected), "{expected:?} is missing in\n{text}");

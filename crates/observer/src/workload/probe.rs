@@ -1,16 +1,18 @@
 //! Planning of staleness probes: which pair of sessions uses which key, and how long after the put's
-//! acknowledgement the get follows. The delays are sampled by stratum, so that the t-visibility curve is
-//! measured equally well over its whole range.
+//! acknowledgement the get follows. A delay is the cube of a stratified uniform sample, scaled to the range of
+//! delays. A tenth of the probes thus fall into the first thousandth of the range, and a fifth into its upper
+//! half, so that one run resolves both short and long times.
 
-use super::ProbeRead;
-use rand::rngs::StdRng;
-use rand::seq::SliceRandom as _;
-use rand::{RngExt as _, SeedableRng as _};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// The range of delays is divided into this many equal strata. Each is sampled once before any is sampled
-/// again.
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::ProbeRead;
+
+/// The number of equally likely strata of delays. Each is sampled once before any is sampled again.
 pub(super) const STRATA: u32 = 200;
 
 /// Selects a separate random stream for the delays, so that changing them leaves the plan's other draws
@@ -70,6 +72,7 @@ impl ProbePlanner {
         let within: f64 = self.rng.random();
         let first = *self.delays.start();
         let last = *self.delays.end();
-        first + last.saturating_sub(first).mul_f64((f64::from(stratum) + within) / f64::from(STRATA))
+        let uniform = (f64::from(stratum) + within) / f64::from(STRATA);
+        first + last.saturating_sub(first).mul_f64(uniform * uniform * uniform)
     }
 }

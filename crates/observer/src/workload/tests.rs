@@ -175,15 +175,12 @@ fn probes() -> Vec<PlannedOperation> {
 }
 
 #[test]
-fn probe_delays_cover_their_range_evenly() {
-    let mut by_millisecond = BTreeMap::new();
-    for probe in probes() {
-        let after = probe.then_read.unwrap().after;
-        assert!(after < Duration::from_millis(200));
-        *by_millisecond.entry(after.as_millis()).or_insert(0) += 1;
+fn probe_delays_cover_their_range_and_are_dense_near_zero() {
+    let delays = Vec::from_iter(probes().iter().map(|probe| probe.then_read.unwrap().after));
+    for stratum in 1..=200_u64 {
+        let end = Duration::from_nanos(25 * stratum.pow(3));
+        assert_eq!(delays.iter().filter(|&&delay| delay <= end).count() as u64, 10 * stratum);
     }
-    assert_eq!(by_millisecond.len(), 200);
-    assert!(by_millisecond.values().all(|&probes| probes == 10), "{by_millisecond:?}");
     let order: Vec<Duration> = probes()[..200].iter().map(|it| it.then_read.unwrap().after).collect();
     assert!(!order.is_sorted());
     assert_eq!(probes(), probes());

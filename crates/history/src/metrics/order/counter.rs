@@ -143,7 +143,7 @@ impl WriteOrder<'_> {
             let amount = i128::from(write.counter_value().unwrap_or(0));
             if write.answered_at().is_some_and(|time_ns| time_ns < read.sent) {
                 remainder -= amount;
-            } else {
+            } else if Some(write.sent) <= read.done {
                 // An optional decrement equals a certain decrement and an optional increment.
                 remainder -= amount.min(0);
                 optional.push(amount.abs());
