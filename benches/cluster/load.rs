@@ -13,8 +13,6 @@ use tokio::time::{Instant, sleep};
 
 /// The number of puts in flight while the keys are loaded.
 const LOADERS: usize = 64;
-/// The number of sessions of the background load, which limits its requests in flight.
-const SESSIONS: usize = 1024;
 /// The size of every value.
 pub(crate) const VALUE_BYTES: usize = 100;
 /// The interval at which `between` checks for outstanding requests.
@@ -84,8 +82,9 @@ pub(crate) struct BackgroundLoad {
 #[derive(Debug)]
 struct CompletedRequest {
     due: Instant,
-    /// The latency since `due`, or the error message.
-    outcome: Result<Duration, String>,
+    /// The latency since `due`.
+    latency: Duration,
+    error: Option<String>,
 }
 
 impl BackgroundLoad {
@@ -94,7 +93,7 @@ impl BackgroundLoad {
     pub(crate) fn start(clients: &[Client], contexts: &Contexts, rate: f64, seed: u64) -> Self {
         let generator = generator(contexts.len(), Arrivals::Poisson { rate }, seed);
         let session = |client: &Client| Session { client: client.clone(), contexts: contexts.clone() };
-        let sessions: Vec<Session> = clients.iter().cycle().take(SESSIONS).map(session).collect();
+        let sessions: Vec<Session> = clients.iter().map(session).collect();
         let log = Arc::new(Mutex::new(BTreeMap::new()));
         let task = tokio::spawn(run_and_log(generator.clone(), sessions, log.clone()));
         Self { generator, task, log }
@@ -108,7 +107,7 @@ impl BackgroundLoad {
         }
         let mut stats = OperationStats::default();
         for request in self.log.lock().values().filter(|request| (from..to).contains(&request.due)) {
-            stats.record(request.outcome.as_ref().copied());
+            stats.record(request.latency, request.error.as_ref());
         }
         stats
     }
@@ -133,9 +132,9 @@ async fn run_and_log(
     log: Arc<Mutex<BTreeMap<u64, CompletedRequest>>>,
 ) {
     let running = generator.run_observed(sessions, Duration::MAX, move |completion| {
-        let outcome =
-            completion.error.map_or_else(|| Ok(completion.due.elapsed()), |error| Err(error.to_string()));
-        log.lock().insert(completion.number, CompletedRequest { due: completion.due, outcome });
+        let due = completion.due;
+        let error = completion.error.map(ToString::to_string);
+        log.lock().insert(completion.number, CompletedRequest { due, latency: due.elapsed(), error });
     });
     running.await;
 }

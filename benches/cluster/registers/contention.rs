@@ -75,7 +75,7 @@ async fn increment_until(
 async fn send(request: RequestBuilder, stats: &Mutex<OperationStats>) -> Result<Response> {
     let start = Instant::now();
     let response = request.send().await?;
-    stats.lock().record(Ok::<_, Infallible>(start.elapsed()));
+    stats.lock().record(start.elapsed(), None::<Infallible>);
     let status = response.status();
     if !status.is_success() && status != StatusCode::PRECONDITION_FAILED {
         bail!("a request failed with {status}: {}", response.text().await?);

@@ -97,7 +97,7 @@ pub async fn measure(
         }
     }
     let cpu_before = cluster.cpu_time()?;
-    let stats = case.generator().run(sessions, time).await;
+    let stats = case.generator().run_closed(sessions, time).await;
     let cpu = cluster.cpu_time()? - cpu_before;
     let total = stats.total();
     if let Some(error) = total.first_error() {

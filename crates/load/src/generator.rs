@@ -1,24 +1,28 @@
-//! The load generator: runs each session in its own task. A free session takes the next operation from a
-//! schedule that all sessions share.
+//! The load generator: runs a task for each session of a closed loop, or for each operation of an open loop.
 
 use std::fmt::Display;
 use std::panic::resume_unwind;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
+use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use crate::schedule::{KeyChoice, Load, Schedule};
+use crate::schedule::{Arrivals, KeyChoice, Load, Schedule, ScheduledOperation};
 use crate::stats::LoadStats;
 
 /// The number of times that a preload tries each key. A large preload takes minutes, and should survive a brief
 /// stall of the store.
 const PRELOAD_ATTEMPTS: u32 = 3;
+
+/// The maximum number of operations in flight in an open loop, which bounds the generator's memory.
+const IN_FLIGHT_MAX: usize = 10_000;
 
 /// A client of a store that has one request in flight at a time. The implementation maps key numbers to keys.
 pub trait LoadSession: Send + 'static {
@@ -115,11 +119,12 @@ impl LoadGenerator {
     }
 
     /// Sends all operations that are due within `duration`, and waits for them to complete. Failed operations
-    /// are counted, and are not retried.
+    /// are counted, and are not retried. In an open loop, the sessions take turns, and each operation uses a
+    /// clone of its session.
     ///
     /// # Panics
     /// If a field of the [`Load`] is outside its documented range.
-    pub async fn run<S: LoadSession>(&self, sessions: Vec<S>, duration: Duration) -> LoadStats {
+    pub async fn run<S: LoadSession + Clone>(&self, sessions: Vec<S>, duration: Duration) -> LoadStats {
         self.run_observed(sessions, duration, |_| {}).await
     }
 
@@ -127,29 +132,29 @@ impl LoadGenerator {
     ///
     /// # Panics
     /// See [`run`](Self::run).
-    pub async fn run_observed<S: LoadSession>(
+    pub async fn run_observed<S: LoadSession + Clone>(
         &self,
         sessions: Vec<S>,
         duration: Duration,
         observe: impl Fn(Completion<'_, S::Error>) + Clone + Send + 'static,
     ) -> LoadStats {
-        let run = Arc::new(Run {
-            generator: self.clone(),
-            session_count: sessions.len(),
-            schedule: Mutex::new(Schedule::new(self.load)),
-            stats: Mutex::default(),
-            start: Instant::now(),
-            duration,
-        });
-        let mut tasks = JoinSet::new();
-        for (index, session) in sessions.into_iter().enumerate() {
-            tasks.spawn(run.clone().drive_session(index, session, observe.clone()));
+        let run = Run::start(self, sessions.len(), duration);
+        match self.load.arrivals {
+            Arrivals::Closed => run.closed_loop(sessions, observe).await,
+            Arrivals::Periodic { .. } | Arrivals::Poisson { .. } => run.open_loop(sessions, observe).await,
         }
-        tasks.join_all().await;
-        let stats = std::mem::take(&mut *run.stats.lock());
-        // In an open loop, the last operation may complete long before the end of the run.
-        let elapsed = run.start.elapsed();
-        LoadStats { elapsed: if self.stop.is_cancelled() { elapsed } else { elapsed.max(duration) }, ..stats }
+        run.finish()
+    }
+
+    /// Like [`run`](Self::run), for sessions that cannot be cloned. The loop is closed, whatever the load's
+    /// arrivals are.
+    ///
+    /// # Panics
+    /// See [`run`](Self::run).
+    pub async fn run_closed<S: LoadSession>(&self, sessions: Vec<S>, duration: Duration) -> LoadStats {
+        let run = Run::start(self, sessions.len(), duration);
+        run.closed_loop(sessions, |_| {}).await;
+        run.finish()
     }
 }
 
@@ -166,50 +171,120 @@ struct Run {
 }
 
 impl Run {
-    async fn drive_session<S: LoadSession>(
-        self: Arc<Self>,
-        index: usize,
-        mut session: S,
-        observe: impl Fn(Completion<'_, S::Error>),
-    ) {
-        let LoadGenerator { load, progress, stop } = &self.generator;
-        let mut own_keys = (index..load.keys).step_by(self.session_count).cycle();
-        let mut idle_since = self.start;
-        while !stop.is_cancelled() {
-            let operation = self.schedule.lock().next_operation();
-            let offset = operation.due.unwrap_or_else(|| self.start.elapsed());
-            if offset >= self.duration {
-                return;
-            }
-            let due = self.start + offset;
-            let mut measured_from = due;
-            // If the session was busy when the operation was due, the wait counts as latency. If the session
-            // was idle, the lateness of the timer does not count.
-            if operation.due.is_some() && due >= idle_since {
-                if stop.run_until_cancelled(sleep_until(due)).await.is_none() {
-                    return;
-                }
-                measured_from = Instant::now();
-            }
-            let key = match load.key_choice {
-                KeyChoice::Uniform => operation.key,
-                KeyChoice::PerSession => own_keys.next().unwrap_or(operation.key),
-            };
-            let is_get = operation.value.is_none();
-            let result = match operation.value {
-                None => session.get(key).await,
-                Some(value) => session.put(key, value).await,
-            };
-            idle_since = Instant::now();
-            self.record(is_get, result.as_ref().map(|()| idle_since - measured_from));
-            progress.completed.fetch_add(1, Relaxed);
-            observe(Completion { number: operation.number, due, error: result.as_ref().err() });
-        }
+    fn start(generator: &LoadGenerator, session_count: usize, duration: Duration) -> Arc<Self> {
+        Arc::new(Self {
+            generator: generator.clone(),
+            session_count,
+            schedule: Mutex::new(Schedule::new(generator.load)),
+            stats: Mutex::default(),
+            start: Instant::now(),
+            duration,
+        })
     }
 
-    fn record(&self, is_get: bool, outcome: Result<Duration, impl Display>) {
+    async fn closed_loop<S: LoadSession>(
+        self: &Arc<Self>,
+        sessions: Vec<S>,
+        observe: impl Fn(Completion<'_, S::Error>) + Clone + Send + 'static,
+    ) {
+        let mut tasks = JoinSet::new();
+        for (index, mut session) in sessions.into_iter().enumerate() {
+            let run = self.clone();
+            let observe = observe.clone();
+            tasks.spawn(async move {
+                for turn in 0.. {
+                    let operation = run.next_operation(index, turn);
+                    let number = operation.number;
+                    let due = Instant::now();
+                    if due - run.start >= run.duration || run.generator.stop.is_cancelled() {
+                        break;
+                    }
+                    let error = run.send(&mut session, operation, due).await.err();
+                    observe(Completion { number, due, error: error.as_ref() });
+                }
+            });
+        }
+        tasks.join_all().await;
+    }
+
+    async fn open_loop<S: LoadSession + Clone>(
+        self: &Arc<Self>,
+        sessions: Vec<S>,
+        observe: impl Fn(Completion<'_, S::Error>) + Clone + Send + 'static,
+    ) {
+        let stop = &self.generator.stop;
+        let mut tasks = JoinSet::new();
+        let mut woke_at = self.start;
+        for (position, index) in (0..sessions.len()).cycle().enumerate() {
+            let operation = self.next_operation(index, position / sessions.len());
+            let number = operation.number;
+            let Some(offset) = operation.due.filter(|offset| *offset < self.duration) else { break };
+            let due = self.start + offset;
+            if Instant::now() < due {
+                stop.run_until_cancelled(sleep_until(due)).await;
+                woke_at = Instant::now();
+            }
+            // A generator that is behind its schedule must still let the operations run.
+            consume_budget().await;
+            let mut finished = tasks.try_join_next();
+            if tasks.len() >= IN_FLIGHT_MAX {
+                self.stats.lock().stalls += 1;
+                finished = tasks.join_next().await;
+            }
+            if let Some(Err(error)) = finished {
+                resume_unwind(error.into_panic());
+            }
+            if stop.is_cancelled() {
+                break;
+            }
+            let run = self.clone();
+            let observe = observe.clone();
+            let mut session = sessions[index].clone();
+            tasks.spawn(async move {
+                // The lateness of the timer does not count as latency, but any other delay does.
+                let error = run.send(&mut session, operation, due.max(woke_at)).await.err();
+                observe(Completion { number, due, error: error.as_ref() });
+            });
+        }
+        tasks.join_all().await;
+    }
+
+    /// Draws the next operation for the session at `index`, which has had `turn` operations before.
+    fn next_operation(&self, index: usize, turn: usize) -> ScheduledOperation {
+        let Load { keys, key_choice, .. } = self.generator.load;
+        let mut operation = self.schedule.lock().next_operation();
+        if matches!(key_choice, KeyChoice::PerSession) && index < keys {
+            let own_keys = (keys - index).div_ceil(self.session_count);
+            operation.key = index + turn % own_keys * self.session_count;
+        }
+        operation
+    }
+
+    /// Sends an operation, and records its latency since `measured_from`.
+    async fn send<S: LoadSession>(
+        &self,
+        session: &mut S,
+        ScheduledOperation { key, value, .. }: ScheduledOperation,
+        measured_from: Instant,
+    ) -> Result<(), S::Error> {
+        let is_get = value.is_none();
+        let result = match value {
+            None => session.get(key).await,
+            Some(value) => session.put(key, value).await,
+        };
+        let latency = measured_from.elapsed();
         let LoadStats { gets, puts, .. } = &mut *self.stats.lock();
-        if is_get { gets.record(outcome) } else { puts.record(outcome) }
+        let stats = if is_get { gets } else { puts };
+        stats.record(latency, result.as_ref().err());
+        self.generator.progress.completed.fetch_add(1, Relaxed);
+        result
+    }
+
+    fn finish(&self) -> LoadStats {
+        let stats = std::mem::take(&mut *self.stats.lock());
+        // In an open loop, the last operation may complete long before the end of the run.
+        let shortest = if self.generator.stop.is_cancelled() { Duration::ZERO } else { self.duration };
+        LoadStats { elapsed: self.start.elapsed().max(shortest), ..stats }
     }
 }
 

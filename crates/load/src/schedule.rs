@@ -27,8 +27,8 @@ pub struct Load {
 
 /// The arrival process of a load (Schroeder et al., "Open Versus Closed: A Cautionary Tale", 2006).
 ///
-/// In an open loop, an operation that is due while all sessions are busy waits for a session, and the wait
-/// counts as latency. This avoids coordinated omission.
+/// In an open loop, an operation is sent when it is due, even if earlier operations have not completed. This
+/// avoids coordinated omission.
 #[derive(Debug, Clone, Copy)]
 pub enum Arrivals {
     /// A closed loop: each session sends its next operation as soon as the previous one has completed.
@@ -51,7 +51,8 @@ pub enum KeyChoice {
     /// Every key is equally likely.
     Uniform,
     /// Of n sessions, session s cycles through the keys s, s + n, s + 2n and so on, so that no two writes of
-    /// a key are concurrent. If there are fewer keys than sessions, the surplus sessions choose uniformly.
+    /// a key are concurrent in a closed loop. If there are fewer keys than sessions, the surplus sessions
+    /// choose uniformly.
     PerSession,
 }
 

@@ -18,6 +18,9 @@ pub struct LoadStats {
     /// The time from the start of the run until its last operation completed. Unless the run was stopped, this
     /// is at least its duration.
     pub elapsed: Duration,
+    /// The number of times that an open loop had to wait because 10,000 operations were in flight. The waits count
+    /// as latency.
+    pub stalls: u64,
 }
 
 impl LoadStats {
@@ -35,7 +38,7 @@ impl LoadStats {
 /// The latencies and failures of a set of operations.
 #[derive(Debug, Clone)]
 pub struct OperationStats {
-    /// The latencies of the successful operations. The histogram grows to fit any value.
+    /// The latencies of all operations, including failed ones. The histogram grows to fit any value.
     latencies_us: Histogram<u64>,
     failed: u64,
     first_error: Option<String>,
@@ -49,23 +52,19 @@ impl Default for OperationStats {
 }
 
 impl OperationStats {
-    /// Records the latency of a successful operation, or the error of a failed one.
-    pub fn record(&mut self, outcome: Result<Duration, impl Display>) {
-        match outcome {
-            Ok(latency) => {
-                let latency_us = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
-                self.latencies_us.record(latency_us).expect("the histogram resizes automatically");
-            }
-            Err(error) => {
-                self.failed += 1;
-                self.first_error.get_or_insert_with(|| error.to_string());
-            }
+    /// Records the time until an operation succeeded or failed, and the error of a failed one.
+    pub fn record(&mut self, latency: Duration, error: Option<impl Display>) {
+        let latency_us = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
+        self.latencies_us.record(latency_us).expect("the histogram resizes automatically");
+        if let Some(error) = error {
+            self.failed += 1;
+            self.first_error.get_or_insert_with(|| error.to_string());
         }
     }
 
     /// Returns the number of successful operations.
     pub fn succeeded(&self) -> u64 {
-        self.latencies_us.len()
+        self.latencies_us.len() - self.failed
     }
 
     /// Returns the number of failed operations.
@@ -83,8 +82,8 @@ impl OperationStats {
         self.succeeded() as f64 / elapsed.as_secs_f64().max(f64::MIN_POSITIVE)
     }
 
-    /// Returns the latency of the successful operations at `quantile` (0 to 1), in milliseconds and to three
-    /// significant digits. Returns 0 if no operation succeeded.
+    /// Returns the latency at `quantile` (0 to 1), in milliseconds and to three significant digits, or 0 without
+    /// operations. Failed operations are included, so that timeouts do not hide the slowest requests.
     pub fn latency_ms_at(&self, quantile: f64) -> f64 {
         self.latencies_us.value_at_quantile(quantile) as f64 / 1000.0
     }

@@ -29,7 +29,8 @@ use crate::cli::{output, unoptimized};
 /// Concurrent clients send gets and puts to all live nodes. The benchmark first writes its own keys
 /// (`bench:0`, `bench:1` and so on), and does not delete them afterwards. Each put carries the last causal
 /// context seen for its key. If a put is rejected because the key has too many siblings, the client reads the
-/// key and retries. The whole sequence counts as one put.
+/// key and retries. The whole sequence counts as one put. The latencies include failed requests, with the
+/// time until their error.
 ///
 /// The benchmark does not detect stale reads. To measure staleness, use
 /// `chinwag experiment run --store chinwag://HOST:PORT`.
@@ -72,14 +73,14 @@ pub(crate) struct BenchCommand {
 struct BenchLoad {
     /// Total operations per second [default: unlimited]
     ///
-    /// With a rate, the load is open-loop: latency is measured from each operation's scheduled start, even if
-    /// its client was still waiting for an earlier response. Without a rate, the load is closed-loop: each
+    /// With a rate, the load is open-loop: each operation is sent at its scheduled time, even if
+    /// its client is still waiting for an earlier response. Without a rate, the load is closed-loop: each
     /// client sends its next operation when the previous one completes. A slow cluster then receives less
     /// load, so the results understate its latency.
     #[arg(long, value_name = "OPS", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
 
-    /// Number of concurrent clients, each with at most one request in flight
+    /// Number of clients; without --rate, each has one request in flight
     #[arg(long, value_name = "COUNT", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     clients: u32,
 
@@ -135,6 +136,11 @@ impl BenchCommand {
             if let Some(error) = stats.first_error() {
                 output::print_stderr(&format!("warning: the first failed {operation} returned: {error}"));
             }
+        }
+        if stats.stalls > 0 {
+            output::print_stderr(
+                "warning: too many requests were in flight to keep up --rate; the latencies include the wait",
+            );
         }
         if self.output.json {
             output::print_json(&json!({
@@ -270,9 +276,9 @@ fn key_name(key: usize) -> String {
     format!("bench:{key}")
 }
 
-/// Returns a latency quantile in milliseconds, or `None` if too few operations succeeded.
+/// Returns a latency quantile in milliseconds, or `None` if there were too few operations.
 fn latency_ms(stats: &OperationStats, quantile: f64) -> Option<f64> {
-    supports_quantile(stats.succeeded(), quantile).then(|| stats.latency_ms_at(quantile))
+    supports_quantile(stats.succeeded() + stats.failed(), quantile).then(|| stats.latency_ms_at(quantile))
 }
 
 /// The JSON output for one type of request.

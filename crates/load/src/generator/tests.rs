@@ -5,7 +5,7 @@ use std::io;
 use tokio::time::sleep;
 
 use super::*;
-use crate::{Arrivals, ValueContents};
+use crate::ValueContents;
 
 const RESPONSE_TIME: Duration = Duration::from_millis(10);
 const SECOND: Duration = Duration::from_secs(1);
@@ -25,6 +25,7 @@ struct FakeSession {
     keys: Arc<Mutex<Vec<usize>>>,
     /// The number of puts that this session still rejects.
     puts_to_reject: u32,
+    extra_delay: Duration,
 }
 
 impl LoadSession for FakeSession {
@@ -32,7 +33,7 @@ impl LoadSession for FakeSession {
 
     async fn get(&mut self, key: usize) -> io::Result<()> {
         self.keys.lock().push(key);
-        sleep(RESPONSE_TIME).await;
+        sleep(RESPONSE_TIME + self.extra_delay).await;
         Ok(())
     }
 
@@ -58,14 +59,23 @@ async fn closed_loop_sends_as_fast_as_the_store_responds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn open_loop_counts_the_wait_for_a_session_as_latency() {
-    let load = Load { arrivals: Arrivals::Periodic { rate: 200.0 }, ..LOAD };
-    let with_enough_sessions = run(load, 4, SECOND).await.total();
-    assert_eq!(with_enough_sessions.succeeded(), 200);
-    assert_eq!(with_enough_sessions.latency_ms_at(1.0).round(), 10.0);
-    let overloaded = run(load, 1, SECOND).await.total();
-    assert_eq!(overloaded.succeeded(), 200);
-    assert!(overloaded.latency_ms_at(1.0) > 1000.0);
+async fn blocked_session_keeps_its_share_of_an_open_loop_and_delays_no_other() {
+    let load = Load { arrivals: Arrivals::Periodic { rate: 500.0 }, read_percent: 0, ..LOAD };
+    let blocked = FakeSession { puts_to_reject: 1, extra_delay: SECOND / 10, ..FakeSession::default() };
+    let stats = LoadGenerator::new(load).run(vec![FakeSession::default(), blocked], SECOND).await;
+    assert_eq!((stats.puts.succeeded(), stats.puts.failed(), stats.stalls), (250, 250, 0));
+    assert_eq!(
+        [0.5, 0.51, 1.0].map(|quantile| stats.puts.latency_ms_at(quantile).round()),
+        [10.0, 110.0, 110.0]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_at_the_limit_of_an_open_loop_is_reported_and_counts_as_latency() {
+    let load = Load { arrivals: Arrivals::Periodic { rate: (IN_FLIGHT_MAX + 1) as f64 }, ..LOAD };
+    let slow = FakeSession { extra_delay: 10 * SECOND, ..FakeSession::default() };
+    let stats = LoadGenerator::new(load).run(vec![slow], SECOND).await;
+    assert_eq!((stats.stalls, (stats.total().latency_ms_at(1.0) / 1000.0).round()), (1, 19.0));
 }
 
 #[tokio::test(start_paused = true)]
