@@ -43,6 +43,7 @@ use chinwag_observer::failure_detection::FailureDetectorStats;
 use chinwag_observer::spec::{InvalidSetting, SpecError};
 use chinwag_observer::summary::{RepairTotals, RunSummary};
 use chinwag_observer::table::table;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tempfile::TempDir;
 
 use self::display::{ExperimentDisplay, ProgressMode};
@@ -126,6 +127,7 @@ pub(crate) async fn run_live(
     let before = cpu_time().zip(Some(Instant::now()));
     let options = RunOptions { storage: keep, on_progress: Some(&mut on_progress), ..RunOptions::default() };
     let mut results = if let Some(loaded) = store {
+        raise_open_file_limit();
         let (context, _data) = loaded.new_context()?;
         loaded.store.run_experiment(experiment, context, options).await?
     } else {
@@ -135,6 +137,14 @@ pub(crate) async fn run_live(
     let spent = before.and_then(|(before, start)| Some((cpu_time()?.checked_sub(before)?, start.elapsed())));
     results.load.cpu_share = spent.map(|(spent, wall)| spent.as_secs_f64() / wall.as_secs_f64());
     Ok(results)
+}
+
+/// Raises the limit on open files as far as the system allows. The drivers of other stores need a connection for
+/// each request in flight, and an open loop has many of them while a store does not respond.
+fn raise_open_file_limit() {
+    let limit = getrlimit(Resource::Nofile);
+    // At low rates, the old limit is enough.
+    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).ok();
 }
 
 /// Returns the CPU time that this process has used: fields 14 and 15 of `stat` in proc(5), in ticks of 10 ms.

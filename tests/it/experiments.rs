@@ -58,13 +58,22 @@ async fn demo_shows_the_trade_off_on_one_screen() {
     );
 
     let summary = run(&directory, "experiment report --format json").await.json();
-    let [one, sloppy, strict] = [0, 1, 2].map(|index| &summary["treatments"][index]);
+    let [one, sloppy, strict] = [0, 1, 2].map(|index| &summary["treatments"][index]["repetitions"]);
     let count = |value: &Value| value.as_u64().unwrap();
-    let failed = |run: &Value| count(&run["rejected"]) + count(&run["unknown"]);
+    let failed = |run: &Value| count(&run["failed"]["count"]);
     assert!(count(&one["stale"]["count"]) > 0 && count(&sloppy["stale"]["count"]) > 0, "{text}");
     assert_eq!(count(&strict["stale"]["count"]), 0);
-    assert!(failed(one) * 100 < count(&one["operations"]), "clients fail over: {text}");
+    assert!(failed(one) * 100 < count(&one["failed"]["n"]), "clients fail over: {text}");
     assert!(failed(strict) > failed(sloppy), "{text}");
+    assert!(text.contains("seeds 42 to 46") && text.contains("95 % interval"), "{text}");
+    assert!(only_run(&directory, "chinwag-out").join("one/history-46.jsonl").exists());
+
+    let comparison = run(&directory, "experiment compare chinwag-out --json").await.json();
+    let stale = &comparison["groups"][0]["differences"][6];
+    assert_eq!(
+        [&stale["run"], &stale["metric"], &stale["verdict"]],
+        ["strict_quorum", "stale_rate", "lower"]
+    );
 }
 
 #[tokio::test]

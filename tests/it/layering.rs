@@ -189,6 +189,7 @@ const EXPERIMENT_LAYERS: &[&[&str]] = &[
     &["convergence", "routing", "typed"],
     &["cluster", "results"],
     &["registers", "session", "system", "watches"],
+    &["session_pool"],
     &["driver"],
     &["final_reads"],
     &["in_process", "runner"],

@@ -120,8 +120,9 @@ async fn assert_charts_work(page: &Path) {
 #[tokio::test]
 async fn runs_are_compared_and_their_charts_render_and_export() {
     let directories = [(); 2].map(|()| tempfile::tempdir().expect("a temporary directory can be made"));
-    let (_, one) = run_experiment(directories[0].path(), &["--consistency", "one"]).await;
-    let (_, all) = run_experiment(directories[1].path(), &["--consistency", "all"]).await;
+    let flags = |level| ["--consistency", level, "--repeat", "5"];
+    let (_, one) = run_experiment(directories[0].path(), &flags("one")).await;
+    let (_, all) = run_experiment(directories[1].path(), &flags("all")).await;
     let page = directories[0].path().join("comparison.html");
     let mut command = chinwag();
     command.args(["experiment", "compare"]).arg(&one);

@@ -38,7 +38,6 @@ mod chain;
 mod coordinators;
 mod frontier;
 mod latency;
-mod latency_intervals;
 mod order;
 mod reads;
 mod regions;
@@ -52,7 +51,6 @@ use coordinators::{CoordinatorAccumulators, NodePairAccumulator};
 pub use coordinators::{CoordinatorMetrics, NodePairStaleness};
 pub use latency::{LatencyDistribution, LatencyQuantile, LatencySamples, OperationLatencies, latencies};
 use latency::{response_time_ns, service_time_ns};
-pub use latency_intervals::{LatencyIntervals, QuantileInterval};
 pub(crate) use order::CounterBounds;
 pub use order::{VisibilityEvidence, WriteOrder};
 pub use reads::{DISTRIBUTION_LEN_MAX, KStaleness, SiblingStats};
@@ -68,8 +66,8 @@ pub use write_set::{WriteIndex, WriteSet};
 /// The parameters of [`measure`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MetricsSettings {
-    /// The client timeout in nanoseconds. An operation with an unknown outcome counts with at least this
-    /// latency, which matters for operations still in flight when the run ended. The default is one second.
+    /// The client timeout in nanoseconds. An operation with an unknown outcome has timed out if it took at least
+    /// this long. An operation that never ended counts with this latency. The default is one second.
     pub timeout_ns: u64,
     /// The width of a timeline bucket in nanoseconds, at least 1. `None`, the default, selects a width that
     /// gives at most 120 buckets.
@@ -105,8 +103,6 @@ pub struct HistoryMetrics {
     pub service_time: OperationLatencies,
     /// The metrics of each node that clients sent an operation to.
     pub nodes: Vec<CoordinatorMetrics>,
-    /// Intervals of response time that allow for correlation, for comparisons between runs.
-    pub latency_intervals: LatencyIntervals,
     /// The metrics of each region in the history's header.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub regions: Vec<RegionMetrics>,
@@ -245,10 +241,6 @@ pub fn measure(history: &CompactHistory, settings: &MetricsSettings) -> HistoryM
             &entry_indexes,
             settings.timeout_ns,
             service_time_ns,
-        ),
-        latency_intervals: LatencyIntervals::new(
-            latencies(history, from_ns, settings.timeout_ns).map(|it| it.response_ms),
-            &latency,
         ),
         latency,
         nodes: nodes.metrics(history, bucket_ns, settings.timeout_ns),

@@ -2,7 +2,6 @@
 //! generator was the bottleneck.
 
 use std::fmt;
-use std::ops::AddAssign;
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
@@ -15,7 +14,7 @@ use crate::text::{milliseconds, percent};
 
 /// The delay after which an operation counts as sent late. It is two timer ticks of one millisecond.
 pub const LATE_SEND_THRESHOLD: Duration = Duration::from_millis(2);
-/// The fraction of late operations of idle sessions above which the load generator is the bottleneck.
+/// The fraction of late operations above which the load generator is the bottleneck.
 const BEHIND_MAX: f64 = 0.01;
 /// The fraction of one core above which the load generator is considered CPU-bound.
 const CPU_MAX: f64 = 0.95;
@@ -27,8 +26,7 @@ const LATENESS_MAX_NS: u64 = 60_000_000_000;
 pub struct PacingStats {
     /// The number of operations that were scheduled but not sent.
     pub unsent: u64,
-    /// The number of operations delayed by more than [`LATE_SEND_THRESHOLD`] because their session was
-    /// waiting for an earlier response.
+    /// The number of probes that waited more than [`LATE_SEND_THRESHOLD`] for the previous probe of their key.
     pub late: u64,
     /// The number of operations delayed by more than [`LATE_SEND_THRESHOLD`] although their session was idle.
     pub behind: u64,
@@ -37,8 +35,8 @@ pub struct PacingStats {
 }
 
 impl PacingStats {
-    /// Records an operation that was sent `lateness` after its scheduled time. `is_idle` is true if its
-    /// session was idle at that time.
+    /// Records an operation that was sent `lateness` after its scheduled time. `is_idle` is false for a probe
+    /// that waited for its key.
     pub fn record(&mut self, is_idle: bool, lateness: Duration) {
         if !is_idle {
             self.late += u64::from(lateness > LATE_SEND_THRESHOLD);
@@ -69,18 +67,6 @@ impl PacingStats {
     }
 }
 
-impl AddAssign for PacingStats {
-    fn add_assign(&mut self, other: Self) {
-        self.unsent += other.unsent;
-        self.late += other.late;
-        self.behind += other.behind;
-        if let Some(lateness) = other.lateness {
-            let sum = self.lateness.get_or_insert_with(histogram);
-            sum.add(lateness).expect("both have the same range");
-        }
-    }
-}
-
 fn histogram() -> Histogram<u64> {
     Histogram::new_with_max(LATENESS_MAX_NS, 2).expect("a minute at 2 digits is within a histogram's range")
 }
@@ -89,13 +75,13 @@ fn histogram() -> Histogram<u64> {
 /// has no schedule.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct LoadSummary {
-    /// The number of operations sent more than 2 ms late because their session was waiting for an earlier
-    /// response. The cluster was slow, or there were too few sessions.
+    /// The number of probes sent more than 2 ms late because the previous probe of their key had not finished.
+    /// No other operation waits for an earlier one.
     pub late: u64,
     /// The number of operations sent more than 2 ms late although their session was idle. The load generator
     /// was too slow.
     pub behind: u64,
-    /// The number of operations whose session was idle at their scheduled time.
+    /// The number of operations that were sent without waiting for an earlier one.
     pub idle: u64,
     /// The median send delay of operations of idle sessions, in milliseconds.
     pub lateness_p50_ms: Option<f64>,
@@ -160,6 +146,10 @@ impl LoadSummary {
                 "{percent:.1} % of operations were sent more than 2 ms late although their client was idle"
             ));
         }
+        let late = self.late as f64 / self.late.saturating_add(self.idle).max(1) as f64;
+        if late > BEHIND_MAX {
+            return Some(format!("{} of probes waited for a free key (see --records)", percent(Some(late))));
+        }
         let share = self.cpu_share.filter(|&share| share > CPU_MAX)?;
         Some(format!("its process used {:.0} % of a CPU core", share * 100.0))
     }
@@ -172,11 +162,9 @@ mod tests {
     fn pacing(free: u64, behind: u64) -> PacingStats {
         let mut pacing = PacingStats::default();
         (0..free - behind).for_each(|_| pacing.record(true, Duration::from_micros(500)));
-        let mut other = PacingStats { unsent: 3, ..PacingStats::default() };
-        (0..behind).for_each(|_| other.record(true, Duration::from_millis(4)));
-        other.record(false, Duration::from_millis(30));
-        other.record(false, LATE_SEND_THRESHOLD);
-        pacing += other;
+        (0..behind).for_each(|_| pacing.record(true, Duration::from_millis(4)));
+        pacing.record(false, Duration::from_millis(30));
+        pacing.record(false, LATE_SEND_THRESHOLD);
         pacing
     }
 
@@ -191,7 +179,6 @@ mod tests {
 
         let text = found(1000, 11).bottleneck().unwrap();
         assert!(text.starts_with("1.1 % of operations"), "{text}");
-        assert_eq!(pacing(10, 1).unsent, 3);
     }
 
     #[test]

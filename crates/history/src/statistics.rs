@@ -6,7 +6,6 @@
 //! |---|---|---|
 //! | Independent trials | Wilson score interval | [`Rate`] |
 //! | The reads of one run | Block bootstrap | [`BlockedTrials`] |
-//! | The requests of two runs that are compared | Batch means | [`batch_design_effect`] |
 //! | Runs with different seeds | Student's t interval | [`pool_over_seeds`], [`PairedDifference`] |
 //!
 //! ```
@@ -18,15 +17,13 @@
 //! assert!(pooled.high > Rate::new(42, 300).high);
 //! ```
 
-mod batches;
 mod block_bootstrap;
 mod interval;
 mod quantile;
 mod seeds;
 
-pub use batches::{batch_critical_value, batch_design_effect, paired_design_effect};
 pub use block_bootstrap::{BlockedTrials, BootstrapBlock, BootstrapInterval, RateEstimate};
-pub use interval::{IntervalEstimate, Rate, score_interval, wilson};
+pub use interval::{Rate, wilson};
 pub(crate) use interval::{isotonic, mean_interval, rank_spread, t_critical_value};
 pub use quantile::{is_among_timeouts, nearest_rank, supports_quantile};
 pub use seeds::{MeanEstimate, PairedDifference, average, pool_over_seeds};

@@ -9,6 +9,10 @@ use comfy_table::{CellAlignment, ColumnConstraint, Table, Width};
 use crate::metrics::{VisibilityCurve, VisibilityThreshold};
 use crate::statistics::{PairedDifference, Rate};
 
+/// States what the confidence intervals of a single run cover. The text is wrapped for a terminal.
+pub const WITHIN_RUN_NOTE: &str = "Intervals within one run cover only the randomness of its requests. They do not cover\n\
+                                   other faults or another load on the machines, so a second run may fall outside them.";
+
 /// The minimum width of every column except the first.
 const COLUMN_MIN: u16 = 14;
 /// The number of spaces between two columns.

@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chinwag_history::statistics::batch_critical_value;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -84,11 +83,10 @@ impl Comparison {
     fn of_groups(groups: Vec<(Option<String>, Vec<ComparedRun>)>, unpaired: Vec<String>) -> Self {
         let pairs: usize = groups.iter().map(|(_, runs)| runs.len().saturating_sub(1)).sum();
         let comparisons = pairs * ComparedMetric::ALL.len();
-        let critical_value = batch_critical_value((1.0 - CONFIDENCE) / comparisons.max(1) as f64);
+        let alpha = (1.0 - CONFIDENCE) / comparisons.max(1) as f64;
         let groups = groups.into_iter().map(|(treatment, runs)| {
             let differences = runs.iter().skip(1).flat_map(|run| {
-                ComparedMetric::ALL
-                    .map(|metric| MetricDifference::new(metric, &runs[0].summary, run, critical_value))
+                ComparedMetric::ALL.map(|metric| MetricDifference::new(metric, &runs[0].summary, run, alpha))
             });
             ComparisonGroup {
                 treatment,
@@ -111,21 +109,20 @@ impl ComparisonGroup {
 }
 
 fn warnings(ComparedRun { label, summary, .. }: &ComparedRun) -> impl Iterator<Item = String> {
-    let unsent = summary.unsent;
     let warnings = [
-        (!summary.violations.is_empty()).then(|| format!("Run {label} violated an invariant; see its report.")),
-        summary.load.bottleneck().map(|why| format!("The load generator limited run {label}: {why}.")),
-        summary.fell_behind().then(|| {
-            format!("Run {label} fell behind its schedule. Its figures exclude {unsent} operations that were never sent.")
-        }),
-        (summary.levels.len() > 1).then(|| format!("The figures of run {label} combine several consistency levels.")),
+        (!summary.violations.is_empty())
+            .then(|| format!("Run {label} violated an invariant; see its report.")),
+        (summary.levels.len() > 1)
+            .then(|| format!("The figures of run {label} combine several consistency levels.")),
     ];
-    warnings.into_iter().flatten()
+    let caveats = summary.over_seeds().caveats().map(move |caveat| format!("In run {label}, {caveat}."));
+    warnings.into_iter().flatten().chain(caveats)
 }
 
 fn run_settings(ComparedRun { summary, .. }: &ComparedRun) -> Value {
     let mut settings = summary.configuration.as_object().cloned().unwrap_or_default();
     settings.insert("seed".to_owned(), summary.seed.into());
+    settings.insert("repeat".to_owned(), summary.over_seeds().runs.len().into());
     settings.insert("program".to_owned(), summary.program.as_str().into());
     settings.into()
 }

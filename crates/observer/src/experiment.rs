@@ -25,6 +25,7 @@ mod results;
 mod routing;
 mod runner;
 mod session;
+mod session_pool;
 mod shrink;
 mod store_client;
 mod swarm;

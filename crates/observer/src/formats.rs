@@ -132,6 +132,19 @@ fn measurements(summary: &RunSummary) -> Vec<Measurement> {
         },
         stale("stale", STALE_HELP, &summary.stale),
     ];
+    if let Some(seeds) = &summary.repetitions {
+        let rate = |name, help, rate| Measurement::new(name, help, Unit::Ratio).with_rate(rate);
+        all.push(rate(
+            "stale_over_seeds",
+            "Stale reads among the successful reads of all seeds.",
+            &seeds.stale,
+        ));
+        all.push(rate(
+            "failed_over_seeds",
+            "Failed requests among the requests of all seeds.",
+            &seeds.failed,
+        ));
+    }
     for level in &summary.levels {
         let name = level.level.to_string();
         all.extend(

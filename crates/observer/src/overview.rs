@@ -2,32 +2,53 @@
 //! them, and the caveats. [`table`](crate::table) has all statistics of a single treatment.
 
 use chinwag_history::invariants::bounds_only_note;
+use chinwag_history::statistics::{PairedDifference, Rate};
 use chinwag_history::text::{aligned, interval, milliseconds, percent};
 
 use crate::regions::RegionTable;
-use crate::summary::RunSummary;
-use crate::table::quantile_cell;
+use crate::summary::{Repetition, Repetitions, RunSummary};
+use crate::table::INTERVAL_ROW;
 
-/// Formats one cell from the summary of a treatment.
-type SummaryFormatter = fn(&RunSummary) -> String;
+/// Formats one cell from the results of a treatment.
+type TreatmentFormatter = fn(&Repetitions) -> String;
 
-const ROWS: [(&str, SummaryFormatter); 7] = [
-    ("requests", |run| run.operations.to_string()),
-    ("stale reads", |run| percent(run.stale.rate.rate)),
-    ("  95 % interval", |run| interval(&run.stale.widest())),
-    ("failed requests", |run| percent(run.failed().rate)),
-    ("latency, median", |run| quantile_cell(&run.latency.all, 0.5)),
-    ("latency, p99", |run| quantile_cell(&run.latency.all, 0.99)),
-    ("service time, p99", |run| quantile_cell(&run.service_time.all, 0.99)),
+const ROWS: [(&str, TreatmentFormatter); 7] = [
+    ("requests", |seeds| seeds.failed.n.to_string()),
+    ("stale reads", |seeds| percent(seeds.stale.rate)),
+    (INTERVAL_ROW, |seeds| interval(&seeds.stale)),
+    ("failed requests", |seeds| percent(seeds.failed.rate)),
+    (INTERVAL_ROW, |seeds| interval(&seeds.failed)),
+    ("latency, median", |seeds| percentile_cell(seeds.latency.p50())),
+    ("latency, p99", |seeds| percentile_cell(seeds.latency.p99())),
 ];
+
+fn percentile_cell(percentile: Option<(f64, bool)>) -> String {
+    match percentile {
+        Some((ms, true)) => format!(">= {}", milliseconds(Some(ms))),
+        Some((ms, false)) => milliseconds(Some(ms)),
+        None => "too few ops".to_owned(),
+    }
+}
 
 /// Formats the summaries of an experiment's treatments. Every line ends with a newline.
 #[must_use]
 pub fn overview(runs: &[RunSummary]) -> String {
     let mut lines = vec![(String::new(), runs.iter().map(|run| title(run, runs)).collect())];
-    lines.extend(ROWS.map(|(name, cell)| (name.to_owned(), runs.iter().map(cell).collect())));
+    let pooled: Vec<Repetitions> = runs.iter().map(RunSummary::over_seeds).collect();
+    let has_intervals = pooled.iter().all(Repetitions::has_enough_seeds);
+    let rows = ROWS.into_iter().filter(|(name, _)| has_intervals || *name != INTERVAL_ROW);
+    lines.extend(rows.map(|(name, cell)| (name.to_owned(), pooled.iter().map(cell).collect())));
     let mut paragraphs = vec![runs.first().map(heading).unwrap_or_default(), aligned(&lines)];
     paragraphs.extend(trade_off(runs));
+    if !has_intervals {
+        paragraphs.push(
+            "Other seeds may give other results. For confidence intervals, use --repeat 10.\n".to_owned(),
+        );
+    }
+    if runs.iter().any(|run| run.repetitions.is_some() && (run.sessions.is_some() || !run.regions.is_empty()))
+    {
+        paragraphs.push("The following tables show only the first seed.\n".to_owned());
+    }
     let by_region = RegionTable::clients(runs.iter().map(|run| (run.treatment.as_str(), run)));
     paragraphs.extend(by_region.map(RegionTable::into_text));
     for run in runs {
@@ -49,7 +70,10 @@ fn heading(run: &RunSummary) -> String {
         settings["n"].as_u64().map(|n| format!("N = {n}")),
         settings["scenario"]["duration"].as_str().map(str::to_owned),
         (settings["simulated"] == true).then(|| "simulated".to_owned()),
-        run.seed.map(|seed| format!("seed {seed}")),
+        run.seed.map(|first| match run.repetitions.as_ref().and_then(|seeds| seeds.runs.last()?.seed) {
+            Some(last) => format!("seeds {first} to {last}"),
+            None => format!("seed {first}"),
+        }),
     ];
     let facts = facts.into_iter().flatten().collect::<Vec<_>>().join(", ");
     let description = settings["scenario"]["description"].as_str().filter(|text| !text.is_empty());
@@ -73,17 +97,17 @@ fn title(run: &RunSummary, all: &[RunSummary]) -> String {
 /// States what the freshest treatment costs, compared with the fastest one. Returns `None` unless there are
 /// several treatments, all with successful reads.
 pub(crate) fn trade_off(runs: &[RunSummary]) -> Option<String> {
-    if runs.len() < 2 || runs.iter().any(|run| run.stale.rate.n == 0) {
+    if runs.len() < 2 {
         return None;
     }
-    let median = |run: &RunSummary| run.latency.all.p50_ms;
-    let stale = |run: &RunSummary| run.stale.rate.rate;
+    let median = |run: &RunSummary| run.over_seeds().latency.p50_ms;
+    let stale = |run: &RunSummary| run.over_seeds().stale.rate;
     let measured =
         runs.iter().map(|run| Some((median(run)?, stale(run)?, run))).collect::<Option<Vec<_>>>()?;
     // The other figure breaks a tie, so that the order of the treatments does not matter.
     let (.., fastest) = *measured.iter().min_by(|a, b| a.0.total_cmp(&b.0).then(a.1.total_cmp(&b.1)))?;
     let (.., freshest) = *measured.iter().min_by(|a, b| a.1.total_cmp(&b.1).then(a.0.total_cmp(&b.0)))?;
-    let is_staler = |run: &RunSummary| run.stale.widest().low > freshest.stale.widest().high;
+    let is_staler = |run: &RunSummary| exceeds(run, freshest, |seed| seed.stale);
     if !is_staler(fastest) {
         return Some(format!(
             "No level was faster than {}, and none was clearly fresher.\n",
@@ -103,17 +127,27 @@ pub(crate) fn trade_off(runs: &[RunSummary]) -> Option<String> {
             percent(stale(sloppy)),
         ));
     }
-    let freshness = match freshest.stale.rate.count {
+    let freshness = match freshest.over_seeds().stale.count {
         0 => "no read was stale".to_owned(),
         _ => format!("{} of reads were stale", percent(stale(freshest))),
     };
-    let cost = if freshest.failed().low > fastest.failed().high {
-        format!("but {} of requests failed", percent(freshest.failed().rate))
+    let cost = if exceeds(freshest, fastest, |seed| seed.failed) {
+        format!("but {} of requests failed", percent(freshest.over_seeds().failed.rate))
     } else {
         format!("at a median latency of {}", milliseconds(median(freshest)))
     };
     sentences.push(format!("With {}, {freshness}, {cost}.", title(freshest, runs)));
     Some(sentences.join("\n") + "\n")
+}
+
+/// Returns true if a rate was higher in `run` than in `baseline`. If there are enough seeds for a test, the
+/// difference must be significant.
+fn exceeds(run: &RunSummary, baseline: &RunSummary, rate: fn(&Repetition) -> Rate) -> bool {
+    let [run, baseline] =
+        [run, baseline].map(|summary| Vec::from_iter(summary.over_seeds().runs.iter().map(rate)));
+    PairedDifference::of(&baseline, &run).is_some_and(|excess| {
+        if run.len() < Repetitions::MIN_SEEDS { excess.difference > 0.0 } else { excess.low > 0.0 }
+    })
 }
 
 /// Lists the caveats, and says whether the invariants held.
@@ -123,19 +157,13 @@ fn verdicts(runs: &[RunSummary]) -> String {
         let remarks = [
             run.linearizability.map(|verdict| verdict.to_string()),
             bounds_only_note(run.bounds_only_counters),
-            run.load.bottleneck().map(|why| format!("the load generator was the bottleneck: {why}")),
-            run.fell_behind().then(|| {
-                format!(
-                    "{} more requests were never sent, because their clients were still waiting",
-                    run.unsent
-                )
-            }),
             run.failed_to_converge().then(|| "the replicas did not converge".to_owned()),
             run.violations.first().map(|first| {
                 format!("INVARIANT VIOLATIONS: {}; the first: {}", run.violations.len(), first.description)
             }),
         ];
-        lines.extend(remarks.into_iter().flatten().map(|remark| format!("{}: {remark}", title(run, runs))));
+        let remarks = run.over_seeds().caveats().chain(remarks.into_iter().flatten());
+        lines.extend(remarks.map(|remark| format!("{}: {remark}", title(run, runs))));
     }
     lines.extend(runs.first().and_then(|run| run.load.writes_stopped).map(|stop| format!("Note: {stop}")));
     if runs.iter().all(|run| run.violations.is_empty() && !run.failed_to_converge()) {

@@ -101,7 +101,7 @@ impl fmt::Display for LinearizabilityResult {
             (0, 1..) => write!(
                 f,
                 "undecided: the search reached its step limit on {undecided} of {keys} registers (use \
-                 fewer --clients)"
+                 more --records or a lower --rate)"
             ),
             (0, 0) if self.is_decided() => write!(f, "linearizable: all {keys} registers"),
             (0, 0) => {

@@ -5,7 +5,7 @@ use chinwag_history::history::DataModel;
 use chinwag_history::invariants::InvariantViolation;
 use chinwag_history::metrics::LevelMetrics;
 use chinwag_history::statistics::Rate;
-use chinwag_history::text::{interval, milliseconds, percent};
+use chinwag_history::text::{WITHIN_RUN_NOTE, interval, milliseconds, percent};
 use maud::{Markup, Render as _, html};
 
 use crate::regions::RegionTable;
@@ -131,7 +131,7 @@ fn headline(summary: &RunSummary) -> Markup {
     };
     html! {
         p.lead { (lead) }
-        p.under { (with_interval(&stale)) ". " (meaning) }
+        p.under { (with_interval(&stale)) ". " (meaning) " " (WITHIN_RUN_NOTE) }
         (page::cards(cards))
     }
 }

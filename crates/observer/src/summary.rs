@@ -9,7 +9,7 @@ use chinwag_history::explain::{StaleReadExplanation, worst_by_cause};
 use chinwag_history::history::{DataModel, History, ScenarioEvent};
 use chinwag_history::invariants::InvariantViolation;
 use chinwag_history::metrics::{
-    CoordinatorMetrics, HistoryMetrics, LatencyIntervals, LevelMetrics, OperationLatencies, RegionMetrics,
+    CoordinatorMetrics, HistoryMetrics, LevelMetrics, OperationLatencies, RegionMetrics,
 };
 use chinwag_history::pacing::LoadSummary;
 use chinwag_history::predict::{ComparisonSettings, MeasuredDelays, PbsComparison};
@@ -20,6 +20,10 @@ use serde::{Deserialize, Serialize};
 use crate::failure_detection::FailureDetectorStats;
 use crate::registers::LinearizabilityResult;
 use crate::sessions::SessionResults;
+
+mod repetitions;
+
+pub use repetitions::{LatencyPercentiles, RepeatedRun, Repetition, Repetitions};
 
 /// The version of the schema. It is incremented when a field changes its meaning or is removed.
 pub const SCHEMA_VERSION: u32 = 2;
@@ -33,9 +37,8 @@ pub struct RunSummary {
     pub stale: RateEstimate,
     /// The number of operations whose outcome the clients never learned.
     pub unknown: u64,
-    /// The number of planned operations that were not sent, because their session was still waiting for an
-    /// earlier one when the run or its write period ended. No other number includes them. A high count means
-    /// that the cluster could not keep up.
+    /// The number of planned operations that were not sent, because the run or its write period had ended, or
+    /// because too many operations were in flight. No other number includes them.
     pub unsent: u64,
     /// How well the workload kept to its schedule.
     pub load: LoadSummary,
@@ -50,6 +53,10 @@ pub struct RunSummary {
     pub treatment: String,
     /// The seed of the workload and the faults, if there was one.
     pub seed: Option<u64>,
+    /// The results of all seeds, if the run was repeated. The other measurements are those of the first seed,
+    /// while the verdicts on invariants cover all seeds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repetitions: Option<Repetitions>,
     /// The command that reproduces the run.
     pub command: String,
     /// The program that wrote this summary, with its version.
@@ -88,8 +95,6 @@ pub struct RunSummary {
     pub events: Vec<ScenarioEvent>,
     /// The periods in which faults were active, in order of their start.
     pub faults: Vec<FaultPeriod>,
-    /// Intervals of response time that allow for correlation, for comparisons between runs.
-    pub latency_intervals: LatencyIntervals,
     /// The counts of read repairs, delivered hints and anti-entropy repairs. `None` for an external store.
     pub repairs: Option<RepairTotals>,
     /// The anti-entropy exchanges that changed a node's data, in time order.
@@ -323,12 +328,6 @@ impl RunSummary {
         Rate::new(self.rejected.saturating_add(self.unknown), self.operations)
     }
 
-    /// Returns true if the unsent requests exceed 1 % of the sent ones, so that the figures are too optimistic.
-    #[must_use]
-    pub fn fell_behind(&self) -> bool {
-        self.unsent > self.operations / 100
-    }
-
     /// Builds the summary of a history from its metrics. The seed, scenario and configuration come from the
     /// history's header.
     #[must_use]
@@ -364,7 +363,7 @@ impl RunSummary {
             region_bytes: details.region_bytes,
             events: history.events.clone(),
             faults: details.faults,
-            latency_intervals: metrics.latency_intervals,
+            repetitions: None,
             repairs: details.repairs,
             exchanges: details.exchanges,
             divergence: details.divergence,

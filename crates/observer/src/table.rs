@@ -9,7 +9,7 @@ use chinwag_history::pacing::LoadSummary;
 use chinwag_history::statistics::{Rate, is_among_timeouts, wilson};
 use chinwag_history::steady_state::{SteadyStateTest, SteadyStateVerdict};
 use chinwag_history::text::{
-    aligned, decimal, interval, milliseconds, percent, threshold_interval, threshold_time,
+    WITHIN_RUN_NOTE, aligned, decimal, interval, milliseconds, percent, threshold_interval, threshold_time,
 };
 
 use crate::regions::RegionTable;
@@ -111,8 +111,7 @@ pub fn table(summary: &RunSummary) -> String {
         let cells = summary.levels.iter().filter_map(|level| cell.map(|cell| cell(level))).collect();
         lines.push(((*name).to_owned(), cells));
     }
-    let mut text = aligned(&lines);
-    text.push('\n');
+    let mut text = format!("{}\n{WITHIN_RUN_NOTE}\n\n", aligned(&lines));
     text.extend(RegionTable::details(summary).into_iter().map(|table| table.into_text() + "\n"));
     text.extend(summary.sessions.as_ref().map(SessionResults::table));
     text.push_str(
@@ -201,7 +200,7 @@ fn staleness_by_node(summary: &RunSummary) -> String {
 /// steady, and whether the load generator was the bottleneck.
 pub(crate) fn load(load: &LoadSummary) -> Vec<String> {
     let LoadSummary { late, measured_from_ms, steadiness, writes_stopped, .. } = load;
-    let mut lines = vec![format!("Operations sent late because their client was busy: {late}")];
+    let mut lines = Vec::from_iter((*late > 0).then(|| format!("Probes that waited for their key: {late}")));
     // On a real clock the workload begins a few microseconds after the history, which is not worth reporting.
     if *measured_from_ms >= 1.0 {
         lines.push(format!("Measurement began at {}", milliseconds(Some(*measured_from_ms))));
@@ -241,7 +240,7 @@ pub(crate) fn quantile_cell(latency: &LatencyDistribution, quantile: f64) -> Str
     }
 }
 
-/// Formats a latency quantile, prefixed with `>=` if it falls among the operations of unknown outcome, whose
+/// Formats a latency quantile, prefixed with `>=` if it falls among the operations that timed out, whose
 /// latencies are only lower bounds.
 pub(crate) fn format_quantile(latency: &LatencyDistribution, value: Option<f64>, tail: f64) -> String {
     let is_lower_bound = is_among_timeouts(tail, latency.censored, latency.n);

@@ -42,13 +42,14 @@ const SIZES_STREAM: u64 = 0x73_697a_6573;
 /// Selects a separate random stream for keys, because some distributions take several draws per key.
 const KEYS_STREAM: u64 = 0x6b65_7973;
 
-/// The maximum number of sessions with guarantees. It leaves the checker capacity for the preload's sessions.
+/// The maximum number of clients with guarantees. It leaves the checker capacity for further sessions.
 const GUARANTEED_MAX: usize = SESSIONS_MAX / 2;
 
 /// The parameters of a workload. Each operation draws from the shares and weights independently.
 #[derive(Debug, Clone)]
 pub struct Workload {
-    /// The number of sessions, at least 1. Each operation is assigned to a uniformly random session.
+    /// The number of clients, at least 1. Each operation is assigned to a uniformly random client. In an open
+    /// loop, a client that is busy opens another session.
     pub clients: u32,
     /// The total rate in operations per second, positive and finite. A closed loop ignores it.
     pub rate: f64,
@@ -152,7 +153,7 @@ pub struct PlannedOperation<K = String> {
     /// The intended send time, relative to the start of the plan. An operation that misses this time is sent
     /// late, not dropped. Zero in a closed loop.
     pub intended: Duration,
-    /// The session that sends the operation.
+    /// The session that sends the operation. A plan names the client's first session.
     pub session: u32,
     /// The kind of operation.
     pub kind: OperationKind,

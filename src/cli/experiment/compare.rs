@@ -16,7 +16,8 @@ use crate::cli::values::report_path;
 ///
 /// The first run is the baseline. The command shows how the stale reads, failed requests and latency of the
 /// other runs differ from the baseline, and which differences are statistically significant. It also lists
-/// the settings that differ.
+/// the settings that differ. Significance is judged from the variation between seeds, so the experiments
+/// must have run with `--repeat 5` or more.
 ///
 /// A run contains one set of results (a treatment) for each consistency level that it tested. Each treatment
 /// is compared with the matching treatment of the baseline. If you name only one run, its treatments are

@@ -6,10 +6,13 @@ use super::file;
 use super::treatments::{RunArgs, RunMode};
 use crate::cli::failure::{CliError, Exit};
 
+/// The default number of seeds of the simulated demo: the fewest that give confidence intervals.
+const SEEDS: u16 = 5;
+
 /// Compare three consistency levels under a crash and a network partition
 ///
-/// Simulates a four-node cluster three times, with the same workload and faults: at ONE, at sloppy QUORUM and
-/// at strict QUORUM. Prints the stale reads, failed requests and latency of the three runs side by side.
+/// Simulates a four-node cluster with the same workload and faults at ONE, at sloppy QUORUM and at strict
+/// QUORUM, each with five seeds. Prints the stale reads, failed requests and latency of the levels side by side.
 /// Exits with 5 if an invariant was violated, for example if an acknowledged write was lost or the replicas
 /// did not converge.
 #[derive(Debug, clap::Args)]
@@ -33,7 +36,7 @@ pub(crate) struct DemoCommand {
 }
 
 impl DemoCommand {
-    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+    pub(crate) async fn run(mut self) -> Result<Exit, CliError> {
         let file = file::load(&self.experiment)?;
         let overrides = self.run.settings.overrides();
         let mut spec = file.resolve(&overrides)?;
@@ -42,6 +45,9 @@ impl DemoCommand {
             spec = file.with_default("consistency", "one,quorum,strict_quorum").resolve(&overrides)?;
         }
         let mode = if self.live { RunMode::Live } else { RunMode::Simulated };
+        if !self.live {
+            self.run.repeat.get_or_insert(SEEDS);
+        }
         self.run.run(&self.experiment, &spec, mode).await
     }
 }

@@ -71,7 +71,8 @@ pub(crate) struct RunCommand {
 
     /// Simulate a count or an inclusive range of seeds, e.g. 200 or 101..200, and report the seeds that violate an
     /// invariant
-    #[arg(long, value_name = "SEEDS", conflicts_with_all = ["seed", "verbose", "fail_if", "format", "live_view"])]
+    #[arg(long, value_name = "SEEDS", conflicts_with_all = ["seed", "repeat", "verbose", "fail_if", "format", "live_view"])]
+    #[arg(hide_short_help = true)]
     seeds: Option<SeedRange>,
 
     #[command(flatten)]

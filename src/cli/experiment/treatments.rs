@@ -1,5 +1,5 @@
-//! Runs each treatment of an experiment with one seed, saves the results and prints them. `demo` and
-//! `experiment run` share this code.
+//! Runs each treatment of an experiment with one or more seeds, saves the results and prints them. `demo`
+//! and `experiment run` share this code.
 //!
 //! Each treatment has a new cluster with new clients. Simulated treatments run in parallel. In real time,
 //! treatments run one after another, so that they do not compete for the CPU.
@@ -16,7 +16,7 @@ use chinwag_observer::overview::overview;
 use chinwag_observer::results::{DEFAULT_RUNS_DIRECTORY, FailingSeed, RunDirectory};
 use chinwag_observer::sessions::GuaranteeOutcome;
 use chinwag_observer::spec::ExperimentSpec;
-use chinwag_observer::summary::RunSummary;
+use chinwag_observer::summary::{RepeatedRun, RunSummary};
 use serde_json::Value as Json;
 
 use super::batch::WorkerArgs;
@@ -58,6 +58,13 @@ pub(crate) struct RunArgs {
     #[arg(long)]
     seed: Option<u64>,
 
+    /// Run with COUNT consecutive seeds; 5 or more give confidence intervals
+    ///
+    /// `chinwag experiment compare` also needs at least 5 seeds to test a difference. The default is 1, or 5 for
+    /// the simulated demo.
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=1000))]
+    pub(crate) repeat: Option<u16>,
+
     /// Do not search for a smaller experiment that violates the same invariant
     #[arg(long, hide_short_help = true)]
     no_shrink: bool,
@@ -68,7 +75,7 @@ pub(crate) struct RunArgs {
     #[command(flatten)]
     pub(crate) output: ResultsOutputArgs,
 
-    /// Also print all statistics of each run
+    /// Also print all statistics of each level's first seed
     #[arg(short, long, hide_short_help = true)]
     verbose: bool,
 
@@ -83,13 +90,15 @@ pub(crate) struct RunArgs {
     pub(crate) workers: WorkerArgs,
 }
 
-/// A treatment, or its repetition without session guarantees.
+/// A treatment with one seed, or its baseline without session guarantees.
 struct PlannedRun {
     label: String,
     /// The line to print when the run starts.
     announcement: Option<String>,
     experiment: Experiment,
     storage: HistoryStorage,
+    /// Whether a simulation records traces. Only the report of the first seed shows them.
+    traces: bool,
 }
 
 /// The results of all treatments.
@@ -133,13 +142,17 @@ impl RunArgs {
         spec: &ExperimentSpec,
         mode: RunMode<'_>,
     ) -> Result<Exit, CliError> {
-        let seed = self.seed.unwrap_or(spec.scenario.seed);
+        let first_seed = self.seed.unwrap_or(spec.scenario.seed);
+        let seeds =
+            Vec::from_iter((0..self.repeat.unwrap_or(1)).map(|index| first_seed.wrapping_add(index.into())));
         let treatments = spec.treatments();
         let format = self.output.format();
         self.thresholds.validate()?;
         format.map_or(Ok(()), |format| format.check_treatments(treatments.len()))?;
-        let experiments = treatments.iter().map(|treatment| mode.experiment(treatment, seed));
-        let experiments: Vec<Experiment> = experiments.collect::<Result<_, _>>()?;
+        let experiments = treatments
+            .iter()
+            .map(|treatment| seeds.iter().map(|&seed| mode.experiment(treatment, seed)).collect());
+        let experiments: Vec<Vec<Experiment>> = experiments.collect::<Result<_, _>>()?;
 
         let runner = if matches!(mode, RunMode::Simulated) {
             Some(self.runner()?)
@@ -147,7 +160,7 @@ impl RunArgs {
             unoptimized::warn_before_measurement();
             None
         };
-        let has_baselines = experiments.iter().any(|experiment| experiment.workload.guarantee.is_some());
+        let has_baselines = spec.workload.guarantee.is_some();
         let scratch = has_baselines.then(data_directory).transpose()?;
         let mut directory = RunDirectory::create(&self.out, &treatments, SystemTime::now())?;
         let runs = plan_runs(&treatments, experiments, &directory, scratch.as_ref().map(AsRef::as_ref));
@@ -156,8 +169,9 @@ impl RunArgs {
             Some(runner) => PendingRuns::simulated(runner, runs, displays),
             None => PendingRuns::RealTime { runs: runs.into_iter(), mode, displays },
         };
-        let replay = |treatment: &ExperimentSpec| replay_command(mode, file, seed, &self.settings, treatment);
-        let collected = self.collect(pending, &treatments, seed, replay, &mut directory).await;
+        let replay =
+            |treatment: &ExperimentSpec, seed| replay_command(mode, file, seed, &self.settings, treatment);
+        let collected = self.collect(pending, &treatments, &seeds, replay, &mut directory).await;
         if directory.has_partial_results() {
             output::print_stderr(&format!("The results so far are in {}.", directory.path().display()));
         }
@@ -171,7 +185,7 @@ impl RunArgs {
         if let Some((treatment, failure, results)) = first_failure {
             self.print_message(&failure.to_string())?;
             if let Some(runner) = runner.as_ref().filter(|_| !self.no_shrink) {
-                let shrunk = shrink_into(runner, directory.path(), treatment, seed, &results)?;
+                let shrunk = shrink_into(runner, directory.path(), treatment, failure.seed, &results)?;
                 self.print_message(&shrunk.unwrap_or_default())?;
             }
         }
@@ -190,28 +204,35 @@ impl RunArgs {
         &self,
         mut pending: PendingRuns<'_>,
         treatments: &'a [ExperimentSpec],
-        seed: u64,
-        replay: impl Fn(&ExperimentSpec) -> String,
+        seeds: &[u64],
+        replay: impl Fn(&ExperimentSpec, u64) -> String,
         directory: &mut RunDirectory,
     ) -> Result<TreatmentResults<'a>, CliError> {
         let mut collected = TreatmentResults::default();
         for treatment in treatments {
-            let mut results = pending.next(directory).await?;
-            if let Some(guarantees) = treatment.workload.guarantee {
-                let baseline = pending.next(directory).await?;
-                if let Some(sessions) = &mut results.sessions {
-                    sessions.without = Some(GuaranteeOutcome::of(&baseline.compact_history, guarantees));
+            let mut repeated = RepeatedRun::default();
+            for &seed in seeds {
+                let is_first = seed == seeds[0];
+                let mut results = pending.next(directory).await?;
+                if let Some(guarantees) = treatment.workload.guarantee.filter(|_| is_first) {
+                    let baseline = pending.next(directory).await?;
+                    if let Some(sessions) = &mut results.sessions {
+                        sessions.without = Some(GuaranteeOutcome::of(&baseline.compact_history, guarantees));
+                    }
+                }
+                let summary = results.summarize(treatment.treatment_name(), replay(treatment, seed));
+                if self.verbose && is_first {
+                    collected.details.push_str(&describe_details(&results, &summary));
+                }
+                repeated.add(summary, &results.compact_history);
+                if let Some(failure) = results.failure(seed, replay(treatment, seed)) {
+                    collected.first_failure.get_or_insert((treatment, failure, results));
                 }
             }
-            let summary = results.summarize(treatment.treatment_name(), replay(treatment));
-            if self.verbose {
-                collected.details.push_str(&describe_details(&results, &summary));
-            }
+            let mut summary = repeated.finish().expect("there is at least one seed");
+            summary.command.extend(self.repeat.map(|count| format!(" --repeat {count}")));
             directory.write_treatment(&summary)?;
             collected.summaries.push(summary);
-            if let Some(failure) = results.failure(seed, replay(treatment)) {
-                collected.first_failure.get_or_insert((treatment, failure, results));
-            }
         }
         Ok(collected)
     }
@@ -240,30 +261,41 @@ impl RunMode<'_> {
     }
 }
 
-/// Lists the runs of `treatments`. A run with session guarantees is followed by a baseline without them,
-/// whose history goes to the directory `scratch`.
+/// Lists the runs of `treatments`, each of which has one experiment per seed. With session guarantees, the first
+/// seed is followed by a baseline without them, whose history goes to the directory `scratch`.
 fn plan_runs(
     treatments: &[ExperimentSpec],
-    experiments: Vec<Experiment>,
+    experiments: Vec<Vec<Experiment>>,
     directory: &RunDirectory,
     scratch: Option<&Path>,
 ) -> Vec<PlannedRun> {
-    let count = treatments.len();
+    let count: usize = experiments.iter().map(Vec::len).sum();
+    let repetitions = treatments.iter().zip(experiments).flat_map(|(treatment, by_seed)| {
+        by_seed
+            .into_iter()
+            .enumerate()
+            .map(|(index, experiment)| (treatment.treatment_name(), index == 0, experiment))
+    });
     let mut runs = Vec::new();
-    for (index, (treatment, mut experiment)) in treatments.iter().zip(experiments).enumerate() {
-        let name = treatment.treatment_name();
+    for (index, (name, is_first, mut experiment)) in repetitions.enumerate() {
         runs.push(PlannedRun {
             label: name.clone(),
             announcement: (count > 1).then(|| format!("run {} of {count}: {name}", index + 1)),
             experiment: experiment.clone(),
-            storage: directory.history(&name),
+            storage: if is_first {
+                directory.history(&name)
+            } else {
+                directory.repeated_history(&name, experiment.seed)
+            },
+            traces: is_first,
         });
-        if let Some((_, scratch)) = experiment.workload.guarantee.take().zip(scratch) {
+        if is_first && let Some((_, scratch)) = experiment.workload.guarantee.take().zip(scratch) {
             runs.push(PlannedRun {
                 label: format!("{name} (baseline)"),
                 announcement: Some("repeating the run without session guarantees".to_owned()),
                 experiment,
                 storage: HistoryStorage::File(scratch.join(name)),
+                traces: true,
             });
         }
     }
@@ -274,11 +306,11 @@ impl<'a> PendingRuns<'a> {
     fn simulated(runner: &'a BatchRunner, runs: Vec<PlannedRun>, displays: RunDisplays) -> Self {
         let width = runs.iter().map(|run| run.label.len()).max().unwrap_or(0);
         let simulations =
-            runs.into_iter().map(move |PlannedRun { label, announcement, experiment, storage }| {
+            runs.into_iter().map(move |PlannedRun { label, announcement, experiment, storage, traces }| {
                 displays.announce(announcement.as_deref());
                 let mut display = displays.simulated(&experiment.scenario.name, &format!("{label:width$}"));
                 let on_progress = Box::new(move |progress| display.show(&progress));
-                PlannedSimulation { label, experiment, storage, on_progress }
+                PlannedSimulation { label, experiment, storage, traces, on_progress }
             });
         Self::Simulated(Box::new(runner.simulate(simulations)))
     }
@@ -291,16 +323,18 @@ impl<'a> PendingRuns<'a> {
                 (runs.next().expect("the run was planned"), mode, displays)
             }
         };
-        let PlannedRun { label, announcement, experiment, storage } = run;
+        let PlannedRun { label, announcement, experiment, storage, .. } = run;
         displays.announce(announcement.as_deref());
         let store = if let RunMode::External(loaded) = *mode { Some(loaded) } else { None };
-        let results = run_live(experiment, store, storage, displays.mode).await;
+        let results = run_live(experiment, store, storage.clone(), displays.mode).await;
         if let Err(ExperimentCommandError::Store(
             ExternalStoreError::AdapterFailed { .. }
             | ExternalStoreError::Experiment(ExperimentError::UnreadableReplica { .. }),
         )) = results
-            && let Some(history) = directory.keep_history(&label)
+            && let HistoryStorage::File(history) = storage
+            && history.exists()
         {
+            directory.keep_histories(&label);
             output::print_stderr(&format!("The history up to the failure is in {}.", history.display()));
         }
         Ok(results?)

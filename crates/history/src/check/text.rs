@@ -68,6 +68,9 @@ pub fn render(report: &CheckReport) -> String {
     for level in &report.levels {
         render_level(&mut out, level, report.missing_information);
     }
+    if !report.levels.is_empty() {
+        writeln!(out, "\n{}", crate::text::WITHIN_RUN_NOTE).ok();
+    }
     render_history_metrics(&mut out, report);
     render_anomalies(&mut out, &report.anomalies);
     render_verdict(&mut out, report);

@@ -1,6 +1,6 @@
 //! Latency distributions. Response time is measured from the scheduled send time, which avoids coordinated
 //! omission. Service time is measured from the actual send time. An operation with an unknown outcome is
-//! included in both with at least the client timeout.
+//! included in both with the time that its client waited. If the operation timed out, that time is a lower bound.
 
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
@@ -36,7 +36,7 @@ pub struct OperationLatencies {
 pub struct LatencyDistribution {
     /// The number of operations, excluding rejected ones.
     pub n: u64,
-    /// The number of operations with an unknown outcome, whose recorded latency is a lower bound.
+    /// The number of operations that timed out, whose recorded latency is a lower bound.
     pub censored: u64,
     /// The median.
     pub p50_ms: Option<f64>,
@@ -64,7 +64,7 @@ pub struct LatencyQuantile {
     pub ms: f64,
     /// The lower bound of the interval, in milliseconds.
     pub low_ms: f64,
-    /// The upper bound of the interval, in milliseconds; `None` if it falls among unknown outcomes.
+    /// The upper bound of the interval, in milliseconds; `None` if it falls among timeouts.
     pub high_ms: Option<f64>,
     /// The number of operations that took at most `ms`.
     pub count: u64,
@@ -82,7 +82,7 @@ impl OperationLatencies {
         let distribution_of = |wanted: fn(&CompactOperation) -> bool| {
             LatencyDistribution::compute(entry_indexes.iter().filter_map(|&entry_index| {
                 let entry = Some(&history.entries()[entry_index as usize]).filter(|entry| wanted(entry))?;
-                Some((entry, latency_ns(history, entry_index, timeout_ns)?))
+                Some((latency_ns(history, entry_index, timeout_ns)?, has_timed_out(entry, timeout_ns)))
             }))
         };
         Self {
@@ -94,13 +94,14 @@ impl OperationLatencies {
 }
 
 impl LatencyDistribution {
-    fn compute<'a>(latencies_ns: impl Iterator<Item = (&'a CompactOperation, u64)>) -> Self {
+    /// Computes the distribution of latencies, each with a flag that marks a timeout.
+    fn compute(latencies_ns: impl Iterator<Item = (u64, bool)>) -> Self {
         let mut histogram: Histogram<u64> = Histogram::new_with_max(LATENCY_MAX_NS, 3)
             .expect("an hour at 3 digits is within the histogram's range");
         let mut censored = 0;
-        for (entry, latency) in latencies_ns {
+        for (latency, is_timeout) in latencies_ns {
             histogram.saturating_record(latency);
-            censored += u64::from(!entry.is_answered());
+            censored += u64::from(is_timeout);
         }
         let some = |value: f64| (!histogram.is_empty()).then_some(value / 1e6);
         let ranks = CumulativeCounts::from_histogram(&histogram);
@@ -151,10 +152,10 @@ impl CumulativeCounts {
         self.0.get(self.0.partition_point(|&(count, _)| (count as f64) < rank)).copied()
     }
 
-    /// Returns the spectrum. The latencies of `unknown` operations are only lower bounds.
-    fn spectrum(&self, unknown: u64) -> Vec<LatencyQuantile> {
+    /// Returns the spectrum. The latencies of the `timeouts` are only lower bounds.
+    fn spectrum(&self, timeouts: u64) -> Vec<LatencyQuantile> {
         let n = self.n();
-        let answered_share = 1.0 - unknown as f64 / n as f64;
+        let answered_share = 1.0 - timeouts as f64 / n as f64;
         let nines = (0..NINES_MAX).map(|nines| libm::pow(0.1, f64::from(nines)));
         let tail = nines.flat_map(|part| TAIL_FRACTIONS.map(|share| share * part));
         let points = tail.take_while(|tail| supports_quantile(n, 1.0 - tail)).filter_map(|tail| {
@@ -179,17 +180,20 @@ pub struct LatencySamples {
     pub response_ms: Vec<f64>,
     /// The times from the actual send time to completion.
     pub service_ms: Vec<f64>,
+    /// The number of operations that timed out, whose latencies are lower bounds.
+    pub timeouts: u64,
 }
 
 /// Returns the read latencies and the write latencies, in milliseconds, of the operations sent at or after
-/// `from_ns`. An operation with an unknown outcome counts as at least `timeout_ns`, and rejected operations
-/// are excluded. Both parameters are in nanoseconds.
+/// `from_ns`. Rejected operations are excluded. `timeout_ns` is the
+/// [client timeout](super::MetricsSettings::timeout_ns). Both parameters are in nanoseconds.
 pub fn latencies(history: &CompactHistory, from_ns: u64, timeout_ns: u64) -> [LatencySamples; 2] {
     let mut times = [LatencySamples::default(), LatencySamples::default()];
     for (entry_index, entry) in (0..).zip(history.entries()).filter(|(_, entry)| entry.sent_ns >= from_ns) {
         let samples = &mut times[usize::from(entry.is_write())];
         samples.response_ms.extend(response_time_ns(history, entry_index, timeout_ns).map(millis));
         samples.service_ms.extend(service_time_ns(history, entry_index, timeout_ns).map(millis));
+        samples.timeouts += u64::from(has_timed_out(entry, timeout_ns));
     }
     times
 }
@@ -205,11 +209,18 @@ pub(super) fn service_time_ns(history: &CompactHistory, entry_index: u32, timeou
     latency_since(entry.sent_ns, entry, timeout_ns)
 }
 
+/// Returns true if the client gave up waiting. An error that arrives sooner, such as a lost connection, leaves
+/// the outcome unknown too, but has an exact latency.
+fn has_timed_out(entry: &CompactOperation, timeout_ns: u64) -> bool {
+    // A timer may start just before the recorded send time, so a timeout can appear slightly shorter.
+    entry.is_unknown() && entry.done_ns.saturating_sub(entry.sent_ns) >= timeout_ns - timeout_ns / 1000
+}
+
 fn latency_since(start_ns: u64, entry: &CompactOperation, timeout_ns: u64) -> Option<u64> {
     let elapsed_ns = (entry.done_ns != NEVER).then(|| entry.done_ns.saturating_sub(start_ns));
     match () {
         () if entry.is_rejected() => None,
-        () if entry.is_unknown() => Some(elapsed_ns.unwrap_or(0).max(timeout_ns)),
+        () if entry.is_unknown() => Some(elapsed_ns.unwrap_or(timeout_ns)),
         () => elapsed_ns,
     }
 }

@@ -437,7 +437,8 @@ fn latency_starts_at_scheduled_time_and_includes_timeouts() {
     let LevelMetrics { latency, service_time, .. } =
         measure(&CompactHistory::from_history(&builder.history()), &settings).levels.remove(0);
     let near = |value: Option<f64>, ms: f64| (value.unwrap() - ms).abs() <= ms / 1000.0;
-    assert_eq!((latency.all.n, latency.all.censored, latency.writes.n, latency.reads.n), (99, 2, 98, 1));
+    assert_eq!((latency.all.n, latency.all.censored, latency.writes.n, latency.reads.n), (99, 1, 98, 1));
+    assert!(near(latency.writes.max_ms, 4.0), "an error after 3 ms is not a timeout: {latency:?}");
     assert!(near(latency.all.p50_ms, 4.0) && near(latency.all.max_ms, 500.0), "{latency:?}");
     assert!(near(latency.reads.max_ms, 500.0), "{latency:?}");
     assert_eq!((latency.all.p99_ms, latency.reads.p50_ms), (None, None), "too few operations");

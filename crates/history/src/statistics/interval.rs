@@ -40,19 +40,19 @@ impl Rate {
 
 /// A measured value and its confidence interval.
 #[derive(Debug, Clone, Copy)]
-pub struct IntervalEstimate {
+pub(super) struct IntervalEstimate {
     /// The measured value.
-    pub value: f64,
+    pub(super) value: f64,
     /// The lower bound of the interval.
-    pub low: f64,
+    pub(super) low: f64,
     /// The upper bound of the interval.
-    pub high: f64,
+    pub(super) high: f64,
 }
 
 impl IntervalEstimate {
     /// Creates an estimate from a value and the bounds of its interval.
     #[must_use]
-    pub fn new(value: f64, (low, high): (f64, f64)) -> Self {
+    pub(super) fn new(value: f64, (low, high): (f64, f64)) -> Self {
         Self { value, low, high }
     }
 
@@ -60,7 +60,7 @@ impl IntervalEstimate {
     /// "Construction of confidence limits about effect measures", 2008), which preserves the asymmetry of the
     /// intervals. For two Wilson intervals, this is method 10 of Newcombe (1998).
     #[must_use]
-    pub fn minus(self, baseline: Self) -> Self {
+    pub(super) fn minus(self, baseline: Self) -> Self {
         let value = self.value - baseline.value;
         Self {
             value,
@@ -86,7 +86,7 @@ pub fn wilson(proportion: f64, n: u64) -> (f64, f64) {
 /// Returns the Wilson score interval of a proportion, for a positive number of independent `trials` and any
 /// critical value.
 #[must_use]
-pub fn score_interval(proportion: f64, trials: f64, critical_value: f64) -> (f64, f64) {
+pub(super) fn score_interval(proportion: f64, trials: f64, critical_value: f64) -> (f64, f64) {
     let square = critical_value * critical_value / trials;
     let centre = proportion + square / 2.0;
     let spread =

@@ -1,7 +1,9 @@
 //! Confidence intervals over seeds. The requests of one run are correlated, so each seed counts as one sample,
 //! and two configurations are compared seed by seed.
 
-use super::interval::{IntervalEstimate, Rate, t_critical_value};
+use statrs::distribution::{ContinuousCDF as _, Normal};
+
+use super::interval::{IntervalEstimate, Rate, score_interval, t_critical_value};
 
 /// The probability that an interval misses.
 const ALPHA: f64 = 0.05;
@@ -30,13 +32,12 @@ impl MeanEstimate {
     }
 }
 
-/// The difference between two rates that were measured with the same sequence of seeds, from -1 to 1.
-///
-/// The 95 % confidence interval covers both Student's interval of the differences per seed and the interval for
-/// independent trials (Newcombe, 1998, method 10). The latter has a width even if all seeds agree.
+/// The difference between two figures that were measured with the same sequence of seeds, and its confidence
+/// interval. Runs at the same position form a pair. Pairs with different seeds are valid too, but give a wider
+/// interval.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct PairedDifference {
-    /// The difference between the pooled rates.
+    /// The difference between the pooled rates, or between the means.
     pub difference: f64,
     /// The lower bound of the interval.
     pub low: f64,
@@ -45,61 +46,102 @@ pub struct PairedDifference {
 }
 
 impl PairedDifference {
-    /// Computes `other` minus `baseline` from one rate per seed. Returns `None` if either has no trials.
+    /// Calls [`of_rates`](Self::of_rates) for a 95 % confidence interval.
     #[must_use]
     pub fn of(baseline: &[Rate], other: &[Rate]) -> Option<Self> {
+        Self::of_rates(baseline, other, ALPHA)
+    }
+
+    /// Computes `other` minus `baseline` from one rate per seed. The interval misses with the probability
+    /// `alpha`. Returns `None` if either side has no trials.
+    ///
+    /// The interval covers both Student's interval of the differences per seed and the interval for independent
+    /// trials (Newcombe, 1998, method 10), which has a width even if all seeds agree. A single seed gives the
+    /// interval from -1 to 1.
+    #[must_use]
+    pub fn of_rates(baseline: &[Rate], other: &[Rate], alpha: f64) -> Option<Self> {
+        let critical_value = Normal::standard().inverse_cdf(1.0 - alpha.clamp(0.0, 1.0) / 2.0);
         let estimate = |runs| {
-            let total = sum(runs);
-            Some(IntervalEstimate::new(total.rate?, (total.low, total.high)))
+            let Rate { rate, n, .. } = sum(runs);
+            Some(IntervalEstimate::new(rate?, score_interval(rate?, n as f64, critical_value)))
         };
         let IntervalEstimate { value: difference, low, high } = estimate(other)?.minus(estimate(baseline)?);
-        let margin = paired_margin(baseline, other).unwrap_or(0.0);
+        let margin = paired_margin(&rate_errors(baseline)?, &rate_errors(other)?, alpha);
         Some(Self {
             difference,
             low: low.min(difference - margin).max(-1.0),
             high: high.max(difference + margin).min(1.0),
         })
     }
-}
 
-/// Returns the margin of the difference between two pooled rates, from each seed's contribution to its error.
-/// The contributions of a shared seed cancel as far as its two runs agree. With equal numbers of seeds and
-/// trials, the result is the margin of Student's paired interval.
-fn paired_margin(baseline: &[Rate], other: &[Rate]) -> Option<f64> {
-    let mut contributions = vec![0.0; baseline.len().max(other.len())];
-    for (runs, sign) in [(baseline, -1.0), (other, 1.0)] {
-        let total = sum(runs);
-        for (contribution, run) in contributions.iter_mut().zip(runs) {
-            *contribution += sign * (run.count as f64 - total.rate? * run.n as f64) / total.n as f64;
-        }
+    /// Computes the mean of `other` minus the mean of `baseline` from one value per seed, with Student's
+    /// interval, which misses with the probability `alpha`. A single seed gives infinite bounds. Returns `None`
+    /// if either side is empty.
+    #[must_use]
+    pub fn of_means(baseline: &[f64], other: &[f64], alpha: f64) -> Option<Self> {
+        let errors = |values: &[f64]| {
+            let mean = average(values)?;
+            Some(Vec::from_iter(values.iter().map(|value| (value - mean) / values.len() as f64)))
+        };
+        let difference = average(other)? - average(baseline)?;
+        let margin = paired_margin(&errors(baseline)?, &errors(other)?, alpha);
+        Some(Self { difference, low: difference - margin, high: difference + margin })
     }
-    let squares: f64 = contributions.iter().map(|contribution| contribution * contribution).sum();
-    let shared = baseline.len().min(other.len());
-    let degrees_of_freedom = shared.checked_sub(1)?;
-    Some(
-        t_critical_value(ALPHA, degrees_of_freedom)?
-            * libm::sqrt(squares * shared as f64 / degrees_of_freedom as f64),
-    )
 }
 
-/// Pools the rates of several runs with one seed each. The trials within a run are correlated, so the 95 %
-/// confidence interval is the wider of two: the interval for independent trials, and Student's interval with
-/// each run as one sample.
+/// Returns each seed's contribution to the error of the pooled rate, or `None` without trials.
+fn rate_errors(runs: &[Rate]) -> Option<Vec<f64>> {
+    let total = sum(runs);
+    let rate = total.rate?;
+    Some(runs.iter().map(|run| (run.count as f64 - rate * run.n as f64) / total.n as f64).collect())
+}
+
+/// Returns the margin of a difference, from each seed's contribution to the errors of its two sides. The
+/// contributions of a shared seed cancel as far as its two runs agree. With equal numbers of seeds and trials,
+/// the result is the margin of Student's paired interval.
+fn paired_margin(baseline: &[f64], other: &[f64], alpha: f64) -> f64 {
+    let shared = baseline.len().min(other.len());
+    let Some(t) = t_critical_value(alpha, shared.saturating_sub(1)) else { return f64::INFINITY };
+    let errors = (0..baseline.len().max(other.len()))
+        .map(|index| other.get(index).unwrap_or(&0.0) - baseline.get(index).unwrap_or(&0.0));
+    let squares: f64 = errors.map(|error| error * error).sum();
+    t * libm::sqrt(squares * shared as f64 / (shared - 1) as f64)
+}
+
+/// Pools the rates of several runs with one seed each. A single run gives the interval from 0 to 1.
+///
+/// The trials within a run are correlated, so the 95 % confidence interval starts from Student's interval with
+/// each run as one sample. Random faults make a few runs much worse than the others, and that interval alone
+/// then ends too early. The interval therefore also covers Wilson's interval for the effective number of trials
+/// (Kott and Carr, 1997), and is extended towards the longer tail by the first term of the Edgeworth expansion
+/// (Hall, "The Bootstrap and Edgeworth Expansion", 1992). It is never narrower than for independent trials.
 #[must_use]
 pub fn pool_over_seeds(runs: &[Rate]) -> Rate {
-    let rate = sum(runs);
-    let Some(share) = rate.rate else { return rate };
-    let margin = margin(runs.iter().filter_map(|run| run.rate));
-    Rate { low: rate.low.min(share - margin).max(0.0), high: rate.high.max(share + margin).min(1.0), ..rate }
+    let pooled = sum(runs);
+    let (Some(rate), Some(errors)) = (pooled.rate, rate_errors(runs)) else { return pooled };
+    let sampled = runs.iter().filter(|run| run.n > 0).count();
+    let Some(t) = t_critical_value(ALPHA, sampled - 1) else { return Rate { low: 0.0, high: 1.0, ..pooled } };
+    let seeds = sampled as f64;
+    let variance = errors.iter().map(|error| error * error).sum::<f64>() * seeds / (seeds - 1.0);
+    if variance == 0.0 {
+        return pooled;
+    }
+    let margin = t * libm::sqrt(variance);
+    let (low, high) = score_interval(rate, rate * (1.0 - rate) / variance, t);
+    let cubes: f64 = errors.iter().map(|error| error * error * error).sum();
+    // Two errors are symmetric, so their cubes add up to zero.
+    let third_moment = cubes * seeds * seeds / (seeds - 1.0) / (seeds - 2.0).max(1.0);
+    let shift = third_moment / variance * (2.0 * t * t + 1.0) / 6.0;
+    Rate {
+        low: (low.min(rate - margin) + shift.min(0.0)).min(pooled.low).max(0.0),
+        high: (high.max(rate + margin) + shift.max(0.0)).max(pooled.high).min(1.0),
+        ..pooled
+    }
 }
 
 fn sum(runs: &[Rate]) -> Rate {
-    Rate::new(runs.iter().map(|run| run.count).sum(), runs.iter().map(|run| run.n).sum())
-}
-
-/// Returns the margin of the mean of `samples`, or 0 if the samples do not vary.
-fn margin(samples: impl Iterator<Item = f64>) -> f64 {
-    MeanEstimate::of(&samples.collect::<Vec<_>>()).and_then(|mean| mean.margin).unwrap_or(0.0)
+    let total = |count: fn(&Rate) -> u64| runs.iter().map(count).fold(0, u64::saturating_add);
+    Rate::new(total(|run| run.count), total(|run| run.n))
 }
 
 /// Returns the arithmetic mean, or `None` without values.
@@ -120,6 +162,14 @@ mod tests {
         let none = [Rate::new(0, 1_000_000); 2];
         assert_eq!(PairedDifference::of(&none, &none).unwrap().to_string(), "+0.00 (-0.01 to +0.01)");
         assert_eq!(MeanEstimate::of(&[0.1; 3]).unwrap().margin, None);
+    }
+
+    #[test]
+    fn one_seed_bounds_nothing() {
+        let run = [Rate::new(50, 1000)];
+        assert_eq!(pool_over_seeds(&run), Rate { low: 0.0, high: 1.0, ..run[0] });
+        let difference = PairedDifference::of(&run, &[Rate::new(0, 1000)]).unwrap();
+        assert_eq!((difference.low, difference.high), (-1.0, 1.0));
     }
 
     #[test]

@@ -20,6 +20,8 @@ pub struct PlannedSimulation {
     pub experiment: Experiment,
     /// The destination of the history.
     pub storage: HistoryStorage,
+    /// See [`RunOptions::traces`].
+    pub traces: bool,
     /// Receives the progress about ten times per virtual second, on the simulation's thread.
     pub on_progress: Box<dyn FnMut(ExperimentProgress) + Send>,
 }
@@ -32,10 +34,10 @@ impl fmt::Debug for PlannedSimulation {
 
 impl PlannedSimulation {
     fn into_job(self) -> Job<ExperimentResults> {
-        let Self { label, experiment, storage, mut on_progress } = self;
+        let Self { label, experiment, storage, traces, mut on_progress } = self;
         Job::new(label, experiment.seed, move || {
             let options =
-                RunOptions { storage, on_progress: Some(&mut on_progress), ..RunOptions::default() };
+                RunOptions { storage, traces, on_progress: Some(&mut on_progress), ..RunOptions::default() };
             Ok(experiment.simulate(options)?)
         })
     }

@@ -1,32 +1,39 @@
 //! Tests of comparisons on synthetic histories whose true differences are known.
 
+use std::ops::Range;
+
 use chinwag_history::compact::CompactHistory;
 use chinwag_history::history::{ConsistencyLevel, History, Operation, OperationKind, OperationOutcome};
 use chinwag_history::metrics::{MetricsSettings, measure};
 use serde_json::json;
 
-use super::DifferenceVerdict::{Higher, Lower, NotSignificant, TooLittleData};
+use super::DifferenceVerdict::{Higher, Lower, NotSignificant, TooFewSeeds, TooLittleData};
 use super::{ComparedRun, Comparison, DifferenceVerdict};
 use crate::summary::tests::small_summary;
-use crate::summary::{RunDetails, RunSummary};
+use crate::summary::{RepeatedRun, RunDetails, RunSummary};
 
-/// Returns a run of 2,000 reads that take between `latency_ms` and one millisecond more, or time out.
-fn run(latency_ms: u64, times_out: fn(u64) -> bool) -> ComparedRun {
-    let operations = (0..2000).map(|id| {
-        let sent = id * 5_000_000;
-        let timeout = OperationOutcome::Unknown { reason: "timeout".to_owned() };
-        Operation {
-            intended: sent,
-            sent,
-            done: Some(sent + latency_ms * 1_000_000 + id * 618_034 % 1_000_000),
-            outcome: if times_out(id) { timeout } else { OperationOutcome::NotFound },
-            ..Operation::new(id, 0, "a", OperationKind::Get, ConsistencyLevel::One, "k")
-        }
-    });
-    let history = History { operations: operations.collect(), ..History::default() };
-    let metrics = measure(&CompactHistory::from_history(&history), &MetricsSettings::default());
-    let summary = RunSummary::new(&history, metrics, RunDetails::default());
-    ComparedRun { label: format!("{latency_ms} ms"), summary, link: None }
+/// Returns a run with 400 reads per seed, which take between `latency_ms` and one millisecond more. `timeouts`
+/// returns the number of reads that time out with a seed.
+fn run(seeds: Range<u64>, latency_ms: u64, timeouts: fn(u64) -> u64) -> ComparedRun {
+    let mut repeated = RepeatedRun::default();
+    for seed in seeds {
+        let operations = (0..400).map(|id| {
+            let sent = id * 5_000_000;
+            let (latency_ns, outcome) = if id < timeouts(seed) {
+                (1_000_000_000, OperationOutcome::Unknown { reason: "timeout".to_owned() })
+            } else {
+                (latency_ms * 1_000_000 + seed * 618_034 % 1_000_000, OperationOutcome::NotFound)
+            };
+            let read = Operation::new(id, 0, "a", OperationKind::Get, ConsistencyLevel::One, "k");
+            Operation { intended: sent, sent, done: Some(sent + latency_ns), outcome, ..read }
+        });
+        let mut history = History { operations: operations.collect(), ..History::default() };
+        history.header.seed = Some(seed);
+        let compact = CompactHistory::from_history(&history);
+        let metrics = measure(&compact, &MetricsSettings::default());
+        repeated.add(RunSummary::new(&history, metrics, RunDetails::default()), &compact);
+    }
+    ComparedRun { label: format!("{latency_ms} ms"), summary: repeated.finish().unwrap(), link: None }
 }
 
 fn verdicts(runs: [ComparedRun; 2]) -> Vec<DifferenceVerdict> {
@@ -36,38 +43,42 @@ fn verdicts(runs: [ComparedRun; 2]) -> Vec<DifferenceVerdict> {
 #[test]
 fn only_the_metric_that_changed_is_significant() {
     let expected = [NotSignificant, NotSignificant, Lower, Lower, TooLittleData, TooLittleData];
-    assert_eq!(verdicts([run(3, |_| false), run(1, |_| false)]), expected);
+    assert_eq!(verdicts([run(0..5, 3, |_| 0), run(0..5, 1, |_| 0)]), expected);
 }
 
 #[test]
-fn scattered_failures_are_significant_but_one_burst_of_as_many_is_not() {
-    assert_eq!(
-        verdicts([run(1, |_| false), run(1, |id| id % 25 == 0)])[1..4],
-        [Higher, NotSignificant, Higher]
-    );
-    assert_eq!(
-        verdicts([run(1, |_| false), run(1, |id| (1010..1090).contains(&id))])[1..4],
-        [NotSignificant; 3]
-    );
+fn too_few_seeds_give_no_verdict() {
+    for seeds in [0..1, 0..4] {
+        assert_eq!(verdicts([run(0..5, 1, |_| 0), run(seeds, 9, |_| 100)]), [TooFewSeeds; 6]);
+    }
 }
 
 #[test]
-fn an_outage_in_both_runs_does_not_hide_a_difference() {
-    let runs = [run(1, |id| id / 300 == 2), run(1, |id| id / 300 == 2 || id % 10 == 0)];
-    assert_eq!(verdicts(runs)[1], Higher);
+fn failures_with_every_seed_are_significant_but_as_many_with_one_seed_are_not() {
+    let healthy = run(0..5, 1, |_| 0);
+    assert_eq!(verdicts([healthy.clone(), run(0..5, 1, |_| 16)])[1..4], [Higher, NotSignificant, Higher]);
+    let burst = run(0..5, 1, |seed| if seed == 2 { 80 } else { 0 });
+    assert_eq!(verdicts([healthy, burst])[1..4], [NotSignificant, NotSignificant, TooLittleData]);
+}
+
+#[test]
+fn an_outage_with_a_shared_seed_does_not_hide_a_difference() {
+    let baseline = run(0..5, 1, |seed| if seed == 2 { 150 } else { 0 });
+    assert_eq!(verdicts([baseline, run(1..6, 1, |seed| if seed == 2 { 190 } else { 40 })])[1], Higher);
 }
 
 #[test]
 fn percentiles_among_timeouts_are_not_reported_as_equal() {
-    let failing = run(1, |id| id % 10 == 0);
+    let failing = run(0..5, 1, |_| 40);
     assert_eq!(verdicts([failing.clone(), failing])[3], TooLittleData);
 }
 
 #[test]
 fn intervals_have_a_width_that_grows_with_the_number_of_comparisons() {
-    let run = run(1, |_| false);
-    let [two, five] =
-        [2, 5].map(|count| Comparison::new(vec![run.clone(); count]).groups.remove(0).differences);
+    let runs = [run(0..5, 1, |_| 0), run(5..10, 1, |_| 0)];
+    let [two, five] = [2, 5].map(|count| {
+        Comparison::new(runs.iter().cycle().take(count).cloned().collect()).groups.remove(0).differences
+    });
     for (two, five) in two.iter().zip(&five).take(3) {
         assert!(Some(0.0) < two.high && two.high < five.high, "{two:?} {five:?}");
     }
@@ -87,5 +98,5 @@ fn treatments_are_paired_by_name_and_settings_by_path() {
     assert_eq!(comparison.unpaired, ["a/all"]);
     let [group] = &comparison.groups[..] else { panic!("{comparison}") };
     assert_eq!(json!(group.settings), json!({ "r": [null, [1]], "scenario.step[0].at": ["1s", "2s"] }));
-    assert!(group.differences.iter().all(|difference| difference.verdict == TooLittleData));
+    assert!(group.differences.iter().all(|difference| difference.verdict == TooFewSeeds));
 }

@@ -5,10 +5,10 @@ use std::fmt;
 use chinwag_history::text::{milliseconds, percent, percent_digits};
 use comfy_table::{CellAlignment, Table, presets};
 
-use super::metric::Measurement;
-use super::{ComparedMetric, Comparison, DifferenceVerdict, MetricDifference, display_setting};
-use crate::summary::RunSummary;
-use crate::table::format_quantile;
+use super::{
+    ComparedMetric, Comparison, ComparisonGroup, DifferenceVerdict, MetricDifference, display_setting,
+};
+use crate::summary::{Repetitions, RunSummary};
 
 /// The maximum number of differing settings that the terminal lists for one group.
 const MAX_SETTINGS_SHOWN: usize = 20;
@@ -27,11 +27,10 @@ impl ComparedMetric {
 
     /// Formats the metric's value in a run. A percentile that falls among timeouts is marked with `>=`.
     pub(crate) fn cell(self, summary: &RunSummary) -> String {
-        match self.measure(summary) {
-            Measurement::Rate(_) => percent(self.value(summary)),
-            Measurement::Quantile { quantile, latency, .. } => {
-                format_quantile(latency, self.value(summary), 1.0 - quantile)
-            }
+        match self.value(summary) {
+            value if self.is_rate() => percent(value),
+            value @ Some(_) if self.is_lower_bound(summary) => format!(">= {}", milliseconds(value)),
+            value => milliseconds(value),
         }
     }
 
@@ -65,9 +64,34 @@ impl MetricDifference {
             DifferenceVerdict::Lower => "yes, lower",
             DifferenceVerdict::Higher => "yes, higher",
             DifferenceVerdict::NotSignificant => "no",
+            DifferenceVerdict::TooFewSeeds => "too few seeds",
             DifferenceVerdict::TooLittleData => "too little data",
         };
         [difference.unwrap_or_else(|| "-".to_owned()), interval, verdict.to_owned()]
+    }
+}
+
+impl ComparisonGroup {
+    /// Returns one sentence for each run after the baseline, which states the result of its tests.
+    pub(crate) fn findings(&self) -> impl Iterator<Item = String> {
+        self.pairs().map(|(baseline, run, differences)| {
+            let clause = |(verdict, text): (DifferenceVerdict, &str)| {
+                let matching = differences.iter().filter(|it| it.verdict == verdict);
+                let names = Vec::from_iter(matching.map(|it| it.metric.name()));
+                (!names.is_empty()).then(|| format!("{text} {}", names.join(", ")))
+            };
+            let significant =
+                [(DifferenceVerdict::Lower, "lower in"), (DifferenceVerdict::Higher, "higher in")];
+            let mut clauses = Vec::from_iter(significant.into_iter().filter_map(clause));
+            let has = |verdict| differences.iter().any(|it| it.verdict == verdict);
+            if has(DifferenceVerdict::TooFewSeeds) {
+                clauses.push("too few seeds to tell whether the runs differ".to_owned());
+            } else if clauses.is_empty() && has(DifferenceVerdict::NotSignificant) {
+                clauses.push("no significant difference was found".to_owned());
+            }
+            clauses.extend(clause((DifferenceVerdict::TooLittleData, "too little data for")));
+            format!("{} compared with the baseline {}: {}.", run.label, baseline.label, clauses.join("; "))
+        })
     }
 }
 
@@ -82,13 +106,18 @@ impl Comparison {
         });
         let method = format!(
             "A difference is significant if its interval excludes zero; \"no\" does not mean that the values are\n\
-             equal. The intervals allow for correlated requests and are corrected for {} comparisons.\n\
-             p50 and p99 are percentiles of response time, and pp means percentage points.",
+             equal. The intervals come from the variation between seeds, and are corrected for {} comparisons.\n\
+             p50 and p99 are percentiles of response time, averaged over the seeds; pp means percentage points.",
             self.comparisons
         );
-        let limits = "Each run has one seed, and a single fault counts as about one observation, so even a large effect\n\
-             of that fault may not be significant. `chinwag experiment sweep` repeats a run with several seeds.";
-        unpaired.into_iter().chain([method, limits.to_owned()])
+        let mut differences = self.groups.iter().flat_map(|group| &group.differences);
+        let remedy = differences.any(|it| it.verdict == DifferenceVerdict::TooFewSeeds).then(|| {
+            format!(
+                "A test of significance needs at least {} seeds of each run. Run the experiments with `--repeat 10`.",
+                Repetitions::MIN_SEEDS
+            )
+        });
+        unpaired.into_iter().chain([method]).chain(remedy)
     }
 }
 
@@ -96,8 +125,8 @@ impl fmt::Display for Comparison {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for group in &self.groups {
             let treatment = group.treatment.as_ref().map(|name| format!("{name}: ")).unwrap_or_default();
-            for (baseline, run, differences) in group.pairs() {
-                writeln!(f, "{treatment}{} compared with the baseline {}", run.label, baseline.label)?;
+            for ((baseline, run, differences), finding) in group.pairs().zip(group.findings()) {
+                writeln!(f, "{treatment}{finding}")?;
                 let header = ["", "baseline", "run", "difference", "95 % interval", "significant"];
                 let rows = differences.iter().map(|difference| {
                     let metric = difference.metric;

@@ -1,22 +1,25 @@
-//! The workload driver: makes sessions send the planned operations at their planned times. Each session is
-//! sequential. Together the sessions form an open loop, so a slow cluster does not reduce the offered load,
-//! unless the plan specifies a closed loop. Operations that could not be sent on time are counted by cause.
+//! The workload driver: makes sessions send the planned operations at their planned times. In an open loop,
+//! no operation waits for the response to another, so a slow cluster does not reduce the offered load. Only the
+//! probes of one key take turns. Operations that could not be sent on time are counted by cause.
 
 use std::collections::BTreeMap;
+use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use chinwag_history::check::SESSIONS_MAX;
 use chinwag_history::history::{ConsistencyLevel, OperationKind};
 use chinwag_history::pacing::PacingStats;
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::task::{JoinSet, unconstrained};
+use parking_lot::Mutex;
+use tokio::sync::Mutex as AsyncMutex;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use super::recorder::Recorder;
 use super::routing::SessionPlacement;
 use super::session::{ClientSession, ContextsByKey};
+use super::session_pool::{LOADERS, PooledSession, SessionPool};
 use super::store_client::{NodeClient, SessionHandle, StoreClients};
 use super::time::sleep_precisely_until;
 use crate::workload::{
@@ -24,15 +27,11 @@ use crate::workload::{
     WorkloadError, WorkloadPlan,
 };
 
-/// The number of concurrent sessions that preload the records.
-const LOADERS: u32 = 16;
 /// Nodes whose round-trip times differ by less than this factor count as equally near.
 const NEAREST_TOLERANCE: f64 = 1.25;
-/// How far ahead of their planned times operations are queued to their sessions.
-const LOOKAHEAD: Duration = Duration::from_secs(1);
-/// The maximum number of operations in the queues of all sessions. Planning waits at this limit, so that an
-/// overloaded cluster does not make the driver hold the rest of the plan in memory.
-const QUEUED_MAX: usize = 200_000;
+/// The maximum number of unfinished operations in an open loop, which bounds the driver's memory. An operation
+/// that is due at this limit is not sent.
+const IN_FLIGHT_MAX: usize = 50_000;
 /// The number of pings per node; the shortest is taken as the round-trip time.
 const PING_COUNT: usize = 5;
 
@@ -141,143 +140,100 @@ pub(super) async fn drive(
     mut plan: WorkloadPlan,
     clients: &[NodeClient],
     loaded: PreloadedRecords,
-    drive: DriverConfig,
+    config: DriverConfig,
 ) -> Result<PacingStats, WorkloadError> {
     let PreloadedRecords { records: first, contexts: known } = loaded;
-    let mut placement = SessionPlacement::new(clients, &drive.recorder.regions(), plan.workload());
-    let session = |router| {
-        let mut session = ClientSession::new(router, drive.zero, drive.timeout, known.clone());
-        session.recorder = Some(drive.recorder.clone());
+    let workload = plan.workload();
+    let count = workload.clients;
+    let mut placement = SessionPlacement::new(clients, &config.recorder.regions(), workload);
+    // With probes, each client that writes is followed by a client that reads.
+    let per_placement = if workload.probe.is_some() { 2 } else { 1 };
+    let routers = (0..count).flat_map(|_| placement.place().into_iter().take(per_placement));
+    let templates = routers.take(count as usize).map(|router| {
+        let mut session = ClientSession::new(router, config.zero, config.timeout, known.clone());
+        session.recorder = Some(config.recorder.clone());
+        session.handle =
+            workload.guarantee.map(|guarantees| SessionHandle::new(guarantees, config.recorder.clone()));
         session
-    };
-    let records = Arc::new(plan.records(drive.duration));
-    let session_handle =
-        plan.workload().guarantee.map(|guarantees| SessionHandle::new(guarantees, drive.recorder.clone()));
-    let driver = |mut session: ClientSession| {
-        session.handle.clone_from(&session_handle);
-        SessionDriver {
-            session,
-            config: drive.clone(),
-            records: records.clone(),
-            pacing: PacingStats::default(),
-            replays_trace: plan.workload().trace.is_some(),
+    });
+    // The checker of guarantees must also have room for the preload's sessions and that of the final reads.
+    let spare = workload.guarantee.map_or(usize::MAX, |_| SESSIONS_MAX - (count + LOADERS + 1) as usize);
+    let driver = Arc::new(WorkloadDriver {
+        sessions: Mutex::new(SessionPool::new(templates, spare)),
+        records: plan.records(config.duration),
+        probed_keys: Mutex::default(),
+        pacing: Mutex::default(),
+        replays_trace: workload.trace.is_some(),
+        config,
+    });
+    if let ArrivalProcess::Closed { think } = workload.arrivals {
+        let mut running = JoinSet::new();
+        for client in 0..count {
+            let ids = (first + u64::from(client)..).step_by(count as usize);
+            // During the ramp, the clients start one after another.
+            let begin = workload.ramp.mul_f64(f64::from(client) / f64::from(count));
+            running.spawn(driver.clone().run_closed(plan.for_session(client), ids, begin, think));
         }
-    };
-    let sessions = plan.workload().clients;
-    let mut running = JoinSet::new();
-    if let ArrivalProcess::Closed { think } = plan.workload().arrivals {
-        for number in 0..sessions {
-            let ids = (first + u64::from(number)..).step_by(sessions as usize);
-            let [router, _] = placement.place();
-            // During the ramp, the sessions start one after another.
-            let begin = plan.workload().ramp.mul_f64(f64::from(number) / f64::from(sessions));
-            running.spawn(driver(session(router)).run_closed(plan.for_session(number), ids, begin, think));
-        }
+        running.join_all().await;
     } else {
-        // The task of a probe's writing session also sends the probe's read.
-        let step = if plan.workload().probe.is_some() { 2 } else { 1 };
-        let mut queues = BTreeMap::new();
-        for number in (0..sessions).step_by(step) {
-            let (queue, planned) = unbounded_channel();
-            queues.insert(number, queue);
-            let [writer, reader] = placement.place().map(session);
-            running.spawn(driver(writer).run(planned, reader));
-        }
-        dispatch(&mut plan, first, &drive, queues).await;
-        if plan.workload().trace.is_some() {
+        driver.run_open(&mut plan, first).await;
+        if driver.replays_trace {
             plan.finish()?;
             // The scenario may outlast the trace.
-            sleep_until(drive.start + drive.duration).await;
+            sleep_until(driver.config.start + driver.config.duration).await;
         }
     }
-    let mut pacing = PacingStats::default();
-    for session in running.join_all().await {
-        pacing += session;
-    }
-    Ok(pacing)
+    Ok(std::mem::take(&mut *driver.pacing.lock()))
 }
 
-/// Queues each operation to its session shortly before it is due, numbered from `first`. Queueing the whole
-/// of a long plan would exhaust memory. Operations that a slow session has not sent yet wait in its queue.
-async fn dispatch(
-    plan: &mut WorkloadPlan,
-    first: u64,
-    config: &DriverConfig,
-    queues: BTreeMap<u32, SessionQueue>,
-) {
-    let planned = plan.take_while(|operation| operation.intended < config.duration);
-    let sent = planned
-        .filter(|operation| operation.kind == OperationKind::Get || operation.intended < config.writes_until);
-    let mut until = config.start;
-    let slots = Arc::new(Semaphore::new(QUEUED_MAX));
-    for (id, operation) in (first..).zip(sent) {
-        while config.start + operation.intended > until + LOOKAHEAD {
-            until += LOOKAHEAD;
-            sleep_until(until).await;
-        }
-        let queue = queues.get(&operation.session).expect("every session that sends has a queue");
-        // The task yields only at the limit, and not for cooperative scheduling.
-        let slot = unconstrained(slots.clone().acquire_owned()).await.expect("the semaphore is never closed");
-        // A session ends only after its queue is closed.
-        queue.send((id, operation, slot)).ok();
-    }
-}
-
-/// A planned operation with its number, and its share of [`QUEUED_MAX`].
-type QueuedOperation = (u64, PlannedOperation<PlannedKey>, OwnedSemaphorePermit);
-
-/// The queue of one session's planned operations.
-type SessionQueue = UnboundedSender<QueuedOperation>;
-
-/// Sends the planned operations of one session.
+/// The state that the operations of a workload share.
 #[derive(Debug)]
-struct SessionDriver {
-    session: ClientSession,
+struct WorkloadDriver {
     config: DriverConfig,
-    /// Shared by all sessions.
-    records: Arc<RecordSet>,
-    pacing: PacingStats,
+    sessions: Mutex<SessionPool>,
+    records: RecordSet,
+    /// The context of each key's last probe. A probe holds its key's lock until its get has ended.
+    probed_keys: Mutex<BTreeMap<String, Arc<AsyncMutex<ContextsByKey>>>>,
+    pacing: Mutex<PacingStats>,
     replays_trace: bool,
 }
 
-impl SessionDriver {
-    /// Sends the queued operations at their planned times. `reader` sends the gets of probes.
-    async fn run(
-        mut self,
-        mut queue: UnboundedReceiver<QueuedOperation>,
-        mut reader: ClientSession,
-    ) -> PacingStats {
-        while let Some((id, planned, _slot)) = queue.recv().await {
-            let due = self.config.start + planned.intended;
-            let was_idle = Instant::now() < due;
+impl WorkloadDriver {
+    /// Runs an open loop: starts each operation at its planned time, numbered from `first`.
+    async fn run_open(self: &Arc<Self>, plan: &mut WorkloadPlan, first: u64) {
+        let DriverConfig { start, duration, writes_until, .. } = self.config;
+        let operations = plan
+            .take_while(|operation| operation.intended < duration)
+            .filter(|operation| operation.kind == OperationKind::Get || operation.intended < writes_until);
+        let mut running = JoinSet::new();
+        for (id, planned) in (first..).zip(operations) {
+            let due = start + planned.intended;
             sleep_until(due).await;
-            if !self.may_send(planned.kind) {
-                self.pacing.unsent += 1;
-                continue;
+            while let Some(finished) = running.try_join_next() {
+                finished.unwrap_or_else(|error| resume_unwind(error.into_panic()));
             }
-            self.pacing.record(was_idle, due.elapsed());
-            match planned.then_read {
-                Some(then_read) => self.probe(&mut reader, id, planned, then_read).await,
-                None => self.execute(id, planned, due).await,
+            let driver = self.clone();
+            if running.len() >= IN_FLIGHT_MAX {
+                self.count_operation(None);
+            } else if let Some(read) = planned.then_read {
+                running
+                    .spawn(async move { driver.count_operation(driver.probe(id, planned, read, due).await) });
+            } else {
+                running.spawn(async move { driver.count_operation(driver.send(id, planned, due).await) });
             }
-            if self.replays_trace {
-                // A trace may have too many pairs of client and key to keep a context for each.
-                self.session.clear_contexts();
-            }
-            self.config.finished.fetch_add(1, Ordering::Relaxed);
         }
-        self.pacing
+        running.join_all().await;
     }
 
-    /// Runs a closed loop: starting at `begin`, sends each operation `think` after the response to the
-    /// previous one.
+    /// Runs one client of a closed loop: starting at `begin`, sends each operation `think` after the response
+    /// to the previous one.
     async fn run_closed(
-        mut self,
+        self: Arc<Self>,
         plan: WorkloadPlan,
         ids: impl Iterator<Item = u64>,
         begin: Duration,
         think: Duration,
-    ) -> PacingStats {
+    ) {
         let writes_only = plan.workload().reads == 0.0;
         let mut due = self.config.start + begin;
         for (id, planned) in ids.zip(plan) {
@@ -290,69 +246,126 @@ impl SessionDriver {
                 continue;
             }
             let started = Instant::now();
-            self.execute(id, planned, started).await;
-            self.config.finished.fetch_add(1, Ordering::Relaxed);
+            let session =
+                self.sessions.lock().take(planned.session).expect("the client's only session is idle");
+            self.count_operation(self.execute(session, id, planned, started).await);
             // A request that fails inside the client takes no simulated time, so the loop would never end.
             let pause = if started.elapsed().is_zero() { think.max(Duration::from_millis(1)) } else { think };
             due = Instant::now() + pause;
         }
-        self.pacing
     }
 
-    async fn execute(&mut self, id: u64, planned: PlannedOperation<PlannedKey>, mut due: Instant) {
-        let (planned, inserted_record) = planned.choose_key(&self.records);
+    /// Counts an operation as finished, or as unsent if `sent` is `None`.
+    fn count_operation(&self, sent: Option<()>) {
+        if sent.is_some() {
+            self.config.finished.fetch_add(1, Ordering::Relaxed);
+        } else {
+            self.pacing.lock().unsent += 1;
+        }
+    }
+
+    /// Takes an idle session of `client`. Returns `None` if a request of this kind cannot be sent now.
+    fn take_session(&self, client: u32, kind: OperationKind) -> Option<PooledSession> {
+        self.may_send(kind).then(|| self.sessions.lock().take(client)).flatten()
+    }
+
+    /// Sends an operation of an open loop. Returns `None` unless all of its requests were sent.
+    async fn send(&self, id: u64, planned: PlannedOperation<PlannedKey>, due: Instant) -> Option<()> {
+        let session = self.take_session(planned.session, planned.kind)?;
+        self.pacing.lock().record(true, due.elapsed());
+        self.execute(session, id, planned, due).await
+    }
+
+    /// Sends an operation in a session, and releases that session. Returns `None` if writes stopped during the
+    /// read of a read-modify-write.
+    async fn execute(
+        &self,
+        mut pooled: PooledSession,
+        id: u64,
+        planned: PlannedOperation<PlannedKey>,
+        mut due: Instant,
+    ) -> Option<()> {
+        let (mut planned, inserted_record) = planned.choose_key(&self.records);
+        planned.session = pooled.number;
         if planned.kind != OperationKind::Get && planned.basis == ContextSource::Read {
             // A read-modify-write reads first, so its context is as fresh as the read's consistency level
             // allows.
             let read = PlannedOperation { kind: OperationKind::Get, value: None, ..planned.clone() };
-            let read = self.session.perform(2 * id, read, due).await;
-            self.config.recorder.operation(read);
+            self.config.recorder.operation(pooled.session.perform(2 * id, read, due).await);
             due = Instant::now();
         }
-        if self.may_send(planned.kind) {
-            let operation = self.session.perform(2 * id + 1, planned, due).await;
-            self.config.recorder.operation(operation);
+        let may_send = self.may_send(planned.kind);
+        if may_send {
+            self.config.recorder.operation(pooled.session.perform(2 * id + 1, planned, due).await);
             if let Some(number) = inserted_record {
                 self.records.finish_insert(number);
             }
-        } else {
-            self.pacing.unsent += 1;
         }
+        if self.replays_trace {
+            // A trace may have too many pairs of client and key to keep a context for each.
+            pooled.session.clear_contexts();
+        }
+        self.sessions.lock().release(pooled);
+        may_send.then_some(())
     }
 
-    /// Sends a probe's put, then makes `reader` send the get at the planned delay after the acknowledgement.
-    /// A late put was most likely waiting for the session's previous probe, so its lateness does not count as
-    /// cluster latency.
+    /// Sends a probe's put once its key is free, and then its get. The wait for the key does not count as
+    /// latency. Returns `None` if one of the requests could not be sent.
     async fn probe(
-        &mut self,
-        reader: &mut ClientSession,
+        &self,
         id: u64,
         planned: PlannedOperation<PlannedKey>,
-        ProbeRead { session, after }: ProbeRead,
-    ) {
-        let (planned, _) = planned.choose_key(&self.records);
-        let session = if self.session.handle.is_some() { planned.session } else { session };
-        let read = PlannedOperation { session, kind: OperationKind::Get, value: None, ..planned.clone() };
-        let put = self.session.perform(2 * id, planned, Instant::now()).await;
+        read: ProbeRead,
+        due: Instant,
+    ) -> Option<()> {
+        let (mut planned, _) = planned.choose_key(&self.records);
+        let key = self.probed_keys.lock().entry(planned.key.clone()).or_default().clone();
+        let was_free = key.try_lock().is_ok();
+        let mut context = key.lock().await;
+        let mut writer = self.take_session(planned.session, planned.kind)?;
+        self.pacing.lock().record(was_free, due.elapsed());
+        planned.session = writer.number;
+        let get = PlannedOperation { kind: OperationKind::Get, value: None, ..planned.clone() };
+        writer.session.swap_contexts(&mut context);
+        let put = writer.session.perform(2 * id, planned, Instant::now()).await;
+        writer.session.swap_contexts(&mut context);
         let acknowledged = put.done.filter(|_| put.is_acknowledged_write());
         self.config.recorder.operation(put);
-        let Some(acknowledged) = acknowledged else { return };
-        let due = self.config.zero + Duration::from_nanos(acknowledged) + after;
-        sleep_precisely_until(due).await;
-        if self.may_send(OperationKind::Get) {
-            reader.not_before_ns = self.session.not_before_ns;
-            reader.handle = self.session.handle.take();
-            let get = reader.perform(2 * id + 1, read, due).await;
-            self.session.handle = reader.handle.take();
-            self.config.recorder.operation(get);
-        } else {
-            self.pacing.unsent += 1;
+        let mut sent = Some(());
+        if let Some(acknowledged) = acknowledged {
+            let due = self.config.zero + Duration::from_nanos(acknowledged) + read.after;
+            sleep_precisely_until(due).await;
+            sent = self.read_probe(&mut writer.session, read.session, 2 * id + 1, get, due).await;
         }
+        self.sessions.lock().release(writer);
+        sent
+    }
+
+    /// Sends a probe's get through `client`. With guarantees, the get continues the session of `writer`. Returns
+    /// `None` if the get could not be sent.
+    async fn read_probe(
+        &self,
+        writer: &mut ClientSession,
+        client: u32,
+        id: u64,
+        mut get: PlannedOperation,
+        due: Instant,
+    ) -> Option<()> {
+        let mut reader = self.take_session(client, get.kind)?;
+        if writer.handle.is_none() {
+            get.session = reader.number;
+        }
+        reader.session.not_before_ns = reader.session.not_before_ns.max(writer.not_before_ns);
+        reader.session.handle = writer.handle.take();
+        self.config.recorder.operation(reader.session.perform(id, get, due).await);
+        writer.handle = reader.session.handle.take();
+        self.sessions.lock().release(reader);
+        Some(())
     }
 
     fn may_send(&self, kind: OperationKind) -> bool {
         let until = match kind {
-            // The last rows of a trace are due just before the end, and may have to wait for a response.
+            // The last rows of a trace are due just before the end, and their writes may have to read first.
             _ if self.replays_trace => self.config.duration + self.config.timeout,
             OperationKind::Get => self.config.duration,
             OperationKind::Put | OperationKind::Delete => self.config.writes_until,

@@ -171,6 +171,13 @@ impl Router {
         Self::new(NodePool::new(vec![client]), SessionRouting::Pinned, 0, 0)
     }
 
+    /// Creates the router of another session of the same client, which prefers the same node unless it roams.
+    pub(super) fn fork(&mut self) -> Self {
+        let forked = Self::new(self.pool.clone(), self.routing, self.preferred, self.rng.random());
+        self.preferred += usize::from(self.routing == SessionRouting::Roaming);
+        forked
+    }
+
     pub(super) fn client(&self, node: usize) -> &NodeClient {
         &self.pool.clients[node]
     }

@@ -64,9 +64,23 @@ impl ClientSession {
         Self::new(Router::pinned(client), zero, timeout, Arc::default())
     }
 
+    /// Creates another session with this session's settings. Call this method only on an unused session.
+    pub(super) fn fork(&mut self) -> Self {
+        Self {
+            handle: self.handle.clone(),
+            recorder: self.recorder.clone(),
+            ..Self::new(self.router.fork(), self.zero, self.timeout, self.preloaded.clone())
+        }
+    }
+
     /// Returns the contexts that this session received.
     pub(super) fn into_contexts(self) -> ContextsByKey {
         self.contexts
+    }
+
+    /// Exchanges the contexts that this session received with `contexts`.
+    pub(super) fn swap_contexts(&mut self, contexts: &mut ContextsByKey) {
+        std::mem::swap(&mut self.contexts, contexts);
     }
 
     /// Discards the contexts that this session received.

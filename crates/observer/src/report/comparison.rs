@@ -52,7 +52,7 @@ fn with_code_spans(text: &str) -> Markup {
 fn group_sections(group: &ComparisonGroup) -> Vec<Section> {
     let series: Vec<Series<'_>> = group.runs.iter().flat_map(series_of).collect();
     let sections = [
-        ("Results", html! { (conclusion(&group.runs)) (results(group)) }),
+        ("Results", html! { (conclusion(group)) (results(group)) }),
         ("Over time", timelines(&group.runs, &series)),
         ("Latency", distributions::latency_figures(&series)),
         ("Differences", differences(group)),
@@ -86,12 +86,13 @@ fn table_by_run(
     table("", &Vec::from_iter(runs.iter().map(header)), rows)
 }
 
-/// Renders the trade-off between the runs, if they are the treatments of one experiment.
-fn conclusion(runs: &[ComparedRun]) -> Markup {
+/// Renders the trade-off between the treatments of one experiment, or else the results of the tests.
+fn conclusion(group @ ComparisonGroup { runs, .. }: &ComparisonGroup) -> Markup {
     let treatments: Option<Vec<RunSummary>> =
         runs.iter().map(|run| (run.label == run.summary.treatment).then(|| run.summary.clone())).collect();
     let text = treatments.and_then(|treatments| trade_off(&treatments));
-    html! { @if let Some(text) = text { p.conclusion { (text) } } }
+    let paragraphs = text.map_or_else(|| group.findings().collect(), |text| vec![text]);
+    html! { @for text in paragraphs { p.conclusion { (text) } } }
 }
 
 fn results(ComparisonGroup { runs, warnings, .. }: &ComparisonGroup) -> Markup {
@@ -113,6 +114,9 @@ fn results(ComparisonGroup { runs, warnings, .. }: &ComparisonGroup) -> Markup {
             "p50 and p99 are the median and the 99th percentile of response time, with the service time in \
              small type. A dash means that there were too few requests, and ≥ marks a percentile that falls \
              among timeouts."
+            @if runs.iter().any(|run| run.summary.repetitions.is_some()) {
+                " These results and the differences cover all seeds. Service times and the other sections show the first seed."
+            }
             @if has_links { " Each column heading links to the full report of its run." }
         }
     }
@@ -194,7 +198,7 @@ fn differences(group: &ComparisonGroup) -> Markup {
             let [size, interval, verdict] = difference.cells().map(|cell| typeset(&cell).replace('-', "−"));
             let verdict = match difference.verdict {
                 DifferenceVerdict::Lower | DifferenceVerdict::Higher => html! { b { (verdict) } },
-                DifferenceVerdict::NotSignificant | DifferenceVerdict::TooLittleData => verdict.render(),
+                _ => verdict.render(),
             };
             (difference.metric.name(), vec![html! { (size) small { (interval) } }, verdict])
         });

@@ -85,7 +85,7 @@ pub(super) fn latency_figures(series: &[Series<'_>]) -> Markup {
             " starts when a request is scheduled, so it includes any wait in the load generator. "
             em { "Service time" }
             " starts when the request is sent. Rejected requests are excluded, and a request with an \
-             unknown outcome counts as at least the timeout. The shading is the 95 % confidence interval \
+             unknown outcome counts until its error or timeout. The shading is the 95 % confidence interval \
              for independent requests."
         }
         div.pair {

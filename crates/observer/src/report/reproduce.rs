@@ -62,7 +62,7 @@ pub(super) fn definitions() -> Section {
         }
         dt { "Unknown outcome" }
         dd {
-            "The client received no response in time. Unlike a rejected write, a write with an unknown \
+            "The request timed out, or failed after it was sent. Unlike a rejected write, a write with an unknown \
              outcome may have been applied."
         }
     };

@@ -150,7 +150,7 @@ pub(super) fn latency(summary: &RunSummary) -> Section {
         (table("", &headers, rows))
         p.note {
             "A dash means that there were too few requests for the percentile. A value with ≥ is a lower \
-             bound, because it falls among requests with an unknown outcome."
+             bound, because it falls among requests that timed out."
         }
     };
     Section::new("Latency", body)

@@ -60,13 +60,15 @@ impl RunDirectory {
         HistoryStorage::File(self.of_treatment(treatment).join(RunFile::History.name()))
     }
 
-    /// Keeps the history of a treatment that failed, and returns its path. Returns `None` if the treatment
-    /// did not get far enough to have a history.
-    pub fn keep_history(&mut self, treatment: &str) -> Option<PathBuf> {
+    /// Returns the destination of the history of a treatment's repetition with a later seed.
+    pub fn repeated_history(&self, treatment: &str, seed: u64) -> HistoryStorage {
+        HistoryStorage::File(self.of_treatment(treatment).join(format!("history-{seed}.jsonl")))
+    }
+
+    /// Keeps the histories of a treatment that failed.
+    pub fn keep_histories(&mut self, treatment: &str) {
         let path = self.of_treatment(treatment);
-        let history = Some(path.join(RunFile::History.name())).filter(|history| history.exists())?;
         self.unfinished.retain(|unfinished| *unfinished != path);
-        Some(history)
     }
 
     /// Returns true if the files of some treatments are kept, while other treatments have not finished.

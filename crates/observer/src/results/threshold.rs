@@ -124,8 +124,9 @@ impl Threshold {
     /// [`ThresholdPathError::Field`] if no summary can have the field.
     pub fn validate(&self) -> Result<(), ThresholdPathError> {
         let metrics = measure(&CompactHistory::default(), &MetricsSettings::default());
-        let empty = to_json(&RunSummary::new(&History::default(), metrics, RunDetails::default()));
-        match self.evaluate(&empty) {
+        let mut empty = RunSummary::new(&History::default(), metrics, RunDetails::default());
+        empty.repetitions = Some(empty.over_seeds());
+        match self.evaluate(&to_json(&empty)) {
             Err(missing @ ThresholdPathError::Field { known: Some(_), .. }) => Err(missing),
             _ => Ok(()),
         }

@@ -100,7 +100,7 @@ pub struct WorkloadSpec {
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub think: Duration,
-    /// Number of clients, each with at most one request in flight. Default: 64, or the clients of a trace.
+    /// Number of clients, which limits concurrency only in a closed loop. Default: 64, or the clients of a trace.
     #[serde(deserialize_with = "integer::<_, _, 1, 1_000_000>")]
     #[schemars(range(min = 1, max = 1_000_000))]
     pub clients: u32,

@@ -1,6 +1,5 @@
 //! Reduces the simulations of one configuration, one per seed, to staleness, failure and latency figures.
 
-use chinwag_history::history::{Operation, OperationOutcome};
 use chinwag_history::metrics::{
     LatencySamples, MetricsSettings, VisibilityCurve, VisibilitySamples, latencies, stale_rate,
     uncontended_reads,
@@ -44,7 +43,7 @@ pub struct SweepRun {
     pub writes: u64,
     /// The number of writes that were rejected or timed out.
     pub failed_writes: u64,
-    /// The number of operations that were still waiting for their client when the run ended.
+    /// The number of operations that were planned but [not sent](crate::summary::RunSummary::unsent).
     pub unsent: u64,
     /// The mean response time of reads plus that of writes, in milliseconds. A kind of request that was never
     /// sent adds nothing. `None` if nothing was sent, or if all reads or all writes were rejected.
@@ -89,9 +88,9 @@ struct RequestTimes {
 }
 
 impl RequestTimes {
-    fn new(samples: LatencySamples, timeouts: u64) -> Self {
+    fn new(LatencySamples { response_ms, service_ms, timeouts }: LatencySamples) -> Self {
         let rounded = |times: Vec<f64>| times.into_iter().map(round_to_microseconds).collect();
-        Self { response_ms: rounded(samples.response_ms), service_ms: rounded(samples.service_ms), timeouts }
+        Self { response_ms: rounded(response_ms), service_ms: rounded(service_ms), timeouts }
     }
 }
 
@@ -118,8 +117,7 @@ impl From<ExperimentResults> for RunSamples {
             unsent,
             ..SweepRun::default()
         };
-        let operations = || history.operations.iter().filter(|it| it.sent >= history.measured_from_ns);
-        for operation in operations() {
+        for operation in history.operations.iter().filter(|it| it.sent >= history.measured_from_ns) {
             match (operation.is_write(), operation.is_answered()) {
                 (false, true) => counts.reads += 1,
                 (false, false) => counts.failed_reads += 1,
@@ -137,16 +135,10 @@ impl From<ExperimentResults> for RunSamples {
             .map(round_to_microseconds);
         counts.mean_ms =
             average(&[&reads.response_ms[..], &writes.response_ms].concat()).map(round_to_microseconds);
-        let timeouts = |is_write| {
-            let has_timed_out =
-                |operation: &&Operation| matches!(operation.outcome, OperationOutcome::Unknown { .. });
-            operations().filter(has_timed_out).filter(|operation| operation.is_write() == is_write).count()
-                as u64
-        };
         Self {
             counts,
-            reads: RequestTimes::new(reads, timeouts(false)),
-            writes: RequestTimes::new(writes, timeouts(true)),
+            reads: RequestTimes::new(reads),
+            writes: RequestTimes::new(writes),
             visibility: uncontended_reads(&compact_history),
         }
     }

@@ -41,7 +41,7 @@ fn one_column_per_level() {
 fn table_reports_load_pacing() {
     let mut summary = small_summary();
     let text = table(&summary);
-    assert!(text.contains("\nOperations sent late because their client was busy: 40\n"), "{text}");
+    assert!(text.contains("\nProbes that waited for their key: 40\n"), "{text}");
     assert!(
         text.contains(
             "\nWarning: the load generator was the bottleneck: 3.0 % of operations were sent more than 2 ms late"

@@ -299,8 +299,8 @@ fn probes_read_from_another_node_after_the_planned_delay() {
     for (probe, after) in (0..).zip(planned) {
         let [put, get] = [2 * probe, 2 * probe + 1].map(|id| by_id[&id]);
         assert_eq!(
-            (put.kind, get.kind, put.session + 1),
-            (OperationKind::Put, OperationKind::Get, get.session)
+            (put.kind, get.kind, put.session % 12 + 1),
+            (OperationKind::Put, OperationKind::Get, get.session % 12)
         );
         assert_eq!(put.key, get.key);
         // The simulated clock has a resolution of one millisecond.
@@ -421,7 +421,9 @@ fn run_with_restart_at(time: Duration) -> History {
 fn updates_supersede_preloaded_records() {
     let keys: Vec<String> = (0..16).map(|key| format!("key{key}")).collect();
     let workload = Workload { clients: 1, rate: 50.0, ..YcsbWorkload::A.apply_to(sixteen_keys()) };
-    let workload = Workload { keys: WorkloadKeys::uniform(keys).unwrap(), ..workload };
+    // With equal intervals, no requests overlap, so the client needs only one session.
+    let workload =
+        Workload { keys: WorkloadKeys::uniform(keys).unwrap(), arrivals: ArrivalProcess::Fixed, ..workload };
     let history = run_without_faults(workload).history;
     let puts = || history.operations[16..].iter().filter(|op| op.kind == OperationKind::Put);
     assert!(puts().count() > 80 && puts().all(|op| op.basis.is_some()), "each knows what was there");

@@ -32,7 +32,8 @@ fn configurations_share_the_requests_and_crashes_of_a_seed() {
         operations.retain(|operation| operation.intended >= history.measured_from_ns);
         operations.sort_by_key(|operation| operation.intended);
         let start = operations[0].intended;
-        let requests = operations.into_iter().map(|it| (it.intended - start, it.session, it.kind, it.key));
+        let requests =
+            operations.into_iter().map(|it| (it.intended - start, it.session % 64, it.kind, it.key));
         let crashes = point.spec.experiment(seed).unwrap().scenario.steps().to_vec();
         (requests.take(15).collect::<Vec<_>>(), crashes)
     };
@@ -71,7 +72,7 @@ fn closed_loop_reads_miss_their_own_writes_unless_quorums_overlap() {
 }
 
 #[test]
-fn short_outage_fails_requests_and_queues_the_later_ones() {
+fn short_outage_fails_requests_without_delaying_the_later_ones() {
     let measured = &simulate(
         "duration = '2s'\ntopology.nodes = 3\nreplication.consistency = 'strict_all'\n\
          workload = { workload = 'a', rate = 50, clients = 3, routing = 'pinned', records = 3 }\n\
@@ -79,5 +80,5 @@ fn short_outage_fails_requests_and_queues_the_later_ones() {
     )[0];
     assert!(measured.failed().count > 0, "{measured:?}");
     assert!(measured.read.p99_is_lower_bound && measured.write_service.p99_is_lower_bound, "{measured:?}");
-    assert!(measured.read.mean_ms > measured.read_service.mean_ms.map(|mean| mean + 10.0), "{measured:?}");
+    assert!(measured.read.mean_ms < measured.read_service.mean_ms.map(|mean| mean + 1.0), "{measured:?}");
 }

@@ -92,7 +92,7 @@ fn clients_follow_the_shares_and_stay_in_their_region() {
     let (results, summary) = simulate(text, "duration = '4s'\nrecords = 32");
     let sessions = summary.regions.iter().map(|metrics| {
         let local = results.history.operations.iter().filter(|it| metrics.region.contains(&it.node));
-        local.map(|it| it.session).collect::<BTreeSet<_>>().len()
+        local.map(|it| it.session % 8).collect::<BTreeSet<_>>().len()
     });
     assert_eq!(Vec::from_iter(sessions), [6, 2, 0]);
     let has_failures = summary.regions.iter().map(|region| region.unknown + region.rejected > 0);
