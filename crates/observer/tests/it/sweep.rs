@@ -79,6 +79,7 @@ fn short_outage_fails_requests_without_delaying_the_later_ones() {
          step = [{ at = '100ms', crash = 'node1' }, { at = '900ms', restart = 'node1' }]",
     )[0];
     assert!(measured.failed().count > 0, "{measured:?}");
-    assert!(measured.read.p99_is_lower_bound && measured.write_service.p99_is_lower_bound, "{measured:?}");
+    // The outage is shorter than the timeout, so the failures are early errors.
+    assert!(!measured.read.p99_is_lower_bound && !measured.write_service.p99_is_lower_bound, "{measured:?}");
     assert!(measured.read.mean_ms < measured.read_service.mean_ms.map(|mean| mean + 1.0), "{measured:?}");
 }
