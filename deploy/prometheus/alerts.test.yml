@@ -27,10 +27,17 @@ tests:
       - { series: 'chinwag_membership_members{job="a removed node is down",state="down"}', values: 1+0x70 }
       - { series: 'chinwag_secret_fingerprint{job="a removed node is down"}', values: 1+0x70 }
       - { series: 'up{job="another program is down"}', values: 0+0x70 }
+      - { series: 'chinwag_reads_total{job="a replica is slow",level="one",verdict="fresh"}', values: 0+94x70 }
+      - { series: 'chinwag_reads_total{job="a replica is slow",level="one",verdict="stale"}', values: 0+6x70 }
+      - { series: 'chinwag_reads_total{job="a key is hot",level="one",verdict="undecided"}', values: 0+96x70 }
+      - { series: 'chinwag_reads_total{job="a key is hot",level="one",verdict="stale"}', values: 0+4x70 }
+      - { series: 'chinwag_reads_total{job="a replica is silent",level="one",verdict="unverified"}', values: 0+1x70 }
     promql_expr_test:
       - expr: count by (job, alertname) (ALERTS{alertstate="firing"})
         eval_time: 65m
         exp_samples:
+          - { labels: '{job="a replica is slow",alertname="ChinwagReadsAreStale"}', value: 1 }
+          - { labels: '{job="a replica is silent",alertname="ChinwagReadsAreUnverified"}', value: 1 }
           - { labels: '{job="a member was shut down",alertname="ChinwagMemberDown"}', value: 1 }
           - { labels: '{job="the only node is down",alertname="ChinwagMetricsAreMissing"}', value: 1 }
           - { labels: '{job="all targets have disappeared",alertname="ChinwagMetricsAreMissing"}', value: 1 }

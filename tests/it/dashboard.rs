@@ -68,7 +68,7 @@ async fn assert_rates_skip_restarted_nodes(browser: &Browser) {
             "generation": generation,
             "requests": { "get": 60 * scale, "register_read": 0, "put": 40 * scale },
             "outcomes": { "ok": 90 * scale, "invalid": 2 * scale, "unavailable": 8 * scale },
-            "reads": { "fresh": 45 * scale, "stale": 15 * scale, "unverified": 0 },
+            "reads": { "fresh": 30 * scale, "stale": 15 * scale, "undecided": 9 * scale, "unverified": 6 * scale },
             "latency": { "0.1": 0, "0.2": 100 * scale, "1": 100 * scale, "+Inf": 100 * scale },
         })
     };
@@ -77,7 +77,7 @@ async fn assert_rates_skip_restarted_nodes(browser: &Browser) {
     let script = format!("import('/activity.js').then(module => module.pointBetween({before}, {after}))");
     let expected = json!({
         "start": 0, "end": 2000, "reads": 30, "writes": 20, "failed": 0.08, "rejected": 0.02,
-        "median": 150, "p99": 199, "stale": 0.25, "unverified": 0,
+        "median": 150, "p99": 199, "at least": 0.25, "at most": 0.5,
     });
     assert_eq!(browser.evaluate(&script).await, expected);
 }

@@ -199,7 +199,7 @@ async fn metrics_are_valid_and_bundled_alerts_and_panels_use_existing_names() {
     cluster.restart(&["b"]).await;
     cluster.wait_until_all_alive().await;
     let got = cluster.run("b", &["get", "key", "--consistency", "one", "--metadata", "--json"]).await.json();
-    assert!(matches_pattern(got["staleness"].as_str().unwrap(), "stale;versions=1;age-ms=…"), "{got}");
+    assert!(matches_pattern(got["staleness"].as_str().unwrap(), "stale;age-ms=…"), "{got}");
     let status = curl(&format!("{}/v1/status", cluster.url("a")), &[]).await.json();
     assert_eq!(status["staleness"][0]["verdicts"]["stale"], 1, "{status}");
     let metrics = curl(&format!("{}/metrics", cluster.url("b")), &[]).await;

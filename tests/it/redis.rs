@@ -48,6 +48,29 @@ async fn redis_cli_needs_no_setup_on_loopback_and_a_token_with_tls() {
 }
 
 #[tokio::test]
+async fn gateway_metrics_count_requests_and_connections() {
+    let cluster = TestCluster::start(&["a"], &[HTTP, RESP, ["--n", "1"]].concat()).await;
+    let mut connections = [0; 3].map(|_| connect(&cluster, "a", "one:x", "0"));
+    for (count, connection) in (1..).zip(&mut connections) {
+        assert_eq!(connection.incr("visits", 1), Ok(count));
+        curl(&format!("{}/v1/buckets/default/keys/missing", cluster.url("a")), &[]).await;
+    }
+    let expected = [
+        "chinwag_resp_commands_total{command=\"incrby\"} 3",
+        "chinwag_resp_command_duration_seconds_count 3",
+        "chinwag_resp_connections 3",
+        "chinwag_http_requests_total{code=\"404\"} 3",
+        "chinwag_http_connections 1",
+    ];
+    wait_until("the metrics match", async || {
+        let metrics = curl(&format!("{}/metrics", cluster.url("a")), &[]).await.text().to_lowercase();
+        let missing = expected.iter().find(|&&sample| !metrics.lines().any(|line| line == sample));
+        satisfied(missing.is_none(), missing)
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn redis_rs_works_on_three_nodes_until_its_credential_is_revoked() {
     let mut cluster = TestCluster::start(&["a", "b", "c"], &[HTTP, RESP].concat()).await;
     cluster.run("a", &["bucket", "create", "shop", "--kind", "typed", "--db", "3"]).await.text();

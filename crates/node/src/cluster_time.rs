@@ -433,6 +433,11 @@ impl ClusterTime {
         u64::try_from(self.wall_clock.now().as_millis()).unwrap_or(u64::MAX)
     }
 
+    /// Returns this node's wall clock time in microseconds since the Unix epoch.
+    pub(crate) fn wall_us(&self) -> i64 {
+        micros(self.wall_clock.now())
+    }
+
     /// Returns the offset of this node's wall clock from its monotonic clock.
     fn own_offset_us(&self) -> i64 {
         micros(self.wall_clock.now()).saturating_sub(self.monotonic_us())
@@ -445,7 +450,7 @@ impl ClusterTime {
     }
 }
 
-fn micros(duration: Duration) -> i64 {
+pub(crate) fn micros(duration: Duration) -> i64 {
     duration.as_micros().try_into().unwrap_or(i64::MAX)
 }
 

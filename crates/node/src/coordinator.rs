@@ -4,7 +4,7 @@
 //! `pending` is the sans-IO state machine that tracks all requests in flight. This module is its driver: it
 //! builds preference lists, sends requests to replicas, and executes read repair and the storing of hints.
 //! `get` and `put` start requests and build the responses. `quorum` counts responses towards the read quorum
-//! and the write quorum. `typed` adds a read to the writes of typed buckets.
+//! and the write quorum. `typed` adds a read to the writes of typed buckets. `staleness` counts stale reads.
 //!
 //! Session guarantees are implemented in `session`, `session_wait` and `session_tokens`. Registers use
 //! CASPaxos instead of quorum reads and writes: see the `registers` module.
@@ -43,6 +43,7 @@ use pending::{
 };
 use session::ActiveSession;
 use session_tokens::SessionTokens;
+use staleness::StalenessChecks;
 pub(crate) use staleness::StalenessCounts;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep_until};
@@ -77,6 +78,7 @@ pub(crate) struct Coordinator {
     replica_handler: ReplicaHandler,
     context_key: ContextKey,
     pending: Mutex<PendingRequests<Responder>>,
+    staleness_checks: StalenessChecks,
     /// Notified when a new request has the earliest deadline.
     deadline_changed: Notify,
     /// Limits the number of reads that wait for their session's dependencies.
@@ -107,6 +109,7 @@ impl Coordinator {
             replica,
             context_key,
             pending: Mutex::default(),
+            staleness_checks: StalenessChecks::new(),
             deadline_changed: Notify::new(),
             session_wait_permits: Arc::new(Semaphore::new(session_wait::WAITING_MAX)),
         })
@@ -178,7 +181,6 @@ impl Coordinator {
             },
             accepts_writes: &|node| self.accepts_writes(node),
             now: &Instant::now,
-            cluster_time_ms: &|| self.context.cluster_time.now_ms(),
         };
         apply(&mut self.pending.lock(), &context, &mut actions);
         self.execute(&mut actions);
@@ -233,7 +235,16 @@ impl Coordinator {
                         response.map(|response| GetResponse { staleness, ..response }),
                     );
                 }
+                CoordinatorAction::CheckStaleness { read, response: None, .. } => {
+                    self.check_staleness_later(*read)
+                }
+                CoordinatorAction::CheckStaleness { read, response: Some(response), deadline } => {
+                    self.check_staleness_and_respond(*read, response, deadline)
+                }
                 CoordinatorAction::RespondToPut { responder, view, version, replicas } => {
+                    if let Some(write) = version.logged {
+                        self.staleness_checks.record_acknowledgement(write, &replicas, &responder);
+                    }
                     responder.respond_to_put(
                         &self.outcomes,
                         Ok(put::build_put_response(&view, version, replicas)),

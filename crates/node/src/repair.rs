@@ -38,6 +38,9 @@ use chinwag_merkle::{Cutoff, ReplicaGroup, TreeKey};
 use chinwag_protocol::frame::{FrameReader, FrameSender};
 use chinwag_safety::without_rule;
 use chinwag_storage::{DotSet, NodeGeneration, Store};
+use exchange::{ExchangeContext, ExchangeError, ExchangeOutcome};
+use exchange_status::ExchangeStatus;
+use log::RepairLog;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -46,9 +49,6 @@ use crate::config::Config;
 use crate::context::{NodeContext, TaskGroup};
 use crate::counters::Counter;
 use crate::replica::Replica;
-use exchange::{ExchangeContext, ExchangeError, ExchangeOutcome};
-use exchange_status::ExchangeStatus;
-use log::RepairLog;
 
 /// The state that a node's background repair tasks share.
 #[derive(Debug)]
@@ -149,9 +149,13 @@ impl RepairService {
         let _initial_copy = self.exchanges.admit(group)?;
         let epoch_tag = self.peers.view().epoch_tag(group);
         let opening = self.exchanges.prepare(group, cutoff).await?;
-        let (reader, writer) = self.peers.open_exchange(peer, opening.opening_frame(epoch_tag)).await?;
+        let frame = opening.opening_frame(epoch_tag);
+        let opening_bytes = frame.len() as u64;
+        let (reader, writer) = self.peers.open_exchange(peer, frame).await?;
         let on_clock = |clock: &DotSet| self.record_peer_clock(group, peer, clock);
-        self.exchanges.initiate(peer, opening, stream::frames(reader), writer, start, on_clock).await
+        let outcome =
+            self.exchanges.initiate(peer, opening, stream::frames(reader), writer, start, on_clock).await?;
+        Ok(ExchangeOutcome { bytes: opening_bytes + outcome.bytes, ..outcome })
     }
 
     /// Serves an exchange that a peer started with the frame `opening`. Returns `None` on a protocol error.

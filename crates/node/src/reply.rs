@@ -2,7 +2,8 @@
 //! process.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_protocol::codec;
@@ -30,9 +31,17 @@ pub(crate) struct ResponseStream {
     pub(crate) rejections: Arc<RejectionCounters>,
     /// The size of the last response, which admission control uses as an estimate for the next.
     pub(crate) last_response_bytes: AtomicUsize,
+    /// The connection's round-trip time in microseconds, as of the latest batch of requests.
+    pub(crate) round_trip_us: AtomicU64,
 }
 
 impl ResponseStream {
+    /// Copies QUIC's estimate of the round-trip time, so that requests need not lock the connection to read it.
+    pub(crate) fn update_round_trip(&self) {
+        let round_trip_us = self.connection.rtt().as_micros().try_into().unwrap_or(u64::MAX);
+        self.round_trip_us.store(round_trip_us, Ordering::Relaxed);
+    }
+
     /// Sends the response to `call`. If it exceeds the message size limit, sends the result of `too_long`
     /// instead.
     pub(crate) fn send<T: Serialize>(&self, call: u64, response: &T, too_long: impl FnOnce(&str) -> T) {
@@ -71,6 +80,11 @@ impl ReplyHandle {
     /// See [`ResponseStream::send`].
     pub(crate) fn send<T: Serialize>(self, response: &T, too_long: impl FnOnce(&str) -> T) {
         self.stream.send(self.call, response, too_long);
+    }
+
+    /// Returns the estimated round-trip time to the requester.
+    pub(crate) fn round_trip(&self) -> Duration {
+        Duration::from_micros(self.stream.round_trip_us.load(Ordering::Relaxed))
     }
 
     /// Returns true if the requester's connection has closed.
@@ -181,6 +195,14 @@ impl ClientReply {
         };
         *memory = None;
         permit.semaphore().available_permits() >= RESERVED_PERMITS
+    }
+
+    /// Returns the estimated round-trip time to the client, which is zero within this process.
+    pub(crate) fn round_trip(&self) -> Duration {
+        match &self.to {
+            Recipient::Stream(reply) => reply.round_trip(),
+            Recipient::InProcess { .. } => Duration::ZERO,
+        }
     }
 
     /// Returns true if the client has disconnected.

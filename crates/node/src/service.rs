@@ -123,11 +123,8 @@ impl StreamService for NodeService {
         self.handle_client_request(request, reply.into());
     }
 
-    fn reject_overloaded(&self, reply: ReplyHandle) {
-        let error =
-            ErrorResponse::overloaded("this node has reached its memory limit for in-flight requests")
-                .with_hint("retry after a short delay, or connect to another node");
-        ClientReply::from(reply).send(Err(error));
+    fn reject_client_request(&self, request: &Request, reply: ReplyHandle, error: ErrorResponse) {
+        self.coordinator.outcomes.reject(request, reply.into(), error);
     }
 
     async fn serve_exchange(&self, opening: Bytes, reader: FrameReader, writer: FrameSender) -> Option<()> {
@@ -140,9 +137,9 @@ impl RequestHandler for NodeService {
         let (sender, receiver) = oneshot::channel();
         let reply = ClientReply::in_process(sender, self.listeners.request_tasks.token());
         if self.listeners.closing.is_cancelled() {
-            reply
-                .send(Err(ErrorResponse::unavailable("this node is shutting down")
-                    .with_hint("connect to another node")));
+            let error =
+                ErrorResponse::unavailable("this node is shutting down").with_hint("connect to another node");
+            self.coordinator.outcomes.reject(&request, reply, error);
         } else {
             self.handle_client_request(request, reply);
         }

@@ -1,57 +1,66 @@
-//! The types for measuring stale reads. A coordinator compares its response to a get with the replica
-//! responses that arrive later. `docs/how-to/live-staleness.md` has the definitions.
+//! The types for measuring stale reads. A read is stale if it misses a write that was acknowledged before the
+//! read began. `docs/how-to/live-staleness.md` explains how the nodes determine this.
 
 use std::fmt;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 /// Whether the response to one get was stale.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Staleness {
-    /// All replicas responded, and none had a version that the response lacked.
+    /// All replicas responded, and the get missed no write that was acknowledged before the get began.
     Fresh,
-    /// A later replica response had versions that the response lacked.
+    /// The get missed a write that was acknowledged before the get began.
     Stale {
-        /// The number of missed versions.
-        versions: u64,
-        /// The age of the oldest missed version when the get began, in milliseconds. It is 0 if the version
-        /// was written during the get.
-        age_ms: u64,
+        /// The time from the acknowledgement of the oldest missed write to the start of the get.
+        age: Duration,
     },
-    /// No replica response had a missed version, but some replicas did not respond.
+    /// The get missed a write, and the nodes cannot tell whether the acknowledgement preceded the get.
+    Undecided,
+    /// The get is not known to be stale, but some replicas did not respond.
     Unverified,
 }
 
-/// Formats the value as a structured header item (RFC 9651): `fresh`, `stale;versions=1;age-ms=12` or
+/// Formats the value as a structured header item (RFC 9651): `fresh`, `stale;age-ms=12`, `undecided` or
 /// `unverified`.
 impl fmt::Display for Staleness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Fresh => f.write_str("fresh"),
-            Self::Stale { versions, age_ms } => write!(f, "stale;versions={versions};age-ms={age_ms}"),
+            Self::Stale { age } => write!(f, "stale;age-ms={}", age.as_millis()),
+            Self::Undecided => f.write_str("undecided"),
             Self::Unverified => f.write_str("unverified"),
         }
     }
 }
 
-/// The numbers of reads that were fresh, stale or unverified.
+/// The numbers of reads by verdict. The true number of stale reads is at least `stale`, and at most the sum
+/// of `stale`, `undecided` and `unverified`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct FreshnessCounts {
-    /// Reads for which all replicas responded, and none had a version that the read missed.
+    /// Reads that missed no write that was acknowledged before the read began.
     pub fresh: u64,
-    /// Reads for which a later replica response had a version that the read missed.
+    /// Reads that missed a write that was acknowledged before the read began.
     pub stale: u64,
-    /// Reads for which no missed version was seen, but some replicas did not respond.
+    /// Reads that missed a write whose acknowledgement may or may not have preceded the read.
+    pub undecided: u64,
+    /// Reads that are not known to be stale, but to which some replicas did not respond.
     pub unverified: u64,
-    /// The greatest age of a missed version, in milliseconds.
+    /// The greatest age of a stale read, in whole milliseconds.
     pub oldest_ms: u64,
 }
 
 impl FreshnessCounts {
     /// Returns the total number of reads.
     pub const fn reads(&self) -> u64 {
-        self.fresh.saturating_add(self.stale).saturating_add(self.unverified)
+        self.fresh.saturating_add(self.possibly_stale())
+    }
+
+    /// Returns the number of reads that are not known to be fresh, which is an upper bound on the stale reads.
+    pub const fn possibly_stale(&self) -> u64 {
+        self.stale.saturating_add(self.undecided).saturating_add(self.unverified)
     }
 }
 
@@ -59,6 +68,7 @@ impl std::ops::AddAssign for FreshnessCounts {
     fn add_assign(&mut self, other: Self) {
         self.fresh = self.fresh.saturating_add(other.fresh);
         self.stale = self.stale.saturating_add(other.stale);
+        self.undecided = self.undecided.saturating_add(other.undecided);
         self.unverified = self.unverified.saturating_add(other.unverified);
         self.oldest_ms = self.oldest_ms.max(other.oldest_ms);
     }
@@ -66,14 +76,16 @@ impl std::ops::AddAssign for FreshnessCounts {
 
 impl fmt::Display for FreshnessCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let percent = 100.0 * self.stale as f64 / self.reads().max(1) as f64;
-        // Any of the unverified reads may have been stale too.
-        let bound = if self.unverified > 0 { "at least " } else { "" };
-        write!(f, "{} of {} stale ({bound}{percent:.2} %)", self.stale, self.reads())?;
-        if self.stale > 0 {
+        let percent = |count: u64| 100.0 * count as f64 / self.reads().max(1) as f64;
+        write!(f, "{:.2}", percent(self.stale))?;
+        if self.possibly_stale() > self.stale {
+            write!(f, " to {:.2}", percent(self.possibly_stale()))?;
+        }
+        write!(f, " % of {} stale ({} known", self.reads(), self.stale)?;
+        if self.oldest_ms > 0 {
             write!(f, ", by up to {} ms", self.oldest_ms)?;
         }
-        write!(f, "; {} unverified", self.unverified)
+        write!(f, "; {} undecided; {} unverified)", self.undecided, self.unverified)
     }
 }
 
@@ -85,6 +97,6 @@ pub struct StaleReads {
     pub bucket: String,
     /// The consistency level: a name such as `one` or `local_quorum`, or a number of replicas.
     pub consistency: String,
-    /// The numbers of fresh, stale and unverified reads.
+    /// The numbers of reads by verdict.
     pub verdicts: FreshnessCounts,
 }

@@ -76,7 +76,7 @@ pub struct GetResult {
     pub metadata: Option<CausalMetadata>,
     /// How long the coordinator waited for the session's dependencies; `None` if it did not wait.
     pub waited: Option<Duration>,
-    /// Whether other replicas had newer versions, if [`Get::staleness`] was set.
+    /// Whether the get missed an acknowledged write, if [`Get::staleness`] was set.
     pub staleness: Option<Staleness>,
 }
 

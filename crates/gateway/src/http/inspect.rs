@@ -36,7 +36,7 @@ struct NodeCounters {
     requests: BTreeMap<String, u64>,
     /// The number of requests by outcome, such as `ok` or `unavailable`.
     outcomes: BTreeMap<String, u64>,
-    /// The number of gets by staleness verdict: `fresh`, `stale` or `unverified`.
+    /// The number of gets by staleness verdict: `fresh`, `stale`, `undecided` or `unverified`.
     reads: BTreeMap<String, u64>,
     /// A cumulative histogram: for each duration in seconds, the number of requests that took at most that
     /// long. The key `+Inf` counts all requests.

@@ -96,7 +96,7 @@ pub(crate) const STALENESS: Parameter = parameter(
     ParameterLocation::Header,
     "Chinwag-Staleness",
     TEXT_SCHEMA,
-    "The result of the staleness check: `fresh`, `unverified`, or for example `stale;versions=1;age-ms=12`.",
+    "The staleness verdict: `fresh`, `undecided`, `unverified`, or for example `stale;age-ms=12`.",
 );
 pub(crate) const PREFIX: Parameter = parameter(
     ParameterLocation::Query,

@@ -64,7 +64,7 @@ fn peer_request(request: PeerRequest, names: &Names) -> (MessageTopic, String) {
         PeerRequest::WriteDelta { key, .. } => {
             (Data, format!("write the new versions of {}", store_key(&key, names)))
         }
-        PeerRequest::Coordinate(put, _) => {
+        PeerRequest::Coordinate(put, ..) => {
             let key = quote(&qualified(put.bucket.as_deref(), &utf8(&put.key)));
             match put.mutation {
                 Mutation::Put { value: Some(new), .. } => {
@@ -101,6 +101,7 @@ fn peer_request(request: PeerRequest, names: &Names) -> (MessageTopic, String) {
         PeerRequest::FetchRegisters { group, .. } => {
             (Cluster, format!("request the registers of partition {}", group.partition))
         }
+        PeerRequest::Acknowledgements(_) => (Cluster, "ask when writes were acknowledged".to_owned()),
         PeerRequest::Time => (Cluster, "request the time".to_owned()),
         PeerRequest::ReplicaClocks { .. } => (Cluster, "request replica clocks".to_owned()),
         PeerRequest::Reclamation { .. } => (Cluster, "ask whether space can be reclaimed".to_owned()),
@@ -157,6 +158,7 @@ fn peer_response(response: PeerResponse, names: &Names) -> String {
         PeerResponse::ConfigurationSynced { report, .. } => {
             format!("has the ring of epoch {}", report.configuration_id.epoch())
         }
+        PeerResponse::Acknowledgements(..) => "report when writes were acknowledged".to_owned(),
         PeerResponse::Time(_) => "report the time".to_owned(),
         PeerResponse::ReplicaClocks(_) | PeerResponse::GroupClock(_) => "report replica clocks".to_owned(),
         PeerResponse::ExpiryConfirmed(_) => "report which values have expired".to_owned(),

@@ -66,7 +66,7 @@ impl ReplicaRpc<'_> {
         epoch_tag: EpochTag,
         put: PutRequest,
     ) -> Result<Result<PutResponse, ErrorResponse>, RpcError> {
-        match self.request_write(node, &PeerRequest::Coordinate(put, epoch_tag)).await? {
+        match self.request_write(node, &PeerRequest::Coordinate(put, epoch_tag, self.peers.me)).await? {
             PeerResponse::Coordinated(outcome) => Ok(outcome),
             other => Err(RpcError::from_response(other)),
         }

@@ -16,7 +16,9 @@ use chinwag_topology::{Epoch, ReplicaGroup};
 use tokio::time::{Instant, timeout_at};
 
 use super::Peers;
-use super::wire::{NodeSettings, PeerRequest, PeerResponse, StorageUsage};
+use super::wire::{
+    AcknowledgementReport, ClockReading, MissedWrites, NodeSettings, PeerRequest, PeerResponse, StorageUsage,
+};
 use crate::cluster_time::TimeResponse;
 use crate::transport::data::{CONNECT_TIMEOUT, PeerConnectionError, RawResponseHandler};
 
@@ -72,6 +74,7 @@ impl RpcError {
             | PeerResponse::RegistersFetched(_)
             | PeerResponse::RolledBack(_)
             | PeerResponse::Staleness(_)
+            | PeerResponse::Acknowledgements(..)
             | PeerResponse::Scanned(..)
             | PeerResponse::Stored
             | PeerResponse::Coordinated(_)
@@ -137,6 +140,18 @@ impl Peers {
     pub(super) async fn check_writable(&self, node: NodeId) -> Result<(), RpcError> {
         match self.send_and_wait(node, &PeerRequest::CheckWritable).await? {
             PeerResponse::Stored => Ok(()),
+            other => Err(RpcError::from_response(other)),
+        }
+    }
+
+    /// Asks a peer when it acknowledged the writes that `reads` have missed. Returns one report for each read.
+    pub(crate) async fn acknowledgements(
+        &self,
+        node: NodeId,
+        reads: Vec<MissedWrites>,
+    ) -> Result<(ClockReading, Vec<AcknowledgementReport>), RpcError> {
+        match self.send_and_wait(node, &PeerRequest::Acknowledgements(reads)).await? {
+            PeerResponse::Acknowledgements(clocks, reports) => Ok((clocks, reports)),
             other => Err(RpcError::from_response(other)),
         }
     }

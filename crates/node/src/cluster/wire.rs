@@ -12,8 +12,8 @@ use chinwag_protocol::listing::{ChangeLogSegment, KeySelector, WireChangeLogOffs
 use chinwag_protocol::staleness::StaleReads;
 use chinwag_protocol::wire::{ErrorResponse, PutRequest, PutResponse};
 use chinwag_storage::{
-    Actor, BucketId, DotSet, ExpiredVersions, IndexPage, KeyState, PartitionPage, RegisterKey, RegisterPage,
-    ReplicaClocks, StateDelta, StoreKey,
+    Actor, BucketId, Dot, DotSet, ExpiredVersions, HlcTimestamp, IndexPage, KeyState, PartitionPage,
+    RegisterKey, RegisterPage, ReplicaClocks, StateDelta, StoreKey,
 };
 use chinwag_topology::{
     AcceptorStatus, ClusterConfiguration, ConfigurationId, Epoch, EpochTag, NodeReport, ReplicaGroup,
@@ -46,8 +46,8 @@ pub enum PeerRequest {
         trace: Option<u64>,
     },
     /// Asks a replica of the key to coordinate a put on behalf of the sender. The timeout is reduced to the
-    /// remaining time.
-    Coordinate(PutRequest, EpochTag),
+    /// remaining time. The id is the sender's.
+    Coordinate(PutRequest, EpochTag, NodeId),
     /// One push/pull of the membership protocol.
     Membership(Bytes),
     /// Compares Merkle roots. For the replica groups that are equal, each side also learns which dots the
@@ -101,6 +101,8 @@ pub enum PeerRequest {
     /// Asks a primary of `group` what the sender must know before it reclaims space. The receiver checks that it
     /// is `member`.
     Reclamation { member: NodeId, group: ReplicaGroup, epoch_tag: EpochTag, query: ReclamationQuery },
+    /// Asks when the receiver acknowledged the writes that some reads have missed.
+    Acknowledgements(Vec<MissedWrites>),
 }
 
 impl PeerRequest {
@@ -268,6 +270,51 @@ pub enum PeerResponse {
     ExpiryConfirmed(Vec<bool>),
     /// The replica clock of the requested group.
     GroupClock(DotSet),
+    /// The node's clocks, and one report for each read of the request.
+    Acknowledgements(ClockReading, Vec<AcknowledgementReport>),
+}
+
+/// The writes that the result of one read lacked, according to the replicas that responded later.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct MissedWrites {
+    pub(crate) group: ReplicaGroup,
+    /// A hash of the key and its bucket.
+    pub(crate) key_hash: u64,
+    /// The dots of all missed versions, including superseded ones. Like a causal context, the set may also
+    /// contain dots of other keys.
+    pub(crate) dots: DotSet,
+    /// The missed versions that are not superseded, each with its write time in milliseconds of cluster time.
+    pub(crate) siblings: Vec<(Dot, u64)>,
+    /// The timestamp of the result in a last-writer-wins bucket. Earlier writes do not count as missed.
+    pub(crate) returned_timestamp: Option<HlcTimestamp>,
+    /// The primaries whose responses formed the result.
+    pub(crate) read_from: Vec<NodeId>,
+}
+
+/// The times at which one node acknowledged [`MissedWrites`], in microseconds of its monotonic clock.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AcknowledgementReport {
+    /// The time by which the first acknowledgement had reached its client.
+    pub(crate) delivered_us: Option<i64>,
+    /// Like `delivered_us`, but only for writes whose quorum shared no replica with the read's.
+    pub(crate) disjoint_delivered_us: Option<i64>,
+    /// The time at which the node first acknowledged a write whose quorum shared no replica with the read's.
+    pub(crate) disjoint_sent_us: Option<i64>,
+    /// For each peer that forwarded such writes, the first of them. Only that peer knows whether and when the
+    /// acknowledgement went on to the client, so the delivery times above exclude these writes.
+    pub(crate) forwarded: BTreeMap<NodeId, Dot>,
+    /// The write time of the oldest sibling whose exact time of acknowledgement the node has forgotten, in
+    /// milliseconds of cluster time.
+    pub(crate) evicted_written_ms: Option<u64>,
+    /// The first dot of each run of [`MissedWrites::dots`] of which the report covers every acknowledgement.
+    pub(crate) covered_runs: Vec<Dot>,
+}
+
+/// Simultaneous readings of a node's monotonic clock and wall clock, in microseconds.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct ClockReading {
+    pub(crate) monotonic_us: i64,
+    pub(crate) wall_us: i64,
 }
 
 /// The settings that should be equal on all nodes.

@@ -100,9 +100,11 @@ impl Coordinator {
             Err(error) => responder.reject(&self.outcomes, error),
             Ok((requirement, targets)) => {
                 let precedes_write = matches!(responder, Responder::Write(_));
+                let client_round_trip = responder.round_trip();
                 let client = WaitingClient::new(responder, options, allow_fallbacks);
                 let mut get = PendingGet::new(client, requirement, self.config.repair.read_repair, session);
                 get.precedes_write = precedes_write;
+                get.client_round_trip = client_round_trip;
                 let kind = RequestKind::Get(get);
                 self.begin(
                     CoordinatedRequest { location, view, trace: options.trace, deadline, kind },

@@ -1,8 +1,11 @@
 //! The responder that receives a request's result, and the counters of request outcomes.
 
+use std::time::Duration;
+
 use chinwag_membership::NodeId;
 use chinwag_protocol::metrics::Histogram;
-use chinwag_protocol::wire::{ErrorCode, ErrorResponse, GetResponse, PutResponse, Response};
+use chinwag_protocol::register::RegisterOperation;
+use chinwag_protocol::wire::{ErrorCode, ErrorResponse, GetResponse, PutResponse, Request, Response};
 
 use super::typed::WaitingWrite;
 use crate::cluster::view::ClusterView;
@@ -20,6 +23,23 @@ pub(crate) struct RequestOutcomes {
     pub(crate) register_changes: OutcomeCounters,
     /// The number of gets that were served after waiting for their session's dependencies.
     pub(crate) waited: Counter,
+}
+
+impl RequestOutcomes {
+    /// Rejects a request before it reaches the coordinator, and counts the outcome.
+    pub(crate) fn reject(&self, request: &Request, reply: ClientReply, error: ErrorResponse) {
+        let counters = match request {
+            Request::Get { .. } => &self.gets,
+            Request::Put(put) if put.mutation.is_delete() => &self.deletes,
+            Request::Put(_) => &self.puts,
+            Request::Register(request) if request.operation == RegisterOperation::Read => {
+                &self.register_reads
+            }
+            Request::Register(_) => &self.register_changes,
+            _ => return reply.send(Err(error)),
+        };
+        counters.respond(reply, Err(error));
+    }
 }
 
 /// The outcome counters for one kind of request.
@@ -44,7 +64,7 @@ pub(crate) enum Responder {
     /// A client that sent a put or a delete.
     Put { reply: ClientReply, is_delete: bool },
     /// A peer that forwarded a put.
-    Peer { reply: ReplyHandle },
+    Peer { reply: ReplyHandle, forwarder: NodeId },
     /// A typed write, which continues when the read that precedes it has succeeded.
     Write(Box<WaitingWrite>),
 }
@@ -60,10 +80,19 @@ impl Responder {
         wants_metadata.then(|| super::names(view, replicas))
     }
 
+    /// Returns the estimated round-trip time to the client, or to the peer that forwarded the request.
+    pub(super) fn round_trip(&self) -> Duration {
+        match self {
+            Self::Get { reply, .. } | Self::Put { reply, .. } => reply.round_trip(),
+            Self::Peer { reply, .. } => reply.round_trip(),
+            Self::Write(write) => write.responder.round_trip(),
+        }
+    }
+
     pub(super) fn is_disconnected(&self) -> bool {
         match self {
             Self::Get { reply, .. } | Self::Put { reply, .. } => reply.is_abandoned(),
-            Self::Peer { reply } => reply.is_abandoned(),
+            Self::Peer { reply, .. } => reply.is_abandoned(),
             Self::Write(write) => write.responder.is_disconnected(),
         }
     }
@@ -93,7 +122,7 @@ impl Responder {
             Self::Get { reply, .. } => (reply, &outcomes.gets),
             Self::Put { reply, is_delete: false } => (reply, &outcomes.puts),
             Self::Put { reply, is_delete: true } => (reply, &outcomes.deletes),
-            Self::Peer { reply } => return respond_to_peer(reply, response),
+            Self::Peer { reply, .. } => return respond_to_peer(reply, response),
             Self::Write(write) => {
                 let misrouted = || {
                     ErrorResponse::internal(

@@ -7,8 +7,8 @@
 //! session.
 //!
 //! A request stays in the table after the client has its response, until all replicas have responded or the
-//! deadline passes. Late responses drive read repair and hinted handoff, and show whether the response was
-//! stale.
+//! deadline passes. Late responses drive read repair and hinted handoff, and show whether the response
+//! missed a write.
 
 mod get;
 mod put;
@@ -33,7 +33,7 @@ use tokio::time::Instant;
 
 use super::error::ReplicaError;
 use super::session::SessionRead;
-use super::staleness::StalenessCounts;
+use super::staleness::{LoggedWrite, StalenessCounts, SuspectRead};
 use crate::cluster::view::{ClusterView, PerReplica, ReplicaTarget};
 use crate::cluster::wire::ReadOptions;
 use crate::key_location::KeyLocation;
@@ -102,6 +102,8 @@ pub(super) struct WrittenVersion {
     pub(super) session: Bytes,
     /// The results of typed operations.
     pub(super) replies: Vec<TypedResult>,
+    /// The entry for the acknowledgement log, or `None` for an import, whose dots this node did not issue.
+    pub(super) logged: Option<LoggedWrite>,
 }
 
 /// A replica's successful response.
@@ -145,6 +147,13 @@ pub(super) enum CoordinatorAction<A> {
         /// The staleness verdict, if the client waited for it.
         staleness: Option<Staleness>,
     },
+    /// Determine whether a get that missed writes was stale. If the client waits for the verdict, send it the
+    /// `response` by the `deadline`.
+    CheckStaleness {
+        read: Box<SuspectRead>,
+        response: Option<Box<Self>>,
+        deadline: Instant,
+    },
     /// Acknowledge a put, and name the replicas that stored it.
     RespondToPut {
         responder: A,
@@ -174,6 +183,16 @@ pub(super) enum CoordinatorAction<A> {
     },
 }
 
+impl<A> CoordinatorAction<A> {
+    /// Adds the staleness `verdict` to the response to a get.
+    pub(super) const fn with_staleness(mut self, verdict: Staleness) -> Self {
+        if let Self::RespondToGet { staleness, .. } = &mut self {
+            *staleness = Some(verdict);
+        }
+        self
+    }
+}
+
 /// The actions that result from one event. There is usually at most one.
 pub(super) type CoordinatorActions<A> = SmallVec<[CoordinatorAction<A>; 2]>;
 
@@ -200,8 +219,6 @@ pub(super) struct CoordinatorContext<'a> {
     pub(super) max_timestamp: &'a dyn Fn(&KeyLocation) -> Option<HlcTimestamp>,
     pub(super) accepts_writes: &'a dyn Fn(NodeId) -> bool,
     pub(super) now: &'a dyn Fn() -> Instant,
-    /// Returns cluster time in milliseconds since the Unix epoch.
-    pub(super) cluster_time_ms: &'a dyn Fn() -> u64,
 }
 
 /// The table of all requests in flight.
@@ -212,6 +229,8 @@ pub(super) struct PendingRequests<A> {
     last_id: u64,
     is_closed: bool,
     pub(super) staleness: StalenessCounts,
+    /// The number of [`CoordinatorAction::CheckStaleness`] actions whose verdicts the driver has yet to count.
+    pub(super) checks_in_flight: usize,
 }
 
 impl<A> Default for PendingRequests<A> {
@@ -222,6 +241,7 @@ impl<A> Default for PendingRequests<A> {
             last_id: 0,
             is_closed: false,
             staleness: StalenessCounts::default(),
+            checks_in_flight: 0,
         }
     }
 }
@@ -349,7 +369,16 @@ impl<A> PendingRequests<A> {
         if pending.is_awaited() {
             return actions.push(CoordinatorAction::RetryLater(Box::new(pending.request)));
         }
-        pending.finish(context, &mut self.staleness, actions);
+        let action = pending.finish(context, &mut self.staleness);
+        self.checks_in_flight +=
+            usize::from(matches!(action, Some(CoordinatorAction::CheckStaleness { .. })));
+        actions.extend(action);
+    }
+
+    /// Returns true if a get has yet to be counted in `staleness`.
+    pub(super) fn has_uncounted_gets(&self) -> bool {
+        self.checks_in_flight > 0
+            || self.requests.values().any(|pending| matches!(pending.request.kind, RequestKind::Get(_)))
     }
 
     /// Returns the earliest deadline of any request.

@@ -21,6 +21,7 @@ use super::pending::{CoordinatedRequest, PendingPut, RequestKind, WaitingClient,
 use super::quorum::WriteQuorum;
 use super::session::ActiveSession;
 use super::session_tokens::check_token_size;
+use super::staleness::LoggedWrite;
 use super::{Coordinator, deadline, names, quorum_unavailable, remaining_ms};
 use crate::buckets::{BucketKind, content, may_set_expiry};
 use crate::cluster::RpcError;
@@ -52,7 +53,12 @@ pub(super) struct LocalWrite {
 
 impl Coordinator {
     /// Coordinates a put if this node is a primary of the key, and forwards it to a primary otherwise.
-    pub(crate) fn put(&self, mut put: PutRequest, responder: Responder) {
+    pub(crate) fn put(&self, put: PutRequest, responder: Responder) {
+        self.route_put(put, responder, true);
+    }
+
+    /// Makes one attempt at [`Self::put`]. A change of the configuration can cause further attempts.
+    fn route_put(&self, mut put: PutRequest, responder: Responder, is_first_attempt: bool) {
         let view = self.peers.view();
         let (location, context) = match self.validate_put(&view, &put) {
             Ok(checked) => checked,
@@ -60,7 +66,7 @@ impl Coordinator {
         };
         let me = self.peers.me;
         let is_primary = view.is_primary(location.group, me);
-        if !is_primary {
+        if !is_primary && is_first_attempt {
             self.non_primary_requests.increment();
         }
         // Forward to another primary if this node's disk is full, or if the write needs cluster time and
@@ -78,8 +84,12 @@ impl Coordinator {
                 }
                 time => match this.forward(&location, &mut put, time.err()).await {
                     Some(Err(error)) => this.reject_validated(responder, error, put.options),
-                    Some(outcome) => responder.respond_to_put(&this.outcomes, outcome),
-                    None => this.put(put, responder),
+                    Some(Ok(response)) => {
+                        let write = LoggedWrite::relayed(&location, response.dot);
+                        this.staleness_checks.record_acknowledgement(write, &[], &responder);
+                        responder.respond_to_put(&this.outcomes, Ok(response));
+                    }
+                    None => this.route_put(put, responder, false),
                 },
             }
         };
@@ -340,6 +350,7 @@ impl Coordinator {
             context: Bytes::new(),
             session: Bytes::new(),
             replies: Vec::new(),
+            logged: None,
         };
         self.restart_put(location, state, written, options, deadline(timeout_ms), responder);
     }
@@ -482,8 +493,9 @@ impl Coordinator {
         };
         self.replica.trace_message(options.trace, me, TraceEvent::Served);
         let context = self.seal_context(&location, &written.context);
+        let logged = Some(LoggedWrite::new(&location, &written));
         let version =
-            WrittenVersion { dot: (written.dot.actor.0, written.dot.seq), context, session, replies };
+            WrittenVersion { dot: (written.dot.actor.0, written.dot.seq), context, session, replies, logged };
         let client = WaitingClient::new(responder, options, self.is_sloppy(options));
         let kind = RequestKind::Put(PendingPut {
             client,
@@ -513,7 +525,7 @@ impl Coordinator {
 /// Builds the response to a put.
 pub(super) fn build_put_response(
     view: &ClusterView,
-    WrittenVersion { dot, context, session, replies }: WrittenVersion,
+    WrittenVersion { dot, context, session, replies, .. }: WrittenVersion,
     replicas: PerReplica<NodeId>,
 ) -> PutResponse {
     PutResponse { context, dot, replicas: names(view, replicas), session, replies }

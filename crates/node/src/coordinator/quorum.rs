@@ -6,13 +6,15 @@
 use std::sync::Arc;
 
 use chinwag_membership::NodeId;
-use chinwag_protocol::staleness::Staleness;
 use chinwag_storage::{DotSet, HlcTimestamp, KeyState};
 use chinwag_topology::{Quorum, QuorumRequirement, QuorumShortfall};
 use smallvec::SmallVec;
 
 use super::error::ReplicaError;
+use super::staleness::key_hash;
 use crate::cluster::view::{PerReplica, PreferenceList, ReplicaTarget, count_in_quorum};
+use crate::cluster::wire::MissedWrites;
+use crate::key_location::KeyLocation;
 
 /// One replica's result for a read or write.
 #[derive(Debug)]
@@ -112,8 +114,8 @@ pub(super) struct ReadQuorum {
     pub(super) clock: DotSet,
     /// Whether enough replicas have responded but the session's dependencies are still not met.
     pub(super) is_behind: bool,
-    /// The state that was returned to the client.
-    pub(super) returned: Option<Arc<KeyState>>,
+    /// The state that was returned to the client, and the number of responses that formed it.
+    returned: Option<(Arc<KeyState>, usize)>,
 }
 
 impl ReadQuorum {
@@ -144,31 +146,54 @@ impl ReadQuorum {
         merged
     }
 
-    /// Compares the state returned to the client with all responses, for a key with `primary_count`
-    /// primaries. Returns `None` if no state was returned. `began_ms` gives the request's start in cluster
-    /// time.
-    pub(super) fn staleness(
+    /// Records that `state`, which the responses so far have formed, was returned to the client.
+    pub(super) fn record_returned(&mut self, state: Arc<KeyState>) {
+        self.returned = Some((state, self.responses.len()));
+    }
+
+    /// Returns true if a state was returned to the client.
+    pub(super) const fn has_returned(&self) -> bool {
+        self.returned.is_some()
+    }
+
+    /// Returns the writes that later responses had and the client's result lacked, if there are any.
+    pub(super) fn missed_writes(
         &self,
-        primary_count: usize,
+        location: &KeyLocation,
         max_timestamp: Option<HlcTimestamp>,
-        began_ms: impl FnOnce() -> u64,
-    ) -> Option<Staleness> {
-        let returned = self.returned.as_ref()?;
-        if !self.responses.iter().all(|(_, state)| Arc::ptr_eq(state, returned)) {
-            let merged = self.visible(self.merged(max_timestamp));
-            let missed = merged
-                .siblings()
-                .iter()
-                .filter(|sibling| !returned.siblings().iter().any(|had| had.dot == sibling.dot));
-            if let Some(oldest_ms) = missed.clone().map(|it| it.written.millis()).min() {
-                return Some(Staleness::Stale {
-                    versions: missed.count() as u64,
-                    age_ms: began_ms().saturating_sub(oldest_ms),
-                });
+    ) -> Option<MissedWrites> {
+        let (returned, response_count) = self.returned.as_ref()?;
+        let (early, late) = self.responses.split_at(*response_count);
+        if late.iter().all(|(_, state)| Arc::ptr_eq(state, returned)) {
+            return None;
+        }
+        let merged = self.merged(max_timestamp);
+        let mut dots = merged.context().clone();
+        dots.subtract(returned.context());
+        let mut siblings = Vec::new();
+        for sibling in self.visible(merged).siblings() {
+            if returned.siblings().binary_search_by_key(&sibling.dot, |it| it.dot).is_err() {
+                dots.insert(sibling.dot);
+                siblings.push((sibling.dot, sibling.written.millis()));
             }
         }
-        let replied = self.responses.iter().filter(|(target, _)| target.hint_for.is_none()).count();
-        Some(if replied < primary_count { Staleness::Unverified } else { Staleness::Fresh })
+        (!siblings.is_empty()).then(|| MissedWrites {
+            group: location.group,
+            key_hash: key_hash(&location.key),
+            dots,
+            siblings,
+            returned_timestamp: returned.timestamp(),
+            read_from: Self::primaries_among(early).collect(),
+        })
+    }
+
+    /// Returns the primaries that have responded with complete data.
+    pub(super) fn responding_primaries(&self) -> impl Iterator<Item = NodeId> {
+        Self::primaries_among(&self.responses)
+    }
+
+    fn primaries_among(responses: &[(ReplicaTarget, Arc<KeyState>)]) -> impl Iterator<Item = NodeId> {
+        responses.iter().filter(|(target, _)| target.hint_for.is_none()).map(|(target, _)| target.replica)
     }
 
     /// Returns the state in the first response.

@@ -111,6 +111,12 @@ impl Node {
         }
     }
 
+    /// Returns true if [`NodeActivity::verdicts`] still lacks a get, which waits for late responses or for its
+    /// staleness check.
+    pub fn has_pending_verdicts(&self) -> bool {
+        self.service.coordinator.has_pending_verdicts()
+    }
+
     /// Returns the last 1024 anti-entropy exchanges that changed data on this node.
     pub fn repair_log(&self) -> Vec<RepairLogEntry> {
         let view = self.service.peers.view();

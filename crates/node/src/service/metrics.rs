@@ -2,11 +2,14 @@
 
 pub(crate) mod catalog;
 
+use std::collections::BTreeSet;
+
 use chinwag_membership::NodeId;
 use chinwag_protocol::auth::CredentialStatus;
 use chinwag_protocol::metrics::{Metric, sample};
 use chinwag_protocol::wire::{MemberChangeKind, MemberState};
 use chinwag_storage::HintBacklog;
+use chinwag_topology::ReplicaGroup;
 
 use super::NodeService;
 use crate::cluster::gossip;
@@ -81,6 +84,7 @@ fn staleness(service: &NodeService, metrics: &mut Vec<Metric>) {
         let counts_by_verdict = [
             ("fresh", reads.verdicts.fresh),
             ("stale", reads.verdicts.stale),
+            ("undecided", reads.verdicts.undecided),
             ("unverified", reads.verdicts.unverified),
         ];
         counts_by_verdict.map(|(verdict, count)| {
@@ -201,18 +205,22 @@ fn ring(service: &NodeService, metrics: &mut Vec<Metric>) {
     metrics.push(catalog::RING_MEMBERS_UNREACHABLE.with_value(unreachable.count() as u64));
     let report = service.topology.own_report();
     metrics.push(catalog::RING_EPOCH.with_value(report.configuration_id.epoch()));
-    metrics.push(catalog::RING_PARTITIONS_INCOMING.with_value(report.incoming.len() as u64));
-    metrics.push(catalog::RING_PARTITIONS_OUTGOING.with_value(report.outgoing));
+    metrics.push(catalog::RING_PARTITIONS_INCOMING.with_value(count_partitions(report.incoming.into_keys())));
+    let outgoing = service.topology.outgoing_groups(&view);
+    metrics.push(catalog::RING_PARTITIONS_OUTGOING.with_value(count_partitions(outgoing)));
     metrics.push(catalog::RING_KEYS_DROPPED.with_value(service.repair.counters.keys_dropped.value()));
+}
+
+/// Counts the partitions of `groups`. A partition has one replica group for each replication factor.
+pub(super) fn count_partitions(groups: impl IntoIterator<Item = ReplicaGroup>) -> u64 {
+    BTreeSet::from_iter(groups.into_iter().map(|it| it.partition)).len() as u64
 }
 
 fn registers(service: &NodeService, metrics: &mut Vec<Metric>) {
     metrics.push(catalog::REGISTER_ROUNDS.with_value(service.registers.paxos.rounds.value()));
     metrics.push(catalog::REGISTER_PURGED.with_value(service.registers.acceptor.collected.value()));
-    metrics.push(
-        catalog::REGISTER_STATE_TRANSFERS_PENDING
-            .with_value(service.topology.pending_acceptors().len() as u64),
-    );
+    let pending = service.topology.pending_acceptors().into_iter().map(|it| it.group);
+    metrics.push(catalog::REGISTER_STATE_TRANSFERS_PENDING.with_value(count_partitions(pending)));
 }
 
 fn repair(service: &NodeService, metrics: &mut Vec<Metric>) {

@@ -41,7 +41,9 @@ impl NodeService {
             PeerRequest::WriteDelta { key, epoch_tag, delta, trace } => {
                 self.replica_handler.handle_delta_write(&key, epoch_tag, *delta, trace, responder(reply()));
             }
-            PeerRequest::Coordinate(put, epoch_tag) => self.handle_forwarded_put(put, epoch_tag, reply()),
+            PeerRequest::Coordinate(put, epoch_tag, forwarder) => {
+                self.handle_forwarded_put(put, epoch_tag, forwarder, reply())
+            }
             PeerRequest::Register { key, epoch_tag, request } => {
                 self.registers.paxos.handle_request(&key, epoch_tag, request, responder(reply()));
             }
@@ -112,6 +114,8 @@ impl NodeService {
             PeerRequest::Staleness => self.spawn_handler(reply(), async |node| {
                 PeerResponse::Staleness(node.coordinator.staleness(StalenessCounts::reads))
             }),
+            PeerRequest::Acknowledgements(reads) => self
+                .spawn_handler(reply(), async move |node| node.coordinator.report_acknowledgements(&reads)),
             PeerRequest::Settings => {
                 self.spawn_handler(reply(), async |node| PeerResponse::Settings(node.settings()))
             }
@@ -154,14 +158,20 @@ impl NodeService {
     }
 
     /// Coordinates a put on behalf of a peer that has the same configuration.
-    fn handle_forwarded_put(&self, put: PutRequest, epoch_tag: EpochTag, reply: ReplyHandle) {
+    fn handle_forwarded_put(
+        &self,
+        put: PutRequest,
+        epoch_tag: EpochTag,
+        forwarder: NodeId,
+        reply: ReplyHandle,
+    ) {
         let view = self.peers.view();
         let location = view.locate(put.bucket.as_deref(), &put.key);
         let epoch_matches = location.is_ok_and(|location| view.epoch_tag(location.group) == epoch_tag);
         match self.replica_handler.write_rejection() {
             _ if !epoch_matches => respond(reply, &PeerResponse::EpochMismatch),
             Some(rejection) => respond(reply, &rejection),
-            None => self.coordinator.put_forwarded(put, Responder::Peer { reply }),
+            None => self.coordinator.put_forwarded(put, Responder::Peer { reply, forwarder }),
         }
     }
 

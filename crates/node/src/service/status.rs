@@ -21,6 +21,7 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::NodeService;
+use super::metrics::count_partitions;
 use crate::cluster::levels::in_zone;
 use crate::cluster::topology::has_diverged;
 use crate::cluster::view::ClusterView;
@@ -240,7 +241,8 @@ impl StatusSnapshot<'_> {
             } else if report.outgoing > 0 {
                 in_progress.push(format!("{name} is handing off {} partitions", report.outgoing));
             } else if phase.is_none() && !report.incoming.is_empty() {
-                in_progress.push(format!("{name} is receiving {} partitions", report.incoming.len()));
+                let count = count_partitions(report.incoming.keys().copied());
+                in_progress.push(format!("{name} is receiving {count} partitions"));
             }
             if let count @ 1.. =
                 self.partitions(|group, _| self.newest.catching_up(group, &self.reports).any(|it| it == id))

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use chinwag_protocol::auth::{Authorizer, Principal};
 use chinwag_protocol::frame::{Frame, FrameError, FrameReader, FrameSender, GOODBYE, framed};
 use chinwag_protocol::tls::{CLOSE_INVALIDATED, RemoteParty, reject_connection};
-use chinwag_protocol::wire::Request;
+use chinwag_protocol::wire::{ErrorResponse, Request};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -20,7 +20,7 @@ use tracing::Instrument;
 
 use crate::context::TaskGroup;
 use crate::counters::{QueueHighWaterMarks, RejectionCounters};
-use crate::reply::{ClientReply, ReplyBatch, ReplyHandle, ResponseStream};
+use crate::reply::{ReplyBatch, ReplyHandle, ResponseStream};
 use crate::tracer::MessageTap;
 use crate::transport::admission::{ADMISSION_TIMEOUT, MemoryLimiter};
 use crate::transport::endpoint::Endpoint;
@@ -53,8 +53,8 @@ pub(crate) trait StreamService: Send + Sync + 'static {
     ) -> impl Future<Output = Option<()>> + Send;
     /// Dispatches a client request. The response goes to `reply`, immediately or later.
     fn dispatch_client_request(self: &Arc<Self>, request: Request, reply: ReplyHandle);
-    /// Rejects a client request that admission control did not admit. The request had no effect.
-    fn reject_overloaded(&self, reply: ReplyHandle);
+    /// Rejects a client request that was not authorized or not admitted. The request had no effect.
+    fn reject_client_request(&self, request: &Request, reply: ReplyHandle, error: ErrorResponse);
     /// Serves a peer's stream that began with [`OPENING_CALL`] until it ends. Returns `None` on a protocol error,
     /// which closes the connection.
     fn serve_exchange(
@@ -202,8 +202,14 @@ async fn serve_stream<S: StreamService>(
     let rejections = context.rejections.clone();
     let _open = context.streams.token();
     let last_response_bytes = AtomicUsize::new(0);
-    let stream =
-        Arc::new(ResponseStream { connection, frames: writer, queues, rejections, last_response_bytes });
+    let stream = Arc::new(ResponseStream {
+        connection,
+        frames: writer,
+        queues,
+        rejections,
+        last_response_bytes,
+        round_trip_us: 0.into(),
+    });
     let outcome = tokio::select! {
         biased;
         () = context.closing.cancelled() => None,
@@ -263,6 +269,7 @@ async fn read_requests<S: StreamService>(
         let frames = batch.drain(..);
         let acquired = permits.clone().acquire_many_owned(frames.len().try_into().ok()?).await.ok()?;
         stream.queues.requests.record(REQUESTS_PER_STREAM_MAX - permits.available_permits());
+        stream.update_round_trip();
         let replies = ReplyBatch::new(stream, acquired, request_tasks);
         match requester {
             // Peer requests bypass admission control. They are part of client requests that were already
@@ -303,7 +310,7 @@ async fn admit_client_requests<S: StreamService>(
         let bytes = VALUE_COPIES * body.len().max(replies.stream.last_response_bytes.load(Ordering::Relaxed));
         let request = replies.decode(body)?;
         if let Err(denial) = principal.authorize(&request) {
-            ClientReply::from(replies.defer(call, None)).send(Err(denial));
+            service.reject_client_request(&request, replies.defer(call, None), denial);
             continue;
         }
         // Requests queued behind one that waited for memory have waited just as long.
@@ -315,7 +322,10 @@ async fn admit_client_requests<S: StreamService>(
         let reply = replies.defer(call, memory);
         if starved_since.is_some() {
             replies.stream.rejections.requests.increment();
-            service.reject_overloaded(reply);
+            let error =
+                ErrorResponse::overloaded("this node has reached its memory limit for in-flight requests")
+                    .with_hint("retry after a short delay, or connect to another node");
+            service.reject_client_request(&request, reply, error);
         } else {
             service.dispatch_client_request(request, reply);
         }

@@ -164,6 +164,14 @@ impl Cluster {
         Some(TraceResolver { collector, zero, names, key_space, table: self.network().clone() })
     }
 
+    /// Waits up to 10 s for the nodes to count the staleness verdicts of the last reads.
+    pub(super) async fn wait_for_verdicts(&self) {
+        let deadline = Instant::now() + Duration::from_secs(10);
+        while self.nodes.running().any(|(_, node)| node.has_pending_verdicts()) && Instant::now() < deadline {
+            sleep(Duration::from_millis(10)).await;
+        }
+    }
+
     /// Returns each node's activity counters, summed over all its runs.
     pub(super) fn activity(&self) -> BTreeMap<String, NodeActivity> {
         let mut activity = self.crashed_activity.clone();

@@ -152,6 +152,7 @@ impl InProcessSystem {
             violations.extend(watchers.check(run.keys, compact_history, strict_until_ns).await);
         }
 
+        cluster.wait_for_verdicts().await;
         results.activity = cluster.activity();
         results.queues = cluster.queues();
         results.failure_detector = FailureDetectorStats::new(&cluster.node_runs(run.start), run.scenario);

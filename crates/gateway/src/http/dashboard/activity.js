@@ -11,7 +11,7 @@ const CHARTS = {
   rate: { series: ["reads", "writes"], format: rounded, axisMin: 1 },
   errors: { series: ["failed", "rejected"], format: percent, axisMin: 0.01 },
   latency: { series: ["median", "p99"], format: duration, axisMin: 1 },
-  stale: { series: ["stale", "unverified"], format: percent, axisMin: 0.01 },
+  stale: { series: ["at least", "at most"], format: percent, axisMin: 0.01 },
 };
 
 let points = JSON.parse(sessionStorage.points ?? "[]");
@@ -59,8 +59,8 @@ export function pointBetween(before, after) {
     rejected: outcomes.invalid / total,
     median: quantile(latency, 0.5),
     p99: quantile(latency, 0.99),
-    stale: verdicts.stale / checkedReads,
-    unverified: verdicts.unverified / checkedReads,
+    "at least": verdicts.stale / checkedReads,
+    "at most": (checkedReads - verdicts.fresh) / checkedReads,
   };
 }
 

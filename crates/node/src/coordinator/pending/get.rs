@@ -15,11 +15,12 @@ use super::request::{NextStep, RequestInfo};
 use super::{
     CoordinatorAction, CoordinatorActions, CoordinatorContext, ReplicaResponse, WaitingClient, read_repair,
 };
-use crate::cluster::view::{ClusterView, ReplicaTarget};
+use crate::cluster::view::{ClusterView, PerReplica, ReplicaTarget};
 use crate::cluster::wire::ReadOptions;
 use crate::coordinator::error::ReplicaError;
 use crate::coordinator::quorum::{ReadQuorum, ReplicaResult};
 use crate::coordinator::session::SessionRead;
+use crate::coordinator::staleness::{StalenessCounts, SuspectRead};
 use crate::key_location::KeyLocation;
 
 const NO_PRIMARY_RESPONDED: &str = "cannot determine whether the key exists: no primary replica with \
@@ -35,6 +36,8 @@ pub(in crate::coordinator) struct PendingGet<A> {
     /// True for the read before a typed write. Such a read does not count in the staleness statistics, and needs
     /// no read repair, because the write sends its state to all replicas.
     pub(in crate::coordinator) precedes_write: bool,
+    /// The estimated round-trip time to the client.
+    pub(in crate::coordinator) client_round_trip: Duration,
     /// Whether read repair is enabled.
     read_repair: bool,
     /// The response to a client that waits for the staleness verdict.
@@ -54,6 +57,7 @@ impl<A> PendingGet<A> {
             read_quorum: ReadQuorum::new(requirement),
             session,
             precedes_write: false,
+            client_round_trip: Duration::ZERO,
             read_repair,
             deferred_response: None,
         }
@@ -142,7 +146,9 @@ impl<A> PendingGet<A> {
         actions: &mut CoordinatorActions<A>,
     ) {
         let state = self.read_quorum.visible(merged.clone());
-        self.read_quorum.returned = (!self.precedes_write).then(|| state.clone());
+        if !self.precedes_write {
+            self.read_quorum.record_returned(state.clone());
+        }
         let response = CoordinatorAction::RespondToGet {
             responder,
             location: request.location.clone(),
@@ -199,34 +205,38 @@ impl<A> PendingGet<A> {
         ))
     }
 
-    /// Compares the state that the client was given with all responses. Returns `None` if the get failed.
-    /// Not inlined, so that profiles show its cost.
+    /// Compares the client's result with all responses. Counts the verdict if the result lacks nothing, and
+    /// requests a staleness check otherwise. Not inlined, so that profiles show its cost.
     #[inline(never)]
     pub(super) fn staleness(
-        &self,
+        &mut self,
         location: &KeyLocation,
         view: &ClusterView,
         deadline: Instant,
         context: &CoordinatorContext<'_>,
-    ) -> Option<Staleness> {
-        let began_ms = || {
-            let timeout = Duration::from_millis(self.client.options.timeout_ms.into());
-            let elapsed = (context.now)() + timeout - deadline;
-            (context.cluster_time_ms)().saturating_sub(elapsed.as_millis().try_into().unwrap_or(u64::MAX))
-        };
-        let primary_count = view.placement(location.group).read_replicas().len();
-        self.read_quorum.staleness(primary_count, (context.max_timestamp)(location), began_ms)
-    }
-
-    /// Returns the deferred response, if there is one, completed with the staleness `verdict`.
-    pub(super) fn take_deferred_response(
-        &mut self,
-        verdict: Option<Staleness>,
+        counts: &mut StalenessCounts,
     ) -> Option<CoordinatorAction<A>> {
-        let mut response = *self.deferred_response.take()?;
-        if let CoordinatorAction::RespondToGet { staleness, .. } = &mut response {
-            *staleness = verdict;
+        if !self.read_quorum.has_returned() {
+            return None;
         }
-        Some(response)
+        let response = self.deferred_response.take();
+        let level = self.client.options.consistency;
+        let primaries: PerReplica<_> = self.read_quorum.responding_primaries().collect();
+        let has_all_primaries = primaries.len() >= view.placement(location.group).read_replicas().len();
+        let Some(missed) = self.read_quorum.missed_writes(location, (context.max_timestamp)(location)) else {
+            let verdict = if has_all_primaries { Staleness::Fresh } else { Staleness::Unverified };
+            counts.count(location.key.bucket, &location.bucket.name, level, verdict);
+            return response.map(|response| response.with_staleness(verdict));
+        };
+        let read = SuspectRead {
+            bucket: location.bucket.clone(),
+            level,
+            began: deadline - Duration::from_millis(self.client.options.timeout_ms.into()),
+            client_round_trip: self.client_round_trip,
+            primaries,
+            has_all_primaries,
+            missed,
+        };
+        Some(CoordinatorAction::CheckStaleness { read: Box::new(read), response, deadline })
     }
 }

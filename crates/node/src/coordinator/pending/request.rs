@@ -174,19 +174,14 @@ impl<A> PendingRequest<A> {
         }
     }
 
-    /// Ends a finished request. A get's staleness is counted, and reported to a client that waits for it.
+    /// Ends a finished request. A get's staleness is counted or checked.
     pub(super) fn finish(
         &mut self,
         context: &CoordinatorContext<'_>,
         counts: &mut StalenessCounts,
-        actions: &mut CoordinatorActions<A>,
-    ) {
+    ) -> Option<CoordinatorAction<A>> {
         let CoordinatedRequest { location, view, deadline, kind, .. } = &mut self.request;
-        let RequestKind::Get(get) = kind else { return };
-        let verdict = get.staleness(location, view, *deadline, context);
-        if let Some(verdict) = verdict {
-            counts.count(location, get.client.options.consistency, verdict);
-        }
-        actions.extend(get.take_deferred_response(verdict));
+        let RequestKind::Get(get) = kind else { return None };
+        get.staleness(location, view, *deadline, context, counts)
     }
 }

@@ -80,8 +80,13 @@ impl Fixture {
 
     fn put_with(requirement: impl Fn(&ClusterView) -> QuorumRequirement) -> Self {
         let client = WaitingClient { responder: Some(()), options: OPTIONS, allow_fallbacks: true };
-        let written =
-            WrittenVersion { dot: (1, 1), context: Bytes::new(), session: Bytes::new(), replies: Vec::new() };
+        let written = WrittenVersion {
+            dot: (1, 1),
+            context: Bytes::new(),
+            session: Bytes::new(),
+            replies: Vec::new(),
+            logged: None,
+        };
         Self::begin(|view| {
             let write_quorum = WriteQuorum::new(requirement(view), &PreferenceList::default());
             RequestKind::Put(PendingPut {
@@ -108,12 +113,8 @@ impl Fixture {
         &mut self,
         apply: impl FnOnce(&mut PendingRequests<()>, &CoordinatorContext<'_>, &mut CoordinatorActions<()>),
     ) {
-        let context = CoordinatorContext {
-            max_timestamp: &|_| None,
-            accepts_writes: &|_| true,
-            now: &Instant::now,
-            cluster_time_ms: &|| 40,
-        };
+        let context =
+            CoordinatorContext { max_timestamp: &|_| None, accepts_writes: &|_| true, now: &Instant::now };
         let mut actions = CoordinatorActions::new();
         apply(&mut self.pending, &context, &mut actions);
         self.record_actions(actions);
@@ -180,11 +181,10 @@ fn get_responds_at_quorum_and_read_repairs_after_all_responses() {
 #[tokio::test(start_paused = true)]
 async fn late_responses_determine_staleness_without_changing_the_result() {
     let holds = |seq| Ok(ReplicaResponse::State(state(seq)));
-    let stale = Staleness::Stale { versions: 1, age_ms: 30 };
     for (late, verdict) in [
-        ([Ok(ReplicaResponse::SameState), holds(1)], Staleness::Fresh),
-        ([holds(2), Err("gone")], Staleness::Unverified),
-        ([holds(3), Err("gone")], stale),
+        ([Ok(ReplicaResponse::SameState), holds(1)], Some(Staleness::Fresh)),
+        ([holds(2), Err("gone")], Some(Staleness::Unverified)),
+        ([holds(3), Err("gone")], None),
     ] {
         let client = WaitingClient {
             responder: Some(()),
@@ -198,12 +198,22 @@ async fn late_responses_determine_staleness_without_changing_the_result() {
         tokio::time::advance(Duration::from_millis(10)).await;
         (1..).zip(late).for_each(|(index, response)| get.respond(index, response));
         let actions = get.take_actions();
-        let [CoordinatorAction::RespondToGet { state: known, staleness, .. }] = &actions[..] else {
+        let response = match &actions[..] {
+            [CoordinatorAction::CheckStaleness { read, response: Some(response), .. }] => {
+                assert_eq!(read.missed.siblings, [(Dot::new(Actor(7), 3), 0)]);
+                assert_eq!(read.missed.read_from, get.members[..1]);
+                assert_eq!((read.began, read.has_all_primaries), (get.begun, false));
+                &**response
+            }
+            [response] => response,
+            _ => panic!("{actions:?}"),
+        };
+        let CoordinatorAction::RespondToGet { state: known, staleness, .. } = response else {
             panic!("{actions:?}")
         };
-        assert_eq!((known, *staleness), (&state(2), Some(verdict)));
-        let counted = get.pending.staleness.reads()[0].verdicts;
-        assert_eq!((counted.reads(), counted.stale), (1, u64::from(verdict == stale)));
+        assert_eq!((known, *staleness), (&state(2), verdict));
+        let counted: u64 = get.pending.staleness.reads().iter().map(|it| it.verdicts.reads()).sum();
+        assert_eq!(counted, u64::from(verdict.is_some()));
     }
 }
 

@@ -2,7 +2,7 @@
 
 chinwag_protocol::describe_metrics! {
     REQUESTS = Counter("chinwag_requests_total", ["request", "outcome"]),
-        "Client requests served by this node, by request type and outcome.";
+        "Client requests served or rejected by this node, by request type and outcome.";
     REQUEST_DURATION = Histogram("chinwag_request_duration_seconds", ["request"]),
         "Client request latency at the coordinator.";
     REQUESTS_WAITED = Counter("chinwag_requests_waited_total", []),
@@ -11,11 +11,12 @@ chinwag_protocol::describe_metrics! {
         "Client requests that reached this node although it is not a primary replica of the key. Each such \
          request needs an extra network hop.";
     READS = Counter("chinwag_reads_total", ["bucket", "level", "verdict"]),
-        "Gets coordinated by this node, by staleness verdict. A read is stale if a replica that responded \
-         late had a newer version. A read is unverified if no response had a newer version, but some \
-         replicas did not respond.";
+        "Gets coordinated by this node, by staleness verdict. A `stale` read missed a write that was \
+         acknowledged before the read began, and a `fresh` read did not. The other reads may have been \
+         stale: `undecided` means that the order of the read and an acknowledgement is unknown, and \
+         `unverified` that some replicas did not respond.";
     STALE_READ_AGE = Histogram("chinwag_stale_read_age_seconds", ["bucket", "level"]),
-        "Age of the oldest version that a stale read missed, at the time of the read.";
+        "Time from the acknowledgement of the oldest write that a stale read missed to the start of the read.";
     MEMBERSHIP_MEMBERS = Gauge("chinwag_membership_members", ["state"]),
         "Members known to this node, including itself, by failure detector state.";
     MEMBERSHIP_EVENTS = Counter("chinwag_membership_events_total", ["event"]),
@@ -76,14 +77,14 @@ chinwag_protocol::describe_metrics! {
     RING_KEYS_DROPPED = Counter("chinwag_ring_keys_dropped_total", []),
         "Keys deleted from this node after handoff to their new owners.";
     REGISTER_ROUNDS = Counter("chinwag_register_rounds_total", []),
-        "Paxos rounds started by this node. More than one round per request indicates contention between \
-         nodes.";
+        "Round trips from this node to the acceptors of registers. A change needs two, or one if this node \
+         has just changed the same register. More than that indicates contention between nodes.";
     REGISTER_PURGED = Counter("chinwag_register_purged_total", []),
         "Records of empty or deleted registers removed by garbage collection.";
     REGISTER_STATE_TRANSFERS_PENDING = Gauge("chinwag_register_state_transfers_pending", []),
         "Partitions for which this node needs a state transfer before it can vote on registers.";
     REPAIR_READ_REPAIRS = Counter("chinwag_repair_read_repairs_total", []),
-        "Read repairs sent to out-of-date replicas.";
+        "Read repairs from this node that an out-of-date replica has stored.";
     REPAIR_ROUNDS = Counter("chinwag_repair_rounds_total", []),
         "Anti-entropy rounds started by this node.";
     REPAIR_KEYS = Counter("chinwag_repair_keys_total", []),
