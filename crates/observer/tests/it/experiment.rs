@@ -9,7 +9,6 @@ mod regions;
 mod routing;
 mod scans;
 mod sessions;
-mod staleness;
 mod unreachable;
 mod untraced;
 mod write_period;
