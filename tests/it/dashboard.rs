@@ -68,7 +68,9 @@ async fn assert_rates_skip_restarted_nodes(browser: &Browser) {
             "generation": generation,
             "requests": { "get": 60 * scale, "register_read": 0, "put": 40 * scale },
             "outcomes": { "ok": 90 * scale, "invalid": 2 * scale, "unavailable": 8 * scale },
-            "reads": { "fresh": 30 * scale, "stale": 15 * scale, "undecided": 9 * scale, "unverified": 6 * scale },
+            "reads": {
+                "fresh": 30 * scale, "stale": 15 * scale, "undecided": 9 * scale, "unverified": 6 * scale,
+            },
             "latency": { "0.1": 0, "0.2": 100 * scale, "1": 100 * scale, "+Inf": 100 * scale },
         })
     };

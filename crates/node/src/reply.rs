@@ -36,7 +36,8 @@ pub(crate) struct ResponseStream {
 }
 
 impl ResponseStream {
-    /// Copies QUIC's estimate of the round-trip time, so that requests need not lock the connection to read it.
+    /// Copies QUIC's estimate of the round-trip time, so that requests need not lock the connection to read
+    /// it.
     pub(crate) fn update_round_trip(&self) {
         let round_trip_us = self.connection.rtt().as_micros().try_into().unwrap_or(u64::MAX);
         self.round_trip_us.store(round_trip_us, Ordering::Relaxed);

@@ -58,7 +58,8 @@ impl FreshnessCounts {
         self.fresh.saturating_add(self.possibly_stale())
     }
 
-    /// Returns the number of reads that are not known to be fresh, which is an upper bound on the stale reads.
+    /// Returns the number of reads that are not known to be fresh, which is an upper bound on the stale
+    /// reads.
     pub const fn possibly_stale(&self) -> u64 {
         self.stale.saturating_add(self.undecided).saturating_add(self.unverified)
     }

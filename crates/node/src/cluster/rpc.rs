@@ -144,7 +144,8 @@ impl Peers {
         }
     }
 
-    /// Asks a peer when it acknowledged the writes that `reads` have missed. Returns one report for each read.
+    /// Asks a peer when it acknowledged the writes that `reads` have missed. Returns one report for each
+    /// read.
     pub(crate) async fn acknowledgements(
         &self,
         node: NodeId,

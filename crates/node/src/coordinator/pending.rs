@@ -229,7 +229,8 @@ pub(super) struct PendingRequests<A> {
     last_id: u64,
     is_closed: bool,
     pub(super) staleness: StalenessCounts,
-    /// The number of [`CoordinatorAction::CheckStaleness`] actions whose verdicts the driver has yet to count.
+    /// The number of [`CoordinatorAction::CheckStaleness`] actions whose verdicts the driver has yet to
+    /// count.
     pub(super) checks_in_flight: usize,
 }
 

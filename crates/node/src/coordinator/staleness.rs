@@ -1,11 +1,11 @@
-//! Asynchronous staleness detection (Bailis et al., "Probabilistically Bounded Staleness for Practical Partial
-//! Quorums", 2012, section 4.3).
+//! Asynchronous staleness detection (Bailis et al., "Probabilistically Bounded Staleness for Practical
+//! Partial Quorums", 2012, section 4.3).
 //!
 //! Late responses show which writes a get has missed. The get is stale only if one of these writes was
-//! acknowledged before the get began, which only the write's coordinator knows. That coordinator is a primary of
-//! the key, and keeps a `log` of its acknowledgements. The get's coordinator therefore queries the primaries, and
-//! any node that forwarded a missed write. It converts their times to its own `clock`, and `counts` the verdict.
-//! A get that missed nothing needs no query.
+//! acknowledged before the get began, which only the write's coordinator knows. That coordinator is a primary
+//! of the key, and keeps a `log` of its acknowledgements. The get's coordinator therefore queries the
+//! primaries, and any node that forwarded a missed write. It converts their times to its own `clock`, and
+//! `counts` the verdict. A get that missed nothing needs no query.
 
 mod clock;
 mod counts;
@@ -62,12 +62,12 @@ pub(super) struct SuspectRead {
 }
 
 impl SuspectRead {
-    /// Returns the verdict that follows from the nodes' `reports`. The read began at `began_us` on this node's
-    /// monotonic clock, and at `began_ms` in cluster time.
+    /// Returns the verdict that follows from the nodes' `reports`. The read began at `began_us` on this
+    /// node's monotonic clock, and at `began_ms` in cluster time.
     ///
-    /// If a replica of the read was in a write's quorum, that replica stored the write after it had served the
-    /// read, so the acknowledgement followed the read's start. Such a write makes the read stale only if the
-    /// guaranteed bounds of the clocks prove the opposite, which means that the replica has lost data.
+    /// If a replica of the read was in a write's quorum, that replica stored the write after it had served
+    /// the read, so the acknowledgement followed the read's start. Such a write makes the read stale only if
+    /// the guaranteed bounds of the clocks prove the opposite, which means that the replica has lost data.
     fn verdict(
         &self,
         began_us: i64,
@@ -195,7 +195,8 @@ impl Coordinator {
         });
     }
 
-    /// Queries the nodes that acknowledged the writes that `reads` missed, and counts and returns the verdicts.
+    /// Queries the nodes that acknowledged the writes that `reads` missed, and counts and returns the
+    /// verdicts.
     async fn check_staleness(&self, mut reads: Vec<SuspectRead>, deadline: Instant) -> Vec<Staleness> {
         let mut reports_by_read = vec![Vec::new(); reads.len()];
         let mut queries = Queries::new();

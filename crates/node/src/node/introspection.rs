@@ -111,8 +111,8 @@ impl Node {
         }
     }
 
-    /// Returns true if [`NodeActivity::verdicts`] still lacks a get, which waits for late responses or for its
-    /// staleness check.
+    /// Returns true if [`NodeActivity::verdicts`] still lacks a get, which waits for late responses or for
+    /// its staleness check.
     pub fn has_pending_verdicts(&self) -> bool {
         self.service.coordinator.has_pending_verdicts()
     }

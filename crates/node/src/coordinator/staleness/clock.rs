@@ -1,9 +1,10 @@
 //! Converts times on a peer's monotonic clock to intervals on this node's.
 //!
-//! A round trip bounds the offset between two clocks (Cristian, "Probabilistic Clock Synchronization", 1989). These
-//! bounds cannot reveal the staleness that a slow link causes, because they are as wide as the link is slow. Two
-//! independent estimates narrow them: one assumes synchronized wall clocks, and the other assumes equal delays in
-//! both directions. The range between the two estimates contains the true offset if either assumption holds.
+//! A round trip bounds the offset between two clocks (Cristian, "Probabilistic Clock Synchronization", 1989).
+//! These bounds cannot reveal the staleness that a slow link causes, because they are as wide as the link is
+//! slow. Two independent estimates narrow them: one assumes synchronized wall clocks, and the other assumes
+//! equal delays in both directions. The range between the two estimates contains the true offset if either
+//! assumption holds.
 
 use crate::cluster::wire::ClockReading;
 
@@ -34,15 +35,15 @@ impl OffsetBounds {
 pub(super) struct PeerClock {
     /// The bounds that follow from round trips alone.
     pub(super) guaranteed: OffsetBounds,
-    /// The bounds that hold if the wall clocks are synchronized or the link is symmetric. They equal `guaranteed` if
-    /// the wall clocks are provably skewed.
+    /// The bounds that hold if the wall clocks are synchronized or the link is symmetric. They equal
+    /// `guaranteed` if the wall clocks are provably skewed.
     pub(super) assumed: OffsetBounds,
     measured_us: i64,
 }
 
 impl PeerClock {
-    /// Refines the `previous` estimate with one round trip. The request left at `sent_us`, the peer then read its
-    /// clocks as `remote`, and this node read its own as `received` when the response arrived.
+    /// Refines the `previous` estimate with one round trip. The request left at `sent_us`, the peer then read
+    /// its clocks as `remote`, and this node read its own as `received` when the response arrived.
     pub(super) fn measure(
         previous: Option<&Self>,
         sent_us: i64,

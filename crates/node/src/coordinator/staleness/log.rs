@@ -1,5 +1,5 @@
-//! The acknowledgement log: the times at which this node acknowledged its most recent writes, and a summary of
-//! the older writes. The log is in memory only, and its size is bounded.
+//! The acknowledgement log: the times at which this node acknowledged its most recent writes, and a summary
+//! of the older writes. The log is in memory only, and its size is bounded.
 
 use std::collections::{BTreeMap, VecDeque};
 

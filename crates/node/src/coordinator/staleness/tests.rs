@@ -41,8 +41,8 @@ fn measure(
     )
 }
 
-/// Returns the verdict for a read that missed the dots up to `seq`, which were written at time 0. The read took
-/// 20 µs to arrive, and the link between the nodes takes 500 µs.
+/// Returns the verdict for a read that missed the dots up to `seq`, which were written at time 0. The read
+/// took 20 µs to arrive, and the link between the nodes takes 500 µs.
 fn verdict(log: &AcknowledgementLog, seq: u64, began_us: i64) -> Staleness {
     let dot = Dot::new(Actor(7), seq);
     let mut dots = DotSet::default();

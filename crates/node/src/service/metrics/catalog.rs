@@ -16,7 +16,8 @@ chinwag_protocol::describe_metrics! {
          stale: `undecided` means that the order of the read and an acknowledgement is unknown, and \
          `unverified` that some replicas did not respond.";
     STALE_READ_AGE = Histogram("chinwag_stale_read_age_seconds", ["bucket", "level"]),
-        "Time from the acknowledgement of the oldest write that a stale read missed to the start of the read.";
+        "Time from the acknowledgement of the oldest write that a stale read missed to the start of the \
+         read.";
     MEMBERSHIP_MEMBERS = Gauge("chinwag_membership_members", ["state"]),
         "Members known to this node, including itself, by failure detector state.";
     MEMBERSHIP_EVENTS = Counter("chinwag_membership_events_total", ["event"]),

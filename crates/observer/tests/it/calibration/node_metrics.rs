@@ -1,4 +1,5 @@
-//! Calibrates the nodes' metrics. The tests plant events in a simulated cluster, and read the Prometheus text.
+//! Calibrates the nodes' metrics. The tests plant events in a simulated cluster, and read the Prometheus
+//! text.
 
 mod fixture;
 mod verdicts;
@@ -70,7 +71,8 @@ fn request_metrics_match_the_requests() {
         writer.put("key", "value").await.unwrap();
         sleep(Duration::from_millis(100)).await;
         let mut session = reader.resume(writer.token());
-        let (stale, waited) = tokio::join!(biased; reader.get("key").staleness(true).into_future(), session.get("key").into_future());
+        let stale = reader.get("key").staleness(true).into_future();
+        let (stale, waited) = tokio::join!(biased; stale, session.get("key").into_future());
         assert!(!stale.unwrap().exists() && waited.unwrap().exists());
         fixture.begin_case("b", "A get 100 ms after a put that is still in flight").await;
         fixture.expect("stale_read_age_seconds_sum", WithinPercent(0.1, 5.0));
@@ -271,7 +273,8 @@ fn ring_metrics_match_a_join() {
         fixture.delay_links(50);
         let epoch = fixture.node("a").configuration().id().epoch();
         fixture.start("d").await;
-        // A join takes three decisions: streaming begins, reads switch to the new replicas, and the move ends.
+        // A join takes three decisions: streaming begins, reads switch to the new replicas, and the move
+        // ends.
         for (node, decisions, case, metric, known) in [
             ("a", 1, "One more than before the join", "ring_epoch", epoch as f64 + 1.0),
             (
