@@ -116,7 +116,7 @@ def answered_reads(run: Run) -> int:
 
 
 def probe_reads(run: Run) -> int:
-    return sum(candidate["reads"] + candidate["failed_reads"] for candidate in run.output()["candidates"])
+    return sum(candidate["probes"] for candidate in run.output()["candidates"])
 
 
 def sweep_reads(run: Run) -> int:
@@ -152,7 +152,7 @@ CASES = {
     "sweep": Case(simulation(SWEEP, scenario("sweeps/staleness"), sweep_reads)),
     "storm": Case(simulation(f"{RUN} --rate 500 --seeds 1..1", scenario("storm"), answered_reads)),
     "quickstart": Case(simulation(f"{RUN} --rate 500", scenario("quickstart"), all_operations)),
-    "advise": Case(simulation(ADVISE, "", probe_reads)),
+    "advise": Case(simulation(ADVISE, "", probe_reads), has_baseline=False),
     "100-idle": Case(cluster(100, rate=1)),
     "100-loaded": Case(cluster(100, rate=500)),
     "500-idle": Case(cluster(500, rate=1), has_baseline=False),

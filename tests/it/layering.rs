@@ -191,7 +191,7 @@ const EXPERIMENT_LAYERS: &[&[&str]] = &[
     &["registers", "session", "system", "watches"],
     &["session_pool"],
     &["driver"],
-    &["final_reads"],
+    &["final_reads", "probes"],
     &["in_process", "runner"],
     &["launch"],
     &["shrink", "swarm"],

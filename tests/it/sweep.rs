@@ -125,21 +125,36 @@ async fn sweep_reports_its_derived_cluster_size_and_skipped_combinations() {
 
 #[tokio::test]
 async fn advise_picks_the_cheapest_sufficient_configuration_or_exits_with_5() {
-    let workspace = Workspace::new("duration = '5s'\nlinks.latency = '20ms'");
+    let workspace = Workspace::new("duration = '1s'\nlinks.latency = '20ms'");
     let advise = "advise --fresh 90% --within 1ms --nodes 3 --json --from x.toml";
     let found = workspace.run(advise, 0, &[]).await;
     let report = found.json();
     let tried = report["candidates"].as_array().unwrap();
     let (chosen, cheaper) = tried.split_last().unwrap();
-    assert!(!cheaper.is_empty() && cheaper.iter().all(|it| it["meets"] == json!(false)), "{report}");
-    assert_eq!((&chosen["n"], &chosen["meets"]), (&json!(3), &json!(true)), "{report}");
+    assert!(!cheaper.is_empty() && cheaper.iter().all(|it| it["verdict"] != "meets"), "{report}");
+    assert_eq!((&chosen["n"], &chosen["verdict"]), (&json!(3), &json!("meets")), "{report}");
     assert!(report["command"].as_str().unwrap().contains("--only 3,"), "{report}");
     assert_eq!(chosen["availability"], json!(1.0), "{report}");
 
-    workspace.run(&format!("{advise} --rate 5"), 2, &["--rate", "chinwag experiment sweep"]).await;
+    workspace.run(&format!("{advise} --r 2"), 2, &["--r ", "chinwag experiment sweep"]).await;
     workspace.run(&format!("{advise} --kind register"), 2, &["registers"]).await;
     workspace.run(&format!("{advise} --precision 10%"), 2, &["too coarse"]).await;
-    workspace.run("advise x.toml --fresh 90% --within 1ms --only 6,1,1", 2, &["the cluster has 5"]).await;
+    workspace.run("advise x.toml --fresh 90% --within 1ms --only 6,1,1", 2, &["the cluster has 4"]).await;
     let none = workspace.run(&format!("{advise} --only 3,1,1"), 5, &["runs: 0 simulated"]).await;
     assert_eq!(none.json()["meets"], json!(false));
+}
+
+#[tokio::test]
+async fn advice_is_the_same_for_a_file_for_flags_and_for_a_recorded_run() {
+    let workspace = Workspace::new("duration = '1s'\nlinks.latency = '20ms'\nworkload.rate = 200");
+    let advise = "advise --fresh 99% --within 1ms --only 3,1,1";
+    let expected = workspace.run(&format!("{advise} x.toml"), 5, &[]).await.stdout;
+    assert!(expected.starts_with(b"No choice was shown"));
+
+    let flags = "--duration 1s --set links.latency=20ms --rate 200";
+    fs::write(workspace.path("x.toml"), "").unwrap();
+    workspace.run(&format!("run x.toml {flags}"), 0, &[]).await;
+    for source in [flags, "--from"] {
+        assert_eq!(workspace.run(&format!("{advise} {source}"), 5, &["0 simulated"]).await.stdout, expected);
+    }
 }

@@ -20,7 +20,6 @@ use serde::{Deserialize, Serialize};
 use crate::statistics::supports_quantile;
 
 mod compare;
-mod delay_samples;
 mod fits;
 mod measured_delays;
 mod score;
@@ -30,7 +29,6 @@ pub use compare::{
     ComparisonSettings, FreshnessComparison, FreshnessPoint, KStalenessComparison, LatencyComparison,
     PbsComparison, TimeBinning,
 };
-pub use delay_samples::DelaySamples;
 pub use fits::{DelayMixture, LatencyFit, MixtureComponent, ParseFitError};
 pub use measured_delays::{ExcludedReads, MISSED_MAX, MeasuredDelays};
 
@@ -112,17 +110,6 @@ pub fn predict(
     trials: usize,
     seed: u64,
 ) -> Result<Vec<PbsPrediction>, PredictError> {
-    simulate(n, choices, trials, seed, |rng| WarsTrial::draw(fit, n, rng))
-}
-
-/// Runs the Monte Carlo simulation on trials from `draw`.
-fn simulate(
-    n: usize,
-    choices: &[(usize, usize)],
-    trials: usize,
-    seed: u64,
-    draw: impl Fn(&mut StdRng) -> WarsTrial,
-) -> Result<Vec<PbsPrediction>, PredictError> {
     if !(1..=N_MAX).contains(&n) {
         return Err(PredictError::Replicas(n));
     }
@@ -137,7 +124,7 @@ fn simulate(
     let mut rng = StdRng::seed_from_u64(seed);
     let mut samples: Vec<TrialResults> = choices.iter().map(|_| TrialResults::default()).collect();
     for _ in 0..trials {
-        let trial = draw(&mut rng);
+        let trial = WarsTrial::draw(fit, n, &mut rng);
         for (&(r, w), samples) in choices.iter().zip(&mut samples) {
             samples.add(&trial, r, w);
         }
@@ -176,11 +163,6 @@ impl WarsTrial {
         let acknowledgement = sample_delays(&fit.other, writer_near, rng);
         let read = sample_delays(&fit.other, reader_near, rng);
         let response = sample_delays(&fit.other, reader_near, rng);
-        Self::new(write, acknowledgement, read, response)
-    }
-
-    /// Builds a trial from the four WARS delays of each replica.
-    fn new(write: Vec<f64>, acknowledgement: Vec<f64>, read: Vec<f64>, response: Vec<f64>) -> Self {
         let mut acknowledged: Vec<f64> = write.iter().zip(acknowledgement).map(|(w, a)| w + a).collect();
         acknowledged.sort_unstable_by(f64::total_cmp);
         let mut responses: Vec<(f64, usize)> =

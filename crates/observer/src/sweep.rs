@@ -8,12 +8,12 @@
 //!
 //! ```
 //! use chinwag_observer::spec::ExperimentFile;
-//! use chinwag_observer::sweep::{Measurements, RunSamples};
+//! use chinwag_observer::sweep::Measurements;
 //!
 //! let grid = ExperimentFile::parse("x.toml", "duration = '100ms'\nsweep = { seeds = 2, r = [1, 2] }")?.grid(&[])?;
 //! for point in &grid.points {
 //!     let configuration = grid.configuration(point);
-//!     let runs = grid.sampling.seeds.range().map(|seed| configuration.simulate(seed).map(RunSamples::from));
+//!     let runs = grid.sampling.seeds.range().map(|seed| configuration.sample(seed));
 //!     let measured: Measurements = runs.collect::<Result<_, _>>()?;
 //!     println!("{}: {}", configuration.label, grid.sampling.estimate(&measured.stale_by_seed()));
 //! }
@@ -22,6 +22,7 @@
 
 mod comparison;
 mod configuration;
+mod freshness;
 mod measurements;
 mod results;
 mod stopping;
@@ -30,9 +31,11 @@ mod text;
 pub use comparison::{SweepCondition, SweepRow, SweepSummary};
 pub(crate) use comparison::{axis_name, group_by, is_choice};
 pub use configuration::{SimulationError, TrialConfiguration};
+pub use freshness::ProbeResults;
 pub use measurements::{LatencyStats, Measurements, RunSamples, SweepRun};
 pub use results::{PointResult, SweepResults};
 pub use stopping::SeedBatch;
+pub(crate) use text::{FRESH_90, FRESH_99};
 
 #[cfg(test)]
 mod tests;

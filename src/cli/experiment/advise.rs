@@ -1,62 +1,45 @@
-//! `chinwag experiment advise`: finds the cheapest N, R and W that meet a freshness target, by prediction
-//! followed by simulation.
+//! `chinwag experiment advise`: finds the cheapest N, R and W that meet a freshness target in simulations
+//! of an experiment.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use chinwag_history::predict::{DelaySamples, LatencyFit};
+use chinwag_history::text::milliseconds;
 use chinwag_node::membership::N_MAX;
-use chinwag_observer::advise::{AdviceQuery, CandidateResult, QuorumCandidate, fitted_latency};
+use chinwag_observer::advise::{AdviceQuery, AdviceVerdict, CandidateResult, QuorumCandidate};
 use chinwag_observer::batch::AdviceError;
-use chinwag_observer::results::{DEFAULT_RUNS_DIRECTORY, RunFile};
-use chinwag_observer::spec::{ExperimentFile, SamplingPlan};
+use chinwag_observer::results::{DEFAULT_RUNS_DIRECTORY, RunFile, locate, read_summaries};
+use chinwag_observer::spec::ExperimentFile;
 use serde_json::json;
 
 use super::batch::{TrialArgs, print_totals, with_progress};
-use super::check::{CheckError, read_history};
 use super::file;
-use super::runs::locate;
 use super::settings::{SettingsArgs, quote};
 use crate::cli::connection::OutputArgs;
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output;
 use crate::cli::output::table::{Align, table};
 
-/// The cluster size if neither `--nodes` nor the experiment sets it. Five nodes allow both N = 3 and N = 5.
-const DEFAULT_CLUSTER_SIZE: u16 = 5;
+/// The override flags that do not apply, because the advisor chooses R, W and the delay of its probes.
+const UNSUPPORTED_FLAGS: [&str; 5] = ["consistency", "r", "write-consistency", "strict", "probe-until"];
 
-/// The override flags that apply. The advisor chooses R and W, and sends its own workload.
-const SUPPORTED_FLAGS: [&str; 10] = [
-    "nodes",
-    "duration",
-    "n",
-    "kind",
-    "read-repair",
-    "hinted-handoff",
-    "anti-entropy",
-    "routing",
-    "guarantee",
-    "value-bytes",
-];
-
-/// The warning for a choice that meets the target in the simulation, but not in the prediction.
-const OPTIMISTIC_MEASUREMENT: &str = "This choice meets the target in the simulation, but not in the \
-    prediction. Simulated clients are at least 1 ms from their nodes; clients that are closer may see more \
-    stale reads.\n";
+/// The experiment if none is given. Its links have about the median and the 99th percentile of the published
+/// latency fit `lnkd-ssd`.
+const DEFAULT_EXPERIMENT: &str = "links.latency.log_normal = { median = '250us', sigma = 0.7, cap = '5ms' }";
 
 /// Find the cheapest N, R and W that meet a read freshness target
 ///
 /// A candidate is a combination of N, R and W. Candidates are ranked from cheapest to most expensive: first
-/// by replication factor (N), then by the number of responses to wait for (R + W), then by latency. Each
-/// candidate's freshness is predicted from message delays and then measured in a simulation, cheapest first.
-/// In the simulation, one client writes a key, and another client reads it after the delay set by --within.
+/// by replication factor (N), then by the number of responses to wait for (R + W), then by fault tolerance.
+/// Each candidate is simulated with the experiment's nodes, links, faults and workload, and with strict
+/// quorums. After a sample of the workload's writes, a probe reads the key at the time set by --within.
 ///
-/// The simulation measures the fraction of reads that are fresh, with a 95% confidence interval. A candidate
-/// meets the target if the lower bound of that interval is at least --fresh. All quorums are strict. If no
-/// candidate meets the target, the command exits with 5, or with 4 if a result was inconclusive.
+/// A candidate meets the target if the 95% confidence interval of its fresh probes is at or above --fresh. The
+/// result is inconclusive if the workload's own reads, the prediction from the message delays or some of the
+/// runs disagree. If no candidate meets the target, the command exits with 5, or with 4 if a result was
+/// inconclusive.
 ///
-/// The search starts at the replication factor --n. The default cluster has five nodes, one more than in
-/// `experiment run`, so that the search can try both of the common replication factors, 3 and 5.
+/// The search starts at the replication factor --n.
 #[derive(Debug, clap::Args)]
 #[command(mut_args = hide_if_unsupported)]
 #[command(after_long_help = "Examples:
@@ -66,7 +49,7 @@ const OPTIMISTIC_MEASUREMENT: &str = "This choice meets the target in the simula
   # Use the faults of an experiment, and measure to within half a percentage point
   chinwag experiment advise quickstart --fresh 99% --within 100ms --precision 0.5%")]
 pub(crate) struct AdviseCommand {
-    /// Experiment file or built-in experiment that defines the cluster and its faults
+    /// Experiment file or built-in experiment that defines the cluster, its faults and its workload
     ///
     /// By default, the cluster has no faults, and its message delays follow published measurements of a data
     /// center with SSDs.
@@ -81,7 +64,7 @@ pub(crate) struct AdviseCommand {
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     within: Duration,
 
-    /// Take the message delays from a recorded run
+    /// Use the experiment of a recorded run, including the flags that the run was given
     ///
     /// RUN is a run directory or its history.jsonl, and defaults to the latest run. If RUN names an
     /// experiment instead, it is used as the EXPERIMENT argument.
@@ -102,12 +85,8 @@ pub(crate) struct AdviseCommand {
     settings: SettingsArgs,
 }
 
-fn unsupported_flags() -> impl Iterator<Item = &'static str> {
-    SettingsArgs::names().filter(|name| !SUPPORTED_FLAGS.contains(name))
-}
-
 fn hide_if_unsupported(arg: clap::Arg) -> clap::Arg {
-    if unsupported_flags().any(|name| arg.get_id() == name) { arg.hide(true) } else { arg }
+    if UNSUPPORTED_FLAGS.contains(&arg.get_id().as_str()) { arg.hide(true) } else { arg }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -135,30 +114,36 @@ fn parse_choice(text: &str) -> Result<[u8; 3], ParseChoiceError> {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("--{0} does not apply to advise, which chooses the quorum sizes and generates the workload itself")]
+#[error("--{0} does not apply to advise, which chooses the quorums and the delay of its probes itself")]
 struct UnsupportedFlagError(&'static str);
 
 impl Diagnostic for UnsupportedFlagError {
     fn hint(&self) -> Option<String> {
         Some(
-            "evaluate one choice with --only N,R,W, or any workload with `chinwag experiment sweep`"
-                .to_owned(),
+            "evaluate one choice with --only N,R,W, or any levels with `chinwag experiment sweep`".to_owned(),
         )
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the run measured the external store {0}, whose nodes and links cannot be simulated")]
+struct ExternalRunError(String);
+
+impl Diagnostic for ExternalRunError {
+    fn hint(&self) -> Option<String> {
+        Some("describe the nodes, the links and the workload in an experiment file".to_owned())
     }
 }
 
 impl Diagnostic for AdviceError {
     fn hint(&self) -> Option<String> {
         let hint = match self {
-            Self::InvalidTarget(_) | Self::Predict(_) => return Self::hint(self),
+            Self::InvalidTarget(_) | Self::InvalidCandidate => return Self::hint(self),
             Self::Batch(error) => return Diagnostic::hint(error),
             Self::TooFewNodes { .. } => "raise --nodes, or lower --n",
             Self::Registers => "use a bucket of the kind siblings or lww",
             Self::CoarsePrecision { .. } => "set --precision below the difference between --fresh and 100%",
             Self::DelayTooLong(_) => "raise --duration, or lower --within",
-            Self::NoDelays => {
-                "use an experiment, or a run of `chinwag experiment run`, with at least two connected nodes"
-            }
         };
         Some(hint.to_owned())
     }
@@ -166,85 +151,61 @@ impl Diagnostic for AdviceError {
 
 impl AdviseCommand {
     pub(crate) fn run(mut self) -> Result<Exit, CliError> {
-        if let Some(name) = unsupported_flags().find(|name| self.settings.has(name)) {
+        if let Some(name) = UNSUPPORTED_FLAGS.into_iter().find(|name| self.settings.has(name)) {
             return Err(UnsupportedFlagError(name).into());
         }
-        self.experiment = self.from.take_if(|from| file::is_scenario(from)).or(self.experiment);
-        // The printed command must name this run, because the latest run changes.
-        self.from =
-            self.from.map(|from| locate(&from, RunFile::History)).transpose().map_err(CheckError::from)?;
-        let (query, delays) = self.build_query()?;
+        if let Some(from) = self.from.take() {
+            self.experiment = Some(if file::is_scenario(&from) { from } else { experiment_of_run(&from)? });
+        }
+        let query = self.build_query()?;
         let mut runner = self.trials.runner()?;
-        let tried = with_progress(|on_event| runner.advise(&query, delays, on_event))?;
+        let tried = with_progress(|on_event| runner.advise(&query, on_event))?;
         print_totals(&runner);
         let nodes = query.spec.shape().names().len();
-        let chosen = tried.last().filter(|result| result.meets);
+        let chosen = tried.last().filter(|result| result.verdict == AdviceVerdict::Meets);
         if self.output.json {
             let command = chosen.map(|result| self.replay_command(&query, &result.candidate));
             let meets = chosen.is_some();
             output::print_json(
-                &json!({ "nodes": nodes, "candidates": tried, "meets": meets, "command": command }),
+                &json!({ "nodes": nodes, "target": self.fresh, "candidates": tried, "meets": meets, "command": command }),
             )?;
         } else {
             output::print(&format!(
-                "Simulated nodes: {nodes}\n{}{}\n{}",
-                results_table(&tried),
+                "{}\n{}{}Simulated nodes: {nodes}\n",
+                self.recommendation(&query, chosen),
+                results_table(&tried, self.fresh),
                 legend(&tried),
-                self.recommendation(&query, chosen)
             ))?;
         }
         Ok(exit_status(&tried))
     }
 
-    /// Returns the advisor's query, and the message delays to predict from unless the advisor is to measure
-    /// them.
-    fn build_query(&self) -> Result<(AdviceQuery, Option<DelaySamples>), CliError> {
-        if let Some(path) = &self.experiment {
-            return Ok((self.resolve(file::load(path)?)?, None));
-        }
-        let delays = match &self.from {
-            Some(path) => DelaySamples::from_operations(&read_history(path)?.operations),
-            None => DelaySamples::from_fit(&LatencyFit::published()[0], 1),
+    fn build_query(&self) -> Result<AdviceQuery, CliError> {
+        let file = match &self.experiment {
+            Some(path) => file::load(path)?,
+            None => ExperimentFile::parse("data-center", DEFAULT_EXPERIMENT)?,
         };
-        if delays.is_empty() {
-            return Err(AdviceError::NoDelays.into());
-        }
-        let latency =
-            toml::Value::try_from(fitted_latency(&delays)).expect("a latency has a TOML representation");
-        let file = ExperimentFile::parse("fitted delays", "duration = '60s'")?;
-        Ok((self.resolve(file.with_default("links.latency", latency))?, Some(delays)))
-    }
-
-    fn resolve(&self, mut file: ExperimentFile) -> Result<AdviceQuery, CliError> {
-        if !file.has_regions() {
-            file = file.with_default("nodes", i64::from(DEFAULT_CLUSTER_SIZE));
-        }
         let mut overrides = self.settings.overrides();
         overrides.extend(self.trials.overrides());
         let spec = file.resolve(&overrides)?;
-        let SamplingPlan { precision, max_seeds, .. } = file.sampling_plan(&overrides)?;
+        let sampling = file.sampling_plan(&overrides)?;
         Ok(AdviceQuery {
             target_freshness: self.fresh,
             read_delay: self.within,
             spec,
             only: self.only,
-            precision,
-            max_seeds,
+            sampling,
         })
     }
 
     /// Returns the command line that repeats the simulation of one candidate.
-    fn replay_command(
-        &self,
-        query: &AdviceQuery,
-        QuorumCandidate { n, r, w, .. }: &QuorumCandidate,
-    ) -> String {
+    fn replay_command(&self, query: &AdviceQuery, QuorumCandidate { n, r, w }: &QuorumCandidate) -> String {
         let within = humantime::format_duration(self.within).to_string().replace(' ', "");
-        let source = match (&self.experiment, &self.from) {
-            (Some(path), _) => format!(" {}", quote(&path.to_string_lossy())),
-            (None, Some(path)) => format!(" --from {}", quote(&path.to_string_lossy())),
-            (None, None) => String::new(),
-        };
+        let source = self
+            .experiment
+            .as_ref()
+            .map(|path| format!(" {}", quote(&path.to_string_lossy())))
+            .unwrap_or_default();
         let fresh = query.target_percent();
         format!(
             "chinwag experiment advise{source} --fresh {fresh}% --within {within}{} --only {n},{r},{w}",
@@ -258,26 +219,33 @@ impl AdviseCommand {
         let Some(CandidateResult { candidate, .. }) = chosen else {
             return format!("No choice was shown to keep {target}.\n");
         };
-        let QuorumCandidate { n, r, w, .. } = *candidate;
-        let caveat = match query.spec.workload.guarantee {
-            Some(guarantees) => {
-                format!("This result requires {guarantees} sessions, which the predictions do not model.\n")
-            }
-            None if candidate.predicted < self.fresh => OPTIMISTIC_MEASUREMENT.to_owned(),
-            None => String::new(),
-        };
+        let QuorumCandidate { n, r, w } = *candidate;
         format!(
-            "N={n} R={r} W={w} with strict quorums (--strict) keeps {target}.\n{caveat}{}\nTo repeat this measurement: {}\n",
+            "{candidate} with strict quorums (--strict) keeps {target}.\n{}\nTo repeat this measurement: {}\n",
             fault_tolerance([n, r, w]),
             self.replay_command(query, candidate)
         )
     }
 }
 
+/// Returns the path of the experiment file that a run saved next to its results.
+fn experiment_of_run(run: &Path) -> Result<PathBuf, CliError> {
+    let history = locate(run, RunFile::History)?.path;
+    let [summary, experiment] =
+        [RunFile::Summary, RunFile::Experiment].map(|file| history.with_file_name(file.name()));
+    // The error for a run that does not exist must name the given path.
+    let summaries = read_summaries(if history.exists() { &summary } else { &history })?;
+    if let Some(store) = summaries.iter().find_map(|summary| summary.configuration["store"].as_str()) {
+        return Err(ExternalRunError(store.to_owned()).into());
+    }
+    output::print_stderr(&format!("simulating the settings in {}", experiment.display()));
+    Ok(experiment)
+}
+
 fn exit_status(tried: &[CandidateResult]) -> Exit {
-    if tried.iter().any(|result| result.meets) {
+    if tried.iter().any(|result| result.verdict == AdviceVerdict::Meets) {
         Exit::Success
-    } else if tried.iter().all(|result| result.high < result.target) {
+    } else if tried.iter().all(|result| result.verdict == AdviceVerdict::Misses) {
         Exit::Violation
     } else {
         Exit::Undecided
@@ -307,58 +275,65 @@ fn fault_tolerance([n, r, w]: [u8; 3]) -> String {
     )
 }
 
-fn results_table(tried: &[CandidateResult]) -> String {
+fn results_table(tried: &[CandidateResult], target: f64) -> String {
     let headings = [
         "N",
         "R",
         "W",
-        "predicted",
+        "verdict",
         "fresh",
         "95 % interval",
-        "reads",
         "read p99",
         "write p99",
         "availability",
         "tolerates",
-        "",
+        "probes",
+        "predicted",
+        "workload",
     ];
     let row = |result: &CandidateResult| {
-        let QuorumCandidate { n, r, w, predicted, .. } = result.candidate;
-        let decimals = if result.target > 0.9999 { 5 } else { 3 };
+        let QuorumCandidate { n, r, w } = result.candidate;
+        let decimals = if target > 0.9999 { 5 } else { 3 };
         let digits = |fraction| percent_digits(fraction, decimals);
         let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
         let percent =
             |fraction: Option<f64>| or_dash(fraction.map(|fraction| format!("{} %", digits(fraction))));
-        let milliseconds = |time: Option<f64>, is_lower_bound| {
+        let latency = |time: Option<f64>, is_lower_bound| {
             let mark = if is_lower_bound { ">= " } else { "" };
-            or_dash(time.map(|time| format!("{mark}{time:.0} ms")))
+            or_dash(time.map(|time| format!("{mark}{}", milliseconds(Some(time)))))
         };
-        let verdict = match () {
-            () if result.meets => "meets",
-            () if result.high < result.target => "misses",
-            () => "inconclusive",
+        let verdict = match result.verdict {
+            AdviceVerdict::Meets => "meets",
+            AdviceVerdict::Misses => "misses",
+            AdviceVerdict::Inconclusive(_) => "inconclusive",
         };
         vec![
             n.to_string(),
             r.to_string(),
             w.to_string(),
-            percent(Some(predicted)),
+            format!("{verdict}{}", if result.precision_reached == Some(false) { " !" } else { "" }),
             percent(result.fresh),
             format!("{} - {} %", digits(result.low), digits(result.high)),
-            result.reads.to_string(),
-            milliseconds(result.read_p99_ms, result.read_p99_is_lower_bound),
-            milliseconds(result.write_p99_ms, result.write_p99_is_lower_bound),
+            latency(result.read_p99_ms, result.read_p99_is_lower_bound),
+            latency(result.write_p99_ms, result.write_p99_is_lower_bound),
             percent(result.availability),
             format!("{} down", result.tolerated_failures),
-            format!("{verdict}{}", if result.precision_reached == Some(false) { " !" } else { "" }),
+            result.probes.to_string(),
+            percent(result.predicted),
+            percent(result.workload_fresh),
         ]
     };
     table(&headings.map(|heading| (heading, Align::Right)), &tried.iter().map(row).collect::<Vec<_>>())
 }
 
-/// Explains the marks that occur in the [`results_table`].
+/// Explains the inconclusive results and the marks in the [`results_table`].
 fn legend(tried: &[CandidateResult]) -> String {
     let mut text = String::new();
+    for CandidateResult { candidate, verdict, .. } in tried {
+        if let AdviceVerdict::Inconclusive(reason) = verdict {
+            text += &format!("{candidate} is inconclusive: {reason}.\n");
+        }
+    }
     if tried.iter().any(|result| result.read_p99_is_lower_bound || result.write_p99_is_lower_bound) {
         text += ">= marks a percentile that falls among timeouts, so the time is a lower bound.\n";
     }
@@ -377,6 +352,7 @@ fn percent_digits(fraction: f64, decimals: u8) -> String {
 
 #[cfg(test)]
 mod tests {
+    use chinwag_observer::spec::SamplingPlan;
     use chinwag_observer::sweep::{LatencyStats, Measurements};
 
     use super::*;
@@ -390,17 +366,14 @@ mod tests {
             read_delay: Duration::ZERO,
             spec,
             only: None,
-            precision,
-            max_seeds: 20,
+            sampling: SamplingPlan { precision, ..SamplingPlan::default() },
         };
-        let candidate =
-            query.candidates(1, &DelaySamples::from_fit(&LatencyFit::published()[0], 1)).unwrap()[0];
-        let read_service =
-            LatencyStats { p99_ms: Some(1000.0), p99_is_lower_bound: true, ..LatencyStats::default() };
-        let tried = [query.evaluate(candidate, &Measurements { read_service, ..Measurements::default() })];
+        let candidate = query.candidates(1)[0];
+        let read = LatencyStats { p99_ms: Some(1000.0), p99_is_lower_bound: true, ..LatencyStats::default() };
+        let tried = [query.evaluate(candidate, &Measurements { read, ..Measurements::default() })];
         assert_eq!(exit_status(&tried), Exit::Undecided);
-        let table = results_table(&tried);
-        assert!(table.contains(">= 1000 ms") && table.contains("inconclusive !"), "{table}");
+        let table = results_table(&tried, 0.9);
+        assert!(table.contains(">= 1.00 s") && table.contains("inconclusive !"), "{table}");
     }
 
     #[test]

@@ -157,11 +157,6 @@ impl SettingsArgs {
         assignments.chain(given).collect()
     }
 
-    /// Returns the names of all flags except `--set`.
-    pub(crate) fn names() -> impl Iterator<Item = &'static str> {
-        all_flags().map(|flag| flag.name)
-    }
-
     /// Returns true if the flag `name` was given.
     pub(crate) fn has(&self, name: &str) -> bool {
         self.given.iter().any(|(flag, _)| flag.name == name)

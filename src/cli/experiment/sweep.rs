@@ -131,7 +131,7 @@ fn output_directory(out: Option<&Path>, name: &str) -> PathBuf {
     out.map_or_else(|| Path::new(DEFAULT_RUNS_DIRECTORY).join(name), Path::to_owned)
 }
 
-/// Formats one table for each condition.
+/// Formats the conclusion, and one table for each condition.
 fn describe(summary: &SweepSummary<'_>) -> String {
     let is_abridged = summary.has_choices && summary.results.points.len() > LISTED_MAX;
     let is_listed = |row: &SweepRow<'_>| {
@@ -139,7 +139,7 @@ fn describe(summary: &SweepSummary<'_>) -> String {
     };
     let headings =
         [&[("", Align::Left)][..], &SweepRow::HEADINGS.map(|heading| (heading, Align::Right))].concat();
-    let mut text = String::new();
+    let mut text = summary.conclusion() + "\n\n";
     for condition in &summary.conditions {
         let rows = condition.rows.iter().filter(|row| is_listed(row));
         let rows = rows.map(|row| [row.marked_name()].into_iter().chain(row.cells()).collect());

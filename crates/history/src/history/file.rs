@@ -342,7 +342,7 @@ impl History {
     }
 
     /// Groups the operations by key, in recorded order.
-    pub(crate) fn by_key(&self) -> BTreeMap<&str, Vec<&Operation>> {
+    pub fn by_key(&self) -> BTreeMap<&str, Vec<&Operation>> {
         let mut by_key: BTreeMap<&str, Vec<&Operation>> = BTreeMap::new();
         for operation in &self.operations {
             by_key.entry(&operation.key).or_default().push(operation);

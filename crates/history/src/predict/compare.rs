@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -93,8 +94,8 @@ pub struct FreshnessComparison {
 pub struct FreshnessPoint {
     /// The lower bound of the bin, in milliseconds.
     pub from_ms: f64,
-    /// The largest time of a read in the bin, in milliseconds.
-    pub longest_ms: f64,
+    /// The mean time of the reads in the bin, in milliseconds.
+    pub mean_ms: f64,
     /// The measured rate of fresh reads.
     pub fresh: Rate,
     /// The predicted probability of a fresh read, averaged over the exact times of these reads.
@@ -152,6 +153,23 @@ impl MeasuredDelays {
         });
         let reads = reads.collect();
         PbsComparison { reads, latencies: self.latencies(settings.draws, &mut rng), excluded: self.excluded }
+    }
+
+    /// Predicts the probability that a read is fresh if it is sent `delay` after a write was acknowledged.
+    /// Requests that never arrived are ignored, because the model has no repair. Returns `None` if no traced
+    /// read followed a measured write.
+    #[must_use]
+    pub fn fresh_after(&self, delay: Duration) -> Option<f64> {
+        let mut rng = StdRng::seed_from_u64(1);
+        let pairs = self.write_read_pairs.iter().filter(|[write, _]| self.timing(*write).is_measured);
+        let mut fresh_from: Vec<i64> = pairs
+            .map(|pair| pair.map(|position| self.resample(position, &mut rng)))
+            .map(|[write, read]| fresh_from_ns(write, read))
+            .filter(|&from| from != NEVER)
+            .collect();
+        fresh_from.sort_unstable();
+        let delay_ns = i64::try_from(delay.as_nanos()).unwrap_or(i64::MAX);
+        (!fresh_from.is_empty()).then(|| FreshnessCdf(fresh_from).at(delay_ns))
     }
 
     /// Samples the distribution of `t*` for reads like the given ones.
@@ -324,7 +342,7 @@ struct FreshnessBin {
     reads: u64,
     fresh: u64,
     predicted: f64,
-    longest: i64,
+    total_ms: f64,
 }
 
 impl FreshnessBin {
@@ -332,13 +350,13 @@ impl FreshnessBin {
         self.reads += 1;
         self.fresh += u64::from(fresh);
         self.predicted += predicted;
-        self.longest = self.longest.max(since);
+        self.total_ms += since as f64 / 1e6;
     }
 
     fn point(self, from: u64) -> FreshnessPoint {
         FreshnessPoint {
             from_ms: millis(from),
-            longest_ms: self.longest as f64 / 1e6,
+            mean_ms: self.total_ms / self.reads as f64,
             fresh: Rate::new(self.fresh, self.reads),
             predicted: self.predicted / self.reads as f64,
         }

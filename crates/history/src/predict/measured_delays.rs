@@ -19,6 +19,8 @@ pub struct MeasuredDelays {
     groups: BTreeMap<PoolKey, usize>,
     pub(super) pools: Vec<SamplePool>,
     pub(super) measured: Vec<MeasuredRead>,
+    /// The last write before each traced read, and that read. Reads with a concurrent write are included.
+    pub(super) write_read_pairs: Vec<[PoolPosition; 2]>,
     pub(super) excluded: ExcludedReads,
     delays: [RunningMean; 4],
 }
@@ -234,11 +236,13 @@ impl MeasuredDelays {
             self.excluded.before_any_write += 1;
             return;
         };
+        let pair = locations.get(&last).zip(locations.get(&read.operation));
+        self.write_read_pairs.extend(pair.map(|(&write, &read)| [write, read]));
         if read.contended {
             self.excluded.contended += 1;
             return;
         }
-        let (Some(&write), Some(&location)) = (locations.get(&last), locations.get(&read.operation)) else {
+        let Some((&write, &location)) = pair else {
             self.excluded.not_traced += 1;
             return;
         };

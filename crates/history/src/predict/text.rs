@@ -78,7 +78,8 @@ fn format_curve(reads: &FreshnessComparison) -> String {
         (name, cells)
     };
     let point = |bin: &FreshnessPoint| {
-        let span = format!("  {} to {}", milliseconds(Some(bin.from_ms)), milliseconds(Some(bin.longest_ms)));
+        let span =
+            format!("  from {}, mean {}", milliseconds(Some(bin.from_ms)), milliseconds(Some(bin.mean_ms)));
         row(span, &bin.fresh, bin.fresh.rate, bin.predicted)
     };
     lines.extend(reads.curve.iter().map(point));

@@ -1,11 +1,8 @@
 //! The advisor's search, which measures candidates until one meets the target.
 
-use chinwag_history::predict::{DelaySamples, PredictError};
-
 use super::progress::BatchEvent;
 use super::runner::{BatchError, BatchRunner};
-use super::workers::Job;
-use crate::advise::{AdviceQuery, CandidateResult};
+use crate::advise::{AdviceQuery, AdviceVerdict, CandidateResult};
 use crate::spec::Precision;
 
 /// The advisor has no result. Except after [`Batch`](Self::Batch), no candidate was simulated.
@@ -28,9 +25,6 @@ pub enum AdviceError {
     /// The read delay leaves too little time for probes. The variant holds the experiment's duration.
     #[error("the delay before a read must not be more than half of the experiment's duration of {0}")]
     DelayTooLong(humantime::Duration),
-    /// There are no message delays to predict from.
-    #[error("cannot predict staleness, because the run recorded no message delays between nodes")]
-    NoDelays,
     /// No confidence interval of the requested width can lie above the target.
     #[error("a precision of {precision} is too coarse to show that {target_percent}% of reads are fresh")]
     CoarsePrecision {
@@ -39,9 +33,9 @@ pub enum AdviceError {
         /// The percentage of reads that must be fresh.
         target_percent: f64,
     },
-    /// The replication factor is invalid.
-    #[error(transparent)]
-    Predict(#[from] PredictError),
+    /// The only candidate to try is not a valid combination of N, R and W.
+    #[error("R and W must be at least 1, and R + W must be at most N + 1")]
+    InvalidCandidate,
     /// A simulation did not complete, or the runner was interrupted.
     #[error(transparent)]
     Batch(#[from] BatchError),
@@ -51,7 +45,6 @@ impl AdviceError {
     /// Returns a suggested remedy, if one is known.
     pub fn hint(&self) -> Option<String> {
         match self {
-            Self::Predict(error) => error.hint(),
             Self::Batch(error) => error.hint(),
             _ => None,
         }
@@ -62,7 +55,7 @@ impl BatchRunner {
     /// Simulates the candidates of `query`, cheapest first, until one meets the target. Returns the results
     /// of the candidates that were tried, of which only the last can meet the target.
     ///
-    /// The predictions use `delays`. With `None`, the delays are measured in one additional simulation.
+    /// The search tries a higher replication factor only if every candidate so far missed the target.
     ///
     /// # Errors
     /// [`AdviceError`] if the query allows no advice, or the simulations did not complete.
@@ -73,57 +66,44 @@ impl BatchRunner {
     ///
     /// use chinwag_observer::advise::AdviceQuery;
     /// use chinwag_observer::batch::BatchRunner;
-    /// use chinwag_observer::spec::ExperimentFile;
+    /// use chinwag_observer::spec::{ExperimentFile, SamplingPlan};
     ///
     /// let query = AdviceQuery {
     ///     target_freshness: 0.99,
     ///     read_delay: Duration::from_millis(10),
     ///     spec: ExperimentFile::parse("x.toml", "links.latency = '20ms'")?.resolve(&[])?,
     ///     only: None,
-    ///     precision: None,
-    ///     max_seeds: 1000,
+    ///     sampling: SamplingPlan::default(),
     /// };
-    /// let tried = BatchRunner::default().advise(&query, None, &mut |_event| {})?;
-    /// println!("{:?}", tried.iter().find(|result| result.meets));
+    /// let tried = BatchRunner::default().advise(&query, &mut |_event| {})?;
+    /// for result in tried {
+    ///     println!("{}: {:?}", result.candidate, result.verdict);
+    /// }
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn advise(
         &mut self,
         query: &AdviceQuery,
-        delays: Option<DelaySamples>,
         on_event: &mut dyn FnMut(BatchEvent),
     ) -> Result<Vec<CandidateResult>, AdviceError> {
         validate(query)?;
-        let delays = delays.map_or_else(|| self.measure_delays(query), Ok)?;
-        if delays.is_empty() {
-            return Err(AdviceError::NoDelays);
-        }
         let mut tried = Vec::new();
         for n in query.min_replication_factor()..=query.max_replication_factor() {
-            let mut candidates = query.candidates(n, &delays)?;
-            candidates
-                .retain(|candidate| query.only.is_none_or(|only| only == [n, candidate.r, candidate.w]));
-            for candidate in candidates {
-                let configuration = query.configuration([n, candidate.r, candidate.w]);
+            for candidate in query.candidates(n) {
+                let configuration = query.configuration(candidate);
                 let measured = self.measure(vec![configuration], &|runs| query.next_batch(runs), on_event)?;
                 let result = query.evaluate(candidate, &measured[0]);
-                let is_last = result.meets || query.only.is_some();
+                let is_last = result.verdict == AdviceVerdict::Meets;
                 tried.push(result);
                 if is_last {
                     return Ok(tried);
                 }
             }
+            if tried.iter().any(|result| result.verdict != AdviceVerdict::Misses) {
+                break;
+            }
         }
         Ok(tried)
-    }
-
-    fn measure_delays(&self, query: &AdviceQuery) -> Result<DelaySamples, BatchError> {
-        const SEED: u64 = 1;
-        // The delays must not depend on the candidates, and measuring them requires several replicas per key.
-        let configuration = query.configuration([query.max_replication_factor().min(3), 1, 1]);
-        self.run_one(Job::new(configuration.label.clone(), SEED, move || {
-            Ok(DelaySamples::from_operations(&configuration.simulate_traced(SEED)?.history.operations))
-        }))
     }
 }
 
@@ -133,7 +113,8 @@ fn validate(query: &AdviceQuery) -> Result<(), AdviceError> {
         return Err(AdviceError::InvalidTarget(query.target_freshness));
     }
     let target_percent = query.target_percent();
-    if let Some(precision) = query.precision.filter(|precision| target_percent + precision.points() >= 100.0)
+    if let Some(precision) =
+        query.sampling.precision.filter(|precision| target_percent + precision.points() >= 100.0)
     {
         return Err(AdviceError::CoarsePrecision { precision, target_percent });
     }
@@ -145,6 +126,9 @@ fn validate(query: &AdviceQuery) -> Result<(), AdviceError> {
         return Err(AdviceError::DelayTooLong(duration.into()));
     }
     let n = query.min_replication_factor();
+    if query.candidates(n).is_empty() {
+        return Err(AdviceError::InvalidCandidate);
+    }
     let nodes = query.max_replication_factor();
     if n > nodes { Err(AdviceError::TooFewNodes { n, nodes }) } else { Ok(()) }
 }

@@ -133,9 +133,7 @@ impl ConfigurationState {
 
     fn job(&self, seed: u64) -> Job<RunSamples> {
         let configuration = self.configuration.clone();
-        Job::new(configuration.label.clone(), seed, move || {
-            configuration.simulate(seed).map(RunSamples::from)
-        })
+        Job::new(configuration.label.clone(), seed, move || configuration.sample(seed))
     }
 }
 

@@ -15,6 +15,7 @@ use chinwag_history::history::{
     DataModel, History, HistoryHeader, HistoryWriter, Operation, Region, ScenarioEvent,
 };
 use parking_lot::Mutex;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::Instant;
 
 use super::live_stats::{LevelStats, LiveStats};
@@ -56,6 +57,7 @@ struct Recording {
     /// many trailing zero bits.
     sample_bits: u32,
     session_counts: SessionCounters,
+    subscriber: Option<UnboundedSender<Operation>>,
 }
 
 impl Recording {
@@ -153,6 +155,7 @@ impl Recorder {
             waiting,
             sample_bits: 0,
             session_counts: SessionCounters::default(),
+            subscriber: None,
         };
         Ok(Self(Arc::new(Mutex::new(recording))))
     }
@@ -188,12 +191,22 @@ impl Recorder {
         }
     }
 
+    /// Returns a channel that receives each measured operation from now on. Closes any earlier such channel.
+    pub(super) fn subscribe(&self) -> UnboundedReceiver<Operation> {
+        let (sender, receiver) = unbounded_channel();
+        self.0.lock().subscriber = Some(sender);
+        receiver
+    }
+
     /// Records a finished operation.
     pub fn operation(&self, operation: Operation) {
         let recording = &mut *self.0.lock();
         recording.compact_history.push(&operation);
         if let Some(live_stats) = &mut recording.live_stats {
             live_stats.record(&operation);
+        }
+        if let Some(subscriber) = &recording.subscriber {
+            subscriber.send(operation.clone()).ok();
         }
         recording.waiting.push_back((Instant::now(), operation));
         let wait = if recording.resolver.is_some() { TRACE_GRACE_PERIOD } else { Duration::ZERO };

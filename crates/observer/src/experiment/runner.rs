@@ -11,7 +11,7 @@ use chinwag_fuzz_net::{FaultTable, Scenario, ScenarioStep};
 use chinwag_history::history::{HistoryHeader, ScenarioEvent};
 use chinwag_history::invariants::Invariant;
 use chinwag_history::pacing::{EarlyWriteStop, LoadSummary};
-use futures_util::future::LocalBoxFuture;
+use futures_util::future::{LocalBoxFuture, OptionFuture};
 use tokio::time::{Instant, sleep_until};
 
 use super::convergence::{read_replicas, wait_for_convergence};
@@ -20,6 +20,7 @@ use super::driver::{DriverConfig, PreloadedRecords, drive, preload};
 use super::error::ExperimentError;
 use super::events::FaultTimeline;
 use super::final_reads::read_final_values;
+use super::probes::ProbeSender;
 use super::recorder::{HistoryStorage, Recorder};
 use super::regions::bytes_between;
 use super::results::{ExperimentProgress, ExperimentResults};
@@ -48,11 +49,21 @@ pub struct RunOptions<'a> {
     /// awaited, no invariant is checked and no progress is reported. Of the results, only `history`,
     /// `compact_history` and `unsent` are set.
     pub history_only: bool,
+    /// With `history_only`, follows a sample of the workload's writes with a read after this delay. These
+    /// probes add about a tenth to the requests, and are in `history` but not in `compact_history`. Writes stop
+    /// when they would in a checked run.
+    pub probe_delay: Option<Duration>,
 }
 
 impl Default for RunOptions<'_> {
     fn default() -> Self {
-        Self { storage: HistoryStorage::Memory, on_progress: None, traces: true, history_only: false }
+        Self {
+            storage: HistoryStorage::Memory,
+            on_progress: None,
+            traces: true,
+            history_only: false,
+            probe_delay: None,
+        }
     }
 }
 
@@ -116,10 +127,17 @@ impl Runner<'_> {
         let duration = scenario.duration();
         let recorder = Recorder::new(&options.storage, header).map_err(ExperimentError::History)?;
         let (clients, zero) = system.begin_history(&scenario, plan.workload(), &recorder).await;
-        let (loaded, config) = prepare(&mut plan, &clients, &recorder, zero, duration, duration).await;
+        let writes_until = options.probe_delay.map_or(duration, |_| plan.workload().last_write(&scenario));
+        let (loaded, config) = prepare(&mut plan, &clients, &recorder, zero, duration, writes_until).await;
+        let probing = OptionFuture::from(
+            options
+                .probe_delay
+                .map(|delay| ProbeSender::new(delay, plan.workload(), &clients, &config).run()),
+        );
         let timeline = RefCell::new(FaultTimeline::new(&scenario));
         let playing = play_and_record(&scenario, &table, &mut *system, &timeline, &config);
-        let (played, driven) = tokio::join!(playing, drive(plan, &clients, loaded, config.clone()));
+        let (played, driven, _) =
+            tokio::join!(playing, drive(plan, &clients, loaded, config.clone()), probing);
         played?;
         let unsent = driven?.unsent;
         let (history, compact_history) = recorder.finish().map_err(ExperimentError::History)?;

@@ -89,7 +89,7 @@ fn predictions(summary: &RunSummary) -> Markup {
                 predictions.reads.iter().filter(|reads| reads.faults == faults && reads.level == level.level);
             curves
                 .flat_map(|reads| &reads.curve)
-                .map(|point| (point.longest_ms, point.fresh, point.predicted))
+                .map(|point| (point.mean_ms, point.fresh, point.predicted))
                 .collect()
         };
         let chart =

@@ -1,19 +1,67 @@
-//! The HTML report of a sweep: the trade-off between staleness and latency under each condition, a curve for each
-//! swept setting, and a table of all configurations. Every point and row is a single configuration.
+//! The HTML report of a sweep: curves over each swept setting, the trade-off between staleness and latency under
+//! each condition, and a table of all configurations. Every point and row is a single configuration.
 
 use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chinwag_history::statistics::Rate;
-use chinwag_history::text::{milliseconds, percent};
+use chinwag_history::text::milliseconds;
 use maud::{Markup, Render as _, html};
 use serde_json::{Value, json};
 
 use super::chart::{categories, chart, fitted, merged, percentage};
 use super::page::{Page, Section, figure, table, typeset};
-use crate::sweep::{SweepCondition, SweepRow, SweepSummary, axis_name, group_by, is_choice};
+use crate::sweep::{
+    FRESH_90, FRESH_99, LatencyStats, SweepCondition, SweepResults, SweepRow, SweepSummary, axis_name,
+    group_by, is_choice,
+};
 
 /// The number of conditions whose panels are expanded when the page opens.
 const EXPANDED_MAX: usize = 8;
+
+/// A chart of one figure over a swept setting.
+struct CurveMetric {
+    title: &'static str,
+    /// The figure's name and unit.
+    column: &'static str,
+    /// Returns the figure, and the lower and the upper bound of its interval.
+    figures: fn(&SweepRow<'_>) -> [Option<f64>; 3],
+}
+
+const CURVES: [CurveMetric; 8] = [
+    CurveMetric { title: "Stale reads", column: "stale (%)", figures: |row| rate_figures(&row.point.stale) },
+    CurveMetric {
+        title: "Time until 99 % of reads are fresh",
+        column: "t-visibility (ms)",
+        figures: |row| visibility_figures(row, FRESH_99),
+    },
+    CurveMetric {
+        title: "Read latency, p99",
+        column: "response time (ms)",
+        figures: |row| p99_figures(&row.point.measured.read),
+    },
+    CurveMetric {
+        title: "Write latency, p99",
+        column: "response time (ms)",
+        figures: |row| p99_figures(&row.point.measured.write),
+    },
+    CurveMetric { title: "Failed requests", column: "failed (%)", figures: |row| rate_figures(&row.failed) },
+    CurveMetric {
+        title: "Time until 90 % of reads are fresh",
+        column: "t-visibility (ms)",
+        figures: |row| visibility_figures(row, FRESH_90),
+    },
+    CurveMetric {
+        title: "Read latency, mean",
+        column: "response time (ms)",
+        figures: |row| [row.point.measured.read.mean_ms, None, None],
+    },
+    CurveMetric {
+        title: "Write latency, mean",
+        column: "response time (ms)",
+        figures: |row| [row.point.measured.write.mean_ms, None, None],
+    },
+];
 
 /// The metadata that a sweep's report shows next to the results.
 #[derive(Debug, Clone, Copy)]
@@ -33,7 +81,7 @@ pub struct SweepInfo<'a> {
 pub fn sweep_report(summary: &SweepSummary<'_>, info: SweepInfo<'_>) -> String {
     let sweep = summary.results;
     let mut axes: Vec<usize> = (0..sweep.axes.len()).collect();
-    axes.sort_by_key(|&axis| !is_choice(&sweep.axes[axis]));
+    axes.sort_by_key(|&axis| NumericAxis::of(sweep, axis).is_none());
     let configurations = html! {
         p { (summary.legend().join(" ").replace(">=", "≥")) }
         div.dense { (panels(summary, results)) }
@@ -43,8 +91,8 @@ pub fn sweep_report(summary: &SweepSummary<'_>, info: SweepInfo<'_>) -> String {
         h3 { "The experiment file" }
         pre { code { (info.file) } }
     };
-    let mut sections = Vec::from_iter(summary.has_choices.then(|| trade_off(summary)));
-    sections.extend(axes.into_iter().map(|axis| curves(summary, axis)));
+    let mut sections = Vec::from_iter(axes.into_iter().map(|axis| curves(summary, axis)));
+    sections.extend(summary.has_choices.then(|| trade_off(summary)));
     sections.extend([
         Section::new("All configurations", configurations),
         Section::new("Reproducing this sweep", reproduction),
@@ -54,7 +102,7 @@ pub fn sweep_report(summary: &SweepSummary<'_>, info: SweepInfo<'_>) -> String {
         kind: "Sweep",
         title: info.name,
         facts: sweep.describe_sampling(),
-        headline: Some(headline(summary)),
+        headline: Some(html! { p.conclusion { (summary.conclusion()) } }),
         sections,
         program: info.program,
         footer: html! {
@@ -62,25 +110,6 @@ pub fn sweep_report(summary: &SweepSummary<'_>, info: SweepInfo<'_>) -> String {
         },
     };
     page.render().into_string()
-}
-
-fn headline(summary: &SweepSummary<'_>) -> Markup {
-    let range = |rate: fn(&SweepRow<'_>) -> Option<f64>| {
-        let [lowest, highest] =
-            [f64::min, f64::max].map(|pick| percent(summary.rows().filter_map(rate).reduce(pick)));
-        if lowest == highest {
-            typeset(&lowest)
-        } else {
-            format!("{} to {}", typeset(&lowest), typeset(&highest))
-        }
-    };
-    html! {
-        p.lead { "Stale reads: " (range(|row| row.point.stale.rate)) }
-        p.under {
-            "Failed requests: " (range(|row| row.failed.rate))
-            ". These figures are the lowest and the highest of any configuration."
-        }
-    }
 }
 
 /// Renders one collapsible panel for each condition.
@@ -156,7 +185,7 @@ fn pareto_chart(condition: &SweepCondition<'_>) -> Markup {
         format!("Trade-off {}", condition.name).trim_end(),
         &["choice", "status", "latency (ms)", "stale (%)", "low (%)", "high (%)", "failed (%)"],
         rows,
-        json!({ "height": 300, "encoding": { "x": x, "y": y }, "layer": [error_bars(), dots, labels] }),
+        json!({ "height": 300, "encoding": { "x": x, "y": y }, "layer": [error_bars("low (%)", "high (%)"), dots, labels] }),
     )
 }
 
@@ -165,9 +194,64 @@ fn estimate(rate: &Rate) -> Option<[f64; 3]> {
     Some([rate.rate?, rate.low, rate.high].map(percentage))
 }
 
-fn error_bars() -> Value {
-    let encoding = json!({ "y": { "field": "low (%)" }, "y2": { "field": "high (%)" } });
-    json!({ "mark": { "type": "rule", "opacity": 0.4 }, "encoding": encoding })
+fn p99_figures(latency: &LatencyStats) -> [Option<f64>; 3] {
+    if latency.p99_is_lower_bound { [None, latency.p99_ms, None] } else { [latency.p99_ms, None, None] }
+}
+
+fn rate_figures(rate: &Rate) -> [Option<f64>; 3] {
+    estimate(rate).map_or([None; 3], |figures| figures.map(Some))
+}
+
+/// Returns the t-visibility at the threshold with this index. An interval with only an upper bound begins at 0.
+fn visibility_figures(row: &SweepRow<'_>, threshold: usize) -> [Option<f64>; 3] {
+    let Some(reached) = row.point.measured.visibility.reached.get(threshold) else { return [None; 3] };
+    [reached.t_ms, reached.low_ms.or(reached.high_ms.map(|_| 0.0)), reached.high_ms]
+}
+
+fn error_bars(low: &str, high: &str) -> Value {
+    let encoding = json!({ "y": { "field": low }, "y2": { "field": high } });
+    let has_bounds = json!({ "filter": format!("isValid(datum['{high}'])") });
+    json!({ "transform": [has_bounds], "mark": { "type": "rule", "opacity": 0.4 }, "encoding": encoding })
+}
+
+/// The values of a swept setting as numbers.
+struct NumericAxis<'a> {
+    /// The number that each value stands for.
+    positions: BTreeMap<&'a str, f64>,
+    /// The suffix of the axis title.
+    unit: &'static str,
+}
+
+impl<'a> NumericAxis<'a> {
+    /// Returns `None` unless the values are numbers or durations, or tables that differ in one such field.
+    fn of(sweep: &'a SweepResults, axis: usize) -> Option<Self> {
+        let values = || sweep.points.iter().map(|point| point.values[axis].as_str());
+        let fields = |value: &'a str| value.split(['{', '}', '(', ')', ',', '=', ':', '"']).map(str::trim);
+        let varying_field = |value| {
+            let varies = |&(index, field): &(usize, &str)| {
+                values().any(|other| fields(other).nth(index) != Some(field))
+            };
+            let mut varying = fields(value).enumerate().filter(varies);
+            varying.next().filter(|_| varying.next().is_none()).map(|(_, field)| field)
+        };
+        let parse_all = |unit, parse: fn(&str) -> Option<f64>| {
+            let distinct = BTreeSet::from_iter(values()).into_iter();
+            let positions = distinct.map(|value| Some((value, parse(varying_field(value)?)?)));
+            Some(Self { positions: positions.collect::<Option<_>>()?, unit })
+        };
+        parse_all("", |text| text.parse().ok().filter(|number| *number >= 0.0)).or_else(|| {
+            parse_all(" (ms)", |text| Some(humantime::parse_duration(text).ok()?.as_nanos() as f64 / 1e6))
+        })
+    }
+
+    /// Encodes the column `value`, with a tick at each swept value.
+    fn encoding(&self, name: &str) -> Value {
+        let mut ticks = Vec::from_iter(self.positions.values().copied());
+        ticks.sort_by(f64::total_cmp);
+        let axis =
+            json!({ "values": ticks, "labelExpr": "format(datum.value, ',~r')", "labelOverlap": "greedy" });
+        merged(fitted("value", &format!("{name}{}", self.unit), ticks), json!({ "axis": axis }))
+    }
 }
 
 /// Plots each metric over the values of one axis. Another replication setting distinguishes the lines, and the
@@ -185,10 +269,16 @@ fn curves(summary: &SweepSummary<'_>, axis: usize) -> Section {
     let line = |row: &SweepRow<'_>| sweep.label(row.point, series.as_slice());
     let slice = |row: &SweepRow<'_>| sweep.label(row.point, &fixed);
 
-    let mut base = json!({ "encoding": {
-        "x": { "field": "value", "type": "ordinal", "title": name, "sort": null,
-               "scale": { "type": "point", "domain": names(&value) }, "axis": { "labelAngle": 0, "labelOverlap": true } },
-    }});
+    let numeric = NumericAxis::of(sweep, axis);
+    let x = match &numeric {
+        Some(numeric) => numeric.encoding(name),
+        None => json!({
+            "field": "value", "type": "ordinal", "title": name, "sort": null,
+            "scale": { "type": "point", "domain": names(&value) },
+            "axis": { "labelAngle": 0, "labelOverlap": true },
+        }),
+    };
+    let mut base = json!({ "encoding": { "x": x } });
     if series.is_some() {
         base["encoding"]["color"] = categories("line", &names(&line));
     }
@@ -200,53 +290,36 @@ fn curves(summary: &SweepSummary<'_>, axis: usize) -> Section {
         base["params"] = json!([{ "name": "slice", "value": fullest.map(|(name, _)| name), "bind": menu }]);
         base["transform"] = json!([{ "filter": "datum['other settings'] === slice" }]);
     }
-    let plot =
-        |metric: &str, columns: &[&str], figures: fn(&SweepRow<'_>) -> Option<Vec<f64>>, extra: Value| {
-            let rows = summary.rows().map(|row| {
-                let figures = figures(row).unwrap_or_default();
-                let figures = (0..columns.len()).map(|index| json!(figures.get(index)));
-                [value(row), line(row), slice(row)].into_iter().map(Value::from).chain(figures).collect()
-            });
-            let y = fitted(columns[0], columns[0], summary.rows().filter_map(figures).flatten());
-            let layers = json!([extra, { "mark": { "type": "line", "point": { "size": 45 } } }]);
-            let spec = merged(base.clone(), json!({ "encoding": { "y": y }, "layer": layers }));
-            let columns = [&["value", "line", "other settings"], columns].concat();
-            figure(metric, chart(&format!("{metric} by {name}"), &columns, rows, spec))
-        };
-    let times = ["response time (ms)", "service time (ms)"];
-    let service = || json!({ "mark": { "type": "line", "strokeDash": [4, 3] }, "encoding": { "y": { "field": times[1] } } });
-    let plots = [
-        plot(
-            "Stale reads",
-            &["stale (%)", "low (%)", "high (%)"],
-            |row| estimate(&row.point.stale).map(Vec::from),
-            error_bars(),
-        ),
-        plot(
-            "Failed requests",
-            &["failed (%)", "low (%)", "high (%)"],
-            |row| estimate(&row.failed).map(Vec::from),
-            error_bars(),
-        ),
-        plot(
-            "Mean read latency",
-            &times,
-            |row| Some(vec![row.point.measured.read.mean_ms?, row.point.measured.read_service.mean_ms?]),
-            service(),
-        ),
-        plot(
-            "Mean write latency",
-            &times,
-            |row| Some(vec![row.point.measured.write.mean_ms?, row.point.measured.write_service.mean_ms?]),
-            service(),
-        ),
-    ];
+    let plot = |CurveMetric { title, column, figures }| {
+        let known = || summary.rows().flat_map(figures).flatten();
+        let has_figures = known().next().is_some();
+        let rows = summary.rows().filter(|_| has_figures).map(|row| {
+            let value = value(row);
+            let x =
+                numeric.as_ref().map_or_else(|| json!(value), |numeric| json!(numeric.positions[&*value]));
+            let [figure, low, high] = figures(row);
+            json!([x, line(row), slice(row), figure, low, high])
+        });
+        let lower_bounds = json!({
+            "transform": [{ "filter": "isValid(datum.low) && !isValid(datum.high)" }],
+            "mark": { "type": "point", "shape": "triangle-up" },
+            "encoding": { "y": { "field": "low" } },
+        });
+        let curve = json!({ "mark": { "type": "line", "point": { "size": 45 } } });
+        let layers = json!([error_bars("low", "high"), curve, lower_bounds]);
+        let spec = merged(
+            base.clone(),
+            json!({ "encoding": { "y": fitted(column, column, known()) }, "layer": layers }),
+        );
+        let columns = ["value", "line", "other settings", column, "low", "high"];
+        figure(title, chart(&format!("{title} by {name}"), &columns, rows, spec))
+    };
     let body = html! {
+        div.pair { @for metric in CURVES { (plot(metric)) } }
         p.note {
-            "Vertical bars are 95\u{a0}% intervals. Dashed lines show service time where it differs from \
-             response time."
+            "Vertical bars are 95\u{a0}% intervals. A bar without a point gives only an upper bound, and a \
+             triangle is a lower bound. A figure is missing if there were too few requests."
         }
-        div.pair { @for plot in plots { (plot) } }
     };
     Section::new(&format!("Effect of {name}"), body)
 }
@@ -267,6 +340,11 @@ fn definitions() -> Section {
         (
             "Stale read",
             "A successful read that missed a write which was acknowledged before the read was sent.",
+        ),
+        (
+            "Fresh after (t-visibility)",
+            "The time after a write's acknowledgment from which the given share of reads see that write. Reads \
+             with a concurrent write are excluded.",
         ),
         (
             "Failed request",

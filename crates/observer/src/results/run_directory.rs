@@ -1,7 +1,7 @@
 //! Writes the result files of a run.
 //!
-//! Each treatment has a history, a summary and a report. With several treatments, these files are in one
-//! subdirectory per treatment, and the run's own summary and report cover all treatments.
+//! Each treatment has an experiment file, a history, a summary and a report. With several treatments, these
+//! files are in one subdirectory per treatment, and the run's own summary and report cover all treatments.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -45,7 +45,9 @@ impl RunDirectory {
         for treatment in treatments {
             let path = directory.of_treatment(&treatment.treatment_name());
             fs::create_dir_all(&path).map_err(write_error(&path))?;
+            let file = path.join(RunFile::Experiment.name());
             directory.unfinished.push(path);
+            fs::write(&file, treatment.to_toml()).map_err(write_error(&file))?;
         }
         Ok(directory)
     }

@@ -18,6 +18,8 @@ pub enum RunFile {
     History,
     /// The statistics of one treatment, or of all treatments.
     Summary,
+    /// All settings of one treatment, as an experiment file.
+    Experiment,
 }
 
 impl RunFile {
@@ -26,6 +28,7 @@ impl RunFile {
         match self {
             Self::History => "history.jsonl",
             Self::Summary => "summary.json",
+            Self::Experiment => "experiment.toml",
         }
     }
 }
@@ -121,8 +124,8 @@ pub fn parse_summaries(file: &Path, input: impl io::Read) -> Result<Vec<RunSumma
 /// Finds `file` at `location`.
 ///
 /// For a run's directory, returns the file in it. For a directory of runs, returns the file of the latest
-/// run. For a run with several treatments, returns the history of the first one. Returns any other path
-/// unchanged.
+/// run. For a run with several treatments, returns the history or the experiment file of the first one.
+/// Returns any other path unchanged.
 ///
 /// # Errors
 /// [`LocateRunError`] if a directory of runs cannot be listed or has no completed run.

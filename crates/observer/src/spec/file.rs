@@ -82,12 +82,6 @@ impl ExperimentFile {
         self.document().is_ok_and(|document| document.is_set("sweep"))
     }
 
-    /// Returns true if the file lists regions.
-    #[must_use]
-    pub fn has_regions(&self) -> bool {
-        self.document().is_ok_and(|document| document.is_set("topology.regions"))
-    }
-
     /// Returns the file's settings with `overrides` applied in order. The `[sweep]` table is ignored.
     ///
     /// # Errors

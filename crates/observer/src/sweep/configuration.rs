@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::experiment::{Experiment, ExperimentError, ExperimentResults, RunOptions};
+use super::{ProbeResults, RunSamples};
+use crate::experiment::{ExperimentError, ExperimentResults, RunOptions};
 use crate::spec::{ExperimentSpec, InvalidSetting};
 
 /// All inputs of a simulation except its seed.
@@ -15,7 +16,8 @@ pub struct TrialConfiguration {
     pub label: String,
     /// The settings. Only the first treatment runs.
     pub spec: ExperimentSpec,
-    /// A fixed delay between each write of a probe workload and its read.
+    /// If set, the time from a write to the read that probes for it. The workload `probe` uses this delay for
+    /// its own reads, and any other workload gets [additional reads](RunOptions::probe_delay).
     pub probe_delay: Option<Duration>,
 }
 
@@ -49,27 +51,31 @@ impl TrialConfiguration {
     /// # Panics
     /// If called from within a tokio runtime, or if no runtime can be created.
     pub fn simulate(&self, seed: u64) -> Result<ExperimentResults, SimulationError> {
-        let options = RunOptions { history_only: true, traces: false, ..RunOptions::default() };
-        Ok(self.experiment(seed)?.simulate(options)?)
+        let mut experiment = self.spec.experiment(seed)?;
+        let mut options =
+            RunOptions { history_only: true, traces: self.probe_delay.is_some(), ..RunOptions::default() };
+        match (&mut experiment.workload.probe, self.probe_delay) {
+            (Some(delays), Some(delay)) => *delays = delay..=delay,
+            (_, delay) => options.probe_delay = delay,
+        }
+        Ok(experiment.simulate(options)?)
     }
 
-    /// Like [`simulate`](Self::simulate), but also records the delays of the messages to and from replicas.
+    /// Simulates the configuration once, and reduces the results to counts and samples.
     ///
     /// # Errors
     /// See [`simulate`](Self::simulate).
     ///
     /// # Panics
     /// See [`simulate`](Self::simulate).
-    pub fn simulate_traced(&self, seed: u64) -> Result<ExperimentResults, SimulationError> {
-        Ok(self.experiment(seed)?.simulate(RunOptions { history_only: true, ..RunOptions::default() })?)
-    }
-
-    fn experiment(&self, seed: u64) -> Result<Experiment, InvalidSetting> {
-        let mut experiment = self.spec.experiment(seed)?;
-        if let Some(delay) = self.probe_delay {
-            experiment.workload.probe = Some(delay..=delay);
-        }
-        Ok(experiment)
+    pub fn sample(&self, seed: u64) -> Result<RunSamples, SimulationError> {
+        let mut results = self.simulate(seed)?;
+        let freshness = self
+            .probe_delay
+            .map(|delay| ProbeResults::extract(&mut results.history, &self.spec.workload, delay));
+        let mut samples = RunSamples::from(results);
+        samples.counts.freshness = freshness;
+        Ok(samples)
     }
 
     /// Returns a cache key: with the same build and seed, configurations with equal keys have equal results.

@@ -9,6 +9,7 @@ use chinwag_history::statistics::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::ProbeResults;
 use crate::experiment::ExperimentResults;
 
 /// The results of one configuration, over all its seeds.
@@ -45,9 +46,9 @@ pub struct SweepRun {
     pub failed_writes: u64,
     /// The number of operations that were planned but [not sent](crate::summary::RunSummary::unsent).
     pub unsent: u64,
-    /// The mean response time of reads plus that of writes, in milliseconds. A kind of request that was never
-    /// sent adds nothing. `None` if nothing was sent, or if all reads or all writes were rejected.
-    pub round_ms: Option<f64>,
+    /// The results of the probes, if the configuration has a probe delay.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub freshness: Option<ProbeResults>,
     /// The mean response time of all reads and writes, in milliseconds. `None` if every request was rejected.
     pub mean_ms: Option<f64>,
 }
@@ -126,13 +127,6 @@ impl From<ExperimentResults> for RunSamples {
             }
         }
         let [reads, writes] = latencies(&compact_history, history.measured_from_ns, settings.timeout_ns);
-        counts.round_ms = [(counts.failed_reads, &reads), (counts.failed_writes, &writes)]
-            .into_iter()
-            .filter(|(failed, samples)| *failed > 0 || !samples.response_ms.is_empty())
-            .map(|(_, samples)| average(&samples.response_ms))
-            .reduce(|read, write| Some(read? + write?))
-            .flatten()
-            .map(round_to_microseconds);
         counts.mean_ms =
             average(&[&reads.response_ms[..], &writes.response_ms].concat()).map(round_to_microseconds);
         Self {
@@ -184,12 +178,6 @@ impl Measurements {
         })
     }
 
-    /// Returns the mean of [`SweepRun::round_ms`] over the seeds that have one.
-    #[must_use]
-    pub fn round_ms(&self) -> Option<MeanEstimate> {
-        MeanEstimate::of(&self.runs.iter().filter_map(|run| run.round_ms).collect::<Vec<_>>())
-    }
-
     /// Returns the mean of [`SweepRun::mean_ms`] over the seeds that have one.
     #[must_use]
     pub fn mean_ms(&self) -> Option<MeanEstimate> {
@@ -198,7 +186,7 @@ impl Measurements {
 
     /// Returns false if most reads or most writes failed, or if most operations were never sent. Staleness and
     /// latency then describe a much lighter workload than the one that was requested.
-    pub(super) fn served_workload(&self) -> bool {
+    pub(crate) fn served_workload(&self) -> bool {
         self.total(|run| run.failed_reads) <= self.total(|run| run.reads)
             && self.total(|run| run.failed_writes) <= self.total(|run| run.writes)
             && self.total(|run| run.unsent) <= self.failed().n

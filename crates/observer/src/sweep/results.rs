@@ -5,7 +5,7 @@ use chinwag_history::statistics::Rate;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::Measurements;
+use super::{FRESH_99, Measurements};
 use crate::spec::{ExperimentSpec, SamplingPlan, SweepGrid, Treatment};
 
 /// The results of a sweep. They hold all that a report needs, so the experiment's files are no longer required.
@@ -82,6 +82,7 @@ impl PointResult {
     /// Returns the name and the text of each CSV column.
     fn csv_cells<'a>(&'a self, axes: &'a [String]) -> Vec<(&'a str, String)> {
         let Self { measured, stale, .. } = self;
+        let fresh_after = measured.visibility.reached.get(FRESH_99);
         let figures = [
             ("reads", json!(stale.n)),
             ("stale", json!(stale.count)),
@@ -89,7 +90,6 @@ impl PointResult {
             ("low", json!(stale.low)),
             ("high", json!(stale.high)),
             ("failed_reads", json!(measured.total(|run| run.failed_reads))),
-            ("round_ms", json!(measured.round_ms().map(|it| it.mean))),
             ("read_p50_ms", json!(measured.read.p50_ms)),
             ("read_p99_ms", json!(measured.read.p99_ms)),
             ("write_p50_ms", json!(measured.write.p50_ms)),
@@ -111,6 +111,9 @@ impl PointResult {
             ("seeds", json!(measured.runs.len())),
             ("precision_reached", json!(self.precision_reached)),
             ("mean_ms", json!(measured.mean_ms().map(|it| it.mean))),
+            ("fresh_99_ms", json!(fresh_after.and_then(|it| it.t_ms))),
+            ("fresh_99_low_ms", json!(fresh_after.and_then(|it| it.low_ms))),
+            ("fresh_99_high_ms", json!(fresh_after.and_then(|it| it.high_ms))),
         ];
         let cell = |(name, value): (&'a str, Value)| match value {
             _ if name == "latency" => (name, self.latency.clone()),

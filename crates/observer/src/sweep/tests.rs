@@ -43,7 +43,7 @@ fn percentiles_among_timeouts_are_marked_as_lower_bounds() {
     let measured = Measurements { read: stats, read_service: stats, ..Measurements::default() };
     let results = SweepResults::new(&grid(""), [(0, measured)]);
     let cells = SweepSummary::of(&results).conditions[0].rows[0].cells();
-    assert_eq!(cells[5..7], ["2 / 2", ">= 1000 / 1000"]);
+    assert_eq!(cells[3..5], ["2.0 / 2.0", ">= 1000 / 1000"]);
 }
 
 #[test]
@@ -103,5 +103,6 @@ fn choice_that_did_not_serve_its_workload_is_marked_and_never_optimal() {
     let results = SweepResults::new(&grid("sweep.r = [1, 2, 3]"), measured.into_iter().enumerate());
     let summary = SweepSummary::of(&results);
     assert_eq!(Vec::from_iter(summary.rows().map(SweepRow::marked_name)), ["R=1 *", "R=2 ?", "R=3 ?"]);
+    assert!(summary.conclusion().starts_with("9.00 % of reads were stale. Configurations that"));
     assert!(summary.legend().concat().contains("gave the same counts"));
 }

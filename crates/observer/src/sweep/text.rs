@@ -1,22 +1,27 @@
 //! The table cells of a sweep's results, for the terminal and the report.
 
-use chinwag_history::text::{decimal, interval, percent};
+use chinwag_history::text::{decimal, interval, percent, threshold_time};
 
 use super::{Measurements, PointResult, SweepResults, SweepRow, SweepSummary};
 use crate::spec::Precision;
 
+/// The indexes of the probabilities 90 % and 99 % among the thresholds of a t-visibility curve.
+pub(crate) const FRESH_90: usize = 1;
+pub(crate) const FRESH_99: usize = 2;
+
 impl SweepRow<'_> {
     /// The headings of [`cells`](Self::cells).
-    pub const HEADINGS: [&'static str; 9] = [
-        "reads",
+    pub const HEADINGS: [&'static str; 10] = [
         "stale",
         "95 % interval",
-        "failed",
-        "unsent",
+        "99 % fresh after",
         "read p50",
         "read p99",
         "write p50",
         "write p99",
+        "failed",
+        "unsent",
+        "reads",
     ];
 
     /// Returns the row's name, followed by the marks that [`SweepSummary::legend`] explains.
@@ -30,30 +35,54 @@ impl SweepRow<'_> {
 
     /// Formats the row's figures.
     #[must_use]
-    pub fn cells(&self) -> [String; 9] {
+    pub fn cells(&self) -> [String; 10] {
         let PointResult { measured, stale, .. } = self.point;
         let Measurements { read, write, read_service, write_service, .. } = measured;
-        // The simulation's clock ticks in milliseconds, so decimals would overstate the precision.
         let times = |response: Option<f64>, service, is_lower_bound| {
             let Some(response) = response else { return "-".to_owned() };
             let mark = if is_lower_bound { ">= " } else { "" };
-            format!("{mark}{response:.0} / {}", decimal(service, 0))
+            let digits = usize::from(response < 10.0) + usize::from(response < 1.0);
+            format!("{mark}{response:.digits$} / {}", decimal(service, digits))
         };
         [
-            stale.n.to_string(),
             percent(stale.rate),
             interval(stale),
-            percent(self.failed.rate),
-            measured.total(|run| run.unsent).to_string(),
+            threshold_time(&measured.visibility, FRESH_99),
             times(read.p50_ms, read_service.p50_ms, read.p50_is_lower_bound),
             times(read.p99_ms, read_service.p99_ms, read.p99_is_lower_bound),
             times(write.p50_ms, write_service.p50_ms, write.p50_is_lower_bound),
             times(write.p99_ms, write_service.p99_ms, write.p99_is_lower_bound),
+            percent(self.failed.rate),
+            measured.total(|run| run.unsent).to_string(),
+            stale.n.to_string(),
         ]
     }
 }
 
 impl SweepSummary<'_> {
+    /// Returns the sentence that opens a report: the lowest and the highest stale rate, with their settings.
+    /// Configurations in which most requests failed or were never sent do not count.
+    #[must_use]
+    pub fn conclusion(&self) -> String {
+        let served = self.results.points.iter().filter(|point| point.measured.served_workload());
+        let mut rates = Vec::from_iter(served.filter_map(|point| Some((point.stale.rate?, point))));
+        rates.sort_by(|one, other| one.0.total_cmp(&other.0));
+        let axes = Vec::from_iter(0..self.results.axes.len());
+        let describe =
+            |(rate, point)| format!("{} at {}", percent(Some(rate)), self.results.label(point, &axes));
+        let range = match rates[..] {
+            [] => return "No configuration served enough requests to measure stale reads.".to_owned(),
+            [lowest, .., highest] if lowest.0 < highest.0 => {
+                format!("Stale reads range from {} to {}.", describe(lowest), describe(highest))
+            }
+            [(rate, _), ..] => format!("{} of reads were stale.", percent(Some(rate))),
+        };
+        match self.results.points.len() - rates.len() {
+            0 => range,
+            count => format!("{range} Configurations that served too few requests: {count}."),
+        }
+    }
+
     /// Returns the sentences that explain the notation of the rows.
     #[must_use]
     pub fn legend(&self) -> Vec<&'static str> {

@@ -1,104 +1,138 @@
-//! Tests of the advisor: candidate order, the number of probes, and that a run distinguishes sufficient from
-//! insufficient quorums.
+//! Tests of the advisor: candidate order, the numbers of probes and runs, and the verdicts. The calibration suite
+//! checks the advisor's figures.
 
 use std::time::Duration;
 
-use chinwag_client::Guarantees;
-use chinwag_history::predict::{DelaySamples, LatencyFit};
 use chinwag_history::statistics::Rate;
-use chinwag_observer::advise::{AdviceQuery, CandidateResult, QuorumCandidate};
-use chinwag_observer::spec::ExperimentFile;
-use chinwag_observer::sweep::{Measurements, RunSamples, SweepRun};
+use chinwag_observer::advise::AdviceVerdict::{Inconclusive, Meets, Misses};
+use chinwag_observer::advise::{AdviceQuery, CandidateResult, InconclusiveReason, QuorumCandidate};
+use chinwag_observer::spec::{ExperimentFile, SamplingPlan};
+use chinwag_observer::sweep::{Measurements, ProbeResults, SweepRun};
 
-/// Returns a query for reads immediately after their writes, on a network in which every packet takes 20 ms.
-fn query(target_freshness: f64) -> AdviceQuery {
-    let file =
-        ExperimentFile::parse("slow.toml", "duration = '3s'\ntopology.nodes = 4\nlinks.latency = '20ms'");
+const SLOW_LINKS: &str = "duration = '2s'\ntopology.nodes = 3\nlinks.latency = '20ms'";
+const R1_W1: QuorumCandidate = QuorumCandidate { n: 3, r: 1, w: 1 };
+
+/// Returns a query on the experiment file `text`.
+pub(crate) fn query(text: &str, target_freshness: f64, within_ms: u64) -> AdviceQuery {
     AdviceQuery {
         target_freshness,
-        read_delay: Duration::ZERO,
-        spec: file.unwrap().resolve(&[]).unwrap(),
+        read_delay: Duration::from_millis(within_ms),
+        spec: ExperimentFile::parse("x.toml", text).unwrap().resolve(&[]).unwrap(),
         only: None,
-        precision: None,
-        max_seeds: 1000,
+        sampling: SamplingPlan::default(),
     }
 }
 
-fn candidate([n, r, w]: [u8; 3]) -> QuorumCandidate {
-    QuorumCandidate {
-        n,
-        r,
-        w,
-        predicted: 1.0,
-        latency_ms: 2.0,
-        predicted_read_p99_9_ms: 1.0,
-        predicted_write_p99_9_ms: 1.0,
-    }
+/// Evaluates a candidate from a single run.
+pub(crate) fn probe(query: &AdviceQuery, [n, r, w]: [u8; 3]) -> (CandidateResult, Measurements) {
+    let candidate = QuorumCandidate { n, r, w };
+    let measured = Measurements::from_iter([query.configuration(candidate).sample(1).unwrap()]);
+    (query.evaluate(candidate, &measured), measured)
 }
 
-fn probe(query: &AdviceQuery, choice: [u8; 3]) -> (CandidateResult, Measurements) {
-    let measured =
-        Measurements::from_iter([RunSamples::from(query.configuration(choice).simulate(1).unwrap())]);
-    (query.evaluate(candidate(choice), &measured), measured)
+/// Returns a run with 200 probes and 1,000 reads.
+fn run(stale_probes: u64, stale_reads: u64, predicted: f64) -> SweepRun {
+    let results = ProbeResults {
+        probes: 200,
+        fresh_probes: 200 - stale_probes,
+        stale_reads,
+        predicted: Some(predicted),
+    };
+    SweepRun { reads: 1000, freshness: Some(results), ..SweepRun::default() }
 }
 
 #[test]
-fn candidates_are_ordered_by_quorum_size_then_latency() {
-    // Writes are slow in this fit, so raising W costs more than raising R.
-    let disks = DelaySamples::from_fit(&LatencyFit::published()[1], 1);
-    let candidates = query(0.9).candidates(3, &disks).unwrap();
-    let choices: Vec<[u8; 3]> =
-        candidates.iter().map(|candidate| [candidate.n, candidate.r, candidate.w]).collect();
-    assert_eq!(choices[..4], [[3, 1, 1], [3, 2, 1], [3, 1, 2], [3, 3, 1]]);
-    assert_eq!(choices.len(), 6, "R + W is at most N + 1");
-    assert!(choices.is_sorted_by_key(|[n, r, w]| (*n, r + w)));
-    let overlapping = candidates.iter().filter(|candidate| candidate.r + candidate.w > candidate.n);
-    assert!(overlapping.clone().count() > 0 && overlapping.into_iter().all(|it| it.predicted == 1.0));
-    assert!(candidates[0].predicted < 0.9, "{candidates:?}");
+fn candidates_are_ordered_by_quorum_size_then_fault_tolerance() {
+    let choices = query("", 0.9, 0).candidates(3).into_iter().map(|choice| [choice.r, choice.w]);
+    assert_eq!(Vec::from_iter(choices), [[1, 1], [1, 2], [2, 1], [2, 2], [1, 3], [3, 1]]);
 }
 
 #[test]
 fn probe_count_tolerates_a_few_stale_reads() {
     for fresh in [0.9, 0.99, 0.999, 0.9999] {
-        let query = query(fresh);
-        let probes = query.probes();
-        assert!(Rate::new(probes, probes).low > fresh);
-        assert!(Rate::new(probes - 3, probes).low > fresh, "{probes}");
-        assert!(query.runs() >= 10);
+        let query = query("", fresh, 0);
+        let mut runs = Vec::new();
+        while let Some(batch) = query.next_batch(&runs) {
+            runs.extend(batch.seeds.iter().map(|_| run(0, 0, 1.0)));
+        }
+        let probes = 200 * runs.len() as u64;
+        assert!(runs.len() >= 10 && Rate::new(probes - 3, probes).low > fresh, "{probes}");
     }
-    assert!(query(0.999).probes() > 2995);
 }
 
 #[test]
 fn run_distinguishes_sufficient_from_insufficient_quorums() {
-    let (one, _) = probe(&query(0.9), [3, 1, 1]);
-    assert!(one.reads > 50 && one.high < 0.9 && !one.meets, "{one:?}");
-    assert_eq!((one.availability, one.tolerated_failures), (Some(1.0), 2));
-    let (overlapping, _) = probe(&query(0.9), [3, 3, 1]);
-    assert_eq!((overlapping.fresh, overlapping.meets, overlapping.tolerated_failures), (Some(1.0), true, 0));
+    for workload in [
+        "{ workload = 'mixed' }",
+        "{ workload = 'sets' }",
+        "{ arrivals = 'closed', clients = 9, think = '5ms', records = 2 }",
+    ] {
+        let query = query(&format!("{SLOW_LINKS}\nworkload = {workload}"), 0.8, 0);
+        let (one, measured) = probe(&query, [3, 1, 1]);
+        assert_eq!((one.verdict, one.availability, one.tolerated_failures), (Misses, Some(1.0), 2));
+        assert!(one.probes * 7 < measured.failed().n, "the probes add little load: {one:?}");
+        let (overlapping, _) = probe(&query, [3, 3, 1]);
+        assert_eq!((overlapping.fresh, overlapping.verdict), (Some(1.0), Meets), "{overlapping:?}");
+    }
+}
+
+/// At 500 writes per second, each link must carry 333 kB of values per second.
+#[test]
+fn verdict_depends_on_the_load() {
+    let verdict = |rate, seconds| {
+        let text = format!(
+            "duration = '{seconds}s'\ntopology.nodes = 3\n\
+             links.bandwidth = {{ bytes_per_second = 150_000, queue_bytes = 1_000_000 }}\n\
+             workload = {{ workload = 'a', keys = 'uniform', rate = {rate}, value_bytes = 2000, records = 200 }}\n\
+             replication.kind = 'lww'"
+        );
+        probe(&query(&text, 0.8, 100), [3, 1, 1]).0.verdict
+    };
+    assert_eq!([verdict(40, 10), verdict(1000, 2)], [Meets, Misses]);
 }
 
 #[test]
-fn session_guarantee_makes_r1_fresh_at_the_cost_of_read_latency() {
-    let mut query = query(0.9);
-    query.spec.workload.guarantee = Some(Guarantees::READ_YOUR_WRITES);
-    let (result, measured) = probe(&query, [3, 1, 1]);
-    assert_eq!(result.fresh, Some(1.0));
-    assert!(measured.read_service.p50_ms >= Some(40.0), "{measured:?}");
+fn session_guarantee_makes_r1_fresh_only_in_the_session_of_the_writer() {
+    let with_guarantee = |workload| {
+        let workload = format!("workload = '{workload}', rate = 200, guarantee = 'read-your-writes'");
+        probe(&query(&format!("{SLOW_LINKS}\nworkload = {{ {workload} }}"), 0.9, 0), [3, 1, 1])
+    };
+    let (result, measured) = with_guarantee("probe");
+    assert_eq!((result.fresh, result.verdict), (Some(1.0), Meets));
+    assert!(measured.read.p50_ms >= Some(40.0), "{measured:?}");
+    assert_eq!(with_guarantee("mixed").0.verdict, Misses);
+}
+
+#[test]
+fn missing_or_disagreeing_evidence_is_inconclusive() {
+    let verdict =
+        |runs| query("", 0.9, 0).evaluate(R1_W1, &Measurements { runs, ..Measurements::default() }).verdict;
+    assert_eq!(verdict(vec![run(2, 10, 0.99); 10]), Meets);
+    assert_eq!(verdict(vec![run(60, 0, 1.0); 10]), Misses, "the model has no faults");
+    for (runs, reason) in [
+        (vec![SweepRun { failed_reads: 2000, ..run(0, 0, 1.0) }; 10], InconclusiveReason::WorkloadNotServed),
+        (vec![SweepRun::default(); 10], InconclusiveReason::NoProbes),
+        (vec![run(20, 0, 1.0); 10], InconclusiveReason::IntervalContainsTarget),
+        (vec![run(0, 540, 1.0); 10], InconclusiveReason::WorkloadDisagrees),
+        (vec![run(0, 0, 0.42); 10], InconclusiveReason::PredictionDisagrees),
+        ([vec![run(0, 0, 1.0); 19], vec![run(40, 0, 1.0)]].concat(), InconclusiveReason::RunsDisagree),
+    ] {
+        assert_eq!(verdict(runs), Inconclusive(reason));
+    }
 }
 
 #[test]
 fn failed_reads_and_writes_lower_availability() {
-    let run = SweepRun { reads: 60, failed_reads: 30, writes: 90, failed_writes: 20, ..SweepRun::default() };
+    let run = SweepRun { reads: 60, failed_reads: 30, writes: 90, failed_writes: 20, ..run(0, 0, 1.0) };
     let measured = Measurements { runs: vec![run], ..Measurements::default() };
-    let result = query(0.9).evaluate(candidate([3, 2, 2]), &measured);
+    let result = query("", 0.9, 0).evaluate(R1_W1, &measured);
     assert_eq!((result.fresh, result.availability), (Some(1.0), Some(0.75)));
 }
 
 #[test]
 fn only_candidates_near_the_target_get_more_seeds() {
-    let query = AdviceQuery { precision: "0.3%".parse().ok(), ..query(0.99) };
-    let needs_more =
-        |stale| query.next_batch(&vec![SweepRun { reads: 200, stale, ..SweepRun::default() }; 20]).is_some();
+    let mut query = query("", 0.99, 0);
+    query.sampling.precision = "0.3%".parse().ok();
+    let needs_more = |stale| query.next_batch(&vec![run(stale, 0, 1.0); 20]).is_some();
     assert_eq!([0, 2, 30].map(needs_more), [false, true, false]);
 }

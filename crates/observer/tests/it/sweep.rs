@@ -1,8 +1,9 @@
 //! Tests that simulate the configurations of short sweeps.
 
 use chinwag_history::statistics::{Rate, pool_over_seeds};
+use chinwag_observer::report::{SweepInfo, sweep_report};
 use chinwag_observer::spec::{ExperimentFile, SweepGrid};
-use chinwag_observer::sweep::{Measurements, RunSamples};
+use chinwag_observer::sweep::{Measurements, RunSamples, SweepResults, SweepRun, SweepSummary};
 
 fn grid(text: &str) -> SweepGrid {
     ExperimentFile::parse("test.toml", text).unwrap().grid(&[]).unwrap()
@@ -41,6 +42,26 @@ fn configurations_share_the_requests_and_crashes_of_a_seed() {
     assert_eq!(first, observe(15, 1), "these two configurations differ on every axis");
     let other_seed = observe(0, 2);
     assert!(first.0 != other_seed.0 && first.1 != other_seed.1);
+}
+
+#[test]
+fn report_opens_with_the_swept_setting_on_a_numeric_axis() {
+    for (axis, positions) in [
+        ("rate = [0.25, 1.5]", ["0.25", "1.5"]),
+        ("links.latency = ['250us', '1s 500ms']", ["0.25", "1500.0"]),
+        ("links.latency = [{ exponential.mean = '2ms' }, { exponential.mean = '1s' }]", ["2.0", "1000.0"]),
+    ] {
+        let grid = grid(&format!("[sweep]\nseeds = 2\nr = ['one', 'all']\n{axis}"));
+        let runs = [9, 20, 0, 1].map(|stale| vec![SweepRun { reads: 100, stale, ..SweepRun::default() }]);
+        let measured = runs.map(|runs| Measurements { runs, ..Measurements::default() });
+        let results = SweepResults::new(&grid, measured.into_iter().enumerate());
+        let info = SweepInfo { name: "", command: "", file: "", program: "" };
+        let page = sweep_report(&SweepSummary::of(&results), info);
+        let (opening, _) = page.split_once("<main>").unwrap().1.split_once("</script>").unwrap();
+        assert!(opening.contains("range from 0 % at R=all") && opening.contains("to 20.0 % at R=one"));
+        assert!(positions.iter().all(|x| opening.contains(&format!("[{x},\"R=one\""))), "{opening}");
+        assert!(!opening.contains("ordinal"), "{opening}");
+    }
 }
 
 #[test]
