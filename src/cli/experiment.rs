@@ -180,7 +180,7 @@ fn exit_for_summary(summary: &RunSummary) -> Exit {
 
 /// Formats all statistics of one treatment: the metrics table, repair counts and a simulation's trace hash.
 pub(crate) fn describe_details(results: &ExperimentResults, summary: &RunSummary) -> String {
-    let mut text = format!("== {}\n{}", summary.treatment, table(summary));
+    let mut text = format!("\n== {}\n{}", summary.treatment, table(summary));
     let unsent = format!("Operations never sent: {}\n", results.unsent);
     // For another store only the responses are known, not the nodes' activity.
     if let Some(repairs) = summary.repairs {
@@ -195,7 +195,6 @@ pub(crate) fn describe_details(results: &ExperimentResults, summary: &RunSummary
     if let Some(trace) = &results.trace {
         text.push_str(&format!("Packet trace hash: {trace}\n"));
     }
-    text.push('\n');
     text
 }
 

@@ -28,7 +28,7 @@ async fn anomaly_is_reported_with_its_operations_and_exits_with_5() {
     let output = run_check("read-your-writes.jsonl", &[]).await;
     assert_eq!(output.code, Some(5), "{}", output.stderr);
     let expected = "read-your-writes: 1\n  key k: get 2 missed put 1, which the same session had completed 10 ms earlier\n";
-    assert!(stdout_text(&output).ends_with(expected), "{}", stdout_text(&output));
+    assert!(stdout_text(&output).contains(&format!("{expected}\n")), "{}", stdout_text(&output));
 
     let output = run_check("monotonic-writes.jsonl", &["--json"]).await;
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
@@ -41,7 +41,7 @@ async fn a_clean_history_exits_with_0() {
     for model in ["siblings", "register"] {
         let output = run_check("clean.jsonl", &["--model", model]).await;
         assert_eq!(output.code, Some(0), "{}", stdout_text(&output));
-        assert!(stdout_text(&output).ends_with("\nno anomaly found\n"), "{}", stdout_text(&output));
+        assert!(stdout_text(&output).starts_with("no anomaly found\n"), "{}", stdout_text(&output));
     }
     // Only the requested properties are checked.
     assert_eq!(run_check("stale.jsonl", &["--metrics", "causal"]).await.code, Some(0));
@@ -64,11 +64,7 @@ async fn undecided_verdict_exits_with_4_in_every_format() {
     };
     let output = run(&["--budget", "1"]).await;
     assert_eq!(output.code, Some(4), "{}{}", stdout_text(&output), output.stderr);
-    assert!(
-        stdout_text(&output).lines().last().unwrap().starts_with("undecided: "),
-        "{}",
-        stdout_text(&output)
-    );
+    assert!(stdout_text(&output).starts_with("undecided: "), "{}", stdout_text(&output));
     let output = run(&["--budget", "1", "--json"]).await;
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!((output.code, &report["verdict"]), (Some(4), &"undecided".into()));

@@ -38,8 +38,9 @@ pub fn overview(runs: &[RunSummary]) -> String {
     let has_intervals = pooled.iter().all(Repetitions::has_enough_seeds);
     let rows = ROWS.into_iter().filter(|(name, _)| has_intervals || *name != INTERVAL_ROW);
     lines.extend(rows.map(|(name, cell)| (name.to_owned(), pooled.iter().map(cell).collect())));
-    let mut paragraphs = vec![runs.first().map(heading).unwrap_or_default(), aligned(&lines)];
+    let mut paragraphs = vec![runs.first().map(heading).unwrap_or_default()];
     paragraphs.extend(trade_off(runs));
+    paragraphs.push(aligned(&lines));
     if !has_intervals {
         paragraphs.push(
             "Other seeds may give other results. For confidence intervals, use --repeat 10.\n".to_owned(),

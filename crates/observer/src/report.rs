@@ -5,12 +5,13 @@ use chinwag_history::history::DataModel;
 use chinwag_history::invariants::InvariantViolation;
 use chinwag_history::metrics::LevelMetrics;
 use chinwag_history::statistics::Rate;
-use chinwag_history::text::{WITHIN_RUN_NOTE, interval, milliseconds, percent};
+use chinwag_history::text::{WITHIN_RUN_NOTE, interval, milliseconds, percent, threshold_time};
 use maud::{Markup, Render as _, html};
 
 use crate::regions::RegionTable;
 use crate::summary::RunSummary;
-use crate::table::load;
+use crate::sweep::FRESH_99;
+use crate::table::{load, quantile_cell};
 
 mod chart;
 mod comparison;
@@ -49,18 +50,19 @@ pub fn report(summary: &RunSummary) -> String {
         results::registers(summary),
         load_warning,
         Some(over_time::timeline_section(summary)),
-        Some(results::levels(summary)),
+        Some(results::visibility(summary)),
+        Some(results::latency(summary)),
         regions::regions_section(
             "Regions",
             RegionTable::clients([("", summary)]).into_iter().chain(RegionTable::details(summary)),
         ),
         results::sessions(summary),
-        Some(results::visibility(summary)),
-        Some(results::latency(summary)),
         Some(results::distributions(summary)),
         over_time::coordinators_section(summary),
         space_time::worst_reads(&summary.worst_reads),
         summary.linearizability.is_none().then(|| over_time::recovery_section(summary)),
+        Some(results::levels(summary)),
+        results::predictions(summary),
         load_footnote,
         Some(reproduce::command(summary)),
         Some(reproduce::definitions()),
@@ -103,6 +105,11 @@ fn headline(summary: &RunSummary) -> Markup {
         };
         (typeset(&percent(stale.rate)), label)
     });
+    let fresh_after = summary.levels.iter().map(|level| {
+        let label = html! { "time until 99 % of reads at " em { (level.level) } " were fresh" };
+        (typeset(&threshold_time(&level.visibility.uncontended, FRESH_99)), label)
+    });
+    let p99 = (typeset(&quantile_cell(&summary.latency.all, 0.99)), "p99 of response time".render());
     let converged = match summary.converged_after_ms {
         Some(after) => (milliseconds(Some(after)), "until all replicas converged, after writes stopped"),
         None => ("not observed".to_owned(), "convergence of all replicas"),
@@ -114,8 +121,10 @@ fn headline(summary: &RunSummary) -> Markup {
         (group_digits(summary.unknown), "requests with an unknown outcome"),
         (group_digits(summary.rejected), "rejected requests, which had no effect"),
     ];
-    let cards =
-        at_level.chain(converged.into_iter().chain(rest).map(|(number, label)| (number, label.render())));
+    let cards = at_level
+        .chain(fresh_after)
+        .chain([p99])
+        .chain(converged.into_iter().chain(rest).map(|(number, label)| (number, label.render())));
     let meaning = match summary.model {
         DataModel::Siblings | DataModel::Set | DataModel::List => {
             "A read is stale if it missed any write that had been acknowledged before it was sent."

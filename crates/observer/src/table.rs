@@ -46,28 +46,10 @@ pub(crate) const INTERVAL_ROW: &str = "  95 % interval";
 
 /// The rows of the table, from top to bottom.
 pub(crate) const ROWS: &[MetricRow] = &[
-    MetricRow::new("operations", |level| level.operations.to_string()),
-    MetricRow::new("  reads answered", |level| level.reads.to_string()),
-    MetricRow::new("  unknown outcomes", |level| level.unknown.to_string()),
-    MetricRow::new("  rejected", |level| level.rejected.to_string()),
     MetricRow::new("stale reads", |level| level.stale.rate.count.to_string()),
     MetricRow::new("  rate", |level| percent(level.stale.rate.rate))
         .within(|level| interval(&level.stale.widest())),
     MetricRow::new(INTERVAL_ROW, |level| interval(&level.stale.widest())),
-    MetricRow::new("  design effect", |level| {
-        decimal(level.stale.blocks.map(|blocks| blocks.design_effect), 1)
-    }),
-    MetricRow::new("  with observed writes", |level| percent(level.stale_observed.rate.rate))
-        .within(|level| interval(&level.stale_observed.widest())),
-    MetricRow::new("  lenient", |level| percent(level.stale_lenient.rate.rate))
-        .within(|level| interval(&level.stale_lenient.widest())),
-    MetricRow::new("writes missed per read", |level| decimal(level.k_staleness.mean, 3))
-        .within(|level| mean_interval(level.k_staleness.mean_interval)),
-    MetricRow::new("  more than 1", |level| percent(missed_more_than_one(level))).within(|level| {
-        let (low, high) = wilson(missed_more_than_one(level).unwrap_or(0.0), level.reads.max(1));
-        interval(&Rate { low, high, ..level.stale.rate })
-    }),
-    MetricRow::new("  max", |level| level.k_staleness.max.to_string()),
     MetricRow::heading("fresh after (no write in flight)"),
     MetricRow::new("  50 % of reads", |level| threshold_time(&level.visibility.uncontended, 0))
         .within(|level| threshold_interval(&level.visibility.uncontended, 0)),
@@ -81,10 +63,6 @@ pub(crate) const ROWS: &[MetricRow] = &[
     MetricRow::new("  99.9 %", |level| threshold_time(&level.visibility.uncontended, 3))
         .within(|level| threshold_interval(&level.visibility.uncontended, 3)),
     MetricRow::new(INTERVAL_ROW, |level| threshold_interval(&level.visibility.uncontended, 3)),
-    MetricRow::new("values per read", |level| decimal(level.siblings.mean, 3))
-        .within(|level| mean_interval(level.siblings.mean_interval)),
-    MetricRow::new("  p99", |level| decimal(level.siblings.p99.map(|values| values as f64), 0)),
-    MetricRow::new("  max", |level| level.siblings.max.to_string()),
     MetricRow::heading("response time (from schedule)"),
     MetricRow::new("  p50", |level| quantile_cell(&level.latency.all, 0.5))
         .within(|level| quantile_interval(&level.latency.all, 0.5)),
@@ -99,6 +77,29 @@ pub(crate) const ROWS: &[MetricRow] = &[
         .within(|level| quantile_interval(&level.service_time.all, 0.99)),
     MetricRow::new("  p99.9", |level| quantile_cell(&level.service_time.all, 0.999))
         .within(|level| quantile_interval(&level.service_time.all, 0.999)),
+    MetricRow::new("operations", |level| level.operations.to_string()),
+    MetricRow::new("  reads answered", |level| level.reads.to_string()),
+    MetricRow::new("  unknown outcomes", |level| level.unknown.to_string()),
+    MetricRow::new("  rejected", |level| level.rejected.to_string()),
+    MetricRow::new("writes missed per read", |level| decimal(level.k_staleness.mean, 3))
+        .within(|level| mean_interval(level.k_staleness.mean_interval)),
+    MetricRow::new("  more than 1", |level| percent(missed_more_than_one(level))).within(|level| {
+        let (low, high) = wilson(missed_more_than_one(level).unwrap_or(0.0), level.reads.max(1));
+        interval(&Rate { low, high, ..level.stale.rate })
+    }),
+    MetricRow::new("  max", |level| level.k_staleness.max.to_string()),
+    MetricRow::new("values per read", |level| decimal(level.siblings.mean, 3))
+        .within(|level| mean_interval(level.siblings.mean_interval)),
+    MetricRow::new("  p99", |level| decimal(level.siblings.p99.map(|values| values as f64), 0)),
+    MetricRow::new("  max", |level| level.siblings.max.to_string()),
+    MetricRow::heading("stale rate, diagnostics"),
+    MetricRow::new("  with observed writes", |level| percent(level.stale_observed.rate.rate))
+        .within(|level| interval(&level.stale_observed.widest())),
+    MetricRow::new("  lenient", |level| percent(level.stale_lenient.rate.rate))
+        .within(|level| interval(&level.stale_lenient.widest())),
+    MetricRow::new("  design effect", |level| {
+        decimal(level.stale.blocks.map(|blocks| blocks.design_effect), 1)
+    }),
 ];
 
 /// Formats the summary as a table, followed by the results of the whole run, such as convergence and
@@ -124,6 +125,7 @@ pub fn table(summary: &RunSummary) -> String {
     for violation in summary.violations.iter().take(MAX_VIOLATIONS_SHOWN) {
         text.push_str(&format!("  {}: {}\n", violation.key, violation.description));
     }
+    text.push_str(&summary.predictions.summary_table());
     for line in load(&summary.load) {
         text.push_str(&format!("{line}\n"));
     }
@@ -141,11 +143,6 @@ fn describe_replicas(summary: &RunSummary) -> String {
         let mean = percent(Some(mean));
         let max = percent(Some(max));
         text.push_str(&format!("Divergent keys: mean {mean}, max {max}\n"));
-    }
-    let predicted = summary.predictions.summary_table();
-    if !predicted.is_empty() {
-        text.push_str(&predicted);
-        text.push('\n');
     }
     text.push_str(&match summary.converged_after_ms {
         Some(after) => {

@@ -179,7 +179,7 @@ impl RunArgs {
         let report = directory.finish(&summaries)?;
         output::print(&match format {
             Some(format) => format.render(&summaries)?,
-            None => format!("{details}{}Report: {}\n", overview(&summaries), report.display()),
+            None => format!("{}{details}Report: {}\n", overview(&summaries), report.display()),
         })?;
 
         if let Some((treatment, failure, results)) = first_failure {

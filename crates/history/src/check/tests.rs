@@ -72,7 +72,7 @@ fn clean_history_has_no_anomalies_under_either_model() {
     for model in [DataModel::Siblings, DataModel::Register] {
         let report = check_file("clean", &CheckSettings::new(model));
         assert!(report.anomalies.is_empty(), "{}", render(&report));
-        assert!(render(&report).ends_with("no anomaly found\n"));
+        assert!(render(&report).starts_with("no anomaly found\n"));
     }
 }
 
@@ -136,9 +136,9 @@ fn exhausted_budget_is_reported_as_undecided() {
         (report.verdict, report.undecided.as_slice()),
         (CheckVerdict::Undecided, &[UndecidedReason::Budget(1)][..])
     );
-    let last = "undecided: no anomaly was found, but \
+    let first = "undecided: no anomaly was found, but \
          the linearizability search reached its step limit on 1 key (raise --budget)\n";
-    assert!(render(&report).ends_with(last), "{}", render(&report));
+    assert!(render(&report).starts_with(first), "{}", render(&report));
     assert_eq!(check_log(&text, &CheckSettings::new(DataModel::Register)).verdict, CheckVerdict::NoAnomaly);
     // A metric that was not requested cannot be undecided.
     let only = CheckSettings { only: Some([CheckMetric::Stale].into()), ..settings };

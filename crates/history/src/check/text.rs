@@ -1,5 +1,5 @@
-//! The text form of a check report: one table per consistency level, the metrics of the whole history, and
-//! the anomalies.
+//! The text form of a check report: the anomalies and the verdict, one table per consistency level, and the
+//! metrics of the whole history.
 
 use std::fmt::Write as _;
 
@@ -22,6 +22,9 @@ const LABEL_WIDTH: usize = 34;
 #[must_use]
 pub fn render(report: &CheckReport) -> String {
     let mut out = String::new();
+    render_anomalies(&mut out, &report.anomalies);
+    render_verdict(&mut out, report);
+    out.push('\n');
     let model = match report.model {
         DataModel::Siblings => "siblings",
         DataModel::Register => "register",
@@ -72,9 +75,7 @@ pub fn render(report: &CheckReport) -> String {
         writeln!(out, "\n{}", crate::text::WITHIN_RUN_NOTE).ok();
     }
     render_history_metrics(&mut out, report);
-    render_anomalies(&mut out, &report.anomalies);
-    render_verdict(&mut out, report);
-    out
+    format!("{}\n", out.trim())
 }
 
 fn write_line(out: &mut String, label: &str, text: &str) {
@@ -284,11 +285,6 @@ fn render_verdict(out: &mut String, report: &CheckReport) {
     let reasons = reasons.join("; ");
     let has_stale_reads =
         |level: &LevelReport| level.stale.as_ref().is_some_and(|stale| stale.rate.count > 0);
-    if report.unread_writes > 0 && report.verdict != CheckVerdict::NotChecked {
-        let writes = counted(report.unread_writes, "acknowledged write");
-        writeln!(out, "\nnot checked: the loss of {writes} that no final read followed").ok();
-        out.push_str("hint: let the store converge, and then read every key\n");
-    }
     match report.verdict {
         CheckVerdict::NotChecked => Ok(()),
         CheckVerdict::NoAnomaly
@@ -305,4 +301,9 @@ fn render_verdict(out: &mut String, report: &CheckReport) {
         CheckVerdict::Undecided => writeln!(out, "\nundecided: no anomaly was found, but {reasons}"),
     }
     .ok();
+    if report.unread_writes > 0 && report.verdict != CheckVerdict::NotChecked {
+        let writes = counted(report.unread_writes, "acknowledged write");
+        writeln!(out, "\nnot checked: the loss of {writes} that no final read followed").ok();
+        out.push_str("hint: let the store converge, and then read every key\n");
+    }
 }

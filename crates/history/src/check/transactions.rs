@@ -115,16 +115,7 @@ impl IsolationReport {
     /// Formats the report for a terminal.
     #[must_use]
     pub fn render(&self) -> String {
-        let mut out = format!(
-            "history      {} on {}\nparsed as    {}\n",
-            counted(self.transactions, "transaction"),
-            self.keys,
-            self.interpretation.read_as.join("; ")
-        );
-        for part in &self.interpretation.not_checked {
-            writeln!(out, "not checked  {part}").ok();
-        }
-        writeln!(out, "checked for  {}", self.checked_for).ok();
+        let mut out = String::new();
         for (name, all) in &self.anomalies {
             // Writing to a string cannot fail.
             writeln!(out, "\n{name}: {}", all.len()).ok();
@@ -150,7 +141,17 @@ impl IsolationReport {
             }
             CheckVerdict::NoAnomaly | CheckVerdict::NotChecked => out.push_str("\nno anomaly found\n"),
         }
-        out
+        out += &format!(
+            "\nhistory      {} on {}\nparsed as    {}\n",
+            counted(self.transactions, "transaction"),
+            self.keys,
+            self.interpretation.read_as.join("; ")
+        );
+        for part in &self.interpretation.not_checked {
+            writeln!(out, "not checked  {part}").ok();
+        }
+        writeln!(out, "checked for  {}", self.checked_for).ok();
+        out.trim_start().to_owned()
     }
 }
 

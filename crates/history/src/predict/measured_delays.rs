@@ -130,7 +130,7 @@ impl MeasuredDelays {
         }
         let writes = acknowledged_writes(history);
         for (key, operations) in history.by_key() {
-            let order = WriteOrder::new(operations, VisibilityEvidence::ReturnedOrCovered);
+            let order = WriteOrder::new(operations, VisibilityEvidence::for_model(history.header.model));
             let before = writes.get(key).map_or(&[][..], Vec::as_slice);
             for verdict in StalenessChecker::new(&order)
                 .verdicts()

@@ -72,16 +72,15 @@ pub(super) fn visibility(summary: &RunSummary) -> Section {
             (plot("Reads without a concurrent write", |level| &level.visibility.uncontended))
             (plot("Reads with a concurrent write", |level| &level.visibility.contended))
         }
-        (predictions(summary))
     };
     Section::new("Write visibility", body)
 }
 
 /// Renders predicted next to measured freshness, if the message delays were traced.
-fn predictions(summary: &RunSummary) -> Markup {
+pub(super) fn predictions(summary: &RunSummary) -> Option<Section> {
     let predictions = &summary.predictions;
     if predictions.reads.is_empty() {
-        return Markup::default();
+        return None;
     }
     let plot = |caption: &str, faults: bool| {
         let points = |level: &LevelMetrics| {
@@ -110,8 +109,7 @@ fn predictions(summary: &RunSummary) -> Markup {
         (format!("{}{faults}", reads.level), [group_digits(reads.fresh.n)].into_iter().chain(cells).collect())
     };
     let excluded = &predictions.excluded;
-    html! {
-        h3 { "Measured and predicted" }
+    let body = html! {
         p {
             "The lines are predictions by the model of probabilistically bounded staleness (PBS), from the \
              message delays of this run. The model ignores crashes, network partitions and repair, so the \
@@ -124,7 +122,8 @@ fn predictions(summary: &RunSummary) -> Markup {
             (group_digits(excluded.before_any_write)) " reads before the first write of their key, and "
             (group_digits(excluded.not_traced)) " reads that were not traced."
         }
-    }
+    };
+    Some(Section::new("Measured and predicted", body))
 }
 
 /// Renders latency by quantile, separately for reads and writes.

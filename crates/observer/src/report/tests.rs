@@ -62,6 +62,7 @@ fn report_is_well_formed_and_lists_its_sections() {
     let values_after =
         |start| page.split(start).skip(1).map(|rest| rest.split('"').next()).collect::<Vec<_>>();
     assert_eq!(values_after("href=\"#"), values_after("<h2 id=\""));
+    assert!(page.find("id=\"latency\"").unwrap() < page.find("design effect").unwrap());
     assert!(page.contains("<a href=\"#over-time\">Over time</a>"));
 }
 

@@ -18,6 +18,7 @@ fn one_column_per_level() {
         .map(|line| line.split("  ").map(str::trim).filter(|cell| !cell.is_empty()).collect())
         .collect();
     assert_eq!(rows[0], ["one", "quorum"]);
+    assert_eq!(rows[1][0], "stale reads");
     for expected in [
         ["operations", "3", "1"],
         ["unknown outcomes", "1", "0"],
