@@ -28,7 +28,13 @@ const CASES: [(&str, f64, u64, &str); 20] = [
     ("immediate reads", 0.9, 0, "topology.nodes = 3\nworkload = { records = 2 }\nlinks.latency = '2ms'"),
     ("just too early", 0.9, 17, "topology.nodes = 3\nlinks.latency = '20ms'"),
     ("just late enough", 0.95, 22, "topology.nodes = 3\nlinks.latency = '20ms'"),
-    ("exponential links", 0.9, 40, "topology.nodes = 4\nlinks.latency.exponential.mean = '20ms'"),
+    (
+        "exponential links",
+        0.9,
+        40,
+        "topology.nodes = 4\n\
+         links.latency.exponential = { mean = '20ms', cap = '200ms' }",
+    ),
     (
         "heavy tail",
         0.95,
@@ -91,7 +97,7 @@ const CASES: [(&str, f64, u64, &str); 20] = [
         3,
         "topology.nodes = 3\n\
          workload = { arrivals = 'closed', clients = 3, think = '10ms' }\n\
-         links.latency.exponential.mean = '2ms'",
+         links.latency.exponential = { mean = '2ms', cap = '200ms' }",
     ),
     (
         "few writes",
@@ -113,7 +119,7 @@ const CASES: [(&str, f64, u64, &str); 20] = [
         10,
         "topology.nodes = 3\n\
          workload = { workload = 'a' }\n\
-         replication.kind = 'lww'\nlinks.latency.exponential.mean = '5ms'",
+         replication.kind = 'lww'\nlinks.latency.exponential = { mean = '5ms', cap = '200ms' }",
     ),
     ("counters", 0.9, 5, "topology.nodes = 3\nworkload = { workload = 'counters' }\nlinks.latency = '10ms'"),
     (
@@ -122,7 +128,7 @@ const CASES: [(&str, f64, u64, &str); 20] = [
         10,
         "topology.nodes = 5\n\
          workload = { routing = 'random' }\n\
-         replication.n = 5\nlinks.latency.exponential.mean = '8ms'",
+         replication.n = 5\nlinks.latency.exponential = { mean = '8ms', cap = '200ms' }",
     ),
 ];
 

@@ -9,7 +9,7 @@ use chinwag_observer::advise::{AdviceQuery, CandidateResult, InconclusiveReason,
 use chinwag_observer::spec::{ExperimentFile, SamplingPlan};
 use chinwag_observer::sweep::{Measurements, ProbeResults, SweepRun};
 
-const SLOW_LINKS: &str = "duration = '2s'\ntopology.nodes = 3\nlinks.latency = '20ms'";
+const SLOW_LINKS: &str = "duration = '500ms'\ntopology.nodes = 3\nlinks.latency = '20ms'";
 const R1_W1: QuorumCandidate = QuorumCandidate { n: 3, r: 1, w: 1 };
 
 /// Returns a query on the experiment file `text`.
@@ -23,10 +23,10 @@ pub(crate) fn query(text: &str, target_freshness: f64, within_ms: u64) -> Advice
     }
 }
 
-/// Evaluates a candidate from a single run.
+/// Evaluates a candidate from five runs.
 pub(crate) fn probe(query: &AdviceQuery, [n, r, w]: [u8; 3]) -> (CandidateResult, Measurements) {
     let candidate = QuorumCandidate { n, r, w };
-    let measured = Measurements::from_iter([query.configuration(candidate).sample(1).unwrap()]);
+    let measured = (1..=5).map(|seed| query.configuration(candidate).sample(seed).unwrap()).collect();
     (query.evaluate(candidate, &measured), measured)
 }
 
@@ -88,7 +88,7 @@ fn verdict_depends_on_the_load() {
         );
         probe(&query(&text, 0.8, 100), [3, 1, 1]).0.verdict
     };
-    assert_eq!([verdict(40, 10), verdict(1000, 2)], [Meets, Misses]);
+    assert_eq!([verdict(40, 3), verdict(1000, 1)], [Meets, Misses]);
 }
 
 #[test]

@@ -49,7 +49,10 @@ fn report_opens_with_the_swept_setting_on_a_numeric_axis() {
     for (axis, positions) in [
         ("rate = [0.25, 1.5]", ["0.25", "1.5"]),
         ("links.latency = ['250us', '1s 500ms']", ["0.25", "1500.0"]),
-        ("links.latency = [{ exponential.mean = '2ms' }, { exponential.mean = '1s' }]", ["2.0", "1000.0"]),
+        (
+            "links.latency.exponential = [{ mean = '2ms', cap = '9s' }, { mean = '1s', cap = '9s' }]",
+            ["2.0", "1000.0"],
+        ),
     ] {
         let grid = grid(&format!("[sweep]\nseeds = 2\nr = ['one', 'all']\n{axis}"));
         let runs = [9, 20, 0, 1].map(|stale| vec![SweepRun { reads: 100, stale, ..SweepRun::default() }]);

@@ -51,21 +51,21 @@ fn advice_matches_planted_delays() {
     let three_nodes = |seconds| load(seconds) + THREE_NODES;
     let rows = [("fresh", binomial(1.0 / 3.0, 1000.0)), ("predicted", binomial(1.0 / 3.0, 3000.0))];
     let case = "Reads after 95 ms: only the writer's node has the write";
-    assert_eq!(check(&three_nodes(20), 95, [3, 1, 1], case, &rows), AdviceVerdict::Misses);
+    assert_eq!(check(&three_nodes(4), 95, [3, 1, 1], case, &rows), AdviceVerdict::Misses);
     let rows = ["fresh", "predicted", "workload_fresh", "availability"].map(|path| (path, Exactly(1.0)));
-    check(&three_nodes(2), 105, [3, 1, 1], "Reads after 105 ms: every node has the write", &rows);
+    check(&three_nodes(1), 105, [3, 1, 1], "Reads after 105 ms: every node has the write", &rows);
 
     // A read is stale if another node wrote its key between 20 and 100 ms earlier.
     let workload_fresh = libm::exp(-250.0 / 256.0 * 0.08 * 2.0 / 3.0);
-    let rows = [("workload_fresh", binomial(workload_fresh, 2000.0)), ("probes", poisson(400.0))];
-    check(&three_nodes(8), 20, [3, 1, 1], "4,000 Poisson requests to 256 keys, reads after 20 ms", &rows);
+    let rows = [("workload_fresh", binomial(workload_fresh, 2000.0)), ("probes", poisson(500.0))];
+    check(&three_nodes(2), 20, [3, 1, 1], "5,000 Poisson requests to 256 keys, reads after 20 ms", &rows);
     let round_trip = WithinPercent(200.0, 3.0);
     let rows =
         [("read_p99_ms", round_trip), ("write_p99_ms", round_trip), ("tolerated_failures", Exactly(1.0))];
-    check(&three_nodes(3), 0, [3, 2, 2], "R = W = 2: one round trip", &rows);
+    check(&three_nodes(1), 0, [3, 2, 2], "R = W = 2: one round trip", &rows);
 
     let slow_node =
-        load(8) + "topology.nodes = 8\nstep = [{ at = '0s', links = { to = 'node5', latency = '100ms' } }]";
+        load(2) + "topology.nodes = 8\nstep = [{ at = '0s', links = { to = 'node5', latency = '100ms' } }]";
     let rows = ["fresh", "predicted"].map(|path| (path, binomial(57.0 / 64.0, 400.0)));
     let case = "One slow node of N = 8: 1 − 7/8 × 1/8";
     assert_eq!(check(&slow_node, 20, [8, 1, 1], case, &rows), AdviceVerdict::Misses);
