@@ -67,9 +67,10 @@ pub struct LinkFaults {
     pub mtu: Option<usize>,
     /// Whether packets are delivered in order, as on nearly every real path. Default: `true`.
     ///
-    /// If true, a packet cannot arrive before any packet that was sent earlier. At high packet rates, the
-    /// observed latency is therefore higher than the configured latency. If false, each packet has its own
-    /// latency, and QUIC mistakes the reordering for loss. Duplicates and packets chosen by `reorder` are
+    /// If true, a packet cannot arrive before any packet that was sent earlier. Packets that are sent close
+    /// together then have similar latencies, and the distribution is the configured one at every packet
+    /// rate. If false, each packet has an independent latency. QUIC then mistakes the reordering for loss,
+    /// and messages wait for earlier packets of their stream. Duplicates and packets chosen by `reorder` are
     /// never kept in order.
     pub fifo: bool,
 }

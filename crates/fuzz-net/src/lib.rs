@@ -11,6 +11,7 @@
 //! | `socket`, `delay` | [`FaultySocket`]: a real UDP socket with a table's faults |
 //! | `relay` | [`TcpRelay`]: a TCP proxy with a table's faults, for external processes |
 //! | `sim` | [`SimNet`]: a simulated network with a table's faults; the same seed gives the same bytes |
+//! | `timer` | [`PreciseTimer`], [`virtual_time_runtime`]: sleeps that are finer than a millisecond |
 //! | `scenario` | [`Scenario`]: a schedule of faults, in TOML |
 //! | `nemesis` | [`Nemesis`]: generates a scenario's steps at random |
 //! | `play` | [`play`]: runs a scenario's steps against a table |
@@ -60,6 +61,7 @@ mod relay;
 mod schema;
 mod sim;
 mod socket;
+mod timer;
 
 pub use clock::ClockOffset;
 pub use disk::{DiskDurability, DiskFault, DiskFile, DiskSettings, FileCorruption, IoFaultKind};
@@ -73,6 +75,7 @@ pub use scenario::{
     RingAction, Scenario, ScenarioAction, ScenarioError, ScenarioPhase, ScenarioProblem, ScenarioStep,
 };
 pub use selector::NodeSelector;
-pub use sim::{SimNet, SimRuntime, SimSocket, SimStats};
+pub use sim::{SimNet, SimRuntime, SimSocket, SimStats, SimulationSettings};
 pub use socket::FaultySocket;
 pub use table::{FaultTable, LinkReport};
+pub use timer::{PreciseTimer, virtual_time_runtime};

@@ -2,11 +2,16 @@
 //!
 //! A verdict depends only on the link's state, the time that the caller passes in, and the packet's length.
 
-use crate::faults::{Bandwidth, GilbertElliott, LATENCY_MAX, LinkFaults};
-use crate::random::{RandomStream, below};
-use serde::Serialize;
+mod ordered_latency;
+
 use std::num::NonZeroU8;
 use std::time::Duration;
+
+use ordered_latency::OrderedLatency;
+use serde::Serialize;
+
+use crate::faults::{Bandwidth, GilbertElliott, LATENCY_MAX, LinkFaults};
+use crate::random::{RandomStream, below};
 
 /// One directed link between two nodes.
 #[derive(Clone, Debug)]
@@ -16,6 +21,7 @@ pub struct Link {
     base_latency: Duration,
     blocked: bool,
     random: RandomStream,
+    ordered_latency: OrderedLatency,
     /// The latest due time of any packet, ignoring duplicates and reordering. On a FIFO link no later packet
     /// is due before it.
     last_due_ns: u64,
@@ -125,6 +131,7 @@ impl Link {
             base_latency: Duration::ZERO,
             blocked: false,
             random: RandomStream::new(seed, &["link", from, to]),
+            ordered_latency: OrderedLatency::default(),
             last_due_ns: 0,
             in_burst: false,
             busy_until_ns: 0,
@@ -134,6 +141,9 @@ impl Link {
 
     /// Replaces the faults. The random stream is not reset.
     pub fn set_faults(&mut self, faults: LinkFaults) {
+        if faults.latency != self.faults.latency {
+            self.ordered_latency = OrderedLatency::default();
+        }
         self.faults = faults;
     }
 
@@ -191,7 +201,7 @@ impl Link {
         self.stats
     }
 
-    /// Evaluates one packet of a burst. The first delivered packet sets `burst_latency`, and later packets
+    /// Evaluates one packet of a burst. The first packet sets `burst_latency`, and later packets
     /// reuse it.
     fn evaluate_segment(
         &mut self,
@@ -202,7 +212,8 @@ impl Link {
         let draws = PacketDraws::draw(&mut self.random);
         self.stats.sent += 1;
         self.stats.bytes += len as u64;
-        // Runs before the early returns, because every packet advances the Markov chain.
+        // Every packet advances the latency process and the Markov chain, so both come before the early returns.
+        let latency = *burst_latency.get_or_insert_with(|| self.next_latency(now_ns, draws.latency));
         let lost_in_burst = self.advance_burst_loss(&draws);
         if self.blocked {
             self.stats.blocked += 1;
@@ -221,7 +232,6 @@ impl Link {
             return PacketVerdict::Overflowed;
         };
         let sample = |(u1, u2)| self.base_latency + self.faults.latency.sample(u1, u2);
-        let latency = *burst_latency.get_or_insert_with(|| sample(draws.latency));
         let again_after =
             (draws.duplicate < self.faults.duplicate).then(|| queue_delay + sample(draws.duplicate_latency));
         let corruption = (draws.corrupt < self.faults.corrupt)
@@ -237,6 +247,14 @@ impl Link {
         self.stats.corrupted += u64::from(corruption.is_some());
         self.stats.reordered += u64::from(reordered);
         PacketVerdict::Deliver { after, again_after, corruption }
+    }
+
+    /// Returns the latency of a packet that is sent at `now_ns`, given two uniform random values.
+    fn next_latency(&mut self, now_ns: u64, (u1, u2): (f64, f64)) -> Duration {
+        let LinkFaults { latency, fifo, .. } = &self.faults;
+        let sample =
+            if *fifo { self.ordered_latency.sample(latency, now_ns, u1) } else { latency.sample(u1, u2) };
+        self.base_latency + sample
     }
 
     /// Advances the Gilbert-Elliott Markov chain by one packet. Returns true if that packet is dropped.
@@ -271,7 +289,7 @@ impl Link {
     }
 
     /// Returns the effective delay of a packet: `delay`, or longer if a FIFO link must deliver earlier
-    /// packets first.
+    /// packets first, as after a reduction of its latency.
     fn schedule(&mut self, now_ns: u64, delay: Duration) -> Duration {
         let mut due_ns = now_ns.saturating_add(nanos(delay));
         if self.faults.fifo {

@@ -21,6 +21,7 @@ use crate::faults::LinkFaults;
 use crate::nemesis::{DrawContext, Nemesis};
 use crate::plan::FaultPlan;
 use crate::selector::NodeSelector;
+use crate::sim::SimulationSettings;
 
 /// A schedule of faults, read from TOML.
 ///
@@ -63,6 +64,8 @@ pub struct Scenario {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub watch: bool,
     links: LinkFaults,
+    /// The speed of simulated clients, processors and disks.
+    pub simulation: SimulationSettings,
     #[serde(skip_serializing_if = "Option::is_none")]
     disk: Option<DiskSettings>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -4,20 +4,10 @@
 mod packet;
 mod ports;
 mod runtime;
+mod settings;
 mod socket;
 mod trace;
 
-pub use runtime::SimRuntime;
-pub use socket::SimSocket;
-
-use crate::link::{PacketVerdict, nanos};
-use crate::socket::segments;
-use crate::table::{BurstDecision, FaultTable, LinkEnds, NodeIndex, canonical};
-use packet::{DeliveryKey, InFlightQueue, SimPacket};
-use parking_lot::Mutex;
-use ports::{PortId, PortOwner, PortTable, ReceivedPacket};
-use quinn::udp::Transmit;
-use serde::Serialize;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
@@ -25,25 +15,37 @@ use std::pin::pin;
 use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Poll, Waker};
 use std::time::Duration;
+
+use packet::{DeliveryKey, InFlightQueue, SimPacket};
+use parking_lot::Mutex;
+use ports::{PortId, PortOwner, PortTable, ReceivedPacket};
+use quinn::udp::Transmit;
+pub use runtime::SimRuntime;
+use serde::Serialize;
+pub use settings::SimulationSettings;
+pub use socket::SimSocket;
 use tokio::task::AbortHandle;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 use trace::TraceHasher;
 
-/// The minimum latency of every packet. It equals one tick of tokio's timers, which limits the precision of
-/// arrivals anyway. Without it, a client that sends a request as soon as it gets a response would keep the
-/// paused clock from advancing.
-const LATENCY_MIN: Duration = Duration::from_millis(1);
+use crate::link::{PacketVerdict, nanos};
+use crate::socket::segments;
+use crate::table::{BurstDecision, FaultTable, LinkEnds, NodeIndex, canonical};
+use crate::timer::PreciseTimer;
+
+/// The minimum latency of every packet. Without it, a client that sends a request as soon as it gets a
+/// response would keep the virtual clock from advancing.
+const LATENCY_MIN: Duration = Duration::from_micros(10);
 
 /// An in-memory network that applies a [`FaultTable`] in the same way as real sockets do. Clones share one
 /// network.
 ///
-/// On a paused clock (`tokio::runtime::Builder::start_paused`, `current_thread`), a run is a function of the
-/// table's seed and of the packets sent. The clock must be paused from the start; otherwise the fraction of a
-/// millisecond at which it stops affects every timestamp.
+/// In a [`virtual_time_runtime`](crate::virtual_time_runtime), a run is a function of the table's seed and of
+/// the packets sent. The same is true on a tokio runtime that starts paused, but arrival times are then
+/// rounded up to whole milliseconds.
 ///
 /// - Sends never block. A burst is evaluated as a unit, as on a real socket.
-/// - Packets arrive in order of due time, then in order of sending. Times are rounded up to tokio's tick of
-///   one millisecond, which is also the minimum latency.
+/// - Packets arrive in order of due time, then in order of sending. Every packet takes at least 10 µs.
 /// - Each receive buffer holds 1 MiB, and at most 256 MiB may be in flight. Packets beyond either limit are
 ///   dropped and counted.
 /// - Packets in flight outlive their destination socket. The next socket bound to the address receives them,
@@ -86,6 +88,7 @@ struct NetState {
     trace: TraceHasher,
     stats: SimStats,
     is_mtu_discovery_disabled: bool,
+    client_latency: Duration,
     /// Wakes the dispatcher, which sleeps until the earliest packet that it knows of is due.
     dispatcher: Option<Waker>,
 }
@@ -156,6 +159,12 @@ impl SimNet {
         self.0.state.lock().is_mtu_discovery_disabled = true;
     }
 
+    /// Sets the latency of the packets that no link carries, which are those to and from clients. The default
+    /// is the minimum latency.
+    pub fn set_client_latency(&self, latency: Duration) {
+        self.0.state.lock().client_latency = latency;
+    }
+
     /// Returns the network's counters.
     #[must_use]
     pub fn stats(&self) -> SimStats {
@@ -185,8 +194,10 @@ impl NetShared {
             state.stats.bytes += segment.len() as u64;
         }
         let first_due_ns = state.in_flight.first_due_ns();
+        let has_link = matches!(ends, Some((_, Some(_))));
+        let client_latency = if has_link { Duration::ZERO } else { state.client_latency };
         for (after, contents) in packet::deliveries(transmit, &verdicts) {
-            let due_ns = now_ns.saturating_add(nanos(after.max(LATENCY_MIN)));
+            let due_ns = now_ns.saturating_add(nanos((after + client_latency).max(LATENCY_MIN)));
             let packet =
                 SimPacket { from: source.address, to: destination, ends, ecn: transmit.ecn, contents };
             if !state.in_flight.push(due_ns, packet) {
@@ -280,7 +291,8 @@ impl NetState {
 
 /// The dispatcher task, which delivers all packets in order of due time.
 async fn dispatch(shared: Weak<NetShared>) {
-    let mut sleep = pin!(sleep_until(Instant::now()));
+    let timer = PreciseTimer::simulated();
+    let mut sleep = pin!(timer.sleep_until(Instant::now()));
     let mut receivers = Vec::new();
     poll_fn(|cx| {
         loop {
@@ -288,7 +300,7 @@ async fn dispatch(shared: Weak<NetShared>) {
             let next = shared.deliver_due(cx.waker(), &mut receivers);
             receivers.drain(..).for_each(Waker::wake);
             let Some(next_ns) = next else { return Poll::Pending };
-            sleep.as_mut().reset(shared.table.instant_at(next_ns));
+            sleep.set(timer.sleep_until(shared.table.instant_at(next_ns)));
             if sleep.as_mut().poll(cx).is_pending() {
                 return Poll::Pending;
             }

@@ -1,11 +1,11 @@
 //! A node's injected dependencies: sockets, clocks, randomness and storage. Production, live experiments and
 //! simulation differ only in these.
 
-use std::fmt;
-use std::io;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use chinwag_protocol::TlsEnvironment;
 use chinwag_storage::Engine;
@@ -48,6 +48,12 @@ pub trait WallClock: fmt::Debug + Send + Sync {
     fn time_suspended(&self) -> Duration {
         Duration::ZERO
     }
+}
+
+/// The processor of a simulated node. Without one, a node's work takes no simulated time.
+pub trait SimulatedProcessor: fmt::Debug + Send + Sync {
+    /// Waits for as long as the node needs for this many requests, after those that arrived earlier.
+    fn serve(&self, requests: u32) -> Pin<Box<dyn Future<Output = ()> + Send>>;
 }
 
 /// The socket factory for the operating system's UDP sockets.
@@ -95,4 +101,6 @@ pub struct Environment {
     pub tracer: Option<Arc<dyn RequestTracer>>,
     /// The observer of all messages to and from peers. Production uses none.
     pub message_tap: Option<Arc<dyn MessageTap>>,
+    /// The model of the time that requests take. Production uses none.
+    pub processor: Option<Arc<dyn SimulatedProcessor>>,
 }

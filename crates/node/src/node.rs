@@ -500,6 +500,7 @@ async fn serve(service: Arc<NodeService>, endpoint: Endpoint) {
         streams: service.listeners.streams.clone(),
         rejections: endpoint.rejections.clone(),
         message_tap: endpoint.message_tap.clone(),
+        processor: endpoint.processor.clone(),
     };
     let handle = move |party, connection: quinn::Connection| {
         if party == RemoteParty::Member {

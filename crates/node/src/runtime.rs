@@ -44,23 +44,22 @@ mod clock;
 mod memory;
 mod watchdog;
 
-use std::io;
 use std::net::UdpSocket;
 use std::pin::Pin;
 use std::sync::{Arc, mpsc};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{io, thread};
 
 use chinwag_protocol::TlsEnvironment;
 use chinwag_storage::{Engine, WalAppender};
+pub use clock::SystemClock;
 use futures_util::future::BoxFuture;
+pub use memory::MemoryGovernor;
 use quinn::{AsyncTimer, AsyncUdpSocket, TokioRuntime};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::environment::{Environment, UdpSockets};
-pub use clock::SystemClock;
-pub use memory::MemoryGovernor;
 
 /// Gossip pauses once the node's runtime has run no task for between one and two times this long.
 const HANG_TIMEOUT: Duration = Duration::from_secs(2);
@@ -103,6 +102,7 @@ impl NodeRuntime {
             seed,
             tracer: None,
             message_tap: None,
+            processor: None,
         }
     }
 

@@ -1,22 +1,31 @@
 //! The disks of simulated nodes: in memory by default, or the real storage engine on a disk that can fail.
 
+mod syncs;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
-use chinwag_fuzz_net::{DiskDurability, DiskFault, DiskFile, DiskSettings, FileCorruption, IoFaultKind};
+use chinwag_fuzz_net::{
+    DiskDurability, DiskFault, DiskFile, DiskSettings, FileCorruption, IoFaultKind, SimulationSettings,
+};
 use chinwag_node::storage::{
     CorruptedRecords, CorruptionKind, DiskOptions, Durability, Engine, EngineOpenError, FileKind, IoFault,
     MemoryEngine, SimulatedDisk,
 };
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
+use syncs::{SyncSchedule, TimedEngine};
 use tempfile::TempDir;
 
 /// The disks of all nodes of a simulation.
 #[derive(Debug)]
-pub struct Disks(pub(crate) DiskKind);
+pub struct Disks {
+    pub(crate) kind: DiskKind,
+    pub(crate) sync_time: Duration,
+}
 
 #[derive(Debug)]
 pub(crate) enum DiskKind {
@@ -37,13 +46,13 @@ pub(crate) struct FaultyDisks {
 }
 
 impl Disks {
-    /// Creates in-memory engines, which never fail.
+    /// Creates in-memory engines, which never fail and take no time.
     pub const fn in_memory() -> Self {
-        Self(DiskKind::InMemory(BTreeMap::new()))
+        Self { kind: DiskKind::InMemory(BTreeMap::new()), sync_time: Duration::ZERO }
     }
 
     /// Creates simulated disks with `settings`, whose faults are determined by `seed`. Without settings, the
-    /// nodes use in-memory engines.
+    /// nodes use [in-memory engines](Self::in_memory). A sync takes the default time of [`SimulationSettings`].
     ///
     /// # Errors
     /// Fails if the temporary directory for the disks cannot be created.
@@ -53,7 +62,7 @@ impl Disks {
             DiskDurability::Buffered => Durability::Buffered,
             DiskDurability::Fsync => Durability::Fsync,
         };
-        Ok(Self(DiskKind::Faulty(Box::new(FaultyDisks {
+        let kind = DiskKind::Faulty(Box::new(FaultyDisks {
             disks: BTreeMap::new(),
             corrupted: BTreeMap::new(),
             options: DiskOptions {
@@ -63,7 +72,8 @@ impl Disks {
             },
             rng: StdRng::seed_from_u64(seed),
             directory: tempfile::Builder::new().prefix("chinwag-disks-").tempdir()?,
-        }))))
+        }));
+        Ok(Self { kind, sync_time: SimulationSettings::default().sync_time })
     }
 
     /// Opens the engine of a starting node. The engine's disk work runs on `runtime`, and therefore pauses
@@ -73,39 +83,43 @@ impl Disks {
         node: &str,
         runtime: &dyn quinn::Runtime,
     ) -> Result<Arc<dyn Engine>, EngineOpenError> {
-        match &mut self.0 {
+        let syncs = Arc::new(SyncSchedule::new(self.sync_time));
+        let inner: Arc<dyn Engine> = match &mut self.kind {
             DiskKind::InMemory(engines) => {
                 // The reopened engine keeps the data of the previous process, whose handle can no longer
                 // write.
                 let engine = Arc::new(engines.get(node).map_or_else(MemoryEngine::new, |it| it.reopen()));
                 engines.insert(node.to_owned(), engine.clone());
-                Ok(engine)
+                engine
             }
             DiskKind::Faulty(disks) => {
                 let options = disks.options;
-                let (engine, workers) = disks.disk(node).open(&options)?;
+                let syncs = syncs.clone();
+                let (engine, workers) =
+                    disks.disk(node).open_paced(&options, move || syncs.clone().finish_current())?;
                 runtime.spawn(Box::pin(workers));
-                Ok(engine)
+                engine
             }
-        }
+        };
+        Ok(Arc::new(TimedEngine { inner, syncs }))
     }
 
     /// Returns the data directory of a node, or `None` if the engines are in memory.
     pub fn data_directory(&mut self, node: &str) -> Option<PathBuf> {
-        let DiskKind::Faulty(disks) = &mut self.0 else { return None };
+        let DiskKind::Faulty(disks) = &mut self.kind else { return None };
         Some(disks.disk(node).data())
     }
 
     /// Stops a node's engine immediately, without flushing queued writes.
     pub(crate) fn kill(&mut self, node: &str) {
-        if let DiskKind::Faulty(disks) = &mut self.0 {
+        if let DiskKind::Faulty(disks) = &mut self.kind {
             disks.disk(node).kill();
         }
     }
 
     /// Removes everything that a stopped node has stored.
     pub(crate) fn wipe(&mut self, node: &str) -> io::Result<()> {
-        match &mut self.0 {
+        match &mut self.kind {
             DiskKind::InMemory(engines) => drop(engines.remove(node)),
             DiskKind::Faulty(disks) => disks.disk(node).wipe()?,
         }

@@ -10,12 +10,12 @@ mod cluster;
 mod disks;
 mod engine;
 mod error;
+mod processor;
 mod testbed;
-mod time;
 
+pub use chinwag_fuzz_net::virtual_time_runtime;
 pub use cluster::SimCluster;
 pub use disks::Disks;
 pub use engine::{DefectiveEngine, EngineDefect};
 pub use error::ClusterError;
 pub use testbed::Testbed;
-pub use time::virtual_time_runtime;

@@ -14,6 +14,7 @@ use std::time::Duration;
 use chinwag_client::{Client, ClusterSecret, EndpointKind, TlsEnvironment, TlsIdentity, client};
 use chinwag_fuzz_net::{
     ClockOffset, DiskFault, FaultTable, FaultySocket, Scenario, SimNet, SimRuntime, SimSocket,
+    SimulationSettings,
 };
 use chinwag_node::storage::{DiskEngine, DiskOptions, Engine};
 use chinwag_node::{Environment, RequestTracer, SocketFactory, UdpSockets, WallClock};
@@ -26,6 +27,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::disks::{DiskKind, Disks};
 use crate::error::ClusterError;
+use crate::processor::Processor;
 
 /// How often a condition is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -41,6 +43,8 @@ const TASK_EXIT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const SIMULATED_START: Duration = Duration::from_secs(1_800_000_000);
 /// The address of all simulated clients.
 const SIMULATED_CLIENT_IP: Ipv4Addr = Ipv4Addr::new(10, 255, 0, 1);
+/// The one-way delay between a client and a node, unless a scenario sets it.
+const CLIENT_LATENCY: Duration = Duration::from_millis(1);
 /// The port on which a simulated node accepts clients and peers.
 const SIMULATED_PORT: u16 = 7000;
 /// The gossip port of a simulated node. It stays the same across restarts, which is the harder case for peers
@@ -57,6 +61,8 @@ pub struct Testbed {
     clocks: BTreeMap<String, Arc<SkewedClock>>,
     /// Receives the trace events of all nodes. `None` if requests are not traced.
     tracer: Option<Arc<dyn RequestTracer>>,
+    /// The simulated time that a node needs for one request. `None` if requests take no simulated time.
+    service_time: Option<Duration>,
     environment_hook: EnvironmentHook,
 }
 
@@ -97,7 +103,8 @@ impl Testbed {
         Self::new(TestbedKind::Live { directory }, table, true_time)
     }
 
-    /// Creates a testbed with a simulated network. The current tokio runtime's clock must be paused.
+    /// Creates a testbed with a simulated network, on which clients are 1 ms from the nodes, and nodes need
+    /// no time for their work. The current tokio runtime's clock must be paused.
     pub fn simulated(table: FaultTable) -> Self {
         Self::simulated_with(table, Disks::in_memory())
     }
@@ -106,6 +113,7 @@ impl Testbed {
     pub fn simulated_with(table: FaultTable, disks: Disks) -> Self {
         let tasks_before = Handle::current().metrics().num_alive_tasks();
         let net = SimNet::new(table.clone());
+        net.set_client_latency(CLIENT_LATENCY);
         let kind = TestbedKind::Simulated { net, runtime: SimRuntime::new(), disks, tasks_before };
         let true_time = Arc::new(SimulatedTime(Instant::now()));
         Self::new(kind, table, true_time)
@@ -117,13 +125,24 @@ impl Testbed {
     /// Fails if the temporary directory for the disks cannot be created.
     pub fn for_scenario(scenario: &Scenario, seed: u64) -> Result<Self, ClusterError> {
         let disks = Disks::new(scenario.disk(), seed).map_err(ClusterError::TempDirectory)?;
-        let testbed = Self::simulated_with(FaultTable::new(seed), disks);
+        let testbed = Self::simulated_with(FaultTable::new(seed), disks).with_speed(scenario.simulation);
         if let TestbedKind::Simulated { net, .. } = &testbed.kind
             && !scenario.limits_mtu()
         {
             net.disable_mtu_discovery();
         }
         Ok(testbed)
+    }
+
+    /// Sets the speed of a simulation's clients, processors and disks. A live testbed is left unchanged.
+    #[must_use]
+    pub fn with_speed(mut self, settings: SimulationSettings) -> Self {
+        if let TestbedKind::Simulated { net, disks, .. } = &mut self.kind {
+            net.set_client_latency(settings.client_latency);
+            disks.sync_time = settings.sync_time;
+            self.service_time = Some(settings.service_time);
+        }
+        self
     }
 
     /// Makes all nodes report their trace events to `tracer`. By default, requests are not traced. Tracing
@@ -155,6 +174,7 @@ impl Testbed {
             true_time,
             clocks: BTreeMap::new(),
             tracer: None,
+            service_time: None,
             environment_hook: EnvironmentHook::default(),
         }
     }
@@ -215,6 +235,7 @@ impl Testbed {
             seed,
             tracer: self.tracer.clone(),
             message_tap: None,
+            processor: self.service_time.map(|time| Arc::new(Processor::new(time)) as _),
         };
         Ok((self.environment_hook.0)(node, environment))
     }
@@ -228,8 +249,7 @@ impl Testbed {
     ) -> Result<BTreeMap<String, Client>, ClusterError> {
         let (endpoint, identity) = self.client_endpoint(None, secret, rng)?;
         let client = |(name, address): (&String, SocketAddr)| {
-            let mut config = client::quic_config(&identity)?;
-            config.initial_dst_cid_provider(initial_id_provider(rng));
+            let config = client_config(&identity, rng)?;
             Ok((name.clone(), Client::with_quic(endpoint.clone(), config, &[address])?))
         };
         addresses.map(client).collect()
@@ -247,9 +267,7 @@ impl Testbed {
         rng: &mut StdRng,
     ) -> Result<(quinn::Endpoint, quinn::ClientConfig), ClusterError> {
         let (endpoint, identity) = self.client_endpoint(Some(name), secret, rng)?;
-        let mut config = client::quic_config(&identity)?;
-        config.initial_dst_cid_provider(initial_id_provider(rng));
-        Ok((endpoint, config))
+        Ok((endpoint, client_config(&identity, rng)?))
     }
 
     fn client_endpoint(
@@ -342,12 +360,14 @@ impl Testbed {
 
     /// Returns true if the nodes have simulated disks that can fail.
     pub const fn has_faulty_disks(&self) -> bool {
-        matches!(self.kind, TestbedKind::Simulated { disks: Disks(DiskKind::Faulty(_)), .. })
+        matches!(self.kind, TestbedKind::Simulated { disks: Disks { kind: DiskKind::Faulty(_), .. }, .. })
     }
 
     /// Applies `fault` to a node's disk. Returns false if the disks cannot fail.
     pub(crate) fn disk_fault(&mut self, node: &str, fault: DiskFault) -> Result<bool, ClusterError> {
-        let TestbedKind::Simulated { disks: Disks(DiskKind::Faulty(disks)), .. } = &mut self.kind else {
+        let TestbedKind::Simulated { disks: Disks { kind: DiskKind::Faulty(disks), .. }, .. } =
+            &mut self.kind
+        else {
             return Ok(false);
         };
         disks.apply(node, fault).map_err(|source| ClusterError::Disk { member: node.to_owned(), source })?;
@@ -383,6 +403,13 @@ impl Testbed {
             || Arc::new(SkewedClock { true_time: self.true_time.clone(), offset_nanos: AtomicI64::new(0) });
         self.clocks.entry(node.to_owned()).or_insert_with(accurate_clock).clone()
     }
+}
+
+/// Returns a client's QUIC configuration, with connection ids that are drawn from `rng`.
+fn client_config(identity: &TlsIdentity, rng: &mut StdRng) -> Result<quinn::ClientConfig, ClusterError> {
+    let mut config = client::quic_config(identity)?;
+    config.initial_dst_cid_provider(initial_id_provider(rng));
+    Ok(config)
 }
 
 /// Binds a node's real sockets behind the fault injector.

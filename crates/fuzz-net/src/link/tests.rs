@@ -1,8 +1,9 @@
 //! Tests of packet verdicts: determinism, the independence of links and packets, and each kind of fault.
 
+use proptest::prelude::*;
+
 use super::*;
 use crate::faults::Latency;
-use proptest::prelude::*;
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 
@@ -92,22 +93,40 @@ fn probabilities_are_clamped_to_zero_and_one() {
 }
 
 #[test]
-fn a_fifo_link_keeps_order_and_never_shortens_a_latency() {
-    let mut ordered = link(LinkFaults { fifo: true, ..noisy() });
-    let mut unordered = link(noisy());
-    let mut last_due = Duration::ZERO;
-    let mut overtaken = 0;
-    for now_ms in 0..1000 {
-        let now = MS(now_ms);
-        let a = ordered.evaluate(nanos(now), 100);
-        let b = unordered.evaluate(nanos(now), 100);
-        let (Some(a), Some(b)) = (delay(a), delay(b)) else { continue };
-        assert!(a >= b);
-        assert!(now + a >= last_due);
-        overtaken += u32::from(now + b < last_due);
-        last_due = now + a;
+fn a_fifo_link_keeps_order_and_the_distribution_at_every_rate() {
+    // Each distribution has its 10th, 50th and 90th percentile in milliseconds, from the closed form.
+    let cases = [
+        (Latency::Uniform { min: MS(10), max: MS(30) }, [12.0, 20.0, 28.0]),
+        (Latency::Exponential { min: MS(1), mean: MS(20), cap: MS(40) }, [3.107, 14.86, 40.0]),
+        (Latency::LogNormal { median: MS(20), sigma: 0.5, cap: MS(500) }, [10.54, 20.0, 37.96]),
+        (Latency::LogNormal { median: MS(20), sigma: 0.01, cap: MS(500) }, [19.75, 20.0, 20.26]),
+        (Latency::LogNormal { median: MS(20), sigma: 0.0, cap: MS(500) }, [20.0; 3]),
+        (Latency::Uniform { min: MS(20), max: MS(20) }, [20.0; 3]),
+    ];
+    for (latency, percentiles) in cases {
+        for (gap, packets) in [(MS(1) / 2, 400_000), (MS(10), 40_000), (MS(1000), 20_000)] {
+            let mut link = link(LinkFaults { latency: latency.clone(), ..LinkFaults::default() });
+            let mut delays: Vec<_> =
+                (0..packets).map(|i| delay(link.evaluate(nanos(gap * i), 100)).unwrap()).collect();
+            assert!(delays.windows(2).all(|pair| pair[0] <= gap + pair[1]));
+            delays.sort();
+            for (percent, known) in [10, 50, 90].into_iter().zip(percentiles) {
+                let measured = delays[delays.len() * percent / 100].as_secs_f64() * 1e3;
+                assert!(
+                    (measured / known - 1.0).abs() < 0.05,
+                    "{latency} every {gap:?}: p{percent} is {measured}"
+                );
+            }
+        }
     }
-    assert!(overtaken > 100, "{overtaken}");
+}
+
+#[test]
+fn packets_overtake_each_other_without_fifo() {
+    let mut link = link(noisy());
+    let due: Vec<_> =
+        (0..1000).filter_map(|i| Some(MS(i) + delay(link.evaluate(nanos(MS(i)), 100))?)).collect();
+    assert!(due.windows(2).filter(|pair| pair[0] > pair[1]).count() > 100);
 }
 
 #[test]

@@ -20,6 +20,7 @@ use crate::disk::{DiskFault, DiskFaultName, DiskFile, DiskSettings};
 use crate::faults::{Bandwidth, GilbertElliott, Latency, LinkFaults, mtu, probability, travel_time};
 use crate::nemesis::Nemesis;
 use crate::selector::{ALL, NodeSelector};
+use crate::sim::SimulationSettings;
 
 /// Converts an error of the TOML parser in `text`.
 pub(super) fn malformed(text: &str, error: &toml::de::Error) -> ScenarioError {
@@ -52,6 +53,7 @@ pub(super) fn read(table: DeTable<'_>, text: &str) -> Result<Scenario, ScenarioE
         phase: wire.phase,
         watch: wire.watch,
         links: wire.links,
+        simulation: wire.simulation,
         disk: wire.disk,
         nemesis,
         steps,
@@ -116,6 +118,9 @@ struct ScenarioWire {
     /// The initial latency and faults of all links between nodes.
     #[serde(default)]
     links: LinkFaults,
+    /// The speed of simulated clients, processors and disks.
+    #[serde(default)]
+    simulation: SimulationSettings,
     /// The settings of simulated disks.
     disk: Option<DiskSettings>,
     /// Random faults, as an alternative to `step`.

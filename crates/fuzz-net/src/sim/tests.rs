@@ -1,13 +1,15 @@
 //! Tests of the simulated network on a paused clock, through the socket interface that QUIC uses.
 
+use std::io::{ErrorKind, IoSliceMut};
+
+use quinn::AsyncUdpSocket;
+use quinn::udp::RecvMeta;
+use tokio::time::{advance, sleep, timeout};
+
 use super::*;
 use crate::faults::{Bandwidth, Latency, LinkFaults};
 use crate::selector::NodeSelector;
 use crate::socket::FaultySocket;
-use quinn::AsyncUdpSocket;
-use quinn::udp::RecvMeta;
-use std::io::{ErrorKind, IoSliceMut};
-use tokio::time::{advance, sleep, timeout};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 
@@ -104,20 +106,19 @@ async fn an_earlier_packet_wakes_the_dispatcher() {
     assert_eq!(receive_text(&fixture.b).await, "slow");
 }
 
-#[tokio::test(start_paused = true)]
-async fn no_packet_is_faster_than_a_millisecond() {
-    let fixture = NetFixture::new();
-    for (from, to) in [
-        (&fixture.a, &fixture.b),
-        (&fixture.client, &fixture.a),
-        (&fixture.a, &fixture.client),
-        (&fixture.a, &fixture.a),
-    ] {
-        let start = Instant::now();
-        send(&**from, to, b"fast");
-        receive_text(to).await;
-        assert_eq!(start.elapsed(), MS(1));
-    }
+#[test]
+fn latencies_are_exact_down_to_the_minimum() {
+    crate::virtual_time_runtime().block_on(async {
+        let NetFixture { table, net, a, b, client } = NetFixture::new();
+        table.set_base_latencies([("a", "b", Duration::from_micros(50))]);
+        net.set_client_latency(Duration::from_micros(1234));
+        for (from, to, micros) in [(&a, &b, 50), (&b, &a, 10), (&client, &a, 1234), (&a, &client, 1234)] {
+            let start = Instant::now();
+            send(&**from, to, b"fast");
+            receive_text(to).await;
+            assert_eq!(start.elapsed(), Duration::from_micros(micros));
+        }
+    });
 }
 
 #[tokio::test(start_paused = true)]

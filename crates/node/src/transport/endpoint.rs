@@ -15,7 +15,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 
 use crate::counters::RejectionCounters;
-use crate::environment::{Environment, SocketFactory, WallClock};
+use crate::environment::{Environment, SimulatedProcessor, SocketFactory, WallClock};
 use crate::tracer::MessageTap;
 
 /// The size of one connection's datagram send buffer, in bytes.
@@ -118,6 +118,7 @@ pub(crate) struct Endpoint {
     handshake_config: Arc<Mutex<HandshakeConfig>>,
     pub(crate) rejections: Arc<RejectionCounters>,
     pub(crate) message_tap: Option<Arc<dyn MessageTap>>,
+    pub(crate) processor: Option<Arc<dyn SimulatedProcessor>>,
 }
 
 /// The TLS and QUIC settings for future handshakes.
@@ -194,6 +195,7 @@ impl Endpoint {
             runtime,
             sockets: environment.sockets.clone(),
             message_tap: environment.message_tap.clone(),
+            processor: environment.processor.clone(),
             handshake_config: Arc::new(Mutex::new(handshake_config)),
             rejections: Arc::default(),
         })

@@ -20,6 +20,7 @@ use tracing::Instrument;
 
 use crate::context::TaskGroup;
 use crate::counters::{QueueHighWaterMarks, RejectionCounters};
+use crate::environment::SimulatedProcessor;
 use crate::reply::{ReplyBatch, ReplyHandle, ResponseStream};
 use crate::tracer::MessageTap;
 use crate::transport::admission::{ADMISSION_TIMEOUT, MemoryLimiter};
@@ -135,6 +136,8 @@ pub(crate) struct ServerContext {
     pub(crate) rejections: Arc<RejectionCounters>,
     /// Observes the streams that peers open.
     pub(crate) message_tap: Option<Arc<dyn MessageTap>>,
+    /// Delays requests in a simulation.
+    pub(crate) processor: Option<Arc<dyn SimulatedProcessor>>,
 }
 
 /// Authenticates the other side of a connection, and serves it until the connection closes or the client's
@@ -253,7 +256,7 @@ async fn read_requests<S: StreamService>(
     reader: &mut FrameReader,
     stream: &Arc<ResponseStream>,
     permits: &Arc<Semaphore>,
-    ServerContext { request_tasks, memory_limiter, .. }: &ServerContext,
+    ServerContext { request_tasks, memory_limiter, processor, .. }: &ServerContext,
 ) -> Option<Bytes> {
     let mut next = next_frame(reader, stream).await?;
     if next.call == OPENING_CALL {
@@ -267,7 +270,11 @@ async fn read_requests<S: StreamService>(
         // A malformed frame is ignored here, and reported when it is read as the next frame.
         batch.extend(once(next).chain(from_fn(|| reader.next_buffered().ok()?)).take(batch_limit));
         let frames = batch.drain(..);
-        let acquired = permits.clone().acquire_many_owned(frames.len().try_into().ok()?).await.ok()?;
+        let count = frames.len().try_into().ok()?;
+        if let Some(processor) = processor {
+            processor.serve(count).await;
+        }
+        let acquired = permits.clone().acquire_many_owned(count).await.ok()?;
         stream.queues.requests.record(REQUESTS_PER_STREAM_MAX - permits.available_permits());
         stream.update_round_trip();
         let replies = ReplyBatch::new(stream, acquired, request_tasks);

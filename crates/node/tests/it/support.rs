@@ -114,6 +114,7 @@ fn environment_with(engine: Arc<dyn Engine>) -> Environment {
         seed: [1; 32],
         tracer: None,
         message_tap: None,
+        processor: None,
     }
 }
 

@@ -1,14 +1,17 @@
 //! `Commit`, the future that resolves when a batch is durable, and the tracker that wakes such futures.
 
-use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Context, Poll, Wake, Waker, ready};
 use std::thread::Thread;
+
+use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 /// A future that resolves when a batch and all earlier ones are durable as configured. Dropping the future
 /// does not cancel the write.
@@ -20,6 +23,20 @@ pub struct Commit(CommitState);
 enum CommitState {
     Resolved(Result<(), CommitError>),
     Submitted { number: u64, progress: Arc<CommitTracker> },
+    Delayed(Box<DelayedCommit>),
+}
+
+/// See [`Commit::not_before`].
+struct DelayedCommit {
+    commit: Commit,
+    time: Instant,
+    sleep: Pin<Box<dyn Future<Output = ()> + Send + Sync>>,
+}
+
+impl fmt::Debug for DelayedCommit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("DelayedCommit").field(&self.commit).field(&self.time).finish()
+    }
 }
 
 /// The reason why a batch did not become durable. The batch may or may not be present after a restart, and
@@ -54,6 +71,12 @@ impl Commit {
         (move || progress.finish(1), commit)
     }
 
+    /// Withholds the result until `time`, for a simulation of a slow disk. `sleep` must end at that time.
+    /// [`wait`](Self::wait) ignores the delay, because simulated time stands still while the thread is blocked.
+    pub fn not_before(self, time: Instant, sleep: impl Future<Output = ()> + Send + Sync + 'static) -> Self {
+        Self(CommitState::Delayed(Box::new(DelayedCommit { commit: self, time, sleep: Box::pin(sleep) })))
+    }
+
     /// Returns the commit's result without waiting, or `None` if the commit is pending. Commits resolve in
     /// order, so a caller with many commits can await the first and then check the others.
     #[must_use]
@@ -61,6 +84,9 @@ impl Commit {
         match &self.0 {
             CommitState::Resolved(outcome) => Some(outcome.clone()),
             CommitState::Submitted { number, progress } => progress.outcome(*number),
+            CommitState::Delayed(delayed) => {
+                delayed.commit.outcome().filter(|_| Instant::now() >= delayed.time)
+            }
         }
     }
 
@@ -70,6 +96,9 @@ impl Commit {
     /// # Errors
     /// See [`CommitError`].
     pub fn wait(mut self) -> Result<(), CommitError> {
+        if let CommitState::Delayed(delayed) = &mut self.0 {
+            return std::mem::replace(&mut delayed.commit, Self::resolved(Ok(()))).wait();
+        }
         // The caller may be the task that drives the WAL appender, so the writer thread must do the write.
         if let CommitState::Submitted { progress, .. } = &self.0 {
             progress.wake_writer_thread();
@@ -90,9 +119,16 @@ impl Future for Commit {
     type Output = Result<(), CommitError>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        match &self.0 {
+        match &mut self.get_mut().0 {
             CommitState::Resolved(outcome) => Poll::Ready(outcome.clone()),
             CommitState::Submitted { number, progress } => progress.poll(*number, context),
+            CommitState::Delayed(delayed) => {
+                let outcome = ready!(Pin::new(&mut delayed.commit).poll(context));
+                if Instant::now() < delayed.time {
+                    ready!(delayed.sleep.as_mut().poll(context));
+                }
+                Poll::Ready(outcome)
+            }
         }
     }
 }

@@ -9,7 +9,20 @@ mod corruption;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
 pub use corruption::{CorruptedRecords, CorruptionKind, FileKind};
+use parking_lot::Mutex;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::background::maintain;
 use super::device::Device;
@@ -21,22 +34,10 @@ use super::{
     AdmissionError, CloseError, ColumnFamily, Commit, DiskEngine, DiskOptions, Engine, EngineHealth,
     EngineOpenError, LossReport, ReadError, RecordPage, WriteBatch,
 };
-use bytes::Bytes;
-use parking_lot::Mutex;
-use rand::rngs::StdRng;
-use rand::{RngExt, SeedableRng};
-use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::ops::Range;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
 
 /// The unit in which unsynced data reaches the disk, or does not.
 const PAGE_BYTES: usize = 4096;
-/// The time that each step of the WAL writer takes.
+/// The default pause after each step of the WAL writer.
 const STEP_LATENCY: Duration = Duration::from_millis(1);
 /// How often an idle or stalled engine looks for background work.
 const POLL: Duration = Duration::from_millis(50);
@@ -152,6 +153,18 @@ impl SimulatedDisk {
         &self,
         options: &DiskOptions,
     ) -> Result<(Arc<dyn Engine>, impl Future<Output = ()> + Send + use<>), EngineOpenError> {
+        self.open_paced(options, || sleep(STEP_LATENCY))
+    }
+
+    /// Like [`open`](Self::open), but the WAL writer awaits `pause()` after each write, instead of 1 ms.
+    ///
+    /// # Errors
+    /// See [`EngineOpenError`].
+    pub fn open_paced<P: Fn() -> F + Send, F: Future<Output = ()> + Send>(
+        &self,
+        options: &DiskOptions,
+        pause: P,
+    ) -> Result<(Arc<dyn Engine>, impl Future<Output = ()> + Send + use<P, F>), EngineOpenError> {
         self.kill();
         self.device.0.lock().allocated.clear();
         let (engine, workers) = DiskEngine::open_stepped(&self.data(), options, self.device.clone())?;
@@ -161,7 +174,7 @@ impl SimulatedDisk {
             device: self.device.clone(),
         });
         *self.process.lock() = Some(process.clone());
-        Ok((process.clone(), process.work()))
+        Ok((process.clone(), process.work(pause)))
     }
 
     /// Ends the open engine as `kill -9` would. Everything it has written stays in the page cache.
@@ -338,7 +351,7 @@ impl Device for SimulatedDevice {
 }
 
 impl SimulatedEngine {
-    async fn work(self: Arc<Self>) {
+    async fn work<F: Future<Output = ()>>(self: Arc<Self>, pause: impl Fn() -> F) {
         let woken = || self.workers.lock().as_ref().map(|workers| workers.writer.woken());
         while let Some(woken) = woken() {
             if self.device.0.lock().has(IoFault::Stall) {
@@ -346,7 +359,7 @@ impl SimulatedEngine {
                 continue;
             }
             match self.step() {
-                Ok(WriterStep::Worked) => sleep(STEP_LATENCY).await,
+                Ok(WriterStep::Worked) => pause().await,
                 Ok(WriterStep::Idle(time)) => {
                     drop(timeout(time.map_or(POLL, |time| time.min(POLL)), woken).await)
                 }

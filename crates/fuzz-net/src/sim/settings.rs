@@ -1,0 +1,54 @@
+//! The settings that give simulated clients, processors and disks their speed.
+
+use std::time::Duration;
+
+use schemars::JsonSchema;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize};
+
+use crate::duration::{self, human};
+
+/// The upper limit of each setting. A slower cluster would not start within its timeouts.
+const TIME_MAX: Duration = Duration::from_millis(500);
+
+/// The speed of simulated clients, processors and disks: the table `[simulation]` of a scenario.
+///
+/// A live run ignores these settings, because the machine determines its speed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct SimulationSettings {
+    /// The one-way delay between a client and a node, at most 500 ms. Like every packet, a client's packet
+    /// takes at least 10 µs. Default: 50 µs.
+    #[serde(serialize_with = "duration::serialize", deserialize_with = "limited")]
+    #[schemars(with = "String")]
+    pub client_latency: Duration,
+    /// The processor time that a node needs for one request of a client or of another node, at most 500 ms.
+    /// A node has one processor, so requests that arrive too fast wait in a queue. Default: 4 µs.
+    #[serde(serialize_with = "duration::serialize", deserialize_with = "limited")]
+    #[schemars(with = "String")]
+    pub service_time: Duration,
+    /// The duration of one sync of the write-ahead log, at most 500 ms. The writes that arrive during a sync
+    /// share the next sync. Default: 1 ms.
+    #[serde(serialize_with = "duration::serialize", deserialize_with = "limited")]
+    #[schemars(with = "String")]
+    pub sync_time: Duration,
+}
+
+/// `docs/reference/scenarios.md` describes how the defaults were measured.
+impl Default for SimulationSettings {
+    fn default() -> Self {
+        Self {
+            client_latency: Duration::from_micros(50),
+            service_time: Duration::from_micros(4),
+            sync_time: Duration::from_millis(1),
+        }
+    }
+}
+
+fn limited<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+    let time = duration::deserialize(deserializer)?;
+    if time > TIME_MAX {
+        return Err(D::Error::custom(format!("{} exceeds the limit of {}", human(time), human(TIME_MAX))));
+    }
+    Ok(time)
+}
