@@ -30,7 +30,7 @@ pub use compare::{
     PbsComparison, TimeBinning,
 };
 pub use fits::{DelayMixture, LatencyFit, MixtureComponent, ParseFitError};
-pub use measured_delays::{ExcludedReads, MISSED_MAX, MeasuredDelays};
+pub use measured_delays::{ExcludedReads, MISSED_MAX, MeasuredDelays, RealizedDelays};
 
 /// The largest supported replication factor.
 pub const N_MAX: usize = 15;

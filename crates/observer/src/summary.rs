@@ -12,7 +12,7 @@ use chinwag_history::metrics::{
     CoordinatorMetrics, HistoryMetrics, LevelMetrics, OperationLatencies, RegionMetrics,
 };
 use chinwag_history::pacing::LoadSummary;
-use chinwag_history::predict::{ComparisonSettings, MeasuredDelays, PbsComparison};
+use chinwag_history::predict::{ComparisonSettings, MeasuredDelays, PbsComparison, RealizedDelays};
 use chinwag_history::statistics::{Rate, RateEstimate};
 use chinwag_node::NodeActivity;
 use serde::{Deserialize, Serialize};
@@ -105,6 +105,8 @@ pub struct RunSummary {
     pub convergence: Convergence,
     /// The accuracy and speed of the failure detector. `None` for an external store.
     pub failure_detector: Option<FailureDetectorStats>,
+    /// The delays that messages actually had.
+    pub delays: RealizedDelays,
     /// The staleness that the model predicts from the traced message delays, next to the measured staleness.
     pub predictions: PbsComparison,
     /// One of the worst stale reads for each kind of cause.
@@ -372,6 +374,7 @@ impl RunSummary {
             sessions: details.sessions,
             linearizability: details.linearizability,
             bounds_only_counters: details.bounds_only_counters,
+            delays: delays.realized(),
             predictions: delays.compare(&ComparisonSettings::default()),
             worst_reads: worst_by_cause(history),
         }

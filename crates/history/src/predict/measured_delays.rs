@@ -23,6 +23,19 @@ pub struct MeasuredDelays {
     pub(super) write_read_pairs: Vec<[PoolPosition; 2]>,
     pub(super) excluded: ExcludedReads,
     delays: [RunningMean; 4],
+    /// The time that reads spent between the client and the coordinator, in both directions together.
+    client_round_trip: RunningMean,
+}
+
+/// The mean one-way delays that the messages of successful operations had while no fault was active. A delay
+/// is `None` if no such message was traced, and includes the time until the receiver handled the message.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub struct RealizedDelays {
+    /// The delay between a coordinator and another replica, in milliseconds. Acknowledgements of writes are
+    /// left out, because they also wait for the disk.
+    pub link_ms: Option<f64>,
+    /// The delay between a client and its node, in milliseconds, from the round trips of reads.
+    pub client_ms: Option<f64>,
 }
 
 /// The key of a pool. Operations are interchangeable if they have the same kind, consistency level, node and
@@ -146,7 +159,18 @@ impl MeasuredDelays {
     /// active, in milliseconds: write request, acknowledgement, read request and read response.
     #[must_use]
     pub fn mean_delays_ms(&self) -> [Option<f64>; 4] {
-        self.delays.map(|RunningMean { sum, n }| (n > 0).then(|| sum / n as f64 / 1e6))
+        self.delays.map(RunningMean::millis)
+    }
+
+    /// Returns the mean delays of links and of clients.
+    #[must_use]
+    pub fn realized(&self) -> RealizedDelays {
+        let [write, _acknowledgement, read, response] = self.delays;
+        let link = RunningMean { sum: write.sum + read.sum + response.sum, n: write.n + read.n + response.n };
+        RealizedDelays {
+            link_ms: link.millis(),
+            client_ms: self.client_round_trip.millis().map(|it| it / 2.0),
+        }
     }
 
     pub(super) fn timing(&self, PoolPosition { pool, index }: PoolPosition) -> &OperationTiming {
@@ -171,6 +195,9 @@ impl MeasuredDelays {
         };
         if !group.faults {
             self.add_delays(operation, coordinator);
+            if !operation.is_write() {
+                self.client_round_trip.add(timing.overhead_ns);
+            }
         }
         let pools = &mut self.pools;
         let pool = *self.groups.entry(group).or_insert_with_key(|group| {
@@ -278,6 +305,11 @@ impl OperationTiming {
 }
 
 impl RunningMean {
+    /// Returns the mean of values in nanoseconds as milliseconds, or `None` without values.
+    fn millis(self) -> Option<f64> {
+        (self.n > 0).then(|| self.sum / self.n as f64 / 1e6)
+    }
+
     fn add(&mut self, value: i64) {
         self.sum += value as f64;
         self.n += 1;

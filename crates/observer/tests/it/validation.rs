@@ -39,9 +39,6 @@ pub(crate) const MAX_READ_DELAY_MS: u64 = 200;
 const ROUND: Duration = Duration::from_millis(320);
 /// The clients' request timeout.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The minimum of every delay. Shorter delays would all be rounded up to one tick of the simulated clock, and
-/// be delivered after the other events of that tick.
-const TICK: Duration = Duration::from_millis(1);
 /// The maximum delay, as a multiple of the mean.
 const MAX_DELAY_IN_MEANS: u32 = 12;
 
@@ -122,7 +119,7 @@ impl ModelValidation {
             (&owners, &readers, self.other_mean),
         ];
         for (from, to, mean) in directions {
-            let latency = Latency::Exponential { min: TICK, mean, cap: MAX_DELAY_IN_MEANS * mean };
+            let latency = Latency::Exponential { min: Duration::ZERO, mean, cap: MAX_DELAY_IN_MEANS * mean };
             table.set_links(from, to, LinkFaults { latency, fifo: false, ..LinkFaults::default() });
         }
     }

@@ -87,8 +87,8 @@ fn measured_staleness_matches_prediction_from_delays() {
     measured.add_history(&history);
     let delays = measured.mean_delays_ms().map(Option::unwrap);
     for (delay, mean) in delays.into_iter().zip([20.0, 5.0, 5.0, 5.0]) {
-        // The clock has a resolution of one millisecond, and the write delays have only 300 samples.
-        assert!((mean * 0.8..mean * 1.2 + 1.0).contains(&delay), "{delays:?}");
+        // The write delays have only 300 samples.
+        assert!((mean * 0.8..mean * 1.2).contains(&delay), "{delays:?}");
     }
     let bins = TimeBinning::Milliseconds(1..=MAX_READ_DELAY_MS);
     let comparison = measured.compare(&ComparisonSettings { bins, ..ComparisonSettings::default() });
