@@ -193,7 +193,7 @@ impl MeasuredDelays {
             coordinator,
             replicas,
         };
-        if !group.faults {
+        if timing.is_measured && !group.faults {
             self.add_delays(operation, coordinator);
             if !operation.is_write() {
                 self.client_round_trip.add(timing.overhead_ns);

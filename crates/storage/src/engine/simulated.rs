@@ -31,8 +31,8 @@ use super::files::if_present;
 use super::sstables::describe_error;
 use super::writer::WriterStep;
 use super::{
-    AdmissionError, CloseError, ColumnFamily, Commit, DiskEngine, DiskOptions, Engine, EngineHealth,
-    EngineOpenError, LossReport, ReadError, RecordPage, WriteBatch,
+    AdmissionError, CloseError, ColumnFamily, Commit, DiskEngine, DiskOptions, Durability, Engine,
+    EngineHealth, EngineOpenError, LossReport, ReadError, RecordPage, WriteBatch,
 };
 
 /// The unit in which unsynced data reaches the disk, or does not.
@@ -445,6 +445,10 @@ impl Engine for SimulatedEngine {
 
     fn release_memory(&self) {
         self.engine.release_memory();
+    }
+
+    fn durability(&self) -> Option<Durability> {
+        self.engine.durability()
     }
 
     fn health(&self) -> EngineHealth {
