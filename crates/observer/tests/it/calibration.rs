@@ -6,6 +6,7 @@ mod advice;
 mod checker;
 mod cluster;
 mod intervals;
+mod inventory;
 mod load;
 mod network;
 mod node_metrics;

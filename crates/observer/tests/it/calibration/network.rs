@@ -116,6 +116,21 @@ fn a_node_is_a_single_server_queue() {
 }
 
 #[test]
+fn each_value_crosses_to_the_other_region_once() {
+    let results = simulate(
+        "duration = '4s'\ntopology.rtt_ms = [[1, 2], [2, 1]]\n\
+         topology.regions = [{ name = 'a', nodes = 1 }, { name = 'b', nodes = 1, client_share = 0 }]\n\
+         replication = { n = 2, consistency = 'all', kind = 'lww' }\n\
+         workload = { workload = 'a', reads = 0, rate = 25, arrivals = 'fixed', records = 5, value_bytes = 10_000 }",
+        1,
+    );
+    let mut table = Table::default();
+    let case = "100 puts of 10,000 bytes, plus up to 10 % for headers and gossip";
+    table.row("region_bytes", case, Between(1e6, 1.1e6), summarize(&results).region_bytes[0][1] as f64);
+    table.verify("traffic");
+}
+
+#[test]
 fn synced_writes_take_the_sync_time() {
     let mut table = Table::default();
     for (durability, sync_ms, known) in [("buffered", 5, 0.1), ("fsync", 5, 5.1), ("fsync", 20, 20.1)] {
