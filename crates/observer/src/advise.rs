@@ -17,6 +17,7 @@ use chinwag_history::statistics::{Rate, average};
 use chinwag_node::membership::{N_MAX, ReplicationFactor};
 use serde::Serialize;
 
+use crate::conditions::describe_settings;
 use crate::spec::{ExperimentSpec, SamplingPlan};
 use crate::sweep::{Measurements, SeedBatch, SweepRun, TrialConfiguration};
 
@@ -151,6 +152,13 @@ pub struct CandidateResult {
 }
 
 impl AdviceQuery {
+    /// Describes the simulation settings, and how the simulated nodes differ from a default node. Every line
+    /// ends with a newline.
+    #[must_use]
+    pub fn describe_conditions(&self) -> String {
+        describe_settings(&self.spec.sweep_configuration(), true)
+    }
+
     /// Returns the freshness target as a percentage, rounded to remove floating-point noise.
     #[must_use]
     pub fn target_percent(&self) -> f64 {

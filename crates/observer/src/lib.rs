@@ -13,6 +13,7 @@
 pub mod advise;
 pub mod batch;
 pub mod compare;
+mod conditions;
 pub mod experiment;
 pub mod failure_detection;
 pub mod formats;

@@ -5,6 +5,7 @@ use chinwag_history::invariants::bounds_only_note;
 use chinwag_history::statistics::{PairedDifference, Rate};
 use chinwag_history::text::{aligned, interval, milliseconds, percent};
 
+use crate::conditions::describe_runs;
 use crate::regions::RegionTable;
 use crate::summary::{Repetition, Repetitions, RunSummary};
 use crate::table::INTERVAL_ROW;
@@ -59,7 +60,7 @@ pub fn overview(runs: &[RunSummary]) -> String {
                 .map(|sessions| format!("{}:\n{}\n", run.treatment, sessions.table().trim_end())),
         );
     }
-    paragraphs.push(verdicts(runs));
+    paragraphs.push(describe_runs(runs) + &verdicts(runs));
     paragraphs.join("\n")
 }
 
@@ -158,6 +159,9 @@ fn verdicts(runs: &[RunSummary]) -> String {
         let remarks = [
             run.linearizability.map(|verdict| verdict.to_string()),
             bounds_only_note(run.bounds_only_counters),
+            run.failure_detector.as_ref().filter(|it| !it.false_positives.is_empty()).map(|_| {
+                "running nodes were considered down, so requests treated them as unreachable".to_owned()
+            }),
             run.failed_to_converge().then(|| "the replicas did not converge".to_owned()),
             run.violations.first().map(|first| {
                 format!("INVARIANT VIOLATIONS: {}; the first: {}", run.violations.len(), first.description)

@@ -8,6 +8,7 @@ use chinwag_history::statistics::Rate;
 use chinwag_history::text::{WITHIN_RUN_NOTE, interval, milliseconds, percent, threshold_time};
 use maud::{Markup, Render as _, html};
 
+use crate::conditions::describe_runs;
 use crate::regions::RegionTable;
 use crate::summary::RunSummary;
 use crate::sweep::FRESH_99;
@@ -142,6 +143,7 @@ fn headline(summary: &RunSummary) -> Markup {
         p.lead { (lead) }
         p.under { (with_interval(&stale)) ". " (meaning) " " (WITHIN_RUN_NOTE) }
         (page::cards(cards))
+        p { (describe_runs(std::slice::from_ref(summary))) }
     }
 }
 

@@ -171,10 +171,11 @@ impl AdviseCommand {
             )?;
         } else {
             output::print(&format!(
-                "{}\n{}{}Simulated nodes: {nodes}\n",
+                "{}\n{}{}{}Simulated nodes: {nodes}\n",
                 self.recommendation(&query, chosen),
                 results_table(&tried, self.fresh),
                 legend(&tried),
+                query.describe_conditions(),
             ))?;
         }
         Ok(exit_status(&tried))

@@ -149,7 +149,8 @@ fn describe(summary: &SweepSummary<'_>) -> String {
     if is_abridged {
         text += "The report also lists the choices that are not Pareto-optimal.\n";
     }
-    format!("{text}{}\n{}\n", summary.legend().join("\n"), summary.results.describe_sampling())
+    let conditions = summary.results.describe_conditions();
+    format!("{text}{}\n{conditions}{}\n", summary.legend().join("\n"), summary.results.describe_sampling())
 }
 
 fn print_notes(grid: &SweepGrid) {

@@ -8,12 +8,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use chinwag_fuzz_net::PreciseTimer;
 use chinwag_history::check::SESSIONS_MAX;
 use chinwag_history::history::{ConsistencyLevel, OperationKind};
 use chinwag_history::pacing::PacingStats;
 use parking_lot::Mutex;
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::task::JoinSet;
+use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until};
 
 use super::recorder::Recorder;
@@ -21,7 +23,6 @@ use super::routing::SessionPlacement;
 use super::session::{ClientSession, ContextsByKey};
 use super::session_pool::{LOADERS, PooledSession, SessionPool};
 use super::store_client::{NodeClient, SessionHandle, StoreClients};
-use super::time::sleep_precisely_until;
 use crate::workload::{
     ArrivalProcess, ContextSource, PlannedKey, PlannedOperation, ProbeRead, RecordSet, SessionRouting,
     WorkloadError, WorkloadPlan,
@@ -49,6 +50,8 @@ pub(super) struct DriverConfig {
     pub(super) writes_until: Duration,
     /// The clients' request timeout.
     pub(super) timeout: Duration,
+    /// Ends the waits for planned times.
+    pub(super) timer: PreciseTimer,
     /// Counts finished operations, for the progress display.
     pub(super) finished: Arc<AtomicU64>,
     /// Receives operations as they finish. Operation i of the plan has the id 2i + 1, and the read that
@@ -208,7 +211,9 @@ impl WorkloadDriver {
         let mut running = JoinSet::new();
         for (id, planned) in (first..).zip(operations) {
             let due = start + planned.intended;
-            sleep_until(due).await;
+            self.config.timer.sleep_until(due).await;
+            // A driver that is behind its schedule never sleeps, but must let the operations run.
+            consume_budget().await;
             while let Some(finished) = running.try_join_next() {
                 finished.unwrap_or_else(|error| resume_unwind(error.into_panic()));
             }
@@ -237,7 +242,8 @@ impl WorkloadDriver {
         let writes_only = plan.workload().reads == 0.0;
         let mut due = self.config.start + begin;
         for (id, planned) in ids.zip(plan) {
-            sleep_until(due).await;
+            self.config.timer.sleep_until(due).await;
+            consume_budget().await;
             if !self.may_send(planned.kind) {
                 if planned.kind == OperationKind::Get || writes_only {
                     break;
@@ -334,7 +340,7 @@ impl WorkloadDriver {
         let mut sent = Some(());
         if let Some(acknowledged) = acknowledged {
             let due = self.config.zero + Duration::from_nanos(acknowledged) + read.after;
-            sleep_precisely_until(due).await;
+            self.config.timer.sleep_until(due).await;
             sent = self.read_probe(&mut writer.session, read.session, 2 * id + 1, get, due).await;
         }
         self.sessions.lock().release(writer);

@@ -106,8 +106,9 @@ impl<'a> ProbeSender<'a> {
         let put = PlannedOperation::preload_put(PROBE_SESSION, id, write.key, 0, self.level);
         let get = PlannedOperation { kind: OperationKind::Get, value: None, ..put };
         let recorder = self.config.recorder.clone();
+        let until_due = self.config.timer.sleep_until(due);
         self.in_flight.spawn(async move {
-            sleep_until(due).await;
+            until_due.await;
             recorder.unmeasured_operation(session.perform(id, get, due).await);
         });
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use chinwag_fuzz_net::{FaultTable, Scenario, ScenarioStep};
+use chinwag_fuzz_net::{FaultTable, PreciseTimer, Scenario, ScenarioStep};
 use chinwag_history::history::{HistoryHeader, ScenarioEvent};
 use chinwag_history::invariants::Invariant;
 use chinwag_history::pacing::{EarlyWriteStop, LoadSummary};
@@ -298,6 +298,7 @@ async fn prepare(
     writes_until: Duration,
 ) -> (PreloadedRecords, DriverConfig) {
     let mut config = DriverConfig {
+        timer: PreciseTimer::current(),
         zero,
         start: zero,
         duration,

@@ -102,7 +102,7 @@ pub fn sweep_report(summary: &SweepSummary<'_>, info: SweepInfo<'_>) -> String {
         kind: "Sweep",
         title: info.name,
         facts: sweep.describe_sampling(),
-        headline: Some(html! { p.conclusion { (summary.conclusion()) } }),
+        headline: Some(html! { p.conclusion { (summary.conclusion()) } p { (sweep.describe_conditions()) } }),
         sections,
         program: info.program,
         footer: html! {

@@ -3,6 +3,7 @@
 use chinwag_history::text::{decimal, interval, percent, threshold_time};
 
 use super::{Measurements, PointResult, SweepResults, SweepRow, SweepSummary};
+use crate::conditions::describe_settings;
 use crate::spec::Precision;
 
 /// The indexes of the probabilities 90 % and 99 % among the thresholds of a t-visibility curve.
@@ -116,6 +117,13 @@ impl SweepSummary<'_> {
 }
 
 impl SweepResults {
+    /// Describes the simulation settings, and the differences from a default node, that all configurations
+    /// share. Every line ends with a newline.
+    #[must_use]
+    pub fn describe_conditions(&self) -> String {
+        describe_settings(self.points.iter().map(|point| &point.configuration), true)
+    }
+
     /// Describes the numbers of configurations and seeds, and whether the precision was reached.
     #[must_use]
     pub fn describe_sampling(&self) -> String {

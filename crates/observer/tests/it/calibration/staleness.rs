@@ -130,7 +130,7 @@ fn client_round_trip_ms(results: &ExperimentResults) -> f64 {
 #[test]
 fn probes_resolve_simulated_links() {
     let mut table = Table::default();
-    for link_ms in [30.0, 100.0] {
+    for link_ms in [0.3, 2.0, 30.0, 100.0] {
         let until = format!("probe_until = '{}us'", link_ms * 2000.0);
         let runs = [1, 2].map(|seed| probe_cluster(link_ms, &until, seed));
         let known = WithinPercent(link_ms - client_round_trip_ms(&runs[0]), 5.0);

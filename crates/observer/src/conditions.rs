@@ -1,0 +1,134 @@
+//! The conditions under which figures were measured: the delays of the messages, and the ways in which the
+//! nodes differed from a real node with the default settings.
+
+use std::time::Duration;
+
+use chinwag_fuzz_net::{DiskDurability, DiskSettings, SimulationSettings};
+use chinwag_history::text::milliseconds;
+use chinwag_node::RepairConfig;
+use humantime::format_duration;
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::summary::RunSummary;
+
+/// The part of a recorded configuration that describes the nodes. An external store has no such part.
+#[derive(Debug, Deserialize)]
+struct NodeSettings {
+    anti_entropy_ms: Option<f64>,
+    read_repair: bool,
+    hinted_handoff: bool,
+    preset: Option<String>,
+    scenario: Hardware,
+}
+
+/// The part of a scenario that describes the nodes' machines.
+#[derive(Debug, Deserialize)]
+struct Hardware {
+    disk: Option<DiskSettings>,
+    #[serde(default)]
+    simulation: SimulationSettings,
+}
+
+impl NodeSettings {
+    /// Describes each setting that differs from a real node's default.
+    fn non_default(&self) -> Vec<String> {
+        let default = RepairConfig::default().anti_entropy;
+        let interval = self.anti_entropy_ms.and_then(|ms| Duration::try_from_secs_f64(ms / 1000.0).ok());
+        let every =
+            |time: Option<_>| time.map_or("off".to_owned(), |it| format!("every {}", format_duration(it)));
+        let disk = self.scenario.disk;
+        let differences = [
+            (interval != default)
+                .then(|| format!("anti-entropy {} (not {})", every(interval), every(default))),
+            (!self.read_repair).then(|| "no read repair".to_owned()),
+            (!self.hinted_handoff).then(|| "no hinted handoff".to_owned()),
+            self.preset.as_ref().map(|preset| format!("the {preset} preset")),
+            disk.is_none().then(|| "data in memory".to_owned()),
+            disk.filter(|disk| disk.durability == DiskDurability::Fsync)
+                .map(|_| "a sync for every write".to_owned()),
+            disk.map(|disk| format!("memtables of {} bytes", disk.memtable_bytes)),
+        ];
+        differences.into_iter().flatten().collect()
+    }
+
+    fn simulated_times(&self) -> Vec<String> {
+        let SimulationSettings { client_latency, service_time, sync_time } = self.scenario.simulation;
+        [("client latency", client_latency), ("service time", service_time), ("sync time", sync_time)]
+            .map(|(name, time)| format!("{name} {}", format_duration(time)))
+            .into()
+    }
+}
+
+/// Describes the conditions that all `runs` had, in lines that each end with a newline. The delays are those
+/// of the first run.
+pub(crate) fn describe_runs(runs: &[RunSummary]) -> String {
+    let Some(first) = runs.first() else { return String::new() };
+    let delays = [(first.delays.link_ms, "between nodes"), (first.delays.client_ms, "to clients")];
+    let delays =
+        delays.into_iter().filter_map(|(ms, path)| Some(format!("{} {path}", milliseconds(Some(ms?)))));
+    let is_simulated = first.configuration["simulated"] == true;
+    line("Mean one-way delay without faults", &Vec::from_iter(delays))
+        + &describe_settings(runs.iter().map(|run| &run.configuration), is_simulated)
+}
+
+/// Describes the settings that all `configurations` share, in lines that each end with a newline.
+pub(crate) fn describe_settings<'a>(
+    configurations: impl IntoIterator<Item = &'a Value>,
+    is_simulated: bool,
+) -> String {
+    let all: Result<Vec<_>, _> = configurations.into_iter().map(NodeSettings::deserialize).collect();
+    let Ok([first, others @ ..]) = all.as_deref() else { return String::new() };
+    let shared = |describe: fn(&NodeSettings) -> Vec<String>| {
+        let mut phrases = describe(first);
+        phrases.retain(|phrase| others.iter().all(|other| describe(other).contains(phrase)));
+        phrases
+    };
+    let mut text = line("Unlike a default node", &shared(NodeSettings::non_default));
+    if is_simulated {
+        text += &line("Simulation settings", &shared(NodeSettings::simulated_times));
+    }
+    text
+}
+
+fn line(label: &str, phrases: &[String]) -> String {
+    if phrases.is_empty() { String::new() } else { format!("{label}: {}.\n", phrases.join(", ")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::spec::ExperimentFile;
+
+    fn configuration(settings: &str) -> Value {
+        let file = ExperimentFile::parse("x.toml", format!("duration = '1s'\n{settings}")).unwrap();
+        file.resolve(&[]).unwrap().experiment(1).unwrap().configuration
+    }
+
+    #[test]
+    fn each_difference_from_a_default_node_is_listed() {
+        for (settings, expected) in [
+            ("", "anti-entropy every 1s (not every 10s), data in memory"),
+            ("replication.anti_entropy = '10s'\n[disk]", "a sync for every write, memtables of 32768 bytes"),
+            (
+                "topology.preset = 'four-node'\n\
+                 replication = { anti_entropy = 'off', read_repair = false, hinted_handoff = false }",
+                "anti-entropy off (not every 10s), no read repair, no hinted handoff, the four-node preset, \
+                 data in memory",
+            ),
+        ] {
+            let text = describe_settings([&configuration(settings)], false);
+            assert_eq!(text, format!("Unlike a default node: {expected}.\n"));
+        }
+    }
+
+    #[test]
+    fn swept_settings_and_external_stores_are_not_described() {
+        let swept = ["", "replication.anti_entropy = 'off'\nsimulation.sync_time = '5ms'"].map(configuration);
+        assert_eq!(
+            describe_settings(&swept, true),
+            "Unlike a default node: data in memory.\nSimulation settings: client latency 50us, service time 4us.\n"
+        );
+        assert_eq!(describe_settings([&serde_json::json!({ "store": "etcd" })], false), "");
+    }
+}
