@@ -44,6 +44,7 @@ use chinwag_observer::spec::{InvalidSetting, SpecError};
 use chinwag_observer::summary::{RepairTotals, RunSummary};
 use chinwag_observer::table::table;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::time::{ClockId, clock_gettime};
 use tempfile::TempDir;
 
 use self::display::{ExperimentDisplay, ProgressMode};
@@ -124,7 +125,8 @@ pub(crate) async fn run_live(
 ) -> Result<ExperimentResults, ExperimentCommandError> {
     let mut display = ExperimentDisplay::live(progress_mode, &experiment.scenario.name);
     let mut on_progress = |progress| display.show(&progress);
-    let before = cpu_time().zip(Some(Instant::now()));
+    let before = cpu_time();
+    let start = Instant::now();
     let options = RunOptions { storage: keep, on_progress: Some(&mut on_progress), ..RunOptions::default() };
     let mut results = if let Some(loaded) = store {
         raise_open_file_limit();
@@ -134,8 +136,7 @@ pub(crate) async fn run_live(
         let data = data_directory()?;
         experiment.run_live(data.path().to_owned(), Arc::new(SystemClock), options).await?
     };
-    let spent = before.and_then(|(before, start)| Some((cpu_time()?.checked_sub(before)?, start.elapsed())));
-    results.load.cpu_share = spent.map(|(spent, wall)| spent.as_secs_f64() / wall.as_secs_f64());
+    results.load.cpu_share = Some(cpu_time().saturating_sub(before).div_duration_f64(start.elapsed()));
     Ok(results)
 }
 
@@ -147,14 +148,9 @@ fn raise_open_file_limit() {
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).ok();
 }
 
-/// Returns the CPU time that this process has used: fields 14 and 15 of `stat` in proc(5), in ticks of 10 ms.
-/// Returns `None` on systems without that file.
-fn cpu_time() -> Option<Duration> {
-    const TICK: Duration = Duration::from_millis(10);
-    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-    let fields = stat.rsplit(')').next()?.split_whitespace();
-    let ticks: u32 = fields.skip(11).take(2).map_while(|ticks| ticks.parse::<u32>().ok()).sum();
-    Some(TICK * ticks)
+/// Returns the CPU time that this process has used.
+fn cpu_time() -> Duration {
+    clock_gettime(ClockId::ProcessCPUTime).try_into().expect("CPU time is not negative")
 }
 
 /// Returns the most severe exit status of any treatment.

@@ -60,6 +60,7 @@ async fn gateway_metrics_count_requests_and_connections() {
         "chinwag_resp_command_duration_seconds_count 3",
         "chinwag_resp_connections 3",
         "chinwag_http_requests_total{code=\"404\"} 3",
+        "chinwag_http_request_duration_seconds_count{handler=\"get\"} 3",
         "chinwag_http_connections 1",
     ];
     wait_until("the metrics match", async || {
@@ -111,6 +112,13 @@ async fn health_checks_and_metrics_are_served_at_the_connection_limit() {
         redis::cmd("PING").exec(&mut client).unwrap();
         client
     });
+    let mut third = TcpStream::connect(cluster.announced_after("a", "redis://")).unwrap();
+    std::io::copy(&mut third, &mut std::io::sink()).unwrap();
+    let metrics = curl(&format!("{}/metrics", cluster.url("a")), &[]).await;
+    for protocol in ["resp", "http"] {
+        let sample = format!("chinwag_{protocol}_connections_rejected_total 1\n");
+        assert!(metrics.text().contains(&sample), "{sample}");
+    }
     // These connections outnumber the reserve.
     let address = cluster.announced_after("a", "http://");
     let _idle = [(); 100].map(|()| TcpStream::connect(&address).unwrap());

@@ -185,9 +185,13 @@ mod tests {
         // meantime.
         let dropped = || (0..10).find_map(|_| dropped_datagrams(address));
         assert_eq!(dropped(), Some(0));
-        for _ in 0..4 * BUFFER_BYTES / 60_000 {
+        let sent = 4 * BUFFER_BYTES / 60_000;
+        for _ in 0..sent {
             socket.send_to(&[0; 60_000], address).unwrap();
         }
         assert!(dropped() > Some(0));
+        socket.set_nonblocking(true).unwrap();
+        let received = std::iter::from_fn(|| socket.recv(&mut [0]).ok()).count();
+        assert_eq!(dropped(), Some((sent - received) as u64));
     }
 }

@@ -39,6 +39,11 @@ impl ThresholdArgs {
                 exit = exit.max(Exit::Violation);
             }
         }
+        if self.fail_if.iter().any(|it| summaries.iter().any(|summary| it.covers_only_first_seed(summary))) {
+            output::print_stderr(
+                "warning: --fail-if tested only the first seed; the fields of `repetitions` cover all seeds",
+            );
+        }
         Ok(exit)
     }
 }

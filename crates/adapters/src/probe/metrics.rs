@@ -64,7 +64,8 @@ impl Default for ProbeMetrics {
             visibility: register(
                 &mut registry,
                 "visibility_seconds",
-                "Time from a write's acknowledgment to the first read that showed the write",
+                "Time from a write's acknowledgment to the first read that showed the write. Pauses between \
+                 reads make this time up to 50 % longer than the replication lag",
                 histograms(),
             ),
             requests: register(&mut registry, "requests", "Requests by outcome", Family::default()),

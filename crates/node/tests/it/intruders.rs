@@ -302,6 +302,7 @@ async fn gossip_of_another_cluster_is_ignored_without_disconnecting() {
     assert!(connection.close_reason().is_none(), "an exchange would tell it why");
     assert_unharmed(&a, &b).await;
     let values = MetricValues::of(&at_a).await;
+    assert_eq!(values.get("chinwag_membership_rejected_total foreign"), 100);
     assert_eq!(values.get("chinwag_membership_events_total up"), 1, "b came, and nobody else");
     assert_eq!((values.get(MALFORMED), values.get(REFUSED_GOSSIP)), (0, 0));
 }

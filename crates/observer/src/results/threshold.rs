@@ -1,5 +1,5 @@
 //! Conditions on the numbers in a run's summary. Conditions address the summary as generic JSON, so this
-//! module names none of its fields.
+//! module names only the field that holds the results of all seeds.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,6 +10,9 @@ use chinwag_history::metrics::{MetricsSettings, measure};
 use serde_json::Value;
 
 use crate::summary::{RunDetails, RunSummary};
+
+/// The field of a repeated run's summary whose numbers take precedence over those of the first seed.
+const ALL_SEEDS: &str = "repetitions";
 
 fn to_json(summary: &RunSummary) -> Value {
     serde_json::to_value(summary).expect("every map of a summary has string keys")
@@ -145,6 +148,14 @@ impl Threshold {
         self.evaluate_each(&Vec::from_iter(treatments))
     }
 
+    /// Returns true if `summary` is that of several seeds, but has the condition's number only for the first.
+    #[must_use]
+    pub fn covers_only_first_seed(&self, summary: &RunSummary) -> bool {
+        summary.repetitions.is_some()
+            && !self.path.starts_with(ALL_SEEDS)
+            && self.find(&to_json(summary)[ALL_SEEDS]).is_err()
+    }
+
     /// Evaluates the condition against the named summaries, and returns the treatments for which it holds.
     /// The path must exist in at least one summary; a path into a level exists only where that level was
     /// used.
@@ -172,7 +183,7 @@ impl Threshold {
     /// Evaluates the condition against a summary, and returns `Some` if it holds. A number that was not
     /// measured (`null`) could be anything, so the condition then holds.
     fn evaluate(&self, summary: &Value) -> Result<Option<MetThreshold<'_>>, ThresholdPathError> {
-        let value = match self.find(summary)? {
+        let value = match self.find(&summary[ALL_SEEDS]).or_else(|_| self.find(summary))? {
             Value::Null => None,
             Value::Number(number) => number.as_f64(),
             _ => return Err(ThresholdPathError::Number(self.path.clone())),
@@ -260,6 +271,19 @@ mod tests {
         assert!(evaluate("levels.quorum.latency.p99_ms > 0.02s").unwrap().is_some());
         assert!(evaluate("levels.one.latency.p99_ms > 0.02 s").unwrap().is_none());
         assert!(evaluate("levels.1.latency.p99_ms > 29ms").unwrap().is_some());
+    }
+
+    #[test]
+    fn condition_on_a_repeated_run_covers_all_seeds_or_says_that_it_does_not() {
+        let mut summary = crate::summary::tests::small_summary();
+        summary.repetitions.insert(summary.over_seeds()).stale.count = 1000;
+        let [pooled, explicit, first] = ["stale.count > 999", "repetitions.stale.count > 999", "unknown > 0"]
+            .map(|text| text.parse::<Threshold>().unwrap());
+        assert_eq!(
+            [&pooled, &explicit, &first].map(|it| it.covers_only_first_seed(&summary)),
+            [false, false, true]
+        );
+        assert_eq!(pooled.check(&[summary]).unwrap().len(), 1);
     }
 
     #[test]

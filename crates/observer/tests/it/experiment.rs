@@ -302,9 +302,8 @@ fn probes_read_from_another_node_after_the_planned_delay() {
             (OperationKind::Put, OperationKind::Get, get.session % 12)
         );
         assert_eq!(put.key, get.key);
-        // The simulated clock has a resolution of one millisecond.
         let waited = Duration::from_nanos(get.sent - put.done.unwrap());
-        assert!(waited >= after && waited < after + Duration::from_millis(2), "{waited:?} for {after:?}");
+        assert_eq!(waited, after.max(Duration::from_nanos(1)));
         let later = operations.iter().filter(|op| op.key == put.key && op.is_write() && op.sent > put.sent);
         assert!(later.map(|op| op.sent).all(|sent| sent > get.done.unwrap()));
         assert!(get.returned.len() <= 1, "a put replaces what its session put before");

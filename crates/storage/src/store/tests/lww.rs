@@ -1,12 +1,15 @@
 //! Tests of last-writer-wins buckets: replicas agree on the winning version, and a wrong clock decides
 //! nothing once some replica knows cluster time.
 
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
 use super::tombstone_gc::{PEERS, record_peer_clocks};
 use super::*;
 use crate::version::{HlcSource, KeyState};
-use rand::rngs::StdRng;
-use rand::{RngExt, SeedableRng};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -141,6 +144,18 @@ fn deleted_lww_key_is_purged_and_stays_deleted() {
     assert_eq!(node.store.purge(group(0), &PEERS, NOW_MS, |_| true).unwrap().keys, 1);
     assert_eq!(node.merge(&before).change, KeyStateChange::None);
     assert_eq!(node.store.get(&key("k")).unwrap(), None);
+}
+
+#[test]
+fn each_displaced_write_counts_as_one_rewrite() {
+    let node = TestNode::new(1);
+    let from_the_future = TestNode::unsynced(2, 0).put(NOW_MS + HOUR_MS, "from the future");
+    node.put(NOW_MS + 10, "now");
+    assert_eq!(node.store.counters().lww_rewrites, 0);
+    for _ in 0..2 {
+        node.merge(&from_the_future);
+        assert_eq!(node.store.counters().lww_rewrites, 1);
+    }
 }
 
 /// An isolated node stores a version with its clock an hour ahead, and rejoins after its clock is corrected.
