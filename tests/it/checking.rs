@@ -100,7 +100,8 @@ async fn every_third_party_history_format_is_checked() {
         let output =
             CommandOutput::run(chinwag().args(["experiment", "check"]).arg(folder.join(name)), b"").await;
         assert_eq!(output.code, Some(code), "{name}: {}{}", stdout_text(&output), output.stderr);
-        assert!(stdout_text(&output).contains(expected_text), "{name}: {}", stdout_text(&output));
+        let lines = format!("\n{}", stdout_text(&output));
+        assert!(lines.contains(expected_text), "{name}: {lines}");
     }
 }
 

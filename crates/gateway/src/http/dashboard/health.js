@@ -77,7 +77,7 @@ function nodeRow({ name, zone, status, partitions, usage }, ring, states) {
 function stalenessRow({ bucket, consistency, verdicts: { fresh, stale, undecided, unverified, oldest_ms } }) {
   const reads = fresh + stale + undecided + unverified;
   const age = stale ? duration(oldest_ms) : "–";
-  return [`${bucket}, ${consistency}`, count(reads), percent(stale / reads), age, percent(undecided / reads), percent(unverified / reads)];
+  return [`${bucket}, ${consistency}`, count(reads), percent(stale / reads), age, percent((undecided + unverified) / reads)];
 }
 
 export function showCluster(status, ring, members) {

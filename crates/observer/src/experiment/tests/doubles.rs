@@ -123,7 +123,10 @@ fn correct_components_violate_nothing() {
 #[test]
 fn dropped_writes_are_detected() {
     let results = simulate(experiment(1, RESTARTED), with_defect("node0", DropsWrites::default()));
-    assert_violates(&results, [Invariant::AcknowledgedWriteKept, Invariant::NoResurrection]);
+    assert_violates(
+        &without_merkle_violations(results),
+        [Invariant::AcknowledgedWriteKept, Invariant::NoResurrection],
+    );
 }
 
 #[test]

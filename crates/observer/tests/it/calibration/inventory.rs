@@ -8,7 +8,8 @@ use super::table::{PAGE, PAGE_LOCK};
 use super::{simulate, summarize};
 
 /// The fields of a summary that repeat its input.
-const SETTINGS: [&str; 3] = ["configuration", "schema_version", "seed"];
+const SETTINGS: [&str; 5] =
+    ["configuration", "regions.client_share", "regions.rtt_ms", "schema_version", "seed"];
 
 /// Returns the first cell of each table row on the page.
 fn listed_figures() -> BTreeSet<String> {
@@ -57,7 +58,8 @@ fn every_number_in_a_summary_is_listed() {
 #[test]
 fn every_metric_of_a_node_is_listed() {
     let listed = listed_figures();
-    let missing =
-        chinwag_node::METRICS.iter().map(|metric| metric.name).filter(|&name| !listed.contains(name));
+    // The Prometheus text has times in seconds.
+    let names = chinwag_node::METRICS.iter().map(|metric| metric.name.replace("_milliseconds", "_seconds"));
+    let missing = names.filter(|name| !listed.contains(name));
     assert_eq!(Vec::from_iter(missing), [""; 0]);
 }

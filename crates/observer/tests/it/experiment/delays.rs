@@ -16,6 +16,7 @@ const QUIET: &str = r#"
 name = "quiet"
 description = "Each way takes 5 ms"
 duration = "4s"
+simulation.service_time = "0s"
 
 [links]
 latency = "5ms"
@@ -32,7 +33,8 @@ fn remote_spans_take_the_link_latency_and_local_spans_none() {
         assert!(operations.len() > 50);
         let mut remote = 0;
         let mut slower = 0;
-        for operation in &operations {
+        // The run may end before the last responses arrive.
+        for operation in operations.iter().filter(|it| it.sent < 3980 * MS) {
             let spans = &operation.spans;
             assert_eq!(spans.len(), 3, "{operation:?}");
             assert!(spans.is_sorted_by_key(|span| span.response_received.unwrap()), "{operation:?}");

@@ -1,6 +1,8 @@
 //! Tests that a node learns once that a peer is unreachable, and that later requests do not each wait for
 //! that peer.
 
+use std::collections::BTreeMap;
+
 use chinwag_fuzz_net::Scenario;
 use chinwag_history::history::{ConsistencyLevel, Operation};
 use chinwag_observer::experiment::{ClusterPlan, ClusterShape, Experiment, RunOptions};
@@ -11,7 +13,8 @@ use super::run_with_workload;
 const SECOND: u64 = 1_000_000_000;
 
 /// Runs quorum requests against four nodes with N = 3. Returns the operations sent from one second after the
-/// faults begin until one second before they end.
+/// faults begin until one second before they end. If a node's first timeout ends later than that start, its
+/// operations count from that timeout, which tells the node that its peers are unreachable.
 fn operations(faults: &[&str], ends: &[&str]) -> Vec<Operation> {
     let mut scenario = "name = 'cut off'\nduration = '18s'\n[links]\nlatency = '2ms'\n".to_owned();
     for (at, actions) in [("3s", faults), ("14s", ends)] {
@@ -33,8 +36,18 @@ fn operations(faults: &[&str], ends: &[&str]) -> Vec<Operation> {
     let results = experiment.simulate(RunOptions::default()).unwrap();
     assert_eq!(results.violations, []);
     let mut operations = results.history.operations;
+    skip_until_first(&mut operations, |it| it.sent < 4 * SECOND && !it.is_answered());
     operations.retain(|it| (4 * SECOND..13 * SECOND).contains(&it.sent));
     operations
+}
+
+/// Removes the operations that were sent to a node before its first matching operation had ended.
+fn skip_until_first(operations: &mut Vec<Operation>, matches: impl Fn(&Operation) -> bool) {
+    let mut ends = BTreeMap::new();
+    for operation in operations.iter().filter(|operation| matches(operation)) {
+        ends.entry(operation.node.clone()).or_insert_with(|| operation.done.unwrap());
+    }
+    operations.retain(|operation| ends.get(&operation.node).is_none_or(|end| operation.sent >= *end));
 }
 
 /// Returns true if the operation succeeded within a few round trips of 4 ms, and so did not wait for an
@@ -81,6 +94,11 @@ fn node_that_starts_while_being_dialled_is_reached_at_once() {
             workload.consistency = vec![(ConsistencyLevel::Quorum, 1.0)];
         });
         let mut operations = results.history.operations;
+        // The clients of the restarted node must reconnect first, and QUIC repeats a lost handshake packet only
+        // after a second. The clients of the dialling node get no such time.
+        skip_until_first(&mut operations, |it| {
+            it.node == "node1" && it.sent > restart_ns && it.is_answered()
+        });
         operations.retain(|it| (restart_ns + SECOND / 5..6 * SECOND).contains(&it.sent));
         assert!(operations.len() > 20, "{}", operations.len());
         let slow: Vec<_> = operations.iter().filter(|it| !is_prompt(it)).collect();
