@@ -35,8 +35,9 @@ impl NodeSettings {
     fn non_default(&self) -> Vec<String> {
         let default = RepairConfig::default().anti_entropy;
         let interval = self.anti_entropy_ms.and_then(|ms| Duration::try_from_secs_f64(ms / 1000.0).ok());
-        let every =
-            |time: Option<_>| time.map_or("off".to_owned(), |it| format!("every {}", format_duration(it)));
+        let every = |time: Option<_>| {
+            time.map_or_else(|| "off".to_owned(), |it| format!("every {}", format_duration(it)))
+        };
         let disk = self.scenario.disk;
         let differences = [
             (interval != default)
@@ -68,7 +69,7 @@ pub(crate) fn describe_runs(runs: &[RunSummary]) -> String {
     let delays =
         delays.into_iter().filter_map(|(ms, path)| Some(format!("{} {path}", milliseconds(Some(ms?)))));
     let is_simulated = first.configuration["simulated"] == true;
-    line("Mean one-way delay without faults", &Vec::from_iter(delays))
+    line("Mean one-way delay (no faults, with queueing)", &Vec::from_iter(delays))
         + &describe_settings(runs.iter().map(|run| &run.configuration), is_simulated)
 }
 

@@ -3,7 +3,8 @@
 
 use chinwag_history::invariants::bounds_only_note;
 use chinwag_history::statistics::{PairedDifference, Rate};
-use chinwag_history::text::{aligned, interval, milliseconds, percent};
+use chinwag_history::text::{aligned, interval, milliseconds, percent, threshold_time};
+use chinwag_node::membership;
 
 use crate::conditions::describe_runs;
 use crate::regions::RegionTable;
@@ -47,10 +48,12 @@ pub fn overview(runs: &[RunSummary]) -> String {
             "Other seeds may give other results. For confidence intervals, use --repeat 10.\n".to_owned(),
         );
     }
-    if runs.iter().any(|run| run.repetitions.is_some() && (run.sessions.is_some() || !run.regions.is_empty()))
-    {
+    if runs.iter().any(|run| {
+        run.repetitions.is_some() && (has_probes(run) || run.sessions.is_some() || !run.regions.is_empty())
+    }) {
         paragraphs.push("The following tables show only the first seed.\n".to_owned());
     }
+    paragraphs.extend(visibility_table(runs));
     let by_region = RegionTable::clients(runs.iter().map(|run| (run.treatment.as_str(), run)));
     paragraphs.extend(by_region.map(RegionTable::into_text));
     for run in runs {
@@ -62,6 +65,34 @@ pub fn overview(runs: &[RunSummary]) -> String {
     }
     paragraphs.push(describe_runs(runs) + &verdicts(runs));
     paragraphs.join("\n")
+}
+
+fn has_probes(run: &RunSummary) -> bool {
+    run.configuration["workload"] == "probe"
+}
+
+/// Formats the t-visibility of each level, which is what the probe workload measures.
+fn visibility_table(runs: &[RunSummary]) -> Option<String> {
+    let shares = ["50 %", "90 %", "99 %"].map(str::to_owned);
+    let mut lines = vec![("fresh after".to_owned(), shares.to_vec())];
+    for run in runs.iter().filter(|run| has_probes(run)) {
+        let levels = Vec::from_iter(run.levels.iter().filter(|level| level.reads > 0));
+        for level in &levels {
+            let suffix = if levels.len() > 1 { format!(", at {}", level.level) } else { String::new() };
+            let times = (0..shares.len()).map(|index| threshold_time(&level.visibility.uncontended, index));
+            lines.push((title(run, runs) + &suffix, times.collect()));
+        }
+    }
+    (lines.len() > 1).then(|| aligned(&lines))
+}
+
+/// Says so if the links were too slow for the nodes to form a working cluster.
+fn slow_links_remark(run: &RunSummary) -> Option<String> {
+    let limit_ms = membership::Config::default().probe_interval.as_secs_f64() * 1000.0;
+    (2.0 * run.delays.link_ms? >= limit_ms).then(|| {
+        let limit = milliseconds(Some(limit_ms));
+        format!("round trips took over {limit}, which the nodes cannot distinguish from a network partition")
+    })
 }
 
 fn heading(run: &RunSummary) -> String {
@@ -159,6 +190,7 @@ fn verdicts(runs: &[RunSummary]) -> String {
         let remarks = [
             run.linearizability.map(|verdict| verdict.to_string()),
             bounds_only_note(run.bounds_only_counters),
+            slow_links_remark(run),
             run.failure_detector.as_ref().filter(|it| !it.false_positives.is_empty()).map(|_| {
                 "running nodes were considered down, so requests treated them as unreachable".to_owned()
             }),

@@ -17,6 +17,8 @@ pub(crate) struct FinalReads {
     /// Whether a write that `reads` miss is lost. The write may be only delayed if the real final reads
     /// failed, or if the history does not show when the last read began.
     pub(crate) is_conclusive: bool,
+    /// Whether the history shows when its operations began.
+    pub(crate) has_invocations: bool,
 }
 
 impl FinalReads {
@@ -28,19 +30,20 @@ impl FinalReads {
         let operations = order.operations();
         let is_marked = |read: &Operation| imported.is_some_and(|calls| calls.is_final(read.id));
         let reads = Vec::from_iter(checker.reads.iter().copied().filter(|&read| is_marked(operations[read])));
+        let has_invocations = imported.is_none_or(|calls| calls.history.has_invocations);
         if !reads.is_empty() {
-            return Self { reads, is_marked: true, is_conclusive: true };
+            return Self { reads, is_marked: true, is_conclusive: true, has_invocations };
         }
         let last = checker.reads.last().copied();
         let mut failed = operations.iter().filter(|it| it.kind == OperationKind::Get && !it.is_answered());
         let is_marked = failed.clone().any(|read| is_marked(read));
         let has_later_attempt =
             failed.any(|read| Some(read.sent) >= last.and_then(|last| operations[last].done));
-        let has_invocations = imported.is_none_or(|calls| calls.history.has_invocations);
         Self {
             reads: Vec::from_iter(last),
             is_marked,
             is_conclusive: has_invocations && !is_marked && !has_later_attempt,
+            has_invocations,
         }
     }
 }

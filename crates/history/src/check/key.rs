@@ -123,7 +123,19 @@ impl<'a> KeyCheck<'a> {
         let read_repairs = final_reads.iter().flat_map(|&at| self.order.visible_to(at).ranges());
         let preserved = WriteSet::union(read_repairs.chain(by_deletes).copied().collect());
         let acknowledged = self.checker.acknowledged.iter().map(|&(_, write_index)| write_index);
-        self.lost = acknowledged.filter(|&write_index| !preserved.contains(write_index)).collect();
+        let is_lost = |&write: &WriteIndex| {
+            !preserved.contains(write)
+                || (!selected.has_invocations
+                    && final_reads.iter().all(|&read| self.replaces_result(write, read)))
+        };
+        self.lost = acknowledged.filter(is_lost).collect();
+    }
+
+    /// Returns true if `read` returned a value that the session of `write` had stored earlier in an imported file.
+    fn replaces_result(&self, write: WriteIndex, read: usize) -> bool {
+        let write = self.order.write(write);
+        let mut returned = self.returned(read).into_iter().map(|index| self.order.write(index));
+        returned.any(|it| it.is_acknowledged_write() && it.session == write.session && it.id < write.id)
     }
 
     /// Returns each pair of consecutive reads of a session, with a write that the first read returned and the

@@ -109,6 +109,20 @@ fn register_log(operations: &[&str]) -> String {
 }
 
 #[test]
+fn session_order_proves_a_lost_update_without_invocations() {
+    for (second_writer, result, is_lost) in [(0, 1, true), (0, 2, false), (1, 1, false)] {
+        let text = format!(
+            "{{:type :ok :process 0 :f :write :value 1}}\n\
+             {{:type :ok :process {second_writer} :f :write :value 2}}\n\
+             {{:type :ok :process 2 :f :read :value {result} :final? true}}\n"
+        );
+        let report = check_log(&text, &CheckSettings::new(DataModel::Register));
+        let found = Vec::from_iter(listed_anomalies(&report).into_iter().map(|(metric, _)| metric));
+        assert_eq!(found, Vec::from_iter(is_lost.then_some(CheckMetric::LostUpdate)), "{text}");
+    }
+}
+
+#[test]
 fn imported_histories_are_checked() {
     let settings = CheckSettings::new(DataModel::Register);
     let checked = |name: &str| check_log(&std::io::read_to_string(open(name)).unwrap(), &settings);

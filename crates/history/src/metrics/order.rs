@@ -21,7 +21,7 @@ pub enum VisibilityEvidence {
     /// A client received the write, or a version that transitively superseded it.
     Returned,
     /// A client received the write or a version that superseded it, or a causal context covered its dot.
-    /// Coverage is the store's own claim.
+    /// Coverage is the store's own claim. An old delete needs no evidence if only later values are returned.
     ReturnedOrCovered,
     /// Real-time order, for registers. A write is visible unless it began after the returned version's write
     /// had ended or had been read.
@@ -113,8 +113,10 @@ impl<'a> WriteOrder<'a> {
         };
         order.completed_by_ns = order.completion_times();
         match evidence {
-            VisibilityEvidence::Returned | VisibilityEvidence::ReturnedOrCovered => {
-                order.compute_causal_visibility()
+            VisibilityEvidence::Returned => order.compute_causal_visibility(),
+            VisibilityEvidence::ReturnedOrCovered => {
+                order.compute_causal_visibility();
+                order.reveal_purged_deletes();
             }
             VisibilityEvidence::RealTime => order.compute_real_time_visibility(),
             VisibilityEvidence::Elements => order.compute_element_visibility(),
@@ -273,6 +275,38 @@ impl<'a> WriteOrder<'a> {
                     path.extend(self.dependencies(index).filter(|&dependency| !entered[dependency]));
                 }
             }
+        }
+    }
+
+    /// Makes old deletes, and the writes that they superseded, visible to the reads that returned only later
+    /// values. A key that is written again after its tombstone was purged keeps no trace of the delete.
+    fn reveal_purged_deletes(&mut self) {
+        /// The age from which a tombstone is assumed to have been purged.
+        const PURGE_AGE_NS: u64 = 1_000_000_000;
+
+        let mut deletes =
+            Vec::from_iter(self.writes().filter(|(_, write)| write.kind == OperationKind::Delete));
+        deletes.sort_by_key(|(_, delete)| delete.sent);
+        let merged =
+            |one: &WriteSet, other: &WriteSet| WriteSet::union([one.ranges(), other.ranges()].concat());
+        // Entry i holds the writes that are visible to any of the first i deletes.
+        let mut deleted = vec![WriteSet::default()];
+        for (count, &(write_index, _)) in deletes.iter().enumerate() {
+            deleted.push(merged(&deleted[count], self.visible_to_write(write_index)));
+        }
+        for index in 0..self.operations.len() {
+            let read = self.operations[index];
+            // The context of an absent key covers its purged tombstones.
+            if deletes.is_empty() || !read.is_answered_read() || read.returned.is_empty() {
+                continue;
+            }
+            let values = read.returned.iter().filter(|version| version.value.is_some());
+            let writers = values.flat_map(|version| self.possible_writers_of(read, version));
+            let before_ns = writers
+                .map(|writer| self.write(writer).sent)
+                .fold(read.sent.saturating_sub(PURGE_AGE_NS), u64::min);
+            let count = deletes.partition_point(|(_, delete)| delete.sent < before_ns);
+            self.visible[index] = Some(merged(self.visible_to(index), &deleted[count]));
         }
     }
 

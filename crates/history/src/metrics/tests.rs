@@ -284,6 +284,20 @@ fn a_delete_is_a_write() {
 }
 
 #[test]
+fn purged_delete_is_not_missed_by_reads_of_later_values() {
+    const LATER: (u64, u64) = (2_000_000_000, 2_000_000_010);
+    let mut builder = HistoryBuilder::default();
+    builder.put(1, (10, 20));
+    builder.get(10, (30, 40), &[1]);
+    builder.delete(2, (50, 60)).basis = Some(10);
+    builder.put(3, (70, 80));
+    builder.get(11, (90, 100), &[3]);
+    builder.get(12, LATER, &[3]);
+    builder.get(13, LATER, &[1, 3]);
+    assert_eq!([11, 12, 13].map(|read| builder.staleness(read).0), [2, 0, 1]);
+}
+
+#[test]
 fn delete_with_unknown_dot_is_not_missed() {
     let mut builder = HistoryBuilder::default();
     builder.delete(1, (10, 20)).dot = None;

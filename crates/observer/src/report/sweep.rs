@@ -205,7 +205,7 @@ fn rate_figures(rate: &Rate) -> [Option<f64>; 3] {
 /// Returns the t-visibility at the threshold with this index. An interval with only an upper bound begins at 0.
 fn visibility_figures(row: &SweepRow<'_>, threshold: usize) -> [Option<f64>; 3] {
     let Some(reached) = row.point.measured.visibility.reached.get(threshold) else { return [None; 3] };
-    [reached.t_ms, reached.low_ms.or(reached.high_ms.map(|_| 0.0)), reached.high_ms]
+    [reached.t_ms, reached.low_ms.or_else(|| reached.high_ms.map(|_| 0.0)), reached.high_ms]
 }
 
 fn error_bars(low: &str, high: &str) -> Value {

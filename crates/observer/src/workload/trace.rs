@@ -224,14 +224,14 @@ impl TraceCursor {
         }
     }
 
-    /// Returns the number of the next row's client, and the row with its send time. Returns `None` after the last
-    /// validated row, and after an error.
-    pub(super) fn next_row(&mut self) -> Option<(usize, TraceRow)> {
+    /// Returns the number of the next row's client, if it has one, and the row with its send time. Returns `None`
+    /// after the last validated row, and after an error.
+    pub(super) fn next_row(&mut self) -> Option<(Option<usize>, TraceRow)> {
         let file = &self.replay.file;
         let reader = self.reader.as_mut().ok().filter(|_| self.rows_read < file.rows)?;
         let client_of = |row: &TraceRow| match &row.client {
-            Some(name) => file.clients.get(name).copied(),
-            None => self.rows_read.try_into().ok(),
+            Some(name) => file.clients.get(name).copied().map(Some),
+            None => Some(None),
         };
         let next = reader.next_row().and_then(|row| {
             row.filter(|row| file.keys.get(row.key.as_str()).is_some_and(|first| *first <= row.at))
@@ -264,9 +264,13 @@ impl WorkloadPlan {
         }
     }
 
-    /// Plans the operation of a trace row. `client` is the number of the row's client.
-    pub(super) fn replayed(&mut self, client: usize, row: TraceRow) -> PlannedOperation<PlannedKey> {
-        let session = u32::try_from(client).unwrap_or(u32::MAX) % self.workload.clients;
+    /// Plans the operation of a trace row. `client` is the number of the row's client. A row without a client
+    /// gets a random one, because a fixed rotation could coincide with a pattern in the trace.
+    pub(super) fn replayed(&mut self, client: Option<usize>, row: TraceRow) -> PlannedOperation<PlannedKey> {
+        let session = match client {
+            Some(client) => u32::try_from(client).unwrap_or(u32::MAX) % self.workload.clients,
+            None => self.rng.random_range(0..self.workload.clients),
+        };
         let basis = match row.kind {
             OperationKind::Delete => ContextSource::Read,
             OperationKind::Put if self.workload.context_share > 0.0 => ContextSource::Read,

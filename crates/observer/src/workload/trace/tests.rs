@@ -47,11 +47,16 @@ fn rows_are_planned_at_their_scaled_times() {
 }
 
 #[test]
-fn rows_without_a_client_do_not_wait_for_each_other() {
+fn rows_without_a_client_get_random_clients() {
     for header in ["", "time,operation,key\n", "Timestamp,Op,Key\n"] {
         let file = file(&format!("{header}1,UPDATE,a\n1,GET,a\n2,DEL,a\n"));
-        assert_eq!(planned(&replay(&file, 1.0)), [(0, 0, Put, 0), (0, 1, Get, 0), (1000, 2, Delete, 0)]);
+        let rows = planned(&replay(&file, 1.0)).into_iter().map(|(at, _, kind, _)| (at, kind));
+        assert_eq!(Vec::from_iter(rows), [(0, Put), (0, Get), (1000, Delete)]);
     }
+    // With three nodes, a third of the gets use the node of their put.
+    let rows = planned(&replay(&file(&"1,put,a\n1,get,a\n".repeat(900)), 1.0));
+    let local = rows.chunks(2).filter(|pair| pair[0].1 % 3 == pair[1].1 % 3).count();
+    assert!((250..350).contains(&local), "{local}");
 }
 
 #[test]

@@ -148,6 +148,29 @@ fn probes_resolve_simulated_links() {
 }
 
 #[test]
+fn overview_of_probes_shows_the_visibility_and_names_links_that_are_too_slow() {
+    let mut summary = summarize(&probe_cluster(30.0, "probe_until = '60ms'", 1));
+    let median = summary.levels[0].visibility.uncontended.reached[0].to_string();
+    for (link_ms, is_too_slow) in [(490.0, false), (510.0, true)] {
+        summary.delays.link_ms = Some(link_ms);
+        let text = chinwag_observer::overview::overview(std::slice::from_ref(&summary));
+        assert!(
+            text.split_once("fresh after").unwrap().1.lines().nth(1).unwrap().contains(&median),
+            "{text}"
+        );
+        assert_eq!(text.contains("round trips took over 1.00 s"), is_too_slow, "{text}");
+    }
+}
+
+#[test]
+fn no_strict_read_is_stale_although_tombstones_are_purged() {
+    let text = "duration = '60s'\ntopology.nodes = 3\nreplication.consistency = 'strict_quorum'\n\
+                workload = { rate = 40, records = 60, keys = 'uniform', deletes = 0.3 }";
+    let stale = summarize(&simulate(text, 1)).stale.rate;
+    assert!(stale.n > 1000 && stale.count == 0, "{stale:?}");
+}
+
+#[test]
 fn intervals_of_fresh_after_cover_the_true_times() {
     const REPETITIONS: u32 = 100;
     let mut table = Table::default();
