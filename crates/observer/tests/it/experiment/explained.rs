@@ -93,17 +93,17 @@ fn inferred_replica_state_matches_read_responses() {
         );
         let holders = WritePropagation::new(&history, &order, &key);
         let all: Vec<_> = order.writes().map(|(slot, _)| holders.deliveries_of(slot)).collect();
-        for (at, read) in order.operations().iter().enumerate() {
+        for read in order.operations() {
             let Some((_, replica)) = responders.iter().find(|(id, _)| *id == read.id) else { continue };
             let served =
                 read.spans.iter().find(|span| span.replica == *replica).and_then(|span| span.served).unwrap();
             for (slot, write) in order.writes().filter(|(_, write)| write.is_acknowledged_write()) {
                 let had = all[slot as usize].get(&**replica).map(|had| had.at);
-                // Within the same millisecond the order is unknown.
+                // At the same instant the order is unknown.
                 if had == Some(served) {
                     continue;
                 }
-                let knew = order.visible_to(at).contains(slot);
+                let knew = read.seen.as_ref().unwrap().covers(write.dot.unwrap());
                 assert_eq!(
                     had.is_some_and(|at| at < served),
                     knew,
