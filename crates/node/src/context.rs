@@ -28,6 +28,8 @@ pub(crate) struct NodeContext {
     pub(crate) cluster_time: Arc<ClusterTime>,
     pub(crate) foreground_load: Arc<ForegroundLoad>,
     pub(crate) queues: Arc<QueueHighWaterMarks>,
+    /// Whether the node has a simulated processor, which no operating system interrupts.
+    pub(crate) has_simulated_processor: bool,
     wall_clock: Arc<dyn WallClock>,
     rng: Mutex<StdRng>,
 }
@@ -75,6 +77,7 @@ impl NodeContext {
             cluster_time,
             foreground_load: Arc::default(),
             queues: Arc::default(),
+            has_simulated_processor: false,
             wall_clock,
             rng: Mutex::new(rng),
         }

@@ -333,8 +333,9 @@ fn run(opened: OpenedNode, secret: &ClusterSecret) -> Node {
     let [address, gossip_address] = startup::advertised(&config, &endpoints);
     let (failure_sender, failures) = mpsc::channel(1);
     let new_tasks = || TaskGroup::new(environment.runtime.clone(), failure_sender.clone());
-    let context =
+    let mut context =
         NodeContext::new(new_tasks(), environment.clock.clone(), cluster_time, StdRng::from_rng(&mut rng));
+    context.has_simulated_processor = environment.processor.is_some();
     let config = Arc::new(config);
     let context = Arc::new(context);
     let store = Arc::new(store);

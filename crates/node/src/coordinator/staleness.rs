@@ -39,6 +39,9 @@ use crate::cluster_time::micros;
 
 /// How long reads are collected for one batch of queries.
 const BATCH_DELAY: Duration = Duration::from_millis(50);
+/// How long a busy machine may keep a node or a client from noticing a message. QUIC's round-trip time is an
+/// average that hides such delays, and the delayed reads are the most likely ones to miss a write.
+const SCHEDULING_DELAY: Duration = Duration::from_millis(20);
 /// The maximum number of reads in a batch. Further reads count as undecided.
 const BATCH_MAX: usize = 2048;
 
@@ -63,7 +66,8 @@ pub(super) struct SuspectRead {
 
 impl SuspectRead {
     /// Returns the verdict that follows from the nodes' `reports`. The read began at `began_us` on this
-    /// node's monotonic clock, and at `began_ms` in cluster time.
+    /// node's monotonic clock, and at `began_ms` in cluster time. The read is stale only if it followed an
+    /// acknowledgement by at least `margin`.
     ///
     /// If a replica of the read was in a write's quorum, that replica stored the write after it had served
     /// the read, so the acknowledgement followed the read's start. Such a write makes the read stale only if
@@ -72,6 +76,7 @@ impl SuspectRead {
         &self,
         began_us: i64,
         began_ms: u64,
+        margin: Duration,
         reports: &[(PeerClock, AcknowledgementReport)],
     ) -> Staleness {
         let sent_us = began_us.saturating_sub(micros(self.client_round_trip));
@@ -85,7 +90,7 @@ impl SuspectRead {
             (delivered_us < sent_us).then(|| age.max(Duration::from_millis(evicted_age_ms)))
         });
         if let Some(age) = ages.max() {
-            return Staleness::Stale { age };
+            return if age < margin { Staleness::Undecided } else { Staleness::Stale { age } };
         }
         if !self.has_all_primaries {
             return Staleness::Unverified;
@@ -225,10 +230,12 @@ impl Coordinator {
         }
         self.collect_reports(queries, deadline, &mut reports_by_read).await;
 
+        let margin = if self.context.has_simulated_processor { Duration::ZERO } else { SCHEDULING_DELAY };
         let verdicts = reads.iter().zip(reports_by_read).map(|(read, reports)| {
             let elapsed_us = micros(read.began.elapsed()).unsigned_abs();
             let began_ms = self.context.cluster_time.now_us().saturating_sub(elapsed_us) / 1000;
-            let verdict = read.verdict(micros(read.began - self.staleness_checks.origin), began_ms, &reports);
+            let verdict =
+                read.verdict(micros(read.began - self.staleness_checks.origin), began_ms, margin, &reports);
             self.count_verdict(read, verdict);
             verdict
         });

@@ -44,6 +44,10 @@ fn measure(
 /// Returns the verdict for a read that missed the dots up to `seq`, which were written at time 0. The read
 /// took 20 µs to arrive, and the link between the nodes takes 500 µs.
 fn verdict(log: &AcknowledgementLog, seq: u64, began_us: i64) -> Staleness {
+    verdict_with_margin(log, seq, began_us, Duration::ZERO)
+}
+
+fn verdict_with_margin(log: &AcknowledgementLog, seq: u64, began_us: i64, margin: Duration) -> Staleness {
     let dot = Dot::new(Actor(7), seq);
     let mut dots = DotSet::default();
     dots.advance(dot);
@@ -65,7 +69,7 @@ fn verdict(log: &AcknowledgementLog, seq: u64, began_us: i64) -> Staleness {
         has_all_primaries: true,
         missed,
     };
-    read.verdict(began_us, began_us.unsigned_abs() / 1000, &reports)
+    read.verdict(began_us, began_us.unsigned_abs() / 1000, margin, &reports)
 }
 
 fn stale(age_us: u64) -> Staleness {
@@ -83,6 +87,14 @@ fn read_is_stale_only_after_an_acknowledgement_for_its_key_has_reached_the_clien
         [1000, 1001, 1030, 1031].map(|began_us| verdict(&log, 3, began_us)),
         [Staleness::Fresh, Staleness::Undecided, Staleness::Undecided, stale(1)]
     );
+}
+
+#[test]
+fn read_that_a_scheduler_may_have_delayed_is_undecided() {
+    let mut log = AcknowledgementLog::default();
+    acknowledge(&mut log, KEY, 1, &[WRITER], 0);
+    let verdicts = [20_029, 20_030].map(|began_us| verdict_with_margin(&log, 1, began_us, SCHEDULING_DELAY));
+    assert_eq!(verdicts, [Staleness::Undecided, stale(20_000)]);
 }
 
 #[test]
