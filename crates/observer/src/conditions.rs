@@ -32,20 +32,21 @@ struct Hardware {
 
 impl NodeSettings {
     /// Describes each setting that differs from a real node's default.
-    fn non_default(&self) -> Vec<String> {
+    fn non_default(&self, is_simulated: bool) -> Vec<String> {
         let default = RepairConfig::default().anti_entropy;
         let interval = self.anti_entropy_ms.and_then(|ms| Duration::try_from_secs_f64(ms / 1000.0).ok());
         let every = |time: Option<_>| {
             time.map_or_else(|| "off".to_owned(), |it| format!("every {}", format_duration(it)))
         };
-        let disk = self.scenario.disk;
+        // A live node stores its data as a default node does.
+        let disk = self.scenario.disk.filter(|_| is_simulated);
         let differences = [
             (interval != default)
                 .then(|| format!("anti-entropy {} (not {})", every(interval), every(default))),
             (!self.read_repair).then(|| "no read repair".to_owned()),
             (!self.hinted_handoff).then(|| "no hinted handoff".to_owned()),
             self.preset.as_ref().map(|preset| format!("the {preset} preset")),
-            disk.is_none().then(|| "data in memory".to_owned()),
+            (is_simulated && disk.is_none()).then(|| "data in memory".to_owned()),
             disk.filter(|disk| disk.durability == DiskDurability::Fsync)
                 .map(|_| "a sync for every write".to_owned()),
             disk.map(|disk| format!("memtables of {} bytes", disk.memtable_bytes)),
@@ -80,14 +81,14 @@ pub(crate) fn describe_settings<'a>(
 ) -> String {
     let all: Result<Vec<_>, _> = configurations.into_iter().map(NodeSettings::deserialize).collect();
     let Ok([first, others @ ..]) = all.as_deref() else { return String::new() };
-    let shared = |describe: fn(&NodeSettings) -> Vec<String>| {
+    let shared = |describe: &dyn Fn(&NodeSettings) -> Vec<String>| {
         let mut phrases = describe(first);
         phrases.retain(|phrase| others.iter().all(|other| describe(other).contains(phrase)));
         phrases
     };
-    let mut text = line("Unlike a default node", &shared(NodeSettings::non_default));
+    let mut text = line("Unlike a default node", &shared(&|node| node.non_default(is_simulated)));
     if is_simulated {
-        text += &line("Simulation settings", &shared(NodeSettings::simulated_times));
+        text += &line("Simulation settings", &shared(&NodeSettings::simulated_times));
     }
     text
 }
@@ -118,9 +119,16 @@ mod tests {
                  data in memory",
             ),
         ] {
-            let text = describe_settings([&configuration(settings)], false);
-            assert_eq!(text, format!("Unlike a default node: {expected}.\n"));
+            let text = describe_settings([&configuration(settings)], true);
+            let times = "Simulation settings: client latency 50us, service time 4us, sync time 1ms.";
+            assert_eq!(text, format!("Unlike a default node: {expected}.\n{times}\n"));
         }
+    }
+
+    #[test]
+    fn live_nodes_have_the_default_storage() {
+        let text = describe_settings([&configuration("")], false);
+        assert_eq!(text, "Unlike a default node: anti-entropy every 1s (not every 10s).\n");
     }
 
     #[test]
