@@ -153,7 +153,7 @@ impl Threshold {
     pub fn covers_only_first_seed(&self, summary: &RunSummary) -> bool {
         summary.repetitions.is_some()
             && !self.path.starts_with(ALL_SEEDS)
-            && self.find(&to_json(summary)[ALL_SEEDS]).is_err()
+            && self.find(&serde_json::json!(summary.repetitions)).is_err()
     }
 
     /// Evaluates the condition against the named summaries, and returns the treatments for which it holds.

@@ -72,7 +72,8 @@ impl Commit {
     }
 
     /// Withholds the result until `time`, for a simulation of a slow disk. `sleep` must end at that time.
-    /// [`wait`](Self::wait) ignores the delay, because simulated time stands still while the thread is blocked.
+    /// [`wait`](Self::wait) ignores the delay, because the simulated clock cannot advance during a
+    /// blocking call.
     pub fn not_before(self, time: Instant, sleep: impl Future<Output = ()> + Send + Sync + 'static) -> Self {
         Self(CommitState::Delayed(Box::new(DelayedCommit { commit: self, time, sleep: Box::pin(sleep) })))
     }
