@@ -3,6 +3,7 @@
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::time::Duration;
 
 use chinwag_safety::without_rule;
 use futures_util::FutureExt;
@@ -28,8 +29,8 @@ pub(crate) struct NodeContext {
     pub(crate) cluster_time: Arc<ClusterTime>,
     pub(crate) foreground_load: Arc<ForegroundLoad>,
     pub(crate) queues: Arc<QueueHighWaterMarks>,
-    /// Whether the node has a simulated processor, which no operating system interrupts.
-    pub(crate) has_simulated_processor: bool,
+    /// See [`Environment::scheduling_delay`](crate::Environment::scheduling_delay).
+    pub(crate) scheduling_delay: Duration,
     wall_clock: Arc<dyn WallClock>,
     rng: Mutex<StdRng>,
 }
@@ -69,6 +70,7 @@ impl NodeContext {
         tasks: TaskGroup,
         wall_clock: Arc<dyn WallClock>,
         cluster_time: Arc<ClusterTime>,
+        scheduling_delay: Duration,
         rng: StdRng,
     ) -> Self {
         Self {
@@ -77,7 +79,7 @@ impl NodeContext {
             cluster_time,
             foreground_load: Arc::default(),
             queues: Arc::default(),
-            has_simulated_processor: false,
+            scheduling_delay,
             wall_clock,
             rng: Mutex::new(rng),
         }
@@ -175,8 +177,6 @@ impl TaskGroup {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use chinwag_safety::SafetyRule;
     use tokio::time::sleep;
 

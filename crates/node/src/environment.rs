@@ -103,4 +103,14 @@ pub struct Environment {
     pub message_tap: Option<Arc<dyn MessageTap>>,
     /// The model of the time that requests take. Production uses none.
     pub processor: Option<Arc<dyn SimulatedProcessor>>,
+    /// How long a node or a client may take to notice a message. A read that follows a missed write by less
+    /// than this time is undecided instead of stale. Production uses [`Self::OS_SCHEDULING_DELAY`], and a
+    /// simulation uses zero.
+    pub scheduling_delay: Duration,
+}
+
+impl Environment {
+    /// The scheduling delay to allow for on a busy machine. QUIC's round-trip time is an average that hides such
+    /// delays, and the delayed reads are the most likely ones to miss a write.
+    pub const OS_SCHEDULING_DELAY: Duration = Duration::from_millis(20);
 }

@@ -333,11 +333,14 @@ fn run(opened: OpenedNode, secret: &ClusterSecret) -> Node {
     let [address, gossip_address] = startup::advertised(&config, &endpoints);
     let (failure_sender, failures) = mpsc::channel(1);
     let new_tasks = || TaskGroup::new(environment.runtime.clone(), failure_sender.clone());
-    let mut context =
-        NodeContext::new(new_tasks(), environment.clock.clone(), cluster_time, StdRng::from_rng(&mut rng));
-    context.has_simulated_processor = environment.processor.is_some();
+    let context = Arc::new(NodeContext::new(
+        new_tasks(),
+        environment.clock.clone(),
+        cluster_time,
+        environment.scheduling_delay,
+        StdRng::from_rng(&mut rng),
+    ));
     let config = Arc::new(config);
-    let context = Arc::new(context);
     let store = Arc::new(store);
     let (inputs, input_receiver) = mpsc::channel(gossip::INPUTS_MAX);
     let (datagrams, datagram_receiver) = mpsc::channel(gossip::DATAGRAMS_MAX);

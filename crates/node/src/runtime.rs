@@ -103,6 +103,7 @@ impl NodeRuntime {
             tracer: None,
             message_tap: None,
             processor: None,
+            scheduling_delay: Environment::OS_SCHEDULING_DELAY,
         }
     }
 

@@ -236,6 +236,11 @@ impl Testbed {
             tracer: self.tracer.clone(),
             message_tap: None,
             processor: self.service_time.map(|time| Arc::new(Processor::new(time)) as _),
+            scheduling_delay: if self.is_simulated() {
+                Duration::ZERO
+            } else {
+                Environment::OS_SCHEDULING_DELAY
+            },
         };
         Ok((self.environment_hook.0)(node, environment))
     }

@@ -39,9 +39,6 @@ use crate::cluster_time::micros;
 
 /// How long reads are collected for one batch of queries.
 const BATCH_DELAY: Duration = Duration::from_millis(50);
-/// How long a busy machine may keep a node or a client from noticing a message. QUIC's round-trip time is an
-/// average that hides such delays, and the delayed reads are the most likely ones to miss a write.
-const SCHEDULING_DELAY: Duration = Duration::from_millis(20);
 /// The maximum number of reads in a batch. Further reads count as undecided.
 const BATCH_MAX: usize = 2048;
 
@@ -230,7 +227,7 @@ impl Coordinator {
         }
         self.collect_reports(queries, deadline, &mut reports_by_read).await;
 
-        let margin = if self.context.has_simulated_processor { Duration::ZERO } else { SCHEDULING_DELAY };
+        let margin = self.context.scheduling_delay;
         let verdicts = reads.iter().zip(reports_by_read).map(|(read, reports)| {
             let elapsed_us = micros(read.began.elapsed()).unsigned_abs();
             let began_ms = self.context.cluster_time.now_us().saturating_sub(elapsed_us) / 1000;

@@ -93,7 +93,8 @@ fn read_is_stale_only_after_an_acknowledgement_for_its_key_has_reached_the_clien
 fn read_that_a_scheduler_may_have_delayed_is_undecided() {
     let mut log = AcknowledgementLog::default();
     acknowledge(&mut log, KEY, 1, &[WRITER], 0);
-    let verdicts = [20_029, 20_030].map(|began_us| verdict_with_margin(&log, 1, began_us, SCHEDULING_DELAY));
+    let verdicts = [20_029, 20_030]
+        .map(|began_us| verdict_with_margin(&log, 1, began_us, crate::Environment::OS_SCHEDULING_DELAY));
     assert_eq!(verdicts, [Staleness::Undecided, stale(20_000)]);
 }
 

@@ -39,7 +39,7 @@ fn new_replica(me: u64) -> ExchangeContext {
     let (failure_sender, _) = mpsc::channel(1);
     let rng = StdRng::seed_from_u64(me);
     let tasks = TaskGroup::new(Arc::new(quinn::TokioRuntime), failure_sender);
-    let context = Arc::new(NodeContext::new(tasks, Arc::new(FixedClock), cluster_time, rng));
+    let context = Arc::new(NodeContext::new(tasks, Arc::new(FixedClock), cluster_time, Duration::ZERO, rng));
     let replica = Replica::new(NodeId(me), context.clone(), store.clone(), hlc, None);
     ExchangeContext::new(NodeId(me), context, Arc::new(replica), store, Arc::default(), tree_key, 1 << 30)
 }
