@@ -17,8 +17,10 @@ use chinwag_node::storage::{
 };
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
-use syncs::{SyncSchedule, TimedEngine};
+use syncs::SyncSchedule;
 use tempfile::TempDir;
+
+use crate::engine::InterceptedEngine;
 
 /// The disks of all nodes of a simulation.
 #[derive(Debug)]
@@ -101,7 +103,7 @@ impl Disks {
                 engine
             }
         };
-        Ok(Arc::new(TimedEngine { inner, syncs }))
+        Ok(Arc::new(InterceptedEngine { inner, interceptor: syncs }))
     }
 
     /// Returns the data directory of a node, or `None` if the engines are in memory.

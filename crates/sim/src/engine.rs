@@ -1,24 +1,19 @@
-//! A storage engine that wraps another engine and injects a defect, for tests.
+//! A storage engine that wraps another engine, so that a simulation or a test can change parts of its behavior.
 
 use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use chinwag_node::storage::{
-    AdmissionError, CloseError, ColumnFamily, Commit, Engine, EngineHealth, ReadError, RecordPage, WriteBatch,
+    AdmissionError, CloseError, ColumnFamily, Commit, Durability, Engine, EngineHealth, LossReport,
+    ReadError, RecordPage, WriteBatch,
 };
 
-/// A deliberate defect of a [`DefectiveEngine`]. The default methods behave correctly.
-pub trait EngineDefect: Debug + Send + Sync {
-    /// Returns the record to write under a raw key of [`ColumnFamily::Keys`] instead of `record`. `None`
-    /// leaves the stored record unchanged.
-    fn rewrite(&self, _inner: &dyn Engine, _raw_key: &Bytes, record: &Bytes) -> Option<Bytes> {
-        Some(record.clone())
-    }
-
-    /// Wraps the commit of a batch, which the inner engine has already received.
-    fn commit(&self, _batch: &WriteBatch, commit: Commit) -> Commit {
-        commit
+/// The behavior that an [`InterceptedEngine`] changes. The default methods change nothing.
+pub trait EngineInterceptor: Debug + Send + Sync {
+    /// Commits `batch` to `inner`. An interceptor may alter the batch, or delay the commit.
+    fn commit(&self, inner: &dyn Engine, batch: WriteBatch) -> Commit {
+        inner.commit(batch)
     }
 
     /// Returns true if scans of the column family should return nothing.
@@ -37,19 +32,19 @@ pub trait EngineDefect: Debug + Send + Sync {
     }
 }
 
-/// An engine with a defect. Give it to a node with [`SimCluster::start_with`](crate::SimCluster::start_with).
+/// An engine that passes every call to another engine, unless an interceptor changes the call. Give the engine to
+/// a node with [`SimCluster::start_with`](crate::SimCluster::start_with).
 ///
-/// The wrapper is meant for in-memory engines: it does not pass on scrubbing, salvage or compaction. For
-/// faults of the disk engine, see [`Disks`](crate::Disks).
+/// For faults of the disk below an engine, see [`Disks`](crate::Disks).
 #[derive(Debug)]
-pub struct DefectiveEngine {
+pub struct InterceptedEngine {
     /// The engine that stores the records.
     pub inner: Arc<dyn Engine>,
-    /// The defect, which a test may keep a handle to and change while the node runs.
-    pub defect: Arc<dyn EngineDefect>,
+    /// The interceptor, which a test may keep a handle to and change while the node runs.
+    pub interceptor: Arc<dyn EngineInterceptor>,
 }
 
-impl Engine for DefectiveEngine {
+impl Engine for InterceptedEngine {
     fn get(&self, family: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
         self.inner.get(family, key)
     }
@@ -61,7 +56,7 @@ impl Engine for DefectiveEngine {
         to: Option<&[u8]>,
         limit: usize,
     ) -> Result<RecordPage, ReadError> {
-        if self.defect.hides(family) {
+        if self.interceptor.hides(family) {
             Ok(RecordPage::new())
         } else {
             self.inner.scan(family, from, to, limit)
@@ -69,29 +64,47 @@ impl Engine for DefectiveEngine {
     }
 
     fn admit(&self) -> Result<(), AdmissionError> {
-        self.defect.rejection().map_or_else(|| self.inner.admit(), Err)
+        self.interceptor.rejection().map_or_else(|| self.inner.admit(), Err)
     }
 
     fn commit(&self, batch: WriteBatch) -> Commit {
-        let mut altered = WriteBatch::default();
-        for (family, key, record) in batch.changes() {
-            match record {
-                Some(record) if family == ColumnFamily::Keys => {
-                    if let Some(record) =
-                        self.defect.rewrite(&*self.inner, &Bytes::copy_from_slice(key), record)
-                    {
-                        altered.put(family, key, record);
-                    }
-                }
-                Some(record) => altered.put(family, key, record.clone()),
-                None => altered.remove(family, key),
-            }
-        }
-        self.defect.commit(&batch, self.inner.commit(altered))
+        self.interceptor.commit(&*self.inner, batch)
     }
 
     fn health(&self) -> EngineHealth {
-        self.defect.health().unwrap_or_else(|| self.inner.health())
+        self.interceptor.health().unwrap_or_else(|| self.inner.health())
+    }
+
+    fn has_new_losses(&self) -> bool {
+        self.inner.has_new_losses()
+    }
+
+    fn take_losses(&self) -> LossReport {
+        self.inner.take_losses()
+    }
+
+    fn forget_losses(&self, handled: &LossReport) {
+        self.inner.forget_losses(handled);
+    }
+
+    fn salvage(&self) -> Result<(), ReadError> {
+        self.inner.salvage()
+    }
+
+    fn scrub(&self, bytes: u64) {
+        self.inner.scrub(bytes);
+    }
+
+    fn reclaim(&self, removed: u64) -> bool {
+        self.inner.reclaim(removed)
+    }
+
+    fn release_memory(&self) {
+        self.inner.release_memory();
+    }
+
+    fn durability(&self) -> Option<Durability> {
+        self.inner.durability()
     }
 
     fn close(&self) -> Result<(), CloseError> {

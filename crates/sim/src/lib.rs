@@ -3,8 +3,8 @@
 //! replication tests are built on this crate.
 //!
 //! Start at [`SimCluster`], which starts, kills and pauses nodes, and has an example. A [`Testbed`] builds
-//! the environment of each node, and [`Disks`] selects the storage engine. A [`DefectiveEngine`] makes an
-//! engine misbehave.
+//! the environment of each node, and [`Disks`] selects the storage engine. An [`InterceptedEngine`] lets a
+//! test make an engine misbehave.
 
 mod cluster;
 mod disks;
@@ -16,6 +16,6 @@ mod testbed;
 pub use chinwag_fuzz_net::virtual_time_runtime;
 pub use cluster::SimCluster;
 pub use disks::Disks;
-pub use engine::{DefectiveEngine, EngineDefect};
+pub use engine::{EngineInterceptor, InterceptedEngine};
 pub use error::ClusterError;
 pub use testbed::Testbed;

@@ -4,15 +4,13 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use chinwag_fuzz_net::PreciseTimer;
-use chinwag_node::storage::{
-    AdmissionError, CloseError, ColumnFamily, Commit, Durability, Engine, EngineHealth, LossReport,
-    ReadError, RecordPage, WriteBatch,
-};
+use chinwag_node::storage::{Commit, Durability, Engine, WriteBatch};
 use parking_lot::Mutex;
 use tokio::task::yield_now;
 use tokio::time::Instant;
+
+use crate::engine::EngineInterceptor;
 
 /// The syncs of one disk. At most one sync is in progress, and at most one waits.
 #[derive(Debug)]
@@ -48,81 +46,13 @@ impl SyncSchedule {
     }
 }
 
-/// An engine whose commits resolve when a [`SyncSchedule`] allows.
-#[derive(Debug)]
-pub(super) struct TimedEngine {
-    pub(super) inner: Arc<dyn Engine>,
-    pub(super) syncs: Arc<SyncSchedule>,
-}
-
-impl Engine for TimedEngine {
-    fn commit(&self, batch: WriteBatch) -> Commit {
-        let syncs_every_write = matches!(self.inner.durability(), Some(Durability::Fsync));
-        let time = self.syncs.submit(batch.is_synced() || (syncs_every_write && !batch.is_empty()));
-        let commit = self.inner.commit(batch);
-        if time > Instant::now() {
-            commit.not_before(time, self.syncs.timer.sleep_until(time))
-        } else {
-            commit
-        }
-    }
-
-    fn get(&self, family: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
-        self.inner.get(family, key)
-    }
-
-    fn scan(
-        &self,
-        family: ColumnFamily,
-        from: &[u8],
-        to: Option<&[u8]>,
-        limit: usize,
-    ) -> Result<RecordPage, ReadError> {
-        self.inner.scan(family, from, to, limit)
-    }
-
-    fn admit(&self) -> Result<(), AdmissionError> {
-        self.inner.admit()
-    }
-
-    fn has_new_losses(&self) -> bool {
-        self.inner.has_new_losses()
-    }
-
-    fn take_losses(&self) -> LossReport {
-        self.inner.take_losses()
-    }
-
-    fn forget_losses(&self, handled: &LossReport) {
-        self.inner.forget_losses(handled);
-    }
-
-    fn salvage(&self) -> Result<(), ReadError> {
-        self.inner.salvage()
-    }
-
-    fn scrub(&self, bytes: u64) {
-        self.inner.scrub(bytes);
-    }
-
-    fn reclaim(&self, removed: u64) -> bool {
-        self.inner.reclaim(removed)
-    }
-
-    fn release_memory(&self) {
-        self.inner.release_memory();
-    }
-
-    fn durability(&self) -> Option<Durability> {
-        self.inner.durability()
-    }
-
-    fn health(&self) -> EngineHealth {
-        self.inner.health()
-    }
-
-    fn close(&self) -> Result<(), CloseError> {
-        self.inner.close()
+/// A commit resolves when the schedule allows.
+impl EngineInterceptor for SyncSchedule {
+    fn commit(&self, inner: &dyn Engine, batch: WriteBatch) -> Commit {
+        let syncs_every_write = matches!(inner.durability(), Some(Durability::Fsync));
+        let time = self.submit(batch.is_synced() || (syncs_every_write && !batch.is_empty()));
+        let commit = inner.commit(batch);
+        if time > Instant::now() { commit.not_before(time, self.timer.sleep_until(time)) } else { commit }
     }
 }
 
@@ -132,11 +62,12 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
+    use crate::engine::InterceptedEngine;
 
     #[tokio::test(start_paused = true)]
     async fn batches_that_arrive_during_a_sync_share_the_next_sync() {
         let syncs = Arc::new(SyncSchedule::new(Duration::from_millis(10)));
-        let engine = TimedEngine { inner: Arc::new(MemoryEngine::new()), syncs };
+        let engine = InterceptedEngine { inner: Arc::new(MemoryEngine::new()), interceptor: syncs };
         let synced = || WriteBatch::default().synced();
         let start = Instant::now();
         let mut commits = Vec::new();

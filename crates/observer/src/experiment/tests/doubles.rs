@@ -14,10 +14,10 @@ use chinwag_fuzz_net::{FaultTable, Scenario};
 use chinwag_history::history::ConsistencyLevel;
 use chinwag_history::invariants::Invariant;
 use chinwag_node::{Environment, WallClock};
-use chinwag_sim::{DefectiveEngine, EngineDefect, Testbed, virtual_time_runtime};
+use chinwag_sim::{EngineInterceptor, InterceptedEngine, Testbed, virtual_time_runtime};
 use engine::{
     AltersContext, CommitsLate, DropsSibling, DropsWrites, HidesHints, InventsValues, KeepsSuperseded,
-    LeaksTasks,
+    LeaksTasks, Rewriting,
 };
 
 use super::super::cluster::{ClusterPlan, ClusterShape};
@@ -78,13 +78,13 @@ fn simulate(
 /// Returns a hook that gives the engine of the named node the defect `defect`.
 fn with_defect(
     target: &'static str,
-    defect: impl EngineDefect + Clone + 'static,
+    defect: impl EngineInterceptor + Clone + 'static,
 ) -> impl Fn(&str, Environment) -> Environment + Send + Sync {
     move |node, environment| match node == target {
         true => Environment {
-            engine: Arc::new(DefectiveEngine {
+            engine: Arc::new(InterceptedEngine {
                 inner: environment.engine.clone(),
-                defect: Arc::new(defect.clone()),
+                interceptor: Arc::new(defect.clone()),
             }),
             ..environment
         },
@@ -122,7 +122,7 @@ fn correct_components_violate_nothing() {
 /// The version that a dropped write had superseded reappears, so two invariants are violated.
 #[test]
 fn dropped_writes_are_detected() {
-    let results = simulate(experiment(1, RESTARTED), with_defect("node0", DropsWrites::default()));
+    let results = simulate(experiment(1, RESTARTED), with_defect("node0", Rewriting(DropsWrites::default())));
     assert_violates(
         &without_merkle_violations(results),
         [Invariant::AcknowledgedWriteKept, Invariant::NoResurrection],
@@ -131,13 +131,14 @@ fn dropped_writes_are_detected() {
 
 #[test]
 fn invented_value_is_detected() {
-    let results = simulate(experiment(1, RESTARTED), with_defect("node0", InventsValues::default()));
+    let results =
+        simulate(experiment(1, RESTARTED), with_defect("node0", Rewriting(InventsValues::default())));
     assert_violates(&without_merkle_violations(results), [Invariant::ValueWritten]);
 }
 
 #[test]
 fn retained_superseded_version_is_detected() {
-    let results = simulate(experiment(1, RESTARTED), with_defect("node0", KeepsSuperseded));
+    let results = simulate(experiment(1, RESTARTED), with_defect("node0", Rewriting(KeepsSuperseded)));
     assert_violates(
         &without_merkle_violations(results),
         [Invariant::FalseConcurrency, Invariant::NoResurrection],
@@ -147,7 +148,7 @@ fn retained_superseded_version_is_detected() {
 /// A dropped sibling that no write superseded is also a lost write, so two invariants are violated.
 #[test]
 fn dropped_sibling_is_detected() {
-    let results = simulate(experiment(1, RESTARTED), with_defect("node0", DropsSibling));
+    let results = simulate(experiment(1, RESTARTED), with_defect("node0", Rewriting(DropsSibling)));
     assert_violates(
         &without_merkle_violations(results),
         [Invariant::AcknowledgedWriteKept, Invariant::FalseDominance],
@@ -187,7 +188,7 @@ fn undelivered_hints_are_detected() {
 
 #[test]
 fn merkle_tree_mismatch_is_detected() {
-    let results = simulate(experiment(4, NO_FAULTS), with_defect("node1", AltersContext));
+    let results = simulate(experiment(4, NO_FAULTS), with_defect("node1", Rewriting(AltersContext)));
     assert_violates(&results, [Invariant::MerkleTreesConsistent]);
     assert!(results.violations.iter().all(|it| it.description.contains("node1")), "{:?}", results.violations);
 }

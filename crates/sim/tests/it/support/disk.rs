@@ -8,7 +8,7 @@ use std::time::Duration;
 use chinwag_node::storage::{
     AdmissionError, ColumnFamily, Commit, Engine, EngineHealth, MemoryEngine, RecordPage, WriteBatch,
 };
-use chinwag_sim::{DefectiveEngine, EngineDefect};
+use chinwag_sim::{EngineInterceptor, InterceptedEngine};
 use parking_lot::Mutex;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub(crate) struct TestDisk {
 impl TestDisk {
     /// Returns the engine through which a node uses this disk.
     pub(crate) fn engine(self: &Arc<Self>) -> Arc<dyn Engine> {
-        Arc::new(DefectiveEngine { inner: self.records.clone(), defect: self.clone() })
+        Arc::new(InterceptedEngine { inner: self.records.clone(), interceptor: self.clone() })
     }
 
     /// Returns a healthy disk with the same records, for a restart. This disk accepts no more writes.
@@ -80,8 +80,8 @@ fn no_space() -> AdmissionError {
     AdmissionError::NoSpace { directory: Path::new("/full").into(), free: 0, needed: 1 << 20 }
 }
 
-impl EngineDefect for TestDisk {
-    fn commit(&self, batch: &WriteBatch, commit: Commit) -> Commit {
+impl EngineInterceptor for TestDisk {
+    fn commit(&self, inner: &dyn Engine, batch: WriteBatch) -> Commit {
         let mut state = self.state.lock();
         if let DiskState::HangsAt(suffix) = *state
             && batch.is_synced()
@@ -89,6 +89,7 @@ impl EngineDefect for TestDisk {
         {
             *state = DiskState::Hung;
         }
+        let commit = inner.commit(batch);
         match *state {
             DiskState::Hung => Commit::pending().1,
             DiskState::Silent => {

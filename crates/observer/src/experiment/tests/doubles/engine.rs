@@ -1,5 +1,6 @@
 //! Defects of a storage engine.
 
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -10,13 +11,41 @@ use chinwag_node::storage::{
     Actor, ColumnFamily, Commit, Content, Dot, DotSet, Engine, KeyState, MemoryEngine, Store, StoreKey,
     StoreOptions, StoredSibling, TreeKey, WriteBatch,
 };
-use chinwag_sim::EngineDefect;
+use chinwag_sim::EngineInterceptor;
+
+/// A defect that changes the records of [`ColumnFamily::Keys`] as they are written.
+pub(super) trait RecordDefect: Debug + Send + Sync {
+    /// Returns the record to write instead of `record`. `None` leaves the stored record unchanged.
+    fn rewrite(&self, inner: &dyn Engine, raw_key: &Bytes, record: &Bytes) -> Option<Bytes>;
+}
+
+/// Applies a [`RecordDefect`] to every batch.
+#[derive(Debug, Clone)]
+pub(super) struct Rewriting<D>(pub(super) D);
+
+impl<D: RecordDefect> EngineInterceptor for Rewriting<D> {
+    fn commit(&self, inner: &dyn Engine, batch: WriteBatch) -> Commit {
+        let mut altered = WriteBatch::default();
+        for (family, key, record) in batch.changes() {
+            match record {
+                Some(record) if family == ColumnFamily::Keys => {
+                    if let Some(record) = self.0.rewrite(inner, &Bytes::copy_from_slice(key), record) {
+                        altered.put(family, key, record);
+                    }
+                }
+                Some(record) => altered.put(family, key, record.clone()),
+                None => altered.remove(family, key),
+            }
+        }
+        inner.commit(altered)
+    }
+}
 
 /// Acknowledges every fifth write without storing it.
 #[derive(Debug, Clone, Default)]
 pub(super) struct DropsWrites(Arc<AtomicU64>);
 
-impl EngineDefect for DropsWrites {
+impl RecordDefect for DropsWrites {
     fn rewrite(&self, _: &dyn Engine, _: &Bytes, record: &Bytes) -> Option<Bytes> {
         (self.0.fetch_add(1, Relaxed) % 5 != 4).then(|| record.clone())
     }
@@ -26,7 +55,7 @@ impl EngineDefect for DropsWrites {
 #[derive(Debug, Clone, Default)]
 pub(super) struct InventsValues(Arc<AtomicU64>);
 
-impl EngineDefect for InventsValues {
+impl RecordDefect for InventsValues {
     fn rewrite(&self, _: &dyn Engine, raw_key: &Bytes, record: &Bytes) -> Option<Bytes> {
         let (key, mut state) = decode_record(raw_key, record);
         let dot = Dot::new(Actor(1), 1 + self.0.fetch_add(1, Relaxed));
@@ -39,7 +68,7 @@ impl EngineDefect for InventsValues {
 #[derive(Debug, Clone)]
 pub(super) struct KeepsSuperseded;
 
-impl EngineDefect for KeepsSuperseded {
+impl RecordDefect for KeepsSuperseded {
     fn rewrite(&self, inner: &dyn Engine, raw_key: &Bytes, record: &Bytes) -> Option<Bytes> {
         let (key, state) = decode_record(raw_key, record);
         let old = inner
@@ -58,7 +87,7 @@ impl EngineDefect for KeepsSuperseded {
 #[derive(Debug, Clone)]
 pub(super) struct DropsSibling;
 
-impl EngineDefect for DropsSibling {
+impl RecordDefect for DropsSibling {
     fn rewrite(&self, _: &dyn Engine, raw_key: &Bytes, record: &Bytes) -> Option<Bytes> {
         let (key, state) = decode_record(raw_key, record);
         let [first, rest @ ..] = state.siblings() else { return Some(record.clone()) };
@@ -79,7 +108,7 @@ impl EngineDefect for DropsSibling {
 #[derive(Debug, Clone)]
 pub(super) struct AltersContext;
 
-impl EngineDefect for AltersContext {
+impl RecordDefect for AltersContext {
     fn rewrite(&self, _: &dyn Engine, raw_key: &Bytes, record: &Bytes) -> Option<Bytes> {
         let (key, mut state) = decode_record(raw_key, record);
         let [one, other] = [1, 2].map(|actor| Dot::new(Actor(actor), 1));
@@ -102,7 +131,7 @@ impl EngineDefect for AltersContext {
 #[derive(Debug, Clone)]
 pub(super) struct HidesHints;
 
-impl EngineDefect for HidesHints {
+impl EngineInterceptor for HidesHints {
     fn hides(&self, table: ColumnFamily) -> bool {
         table == ColumnFamily::Hints
     }
@@ -112,11 +141,12 @@ impl EngineDefect for HidesHints {
 #[derive(Debug, Clone)]
 pub(super) struct CommitsLate;
 
-impl EngineDefect for CommitsLate {
-    fn commit(&self, batch: &WriteBatch, commit: Commit) -> Commit {
-        if !writes_keys(batch) {
-            return commit;
+impl EngineInterceptor for CommitsLate {
+    fn commit(&self, inner: &dyn Engine, batch: WriteBatch) -> Commit {
+        if !writes_keys(&batch) {
+            return inner.commit(batch);
         }
+        let commit = inner.commit(batch);
         let (complete, late) = Commit::pending();
         tokio::spawn(async move {
             tokio::time::sleep(Duration::from_secs(3)).await;
@@ -131,12 +161,12 @@ impl EngineDefect for CommitsLate {
 #[derive(Debug, Clone)]
 pub(super) struct LeaksTasks;
 
-impl EngineDefect for LeaksTasks {
-    fn commit(&self, batch: &WriteBatch, commit: Commit) -> Commit {
-        if writes_keys(batch) {
+impl EngineInterceptor for LeaksTasks {
+    fn commit(&self, inner: &dyn Engine, batch: WriteBatch) -> Commit {
+        if writes_keys(&batch) {
             tokio::spawn(std::future::pending::<()>());
         }
-        commit
+        inner.commit(batch)
     }
 }
 

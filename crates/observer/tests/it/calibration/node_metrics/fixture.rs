@@ -15,7 +15,7 @@ use chinwag_node::storage::{AdmissionError, Engine};
 use chinwag_node::{Bucket, BucketKind, Buckets, Config, MessageTap, Node};
 use chinwag_protocol::frame::{Frame, StreamTap};
 use chinwag_protocol::metrics::prometheus_text;
-use chinwag_sim::{DefectiveEngine, EngineDefect, SimCluster, virtual_time_runtime};
+use chinwag_sim::{EngineInterceptor, InterceptedEngine, SimCluster, virtual_time_runtime};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -66,7 +66,7 @@ impl StreamTap for StreamLog {
     }
 }
 
-impl EngineDefect for NodeProbe {
+impl EngineInterceptor for NodeProbe {
     fn rejection(&self) -> Option<AdmissionError> {
         self.rejects_writes.load(Relaxed).then_some(AdmissionError::Busy)
     }
@@ -131,7 +131,7 @@ impl Fixture {
         let starting = self.cluster.start_with(config, |environment| {
             let inner = environment.engine.clone();
             self.engines.insert(node, inner.clone());
-            environment.engine = Arc::new(DefectiveEngine { inner, defect: probe.clone() });
+            environment.engine = Arc::new(InterceptedEngine { inner, interceptor: probe.clone() });
             environment.message_tap = Some(probe);
         });
         Box::pin(starting).await.unwrap();
