@@ -49,8 +49,11 @@ fn every_metric_matches_its_definition() {
             inject: INJECTED_ANOMALIES[rotation_index(seed, INJECTED_ANOMALIES.len())],
             converge: seed % 5 < 2,
         };
-        for (metric, agrees) in compare::compare(&store::run(config).history, DataModel::Siblings) {
-            record(metric, seed, agrees);
+        let history = store::run(config).history;
+        for history in [&history, &slowed_down(&history)] {
+            for (metric, agrees) in compare::compare(history, DataModel::Siblings) {
+                record(metric, seed, agrees);
+            }
         }
         for (metric, agrees) in compare::compare(&register_history(seed), DataModel::Register) {
             record(metric, seed, agrees);
@@ -114,6 +117,18 @@ const INJECTED_ANOMALIES: [Option<CheckMetric>; 4] = [
     Some(CheckMetric::UnwrittenValue),
     Some(CheckMetric::FalseConcurrency),
 ];
+
+/// Stretches a generated history to several seconds, so that its early deletes are old enough to be purged.
+fn slowed_down(history: &History) -> History {
+    const FACTOR: u64 = 50_000_000;
+    let operations = history.operations.iter().map(|operation| Operation {
+        intended: operation.intended * FACTOR,
+        sent: operation.sent * FACTOR,
+        done: operation.done.map(|done| done * FACTOR),
+        ..operation.clone()
+    });
+    History { operations: operations.collect(), ..History::default() }
+}
 
 fn rotation_index(seed: u64, len: usize) -> usize {
     usize::try_from(seed).unwrap_or(0) % len

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::history::{History, Operation, RecordedContext, RepairEvent, RepairMechanism};
-use crate::metrics::{WriteIndex, WriteOrder};
+use crate::metrics::{WriteIndex, WriteOrder, WriteSet};
 
 /// When and how a replica received a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,8 +56,8 @@ enum ArrivalContent<'a> {
     Write { write_index: WriteIndex, from: &'a str, sent_ns: u64 },
     /// A repair, after which the replica has exactly these versions.
     Versions(&'a RepairEvent),
-    /// No delivery: a read answered by this replica alone reveals its state. Holds the read's index.
-    RevealedByRead(usize),
+    /// No delivery: a read answered by this replica alone reveals that the replica had these writes.
+    RevealedByRead(WriteSet),
 }
 
 impl<'a> WritePropagation<'a> {
@@ -72,9 +72,7 @@ impl<'a> WritePropagation<'a> {
             by: mechanism_of(order, repair.by),
             content: ArrivalContent::Versions(repair),
         }));
-        arrivals.extend(
-            order.operations().iter().enumerate().filter_map(|(index, read)| revealed_by_read(index, read)),
-        );
+        arrivals.extend((0..order.operations().len()).filter_map(|index| revealed_by_read(order, index)));
         arrivals.sort_by_cached_key(|it| it.at);
         Self { order, arrivals }
     }
@@ -97,7 +95,7 @@ impl<'a> WritePropagation<'a> {
                         .iter()
                         .any(|&(from, to)| (from..to).any(includes_write))
                 }
-                ArrivalContent::RevealedByRead(read) => self.order.visible_to(*read).contains(write_index),
+                ArrivalContent::RevealedByRead(writes) => writes.contains(write_index),
             };
             if delivers {
                 deliveries.entry(replica).or_insert(WriteDelivery { at: *at, by: *by });
@@ -131,15 +129,16 @@ fn write_arrivals<'a>(write_index: WriteIndex, write: &'a Operation) -> impl Ite
     })
 }
 
-fn revealed_by_read<'a>(read_index: usize, read: &'a Operation) -> Option<Arrival<'a>> {
+fn revealed_by_read<'a>(order: &WriteOrder<'a>, read_index: usize) -> Option<Arrival<'a>> {
+    let read = order.operations()[read_index];
     let [replica] = read.replicas.as_slice() else { return None };
     let span = read.spans.iter().find(|span| span.replica == *replica);
     let at = span.and_then(|span| span.served).or(read.done)?;
     let by = DeliveryMechanism::ShownBy(read.id);
-    read.is_answered_read().then_some(Arrival {
+    read.is_answered_read().then(|| Arrival {
         at,
         replica,
         by,
-        content: ArrivalContent::RevealedByRead(read_index),
+        content: ArrivalContent::RevealedByRead(order.proven_by_read(read_index)),
     })
 }

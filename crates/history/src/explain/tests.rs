@@ -2,13 +2,14 @@
 //! write.
 
 use super::{
-    CauseKind, DeliveryMechanism, NotStaleError, StaleReadExplanation, explain, format_stale_reads,
-    worst_by_cause, worst_stale_reads,
+    CauseKind, DeliveryMechanism, NotStaleError, StaleReadExplanation, WritePropagation, explain,
+    format_stale_reads, worst_by_cause, worst_stale_reads,
 };
 use crate::history::{
     ConsistencyLevel, History, LinkChange, Operation, OperationKind, OperationOutcome, RecordedLinkState,
     RecordedVersion, RepairEvent, RepairMechanism, ReplicaSpan, ScenarioEvent, SpanPacketStats,
 };
+use crate::metrics::{VisibilityEvidence, WriteOrder};
 
 const MS: u64 = 1_000_000;
 
@@ -310,4 +311,22 @@ fn explain_rejects_operations_that_are_not_stale_reads() {
     assert_eq!(explain(&history, 1), Err(NotStaleError::Write(1, OperationKind::Put)));
     assert_eq!(explain(&history, 3), Err(NotStaleError::Unanswered(3)));
     assert_eq!(explain(&history, 4), Err(NotStaleError::Fresh(4, "k".to_owned())));
+}
+
+#[test]
+fn read_of_a_later_value_does_not_show_that_its_replica_had_an_old_delete() {
+    let only_at = |replica, at| vec![span(replica, at, Some(at), Some(at))];
+    let delete = Operation { kind: OperationKind::Delete, value: None, ..put(1, 100, only_at("a", 100)) };
+    let later_put = Operation { node: "c".to_owned(), ..put(2, 200, only_at("c", 200)) };
+    let read = Operation {
+        outcome: OperationOutcome::Ok,
+        returned: vec![RecordedVersion { value: Some("v2".to_owned()), dot: (1, 2).into() }],
+        ..get(3, 5000, "c", only_at("c", 5000))
+    };
+    let history = History { operations: vec![delete, later_put, read], ..History::default() };
+    assert!(matches!(explain(&history, 3), Err(NotStaleError::Fresh(..))));
+
+    let order = WriteOrder::new(history.operations.iter().collect(), VisibilityEvidence::ReturnedOrCovered);
+    let deliveries = WritePropagation::new(&history, &order, "k").deliveries_of(0);
+    assert_eq!(Vec::from_iter(deliveries.into_keys()), ["a"]);
 }

@@ -207,6 +207,12 @@ impl<'a> WriteOrder<'a> {
         self.visible[index].as_ref().expect("`close` fills every place")
     }
 
+    /// Returns the writes that the response to the read at `index` proves its replicas to have had. Unlike
+    /// [`visible_to`](Self::visible_to), the result includes no delete that is only assumed to have been purged.
+    pub(crate) fn proven_by_read(&self, index: usize) -> WriteSet {
+        if self.evidence.uses_dots() { self.visible_set(index, None) } else { self.visible_to(index).clone() }
+    }
+
     /// Returns the writes visible to a write, including the write itself.
     pub(crate) fn visible_to_write(&self, write_index: WriteIndex) -> &WriteSet {
         self.visible_to(self.writes[write_index as usize])
@@ -286,6 +292,9 @@ impl<'a> WriteOrder<'a> {
 
         let mut deletes =
             Vec::from_iter(self.writes().filter(|(_, write)| write.kind == OperationKind::Delete));
+        if deletes.is_empty() {
+            return;
+        }
         deletes.sort_by_key(|(_, delete)| delete.sent);
         let merged =
             |one: &WriteSet, other: &WriteSet| WriteSet::union([one.ranges(), other.ranges()].concat());
@@ -297,7 +306,7 @@ impl<'a> WriteOrder<'a> {
         for index in 0..self.operations.len() {
             let read = self.operations[index];
             // The context of an absent key covers its purged tombstones.
-            if deletes.is_empty() || !read.is_answered_read() || read.returned.is_empty() {
+            if !read.is_answered_read() || read.returned.is_empty() {
                 continue;
             }
             let values = read.returned.iter().filter(|version| version.value.is_some());

@@ -76,9 +76,11 @@ impl<'a> ReferenceChecker<'a> {
     /// Returns true if `write ⊑ operation`.
     pub(crate) fn sees(&self, operation: Op<'a>, write: Op<'a>) -> bool {
         match self.evidence {
-            OracleEvidence::ReturnedOrCovered | OracleEvidence::Returned => {
+            OracleEvidence::ReturnedOrCovered => {
                 self.sees_causally(operation, write)
+                    || self.purged_deletes(operation).any(|delete| self.sees_causally(delete, write))
             }
+            OracleEvidence::Returned => self.sees_causally(operation, write),
             OracleEvidence::RealTime => !self.follows(write, operation),
             OracleEvidence::GroundTruth(run) => {
                 let seen = run.seen.get(&operation.id);
@@ -98,6 +100,20 @@ impl<'a> ReferenceChecker<'a> {
         (matches!(self.evidence, OracleEvidence::ReturnedOrCovered)
             && operation.seen.as_ref().is_some_and(covers))
             || self.writers(operation).any(|writer| self.sees_causally(writer, write))
+    }
+
+    /// Returns the deletes that were sent over a second before `read`, and before every value that `read` returned.
+    fn purged_deletes(&self, read: Op<'a>) -> impl Iterator<Item = Op<'a>> {
+        self.of_key(&read.key).filter(move |delete| {
+            delete.kind == OperationKind::Delete
+                && may_have_happened(delete)
+                && read.is_answered_read()
+                && !read.returned.is_empty()
+                && delete.sent + 1_000_000_000 < read.sent
+                && self
+                    .writers(read)
+                    .all(|write| write.kind == OperationKind::Delete || delete.sent < write.sent)
+        })
     }
 
     fn writers(&self, read: Op<'a>) -> impl Iterator<Item = Op<'a>> {
