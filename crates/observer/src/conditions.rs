@@ -83,7 +83,9 @@ pub(crate) fn describe_settings<'a>(
     let Ok([first, others @ ..]) = all.as_deref() else { return String::new() };
     let shared = |describe: &dyn Fn(&NodeSettings) -> Vec<String>| {
         let mut phrases = describe(first);
-        phrases.retain(|phrase| others.iter().all(|other| describe(other).contains(phrase)));
+        for other in others.iter().map(describe) {
+            phrases.retain(|phrase| other.contains(phrase));
+        }
         phrases
     };
     let mut text = line("Unlike a default node", &shared(&|node| node.non_default(is_simulated)));

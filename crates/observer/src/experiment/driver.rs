@@ -211,9 +211,7 @@ impl WorkloadDriver {
         let mut running = JoinSet::new();
         for (id, planned) in (first..).zip(operations) {
             let due = start + planned.intended;
-            self.config.timer.sleep_until(due).await;
-            // A driver that is behind its schedule never sleeps, but must let the operations run.
-            consume_budget().await;
+            self.wait_until(due).await;
             while let Some(finished) = running.try_join_next() {
                 finished.unwrap_or_else(|error| resume_unwind(error.into_panic()));
             }
@@ -242,8 +240,7 @@ impl WorkloadDriver {
         let writes_only = plan.workload().reads == 0.0;
         let mut due = self.config.start + begin;
         for (id, planned) in ids.zip(plan) {
-            self.config.timer.sleep_until(due).await;
-            consume_budget().await;
+            self.wait_until(due).await;
             if !self.may_send(planned.kind) {
                 if planned.kind == OperationKind::Get || writes_only {
                     break;
@@ -259,6 +256,13 @@ impl WorkloadDriver {
             let pause = if started.elapsed().is_zero() { think.max(Duration::from_millis(1)) } else { think };
             due = Instant::now() + pause;
         }
+    }
+
+    /// Waits until the next operation is due. A driver that is behind its schedule never sleeps, so this
+    /// function also yields to the operations in flight from time to time.
+    async fn wait_until(&self, due: Instant) {
+        self.config.timer.sleep_until(due).await;
+        consume_budget().await;
     }
 
     /// Counts an operation as finished, or as unsent if `sent` is `None`.
