@@ -105,8 +105,12 @@ fn ages_agree(report: &CheckReport, verdicts: &[ReadVerdict]) -> bool {
         (ages.len() as u64, ages.iter().max().map(|&age| millis(age)))
     };
     let Some(level) = report.levels.first() else { return verdicts.is_empty() };
-    let found = [&level.age, &level.age_observed].into_iter().flatten().map(|ages| (ages.n, ages.max_ms));
-    found.eq([of(|it| it.acknowledged.age_ns), of(|it| it.observed.age_ns)])
+    let expected = [of(|it| it.acknowledged.age_ns), of(|it| it.observed.age_ns)];
+    [&level.age, &level.age_observed].into_iter().zip(expected).all(|(found, (n, max_ms))| {
+        // The checker's histogram keeps three significant digits.
+        let is_close = |(found, exact): (f64, f64)| (found - exact).abs() <= exact / 1000.0;
+        found.as_ref().is_some_and(|found| found.n == n && found.max_ms.zip(max_ms).map_or(n == 0, is_close))
+    })
 }
 
 fn visibility_agrees(report: &CheckReport, verdicts: &[ReadVerdict]) -> bool {
@@ -129,7 +133,7 @@ fn visibility_agrees(report: &CheckReport, verdicts: &[ReadVerdict]) -> bool {
 fn kt_agrees(report: &CheckReport, reference: &ReferenceChecker<'_>, reads: &[&Operation]) -> bool {
     let Some(level) = report.levels.first() else { return reads.is_empty() };
     let cells = level.kt.iter().flatten();
-    // These histories last only microseconds, so only the cells for t = 0 have reads.
+    // The cells for t = 0 count every read that follows k writes.
     let at_once: BTreeMap<usize, Rate> =
         cells.filter(|cell| cell.t_ms == 0.0).map(|cell| (cell.k, cell.missed.rate)).collect();
     (1..=5).all(|k| {
