@@ -320,6 +320,7 @@ mod tests {
     use chinwag_membership::{
         ClusterParameters, KeySpace, Name, Partitioner, Partitions, ReplicationFactor, Tokens,
     };
+    use chinwag_safety::SafetyRule;
 
     const GROUP: ReplicaGroup = ReplicaGroup { partition: 0, n: 3 };
 
@@ -365,6 +366,10 @@ mod tests {
         reports.remove(&name('d').id());
         let removal = ConfigurationChange { remove: vec![name('d')], ..ConfigurationChange::default() };
         assert!(configuration.next(&removal, &reports).is_ok());
+        let misjudged =
+            SafetyRule::AssessRiskInReportedEpoch.with_disabled(|| configuration.next(&removal, &reports));
+        assert!(matches!(misjudged, Err(ChangeError::DataLoss(_))));
+
         reports.get_mut(&name('c').id()).unwrap().acceptor_statuses = Some(AcceptorStatuses::default());
         assert!(matches!(configuration.next(&removal, &reports), Err(ChangeError::DataLoss(_))));
     }

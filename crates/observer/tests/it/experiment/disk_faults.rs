@@ -57,40 +57,6 @@ fn corruption_on_every_node_breaks_no_invariant_in_any_bucket_kind() {
     assert_survived(DISK_OUTAGE);
 }
 
-/// Searches for a run that violates an invariant without `rule`, and asserts that the run passes with the rule.
-fn assert_found_without(rule: SafetyRule) {
-    let violations = |(scenario, seed)| simulate_disks(scenario, BucketKind::Register, seed).violations;
-    let mut runs = (1..=100).flat_map(|seed| [(DISK_OUTAGE, seed), (DISK_FAULTS, seed)]);
-    let run = runs.find(|&run| !rule.with_disabled(|| violations(run)).is_empty()).expect("no run fails");
-    println!("seed {} fails without {rule:?}", run.1);
-    assert_eq!(violations(run), []);
-}
-
-#[test]
-fn salvage_that_drops_registers_is_found() {
-    assert_found_without(SafetyRule::SalvageRegisters);
-}
-
-#[test]
-fn startup_without_salvage_is_found() {
-    assert_found_without(SafetyRule::SalvageAtStartup);
-}
-
-#[test]
-fn unnoticed_loss_of_the_wal_tail_is_found() {
-    assert_found_without(SafetyRule::DetectLostTail);
-}
-
-#[test]
-fn unsynced_hole_treated_as_corruption_is_found() {
-    assert_found_without(SafetyRule::TolerateUnsyncedHoles);
-}
-
-#[test]
-fn needlessly_rejected_removal_is_found() {
-    assert_found_without(SafetyRule::AssessRiskInReportedEpoch);
-}
-
 #[test]
 fn a_run_with_disk_faults_is_reproducible() {
     let [first, second] =

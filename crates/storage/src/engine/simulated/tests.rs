@@ -7,6 +7,7 @@ use crate::{
     BucketId, Content, DotSet, RegisterBatch, RegisterKey, ReplicaGroup, Store, StoreKey, StoreOptions,
     TreeKey, VoteIntegrity, inspect,
 };
+use chinwag_safety::SafetyRule;
 use std::num::NonZeroUsize;
 use tempfile::TempDir;
 
@@ -168,13 +169,54 @@ fn store_with_all_families(directory: &TempDir) -> SimulatedDisk {
     disk
 }
 
+fn largest_sstable(disk: &SimulatedDisk) -> PathBuf {
+    let files = fs::read_dir(disk.data().join("db/tables")).unwrap().map(|entry| entry.unwrap().path());
+    files.max_by_key(|file| file.metadata().unwrap().len()).unwrap()
+}
+
+/// Opens the engine of [`store_with_all_families`] after corrupting the first block of keys.
+fn open_with_corrupt_block(directory: &TempDir) -> (SimulatedDisk, Arc<dyn Engine>) {
+    let disk = store_with_all_families(directory);
+    let file = largest_sstable(&disk);
+    let mut bytes = fs::read(&file).unwrap();
+    let last_byte = intact_blocks(&bytes).next().unwrap().span.end - 1;
+    bytes[last_byte] ^= 1;
+    fs::write(&file, bytes).unwrap();
+    let engine = start(&disk);
+    (disk, engine)
+}
+
+#[tokio::test(start_paused = true)]
+async fn store_opens_although_it_must_read_a_corrupt_block() {
+    let opens = || {
+        let directory = TempDir::new().unwrap();
+        let (_disk, engine) = open_with_corrupt_block(&directory);
+        Store::open(engine, &store_options()).is_ok()
+    };
+    assert!(opens());
+    assert!(!SafetyRule::SalvageAtStartup.with_disabled(opens));
+}
+
+#[tokio::test(start_paused = true)]
+async fn salvage_keeps_the_votes_in_intact_blocks() {
+    let votes_after_salvage = || {
+        let directory = TempDir::new().unwrap();
+        let (_disk, engine) = open_with_corrupt_block(&directory);
+        assert!(engine.scan(ColumnFamily::Keys, b"", None, usize::MAX).is_err());
+        engine.salvage().unwrap();
+        engine.take_losses();
+        engine.scan(ColumnFamily::Registers, b"", None, usize::MAX).unwrap().len()
+    };
+    assert_eq!(votes_after_salvage(), 60);
+    assert_eq!(SafetyRule::SalvageRegisters.with_disabled(votes_after_salvage), 0);
+}
+
 #[tokio::test(start_paused = true)]
 async fn each_block_of_an_sstable_can_be_lost_and_costs_only_its_own_records() {
     let directory = TempDir::new().unwrap();
     let disk = store_with_all_families(&directory);
     disk.snapshot().unwrap();
-    let files = fs::read_dir(disk.data().join("db/tables")).unwrap().map(|entry| entry.unwrap().path());
-    let file = files.max_by_key(|file| file.metadata().unwrap().len()).unwrap();
+    let file = largest_sstable(&disk);
     let intact = fs::read(&file).unwrap();
     let blocks: Vec<_> = intact_blocks(&intact).collect();
     assert!(blocks.len() > 10, "{} blocks", blocks.len());

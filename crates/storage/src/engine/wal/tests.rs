@@ -1,5 +1,6 @@
 //! Tests of WAL encoding and recovery, including torn, corrupt and missing batches.
 
+use chinwag_safety::SafetyRule;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use tempfile::TempDir;
@@ -192,6 +193,7 @@ fn a_corrupt_last_batch_is_noticed_after_a_clean_shutdown() {
     let recovery = votes.flip("fresh").recover();
     assert_eq!(lost_votes(&recovery), [KeyRange::single(b"x")]);
     assert_eq!((recovery.gaps(), recovery.losses.is_tail_uncertain, recovery.last_batch), (1, false, 3));
+    assert_eq!(lost_votes(&SafetyRule::DetectLostTail.with_disabled(|| votes.recover())), []);
 }
 
 #[test]
@@ -217,6 +219,10 @@ fn a_hole_in_unsynced_data_costs_neither_metadata_nor_votes() {
     assert!(recovery.losses.is_tail_uncertain && recovery.losses.affects(ColumnFamily::Clocks));
     assert_eq!(recovery.metadata.get(&b"note/own/identity"[..]), Some(&"acknowledged".into()));
     assert_eq!(recovery.memtable.get(ColumnFamily::Keys, b"b"), Some(Some("kept".into())));
+    assert_eq!(
+        lost_votes(&SafetyRule::TolerateUnsyncedHoles.with_disabled(|| votes.recover())),
+        [KeyRange::ALL]
+    );
 }
 
 #[test]
