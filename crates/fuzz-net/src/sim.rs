@@ -68,7 +68,7 @@ pub struct SimStats {
     /// Packets dropped because a receive buffer or the in-flight queue was full.
     pub overflowed: u64,
     /// The peak number of packets in flight.
-    pub under_way_max: usize,
+    pub in_flight_max: usize,
     /// The peak number of bytes in any one receive buffer.
     pub received_bytes_max: usize,
 }
@@ -205,7 +205,7 @@ impl NetShared {
                 state.stats.overflowed += 1;
             }
         }
-        state.stats.under_way_max = state.stats.under_way_max.max(state.in_flight.len());
+        state.stats.in_flight_max = state.stats.in_flight_max.max(state.in_flight.len());
         if state.in_flight.first_due_ns() != first_due_ns
             && let Some(dispatcher) = state.dispatcher.take()
         {

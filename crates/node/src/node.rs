@@ -333,13 +333,11 @@ fn run(opened: OpenedNode, secret: &ClusterSecret) -> Node {
     let [address, gossip_address] = startup::advertised(&config, &endpoints);
     let (failure_sender, failures) = mpsc::channel(1);
     let new_tasks = || TaskGroup::new(environment.runtime.clone(), failure_sender.clone());
-    let context = Arc::new(NodeContext::new(
-        new_tasks(),
-        environment.clock.clone(),
-        cluster_time,
-        environment.scheduling_delay,
-        StdRng::from_rng(&mut rng),
-    ));
+    let context_rng = StdRng::from_rng(&mut rng);
+    let clock = environment.clock.clone();
+    let context =
+        NodeContext::new(new_tasks(), clock, cluster_time, environment.scheduling_delay, context_rng);
+    let context = Arc::new(context);
     let config = Arc::new(config);
     let store = Arc::new(store);
     let (inputs, input_receiver) = mpsc::channel(gossip::INPUTS_MAX);

@@ -260,7 +260,7 @@ async fn full_receive_buffer_drops_packets() {
     sleep(MS(5)).await;
     let stats = fixture.net.stats();
     assert_eq!((stats.delivered, stats.overflowed), (1024, 3));
-    assert_eq!((stats.under_way_max, stats.received_bytes_max), (1027, ports::RECEIVED_BYTES_MAX));
+    assert_eq!((stats.in_flight_max, stats.received_bytes_max), (1027, ports::RECEIVED_BYTES_MAX));
     assert_eq!(fixture.table.stats()[0].stats.overflowed, 3);
     assert_eq!(receive_many(&fixture.b).await.len(), 16);
     send(&*fixture.a, &fixture.b, b"room");

@@ -97,7 +97,7 @@ impl Simulation {
         if self.run_until(RING_CHANGE_LIMIT, Self::is_ring_stable).await {
             return Ok(());
         }
-        let mut reasons = self.ring_obstacles();
+        let mut reasons = self.ring_blockers();
         if reasons.is_empty() {
             let status = self.operator_client()?.admin().status().await?;
             reasons = [status.warnings, status.in_progress].concat();
@@ -169,13 +169,13 @@ impl Simulation {
     }
 
     /// Describes the injected faults that can block a ring change.
-    pub(super) fn ring_obstacles(&self) -> Vec<String> {
-        let mut obstacles = Vec::new();
+    pub(super) fn ring_blockers(&self) -> Vec<String> {
+        let mut blockers = Vec::new();
         let mut broken_links = Vec::new();
         for name in self.present_nodes() {
             match self.state(name) {
-                ProcessState::Killed => obstacles.push(format!("node {name} is down")),
-                ProcessState::Paused => obstacles.push(format!("node {name} is paused")),
+                ProcessState::Killed => blockers.push(format!("node {name} is down")),
+                ProcessState::Paused => blockers.push(format!("node {name} is paused")),
                 ProcessState::Running | ProcessState::Gone => {}
             }
             let unreachable =
@@ -183,9 +183,9 @@ impl Simulation {
             broken_links.extend(unreachable.map(|peer| format!("{name} and {peer}")));
         }
         if !broken_links.is_empty() {
-            obstacles.push(format!("there is no working link between {}", broken_links.join(", ")));
+            blockers.push(format!("there is no working link between {}", broken_links.join(", ")));
         }
-        obstacles
+        blockers
     }
 
     async fn repair(&self, node: &str, peer: Option<String>) -> Result<String, Failure> {

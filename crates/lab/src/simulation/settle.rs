@@ -52,7 +52,7 @@ impl Simulation {
             text += &format!(" separately: {}", join(components.iter().map(|nodes| join(nodes, " ")), " | "));
         }
         if !self.is_ring_stable() {
-            text += &format!("\nthe ring is not stable yet: {}", self.ring_obstacles().join("; "));
+            text += &format!("\nthe ring is not stable yet: {}", self.ring_blockers().join("; "));
         }
         text
     }
@@ -65,7 +65,7 @@ impl Simulation {
         if let Some((name, _)) = self.clients.iter().find(|(_, client)| client.pending.is_some()) {
             return Some(format!("client {name} is waiting for a response"));
         }
-        if self.ring_obstacles().is_empty() && !self.is_ring_stable() {
+        if self.ring_blockers().is_empty() && !self.is_ring_stable() {
             return Some("a ring change is in progress".to_owned());
         }
         let in_component = |component: &Component<'_>| {

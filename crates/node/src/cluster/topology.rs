@@ -243,10 +243,10 @@ impl Topology {
                  copied from other replicas automatically. Check the disk"
             )
         });
-        let obstacle =
+        let blocker =
             self.store.admit().err().map(|it| it.to_string()).or_else(|| self.move_blocker.lock().clone());
-        let obstacle = obstacle.map(|reason| format!("blocks rebalancing: {reason}"));
-        corruption.into_iter().chain(obstacle).reduce(|first, second| format!("{first}. It also {second}"))
+        let blocker = blocker.map(|reason| format!("blocks rebalancing: {reason}"));
+        corruption.into_iter().chain(blocker).reduce(|first, second| format!("{first}. It also {second}"))
     }
 
     /// Sets the reason why this node cannot make progress with a move, for its reports. `None` clears the

@@ -143,8 +143,8 @@ fn excluded_reads_are_counted_and_faults_are_scored_separately() {
     (early.returned, early.seen) = (Vec::new(), None);
     history.operations.push(early);
     let found = compare(&history, &ComparisonSettings::default());
-    let left_out = found.excluded;
-    assert_eq!((left_out.before_any_write, left_out.contended, left_out.not_traced), (1, 0, 1));
+    let excluded = found.excluded;
+    assert_eq!((excluded.before_any_write, excluded.contended, excluded.not_traced), (1, 0, 1));
 }
 
 /// Generates writes and reads with delays sampled from `fit`. Each read is sent a whole number of
