@@ -3,8 +3,8 @@
 
 For each link latency, the script runs three nodes with two hot keys on real sockets. It then simulates the same
 requests with the link delay and the client delay that the live run measured. A second simulation also uses the
-measured time of a write to the log. The script fails if the rate of that simulation differs from the live rate by
-more than a quarter. Use an optimized build on an idle machine. The runs take about three minutes.
+measured time of a write to the log. The script fails if the rate of either simulation differs from the live rate by
+more than a quarter. Use a release build on an idle machine. The runs take about two minutes.
 """
 
 import argparse
@@ -53,7 +53,7 @@ def main():
         }
         in_memory, _ = run(chinwag, rate, times_ms)
         with_log, _ = run(chinwag, rate, times_ms, "--set=disk.durability=fsync")
-        ratios.append(with_log["stale"]["rate"] / live["stale"]["rate"])
+        ratios += [summary["stale"]["rate"] / live["stale"]["rate"] for summary in (in_memory, with_log)]
         cells = [f"{latency_ms} ms", *(f"{ms:.2f} ms" for ms in times_ms.values())]
         cells += [f"{100 * summary['stale']['rate']:.1f} %" for summary in (live, in_memory, with_log)]
         print(f"| {' | '.join(cells)} |", flush=True)
