@@ -19,6 +19,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use syncs::SyncSchedule;
 use tempfile::TempDir;
+use tokio::time::Instant;
 
 use crate::engine::InterceptedEngine;
 
@@ -27,6 +28,8 @@ use crate::engine::InterceptedEngine;
 pub struct Disks {
     pub(crate) kind: DiskKind,
     pub(crate) sync_time: Duration,
+    /// The syncs of each node's latest process.
+    syncs: BTreeMap<String, Arc<SyncSchedule>>,
 }
 
 #[derive(Debug)]
@@ -50,7 +53,7 @@ pub(crate) struct FaultyDisks {
 impl Disks {
     /// Creates in-memory engines, which never fail and take no time.
     pub const fn in_memory() -> Self {
-        Self { kind: DiskKind::InMemory(BTreeMap::new()), sync_time: Duration::ZERO }
+        Self { kind: DiskKind::InMemory(BTreeMap::new()), sync_time: Duration::ZERO, syncs: BTreeMap::new() }
     }
 
     /// Creates simulated disks with `settings`, whose faults are determined by `seed`. Without settings, the
@@ -75,7 +78,7 @@ impl Disks {
             rng: StdRng::seed_from_u64(seed),
             directory: tempfile::Builder::new().prefix("chinwag-disks-").tempdir()?,
         }));
-        Ok(Self { kind, sync_time: SimulationSettings::default().sync_time })
+        Ok(Self { kind, sync_time: SimulationSettings::default().sync_time, syncs: BTreeMap::new() })
     }
 
     /// Opens the engine of a starting node. The engine's disk work runs on `runtime`, and therefore pauses
@@ -86,6 +89,7 @@ impl Disks {
         runtime: &dyn quinn::Runtime,
     ) -> Result<Arc<dyn Engine>, EngineOpenError> {
         let syncs = Arc::new(SyncSchedule::new(self.sync_time));
+        self.syncs.insert(node.to_owned(), syncs.clone());
         let inner: Arc<dyn Engine> = match &mut self.kind {
             DiskKind::InMemory(engines) => {
                 // The reopened engine keeps the data of the previous process, whose handle can no longer
@@ -104,6 +108,11 @@ impl Disks {
             }
         };
         Ok(Arc::new(InterceptedEngine { inner, interceptor: syncs }))
+    }
+
+    /// Returns the time at which all scheduled syncs will have ended, or `None` if no disk is syncing.
+    pub(crate) fn syncing_until(&self) -> Option<Instant> {
+        self.syncs.values().map(|syncs| syncs.busy_until()).max().filter(|&end| end > Instant::now())
     }
 
     /// Returns the data directory of a node, or `None` if the engines are in memory.

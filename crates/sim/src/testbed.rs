@@ -3,13 +3,13 @@
 //! both; only their injected environment differs, and only this module builds it.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
+use std::{io, iter};
 
 use chinwag_client::{Client, ClusterSecret, EndpointKind, TlsEnvironment, TlsIdentity, client};
 use chinwag_fuzz_net::{
@@ -23,7 +23,7 @@ use chinwag_protocol::pinned;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use tokio::runtime::Handle;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::disks::{DiskKind, Disks};
 use crate::error::ClusterError;
@@ -39,6 +39,8 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 const TASK_EXIT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How often to check whether all tasks have ended.
 const TASK_EXIT_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The most consecutive syncs to wait for. A starting node makes fewer.
+const STARTUP_SYNCS_MAX: usize = 16;
 /// The wall time at which every simulation begins.
 const SIMULATED_START: Duration = Duration::from_secs(1_800_000_000);
 /// The address of all simulated clients.
@@ -299,6 +301,16 @@ impl Testbed {
                 (endpoint, identity.with_tls(pinned::tls(rng.random(), SIMULATED_START)))
             }
         })
+    }
+
+    /// Waits until simulated disks have finished the syncs of starting nodes. On a slow disk, those syncs would
+    /// delay the first writes of an experiment.
+    pub async fn wait_for_syncs(&self) {
+        let TestbedKind::Simulated { disks, .. } = &self.kind else { return };
+        for end in iter::from_fn(|| disks.syncing_until()).take(STARTUP_SYNCS_MAX) {
+            // The end of one sync may lead to another.
+            sleep_until(end + POLL_INTERVAL).await;
+        }
     }
 
     /// Makes sure that a crashed node's tasks and sockets are released.

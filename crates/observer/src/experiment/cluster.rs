@@ -122,6 +122,7 @@ impl Cluster {
         }
         cluster.clients = cluster.nodes.connect()?;
         cluster.wait_until_formed().await?;
+        cluster.nodes.testbed().wait_for_syncs().await;
         Ok(cluster)
     }
 

@@ -38,6 +38,11 @@ impl SyncSchedule {
         last.end
     }
 
+    /// Returns the end of the last sync that was scheduled.
+    pub(super) fn busy_until(&self) -> Instant {
+        self.last.lock().end
+    }
+
     /// Waits until the sync in progress has ended.
     pub(super) async fn finish_current(self: Arc<Self>) {
         let Range { start, end } = self.last.lock().clone();
