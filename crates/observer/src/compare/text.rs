@@ -35,6 +35,8 @@ impl ComparedMetric {
     }
 
     fn signed(self, difference: f64) -> String {
+        // Times are recorded in nanoseconds, so any smaller difference is a rounding error.
+        let difference = if self.is_rate() { difference } else { (difference * 1e6).round() / 1e6 };
         let sign = match difference {
             0.0 => "",
             ..0.0 => "-",
@@ -42,8 +44,8 @@ impl ComparedMetric {
         };
         match difference.abs() {
             size if self.is_rate() => format!("{sign}{} pp", percent_digits(size)),
-            // Round away from zero, so that the output shows whether an interval includes zero.
-            size if size > 0.0 && size < 0.01 => format!("{sign}0.01 ms"),
+            // A smaller unit shows whether an interval includes zero.
+            size if size > 0.0 && size < 0.01 => format!("{sign}{:.0} ns", size * 1e6),
             size => format!("{sign}{}", milliseconds(Some(size))),
         }
     }
@@ -161,4 +163,15 @@ fn table(header: Vec<&str>, rows: impl Iterator<Item = Vec<String>>) -> String {
     table.load_style(presets::NOTHING).add_row(header).add_rows(rows);
     table.column_iter_mut().skip(1).for_each(|column| column.set_cell_alignment(CellAlignment::Right));
     table.trim_fmt()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_differences_are_not_enlarged() {
+        let texts = [1.39e-17, -0.000_28, 0.009, 0.25].map(|ms| ComparedMetric::ReadP50Ms.signed(ms));
+        assert_eq!(texts, ["0 ms", "-280 ns", "+9000 ns", "+0.25 ms"]);
+    }
 }
