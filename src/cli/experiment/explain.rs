@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use chinwag_history::explain::{
-    NotStaleError, StaleReadExplanation, explain, format_stale_reads, worst_stale_reads,
+    CauseKind, NotStaleError, StaleReadExplanation, explain, format_stale_reads, worst_stale_reads,
 };
 use chinwag_history::history::{DataModel, History, Operation};
 use chinwag_observer::results::DEFAULT_RUNS_DIRECTORY;
@@ -78,6 +78,7 @@ impl ExplainCommand {
                 output::print(&format!("{reason}\n{hint}"))?
             }
         }
+        note_missing_traces(explained.iter());
         Ok(if explained.is_ok() { Exit::Success } else { Exit::NotFound })
     }
 
@@ -89,6 +90,17 @@ impl ExplainCommand {
         } else {
             output::print(&format_stale_reads(reads))?;
         }
+        note_missing_traces(reads);
         Ok(Exit::Success)
+    }
+}
+
+/// Says how to get traces, if an explanation lacks them.
+fn note_missing_traces<'a>(reads: impl IntoIterator<Item = &'a StaleReadExplanation>) {
+    if reads.into_iter().any(|read| read.cause.kind == CauseKind::NotTraced) {
+        output::print_stderr(
+            "note: a simulation with --repeat traces only its first seed, and runs with --store are not traced; \
+             to trace another seed, run the experiment with that --seed",
+        );
     }
 }

@@ -107,8 +107,9 @@ fn render_level(out: &mut String, level: &LevelReport, missing: MissingInformati
     write_both(out, "  fresh after (write in flight)", visibility, |it| curve(&it.contended));
     if let Some(kt) = &level.kt {
         for cells in kt.chunk_by(|one, next| one.k == next.k) {
-            let times =
-                cells.iter().map(|cell| format!("{} after {} ms", percent(cell.missed.rate.rate), cell.t_ms));
+            let times = cells
+                .iter()
+                .map(|cell| format!("{} at {} ms or later", percent(cell.missed.rate.rate), cell.t_ms));
             let label = format!("  missed the last {}", cells[0].k);
             write_line(out, &label, &times.collect::<Vec<_>>().join(", "));
         }

@@ -158,6 +158,11 @@ impl SpecProblem {
             Self::Regions(problem) => return problem.hint(),
             Self::Workload(error) => return error.hint(),
             Self::Ycsb { setting: Some(key), .. } => &format!("replace the property with --set {key}=VALUE"),
+            // Results group some settings under `scenario`, and give durations as numbers of milliseconds.
+            Self::UnknownSetting { key, .. } if key == "scenario" => "omit `scenario.` from the name",
+            Self::UnknownSetting { key, .. } if key.ends_with("_ms") => {
+                "omit `_ms` from the name, and give the value a unit, such as `100ms`"
+            }
             Self::NoSuchPath(_) => "the entries of a list are numbered from 0",
             Self::Exclusive(..) => "remove one of the two settings",
             Self::TooFewNodes { .. } => "raise `nodes` (--nodes)",

@@ -143,6 +143,8 @@ fn mistakes_name_their_line_and_the_valid_choices() {
         resolve,
         &[
             ("\n[worklaod]", 2, "topology, watch, workload"),
+            ("scenario.links.latency = '1ms'", 1, "omit `scenario.`"),
+            ("anti_entropy_ms = 100", 1, "omit `_ms`"),
             ("name = 'x'\nn = 5", 2, "`n` belongs in the table [replication]"),
             ("[workload]\n\nrte = 5", 3, "`rate`"),
             ("[workload]\nworkload = 'g'", 2, "`mixed`, `probe`"),
