@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_client::metrics::Metric;
-use chinwag_client::{Client, ClusterSecret, Consistency, EndpointKind, TlsIdentity};
+use chinwag_client::{Client, ClusterSecret, Consistency, EndpointKind, RequestError, TlsIdentity};
 use chinwag_node::Node;
 use chinwag_node::membership::{
     self, Generation, Member, MemberRecord, Membership, MonotonicTime, Name, SwimInput, SwimOutput, Tokens,
@@ -132,7 +132,14 @@ async fn handshake_with_skewed_clock_reports_the_clock_and_not_the_secret() {
 
     let credential = TlsIdentity::mint(&secret(), EndpointKind::Client, [4; 32], wall_time() + DAYS).unwrap();
     let client = Client::new(&[a.address()], &credential.with_tls(tls())).unwrap();
-    let error = client.put("k", "v").await.unwrap_err();
+    // The node gives its reason in a single datagram, and soon forgets the connection. A client that misses that
+    // datagram, as on a busy machine, knows only that the connection was lost.
+    let mut error = client.put("k", "v").await.unwrap_err();
+    for _ in 0..5 {
+        if matches!(error, RequestError::ConnectionLost(_)) {
+            error = client.put("k", "v").await.unwrap_err();
+        }
+    }
     assert!(error.to_string().contains("expired or not yet valid"), "{error}");
     assert!(error.nothing_changed(), "the member read nothing");
 }
