@@ -62,14 +62,14 @@ async fn no_operation_fails_and_no_write_is_lost() {
         writers.spawn(run_writer(client.with_timeout(WAIT_TIMEOUT), format!("rust{first}")));
     }
     if Command::new("python3")
-        .args(["-c", "import httpx; from typing import Self"])
+        .args(["-c", "import aiohttp, urllib3; from typing import Self"])
         .output()
         .is_ok_and(|it| it.status.success())
     {
         writers.spawn(write_in_python(NODES.map(|it| cluster.url(it))));
         count *= 2;
     } else {
-        missing_program("Python 3.11 with httpx is not installed: only Rust clients write");
+        missing_program("Python 3.11 with aiohttp and urllib3 is missing: only Rust clients write");
     }
     let client = cluster.client(&NODES).with_timeout(WAIT_TIMEOUT);
     let registers = client.bucket("register");

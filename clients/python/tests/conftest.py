@@ -16,7 +16,6 @@ from proxies import proxy
 import chinwag
 
 os.environ["PATH"] = f"{Path(__file__).parents[3] / 'target/debug'}:{os.environ['PATH']}"
-os.environ["no_proxy"] = "*"
 
 
 @pytest.fixture(scope="session", params=["direct", "nginx", "haproxy"])

@@ -2,12 +2,15 @@
 
 import asyncio
 import doctest
+from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
-import httpx
 import nbclient
 import nbformat
 import pytest
+import urllib3
+from interception import drop_responses, intercept
 from word_sets import add_unique_word, count_words
 
 from chinwag import (
@@ -20,6 +23,7 @@ from chinwag import (
     Unavailable,
     UnknownOutcome,
 )
+from chinwag._http import Request, Response
 
 PROJECT_ROOT = Path(__file__).parents[1]
 
@@ -72,13 +76,7 @@ def test_no_update_is_lost(urls: list[str], bucket: str, writers: int) -> None:
 
 
 def test_write_with_lost_response_is_retried_only_if_idempotent(client: Client) -> None:
-    losses = [True, True]
-
-    def drop_response(response: httpx.Response) -> None:
-        if response.request.method == "PUT" and losses and losses.pop():
-            raise httpx.ReadError("lost")
-
-    client._pools.get().http.event_hooks["response"].append(drop_response)
+    drop_responses(client, "PUT", 2)
     with pytest.raises(UnknownOutcome):
         client.put("lost/put", "v")
     client.update("lost/update", add_unique_word)
@@ -95,18 +93,15 @@ def test_largest_keys_and_values_round_trip(client: Client, bucket: str) -> None
 
 
 def test_resent_register_change_gets_the_first_result(client: Client, urls: list[str]) -> None:
-    statuses = []
+    statuses: list[int] = []
 
-    def resend(request: httpx.Request) -> None:
+    def resend(request: Request, send: Callable[[Request], Response]) -> Response:
         """Sends each write twice more, like a proxy whose upstream has failed."""
         if request.method == "PUT":
-            for url in urls[1:]:
-                target = str(request.url).replace(urls[0], url)
-                statuses.append(
-                    httpx.put(target, headers=request.headers, content=request.content).status_code
-                )
+            statuses.extend(send(replace(request, gateway_url=url)).status for url in urls[1:])
+        return send(request)
 
-    client._pools.get().http.event_hooks["request"].append(resend)
+    intercept(client, resend)
     registers = client.bucket("register")
     first = registers.cas("resent", None, "1")
     registers.update("resent", lambda values: values[0] + b"2")
@@ -117,21 +112,15 @@ def test_resent_register_change_gets_the_first_result(client: Client, urls: list
 
 
 def test_register_change_with_lost_response_is_retried(client: Client) -> None:
-    losses = [True]
-
-    def drop_response(response: httpx.Response) -> None:
-        if losses and losses.pop():
-            raise httpx.ReadError("lost")
-
-    client._pools.get().http.event_hooks["response"].append(drop_response)
+    dropped = drop_responses(client, "PUT", 1)
     written = client.bucket("register").cas("retried", None, "v")
-    assert not losses and client.bucket("register").get("retried").version == written.version
+    assert dropped and client.bucket("register").get("retried").version == written.version
 
 
 def test_server_sent_events_are_not_buffered(client: Client, urls: list[str]) -> None:
     target, accept = f"{urls[0]}/v1/buckets/default/watch?key=events", {"Accept": "text/event-stream"}
-    with httpx.stream("GET", target, headers=accept, timeout=20) as stream:
-        events = (line for line in stream.iter_lines() if line.startswith("data:"))
+    with urllib3.request("GET", target, headers=accept, timeout=20, preload_content=False) as stream:
+        events = (line.decode() for line in stream if line.startswith(b"data:"))
         assert '"reset":true' in next(events)
         client.put("events", "hello")
         assert "hello" in next(events)

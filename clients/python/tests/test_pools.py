@@ -4,11 +4,14 @@ import asyncio
 import functools
 import multiprocessing
 import random
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from interception import intercept
 
 from chinwag import AsyncClient, Client
+from chinwag._http import Request, Response
 
 inherited: list[Client] = []
 
@@ -69,9 +72,14 @@ def test_all_watches_see_a_write_when_they_outnumber_connections(urls: list[str]
 def test_operations_of_a_shared_session_are_serialized(client: Client) -> None:
     session = client.session()
     tokens = []
-    hooks = client._pools.get().http.event_hooks
-    hooks["request"].append(lambda request: tokens.append(request.headers["Chinwag-Session"]))
-    hooks["response"].append(lambda response: tokens.append(response.headers["Chinwag-Session"]))
+
+    def record_tokens(request: Request, send: Callable[[Request], Response]) -> Response:
+        tokens.append(request.headers["Chinwag-Session"])
+        response = send(request)
+        tokens.append(response.headers["Chinwag-Session"])
+        return response
+
+    intercept(client, record_tokens)
     with ThreadPoolExecutor(8) as threads:
         list(threads.map(lambda number: session.put(f"shared/{number}", "v"), range(32)))
     assert tokens[1:-1:2] == tokens[2::2], "each request carries the token of the previous response"

@@ -5,8 +5,9 @@ import math
 from collections.abc import Callable
 from datetime import timedelta
 
-import httpx
 import pytest
+import urllib3
+from interception import drop_responses
 
 from chinwag import AsyncClient, Client, Refused, UnknownOutcome
 
@@ -29,11 +30,7 @@ def test_concurrent_increments_on_all_nodes_add_up(typed: Client, urls: list[str
 
 
 def test_increment_with_lost_response_is_not_repeated(typed: Client) -> None:
-    def drop_response(response: httpx.Response) -> None:
-        if response.request.method == "POST":
-            raise httpx.ReadError("lost")
-
-    typed._pools.get().http.event_hooks["response"].append(drop_response)
+    drop_responses(typed, "POST", 1)
     with pytest.raises(UnknownOutcome, match="count twice"):
         typed.increment("lost")
     assert typed.get("lost").value == b"1"
@@ -108,11 +105,11 @@ def test_mismatched_operations_are_rejected(client: Client, typed: Client) -> No
 def test_http_post_takes_lists_but_no_conditions(urls: list[str]) -> None:
     url, increment = f"{urls[0]}/v1/buckets/typed/keys/posted", {"op": "increment"}
     for name, value in [("If-Match", '"1"'), ("If-None-Match", "*")]:
-        assert name in httpx.post(url, json=increment, headers={name: value}).json()["detail"]
+        assert name in urllib3.request("POST", url, json=increment, headers={name: value}).json()["detail"]
     for body in [["increment"], [increment, ["increment"]], []]:
-        assert httpx.post(url, json=body).is_client_error
-    assert httpx.post(url, json={**increment, "by": 1.5}).is_client_error
+        assert urllib3.request("POST", url, json=body).status in range(400, 500)
+    assert urllib3.request("POST", url, json={**increment, "by": 1.5}).status in range(400, 500)
     increment_by_float = {**increment, "by": 1.0}
     operations = [increment_by_float, {"op": "add_members", "members": ["a"]}, {"op": "expire", "ttl": "1h"}]
-    counted, failed, expired = httpx.post(url, json=operations).json()["results"]
+    counted, failed, expired = urllib3.request("POST", url, json=operations).json()["results"]
     assert counted == expired == {"result": 1} and "holds a string" in failed["error"]

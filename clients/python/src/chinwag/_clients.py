@@ -7,12 +7,11 @@ import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
 from typing import Any, Concatenate, ParamSpec, Self, cast
 
-import httpx
-
 from . import _operations as operations
 from . import _typed as typed
 from ._encoding import Data
-from ._operations import BaseClient, Changes, LongPoll, Operation, T
+from ._http import LongPollLimitReached, Request, TransportError
+from ._operations import BaseClient, Changes, Operation, T
 from ._pools import AsyncPool, BlockingPool, PoolRegistry
 
 P = ParamSpec("P")
@@ -36,13 +35,11 @@ def _blocking(
                 except StopIteration as stop:
                     return cast(T, stop.value)
                 try:
-                    if isinstance(action, httpx.Request):
+                    if isinstance(action, Request):
                         outcome = pool.send(action)
-                    elif isinstance(action, LongPoll):
-                        outcome = pool.long_poll(action.request)
                     else:
                         time.sleep(action)
-                except httpx.RequestError as error:
+                except (TransportError, LongPollLimitReached) as error:
                     outcome = error
 
     return method
@@ -54,7 +51,8 @@ class Client(BaseClient):
     `urls` lists one or more gateways (by default http://127.0.0.1:8001); when one fails, the client tries the
     next. `token` comes from `chinwag auth credential create`. `timeout` (by default 5) is the number of
     seconds that the cluster may take for a request, and also for how long the client retries after the first
-    failure. `verify` configures the verification of https certificates, as in httpx.
+    failure. `verify` is True (the default) to verify https certificates against the system's certificate
+    authorities, False to accept any certificate, or an `ssl.SSLContext` to use instead.
 
     A new client uses the bucket `default` and quorum consistency. Threads may share a client. After a fork,
     or after pickling, the client opens its own connections.
@@ -120,7 +118,7 @@ class Client(BaseClient):
     def close(self) -> None:
         """Closes the connections, which are shared with the clients that were derived from this one."""
         if pool := self._pools.remove():
-            pool.http.close()
+            pool.close()
 
     def __enter__(self) -> Self:
         return self
@@ -144,13 +142,11 @@ def _awaitable(
                 except StopIteration as stop:
                     return cast(T, stop.value)
                 try:
-                    if isinstance(action, httpx.Request):
+                    if isinstance(action, Request):
                         outcome = await pool.send(action)
-                    elif isinstance(action, LongPoll):
-                        outcome = await pool.long_poll(action.request)
                     else:
                         await asyncio.sleep(action)
-                except httpx.RequestError as error:
+                except (TransportError, LongPollLimitReached) as error:
                     outcome = error
 
     return method

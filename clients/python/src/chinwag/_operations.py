@@ -1,7 +1,7 @@
 """The operations of both clients, as sans-IO generators.
 
-An operation yields a request, a long poll or a delay in seconds. The driver performs that action, and sends
-the response or the transport error back into the generator.
+An operation yields a request or a delay in seconds. The driver performs that action, and sends the response
+or the pool's error back into the generator.
 """
 
 import copy
@@ -14,10 +14,11 @@ from dataclasses import dataclass, field
 from typing import Any, Literal, Self, TypeVar
 from urllib.parse import quote, urlencode
 
-import httpx
+from yarl import URL
 
 from ._encoding import Data, Ttl, decode, encode, format_ttl, to_bytes
 from ._errors import Error, Incomplete, Mismatch, Refused, Unavailable, UnknownOutcome, error_from_problem
+from ._http import ConnectError, LongPollLimitReached, Request, Response, TransportError
 
 T = TypeVar("T")
 Consistency = Literal["one", "quorum", "all", "local_one", "local_quorum", "each_quorum"] | int
@@ -25,25 +26,12 @@ Consistency = Literal["one", "quorum", "all", "local_one", "local_quorum", "each
 # A gateway's limits on one batch.
 _BATCH_KEYS_MAX = 1000
 _BATCH_BYTES_MAX = 2 << 20
-# The connect timeout in seconds, and the time allowed for a response beyond the cluster's own timeout.
+# The seconds allowed for a response beyond the cluster's own timeout.
 _GRACE_SECONDS = 1.0
-_NOT_SENT_ERRORS = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
 # Seconds between two short polls, which take the place of a long poll when too many are open.
 _SHORT_POLL_INTERVAL = 0.5
 
-
-@dataclass(frozen=True)
-class LongPoll:
-    """A request that may stay open for a long time. Its result is None if no connection was free for it."""
-
-    request: httpx.Request
-
-
-Operation = Generator[httpx.Request | LongPoll | float, Any, T]
-
-
-class _LongPollLimitReached(Exception):
-    """Too many long polls are open."""
+Operation = Generator[Request | float, Any, T]
 
 
 @dataclass(frozen=True)
@@ -130,7 +118,9 @@ class BaseClient:
         urls = [url.strip().rstrip("/") for url in (urls.split(",") if isinstance(urls, str) else urls)]
         if not urls or not all(url.startswith(("http://", "https://")) for url in urls):
             raise ValueError(f"expected one or more HTTP URLs such as http://127.0.0.1:8001, but got {urls}")
-        self._gateways = _Gateways(urls)
+        if any(URL(url).user or URL(url).password for url in urls):
+            raise ValueError("a URL must not contain a user name or a password; pass `token` instead")
+        self._gateways = _Gateways([str(URL(url)) for url in urls])
         self._token = token
         self._timeout = timeout
         self._bucket = "default"
@@ -210,7 +200,7 @@ def send(
     resends: int = 0,
     wait: float = 0,
     is_long_poll: bool = False,
-) -> Operation[httpx.Response]:
+) -> Operation[Response]:
     """Sends a request, and fails over from one gateway to the next.
 
     A write that may have been applied is resent at most `resends` times. A register change is exempt from
@@ -226,7 +216,7 @@ def send(
     )
     if client._session:
         request_headers["Chinwag-Session"] = client._session.token
-    timeouts = httpx.Timeout(wait + client._timeout + _GRACE_SECONDS, connect=_GRACE_SECONDS).as_dict()
+    timeout = wait + client._timeout + _GRACE_SECONDS
     gateways = client._gateways
     backoff = _Backoff(client)
     unknown_outcome = None
@@ -236,18 +226,15 @@ def send(
         url = gateways.urls[gateway_index]
         if unknown_outcome:
             request_headers["Chinwag-Retry-Age"] = str(round(1000 * (time.monotonic() - started_at)))
-        request = httpx.Request(
-            method, url + target, headers=request_headers, content=body, extensions={"timeout": timeouts}
-        )
-        response = yield LongPoll(request) if is_long_poll else request
-        if response is None:
-            raise _LongPollLimitReached
-        if isinstance(response, httpx.Response):
+        response = yield Request(method, url, target, request_headers, body, timeout, is_long_poll)
+        if isinstance(response, LongPollLimitReached):
+            raise response
+        if isinstance(response, Response):
             if client._session:
                 client._session.token = response.headers.get("Chinwag-Session", client._session.token)
             if "ETag" in response.headers:
                 client._register_buckets.add(client._bucket)
-            if (error := _error_from_response(response)) is None:
+            if (error := _error_from_response(url, response)) is None:
                 return response
         else:
             error = _error_from_transport(url, response)
@@ -272,25 +259,24 @@ def _is_register_change(client: BaseClient, headers: Mapping[str, str], error: U
     return is_register and "Idempotency-Key" in headers
 
 
-def _error_from_transport(url: str, error: httpx.RequestError) -> Error:
-    cause = str(error) or type(error).__name__
-    if isinstance(error, _NOT_SENT_ERRORS):
+def _error_from_transport(url: str, error: TransportError) -> Error:
+    if isinstance(error, ConnectError):
         hint = "Check that the node is running, and that the URL is its --http address, not its QUIC address."
-        return Unavailable(f"cannot connect to {url}: {cause}", hint=hint)
-    return UnknownOutcome(f"no response from {url}: {cause}")
+        return Unavailable(f"cannot connect to {url}: {error}", hint=hint)
+    return UnknownOutcome(f"no response from {url}: {error}")
 
 
-def _error_from_response(response: httpx.Response) -> Error | None:
+def _error_from_response(url: str, response: Response) -> Error | None:
     if response.headers.get("Content-Type") == "application/problem+json":
         error = error_from_problem(response.json())
         return None if error.code == "no-value" else error
-    if response.status_code in (200, 204, 300):
+    if response.status in (200, 204, 300):
         return None
     # The response comes from a proxy, or the gateway could not parse the request.
-    message = f"{response.url.host} responded with HTTP {response.status_code} {response.reason_phrase}"
-    if response.is_server_error:
+    message = f"{URL(url).host} responded with HTTP {response.status} {response.reason}"
+    if response.status >= 500:
         return UnknownOutcome(message)
-    return Unavailable(message) if response.status_code in (408, 429) else Refused(message)
+    return Unavailable(message) if response.status in (408, 429) else Refused(message)
 
 
 def get(self: BaseClient, key: Data) -> Operation[Entry]:
@@ -301,8 +287,8 @@ def get(self: BaseClient, key: Data) -> Operation[Entry]:
     if response.headers.get("Chinwag-Type") in ("set", "hash"):
         members, fields = _parse_collection(response.json())
         return Entry(key, [], members=members, fields=fields, ttl=ttl)
-    values = [response.content] if response.status_code == 200 else []
-    if response.status_code == 300:
+    values = [response.body] if response.status == 200 else []
+    if response.status == 300:
         values = [decode(sibling["value"]) for sibling in response.json()["siblings"]]
     receipt = _parse_receipt(response)
     return Entry(key, values, receipt.context, receipt.version, ttl=ttl)
@@ -503,7 +489,7 @@ def poll(
     while True:
         try:
             return (yield from _poll_once(self, key, prefix, cursor, max(0, deadline - time.monotonic())))
-        except _LongPollLimitReached:
+        except LongPollLimitReached:
             changes = yield from _poll_once(self, key, prefix, cursor, 0)
         if changes.reset or changes.listing or changes.entries or time.monotonic() >= deadline:
             return changes
@@ -563,7 +549,8 @@ def _parse_ttl(milliseconds: str | int | None) -> float | None:
     return None if milliseconds is None else int(milliseconds) / 1000
 
 
-def _parse_receipt(response: httpx.Response) -> Receipt:
+def _parse_receipt(response: Response) -> Receipt:
     # A proxy that compresses the response marks the tag as weak.
     tag = response.headers.get("ETag")
-    return Receipt(response.headers.get("Chinwag-Context"), tag and int(tag.removeprefix("W/").strip('"')))
+    version = int(tag.removeprefix("W/").strip('"')) if tag else None
+    return Receipt(response.headers.get("Chinwag-Context"), version)

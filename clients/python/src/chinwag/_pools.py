@@ -1,47 +1,113 @@
-"""Connection pools that stay correct across forks, threads, event loops and canceled tasks."""
+"""Connection pools that stay correct across forks, threads, event loops and canceled tasks.
+
+A pool sends each request at most once and unchanged. It does not follow redirects, store cookies, ask for
+compression or use the proxies that the environment names.
+"""
 
 import asyncio
 import contextlib
+import http.client
+import io
 import os
 import ssl
 import threading
+import time
 import weakref
-from collections.abc import Callable
+from collections import defaultdict
+from collections.abc import AsyncGenerator, Callable, Iterator
 from typing import Any, Generic, TypeVar
 
-import httpx
+import aiohttp
+import urllib3
+from urllib3.connection import HTTPConnection, HTTPSConnection
+from yarl import URL
+
+from ._http import ConnectError, LongPollLimitReached, Request, Response, TransportError
 
 # A gateway accepts 256 connections from one address. Long polls have a limit of their own, so that they
 # never delay other requests.
 _REQUESTS_MAX = 64
 _LONG_POLLS_MAX = 64
-# The pools enforce these limits themselves, because a request that queues inside httpx can time out.
-_LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=32)
+_CONNECT_SECONDS = 1.0
+# A gateway closes a connection that has been idle for 15 seconds. A write that is sent at that moment has an
+# unknown outcome, so the pools stop reusing a connection well before.
+_IDLE_SECONDS_MAX = 5.0
+# A gateway's limit on the head of a request, and therefore on a context or a session token.
+_HEADER_BYTES_MAX = 64 << 10
 
 Verify = ssl.SSLContext | bool
 
 
 class BlockingPool:
-    """The connections of one process, shared by its threads."""
+    """The connections of one process, shared by its threads.
+
+    This class uses urllib3's connections without urllib3's pool. That pool reports a failed TLS handshake
+    like a lost response, applies the connect timeout to the upload, and never expires an idle connection.
+    """
 
     def __init__(self, verify: Verify) -> None:
-        self.http = httpx.Client(verify=verify, limits=_LIMITS)
+        self._tls = _tls_context(verify)
+        # For each gateway, the idle connections and the monotonic times at which they expire.
+        self._idle = defaultdict[str, list[tuple[HTTPConnection, float]]](list)
+        self._is_closed = False
         self._requests = threading.Semaphore(_REQUESTS_MAX)
         self._long_polls = threading.Semaphore(_LONG_POLLS_MAX)
         self._session_locks = weakref.WeakKeyDictionary[object, threading.RLock]()
 
-    def send(self, request: httpx.Request) -> httpx.Response:
-        with self._requests:
-            return self.http.send(request)
+    def send(self, request: Request) -> Response:
+        with _admit_long_poll(self._long_polls) if request.is_long_poll else self._requests:
+            connection = self._take_idle(request.gateway_url) or self._connect(URL(request.gateway_url))
+            try:
+                response = self._send_on(connection, request)
+            except BaseException:
+                connection.close()
+                raise
+            self._idle[request.gateway_url].append((connection, time.monotonic() + _IDLE_SECONDS_MAX))
+            if self._is_closed:
+                self.close()
+            return response
 
-    def long_poll(self, request: httpx.Request) -> httpx.Response | None:
-        """Sends a long poll. Returns None, without sending it, if too many are open."""
-        if not self._long_polls.acquire(blocking=False):
-            return None
+    def _take_idle(self, gateway_url: str) -> HTTPConnection | None:
+        with contextlib.suppress(IndexError):
+            while True:
+                connection, expires_at = self._idle[gateway_url].pop()
+                if time.monotonic() < expires_at and connection.is_connected:
+                    return connection
+                connection.close()
+        return None
+
+    def _connect(self, url: URL) -> HTTPConnection:
+        address = (url.raw_host or "", url.port)
+        if url.scheme == "https":
+            # Without `assert_hostname`, urllib3 checks the host name even if the context does not.
+            connection: HTTPConnection = HTTPSConnection(
+                *address, ssl_context=self._tls, assert_hostname=None if self._tls.check_hostname else False
+            )
+        else:
+            connection = HTTPConnection(*address)
+        connection.timeout = _CONNECT_SECONDS
         try:
-            return self.http.send(request)
-        finally:
-            self._long_polls.release()
+            connection.connect()
+        except (OSError, urllib3.exceptions.HTTPError) as error:
+            connection.close()
+            raise ConnectError(_describe(error.__cause__ or error)) from error
+        return connection
+
+    @staticmethod
+    def _send_on(connection: HTTPConnection, request: Request) -> Response:
+        target = URL(request.gateway_url).raw_path.rstrip("/") + request.target
+        connection.timeout = request.timeout
+        try:
+            # A gateway that rejects a request may respond and disconnect before it has read the body.
+            with contextlib.suppress(ConnectionError, ssl.SSLEOFError):
+                connection.request(request.method, target, request.body, request.headers)
+            response = connection.getresponse()
+        except (OSError, http.client.HTTPException, urllib3.exceptions.HTTPError) as error:
+            raise TransportError(_describe(error)) from error
+        # http.client accepts a response that ends within its headers, and reports an empty body.
+        if not response.data and response.length_remaining is None and not response.chunked:
+            raise TransportError("the response is incomplete")
+        return Response(response.status, response.reason, response.headers, response.data)
 
     def session_lock(self, session: object | None) -> contextlib.AbstractContextManager[object]:
         """Returns the lock that serializes the operations of `session`."""
@@ -49,46 +115,64 @@ class BlockingPool:
             return contextlib.nullcontext()
         return self._session_locks.setdefault(session, threading.RLock())
 
+    def close(self) -> None:
+        """Closes the idle connections now, and each other connection when its request ends."""
+        self._is_closed = True
+        for gateway_url in list(self._idle):
+            while connection := self._take_idle(gateway_url):
+                connection.close()
+
 
 class AsyncPool:
-    """The connections of one event loop.
-
-    httpx can leak a connection permanently when a request is canceled. Each request therefore runs to
-    completion in its own task, and a cancellation only stops the caller from waiting for that task.
-    """
+    """The connections of one event loop. They are closed when that loop shuts down, at the latest."""
 
     def __init__(self, verify: Verify) -> None:
-        self.http = httpx.AsyncClient(verify=verify, limits=_LIMITS)
+        self._http = aiohttp.ClientSession(
+            # The semaphores limit the connections, because a request that queues inside aiohttp can time out.
+            connector=_ForkSafeConnector(
+                ssl=_tls_context(verify), limit=0, keepalive_timeout=_IDLE_SECONDS_MAX, use_dns_cache=False
+            ),
+            middlewares=[_send_once],
+            cookie_jar=aiohttp.DummyCookieJar(),
+            skip_auto_headers=["Accept-Encoding", "Content-Type"],
+            max_field_size=_HEADER_BYTES_MAX,
+        )
+        self._responses = weakref.WeakSet[aiohttp.ClientResponse]()
+        self._finalizer = _close_at_loop_shutdown(self._http)
+        # Starting the generator registers it with the running event loop.
+        with contextlib.suppress(StopIteration):
+            self._finalizer.asend(None).send(None)
         self._requests = asyncio.Semaphore(_REQUESTS_MAX)
         self._long_polls = threading.Semaphore(_LONG_POLLS_MAX)
         self._session_locks = weakref.WeakKeyDictionary[object, asyncio.Lock]()
-        self._tasks = set[asyncio.Task[httpx.Response]]()
 
-    async def send(self, request: httpx.Request) -> httpx.Response:
-        await self._requests.acquire()
-        return await self._send_shielded(request, self._requests.release)
+    async def send(self, request: Request) -> Response:
+        if request.is_long_poll:
+            with _admit_long_poll(self._long_polls):
+                return await self._send_admitted(request)
+        async with self._requests:
+            return await self._send_admitted(request)
 
-    async def long_poll(self, request: httpx.Request) -> httpx.Response | None:
-        """Sends a long poll. Returns None, without sending it, if too many are open."""
-        if not self._long_polls.acquire(blocking=False):
-            return None
-        return await self._send_shielded(request, self._long_polls.release)
-
-    async def _send_shielded(self, request: httpx.Request, release: Callable[[], None]) -> httpx.Response:
-        def finish(task: asyncio.Task[httpx.Response]) -> None:
-            self._tasks.discard(task)
-            release()
-            if not task.cancelled():
-                # Otherwise asyncio logs the error of a request that nobody waits for.
-                task.exception()
-
-        task = asyncio.create_task(self.http.send(request))
-        self._tasks.add(task)
-        task.add_done_callback(finish)
-        await asyncio.wait([task])
-        if task.cancelled():
-            raise httpx.ReadError("the request was canceled, or the client was closed")
-        return task.result()
+    async def _send_admitted(self, request: Request) -> Response:
+        try:
+            # aiohttp's read timeout begins only after the upload.
+            async with asyncio.timeout(_CONNECT_SECONDS + request.timeout):
+                response = await self._http.request(
+                    request.method,
+                    URL(request.gateway_url + request.target, encoded=True),
+                    headers=request.headers,
+                    # aiohttp warns about a large body of the type `bytes`.
+                    data=io.BytesIO(request.body) if request.body else None,
+                    allow_redirects=False,
+                    timeout=aiohttp.ClientTimeout(connect=_CONNECT_SECONDS, sock_read=request.timeout),
+                )
+            async with response:
+                if self._http.closed:
+                    raise TransportError("the client was closed")
+                self._responses.add(response)
+                return Response(response.status, response.reason, response.headers, await response.read())
+        except (OSError, aiohttp.ClientError) as error:
+            raise TransportError(_describe(error)) from error
 
     def session_lock(self, session: object | None) -> contextlib.AbstractAsyncContextManager[object]:
         """Returns the lock that serializes the operations of `session`."""
@@ -97,10 +181,59 @@ class AsyncPool:
         return self._session_locks.setdefault(session, asyncio.Lock())
 
     async def close(self) -> None:
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
-        await self.http.aclose()
+        # Closing the session alone would leave a task that reads a body waiting forever.
+        for response in self._responses:
+            response.close()
+        await self._http.close()
+
+
+class _ForkSafeConnector(aiohttp.TCPConnector):
+    def __del__(self, _warnings: object = None) -> None:
+        """Does nothing. In a forked child, aiohttp would remove the parent's sockets from their selector."""
+
+
+async def _send_once(
+    request: aiohttp.ClientRequest, handler: aiohttp.ClientHandlerType
+) -> aiohttp.ClientResponse:
+    """Replaces aiohttp's connection errors, after which aiohttp would send a PUT or DELETE again."""
+    try:
+        return await handler(request)
+    except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
+        raise ConnectError(_describe(error.__cause__ or error)) from error
+    except aiohttp.ClientError as error:
+        raise TransportError(_describe(error)) from error
+
+
+async def _close_at_loop_shutdown(session: aiohttp.ClientSession) -> AsyncGenerator[None, None]:
+    """Closes `session` when this generator is closed. An event loop closes its started generators."""
+    try:
+        yield
+    finally:
+        await session.close()
+
+
+@contextlib.contextmanager
+def _admit_long_poll(long_polls: threading.Semaphore) -> Iterator[None]:
+    if not long_polls.acquire(blocking=False):
+        raise LongPollLimitReached
+    try:
+        yield
+    finally:
+        long_polls.release()
+
+
+def _tls_context(verify: Verify) -> ssl.SSLContext:
+    if isinstance(verify, ssl.SSLContext):
+        return verify
+    context = ssl.create_default_context()
+    if verify is False:
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
+    return context
+
+
+def _describe(error: BaseException) -> str:
+    return str(error) or type(error).__name__
 
 
 P = TypeVar("P", BlockingPool, AsyncPool)
