@@ -113,6 +113,7 @@ fn quic_key_samples() -> Vec<(Need, Request)> {
     let timeout_ms = 5000;
     let options = RequestOptions { consistency, strict: false, timeout_ms, trace: None, staleness: false };
     let get = |accept_loss| Request::Get {
+        entries: Vec::new(),
         bucket: bucket(),
         key: key(),
         options,

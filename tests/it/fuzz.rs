@@ -146,6 +146,7 @@ async fn client_seeds(connection: &mut FuzzConnection) -> Vec<Bytes> {
         }),
         put(Some(written.context), written.session.clone()),
         Request::Get {
+            entries: Vec::new(),
             bucket: None,
             key: key.clone(),
             options,

@@ -45,6 +45,7 @@ use crate::ErrorCode;
 use crate::connections::{ConnectionManager, NodeConnection};
 use crate::context::Context;
 use crate::ids::OperationIdGenerator;
+use crate::route::RouteTo;
 use crate::system::ClientIdentity;
 
 /// The default request timeout: 5 s. Override it with [`Client::with_timeout`], or for one request with
@@ -556,7 +557,7 @@ impl Client {
     fn replicas(&self, key: &[u8], options: &RequestOptions) -> Vec<Arc<NodeConnection>> {
         match &self.transport {
             Transport::Quic(connections) if options.trace.is_none() => {
-                connections.replicas(&self.bucket, key, self.timeout)
+                connections.replicas(&self.bucket, RouteTo::Key(key), self.timeout)
             }
             Transport::Quic(_) | Transport::InProcess(_) => Vec::new(),
         }

@@ -19,7 +19,7 @@ use zone::ClientZone;
 
 use crate::client::{SetupError, quic_config};
 use crate::happy_eyeballs::first_success;
-use crate::route::RoutingTable;
+use crate::route::{RouteTo, RoutingTable};
 use crate::system::ConnectConfig;
 
 /// The handshake timeout. The next address is tried in parallel long before it expires.
@@ -218,16 +218,16 @@ impl ConnectionManager {
         }
     }
 
-    /// Returns the connected replicas of `key`, in the order in which to try them. Opens missing connections
-    /// and refreshes the ring in the background, for later requests. `ring_timeout` limits each request of
-    /// the refresh.
+    /// Returns the connected replicas of a key or a partition, in the order in which to try them. Opens
+    /// missing connections and refreshes the ring in the background, for later requests. `ring_timeout`
+    /// limits each request of the refresh.
     pub(crate) fn replicas(
         self: &Arc<Self>,
         bucket: &Option<String>,
-        key: &[u8],
+        to: RouteTo<'_>,
         ring_timeout: Duration,
     ) -> Vec<Arc<NodeConnection>> {
-        self.route(bucket, key, ring_timeout).0
+        self.route(bucket, to, ring_timeout).0
     }
 
     /// Prepares the first register operation on `bucket`: connects to the contact node, from which
@@ -253,18 +253,18 @@ impl ConnectionManager {
     ) -> Vec<Arc<NodeConnection>> {
         loop {
             let changed = self.routes_changed.notified();
-            match self.route(bucket, key, ring_timeout) {
+            match self.route(bucket, RouteTo::Key(key), ring_timeout) {
                 (_, Some(until)) if until < deadline => drop(timeout_at(until, changed).await),
                 (targets, _) => return targets,
             }
         }
     }
 
-    /// Returns the connected replicas of `key`, and the time until which a better route may still be found.
+    /// Returns the connected replicas, and the time until which a better route may still be found.
     fn route(
         self: &Arc<Self>,
         bucket: &Option<String>,
-        key: &[u8],
+        to: RouteTo<'_>,
         ring_timeout: Duration,
     ) -> (Vec<Arc<NodeConnection>>, Option<Instant>) {
         let Some(replicas) = &self.replicas else { return (Vec::new(), None) };
@@ -272,7 +272,7 @@ impl ConnectionManager {
         let ReplicaConnections { routes, connected } = &mut *replicas;
         let is_open =
             |address: &SocketAddr| connected.get(address).is_some_and(|address| !address.caller.is_closed());
-        let route = routes.route(bucket, key, &self.zone.lock().addresses, is_open, Instant::now());
+        let route = routes.route(bucket, to, &self.zone.lock().addresses, is_open, Instant::now());
         let targets: Vec<_> =
             route.targets.iter().filter_map(|address| connected.get(address).cloned()).collect();
         drop(replicas);

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use chinwag_membership::{KeySpace, Partitioner, Partitions};
+use chinwag_membership::{KeySpace, PartitionId, Partitioner, Partitions};
 use chinwag_protocol::wire::{MemberInfo, RingInfo};
 use tokio::time::Instant;
 
@@ -41,6 +41,15 @@ struct CachedRing {
     awaited_until: Option<Instant>,
 }
 
+/// The data that a request is about.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum RouteTo<'a> {
+    Key(&'a [u8]),
+    /// A whole partition. Such requests are expensive, so they are spread over the nodes even if every node
+    /// has all partitions.
+    Partition(PartitionId),
+}
+
 /// The routing decision for one request.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Route {
@@ -56,13 +65,13 @@ pub(crate) struct Route {
 }
 
 impl RoutingTable {
-    /// Routes a request for `key`. The connection attempts and the refresh that the result asks for are
+    /// Routes a request. The connection attempts and the refresh that the result asks for are
     /// recorded as started. The replicas in `nearby` are preferred, except for registers, whose clients
     /// should all use the same coordinator.
     pub(crate) fn route(
         &mut self,
         bucket: &Option<String>,
-        key: &[u8],
+        to: RouteTo<'_>,
         nearby: &[SocketAddr],
         is_open: impl Fn(&SocketAddr) -> bool,
         now: Instant,
@@ -77,8 +86,13 @@ impl RoutingTable {
             (cached.requested_at, cached.may_be_stale) = (Some(now), false);
             self.connect_attempts.retain(|_, attempted_at| is_recent(*attempted_at, now));
         }
-        let ring = cached.ring.as_ref().filter(|ring| ring.benefits_from_routing(nearby));
-        let mut replicas = ring.map(|ring| ring.replicas(key)).unwrap_or_default();
+        let mut replicas = match (&cached.ring, to) {
+            (Some(ring), RouteTo::Key(key)) if ring.benefits_from_routing(nearby) => {
+                ring.replicas_of_key(key)
+            }
+            (Some(ring), RouteTo::Partition(partition)) => ring.replicas(partition),
+            (Some(_) | None, _) => Vec::new(),
+        };
         // A register operation can be retried on another replica, so stay connected to all of them.
         let wants_all = cached.ring.as_ref().is_some_and(|ring| ring.has_registers);
         if !wants_all {
@@ -199,11 +213,19 @@ impl RoutingRing {
     }
 
     /// Returns the replicas of `key` in preference order, or none if the key is invalid.
-    fn replicas(&self, key: &[u8]) -> Vec<SocketAddr> {
+    fn replicas_of_key(&self, key: &[u8]) -> Vec<SocketAddr> {
         let Ok(key) = self.key_space.parse(key) else { return Vec::new() };
-        let partition = self.partitions.of(self.partitioner.position(&key));
+        self.replicas(self.partitions.of(self.partitioner.position(&key)))
+    }
+
+    fn replicas(&self, partition: PartitionId) -> Vec<SocketAddr> {
         let address = |&index: &u16| self.addresses.get(usize::from(index)).copied().flatten();
-        self.preference_lists[usize::from(partition.0)].iter().filter_map(address).collect()
+        self.preference_lists
+            .get(usize::from(partition.0))
+            .into_iter()
+            .flatten()
+            .filter_map(address)
+            .collect()
     }
 }
 
@@ -245,12 +267,12 @@ mod tests {
     fn table_with_ring(ring: RingInfo, now: Instant) -> RoutingTable {
         let mut routes = RoutingTable::default();
         assert_eq!(
-            routes.route(&None, b"0", &[], |_| true, now),
+            routes.route(&None, RouteTo::Key(b"0"), &[], |_| true, now),
             Route::default(),
             "one request needs no ring"
         );
         assert_eq!(
-            routes.route(&None, b"0", &[], |_| true, now),
+            routes.route(&None, RouteTo::Key(b"0"), &[], |_| true, now),
             Route { refresh_ring: true, ..Route::default() }
         );
         routes.set_ring(&None, ring, &members(4));
@@ -262,14 +284,28 @@ mod tests {
     }
 
     #[test]
+    fn partitions_are_spread_over_the_nodes_even_if_each_node_has_all() {
+        let now = Instant::now();
+        let mut routes = table_with_ring(four_nodes(4), now);
+        let mut route = |to| routes.route(&None, to, &[], |_| true, now);
+        assert_eq!(route(RouteTo::Key(b"64")), Route::default());
+        assert_eq!(route(RouteTo::Partition(PartitionId(1))), route_to(&[1, 2, 3, 0]));
+        assert_eq!(route(RouteTo::Partition(PartitionId(4))), Route::default());
+    }
+
+    #[test]
     fn replicas_are_tried_in_preference_order() {
         let now = Instant::now();
         let mut routes = table_with_ring(four_nodes(3), now);
         for (key, replicas) in [("0", [0, 1, 2]), ("63", [0, 1, 2]), ("64", [1, 2, 3]), ("255", [3, 0, 1])] {
-            assert_eq!(routes.route(&None, key.as_bytes(), &[], |_| true, now), route_to(&replicas), "{key}");
+            assert_eq!(
+                routes.route(&None, RouteTo::Key(key.as_bytes()), &[], |_| true, now),
+                route_to(&replicas),
+                "{key}"
+            );
         }
         for key in ["256", "x", ""] {
-            let route = routes.route(&None, key.as_bytes(), &[], |_| true, now);
+            let route = routes.route(&None, RouteTo::Key(key.as_bytes()), &[], |_| true, now);
             assert_eq!(route, Route::default(), "any member says what is wrong with {key:?}");
         }
     }
@@ -281,7 +317,11 @@ mod tests {
         let mut routes = table_with_ring(ring, now);
         // The MD5 digests of these keys begin with 0c, 4a, 92 and e1.
         for (key, owner) in [("a", 0), ("c", 1), ("b", 2), ("e", 3)] {
-            assert_eq!(routes.route(&None, key.as_bytes(), &[], |_| true, now), route_to(&[owner]), "{key}");
+            assert_eq!(
+                routes.route(&None, RouteTo::Key(key.as_bytes()), &[], |_| true, now),
+                route_to(&[owner]),
+                "{key}"
+            );
         }
     }
 
@@ -290,14 +330,18 @@ mod tests {
         let now = Instant::now();
         let mut routes = table_with_ring(four_nodes(3), now);
         let is_open = |address: &SocketAddr| *address == address_of(2);
-        let route = routes.route(&None, b"0", &[], is_open, now);
+        let route = routes.route(&None, RouteTo::Key(b"0"), &[], is_open, now);
         assert_eq!(route, Route { connect: vec![address_of(0), address_of(1)], ..route_to(&[2]) });
-        assert_eq!(routes.route(&None, b"1", &[], is_open, now), route_to(&[2]), "they are being tried");
         assert_eq!(
-            routes.route(&None, b"64", &[], |_| false, now),
+            routes.route(&None, RouteTo::Key(b"1"), &[], is_open, now),
+            route_to(&[2]),
+            "they are being tried"
+        );
+        assert_eq!(
+            routes.route(&None, RouteTo::Key(b"64"), &[], |_| false, now),
             Route { connect: vec![address_of(2), address_of(3)], ..route_to(&[]) }
         );
-        let route = routes.route(&None, b"1", &[], is_open, now + REFRESH_INTERVAL);
+        let route = routes.route(&None, RouteTo::Key(b"1"), &[], is_open, now + REFRESH_INTERVAL);
         assert_eq!(
             route,
             Route { connect: vec![address_of(0), address_of(1)], refresh_ring: true, ..route_to(&[2]) }
@@ -310,13 +354,17 @@ mod tests {
         let mut routes = table_with_ring(four_nodes(1), now);
         let later = now + REFRESH_INTERVAL;
         assert_eq!(
-            routes.route(&None, b"0", &[], |_| true, later),
+            routes.route(&None, RouteTo::Key(b"0"), &[], |_| true, later),
             Route { refresh_ring: true, ..route_to(&[0]) }
         );
-        assert_eq!(routes.route(&None, b"0", &[], |_| true, later), route_to(&[0]), "it is being learned");
+        assert_eq!(
+            routes.route(&None, RouteTo::Key(b"0"), &[], |_| true, later),
+            route_to(&[0]),
+            "it is being learned"
+        );
         let rotated = RingInfo { owners: vec![vec![3], vec![0], vec![1], vec![2]], ..four_nodes(1) };
         routes.set_ring(&None, rotated, &members(4));
-        assert_eq!(routes.route(&None, b"0", &[], |_| true, later), route_to(&[3]));
+        assert_eq!(routes.route(&None, RouteTo::Key(b"0"), &[], |_| true, later), route_to(&[3]));
     }
 
     #[test]
@@ -324,13 +372,16 @@ mod tests {
         let now = Instant::now();
         let mut routes = table_with_ring(four_nodes(1), now);
         routes.mark_stale();
-        assert_eq!(routes.route(&None, b"0", &[], |_| true, now), route_to(&[0]));
+        assert_eq!(routes.route(&None, RouteTo::Key(b"0"), &[], |_| true, now), route_to(&[0]));
         let soon = now + STALE_REFRESH_INTERVAL;
         assert_eq!(
-            routes.route(&None, b"0", &[], |_| true, soon),
+            routes.route(&None, RouteTo::Key(b"0"), &[], |_| true, soon),
             Route { refresh_ring: true, ..route_to(&[0]) }
         );
-        assert_eq!(routes.route(&None, b"0", &[], |_| true, soon + STALE_REFRESH_INTERVAL), route_to(&[0]));
+        assert_eq!(
+            routes.route(&None, RouteTo::Key(b"0"), &[], |_| true, soon + STALE_REFRESH_INTERVAL),
+            route_to(&[0])
+        );
     }
 
     #[test]
@@ -338,14 +389,14 @@ mod tests {
         let now = Instant::now();
         let mut routes = table_with_ring(four_nodes(3), now);
         let carts = Some("carts".to_owned());
-        assert_eq!(routes.route(&carts, b"0", &[], |_| true, now), Route::default());
+        assert_eq!(routes.route(&carts, RouteTo::Key(b"0"), &[], |_| true, now), Route::default());
         assert_eq!(
-            routes.route(&carts, b"0", &[], |_| true, now),
+            routes.route(&carts, RouteTo::Key(b"0"), &[], |_| true, now),
             Route { refresh_ring: true, ..Route::default() }
         );
         routes.set_ring(&carts, four_nodes(1), &members(4));
-        assert_eq!(routes.route(&carts, b"0", &[], |_| true, now), route_to(&[0]));
-        assert_eq!(routes.route(&None, b"0", &[], |_| true, now), route_to(&[0, 1, 2]));
+        assert_eq!(routes.route(&carts, RouteTo::Key(b"0"), &[], |_| true, now), route_to(&[0]));
+        assert_eq!(routes.route(&None, RouteTo::Key(b"0"), &[], |_| true, now), route_to(&[0, 1, 2]));
     }
 
     #[test]
@@ -354,16 +405,19 @@ mod tests {
         let deadline = now + DISCOVERY_TIMEOUT;
         let mut routes = RoutingTable::default();
         routes.await_ring(&None, now);
-        let first = routes.route(&None, b"0", &[], |_| false, now);
+        let first = routes.route(&None, RouteTo::Key(b"0"), &[], |_| false, now);
         assert_eq!(first, Route { refresh_ring: true, incomplete_until: Some(deadline), ..Route::default() });
-        assert_eq!(routes.route(&None, b"0", &[], |_| false, deadline), Route::default());
+        assert_eq!(routes.route(&None, RouteTo::Key(b"0"), &[], |_| false, deadline), Route::default());
 
         routes.set_ring(&None, RingInfo { has_registers: true, ..four_nodes(3) }, &members(4));
         let all_but_first = |address: &SocketAddr| *address != address_of(0);
-        assert_eq!(routes.route(&None, b"0", &[], all_but_first, now).incomplete_until, Some(deadline));
-        assert_eq!(routes.route(&None, b"0", &[], |_| true, now), route_to(&[0, 1, 2]));
-        assert_eq!(routes.route(&None, b"0", &[], all_but_first, deadline), route_to(&[1, 2]));
-        let retry = routes.route(&None, b"0", &[], all_but_first, now + REFRESH_INTERVAL);
+        assert_eq!(
+            routes.route(&None, RouteTo::Key(b"0"), &[], all_but_first, now).incomplete_until,
+            Some(deadline)
+        );
+        assert_eq!(routes.route(&None, RouteTo::Key(b"0"), &[], |_| true, now), route_to(&[0, 1, 2]));
+        assert_eq!(routes.route(&None, RouteTo::Key(b"0"), &[], all_but_first, deadline), route_to(&[1, 2]));
+        let retry = routes.route(&None, RouteTo::Key(b"0"), &[], all_but_first, now + REFRESH_INTERVAL);
         assert_eq!((retry.connect, retry.incomplete_until), (vec![address_of(0)], None));
     }
 
@@ -371,7 +425,7 @@ mod tests {
     fn full_replication_uses_the_contact_node() {
         let now = Instant::now();
         assert_eq!(
-            table_with_ring(four_nodes(4), now).route(&None, b"0", &[], |_| true, now),
+            table_with_ring(four_nodes(4), now).route(&None, RouteTo::Key(b"0"), &[], |_| true, now),
             Route::default()
         );
     }
@@ -382,8 +436,8 @@ mod tests {
         let nearby = [address_of(2)];
         for n in [3, 4] {
             let mut routes = table_with_ring(four_nodes(n), now);
-            assert_eq!(routes.route(&None, b"0", &nearby, |_| true, now), route_to(&[2]));
-            let route = routes.route(&None, b"0", &nearby, |address| address.port() < 2, now);
+            assert_eq!(routes.route(&None, RouteTo::Key(b"0"), &nearby, |_| true, now), route_to(&[2]));
+            let route = routes.route(&None, RouteTo::Key(b"0"), &nearby, |address| address.port() < 2, now);
             assert_eq!(route, Route { connect: nearby.into(), ..route_to(&[0, 1]) });
         }
     }
@@ -396,7 +450,10 @@ mod tests {
             RingInfo { owners: vec![vec![0]; 3], ..four_nodes(3) },
             RingInfo { owners: vec![vec![9]; 4], ..four_nodes(3) },
         ] {
-            assert_eq!(table_with_ring(ring, now).route(&None, b"0", &[], |_| true, now), Route::default());
+            assert_eq!(
+                table_with_ring(ring, now).route(&None, RouteTo::Key(b"0"), &[], |_| true, now),
+                Route::default()
+            );
         }
     }
 }

@@ -177,6 +177,11 @@ impl CompactHistory {
         self.keys.len()
     }
 
+    /// Iterates over the distinct keys.
+    pub fn key_names(&self) -> impl Iterator<Item = &str> {
+        (0..self.key_count()).map(|number| self.key(number))
+    }
+
     pub(crate) fn key(&self, number: usize) -> &str {
         text(self.keys.get(to_u32(number)))
     }

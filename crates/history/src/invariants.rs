@@ -108,6 +108,11 @@ impl FinalState {
         owned
     }
 
+    /// Returns the keys that the replicas store, each once for every replica that stores it.
+    pub fn keys(&self) -> impl Iterator<Item = &str> {
+        self.replicas.values().flat_map(|keys| keys.keys().map(String::as_str))
+    }
+
     /// Returns every version of a key that any replica stores.
     fn stored_versions(&self, key: &str) -> BTreeSet<&RecordedVersion> {
         self.replicas.values().filter_map(|keys| keys.get(key)).flatten().collect()

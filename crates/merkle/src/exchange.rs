@@ -59,17 +59,13 @@ use offers::{DecodedTurn, PeerOffer, SentOffer, decode_turn};
 use response::{ExchangeLimits, ExchangeParams, TurnResponse, build_response};
 use scan_cache::ScanCache;
 
-pub use actions::{MerkleAction, MerkleDiffResult, MerkleDiffStats, MerkleEvent, ReplicaSide};
+pub use actions::{MerkleAction, MerkleDiffResult, MerkleDiffStats, MerkleEvent};
 pub use error::ExchangeError;
 pub use message::MerkleMessage;
 pub use offers::DIFFERENCES_MAX;
 
 /// The maximum number of scans of the store that one exchange may have requested but not yet received.
 pub const SCANS_AHEAD_MAX: usize = 64;
-/// The number of keys that the larger replica must have before an exchange suggests streaming all of them
-/// ([`MerkleAction::SuggestBulk`]). For a smaller tree, the hashes of all keys fit in a few messages, so a
-/// bulk transfer would save little.
-const BULK_KEYS_MIN: u64 = 1_024;
 /// The maximum number of messages in an exchange. Each message divides the differing intervals into about 64
 /// parts, so an exchange that needs more messages is not converging.
 const TURNS_MAX: u8 = 32;
@@ -276,9 +272,7 @@ impl MerkleExchange {
         } else {
             PeerOffer::Unequal { cell }
         }]);
-        let mut actions = self.suggest_bulk();
-        actions.append(&mut self.advance());
-        Ok(actions)
+        Ok(self.advance())
     }
 
     fn handle_turn(&mut self, turn: u8, payload: &TurnPayload) -> Result<Vec<MerkleAction>, ExchangeError> {
@@ -296,31 +290,11 @@ impl MerkleExchange {
         self.differing.extend(differing);
         self.end = self.end.into_iter().chain(end).min();
         self.params.peer_count = payload.count;
-        let mut actions = if turn == 1 { self.suggest_bulk() } else { Vec::new() };
         if peer_offers.is_empty() {
-            actions.append(&mut self.finish());
-        } else {
-            self.state = ExchangeState::Responding(peer_offers);
-            actions.append(&mut self.advance());
+            return Ok(self.finish());
         }
-        Ok(actions)
-    }
-
-    /// Suggests a bulk transfer if one side has more than twice as many keys as the other. An exchange that
-    /// continues an earlier one, and so starts partway through the tree, does not repeat the suggestion.
-    fn suggest_bulk(&self) -> Vec<MerkleAction> {
-        let leaf_index = self.scan_cache.leaf_index();
-        let local_count = leaf_index.total().count;
-        let peer_count = self.params.peer_count;
-        if self.params.start > leaf_index.interval().first() || local_count.max(peer_count) < BULK_KEYS_MIN {
-            Vec::new()
-        } else if local_count / 2 > peer_count {
-            vec![MerkleAction::SuggestBulk(ReplicaSide::Local)]
-        } else if peer_count / 2 > local_count {
-            vec![MerkleAction::SuggestBulk(ReplicaSide::Remote)]
-        } else {
-            Vec::new()
-        }
+        self.state = ExchangeState::Responding(peer_offers);
+        Ok(self.advance())
     }
 
     fn handle_scan(

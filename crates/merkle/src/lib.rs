@@ -75,7 +75,7 @@
 //!             found[side] = positions;
 //!             continue;
 //!         }
-//!         MerkleAction::SuggestBulk(_) | MerkleAction::Done(_) => continue,
+//!         MerkleAction::Done(_) => continue,
 //!     };
 //!     due.extend(exchanges[to].handle_event(input)?.into_iter().map(|action| (to, action)));
 //! }
@@ -147,7 +147,7 @@ pub use digest::{Digest, EntryHash, SCHEME, TreeKey, TreeKeyId, entry_hash, salt
 pub use entries::{InvalidScanError, LEAF_KEYS_MAX, MerkleLeaf, TreeEntry};
 pub use exchange::{
     DIFFERENCES_MAX, ExchangeError, MerkleAction, MerkleDiffResult, MerkleDiffStats, MerkleEvent,
-    MerkleExchange, MerkleMessage, ReplicaSide, SCANS_AHEAD_MAX,
+    MerkleExchange, MerkleMessage, SCANS_AHEAD_MAX,
 };
 pub use interval::PrefixInterval;
 pub use leaf_index::{LeafIndex, LeafIndexJoinError, RefineError, RefineOutcome};

@@ -19,7 +19,6 @@ use std::time::Duration;
 
 use chinwag_membership::NodeId;
 use chinwag_safety::without_rule;
-use chinwag_storage::{StateExchangeError, StoreMergeResult, WriteError};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
@@ -186,20 +185,6 @@ impl ClusterTime {
         drop(estimate);
         self.sync_requested.notify_one();
         false
-    }
-
-    /// Calls `merge` to merge another replica's state. If the merge fails because cluster time is in doubt,
-    /// waits for a confirmation and retries once.
-    pub(crate) async fn merge_with_time_check(
-        &self,
-        mut merge: impl FnMut() -> Result<StoreMergeResult, StateExchangeError>,
-    ) -> Result<StoreMergeResult, StateExchangeError> {
-        let confirmation = self.next_confirmation();
-        match merge() {
-            Err(StateExchangeError::Write(WriteError::TimeUnconfirmed)) => confirmation.await,
-            merged => return merged,
-        }
-        merge()
     }
 
     /// Returns a future that completes at the first confirmation of cluster time after this call, or after

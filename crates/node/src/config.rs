@@ -104,8 +104,7 @@ impl Default for RepairConfig {
 pub struct NodeLimits {
     /// The maximum value size in bytes, from 1 to [`VALUE_BYTES_LIMIT`]. The default is 1 MiB.
     pub value_bytes: usize,
-    /// The bytes per second that background repair may send. Only a quarter of it is used while the node is
-    /// serving requests. The minimum is 1 KiB and the default is 16 MiB.
+    /// The bytes per second that background repair may send. The minimum is 1 KiB and the default is 64 MiB.
     pub repair_bandwidth: u64,
     /// The memory limit in bytes, which [`memory_budget`](Self::memory_budget) divides. The minimum is 64 MiB
     /// and the default is 512 MiB.
@@ -121,7 +120,7 @@ impl NodeLimits {
 
 impl Default for NodeLimits {
     fn default() -> Self {
-        Self { value_bytes: 1 << 20, repair_bandwidth: 16 << 20, memory: 512 << 20 }
+        Self { value_bytes: 1 << 20, repair_bandwidth: 64 << 20, memory: 512 << 20 }
     }
 }
 

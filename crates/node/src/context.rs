@@ -14,9 +14,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use crate::background::BackgroundBudget;
 use crate::cluster_time::ClusterTime;
 use crate::counters::QueueHighWaterMarks;
-use crate::environment::WallClock;
+use crate::environment::{IdleTimer, WallClock};
 use crate::foreground_load::ForegroundLoad;
 
 /// The runtime services that all components of one node share.
@@ -28,6 +29,8 @@ pub(crate) struct NodeContext {
     /// The time that the nodes of the cluster have agreed on.
     pub(crate) cluster_time: Arc<ClusterTime>,
     pub(crate) foreground_load: Arc<ForegroundLoad>,
+    /// Runs every step of background work.
+    pub(crate) background: BackgroundBudget,
     pub(crate) queues: Arc<QueueHighWaterMarks>,
     /// See [`Environment::scheduling_delay`](crate::Environment::scheduling_delay).
     pub(crate) scheduling_delay: Duration,
@@ -70,14 +73,17 @@ impl NodeContext {
         tasks: TaskGroup,
         wall_clock: Arc<dyn WallClock>,
         cluster_time: Arc<ClusterTime>,
+        idle_timer: Arc<IdleTimer>,
         scheduling_delay: Duration,
         rng: StdRng,
     ) -> Self {
+        let foreground_load = Arc::<ForegroundLoad>::default();
         Self {
             tasks,
             stop: CancellationToken::new(),
             cluster_time,
-            foreground_load: Arc::default(),
+            background: BackgroundBudget::new(foreground_load.clone(), idle_timer),
+            foreground_load,
             queues: Arc::default(),
             scheduling_delay,
             wall_clock,

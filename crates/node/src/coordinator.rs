@@ -219,15 +219,21 @@ impl Coordinator {
                 } => {
                     let replicas = responder.replica_names(&view, replicas);
                     let response = match session {
-                        Some((read, clock)) => {
-                            self.build_session_response(*read, &location, &state, clock, replicas)
-                        }
+                        Some((read, clock)) => self.build_session_response(
+                            *read,
+                            &location,
+                            &state,
+                            clock,
+                            replicas,
+                            responder.entries(),
+                        ),
                         None => Ok(self.build_response(
                             &location,
                             &state,
                             self.context.cluster_time.now_ms(),
                             state.context(),
                             replicas,
+                            responder.entries(),
                         )),
                     };
                     responder.respond_to_get(

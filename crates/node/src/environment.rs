@@ -9,7 +9,10 @@ use std::{fmt, io};
 
 use chinwag_protocol::TlsEnvironment;
 use chinwag_storage::Engine;
+use parking_lot::Mutex;
+use tokio::time::Instant;
 
+use crate::background::ElapsedTime;
 use crate::tracer::{MessageTap, RequestTracer};
 
 /// Opens UDP sockets: real, faulty or simulated ones.
@@ -56,6 +59,34 @@ pub trait SimulatedProcessor: fmt::Debug + Send + Sync {
     fn serve(&self, requests: u32) -> Pin<Box<dyn Future<Output = ()> + Send>>;
 }
 
+/// Measures how long a node's thread has had no task to run. Background work adapts to that time.
+///
+/// The owner of the node's runtime calls [`start`](Self::start) and [`stop`](Self::stop). If it never does,
+/// the node estimates its load from the number of requests alone.
+#[derive(Debug, Default)]
+pub struct IdleTimer {
+    started: Mutex<Option<Instant>>,
+    idle: ElapsedTime,
+}
+
+impl IdleTimer {
+    /// Records that the thread is about to sleep.
+    pub fn start(&self) {
+        *self.started.lock() = Some(Instant::now());
+    }
+
+    /// Records that the thread has woken up.
+    pub fn stop(&self) {
+        if let Some(started) = self.started.lock().take() {
+            self.idle.add(started.elapsed());
+        }
+    }
+
+    pub(crate) fn total(&self) -> Duration {
+        self.idle.total()
+    }
+}
+
 /// The socket factory for the operating system's UDP sockets.
 #[derive(Debug, Clone, Copy)]
 pub struct UdpSockets;
@@ -87,6 +118,8 @@ pub struct Environment {
     pub runtime: Arc<dyn quinn::Runtime>,
     /// The runtime for gossip tasks. In production it has a thread of its own.
     pub gossip_runtime: Arc<dyn quinn::Runtime>,
+    /// The idle time of the thread that runs `runtime`.
+    pub idle_timer: Arc<IdleTimer>,
     /// The wall clock. It is used for certificates, generations, value expiry and last-writer-wins
     /// timestamps. It never orders versions in other kinds of bucket.
     pub clock: Arc<dyn WallClock>,

@@ -17,8 +17,9 @@
 //!
 //! `service` dispatches the requests that `transport` receives. The other modules are shared by all
 //! components: `context` (tasks, wall clock, randomness), `cluster_time`, `config`, `buckets`,
-//! `key_location`, `counters` and `foreground_load`.
+//! `key_location`, `counters`, `foreground_load` and `background`.
 
+mod background;
 pub mod buckets;
 mod cluster;
 mod cluster_time;
@@ -48,7 +49,7 @@ pub use chinwag_topology as topology;
 pub use config::{Config, ConfigError, MemoryBudget, NodeLimits, PlacementConfig, RepairConfig};
 pub use context::NodeFailure;
 pub use counters::QueueLoad;
-pub use environment::{Environment, SimulatedProcessor, SocketFactory, UdpSockets, WallClock};
+pub use environment::{Environment, IdleTimer, SimulatedProcessor, SocketFactory, UdpSockets, WallClock};
 pub use metadata::NodeMetadata;
 pub use node::{CrashReport, Node, NodeActivity, StartError};
 pub use repair::log::RepairLogEntry;

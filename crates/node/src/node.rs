@@ -245,7 +245,7 @@ impl Node {
 
     /// Changes [`NodeLimits::repair_bandwidth`](crate::NodeLimits::repair_bandwidth).
     pub fn set_repair_bandwidth(&self, bytes_per_second: u64) {
-        self.service.repair.set_bandwidth(bytes_per_second);
+        self.service.repair.bandwidth().set(bytes_per_second);
     }
 
     /// Waits until the node's decommission or removal is complete: it is no longer a member and has handed
@@ -333,11 +333,14 @@ fn run(opened: OpenedNode, secret: &ClusterSecret) -> Node {
     let [address, gossip_address] = startup::advertised(&config, &endpoints);
     let (failure_sender, failures) = mpsc::channel(1);
     let new_tasks = || TaskGroup::new(environment.runtime.clone(), failure_sender.clone());
-    let context_rng = StdRng::from_rng(&mut rng);
-    let clock = environment.clock.clone();
-    let context =
-        NodeContext::new(new_tasks(), clock, cluster_time, environment.scheduling_delay, context_rng);
-    let context = Arc::new(context);
+    let context = Arc::new(NodeContext::new(
+        new_tasks(),
+        environment.clock.clone(),
+        cluster_time,
+        environment.idle_timer.clone(),
+        environment.scheduling_delay,
+        StdRng::from_rng(&mut rng),
+    ));
     let config = Arc::new(config);
     let store = Arc::new(store);
     let (inputs, input_receiver) = mpsc::channel(gossip::INPUTS_MAX);
@@ -382,7 +385,6 @@ fn run(opened: OpenedNode, secret: &ClusterSecret) -> Node {
         coordinator.clone(),
         store.registers(),
     );
-    let request_tasks = new_tasks();
     let repair = RepairService::new(
         config.clone(),
         context.clone(),
@@ -390,13 +392,12 @@ fn run(opened: OpenedNode, secret: &ClusterSecret) -> Node {
         replica.clone(),
         store.clone(),
         tree_key(secret),
-        request_tasks.clone(),
     );
     let gossip = GossipTransport::start(gossip, gossip_address, dial_timeout, context.clone(), datagrams);
     let listeners = Listeners {
         endpoints,
         datagrams: gossip.datagrams.clone(),
-        request_tasks,
+        request_tasks: new_tasks(),
         streams: new_tasks(),
         closing: context.stop.child_token(),
     };

@@ -3,17 +3,20 @@
 //!
 //! Reading order:
 //!
-//! - `anti_entropy` finds the replica groups that differ, and `exchange` repairs one of them. `collisions`
-//!   handles many keys at one ring position.
+//! - `anti_entropy` finds the replica groups that differ, and `exchange` repairs one of them. `session`
+//!   transfers the keys of an exchange, and `collisions` handles many keys at one ring position.
 //! - `handoff` streams partitions during a rebalance.
 //! - `hints` implements hinted handoff.
 //! - `recovery` handles disk corruption, and `scrubber` verifies records and Merkle trees.
 //! - `deleted_buckets` removes the records of deleted buckets, and `reclamation` removes expired versions.
 //! - `subtotals` shrinks counters after a restart.
 //! - `on_demand` repairs the replica groups that sessions are waiting for.
-//! - `exchange_status`, `log` and `throttle` track and limit this work.
+//! - `exchange_status`, `log` and `progress` track this work, and `bandwidth` limits its traffic.
+//!
+//! All of this work runs in steps of the [background budget](crate::background).
 
 pub(crate) mod anti_entropy;
+mod bandwidth;
 mod collisions;
 pub(crate) mod deleted_buckets;
 mod exchange;
@@ -23,15 +26,17 @@ pub(crate) mod hints;
 pub(crate) mod log;
 pub(crate) mod on_demand;
 pub(crate) mod page;
+mod progress;
 pub(crate) mod reclamation;
 pub(crate) mod recovery;
 pub(crate) mod scrubber;
+mod session;
 mod stream;
 pub(crate) mod subtotals;
-mod throttle;
 
 use std::sync::Arc;
 
+use bandwidth::BandwidthLimit;
 use bytes::Bytes;
 use chinwag_membership::{NodeId, ProcessId};
 use chinwag_merkle::{Cutoff, ReplicaGroup, TreeKey};
@@ -41,12 +46,12 @@ use chinwag_storage::{DotSet, NodeGeneration, Store};
 use exchange::{ExchangeContext, ExchangeError, ExchangeOutcome};
 use exchange_status::ExchangeStatus;
 use log::RepairLog;
+use progress::TransferMeter;
 use tokio::sync::Semaphore;
-use tokio::time::Instant;
 
 use crate::cluster::{Peers, Topology};
 use crate::config::Config;
-use crate::context::{NodeContext, TaskGroup};
+use crate::context::NodeContext;
 use crate::counters::Counter;
 use crate::replica::Replica;
 
@@ -65,8 +70,6 @@ pub(crate) struct RepairService {
     exchanges: ExchangeContext,
     /// Limits this node to starting one anti-entropy round at a time.
     round_permit: Semaphore,
-    /// The requests in flight. Hint delivery slows down while there are any.
-    request_tasks: TaskGroup,
 }
 
 /// Repair counters since the node started.
@@ -82,6 +85,7 @@ pub(crate) struct RepairCounters {
     /// The bytes sent and received in exchanges that this node started.
     pub(crate) bytes: Counter,
     pub(crate) round_trips: Counter,
+    pub(crate) transfer: TransferMeter,
 }
 
 impl RepairService {
@@ -92,7 +96,6 @@ impl RepairService {
         replica: Arc<Replica>,
         store: Arc<Store>,
         tree_key: TreeKey,
-        request_tasks: TaskGroup,
     ) -> Self {
         let peers = topology.peers.clone();
         let counters = Arc::new(RepairCounters::default());
@@ -118,18 +121,17 @@ impl RepairService {
             store,
             exchanges,
             round_permit,
-            request_tasks,
         }
     }
 
-    pub(crate) fn set_bandwidth(&self, bytes_per_second: u64) {
-        self.exchanges.throttle.set_bandwidth(bytes_per_second);
+    pub(crate) const fn bandwidth(&self) -> &BandwidthLimit {
+        &self.exchanges.bandwidth
     }
 
-    /// Pauses after background work that has occupied the node's thread since `began`, if the node is serving
-    /// requests. All background work shares one budget.
-    pub(crate) async fn charge_work(&self, began: Instant) {
-        self.exchanges.throttle.charge_work(began).await;
+    /// Runs one step of background work; see
+    /// [`BackgroundBudget::run`](crate::background::BackgroundBudget::run).
+    async fn step<T>(&self, step: impl FnOnce() -> T) -> T {
+        self.context.background.run(step).await
     }
 
     /// Returns the log of exchanges that changed local data.

@@ -59,7 +59,7 @@ use quinn::{AsyncTimer, AsyncUdpSocket, TokioRuntime};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::environment::{Environment, UdpSockets};
+use crate::environment::{Environment, IdleTimer, UdpSockets};
 
 /// Gossip pauses once the node's runtime has run no task for between one and two times this long.
 const HANG_TIMEOUT: Duration = Duration::from_secs(2);
@@ -70,6 +70,7 @@ const HANG_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub struct NodeRuntime {
     node: Runtime,
+    idle_timer: Arc<IdleTimer>,
     gossip: GossipThread,
 }
 
@@ -84,9 +85,15 @@ impl NodeRuntime {
     }
 
     fn with_hang_timeout(hang_timeout: Duration) -> io::Result<Self> {
-        let node = single_threaded_runtime()?;
+        let idle_timer = Arc::<IdleTimer>::default();
+        let [on_park, on_unpark] = [(); 2].map(|()| idle_timer.clone());
+        let node = Builder::new_current_thread()
+            .enable_all()
+            .on_thread_park(move || on_park.start())
+            .on_thread_unpark(move || on_unpark.stop())
+            .build()?;
         let gossip = GossipThread::start(node.handle().clone(), hang_timeout)?;
-        Ok(Self { node, gossip })
+        Ok(Self { node, idle_timer, gossip })
     }
 
     /// Returns the environment of a node on this runtime: UDP sockets, the [`SystemClock`], the system's TLS
@@ -96,6 +103,7 @@ impl NodeRuntime {
             sockets: Arc::new(UdpSockets),
             runtime: Arc::new(RuntimeHandle(self.node.handle().clone())),
             gossip_runtime: Arc::new(RuntimeHandle(self.gossip.runtime.clone())),
+            idle_timer: self.idle_timer.clone(),
             clock: Arc::new(SystemClock),
             tls: TlsEnvironment::default(),
             engine,
@@ -136,10 +144,6 @@ impl NodeRuntime {
     }
 }
 
-fn single_threaded_runtime() -> io::Result<Runtime> {
-    Builder::new_current_thread().enable_all().build()
-}
-
 /// The thread that runs the gossip tasks. The thread exits when this value is dropped.
 #[derive(Debug)]
 struct GossipThread {
@@ -149,7 +153,7 @@ struct GossipThread {
 
 impl GossipThread {
     fn start(node: Handle, hang_timeout: Duration) -> io::Result<Self> {
-        let runtime = single_threaded_runtime()?;
+        let runtime = Builder::new_current_thread().enable_all().build()?;
         let stop = CancellationToken::new();
         let gossip = Self { runtime: runtime.handle().clone(), _stop_on_drop: stop.clone().drop_guard() };
         thread::Builder::new().name("chinwag-gossip".to_owned()).spawn(move || {

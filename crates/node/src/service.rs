@@ -109,8 +109,8 @@ impl StreamService for NodeService {
         for Frame { call, body } in frames {
             requests.push((call, replies.decode(body)?));
         }
-        if requests.iter().any(|(_, request)| request.is_foreground()) {
-            self.context.foreground_load.record_request(Instant::now());
+        if let count @ 1.. = requests.iter().filter(|(_, request)| request.is_foreground()).count() {
+            self.context.foreground_load.record_requests(count as u64, Instant::now());
         }
         for (call, request) in requests {
             replies.wait_for_capacity().await;
@@ -169,19 +169,19 @@ impl NodeService {
     fn handle_client_request(self: &Arc<Self>, request: Request, mut reply: ClientReply) {
         self.context.foreground_load.client_requests.increment();
         match request {
-            Request::Get { bucket, key, options, local, include_metadata, session, accept_loss } => {
-                self.context.foreground_load.record_request(reply.began);
-                let responder = Responder::Get { reply, include_metadata };
+            Request::Get { bucket, key, options, local, include_metadata, session, accept_loss, entries } => {
+                self.context.foreground_load.record_requests(1, reply.began);
+                let responder = Responder::Get { reply, include_metadata, entries };
                 self.coordinator
                     .get(&ClientGet { bucket, key, options, local, session, accept_loss }, responder);
             }
             Request::Put(request) => {
-                self.context.foreground_load.record_request(reply.began);
+                self.context.foreground_load.record_requests(1, reply.began);
                 let responder = Responder::Put { reply, is_delete: request.mutation.is_delete() };
                 self.coordinator.put(request, responder);
             }
             Request::Register(request) => {
-                self.context.foreground_load.record_request(reply.began);
+                self.context.foreground_load.record_requests(1, reply.began);
                 self.registers.handle_client_request(request, reply);
             }
             Request::Changes(request) => {

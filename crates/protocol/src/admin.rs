@@ -60,6 +60,26 @@ pub struct MemberStatus {
     pub partitions: u64,
     /// The amount of data that the node stores. Not set if the node did not respond.
     pub usage: Option<NodeUsage>,
+    /// The progress of the node's rebuild or rebalance. Not set unless the node is known to lack keys of the
+    /// partitions that it is receiving, or is waiting for another node.
+    pub transfer: Option<IncomingTransfer>,
+}
+
+/// The progress of a node that is receiving partitions.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct IncomingTransfer {
+    /// The number of keys that the node stores, including those that it had before the transfer.
+    pub keys_stored: u64,
+    /// The number of keys by which the node's partitions are smaller than their largest replicas that
+    /// responded.
+    pub keys_remaining: u64,
+    /// The mean number of keys received per minute over the last ten seconds.
+    pub keys_per_minute: u64,
+    /// The remaining time at that rate, in seconds. Not set if the rate is 0 or `waiting_for` is not empty.
+    pub seconds_remaining: Option<u64>,
+    /// The names of the replicas that did not respond. The transfer cannot finish without them.
+    pub waiting_for: Vec<String>,
 }
 
 /// The amount of data that a node stores.

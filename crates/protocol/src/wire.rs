@@ -73,6 +73,9 @@ pub enum Request {
         /// If the session depends on permanently lost writes, abandons those writes for all sessions and
         /// serves the read.
         accept_loss: bool,
+        /// If the key is a set or a hash, returns only these members or fields, and no time to live. An empty
+        /// list selects the whole value.
+        entries: Vec<Bytes>,
     },
     /// Writes a value, deletes a key, or applies operations to a typed key.
     Put(PutRequest),

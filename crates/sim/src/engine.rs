@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chinwag_node::storage::{
-    AdmissionError, CloseError, ColumnFamily, Commit, Durability, Engine, EngineHealth, LossReport,
-    ReadError, RecordPage, WriteBatch,
+    AdmissionError, CloseError, ColumnFamily, Commit, Durability, Engine, EngineHealth, EngineStatistics,
+    LossReport, ReadError, RecordPage, ScanLimit, WriteBatch,
 };
 
 /// The behavior that an [`InterceptedEngine`] changes. The default methods change nothing.
@@ -49,17 +49,17 @@ impl Engine for InterceptedEngine {
         self.inner.get(family, key)
     }
 
-    fn scan(
+    fn scan_page(
         &self,
         family: ColumnFamily,
         from: &[u8],
         to: Option<&[u8]>,
-        limit: usize,
+        limit: ScanLimit,
     ) -> Result<RecordPage, ReadError> {
         if self.interceptor.hides(family) {
             Ok(RecordPage::new())
         } else {
-            self.inner.scan(family, from, to, limit)
+            self.inner.scan_page(family, from, to, limit)
         }
     }
 
@@ -101,6 +101,10 @@ impl Engine for InterceptedEngine {
 
     fn release_memory(&self) {
         self.inner.release_memory();
+    }
+
+    fn statistics(&self) -> EngineStatistics {
+        self.inner.statistics()
     }
 
     fn durability(&self) -> Option<Durability> {

@@ -231,6 +231,7 @@ impl Testbed {
             sockets,
             gossip_runtime: runtime.clone(),
             runtime,
+            idle_timer: Arc::default(),
             clock,
             tls,
             engine,

@@ -21,6 +21,7 @@ mod wal;
 mod writer;
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::fmt::Debug;
 use std::path::Path;
 use std::sync::Arc;
@@ -166,8 +167,21 @@ pub trait Engine: Send + Sync + Debug {
     /// See [`ReadError`].
     fn get(&self, family: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>, ReadError>;
 
-    /// Returns up to `limit` records in key order, from `from` (inclusive) to `to` (exclusive; `None` means
-    /// the end of the column family). A result shorter than `limit` means that there are no more records.
+    /// Returns records in key order until `limit` is reached, from `from` (inclusive) to `to` (exclusive;
+    /// `None` means the end of the column family). A result that does not [reach](ScanLimit::is_reached_by)
+    /// the limit means that there are no more records.
+    ///
+    /// # Errors
+    /// See [`ReadError`].
+    fn scan_page(
+        &self,
+        family: ColumnFamily,
+        from: &[u8],
+        to: Option<&[u8]>,
+        limit: ScanLimit,
+    ) -> Result<RecordPage, ReadError>;
+
+    /// Like [`scan_page`](Self::scan_page), but returns up to `records` records whatever their size.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -176,8 +190,10 @@ pub trait Engine: Send + Sync + Debug {
         family: ColumnFamily,
         from: &[u8],
         to: Option<&[u8]>,
-        limit: usize,
-    ) -> Result<RecordPage, ReadError>;
+        records: usize,
+    ) -> Result<RecordPage, ReadError> {
+        self.scan_page(family, from, to, ScanLimit { records, bytes: usize::MAX })
+    }
 
     /// Admission control: checks whether the engine accepts another batch now.
     ///
@@ -239,6 +255,11 @@ pub trait Engine: Send + Sync + Debug {
         None
     }
 
+    /// The engine's activity since it was opened. All counts are 0 for an engine without a disk.
+    fn statistics(&self) -> EngineStatistics {
+        EngineStatistics::default()
+    }
+
     /// Reports whether commits make progress. Call this every few seconds: a stall is detected by comparing
     /// calls.
     fn health(&self) -> EngineHealth;
@@ -253,6 +274,69 @@ pub trait Engine: Send + Sync + Debug {
 
 /// The result of a scan: pairs of key and record, in key order.
 pub type RecordPage = Vec<(Bytes, Bytes)>;
+
+/// The size at which a scan ends. The record that reaches either limit is the last one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ScanLimit {
+    /// The number of records.
+    pub records: usize,
+    /// The total length of the records, without their keys.
+    pub bytes: usize,
+}
+
+impl ScanLimit {
+    /// True if `page` has reached this limit, so that more records may follow it.
+    #[must_use]
+    pub fn is_reached_by(self, page: &RecordPage) -> bool {
+        page.len() >= self.records || page.iter().map(|(_, record)| record.len()).sum::<usize>() >= self.bytes
+    }
+
+    const fn is_zero(self) -> bool {
+        self.records == 0 || self.bytes == 0
+    }
+
+    /// Moves `records` to `page` and lowers this limit accordingly, until the limit is zero.
+    fn fill<E>(
+        &mut self,
+        page: &mut RecordPage,
+        mut records: impl Iterator<Item = Result<(Bytes, Bytes), E>>,
+    ) -> Result<(), E> {
+        while !self.is_zero()
+            && let Some((key, record)) = records.next().transpose()?
+        {
+            self.records -= 1;
+            self.bytes = self.bytes.saturating_sub(record.len());
+            page.push((key, record));
+        }
+        Ok(())
+    }
+
+    /// Returns the first of `records` that fit into this limit.
+    fn collect<'a>(mut self, records: impl Iterator<Item = (&'a Bytes, &'a Bytes)>) -> RecordPage {
+        let mut page = RecordPage::new();
+        let records = records.map(|(key, record)| Ok::<_, Infallible>((key.clone(), record.clone())));
+        let Ok(()) = self.fill(&mut page, records);
+        page
+    }
+}
+
+/// The activity and the shape of an engine's LSM tree.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct EngineStatistics {
+    /// The SSTable blocks that reads have found in the block cache.
+    pub block_cache_hits: u64,
+    /// The SSTable blocks that reads have loaded from files. The salvage of a corrupt file restarts this
+    /// count and the previous one.
+    pub block_cache_misses: u64,
+    /// The memtable flushes that have finished.
+    pub flushes: u64,
+    /// The compactions that have finished.
+    pub compactions: u64,
+    /// The current number of SSTables in level 0. A read of a key checks each of them.
+    pub level0_files: u64,
+    /// The current size of all SSTables, in bytes.
+    pub sstable_bytes: u64,
+}
 
 /// All records of [`ColumnFamily::Meta`], by key.
 type Metadata = BTreeMap<Bytes, Bytes>;

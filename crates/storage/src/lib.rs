@@ -55,9 +55,9 @@ mod format;
 pub use chinwag_merkle::{ReplicaGroup, TreeKey};
 pub use engine::{
     AdmissionError, CloseError, ColumnFamily, Commit, CommitError, CorruptedRecords, CorruptionKind,
-    DiskEngine, DiskOptions, Durability, Engine, EngineHealth, EngineOpenError, FileKind, IoFault, KeyRange,
-    LossReport, LostRange, MemoryEngine, RESTORED_FILE, ReadError, RecordPage, SimulatedDisk, WalAppender,
-    WriteBatch,
+    DiskEngine, DiskOptions, Durability, Engine, EngineHealth, EngineOpenError, EngineStatistics, FileKind,
+    IoFault, KeyRange, LossReport, LostRange, MemoryEngine, RESTORED_FILE, ReadError, RecordPage, ScanLimit,
+    SimulatedDisk, WalAppender, WriteBatch,
 };
 pub use format::RecordError;
 pub use key::{BucketId, RegisterKey, StoreKey};
@@ -67,7 +67,7 @@ pub use store::{
     LossRecovery, NodeGeneration, OfferResponse, PartitionPage, PurgeResult, RegisterBatch, RegisterPage,
     RegisterStore, ScrubStats, StateExchange, StateExchangeError, StatePage, Store, StoreCounters,
     StoreHintError, StoreIdentity, StoreMergeResult, StoreOpenError, StoreOptions, StorePutResult,
-    StoredHint, StoredLayout, VoteIntegrity, WriteError, inspect,
+    StoreStatistics, StoredHint, StoredLayout, VoteIntegrity, WriteError, inspect,
 };
 pub use version::{
     Actor, Content, ContextKey, ContextTokenError, Dependencies, Dot, DotSet, Element, EntryName,

@@ -57,7 +57,7 @@ pub use stored_layout::StoredLayout;
 pub use tombstone_gc::{NodeGeneration, PurgeResult};
 pub use vote_losses::VoteIntegrity;
 
-use crate::engine::{AdmissionError, CloseError, Commit, Engine, ReadError, WriteBatch};
+use crate::engine::{AdmissionError, CloseError, Commit, Engine, EngineStatistics, ReadError, WriteBatch};
 use crate::key::StoreKey;
 use crate::version::{Actor, Dot, DotSet, HlcTimestamp, KeyState, NewVersion, ReplicaClocks};
 
@@ -100,7 +100,7 @@ pub struct StoreMergeResult {
     pub change: KeyStateChange,
     /// The key's full state after the merge. It has no siblings if this store no longer has a record of the
     /// key.
-    pub state: KeyState,
+    pub state: Arc<KeyState>,
     /// The dots that were found with two different contents; see [`MergeReport`](crate::MergeReport).
     pub reused_dots: Vec<Dot>,
     /// The HLC timestamp of the incoming version, if the version was new to this store and its timestamp is
@@ -138,6 +138,17 @@ pub struct StoreCounters {
     /// LWW versions that were rewritten because a version from a clock that was too far ahead would have
     /// superseded them.
     pub lww_rewrites: u64,
+}
+
+/// The activity of a store's caches and engine since the store was opened.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct StoreStatistics {
+    /// The reads and writes that have found their key in the key cache.
+    pub key_cache_hits: u64,
+    /// The reads and writes that have looked for their key in the engine.
+    pub key_cache_misses: u64,
+    /// The activity of the engine.
+    pub engine: EngineStatistics,
 }
 
 /// The reason why a write was rejected. Nothing was changed.
@@ -191,6 +202,17 @@ impl Store {
         self.lock().counters
     }
 
+    /// The activity of the caches and the engine since the store was opened.
+    #[must_use]
+    pub fn statistics(&self) -> StoreStatistics {
+        let StoreState { cache_hits, cache_misses, .. } = *self.lock();
+        StoreStatistics {
+            key_cache_hits: cache_hits,
+            key_cache_misses: cache_misses,
+            engine: self.engine.statistics(),
+        }
+    }
+
     /// The number of keys that have a record, including deleted keys whose tombstones are not yet purged.
     #[must_use]
     pub fn len(&self) -> u64 {
@@ -215,7 +237,7 @@ impl Store {
     /// # Errors
     /// See [`ReadError`].
     pub fn get(&self, key: &StoreKey) -> Result<Option<Arc<KeyState>>, ReadError> {
-        Ok(self.lock().load(key)?.state.map(Arc::new))
+        Ok(self.lock().load(key)?.state)
     }
 
     /// Returns the state of `key` for a client's read. Like [`get`](Self::get), but for a key without a
@@ -260,8 +282,11 @@ impl Store {
     /// that is not cached.
     #[must_use]
     pub fn has_only_cached_record(&self, key: &StoreKey, entry_hash: EntryHash) -> bool {
-        let inner = self.lock();
-        inner.cache.get(key).is_some_and(|it| it.entry_hash == entry_hash) && inner.backlogs.all().is_empty()
+        let mut inner = self.lock();
+        let is_hit =
+            inner.cache.get(key).is_some_and(|it| it.entry_hash == entry_hash) && inner.backlogs.is_empty();
+        inner.cache_hits += u64::from(is_hit);
+        is_hit
     }
 
     /// Coordinates a write: assigns it the next dot of this store's actor, adds it to the key's state, and
@@ -468,9 +493,9 @@ fn admit_from_reserve(engine: &dyn Engine) -> Result<(), AdmissionError> {
 impl StoreState {
     fn state_for_read(&mut self, key: &StoreKey) -> Result<(Arc<KeyState>, Option<EntryHash>), ReadError> {
         // The record is loaded first, because finding it corrupt removes its versions from the replica clock.
-        let LoadedState { state, entry_hash } = self.load(key)?;
-        let without_record = || KeyState::context_only(self.clock(self.group_of(key)).clone());
-        Ok((Arc::new(state.unwrap_or_else(without_record)), entry_hash))
+        let LoadedState { state, entry_hash, .. } = self.load(key)?;
+        let without_record = || Arc::new(KeyState::context_only(self.clock(self.group_of(key)).clone()));
+        Ok((state.unwrap_or_else(without_record), entry_hash))
     }
 }
 

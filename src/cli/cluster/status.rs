@@ -4,9 +4,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use chinwag_client::admin::{ClusterStatus, MemberStatus};
+use chinwag_client::admin::{ClusterStatus, IncomingTransfer, MemberStatus};
 use chinwag_client::{Client, RequestError};
 use chinwag_history::text::counted;
+use humantime::format_duration;
 use tokio::time::sleep;
 
 use crate::cli::connection::{ConnectionArgs, OutputArgs};
@@ -106,8 +107,7 @@ async fn poll_until(
             Ok(status) => {
                 let Some(reasons) = pending_reasons(&status) else { break Ok(status) };
                 failures = 0;
-                let done = (100 * status.moved).checked_div(status.moving).unwrap_or(100);
-                progress.show(done, &reasons.join("; "));
+                progress.show(percent_done(&status), &reasons.join("; "));
                 for warning in status.warnings.into_iter().filter(|warning| reported.insert(warning.clone()))
                 {
                     progress.println(&format!("warning: {warning}"));
@@ -125,7 +125,42 @@ async fn poll_until(
 fn changes_in_progress(status: &ClusterStatus) -> Vec<String> {
     let copied =
         (status.moving > 0).then(|| format!("{} of {} partitions streamed", status.moved, status.moving));
-    copied.into_iter().chain(status.in_progress.iter().cloned()).collect()
+    let transfers = status
+        .members
+        .iter()
+        .filter_map(|member| Some(describe_transfer(&member.name, member.transfer.as_ref()?)));
+    transfers.chain(copied).chain(status.in_progress.iter().cloned()).collect()
+}
+
+/// Returns the progress of the slowest transfer of keys, or else that of the move.
+fn percent_done(status: &ClusterStatus) -> u64 {
+    let transfers = status.members.iter().filter_map(|member| member.transfer.as_ref());
+    let slowest = transfers.map(percent_stored).min();
+    slowest.or_else(|| (100 * status.moved).checked_div(status.moving)).unwrap_or(100)
+}
+
+fn percent_stored(transfer: &IncomingTransfer) -> u64 {
+    100 * transfer.keys_stored / (transfer.keys_stored + transfer.keys_remaining).max(1)
+}
+
+fn describe_transfer(node: &str, transfer: &IncomingTransfer) -> String {
+    let IncomingTransfer { keys_stored, keys_remaining, keys_per_minute, seconds_remaining, waiting_for } =
+        transfer;
+    let rate = match keys_per_minute {
+        0 => "no keys are arriving".to_owned(),
+        1..600 => format!("{keys_per_minute} keys/min"),
+        600.. => format!("{} keys/s", keys_per_minute / 60),
+    };
+    // The replicas that did not respond may have further keys, so the total is unknown.
+    if !waiting_for.is_empty() {
+        let stored = counted(*keys_stored, "key");
+        return format!("{node} has {stored}, and cannot finish without {}; {rate}", waiting_for.join(", "));
+    }
+    let total = keys_stored + keys_remaining;
+    let time = seconds_remaining
+        .map(|seconds| format!(", about {} left", format_duration(Duration::from_secs(seconds))));
+    let percent = percent_stored(transfer);
+    format!("{node} has {keys_stored} of {total} keys ({percent}%); {rate}{}", time.unwrap_or_default())
 }
 
 pub(super) fn render(status: &ClusterStatus) -> String {
@@ -186,4 +221,37 @@ fn row(member: &MemberStatus) -> Vec<String> {
         or_dash(member.usage.map(|it| it.keys.to_string())),
         or_dash(member.usage.map(|it| it.hints.to_string())),
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn transfer_shows_only_the_figures_that_are_known() {
+        let describe = |keys_per_minute, seconds_remaining, waiting_for: &[&str]| {
+            let waiting_for = waiting_for.iter().map(ToString::to_string).collect();
+            let transfer = IncomingTransfer {
+                keys_stored: 250,
+                keys_remaining: 750,
+                keys_per_minute,
+                seconds_remaining,
+                waiting_for,
+            };
+            describe_transfer("c", &transfer)
+        };
+        assert_eq!(
+            describe(600, Some(75), &[]),
+            "c has 250 of 1000 keys (25%); 10 keys/s, about 1m 15s left"
+        );
+        assert_eq!(
+            describe(30, Some(1500), &[]),
+            "c has 250 of 1000 keys (25%); 30 keys/min, about 25m left"
+        );
+        assert_eq!(describe(0, None, &[]), "c has 250 of 1000 keys (25%); no keys are arriving");
+        assert_eq!(
+            describe(600, None, &["a", "b"]),
+            "c has 250 keys, and cannot finish without a, b; 10 keys/s"
+        );
+    }
 }

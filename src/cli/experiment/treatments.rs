@@ -153,6 +153,7 @@ impl RunArgs {
             .iter()
             .map(|treatment| seeds.iter().map(|&seed| mode.experiment(treatment, seed)).collect());
         let experiments: Vec<Vec<Experiment>> = experiments.collect::<Result<_, _>>()?;
+        warn_if_preload_is_large(experiments.iter().flatten());
 
         let runner = if matches!(mode, RunMode::Simulated) {
             Some(self.runner()?)
@@ -258,6 +259,20 @@ impl RunMode<'_> {
             describe_store(target, &mut experiment.configuration);
         }
         Ok(experiment)
+    }
+}
+
+/// Warns if a run will write so many records before its workload that it needs a gigabyte of memory or more.
+fn warn_if_preload_is_large<'a>(experiments: impl Iterator<Item = &'a Experiment>) {
+    /// The memory for one preloaded record: its replicas in this process, and its operation in the history.
+    const BYTES_PER_RECORD: u64 = 7_500;
+    let preloading = experiments.filter(|experiment| experiment.workload.preload);
+    let records = preloading.map(|experiment| experiment.keys.len() as u64).max().unwrap_or(0);
+    if let gigabytes @ 1.. = records * BYTES_PER_RECORD / 1_000_000_000 {
+        output::print_stderr(&format!(
+            "warning: each run first writes {records} records, which takes about {gigabytes} GB of memory\n\
+             hint: lower --records, or use the workload `mixed`, which writes a record when it first chooses it"
+        ));
     }
 }
 

@@ -24,21 +24,27 @@ mod file;
 mod restore;
 mod transfer;
 
-use std::io::Write;
+use std::collections::BTreeSet;
+use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_protocol::Consistency;
 use chinwag_protocol::auth::AccessPolicy;
+use chinwag_protocol::bulk::ExportedKey;
 pub use chinwag_protocol::bulk::{Bucket, BucketCatalog};
 use chinwag_protocol::wire::ErrorCode;
 pub use error::{BackupFileError, TransferError};
 pub use file::{BackupHeader, BackupManifest, BucketContents, ClusterBackupReader};
 use file::{ClusterBackupWriter, KeyChunk};
+use futures_util::stream::{FuturesUnordered, StreamExt};
 pub use restore::{RestoreId, RestoreIdError, RestoreOptions, RestorePlan, SupersededCredentials};
 use transfer::{BucketImport, PartitionExport, check_target};
 
 use super::{AdminClient, RequestError};
+
+/// The number of partitions that a backup reads at the same time. Each has one page in flight.
+const CONCURRENT_PARTITIONS: usize = 8;
 
 /// The progress of a backup, restore or copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,8 +58,8 @@ pub struct TransferProgress<'a> {
 }
 
 impl<'a> TransferProgress<'a> {
-    fn new(catalog: &BucketCatalog, bucket: &'a Bucket, partition: u16, keys: u64) -> Self {
-        let percent = 100 * u32::from(partition) / catalog.parameters.partitions.count();
+    fn new(catalog: &BucketCatalog, bucket: &'a Bucket, finished_partitions: u32, keys: u64) -> Self {
+        let percent = 100 * finished_partitions / catalog.parameters.partitions.count();
         Self { bucket: &bucket.name, keys, percent }
     }
 }
@@ -89,42 +95,71 @@ impl AdminClient<'_> {
         let mut contents = Vec::new();
         let mut retry_for = self.client.timeout;
         for (index, bucket) in header.catalog.buckets.iter().enumerate() {
-            let mut found = BucketContents::default();
-            let mut partitions = header.catalog.parameters.partitions.iter().map(|it| it.0);
-            while let Some(partition) = partitions.next() {
-                let mut export = PartitionExport::new(self.client, bucket, partition);
-                loop {
-                    let page = match export.next_page(retry_for).await {
-                        Ok(Some(page)) => page,
-                        Ok(None) => break,
-                        Err(RequestError::Response(error)) if error.code.is_unavailable() => {
-                            found.missing.insert(partition, error.message);
-                            // The backup is incomplete in any case, so do not wait for each partition.
-                            retry_for = Duration::ZERO;
-                            break;
-                        }
-                        Err(error)
-                            if error.code() == ErrorCode::Invalid
-                                && self.client.is_deleted(bucket).await? =>
-                        {
-                            for unread in partitions.by_ref().chain([partition]) {
-                                found
-                                    .missing
-                                    .insert(unread, "the bucket was deleted during the backup".to_owned());
-                            }
-                            break;
-                        }
-                        Err(error) => return Err(error.into()),
-                    };
-                    found.record(partition, &page);
-                    writer.add(KeyChunk { bucket: index, partition, keys: page.keys })?;
-                    on_progress(TransferProgress::new(&header.catalog, bucket, partition, found.keys));
-                }
-            }
-            contents.push(found);
+            let on_page = |partition, keys, progress: TransferProgress<'_>| {
+                on_progress(progress);
+                writer.add(KeyChunk { bucket: index, partition, keys })
+            };
+            contents.push(self.export_bucket(&header.catalog, bucket, &mut retry_for, on_page).await?);
         }
         writer.finish(contents.clone())?;
         Ok(BackupManifest { header, contents })
+    }
+
+    /// Reads all partitions of `bucket`, and passes each page to `on_page`. A failed request is repeated for
+    /// `retry_for`, which becomes zero once a partition is missing.
+    async fn export_bucket(
+        self,
+        catalog: &BucketCatalog,
+        bucket: &Bucket,
+        retry_for: &mut Duration,
+        mut on_page: impl FnMut(u16, Vec<ExportedKey>, TransferProgress<'_>) -> io::Result<()>,
+    ) -> Result<BucketContents, TransferError> {
+        let mut found = BucketContents::default();
+        let partitions = catalog.parameters.partitions;
+        let mut unfinished: BTreeSet<u16> = partitions.iter().map(|it| it.0).collect();
+        let mut waiting = partitions.iter().map(|it| PartitionExport::new(self.client, bucket, it.0));
+        let mut requests: FuturesUnordered<_> = waiting
+            .by_ref()
+            .take(CONCURRENT_PARTITIONS)
+            .map(|export| export.into_next_page(*retry_for))
+            .collect();
+        while let Some((export, page)) = requests.next().await {
+            let partition = export.partition;
+            match page {
+                Ok(Some(page)) => {
+                    found.record(partition, &page);
+                    let finished = partitions.count() - u32::try_from(unfinished.len()).unwrap_or(0);
+                    on_page(
+                        partition,
+                        page.keys,
+                        TransferProgress::new(catalog, bucket, finished, found.keys),
+                    )?;
+                    if page.next.is_some() {
+                        requests.push(export.into_next_page(*retry_for));
+                        continue;
+                    }
+                }
+                Ok(None) => {}
+                Err(RequestError::Response(error)) if error.code.is_unavailable() => {
+                    found.missing.insert(partition, error.message);
+                    // The backup is incomplete in any case, so do not wait for each partition.
+                    *retry_for = Duration::ZERO;
+                }
+                Err(error)
+                    if error.code() == ErrorCode::Invalid && self.client.is_deleted(bucket).await? =>
+                {
+                    let reason = "the bucket was deleted during the backup";
+                    found
+                        .missing
+                        .extend(unfinished.into_iter().map(|partition| (partition, reason.to_owned())));
+                    break;
+                }
+                Err(error) => return Err(error.into()),
+            }
+            unfinished.remove(&partition);
+            requests.extend(waiting.next().map(|export| export.into_next_page(*retry_for)));
+        }
+        Ok(found)
     }
 
     /// Reads the roles and credentials. At consistency level `one`, the contact node's own copy suffices.
@@ -169,7 +204,7 @@ impl AdminClient<'_> {
             while let Some(page) = export.next_complete_page().await? {
                 copied.record(partition, &page);
                 import.write(page.keys).await?;
-                on_progress(TransferProgress::new(&catalog, source, partition, copied.keys));
+                on_progress(TransferProgress::new(&catalog, source, partition.into(), copied.keys));
             }
         }
         import.finish().await?;

@@ -30,6 +30,7 @@ pub struct Get<'a> {
     local: bool,
     include_metadata: bool,
     accept_loss: bool,
+    entries: Vec<Bytes>,
     session: Option<&'a mut WireSessionToken>,
 }
 
@@ -189,6 +190,7 @@ impl<'a> Get<'a> {
             local: false,
             include_metadata: false,
             accept_loss: false,
+            entries: Vec::new(),
             session: None,
         }
     }
@@ -198,6 +200,15 @@ impl<'a> Get<'a> {
     /// loss, so this is an operator's decision. The default is false.
     pub fn accept_loss(mut self, accept_loss: bool) -> Self {
         self.accept_loss = accept_loss;
+        self
+    }
+
+    /// Reads only the given members of a set or fields of a hash, which costs much less than reading a large
+    /// collection. [`GetResult::collection`] then has those that exist, and [`GetResult::ttl`] is not set.
+    /// Other values are returned whole. By default, or if `names` is empty, the result has all members or
+    /// fields.
+    pub fn entries(mut self, names: impl IntoIterator<Item = impl Into<Bytes>>) -> Self {
+        self.entries = names.into_iter().map(Into::into).collect();
         self
     }
 
@@ -282,6 +293,7 @@ impl<'a> IntoFuture for Get<'a> {
                 include_metadata: self.include_metadata,
                 session: self.session.as_deref().cloned(),
                 accept_loss: self.accept_loss,
+                entries: self.entries,
             };
             let response = match self.client.send_with_failover(replicas, request, timeout).await? {
                 Response::Get(response) => response,

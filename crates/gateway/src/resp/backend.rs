@@ -96,11 +96,17 @@ impl Backend {
             // The future is large, and would otherwise be part of every command's future.
             return Box::pin(self.apply_to_register(key, &operations)).await;
         }
-        if matches!(&operations[..], [only] if only.is_read()) {
-            return Ok(vec![Ok(value_reply(self.get(key).await?))]);
+        let read_entries = match &operations[..] {
+            [KeyOperation::Plain(TypedOp::Read)] => Some(&[][..]),
+            [KeyOperation::ReadEntries(names)] => Some(&names[..]),
+            _ => None,
+        };
+        if let Some(names) = read_entries {
+            return Ok(vec![Ok(value_reply(self.get(key, names).await?))]);
         }
         let operations = operations.into_iter().map(|operation| match operation {
             KeyOperation::Plain(operation) => Ok(operation),
+            KeyOperation::ReadEntries(_) => Ok(TypedOp::Read),
             KeyOperation::If(..) | KeyOperation::Append(_) => Err(KeyOperation::unsupported()),
         });
         let operations: Vec<_> = operations.collect::<CommandResult<_>>()?;
@@ -108,13 +114,16 @@ impl Backend {
         Ok(applied.replies.into_iter().map(|reply| Ok(reply?)).collect())
     }
 
-    async fn get(&self, key: Bytes) -> CommandResult<GetResult> {
-        send!(self, |sender| sender.get(key)).flatten().map_err(CommandError::from_read_error)
+    /// Reads a key. Unless `entries` is empty, a set or a hash is reduced to those members or fields.
+    async fn get(&self, key: Bytes, entries: &[Bytes]) -> CommandResult<GetResult> {
+        send!(self, |sender| sender.get(key).entries(entries.to_vec()))
+            .flatten()
+            .map_err(CommandError::from_read_error)
     }
 
     async fn apply_to_lww(&self, key: Bytes, operation: KeyOperation) -> OperationResult {
         match operation {
-            KeyOperation::Plain(TypedOp::Read) => self.get(key).await.map(value_reply),
+            KeyOperation::Plain(TypedOp::Read) => self.get(key, &[]).await.map(value_reply),
             KeyOperation::Plain(TypedOp::Set(value, options)) => {
                 send!(self, |sender| match options.expiry {
                     Some(expiry) => sender.put(key, value).expiry(expiry),
@@ -124,7 +133,7 @@ impl Backend {
             }
             KeyOperation::Plain(TypedOp::Delete) => {
                 // The read only determines the reply. A replica that the read missed may have a value.
-                let existed = self.get(key.clone()).await?.exists();
+                let existed = self.get(key.clone(), &[]).await?.exists();
                 send!(self, |sender| sender.delete(key, None))??;
                 Ok(TypedReply::Integer(existed.into()))
             }

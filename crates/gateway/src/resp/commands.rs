@@ -103,6 +103,16 @@ impl DataCommand {
         Self::new(key, TypedOp::Read, move |result| expect(result?).map(format))
     }
 
+    /// Like [`read`](Self::read), for a command that needs only the members or fields `names`.
+    fn read_entries<T: 'static>(
+        key: Bytes,
+        names: Vec<Bytes>,
+        expect: fn(TypedReply) -> CommandResult<T>,
+        format: impl FnOnce(T) -> Reply + Send + 'static,
+    ) -> Self {
+        Self::new(key, KeyOperation::ReadEntries(names), move |result| expect(result?).map(format))
+    }
+
     fn read_each(keys: Vec<Bytes>, format: FormatMany) -> Self {
         Self::Keys(keys.into_iter().map(|key| (key, TypedOp::Read.into())).collect(), format)
     }

@@ -61,6 +61,8 @@ pub(super) enum KeyOperation {
     /// An operation that is applied only if a comparison holds.
     If(Comparison, TypedOp),
     Append(Bytes),
+    /// A read whose result may omit all members or fields but the given ones.
+    ReadEntries(Vec<Bytes>),
 }
 
 impl From<TypedOp> for KeyOperation {
@@ -71,7 +73,7 @@ impl From<TypedOp> for KeyOperation {
 
 impl KeyOperation {
     pub(super) fn is_read(&self) -> bool {
-        matches!(self, Self::Plain(TypedOp::Read))
+        matches!(self, Self::Plain(TypedOp::Read) | Self::ReadEntries(_))
     }
 
     /// Returns the capabilities that the operation's options need, in addition to that of its command.
@@ -111,6 +113,7 @@ impl RegisterDraft {
     pub(super) fn apply(&mut self, operation: &KeyOperation) -> CommandResult<TypedReply> {
         match operation {
             KeyOperation::Plain(operation) => self.apply_if(true, operation),
+            KeyOperation::ReadEntries(_) => self.apply_if(true, &TypedOp::Read),
             KeyOperation::If(Comparison::Equal(other), operation) => {
                 self.apply_if(self.value.as_ref() == Some(other), operation)
             }

@@ -1,6 +1,7 @@
 //! Puts the messages of the client protocol and the peer protocol into words.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use chinwag_consensus::register::{AcceptorRequest, AcceptorResponse, RegisterOutcome, RegisterState};
@@ -56,10 +57,13 @@ fn peer_request(request: PeerRequest, names: &Names) -> (MessageTopic, String) {
             let purpose = match (hint_for, trace) {
                 (Some(primary), _) => format!("store a hint for {}:", names.node(primary)),
                 (None, Some(GET_TRACE)) => "read repair:".to_owned(),
-                (None, Some(_)) => "write".to_owned(),
-                (None, None) => "deliver a hint:".to_owned(),
+                (None, _) => "write".to_owned(),
             };
             (Data, format!("{purpose} {} = {}", store_key(&key, names), versions(&state, names)))
+        }
+        PeerRequest::DeliverHints { hints, .. } => {
+            let noun = if hints.len() == 1 { "a hint" } else { "hints" };
+            (Data, format!("deliver {noun}: {}", key_states(&hints, names)))
         }
         PeerRequest::WriteDelta { key, .. } => {
             (Data, format!("write the new versions of {}", store_key(&key, names)))
@@ -126,7 +130,10 @@ fn peer_response(response: PeerResponse, names: &Names) -> String {
             format!("has {}, but is still catching up", versions(&state, names))
         }
         PeerResponse::Same | PeerResponse::StateWithClock(None, _) => "has the same version".to_owned(),
-        PeerResponse::Stored => "stored".to_owned(),
+        PeerResponse::HintsStored(is_stored) if is_stored.contains(&false) => {
+            "error: rejected a hint".to_owned()
+        }
+        PeerResponse::Stored | PeerResponse::HintsStored(_) => "stored".to_owned(),
         PeerResponse::Coordinated(Ok(_)) => "ok".to_owned(),
         PeerResponse::Coordinated(Err(_)) => "error".to_owned(),
         PeerResponse::Failed(reason) => format!("error: {reason}"),
@@ -179,13 +186,10 @@ fn exchange_frame(frame: ExchangeFrame, names: &Names) -> String {
         ExchangeFrame::Accepted { .. } => "ready".to_owned(),
         ExchangeFrame::Busy => "busy with another exchange".to_owned(),
         ExchangeFrame::Tree(_) | ExchangeFrame::Collision(_) => "compare hashes within the tree".to_owned(),
+        ExchangeFrame::Working => "still working".to_owned(),
         ExchangeFrame::StatesPart(_) => "send a part of a large key".to_owned(),
         ExchangeFrame::States(page) => {
-            let states = decode_state_page(&page).unwrap_or_default();
-            let keys = states
-                .iter()
-                .map(|(key, state)| format!("{} = {}", store_key(key, names), versions(state, names)));
-            format!("send {}", join(keys, ", "))
+            format!("send {}", key_states(&decode_state_page(&page).unwrap_or_default(), names))
         }
         ExchangeFrame::Purged(keys) => {
             format!("has deleted and purged {}", join(keys.iter().map(|key| store_key(key, names)), ", "))
@@ -195,6 +199,13 @@ fn exchange_frame(frame: ExchangeFrame, names: &Names) -> String {
         ExchangeFrame::EndOfTurn { .. } => "no more keys".to_owned(),
         ExchangeFrame::Finished { .. } => "end the exchange".to_owned(),
     }
+}
+
+fn key_states(states: &[(StoreKey, Arc<KeyState>)], names: &Names) -> String {
+    join(
+        states.iter().map(|(key, state)| format!("{} = {}", store_key(key, names), versions(state, names))),
+        ", ",
+    )
 }
 
 /// Describes an operation on `key`, which is already quoted, in the words of the lab's commands.

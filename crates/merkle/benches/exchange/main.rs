@@ -162,13 +162,7 @@ fn exchange_row(
 }
 
 fn run(pair: &ReplicaPair, salt: u64) -> PairOutcome {
-    let outcome = exchange(&pair.replicas[0], &pair.replicas[1], SplitMix(salt).next(), None);
-    assert_eq!(
-        (outcome.initiator.bulk, outcome.responder.bulk),
-        (None, None),
-        "the replicas share most keys"
-    );
-    outcome
+    exchange(&pair.replicas[0], &pair.replicas[1], SplitMix(salt).next(), None)
 }
 
 fn maintenance(out: &mut impl Write, goals: &mut Goals, size: usize) -> io::Result<()> {

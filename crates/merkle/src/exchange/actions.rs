@@ -27,25 +27,12 @@ pub enum MerkleAction {
     /// order. Each leaf is requested once, and at most [`SCANS_AHEAD_MAX`](crate::SCANS_AHEAD_MAX) scans are
     /// outstanding.
     Scan(PrefixInterval),
-    /// The given side has more than twice as many keys as the other, so streaming all its keys in order would
-    /// be cheaper than finding each difference. The caller may either abandon the exchange and stream the
-    /// keys, or ignore this action. This action precedes any scan, and occurs at most once.
-    SuggestBulk(ReplicaSide),
     /// The local records at these positions are missing or different on the peer, and should be sent to it.
     /// The positions are sorted, and the initiator gets at most [`DIFFERENCES_MAX`](crate::DIFFERENCES_MAX).
     /// Keys that share a position count as one difference.
     Differences(Vec<u128>),
     /// The exchange has finished.
     Done(MerkleDiffResult),
-}
-
-/// One of the two replicas in an exchange.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ReplicaSide {
-    /// The local replica.
-    Local,
-    /// The peer's replica.
-    Remote,
 }
 
 /// The result of a finished exchange.

@@ -275,7 +275,6 @@ fn run_with(
                 end = if by == 0 { Some(done) } else { end };
                 continue;
             }
-            MerkleAction::SuggestBulk(_) => continue,
         };
         pending.extend(sides[to].handle_event(input).unwrap().into_iter().map(|action| (to, action)));
     }
@@ -385,7 +384,7 @@ proptest! {
                 }
                 MerkleAction::Send(message) => sent = Some(message.encode().len()),
                 MerkleAction::Differences(found) => prop_assert!(found.len() <= differences),
-                MerkleAction::Done(_) | MerkleAction::SuggestBulk(_) => {}
+                MerkleAction::Done(_) => {}
             }
         }
         prop_assert!(scanned <= turn_leaves + 8, "{scanned} leaves");

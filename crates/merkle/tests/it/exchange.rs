@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use chinwag_merkle::{DIFFERENCES_MAX, MESSAGE_BYTES_MAX, PrefixInterval, RefineOutcome, ReplicaSide};
+use chinwag_merkle::{DIFFERENCES_MAX, MESSAGE_BYTES_MAX, PrefixInterval, RefineOutcome};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
@@ -337,21 +337,4 @@ fn differences_missed_with_one_salt_are_found_with_another() {
         false_positives <= 1 + differences / FALSE_POSITIVE_ONE_IN,
         "{false_positives} of {differences} held alike"
     );
-}
-
-#[test]
-fn bulk_transfer_is_suggested_when_one_side_lacks_most_keys() {
-    let part = |keys: u64| {
-        MemoryReplica::load(PrefixInterval::WHOLE, (0..keys).map(|key| (SplitMix(key).position(), key, key)))
-    };
-    let bulk = |initiator: u64, responder: u64| {
-        let outcome = exchange(&part(initiator), &part(responder), 5, None);
-        (outcome.initiator.bulk, outcome.responder.bulk)
-    };
-    assert_eq!(bulk(3000, 1400), (Some(ReplicaSide::Local), Some(ReplicaSide::Remote)));
-    assert_eq!(bulk(0, 3000), (Some(ReplicaSide::Remote), Some(ReplicaSide::Local)));
-    assert_eq!(bulk(3000, 1600), (None, None), "half of it is there");
-    assert_eq!(bulk(1000, 0), (None, None), "too little to matter");
-    let resumed = exchange(&part(3000), &part(0), 5, Some(1 << 127));
-    assert_eq!(resumed.initiator.bulk, None, "whoever goes on has been told");
 }

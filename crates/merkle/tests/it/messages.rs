@@ -3,7 +3,7 @@
 
 use chinwag_merkle::{
     Cutoff, ExchangeError, LeafIndex, MESSAGE_BYTES_MAX, MerkleAction, MerkleDecodeError, MerkleEvent,
-    MerkleExchange, MerkleMessage, PrefixInterval, ReplicaGroup, ReplicaSide, RootHashes, TreeEntry, TreeKey,
+    MerkleExchange, MerkleMessage, PrefixInterval, ReplicaGroup, RootHashes, TreeEntry, TreeKey,
     TreeMismatchError, TreeSnapshot,
 };
 use proptest::prelude::*;
@@ -134,8 +134,7 @@ fn invalid_scan_ends_the_exchange() {
             key_id(),
         );
         let actions = exchange.handle_event(MerkleEvent::Message(open.clone())).unwrap();
-        assert_eq!(actions[0], MerkleAction::SuggestBulk(ReplicaSide::Local), "the other side holds nothing");
-        let MerkleAction::Scan(interval) = actions[1] else { panic!("{actions:?}") };
+        let MerkleAction::Scan(interval) = actions[0] else { panic!("{actions:?}") };
         let (interval, entries) = tamper(interval, responder.scan(interval));
         exchange.handle_event(MerkleEvent::Scanned { interval, entries })
     };

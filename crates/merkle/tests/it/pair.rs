@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use chinwag_merkle::{
     EntryHash, ExchangeError, MerkleAction, MerkleDiffResult, MerkleEvent, MerkleExchange, MerkleMessage,
-    PrefixInterval, ReplicaGroup, ReplicaSide, TreeEntry, TreeKey, TreeKeyId, TreeSnapshot, entry_hash,
+    PrefixInterval, ReplicaGroup, TreeEntry, TreeKey, TreeKeyId, TreeSnapshot, entry_hash,
 };
 
 pub(crate) const TREE: ReplicaGroup = ReplicaGroup { partition: 5, n: 3 };
@@ -51,7 +51,6 @@ pub(crate) trait ExchangeSource {
 pub(crate) struct SideOutcome {
     /// This side's positions that are missing or different on the other side.
     pub(crate) found: Vec<u128>,
-    pub(crate) bulk: Option<ReplicaSide>,
     pub(crate) done: MerkleDiffResult,
 }
 
@@ -81,7 +80,6 @@ pub(crate) struct ExchangeDriver<'a, H> {
     pub(crate) exchange: MerkleExchange,
     scanned: BTreeSet<PrefixInterval>,
     pub(crate) found: Option<Vec<u128>>,
-    pub(crate) bulk: Option<ReplicaSide>,
     pub(crate) done: Option<MerkleDiffResult>,
 }
 
@@ -98,7 +96,7 @@ impl<'a, H: ExchangeSource> ExchangeDriver<'a, H> {
     }
 
     const fn new(source: &'a H, exchange: MerkleExchange) -> Self {
-        Self { source, exchange, scanned: BTreeSet::new(), found: None, bulk: None, done: None }
+        Self { source, exchange, scanned: BTreeSet::new(), found: None, done: None }
     }
 
     /// Handles a message, executes all resulting actions except sends, and returns the messages to send.
@@ -121,10 +119,6 @@ impl<'a, H: ExchangeSource> ExchangeDriver<'a, H> {
                     let entries = self.source.scan(interval);
                     pending.extend(self.exchange.handle_event(MerkleEvent::Scanned { interval, entries })?);
                 }
-                MerkleAction::SuggestBulk(side) => {
-                    assert!(self.scanned.is_empty() && messages.is_empty(), "it comes first");
-                    assert_eq!(self.bulk.replace(side), None, "it comes once");
-                }
                 MerkleAction::Differences(found) => {
                     assert_eq!(self.found.replace(found), None, "differences come once")
                 }
@@ -138,7 +132,7 @@ impl<'a, H: ExchangeSource> ExchangeDriver<'a, H> {
 
     fn into_outcome(self) -> SideOutcome {
         let done = self.done.expect("the exchange came to an end");
-        SideOutcome { found: self.found.unwrap_or_default(), bulk: self.bulk, done }
+        SideOutcome { found: self.found.unwrap_or_default(), done }
     }
 }
 

@@ -1,13 +1,11 @@
 //! Typed RPCs that carry an epoch tag, and are therefore valid under one configuration only. If the peer has
 //! another configuration, the node that is behind catches up and the request is retried once.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_merkle::{Cutoff, ReplicaGroup, RootHashes};
 use chinwag_protocol::wire::{ErrorResponse, PutRequest, PutResponse};
-use chinwag_storage::{Actor, DotSet, ExpiredVersions, KeyState, StoreKey};
+use chinwag_storage::{Actor, DotSet, ExpiredVersions};
 use chinwag_topology::EpochTag;
 
 use super::wire::{
@@ -43,22 +41,6 @@ impl Topology {
 }
 
 impl ReplicaRpc<'_> {
-    /// Sends a key's state to the primary `primary` and waits until it is stored there.
-    pub(crate) async fn write(
-        self,
-        primary: NodeId,
-        epoch_tag: EpochTag,
-        key: StoreKey,
-        state: &Arc<KeyState>,
-    ) -> Result<(), RpcError> {
-        let request =
-            PeerRequest::Write { key, epoch_tag, state: state.clone(), hint_for: None, trace: None };
-        match self.request_write(primary, &request).await? {
-            PeerResponse::Stored => Ok(()),
-            other => Err(RpcError::from_response(other)),
-        }
-    }
-
     /// Forwards a put to `node`, a replica of the key, which then coordinates it.
     pub(crate) async fn forward_put(
         self,
@@ -174,7 +156,11 @@ impl ReplicaRpc<'_> {
     }
 
     /// Sends a request that needs disk space, and records the peer as full if it has none.
-    async fn request_write(self, node: NodeId, request: &PeerRequest) -> Result<PeerResponse, RpcError> {
+    pub(crate) async fn request_write(
+        self,
+        node: NodeId,
+        request: &PeerRequest,
+    ) -> Result<PeerResponse, RpcError> {
         let response = self.send_and_wait(node, request).await?;
         if let PeerResponse::NoSpace(reason) = &response {
             self.peers.record_full_peer(node, reason);

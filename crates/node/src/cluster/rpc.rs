@@ -77,6 +77,7 @@ impl RpcError {
             | PeerResponse::Acknowledgements(..)
             | PeerResponse::Scanned(..)
             | PeerResponse::Stored
+            | PeerResponse::HintsStored(_)
             | PeerResponse::Coordinated(_)
             | PeerResponse::Membership(_)
             | PeerResponse::RootsCompared { .. }

@@ -103,6 +103,8 @@ pub enum PeerRequest {
     Reclamation { member: NodeId, group: ReplicaGroup, epoch_tag: EpochTag, query: ReclamationQuery },
     /// Asks when the receiver acknowledged the writes that some reads have missed.
     Acknowledgements(Vec<MissedWrites>),
+    /// Merges the states of keys of one replica group, which the sender has stored as hints.
+    DeliverHints { epoch_tag: EpochTag, hints: Vec<(StoreKey, Arc<KeyState>)> },
 }
 
 impl PeerRequest {
@@ -152,8 +154,19 @@ pub enum ScanRequest {
     /// Lists the keys that have changed, and registers `reader` to be notified of further changes.
     ChangeLog { keys: KeySelector, after: Option<WireChangeLogOffset>, reader: NodeId },
     /// Reads a page of one partition for an export: the key states, or the keys of the registers. Unless
-    /// `is_strict` is set, a replica counts even if it has not confirmed its configuration.
-    Partition { partition: u16, after: Option<Bytes>, is_strict: bool },
+    /// `is_strict` is set, a replica counts even if it has not confirmed its configuration. `known_hash` is
+    /// the hash of the coordinator's own page.
+    Partition { partition: u16, after: Option<Bytes>, is_strict: bool, known_hash: Option<u128> },
+}
+
+impl ScanRequest {
+    /// Sets the hash of the coordinator's own page, if this is a request for a page of a partition.
+    pub(crate) fn with_known_hash(mut self, hash: Option<u128>) -> Self {
+        if let Self::Partition { known_hash, .. } = &mut self {
+            *known_hash = hash;
+        }
+        self
+    }
 }
 
 /// The response to a [`ScanRequest`].
@@ -162,6 +175,10 @@ pub enum ScanResponse {
     Index(IndexPage),
     ChangeLog(ChangeLogSegment),
     States(Box<PartitionPage>),
+    /// The replica's page equals the coordinator's, except for [`PartitionPage::absent`].
+    SameStates {
+        absent: KeyState,
+    },
 }
 
 /// A measure of how far a data directory has progressed in voting. Peers use it to detect a rollback.
@@ -272,6 +289,8 @@ pub enum PeerResponse {
     GroupClock(DotSet),
     /// The node's clocks, and one report for each read of the request.
     Acknowledgements(ClockReading, Vec<AcknowledgementReport>),
+    /// For each delivered hint, whether it is now as durable as a write.
+    HintsStored(Vec<bool>),
 }
 
 /// The writes that the result of one read lacked, according to the replicas that responded later.
@@ -340,6 +359,8 @@ pub struct StorageUsage {
     pub(crate) keys: Vec<(ReplicaGroup, u64)>,
     /// The mean size of a key with its values, from a sample.
     pub(crate) bytes_per_key: u64,
+    /// The rate at which keys have recently arrived in a rebuild or a rebalance.
+    pub(crate) received_keys_per_minute: u64,
 }
 
 /// A frame on the dedicated stream of an anti-entropy exchange. The two sides take turns. The side that
@@ -356,9 +377,9 @@ pub enum ExchangeFrame {
         clock: DotSet,
         recent_dots: DotSet,
     },
-    /// The responder's first frame: its current replica clock, and the dots of that clock that are newer than
-    /// the cutoff.
-    Accepted { clock: DotSet, recent_dots: DotSet },
+    /// The responder's first frame: its current replica clock, the dots of that clock that are newer than
+    /// the cutoff, and its number of keys at the cutoff.
+    Accepted { clock: DotSet, recent_dots: DotSet, keys: u64 },
     /// The responder is in another exchange. The initiator should retry later.
     Busy,
     /// A message of the Merkle tree comparison, in either direction.
@@ -367,12 +388,12 @@ pub enum ExchangeFrame {
     States(Bytes),
     /// The beginning of a page that is too long for one frame. The next `States` frame has the end of the page.
     StatesPart(Bytes),
-    /// Ends a page of offered states. The other side responds with its own versions of the keys that differ:
-    /// any number of `States` and `Purged` frames, then `EndOfResponse`.
+    /// Ends an offer of one or more pages. The other side responds with its own versions of the keys that
+    /// differ: any number of `States` and `Purged` frames, then `EndOfResponse`.
     EndOfOffer,
     /// Offered keys of which the sender has no record left.
     Purged(Vec<StoreKey>),
-    /// Ends the response to a page of offered states.
+    /// Ends the response to an offer.
     EndOfResponse,
     /// The sender has nothing more to offer, and it is the other side's turn. The initiator sets `everything`
     /// if it lacks most of the responder's keys; the responder then offers all its keys instead of only those
@@ -384,6 +405,9 @@ pub enum ExchangeFrame {
     /// Many keys share this ring position and some of them differ. The following `Tree` frames compare only
     /// these keys. The sender starts that comparison, and then offers the keys that differ.
     Collision(#[serde(with = "postcard::fixint::le")] u128),
+    /// The sender needs more time for its next frame, because it has much to read or little background
+    /// budget.
+    Working,
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //! responses. Later responses are still used for read repair. A read at a local level is sent only to the
 //! replicas in the coordinator's zone.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -140,12 +141,11 @@ impl Coordinator {
             .replica
             .read_without_hints(&location.key)
             .map_err(|error| ErrorResponse::internal(error.to_string()));
-        responder.respond_to_get(
-            &self.outcomes,
-            state.map(|state| {
-                self.build_response(location, &state, self.context.cluster_time.now_ms(), state.context(), me)
-            }),
-        );
+        let now_ms = self.context.cluster_time.now_ms();
+        let response = state.map(|state| {
+            self.build_response(location, &state, now_ms, state.context(), me, responder.entries())
+        });
+        responder.respond_to_get(&self.outcomes, response);
     }
 
     /// Seals the causal context for the client. The context is empty unless the bucket has siblings.
@@ -179,6 +179,7 @@ impl Coordinator {
         state: &KeyState,
         mut seen: DotSet,
         replicas: Option<Vec<String>>,
+        entries: &[Bytes],
     ) -> Result<GetResponse, ErrorResponse> {
         let SessionRead { mut session, waiting, .. } = read;
         let now_ms = self.context.cluster_time.now_ms();
@@ -188,12 +189,13 @@ impl Coordinator {
         check_token_size(session.len())?;
         let waited = waiting.map(|(since, _)| since.elapsed()).inspect(|_| self.outcomes.waited.increment());
         seen.union_with(state.context());
-        let response = self.build_response(location, state, now_ms, &seen, replicas);
+        let response = self.build_response(location, state, now_ms, &seen, replicas, entries);
         Ok(GetResponse { session, waited, ..response })
     }
 
     /// Builds the client's response from `state` at the cluster time `now_ms`. If `replicas` is given, the
-    /// response includes metadata: those replicas and the dots in `seen`.
+    /// response includes metadata: those replicas and the dots in `seen`. Unless `entries` is empty, a set or
+    /// a hash is reduced to those members or fields.
     pub(super) fn build_response(
         &self,
         location: &KeyLocation,
@@ -201,9 +203,10 @@ impl Coordinator {
         now_ms: u64,
         seen: &DotSet,
         replicas: Option<Vec<String>>,
+        entries: &[Bytes],
     ) -> GetResponse {
         let VisibleVersions { siblings, tombstones, collection, ttl } = if location.bucket.kind.is_typed() {
-            VisibleVersions::of_typed(state, now_ms)
+            VisibleVersions::of_typed(state, now_ms, entries)
         } else {
             VisibleVersions::of(state, now_ms)
         };
@@ -248,8 +251,10 @@ impl VisibleVersions {
     }
 
     /// A string is shown as one sibling, with the dot of the key's latest element.
-    fn of_typed(state: &KeyState, now_ms: u64) -> Self {
-        let key = TypedKey::at(state, now_ms);
+    fn of_typed(state: &KeyState, now_ms: u64, entries: &[Bytes]) -> Self {
+        let entries = BTreeSet::from_iter(entries);
+        let is_selected = |name: &Bytes| entries.is_empty() || entries.contains(name);
+        let key = TypedKey::partial_at(state, now_ms, is_selected);
         let mut visible = Self::default();
         match typed::value(&key) {
             None => visible.tombstones.extend(state.siblings().iter().map(wire_dot)),
@@ -259,9 +264,16 @@ impl VisibleVersions {
                 let latest = elements.max_by_key(|sibling| sibling.written);
                 visible.siblings.extend(latest.map(|latest| WireSibling { dot: wire_dot(latest), value }));
             }
-            collection => visible.collection = collection,
+            Some(TypedValue::Set(mut members)) => {
+                members.retain(is_selected);
+                visible.collection = Some(TypedValue::Set(members));
+            }
+            Some(TypedValue::Hash(mut fields)) => {
+                fields.retain(|name, _| is_selected(name));
+                visible.collection = Some(TypedValue::Hash(fields));
+            }
         }
-        visible.ttl = typed::ttl(&key);
+        visible.ttl = typed::ttl(&key).filter(|_| entries.is_empty() || visible.collection.is_none());
         visible
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_protocol::metrics::Histogram;
 use chinwag_protocol::register::RegisterOperation;
@@ -59,8 +60,9 @@ pub(crate) struct OutcomeCounters {
 /// The recipient of a request's result.
 #[derive(Debug)]
 pub(crate) enum Responder {
-    /// A client that sent a get. `include_metadata` is set if it asked for response metadata.
-    Get { reply: ClientReply, include_metadata: bool },
+    /// A client that sent a get. `include_metadata` is set if it asked for response metadata, and `entries`
+    /// has the members or fields that it asked for.
+    Get { reply: ClientReply, include_metadata: bool, entries: Vec<Bytes> },
     /// A client that sent a put or a delete.
     Put { reply: ClientReply, is_delete: bool },
     /// A peer that forwarded a put.
@@ -78,6 +80,15 @@ impl Responder {
     ) -> Option<Vec<String>> {
         let wants_metadata = matches!(self, Self::Get { include_metadata: true, .. });
         wants_metadata.then(|| super::names(view, replicas))
+    }
+
+    /// Returns the members or fields that the client asked for. The result is empty if it wants the whole
+    /// value.
+    pub(super) fn entries(&self) -> &[Bytes] {
+        match self {
+            Self::Get { entries, .. } => entries,
+            Self::Put { .. } | Self::Peer { .. } | Self::Write(_) => &[],
+        }
     }
 
     /// Returns the estimated round-trip time to the client, or to the peer that forwarded the request.

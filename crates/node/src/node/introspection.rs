@@ -1,18 +1,20 @@
 //! Read-only access to a node's internal state, for experiments and tests.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::AddAssign;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
+use chinwag_merkle::Cutoff;
 use chinwag_protocol::staleness::FreshnessCounts;
 use chinwag_protocol::wire::{ErrorResponse, LocateResponse, MemberChange, MemberState, WireDot};
-use chinwag_storage::{Content, ReadError, Store};
+use chinwag_storage::{Content, KeyState, ReadError, ReplicaGroup, Store};
 use chinwag_topology::{ClusterConfiguration, MovePhase};
 use tokio::time::Instant;
 
 use super::Node;
+use crate::buckets::bucket_id;
 use crate::coordinator::StalenessCounts;
 use crate::repair::log::RepairLogEntry;
 
@@ -135,13 +137,50 @@ impl Node {
             return Ok(BTreeSet::new());
         };
         let state = self.service.store.get(&location.key)?.unwrap_or_default();
-        let is_deleted = state.siblings().iter().all(|sibling| sibling.content == Content::Tombstone);
-        Ok(state
-            .siblings()
-            .iter()
-            .filter(|_| !is_deleted)
-            .map(|sibling| (sibling.dot.actor.0, sibling.dot.seq))
-            .collect())
+        Ok(live_dots(&state))
+    }
+
+    /// Returns the result of [`versions`](Self::versions) for all keys of the default bucket in `partition`
+    /// that have versions on this node.
+    ///
+    /// # Errors
+    /// Returns [`ReadError`] if the records cannot be read.
+    pub fn partition_versions(
+        &self,
+        partition: u16,
+    ) -> Result<BTreeMap<String, BTreeSet<WireDot>>, ReadError> {
+        let view = self.service.peers.view();
+        let mut versions = BTreeMap::new();
+        let Ok(bucket) = view.buckets().and_then(|buckets| buckets.bucket(None)) else { return Ok(versions) };
+        let mut after = None;
+        loop {
+            let page =
+                self.service.store.states_of(self.default_group(partition), after.as_ref(), usize::MAX)?;
+            for (key, state) in page.states.iter().filter(|(key, _)| key.bucket == bucket_id(bucket)) {
+                let dots = live_dots(state);
+                if !dots.is_empty() {
+                    versions.insert(
+                        String::from_utf8_lossy(&self.service.client_key(&key.key)).into_owned(),
+                        dots,
+                    );
+                }
+            }
+            after = page.next;
+            if after.is_none() {
+                return Ok(versions);
+            }
+        }
+    }
+
+    /// Returns a hash of the local records of `partition`, in all buckets with the default replication
+    /// factor. Nodes with equal hashes have the same records. Returns `None` while the hash is unknown after
+    /// a crash.
+    pub fn partition_fingerprint(&self, partition: u16) -> Option<u128> {
+        self.service.store.root(self.default_group(partition), Cutoff::NONE).map(|(digest, _)| digest.sum)
+    }
+
+    fn default_group(&self, partition: u16) -> ReplicaGroup {
+        ReplicaGroup { partition, n: self.service.config.parameters.n.get() }
     }
 
     /// Returns the node's store, for inspection. A write through this reference would bypass replication.
@@ -197,4 +236,12 @@ impl Node {
     pub fn partitions_with_wrong_trees(&self) -> Result<Vec<u16>, ReadError> {
         Ok(self.service.store.mismatched_groups()?.into_iter().map(|it| it.partition).collect())
     }
+}
+
+/// Returns the dots of a key's versions, or none if the key is deleted.
+fn live_dots(state: &KeyState) -> BTreeSet<WireDot> {
+    if state.siblings().iter().all(|sibling| sibling.content == Content::Tombstone) {
+        return BTreeSet::new();
+    }
+    state.siblings().iter().map(|sibling| (sibling.dot.actor.0, sibling.dot.seq)).collect()
 }

@@ -309,16 +309,7 @@ pub(super) async fn reconcile(
             }
         };
         report.partitions_differed += differing.len() as u64;
-        // Without a cutoff every write in flight is a difference, and during a move everything is, so space
-        // the exchanges out.
-        let spaced = stream::iter(differing).then(|group| async move {
-            if cutoff == Cutoff::NONE {
-                repair.exchanges.throttle.yield_to_requests().await;
-            }
-            group
-        });
-        let exchanges = spaced
-            .boxed()
+        let exchanges = stream::iter(differing)
             .map(|group| async move { (group, exchange_group(repair, peer, group, cutoff).await) });
         let mut exchanges = exchanges.buffer_unordered(CONCURRENT_EXCHANGES_MAX);
         while let Some((group, (outcome, result))) = exchanges.next().await {
@@ -403,29 +394,24 @@ async fn exchange_group(
 /// expiry all primaries have confirmed.
 async fn purge_tombstones(repair: &RepairService) {
     for group in repair.store.groups_with_tombstones(reclamation::horizon_ms(repair)) {
-        let Some(others) = repair.other_primary_generations(group) else { continue };
-        if let Err(error) = purge_group(repair, group, &others).await {
+        if let Err(error) = purge_group(repair, group).await {
             tracing::debug!(%error, "tombstone garbage collection failed");
             return;
         }
     }
 }
 
-async fn purge_group(
-    repair: &RepairService,
-    group: ReplicaGroup,
-    others: &[NodeGeneration],
-) -> Result<(), WriteError> {
-    loop {
-        let purged = repair.store.purge(group, others, reclamation::horizon_ms(repair), |state| {
+async fn purge_group(repair: &RepairService, group: ReplicaGroup) -> Result<(), WriteError> {
+    let purge_page = || {
+        let Some(others) = repair.other_primary_generations(group) else { return Ok::<_, WriteError>(false) };
+        let purged = repair.store.purge(group, &others, reclamation::horizon_ms(repair), |state| {
             repair.replica.stable_versions.allows_purge(state)
         })?;
         repair.counters.tombstones_purged.add(purged.keys);
-        if !purged.more {
-            return Ok(());
-        }
-        tokio::task::yield_now().await;
-    }
+        Ok(purged.more)
+    };
+    while repair.step(purge_page).await? {}
+    Ok(())
 }
 
 /// The replica clocks that were hashed into the roots of groups with unpurged tombstones. A peer with an

@@ -13,11 +13,11 @@ use chinwag_merkle::{
 };
 use chinwag_storage::StoreKey;
 use rand::RngExt;
-use tokio::time::Instant;
 
-use super::exchange::{ComparisonScope, ExchangeContext, ExchangeError, ExchangeSession, TreeComparison};
+use super::exchange::{ComparisonScope, ExchangeContext, ExchangeError, TreeComparison};
+use super::session::ExchangeSession;
+use crate::background::KEYS_PER_PAGE;
 use crate::cluster::wire::ExchangeFrame;
-use crate::foreground_load::KEYS_PER_STEP;
 
 /// The maximum number of colliding keys that are held in memory for a comparison. Above it, all keys at the
 /// position are transferred.
@@ -64,7 +64,7 @@ impl ExchangeSession<'_> {
         let key_id = self.shared.tree_key.id();
         let (exchange, first) =
             MerkleExchange::initiate(self.peer_and_group.1, collisions.snapshot(), key_id, salt, None);
-        let mut comparison = TreeComparison::new(ComparisonScope::Collisions(&collisions), false, first);
+        let mut comparison = TreeComparison::new(ComparisonScope::Collisions(&collisions), first);
         comparison.run_to_completion(self, &mut exchange.exact(self.is_exact)).await?;
         let differing = comparison.differing;
         Ok(collisions.keys(&differing))
@@ -84,7 +84,7 @@ impl ExchangeSession<'_> {
         let mut exchange =
             MerkleExchange::respond(self.peer_and_group.1, collisions.snapshot(), self.shared.tree_key.id())
                 .exact(self.is_exact);
-        let mut comparison = TreeComparison::new(ComparisonScope::Collisions(&collisions), false, Vec::new());
+        let mut comparison = TreeComparison::new(ComparisonScope::Collisions(&collisions), Vec::new());
         comparison.run_to_completion(self, &mut exchange).await?;
         let differing = comparison.differing;
         if fits_in_memory {
@@ -103,13 +103,14 @@ impl ExchangeContext {
         let mut collisions = CollisionSet::default();
         let mut after = None;
         loop {
-            let began = Instant::now();
-            let page = self.store.states_at(group, &[position], after.as_ref(), KEYS_PER_STEP)?;
-            let keys =
-                page.states.into_iter().map(|(key, state)| (self.store.entry_hash(&key, &state).0, key));
-            collisions.0.extend(keys);
-            self.throttle.charge_work(began).await;
-            after = page.next;
+            let read_page = || {
+                let page = self.store.states_at(group, &[position], after.as_ref(), KEYS_PER_PAGE)?;
+                let keys =
+                    page.states.into_iter().map(|(key, state)| (self.store.entry_hash(&key, &state).0, key));
+                collisions.0.extend(keys);
+                Ok::<_, ExchangeError>(page.next)
+            };
+            after = self.context.background.run(read_page).await?;
             if after.is_none() {
                 return Ok(collisions);
             }

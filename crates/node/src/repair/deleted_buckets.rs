@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_storage::WriteError;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::RepairService;
 use crate::buckets::{Bucket, bucket_id};
@@ -48,10 +48,8 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
 async fn purge(repair: &RepairService, bucket: &Bucket) -> Result<u64, WriteError> {
     let mut purge = repair.store.purge_bucket(bucket_id(bucket), bucket.kind.has_registers())?;
     loop {
-        let began = Instant::now();
-        match purge.step(&repair.store) {
+        match repair.step(|| purge.step(&repair.store)).await {
             Ok(Some(commit)) => {
-                repair.charge_work(began).await;
                 // After a failed commit, the next step fails.
                 commit.await.ok();
             }

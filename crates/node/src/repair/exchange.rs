@@ -1,47 +1,47 @@
 //! Both sides of one anti-entropy exchange, which repairs one replica group over a dedicated stream. The two
 //! sides compare Merkle trees to find the differing ring positions, and then exchange the key states at those
-//! positions in both directions. An exchange is complete if it found no difference, or if it had no cutoff
-//! and covered all positions. After a complete exchange, each side merges the replica clock that the other
-//! had at the start.
+//! positions in both directions. If one side lacks most keys, the other side sends all of its keys instead,
+//! without a comparison. An exchange is complete if it found no difference, or if it had no cutoff and
+//! covered all positions. After a complete exchange, each side merges the replica clock that the other had at
+//! the start.
 //!
-//! `chinwag_storage::StateExchange` decides which states are sent and how they are merged. This module only
-//! transports them, and does not depend on the network or on the cluster view.
+//! `chinwag_storage::StateExchange` decides which states are sent and how they are merged. [`super::session`]
+//! transports them. Neither depends on the network or on the cluster view.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_merkle::{
-    self as merkle, Cutoff, MerkleAction, MerkleEvent, MerkleExchange, ReplicaGroup, TreeKey,
+    Cutoff, LEAF_KEYS_MAX, MerkleAction, MerkleDiffResult, MerkleEvent, MerkleExchange, ReplicaGroup, TreeKey,
 };
 use chinwag_protocol::codec::{self, DecodeError};
 use chinwag_protocol::frame::{FrameError, FrameSender, StreamClosed};
 use chinwag_storage::{
-    CommitError, DotSet, ExchangeSnapshot, KeyStateChange, ReadError, StateExchange, StateExchangeError,
-    StatePage, Store, StoreKey, StoreMergeResult,
+    CommitError, DotSet, ExchangeSnapshot, ReadError, StateExchange, StateExchangeError, Store, WriteError,
 };
 use chinwag_topology::EpochTag;
 
 use parking_lot::Mutex;
 use rand::RngExt;
 use tokio::sync::Semaphore;
-use tokio::task::yield_now;
-use tokio::time::Instant;
 
 use super::RepairCounters;
 use super::anti_entropy::CONCURRENT_EXCHANGES_MAX;
+use super::bandwidth::BandwidthLimit;
 use super::collisions::CollisionSet;
-use super::log::{self, RepairLog};
-use super::page;
+use super::log::RepairLog;
+use super::session::ExchangeSession;
 use super::stream::{ExchangeStream, InboundFrames};
-use super::throttle::RepairThrottle;
 use crate::cluster::RpcError;
 use crate::cluster::wire::ExchangeFrame;
 use crate::context::NodeContext;
-use crate::foreground_load::KEYS_PER_STEP;
 use crate::replica::Replica;
-use crate::tracer::MergeSource;
+
+/// The number of keys from which a bulk transfer is considered. A smaller replica group is a single Merkle
+/// leaf, which one message compares.
+const BULK_KEYS_MIN: u64 = LEAF_KEYS_MAX;
 
 /// A failed exchange. Keys that were already repaired stay repaired, but no replica clock was merged. The
 /// next round retries.
@@ -86,6 +86,11 @@ impl ExchangeError {
     pub(super) fn is_protocol_error(&self) -> bool {
         matches!(self, Self::Decode(_) | Self::MalformedPage | Self::Frame(FrameError::TooLong(_)))
     }
+
+    /// Returns true if a merge failed because cluster time is in doubt, and may succeed once it is confirmed.
+    pub(super) const fn is_time_unconfirmed(&self) -> bool {
+        matches!(self, Self::StateExchange(StateExchangeError::Write(WriteError::TimeUnconfirmed)))
+    }
 }
 
 /// The result and the cost of an exchange.
@@ -126,10 +131,10 @@ pub(super) struct ExchangeContext {
     pub(super) log: RepairLog,
     me: NodeId,
     pub(super) context: Arc<NodeContext>,
-    replica: Arc<Replica>,
+    pub(super) replica: Arc<Replica>,
     pub(super) store: Arc<Store>,
-    counters: Arc<RepairCounters>,
-    pub(super) throttle: RepairThrottle,
+    pub(super) counters: Arc<RepairCounters>,
+    pub(super) bandwidth: BandwidthLimit,
     /// Limits the exchanges being served to the number that one peer's round starts.
     serving_permits: Semaphore,
     /// The replica groups whose initial copy is being streamed to this node.
@@ -175,7 +180,7 @@ impl ExchangeContext {
         bytes_per_second: u64,
     ) -> Self {
         let log = RepairLog::default();
-        let throttle = RepairThrottle::new(bytes_per_second, context.foreground_load.clone());
+        let bandwidth = BandwidthLimit::new(bytes_per_second);
         let serving_permits = Semaphore::new(CONCURRENT_EXCHANGES_MAX);
         Self {
             tree_key,
@@ -185,7 +190,7 @@ impl ExchangeContext {
             replica,
             store,
             counters,
-            throttle,
+            bandwidth,
             serving_permits,
             initial_copies: Mutex::default(),
         }
@@ -228,35 +233,45 @@ impl ExchangeContext {
         on_clock: impl FnOnce(&DotSet) + Send,
     ) -> Result<ExchangeOutcome, ExchangeError> {
         let PreparedExchange { group, cutoff, snapshot, .. } = opening;
-        let mut stream = ExchangeStream::new(&self.throttle, frames, writer);
-        let (clock, recent_dots) = match stream.next().await? {
-            ExchangeFrame::Accepted { clock, recent_dots } => (clock, recent_dots),
+        let mut stream = ExchangeStream::new(&self.bandwidth, frames, writer);
+        let (clock, recent_dots, peer_keys) = match stream.next().await? {
+            ExchangeFrame::Accepted { clock, recent_dots, keys } => (clock, recent_dots, keys),
             ExchangeFrame::Busy => return Err(ExchangeError::Busy),
             _ => return Err(ExchangeError::UnexpectedFrame),
         };
         on_clock(&clock);
         let state_exchange = StateExchange::new(&snapshot, clock, recent_dots);
-        let salt = self.context.with_rng(|rng| rng.random());
-        let (exchange, first) =
-            MerkleExchange::initiate(group, snapshot.tree, self.tree_key.id(), salt, start);
-        let mut exchange = exchange.exact(cutoff == Cutoff::NONE);
         let mut session = ExchangeSession::new(self, (peer, group), cutoff, stream, state_exchange);
-        let mut comparison = TreeComparison::new(ComparisonScope::Group(group, cutoff), true, first);
-        comparison.run_to_completion(&mut session, &mut exchange).await?;
-        if !comparison.was_in_sync() {
-            match comparison.bulk {
-                Some(merkle::ReplicaSide::Local) => session.offer_everything().await?,
-                Some(merkle::ReplicaSide::Remote) => {}
-                None => session.offer(&comparison.differing).await?,
+        let own_keys = snapshot.tree.leaf_index.total().count;
+        let is_bulk = |sender_keys: u64, receiver_keys| {
+            start.is_none() && sender_keys >= BULK_KEYS_MIN && sender_keys / 2 > receiver_keys
+        };
+        let mut was_in_sync = false;
+        let mut resume = None;
+        let covers_all_keys = if is_bulk(peer_keys, own_keys) {
+            session.offer_everything().await?;
+            session.end_turn_and_receive(true).await?;
+            true
+        } else if is_bulk(own_keys, peer_keys) {
+            // The peer cannot tell its few own keys from the copied ones, so a further exchange must find
+            // them.
+            session.offer_everything().await?;
+            false
+        } else {
+            let salt = self.context.with_rng(|rng| rng.random());
+            let (exchange, first) =
+                MerkleExchange::initiate(group, snapshot.tree, self.tree_key.id(), salt, start);
+            let mut comparison = TreeComparison::new(ComparisonScope::Group(group, cutoff), first);
+            comparison.run_to_completion(&mut session, &mut exchange.exact(cutoff == Cutoff::NONE)).await?;
+            was_in_sync = comparison.done.is_some_and(|done| done.roots_equal);
+            resume = comparison.done.and_then(|done| done.resume);
+            if !was_in_sync {
+                session.offer(&comparison.differing).await?;
+                session.end_turn_and_receive(false).await?;
             }
-            let everything = comparison.bulk == Some(merkle::ReplicaSide::Remote);
-            session.stream.send(&ExchangeFrame::EndOfTurn { everything }).await?;
-            session.receive_offers().await?;
-        }
-        let resume = comparison.done.filter(|_| comparison.bulk.is_none()).and_then(|done| done.resume);
-        let was_in_sync = comparison.was_in_sync();
-        let is_complete = was_in_sync
-            || cutoff == Cutoff::NONE && start.is_none() && resume.is_none() && comparison.bulk.is_none();
+            start.is_none() && resume.is_none()
+        };
+        let is_complete = was_in_sync || cutoff == Cutoff::NONE && covers_all_keys;
         session.state_exchange.check(&self.store)?;
         session.stream.send(&ExchangeFrame::Finished { is_complete }).await?;
         let ExchangeFrame::Finished { .. } = session.stream.next().await? else {
@@ -300,7 +315,7 @@ impl ExchangeContext {
         else {
             return Err(ExchangeError::UnexpectedFrame);
         };
-        let mut stream = ExchangeStream::new(&self.throttle, frames, writer);
+        let mut stream = ExchangeStream::new(&self.bandwidth, frames, writer);
         if !on_clock(group, epoch_tag, from, &clock) {
             return Err(RpcError::EpochMismatch.into());
         }
@@ -311,6 +326,7 @@ impl ExchangeContext {
         let accepted = ExchangeFrame::Accepted {
             clock: snapshot.clock.clone(),
             recent_dots: snapshot.recent_dots.clone(),
+            keys: snapshot.tree.leaf_index.total().count,
         };
         stream.send(&accepted).await?;
 
@@ -318,14 +334,14 @@ impl ExchangeContext {
         let mut exchange =
             MerkleExchange::respond(group, snapshot.tree, self.tree_key.id()).exact(cutoff == Cutoff::NONE);
         let mut session = ExchangeSession::new(self, (from, group), cutoff, stream, state_exchange);
-        let mut comparison = TreeComparison::new(ComparisonScope::Group(group, cutoff), false, Vec::new());
+        let mut comparison = TreeComparison::new(ComparisonScope::Group(group, cutoff), Vec::new());
         loop {
             match session.stream.next().await? {
                 ExchangeFrame::Tree(message) => {
                     comparison.actions.extend(exchange.handle_event(MerkleEvent::Message(message))?);
                     comparison.execute_actions(&mut session, &mut exchange).await?;
                 }
-                ExchangeFrame::States(states) => drop(session.merge_page(&states).await?),
+                ExchangeFrame::States(page) => session.merge_page(&page).await?,
                 ExchangeFrame::EndOfOffer => session.respond_to_offer().await?,
                 ExchangeFrame::Collision(position) => session.serve_collisions(position).await?,
                 ExchangeFrame::EndOfTurn { everything } => {
@@ -343,6 +359,7 @@ impl ExchangeContext {
                 ExchangeFrame::Open { .. }
                 | ExchangeFrame::Accepted { .. }
                 | ExchangeFrame::Busy
+                | ExchangeFrame::Working
                 | ExchangeFrame::StatesPart(_)
                 | ExchangeFrame::Purged(_)
                 | ExchangeFrame::EndOfResponse => return Err(ExchangeError::UnexpectedFrame),
@@ -367,16 +384,12 @@ pub(super) struct TreeComparison<'a> {
     actions: VecDeque<MerkleAction>,
     /// The positions at which this side has entries that the peer lacks or has in a different state.
     pub(super) differing: Vec<u128>,
-    /// Whether this side decides to switch to a bulk transfer.
-    leads: bool,
-    /// The side that sends all its keys instead, because the other side lacks most of them.
-    bulk: Option<merkle::ReplicaSide>,
-    done: Option<merkle::MerkleDiffResult>,
+    done: Option<MerkleDiffResult>,
 }
 
 impl<'a> TreeComparison<'a> {
-    pub(super) fn new(scope: ComparisonScope<'a>, leads: bool, first: Vec<MerkleAction>) -> Self {
-        Self { scope, actions: first.into(), differing: Vec::new(), leads, bulk: None, done: None }
+    pub(super) fn new(scope: ComparisonScope<'a>, first: Vec<MerkleAction>) -> Self {
+        Self { scope, actions: first.into(), differing: Vec::new(), done: None }
     }
 
     /// Exchanges messages with the peer until the comparison is finished.
@@ -408,225 +421,26 @@ impl<'a> TreeComparison<'a> {
                     session.stream.send(&ExchangeFrame::Tree(message)).await?;
                 }
                 MerkleAction::Scan(interval) => {
-                    let entries = match self.scope {
-                        ComparisonScope::Group(group, cutoff) => store.entries(group, interval, cutoff)?,
-                        ComparisonScope::Collisions(collisions) => collisions.entries(interval),
+                    let scan = || {
+                        let entries = match self.scope {
+                            ComparisonScope::Group(group, cutoff) => {
+                                store.entries(group, interval, cutoff)?
+                            }
+                            ComparisonScope::Collisions(collisions) => collisions.entries(interval),
+                        };
+                        Ok::<_, ExchangeError>(
+                            exchange.handle_event(MerkleEvent::Scanned { interval, entries })?,
+                        )
                     };
-                    self.actions.extend(exchange.handle_event(MerkleEvent::Scanned { interval, entries })?);
-                    // Let requests run, but do not throttle: the peer is waiting for all scans of this step.
-                    yield_now().await;
+                    let actions = session.shared.context.background.run(scan).await?;
+                    self.actions.extend(actions);
+                    session.stream.keep_alive().await?;
                 }
-                MerkleAction::SuggestBulk(which) if self.leads => {
-                    self.bulk = Some(which);
-                    return Ok(true);
-                }
-                MerkleAction::SuggestBulk(_) => {}
                 MerkleAction::Differences(positions) => self.differing.extend(positions),
                 MerkleAction::Done(done) => self.done = Some(done),
             }
         }
         Ok(self.done.is_some())
-    }
-
-    /// Returns true if both trees were equal at the cutoff.
-    fn was_in_sync(&self) -> bool {
-        self.done.is_some_and(|done| done.roots_equal)
-    }
-}
-
-/// One side of a running exchange, with its stream.
-pub(super) struct ExchangeSession<'a> {
-    pub(super) shared: &'a ExchangeContext,
-    /// The peer and the replica group of the exchange.
-    pub(super) peer_and_group: (NodeId, ReplicaGroup),
-    /// Whether the comparison must find every difference. In the background, a later round finds any that
-    /// were missed.
-    pub(super) is_exact: bool,
-    pub(super) stream: ExchangeStream<'a>,
-    state_exchange: StateExchange,
-    /// The differing keys at each position whose colliding keys were compared individually.
-    pub(super) compared: BTreeMap<u128, Vec<StoreKey>>,
-    outcome: ExchangeOutcome,
-    log_position: log::RepairLogPosition,
-}
-
-impl<'a> ExchangeSession<'a> {
-    fn new(
-        shared: &'a ExchangeContext,
-        peer_and_group: (NodeId, ReplicaGroup),
-        cutoff: Cutoff,
-        stream: ExchangeStream<'a>,
-        state_exchange: StateExchange,
-    ) -> Self {
-        let outcome = ExchangeOutcome::default();
-        let log_position = log::RepairLogPosition::default();
-        Self {
-            shared,
-            peer_and_group,
-            is_exact: cutoff == Cutoff::NONE,
-            stream,
-            state_exchange,
-            compared: BTreeMap::new(),
-            outcome,
-            log_position,
-        }
-    }
-
-    /// Offers all local keys at `positions`, page by page, and merges the peer's responses. At positions with
-    /// many colliding keys, only the keys that differ are offered.
-    async fn offer(&mut self, positions: &[u128]) -> Result<(), ExchangeError> {
-        let (colliding, positions): (Vec<u128>, Vec<u128>) =
-            positions.iter().partition(|position| self.has_collisions(**position));
-        for position in colliding {
-            let keys = match self.compared.remove(&position) {
-                Some(keys) => keys,
-                None => self.compare_collisions(position).await?,
-            };
-            self.offer_keys(keys).await?;
-        }
-        for positions in positions.chunks(KEYS_PER_STEP) {
-            let mut after = None;
-            loop {
-                let began = Instant::now();
-                let page = self.state_exchange.offer(
-                    &self.shared.store,
-                    positions,
-                    after.as_ref(),
-                    KEYS_PER_STEP,
-                )?;
-                after = self.offer_page(page, began).await?;
-                if after.is_none() {
-                    break;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Offers the local states of `keys`.
-    async fn offer_keys(&mut self, keys: Vec<StoreKey>) -> Result<(), ExchangeError> {
-        let mut keys = keys.into_iter();
-        while keys.len() > 0 {
-            let began = Instant::now();
-            let page = self.state_exchange.offer_keys(&self.shared.store, &mut keys, KEYS_PER_STEP)?;
-            self.offer_page(page, began).await?;
-        }
-        Ok(())
-    }
-
-    /// Offers all local keys of the replica group.
-    async fn offer_everything(&mut self) -> Result<(), ExchangeError> {
-        let mut after = None;
-        loop {
-            let began = Instant::now();
-            let page = self.state_exchange.offer_all(&self.shared.store, after.as_ref(), KEYS_PER_STEP)?;
-            after = self.offer_page(page, began).await?;
-            if after.is_none() {
-                return Ok(());
-            }
-        }
-    }
-
-    /// Offers one page, whose reading started at `began`. Returns the cursor of the next page.
-    async fn offer_page(
-        &mut self,
-        page: StatePage,
-        began: Instant,
-    ) -> Result<Option<StoreKey>, ExchangeError> {
-        self.shared.throttle.charge_work(began).await;
-        if !page.states.is_empty() {
-            self.outcome.sent += page.states.len() as u64;
-            self.stream.send_states(page.states).await?;
-            self.stream.send(&ExchangeFrame::EndOfOffer).await?;
-            self.receive_response().await?;
-        }
-        Ok(page.next)
-    }
-
-    async fn receive_response(&mut self) -> Result<(), ExchangeError> {
-        loop {
-            match self.stream.next().await? {
-                ExchangeFrame::States(states) => self.outcome.received += self.merge_page(&states).await?,
-                ExchangeFrame::Purged(keys) => self.outcome.received += self.apply_purged(&keys)?,
-                ExchangeFrame::EndOfResponse => return Ok(()),
-                _ => return Err(ExchangeError::UnexpectedFrame),
-            }
-        }
-    }
-
-    /// Merges and responds to the peer's offers until the peer ends its turn.
-    async fn receive_offers(&mut self) -> Result<(), ExchangeError> {
-        loop {
-            match self.stream.next().await? {
-                ExchangeFrame::States(states) => self.outcome.received += self.merge_page(&states).await?,
-                ExchangeFrame::EndOfOffer => self.respond_to_offer().await?,
-                ExchangeFrame::Collision(position) => self.serve_collisions(position).await?,
-                ExchangeFrame::EndOfTurn { .. } => return Ok(()),
-                _ => return Err(ExchangeError::UnexpectedFrame),
-            }
-        }
-    }
-
-    /// Responds to an offer with the local states that differ from the offered ones.
-    async fn respond_to_offer(&mut self) -> Result<(), ExchangeError> {
-        loop {
-            let began = Instant::now();
-            let Some(response) = self.state_exchange.next_response(&self.shared.store, KEYS_PER_STEP)? else {
-                break;
-            };
-            self.shared.throttle.charge_work(began).await;
-            self.outcome.sent += response.states.len() as u64;
-            self.stream.send_states(response.states).await?;
-            if !response.absent.is_empty() {
-                self.stream.send(&ExchangeFrame::Purged(response.absent)).await?;
-            }
-        }
-        self.stream.send(&ExchangeFrame::EndOfResponse).await
-    }
-
-    /// Merges a page of the peer's states. Returns the number of local keys that changed.
-    async fn merge_page(&mut self, states: &[u8]) -> Result<u64, ExchangeError> {
-        let began = Instant::now();
-        let mut changed = 0;
-        for (key, state) in page::unpack(states)? {
-            // The key belongs to a bucket that this node has not learned of yet.
-            if self.shared.store.group_of(&key) != self.peer_and_group.1 {
-                return Err(RpcError::EpochMismatch.into());
-            }
-            let merge = || self.state_exchange.merge_state(&self.shared.store, key.clone(), &state);
-            let merged = self.shared.context.cluster_time.merge_with_time_check(merge).await?;
-            self.shared.replica.trace_merge(&key, &merged, MergeSource::Exchange);
-            changed += self.record_merge(&merged);
-        }
-        self.shared.throttle.charge_work(began).await;
-        Ok(changed)
-    }
-
-    /// Drops the local versions of `keys` that the peer's replica clock supersedes. Returns the number of
-    /// keys that changed.
-    fn apply_purged(&mut self, keys: &[StoreKey]) -> Result<u64, ExchangeError> {
-        let mut changed = 0;
-        for key in keys {
-            let merged = self.state_exchange.merge_absent(&self.shared.store, key)?;
-            changed += self.record_merge(&merged);
-        }
-        Ok(changed)
-    }
-
-    /// Updates the counters after the merge of one key, and returns 1 if the key changed. A tombstone that
-    /// the peer has already purged counts as purged, not as repaired.
-    fn record_merge(&mut self, merged: &StoreMergeResult) -> u64 {
-        let (peer, group) = self.peer_and_group;
-        let counters = &self.shared.counters;
-        match merged.change {
-            KeyStateChange::None | KeyStateChange::ContextOnly => {}
-            KeyStateChange::TombstonesRemoved => counters.tombstones_purged.increment(),
-            KeyStateChange::Versions => {
-                counters.keys_repaired.increment();
-                self.shared.log.record_change(&mut self.log_position, peer, group);
-            }
-        }
-        u64::from(merged.change != KeyStateChange::None)
     }
 }
 

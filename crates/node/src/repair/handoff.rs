@@ -17,12 +17,13 @@ use chinwag_protocol::wire::RepairReport;
 use chinwag_safety::without_rule;
 use chinwag_storage::WriteError;
 use chinwag_topology::EpochTag;
-use tokio::time::{Instant, timeout};
+use futures_util::stream::{self, StreamExt};
+use tokio::time::timeout;
 
 use super::anti_entropy::{background_cutoff, reconcile};
 use super::{RepairService, scrubber};
+use crate::background::KEYS_PER_STEP;
 use crate::cluster::view::ClusterView;
-use crate::foreground_load::KEYS_PER_STEP;
 
 /// The pause before unfinished work is retried, unless the view changes first.
 const RETRY: Duration = Duration::from_millis(500);
@@ -35,6 +36,8 @@ const FAILED_PASSES_MAX: u64 = 10;
 const BATCHES: usize = 16;
 /// The minimum number of replica groups in a batch.
 const BATCH_GROUPS_MIN: usize = 32;
+/// The maximum number of peers with which exchanges run at the same time.
+const CONCURRENT_PEERS_MAX: usize = 4;
 
 /// Streams in and hands off replica groups until the node stops.
 pub(crate) async fn run(repair: Arc<RepairService>) {
@@ -81,8 +84,9 @@ impl OwnershipHandoff<'_> {
     async fn run_pass(&mut self) -> Result<(), WriteError> {
         let RepairService { peers, topology, store, .. } = self.repair;
         let view = peers.view();
-        let groups: Vec<ReplicaGroup> =
-            topology.incoming_groups(&view).into_keys().chain(topology.outgoing_groups(&view)).collect();
+        let incoming = topology.incoming_groups(&view);
+        self.repair.counters.transfer.set_receiving(!incoming.is_empty());
+        let groups: Vec<ReplicaGroup> = incoming.into_keys().chain(topology.outgoing_groups(&view)).collect();
         if groups.is_empty() {
             self.groups.clear();
             return Ok(());
@@ -117,7 +121,7 @@ impl OwnershipHandoff<'_> {
     /// Exchanges `groups` with their primaries. Returns the groups that are finished.
     async fn exchange(&mut self, view: &ClusterView, groups: &[ReplicaGroup]) -> Vec<ReplicaGroup> {
         let RepairService { peers, store, .. } = self.repair;
-        let mut groups_by_peer: BTreeMap<NodeId, Vec<ReplicaGroup>> = BTreeMap::new();
+        let mut turns: Vec<BTreeMap<NodeId, Vec<ReplicaGroup>>> = Vec::new();
         // A group without a primary cannot be handed off.
         for &group in groups.iter().filter(|&&group| view.primaries(group).next().is_some()) {
             let baseline = (view.epoch_tag(group), store.loss_count(group));
@@ -125,27 +129,19 @@ impl OwnershipHandoff<'_> {
                 self.groups
                     .insert(group, HandoffProgress { baseline, remaining: self.required_peers(view, group) });
             }
-            for &peer in &self.groups[&group].remaining {
-                groups_by_peer.entry(peer).or_default().push(group);
+            // A group is exchanged with one peer after the other, so that its keys are copied only once. The
+            // groups begin with different peers, so that all peers send at the same time.
+            let mut remaining = Vec::from_iter(self.groups[&group].remaining.iter().copied());
+            remaining.retain(|&peer| view.is_reachable(peer));
+            let first = usize::from(group.partition) % remaining.len().max(1);
+            remaining.rotate_left(first);
+            turns.resize_with(turns.len().max(remaining.len()), BTreeMap::new);
+            for (turn, peer) in turns.iter_mut().zip(remaining) {
+                turn.entry(peer).or_default().push(group);
             }
         }
-        for (peer, groups) in groups_by_peer {
-            self.repair.exchanges.throttle.yield_to_requests().await;
-            let mut completed = Vec::new();
-            let mut report = RepairReport::default();
-            let cutoff = Cutoff::NONE;
-            without_rule!(SyncWithoutCutoff, let cutoff = background_cutoff(self.repair));
-            if peers.view().is_reachable(peer)
-                && !self.failed.contains_key(&peer)
-                && let Err(reason) =
-                    reconcile(self.repair, peer, cutoff, &groups, &mut report, &mut completed).await
-            {
-                tracing::debug!(member = %view.name(peer), %reason, "ownership handoff with a peer failed");
-                self.failed.insert(peer, reason.to_string());
-            }
-            for group in completed {
-                self.groups.entry(group).and_modify(|it| it.remaining.retain(|&it| it != peer));
-            }
+        for groups_by_peer in turns {
+            self.exchange_concurrently(groups_by_peer).await;
         }
         let current_view = peers.view();
         let is_done = |group: &ReplicaGroup, progress: &mut HandoffProgress| {
@@ -153,6 +149,32 @@ impl OwnershipHandoff<'_> {
                 && progress.baseline == (current_view.epoch_tag(*group), store.loss_count(*group))
         };
         self.groups.extract_if(.., is_done).map(|(group, _)| group).collect()
+    }
+
+    /// Exchanges the given groups with each peer, unless the peer has failed in this pass.
+    async fn exchange_concurrently(&mut self, mut groups_by_peer: BTreeMap<NodeId, Vec<ReplicaGroup>>) {
+        let repair = self.repair;
+        groups_by_peer
+            .retain(|&peer, _| repair.peers.view().is_reachable(peer) && !self.failed.contains_key(&peer));
+        let exchanges = stream::iter(groups_by_peer).map(|(peer, groups)| async move {
+            let cutoff = Cutoff::NONE;
+            without_rule!(SyncWithoutCutoff, let cutoff = background_cutoff(repair));
+            let mut completed = Vec::new();
+            let result =
+                reconcile(repair, peer, cutoff, &groups, &mut RepairReport::default(), &mut completed).await;
+            (peer, completed, result)
+        });
+        let mut exchanges = exchanges.buffer_unordered(CONCURRENT_PEERS_MAX);
+        while let Some((peer, completed, result)) = exchanges.next().await {
+            if let Err(reason) = result {
+                let member = repair.peers.view().name(peer);
+                tracing::debug!(%member, %reason, "ownership handoff with a peer failed");
+                self.failed.insert(peer, reason.to_string());
+            }
+            for group in completed {
+                self.groups.entry(group).and_modify(|it| it.remaining.retain(|&it| it != peer));
+            }
+        }
     }
 
     /// Returns the peers with which `group` must be exchanged: all other primaries, reachable or not.
@@ -177,14 +199,14 @@ impl OwnershipHandoff<'_> {
         let mut keys = 0;
         let mut bytes = 0;
         let mut after = None;
-        while self.repair.peers.view().epoch_tag(group) == epoch_tag {
-            let began = Instant::now();
-            let dropped = self.repair.store.drop_page(group, after.as_ref(), 4 * KEYS_PER_STEP)?;
+        loop {
+            let drop_page = || {
+                let is_current = self.repair.peers.view().epoch_tag(group) == epoch_tag;
+                is_current.then(|| self.repair.store.drop_page(group, after.as_ref(), KEYS_PER_STEP))
+            };
+            let Some(dropped) = self.repair.step(drop_page).await.transpose()? else { break };
             self.repair.counters.keys_dropped.add(dropped.keys);
             (keys, bytes, after) = (keys + dropped.keys, bytes + dropped.bytes, dropped.next);
-            if dropped.keys > 0 {
-                self.repair.exchanges.throttle.charge_work(began).await;
-            }
             if dropped.commit.await.is_err() || after.is_none() {
                 break;
             }

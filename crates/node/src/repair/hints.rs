@@ -1,6 +1,6 @@
 //! Hinted handoff (DeCandia et al., "Dynamo: Amazon's Highly Available Key-value Store", 2007, section 4.6):
 //! delivers the hints stored for a peer once it is alive again, and deletes each hint only after its
-//! delivery. Delivery yields to foreground requests.
+//! delivery. The hints of one replica group travel together, a page at a time.
 //!
 //! No cursor is stored: hints are sorted by target and key, and each is deleted once its target has made it
 //! durable. A hint whose target no longer owns the key still counts as one replica of a write, so it is never
@@ -11,29 +11,30 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_membership::NodeId;
+use bytes::Bytes;
+use chinwag_membership::{NodeId, PartitionId, Position};
 use chinwag_protocol::wire::MemberState;
 use chinwag_safety::without_rule;
 use chinwag_storage::{CommitError, KeyState, ReadError, StoreKey, WriteError};
 use chinwag_topology::EpochTag;
 use futures_util::future::join_all;
 use rand::RngExt;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
 
 use super::RepairService;
-
+use crate::background::{KEYS_PER_PAGE, KEYS_PER_STEP};
+use crate::cluster::view::ClusterView;
+use crate::cluster::wire::{PeerRequest, PeerResponse};
 use crate::cluster::{PEER_TIMEOUT, RpcError};
-use crate::replica::ReplicaWriteError;
+use crate::replica::ReplicaHandler;
 
 /// The mean interval between delivery attempts when no peer has come back. A peer can miss a write without
 /// ever being suspected.
 const RETRY: Duration = Duration::from_secs(1);
-/// The number of hints read from the store at a time.
-const PAGE_HINTS: usize = 64;
-/// The maximum number of hints in flight, reached when the node is otherwise idle and the target keeps up.
-const WINDOW_MAX: usize = 32;
-/// A target counts as overloaded if a batch takes more than this multiple of the fastest batch.
-const SLOWDOWN_MAX: u32 = 2;
+
+/// A key, and the state that is stored for an unavailable primary of that key.
+type Hint = (StoreKey, Arc<KeyState>);
 
 /// Delivers hints until the node stops.
 pub(crate) async fn run(repair: Arc<RepairService>) {
@@ -61,6 +62,13 @@ impl RepairService {
         if node == self.peers.me { self.store.admit().is_ok() } else { !self.peers.is_full(node) }
     }
 
+    /// Returns true if `target` is believed to be alive and to accept writes.
+    fn accepts_hints(&self, view: &ClusterView, target: NodeId) -> bool {
+        view.members.get(&target).is_some_and(|member| member.info.state == MemberState::Alive)
+            && self.accepts_writes(target)
+            && !self.peers.is_connection_failing(view, target)
+    }
+
     /// Returns the number of hints that can be delivered now, because their target is believed to be alive or
     /// is no longer a member.
     pub(crate) fn deliverable_hints(&self) -> u64 {
@@ -85,21 +93,17 @@ async fn deliver_all(repair: &RepairService, rerouted: &mut BTreeMap<NodeId, Epo
     for backlog in backlogs {
         let target = NodeId(backlog.target);
         let view = repair.peers.view();
-        let is_alive =
-            view.members.get(&target).is_some_and(|member| member.info.state == MemberState::Alive)
-                && repair.accepts_writes(target)
-                && !repair.peers.is_connection_failing(&view, target);
+        let is_alive = repair.accepts_hints(&view, target);
         if !is_alive && rerouted.get(&target) == Some(&view.configuration.id().epoch_tag()) {
             continue;
         }
-        let delivered =
-            HintDelivery { repair, target, is_alive, pacer: DeliveryPacer::default() }.run().await;
-        match delivered {
+        let mut delivery = HintDelivery { repair, target, is_alive };
+        match delivery.run().await {
             Ok(DeliveryOutcome { hints, stuck }) => {
                 if hints > 0 {
                     tracing::info!(member = %view.name(target), hints, "delivered hints");
                 }
-                if !is_alive && !stuck {
+                if !delivery.is_alive && !stuck {
                     rerouted.insert(target, view.configuration.id().epoch_tag());
                 }
             }
@@ -111,7 +115,7 @@ async fn deliver_all(repair: &RepairService, rerouted: &mut BTreeMap<NodeId, Epo
     }
 }
 
-/// The result of one pass over a target's hints.
+/// The result of delivering some hints.
 #[derive(Debug, Default)]
 struct DeliveryOutcome {
     hints: u64,
@@ -124,9 +128,6 @@ struct DeliveryOutcome {
 enum DeliveryError {
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// This node is now a primary of a hint's key, and could not store it.
-    #[error(transparent)]
-    LocalWrite(#[from] ReplicaWriteError),
     #[error(transparent)]
     Rpc(#[from] RpcError),
     #[error("request timed out")]
@@ -146,53 +147,56 @@ struct HintDelivery<'a> {
     /// Whether the target is believed to be alive and to accept writes. If not, only hints for keys that now
     /// have other primaries are delivered.
     is_alive: bool,
-    pacer: DeliveryPacer,
 }
 
 impl HintDelivery<'_> {
     /// Tries to deliver every hint. A hint that a primary cannot store is kept. If a primary is unreachable,
     /// the pass ends and all remaining hints are kept.
-    async fn run(mut self) -> Result<DeliveryOutcome, DeliveryError> {
-        let mut outcome = DeliveryOutcome::default();
+    async fn run(&mut self) -> Result<DeliveryOutcome, DeliveryError> {
+        let RepairService { store, peers, .. } = self.repair;
+        let mut total = DeliveryOutcome::default();
         let mut after = None;
         loop {
-            let page = self.repair.store.hints(self.target.0, after.as_ref(), PAGE_HINTS)?;
-            let mut rest = &page.states[..];
-            while !rest.is_empty() {
-                let (batch, later) = rest.split_at(rest.len().min(self.pacer.window));
-                rest = later;
-                let started = Instant::now();
-                for stored in join_all(batch.iter().map(|(key, state)| self.deliver(key, state))).await {
-                    match stored? {
-                        Some(true) => outcome.hints += 1,
-                        Some(false) => outcome.stuck = true,
-                        None => {}
-                    }
-                }
-                let pause = self.pacer.record_batch(started.elapsed(), self.repair.request_tasks.len() > 0);
-                if !pause.is_zero() {
-                    sleep(pause).await;
-                }
+            if !self.is_alive && self.repair.accepts_hints(&peers.view(), self.target) {
+                self.is_alive = true;
+                after = None;
             }
-            match page.next {
-                Some(next) => after = Some(next),
-                None => return Ok(outcome),
+            let page = self.repair.step(|| store.hints(self.target.0, after.as_ref(), KEYS_PER_PAGE)).await?;
+            let groups = page.states.chunk_by(|(a, _), (b, _)| {
+                a.bucket == b.bucket && self.partition_of(a) == self.partition_of(b)
+            });
+            let mut last_group_waits = false;
+            for outcome in join_all(groups.map(|hints| self.deliver(hints))).await {
+                let outcome = outcome?;
+                last_group_waits = outcome.is_none();
+                let DeliveryOutcome { hints, stuck } = outcome.unwrap_or_default();
+                total.hints += hints;
+                total.stuck |= stuck;
             }
+            let Some(last) = page.next else { return Ok(total) };
+            after = Some(if last_group_waits { self.end_of_partition(&last).max(last) } else { last });
         }
     }
 
-    /// Delivers one hint and deletes it. Returns `Some(true)` on success, `Some(false)` if the delivery
-    /// failed, and `None` if the hint must wait for its target to come back, or was discarded because its
-    /// bucket was deleted.
-    async fn deliver(&self, key: &StoreKey, state: &Arc<KeyState>) -> Result<Option<bool>, DeliveryError> {
-        let RepairService { peers, topology, .. } = self.repair;
-        let group = self.repair.store.group_of(key);
-        let view = peers.view();
-        if view.is_deleted_bucket(key.bucket) {
-            if let Some(commit) = self.repair.store.delete_hint(self.target.0, key, state)? {
-                commit.await?;
-            }
-            return Ok(None);
+    fn partition_of(&self, key: &StoreKey) -> PartitionId {
+        self.repair.config.parameters.partitions.of(Position(key.position))
+    }
+
+    /// Returns a cursor that skips the rest of the partition of `key`, up to its last position.
+    fn end_of_partition(&self, key: &StoreKey) -> StoreKey {
+        let last = self.repair.config.parameters.partitions.last(self.partition_of(key));
+        StoreKey::new(key.bucket, last.0, Bytes::new())
+    }
+
+    /// Delivers and deletes `hints`, which belong to one bucket and one replica group. Returns `None` if the
+    /// hints must wait for their target to come back.
+    async fn deliver(&self, hints: &[Hint]) -> Result<Option<DeliveryOutcome>, DeliveryError> {
+        let (first_key, _) = &hints[0];
+        let group = self.repair.store.group_of(first_key);
+        let view = self.repair.peers.view();
+        if view.is_deleted_bucket(first_key.bucket) {
+            self.delete(hints).await?;
+            return Ok(Some(DeliveryOutcome::default()));
         }
         let is_primary = view.is_primary(group, self.target);
         without_rule!(RerouteHints, let is_primary = true);
@@ -204,91 +208,76 @@ impl HintDelivery<'_> {
         if primaries.is_empty()
             || !primaries.iter().all(|&node| view.is_reachable(node) && self.repair.accepts_writes(node))
         {
-            return Ok(Some(false));
+            return Ok(Some(DeliveryOutcome { hints: 0, stuck: true }));
         }
-        if primaries.contains(&peers.me) {
-            self.repair.replica.write(key, state, None, None).await?;
+        let mut delivered = hints.to_vec();
+        for primary in primaries {
+            let mut is_stored =
+                self.send(primary, view.epoch_tag(group), delivered.clone()).await?.into_iter();
+            delivered.retain(|_| is_stored.next() == Some(true));
         }
-        for primary in primaries.into_iter().filter(|&it| it != peers.me) {
-            match timeout(
-                PEER_TIMEOUT,
-                topology.replica_rpc().write(primary, view.epoch_tag(group), key.clone(), state),
-            )
-            .await
-            {
-                Ok(Ok(())) => {}
-                Ok(Err(RpcError::Failed(reason))) => {
-                    tracing::debug!(%reason, "peer rejected a hint; keeping the hint");
-                    return Ok(Some(false));
-                }
-                Ok(Err(error)) => return Err(error.into()),
-                Err(_elapsed) => return Err(DeliveryError::TimedOut),
+        self.delete(&delivered).await?;
+        self.repair.counters.hints_delivered.add(delivered.len() as u64);
+        Ok(Some(DeliveryOutcome { hints: delivered.len() as u64, stuck: delivered.len() < hints.len() }))
+    }
+
+    /// Sends `hints` to `primary`, which may be this node. Returns for each hint whether it is durable there.
+    async fn send(
+        &self,
+        primary: NodeId,
+        epoch_tag: EpochTag,
+        hints: Vec<Hint>,
+    ) -> Result<Vec<bool>, DeliveryError> {
+        let response = if primary == self.repair.peers.me {
+            handle_delivery(self.repair, epoch_tag, &hints).await
+        } else {
+            let request = PeerRequest::DeliverHints { epoch_tag, hints };
+            let response = self.repair.topology.replica_rpc().request_write(primary, &request);
+            timeout(PEER_TIMEOUT, response).await.map_err(|_elapsed| DeliveryError::TimedOut)??
+        };
+        match response {
+            PeerResponse::HintsStored(is_stored) => Ok(is_stored),
+            other => Err(RpcError::from_response(other).into()),
+        }
+    }
+
+    /// Deletes `hints`. A hint that a concurrent put has updated is kept for the next pass.
+    async fn delete(&self, hints: &[Hint]) -> Result<(), DeliveryError> {
+        for hints in hints.chunks(KEYS_PER_STEP) {
+            self.repair.step(|| self.repair.store.delete_hints(self.target.0, hints)).await?.await?;
+        }
+        Ok(())
+    }
+}
+
+/// Stores the hints that a fallback delivers, as replicated writes. Responds once all of them are durable or
+/// have failed.
+pub(crate) async fn handle_delivery(
+    repair: &RepairService,
+    epoch_tag: EpochTag,
+    hints: &[Hint],
+) -> PeerResponse {
+    let handler = ReplicaHandler::new(repair.peers.clone(), repair.topology.clone(), repair.replica.clone());
+    let write = |(key, state): &Hint| {
+        let (sender, response) = oneshot::channel();
+        handler.handle_write(key, epoch_tag, state, None, None, move |response| drop(sender.send(response)));
+        response
+    };
+    let mut responses = Vec::with_capacity(hints.len());
+    for hints in hints.chunks(KEYS_PER_STEP) {
+        repair.step(|| responses.extend(hints.iter().map(write))).await;
+    }
+    let mut is_stored = Vec::with_capacity(hints.len());
+    for response in responses {
+        match response.await {
+            Ok(PeerResponse::Stored) => is_stored.push(true),
+            Ok(PeerResponse::Failed(reason)) => {
+                tracing::debug!(%reason, "rejected a hint; its sender keeps the hint");
+                is_stored.push(false);
             }
+            Ok(rejection) => return rejection,
+            Err(_dropped) => return PeerResponse::failed("the node is shutting down"),
         }
-        // If a concurrent put has updated the hint, the hint is kept for the next pass.
-        let deletion = self.repair.store.delete_hint(self.target.0, key, state);
-        if let Some(commit) = deletion? {
-            commit.await?;
-        }
-        self.repair.counters.hints_delivered.increment();
-        Ok(Some(true))
     }
-}
-
-/// An additive-increase, multiplicative-decrease window for hint delivery. The window grows by one after each
-/// fast batch. It is halved after a batch that was slow or competed with foreground requests.
-#[derive(Debug)]
-struct DeliveryPacer {
-    window: usize,
-    /// The duration of the fastest batch so far.
-    best: Duration,
-}
-
-impl Default for DeliveryPacer {
-    fn default() -> Self {
-        Self { window: 1, best: Duration::MAX }
-    }
-}
-
-impl DeliveryPacer {
-    /// Adjusts the window after a batch that lasted `took`. Returns the pause before the next batch.
-    fn record_batch(&mut self, took: Duration, is_busy: bool) -> Duration {
-        self.best = self.best.min(took);
-        if is_busy || took > self.best.saturating_mul(SLOWDOWN_MAX) {
-            self.window = (self.window / 2).max(1);
-            return took;
-        }
-        self.window = (self.window + 1).min(WINDOW_MAX);
-        Duration::ZERO
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn window_grows_additively_and_halves_under_load() {
-        const QUICK: Duration = Duration::from_millis(10);
-        let mut pacer = DeliveryPacer::default();
-        for window in 2..=WINDOW_MAX {
-            assert_eq!((pacer.record_batch(QUICK, false), pacer.window), (Duration::ZERO, window));
-        }
-        assert_eq!((pacer.record_batch(QUICK, false), pacer.window), (Duration::ZERO, WINDOW_MAX));
-        assert_eq!(
-            (pacer.record_batch(QUICK, true), pacer.window),
-            (QUICK, WINDOW_MAX / 2),
-            "requests are under way"
-        );
-        let slow = QUICK * 3;
-        assert_eq!(
-            (pacer.record_batch(slow, false), pacer.window),
-            (slow, WINDOW_MAX / 4),
-            "the target is slow"
-        );
-        for _ in 0..WINDOW_MAX {
-            pacer.record_batch(slow, true);
-        }
-        assert_eq!(pacer.window, 1, "it never stops");
-    }
+    PeerResponse::HintsStored(is_stored)
 }

@@ -12,15 +12,15 @@ use chinwag_topology::EpochTag;
 use futures_util::future::try_join_all;
 use futures_util::stream::{self, StreamExt};
 use tokio::time::error::Elapsed;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::anti_entropy::CONCURRENT_EXCHANGES_MAX;
 use super::{RepairService, subtotals};
+use crate::background::KEYS_PER_STEP;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{PeerResponse, ReclamationQuery};
 use crate::cluster::{PEER_TIMEOUT, RpcError};
 use crate::cluster_time::DISAGREEMENT_MAX_MS;
-use crate::foreground_load::KEYS_PER_STEP;
 
 /// The pause between two rounds. A key that is created again and again grows until the next round.
 const INTERVAL: Duration = Duration::from_secs(3);
@@ -80,15 +80,17 @@ async fn reclaim_group(repair: &RepairService, group: ReplicaGroup) -> Result<()
         let requests =
             peers.iter().map(|&peer| rpc.confirm_expiry(peer, group, epoch_tag, horizon_ms, page.clone()));
         let responses = timeout(PEER_TIMEOUT, try_join_all(requests)).await??;
-        let began = Instant::now();
-        for (index, versions) in page.iter().enumerate() {
-            if responses.iter().all(|confirmations| confirmations.get(index) == Some(&true)) {
+        let is_confirmed =
+            |index| responses.iter().all(|confirmations| confirmations.get(index) == Some(&true));
+        let reclaim = || {
+            for (_, versions) in page.iter().enumerate().filter(|(index, _)| is_confirmed(*index)) {
                 repair.store.reclaim_expired(versions, horizon_ms, |state| {
                     repair.replica.stable_versions.allows_purge(state)
                 })?;
             }
-        }
-        repair.charge_work(began).await;
+            Ok::<_, WriteError>(())
+        };
+        repair.step(reclaim).await?;
     }
 }
 

@@ -14,8 +14,6 @@ use super::RepairService;
 
 /// How often the engine is asked for new losses. Reads of a lost range fail until then.
 const POLL: Duration = Duration::from_millis(250);
-/// The pause between two steps of an index rebuild.
-const REBUILD_PAUSE: Duration = Duration::from_millis(5);
 /// The SSTable bytes that the scrubber may verify per [`POLL`]: 1 MiB per second.
 const SCRUB_BYTES: u64 = 256 << 10;
 /// The delay before the scrubber starts, so that it does not compete with startup for the disk.
@@ -45,9 +43,8 @@ async fn recover(repair: &RepairService) -> Result<(), WriteError> {
         {
             repair.store.finish_recovery(&losses);
         }
-        if !repair.store.rebuild_index()? {
+        if !repair.step(|| repair.store.rebuild_index()).await? {
             return Ok(());
         }
-        sleep(REBUILD_PAUSE).await;
     }
 }

@@ -1,53 +1,53 @@
 //! The scrubber: keeps the Merkle trees consistent with the stored records while the node serves requests. It
-//! rebuilds dirty leaves after a crash, checkpoints the digests, and continuously reads all records to detect
-//! corruption. It also makes an idle store release memory. It uses only a small share of the node's time.
+//! rebuilds dirty leaves after a crash, splits the leaves that have grown too large, checkpoints the digests,
+//! and continuously reads all records to detect corruption. It also makes an idle store release memory.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_storage::ReadError;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
 use super::RepairService;
 
-/// The interval between scrub steps.
+/// The interval between two scrubs.
 const TICK: Duration = Duration::from_secs(1);
-/// The number of leaves read per step, which covers a million keys in an hour and a half.
-const SCRUB_LEAVES: usize = 4;
-/// The number of dirty leaves rebuilt per step. With `REBUILD_PAUSE` between steps, a million keys take about
-/// half a minute.
-const REBUILD_LEAVES: usize = 16;
-const REBUILD_PAUSE: Duration = Duration::from_millis(20);
+/// The number of leaves that one step reads. One scrub per tick covers a million keys in an hour and a half.
+const LEAVES_PER_STEP: usize = 4;
 /// The interval between checkpoints of the Merkle digests.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Runs the scrubber until the node stops.
 pub(crate) async fn run(repair: Arc<RepairService>) {
-    repair.context.run_until_cancelled(run_scrubber(&repair)).await;
+    let working = async { tokio::join!(biased; keep_time(&repair), maintain_leaves(&repair)) };
+    repair.context.run_until_cancelled(working).await;
 }
 
-/// Rebuilds all dirty Merkle leaves without pausing.
+/// Rebuilds all dirty Merkle leaves.
 pub(super) async fn rebuild_dirty_leaves(repair: &RepairService) -> Result<(), ReadError> {
-    while repair.store.rebuild_dirty_leaves(REBUILD_LEAVES)? {
-        tokio::task::yield_now().await;
+    let mut has_more = repair.store.has_dirty_leaves();
+    while has_more {
+        has_more = repair.step(|| repair.store.rebuild_dirty_leaves(LEAVES_PER_STEP)).await?;
     }
     Ok(())
 }
 
-async fn run_scrubber(repair: &RepairService) {
-    repair.store.advance_time(repair.context.cluster_time.now_ms());
-    while ok_or_log(repair.store.rebuild_dirty_leaves(REBUILD_LEAVES)).unwrap_or(false) {
-        sleep(REBUILD_PAUSE).await;
-        repair.store.advance_time(repair.context.cluster_time.now_ms());
-    }
-    let mut ticks = interval(TICK);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut last_checkpoint = Instant::now();
+async fn maintain_leaves(repair: &RepairService) {
+    let mut ticks = ticks();
     loop {
         ticks.tick().await;
+        ok_or_log(rebuild_dirty_leaves(repair).await);
+        ok_or_log(repair.step(|| repair.store.scrub(LEAVES_PER_STEP)).await);
+        while ok_or_log(repair.step(|| repair.store.split_leaves()).await) == Some(true) {}
+    }
+}
+
+/// Does the work that is due at fixed times, and that must not wait for the background budget.
+async fn keep_time(repair: &RepairService) {
+    let mut ticks = ticks();
+    let mut last_checkpoint = Instant::now();
+    loop {
         repair.store.advance_time(repair.context.cluster_time.now_ms());
-        ok_or_log(repair.store.scrub(SCRUB_LEAVES));
-        ok_or_log(repair.store.rebuild_dirty_leaves(REBUILD_LEAVES));
         if repair.context.foreground_load.is_idle() {
             repair.store.release_memory();
         }
@@ -55,7 +55,14 @@ async fn run_scrubber(repair: &RepairService) {
             ok_or_log(repair.store.checkpoint());
             last_checkpoint = Instant::now();
         }
+        ticks.tick().await;
     }
+}
+
+fn ticks() -> Interval {
+    let mut ticks = interval(TICK);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks
 }
 
 /// Logs an error at debug level and discards it. The store's health check reports persistent failures, and

@@ -3,18 +3,21 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::{Frame, FrameError, FrameReader, FrameSender};
 use futures_util::stream::{self, BoxStream, StreamExt};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep_until, timeout};
 
+use super::bandwidth::BandwidthLimit;
 use super::exchange::ExchangeError;
-use super::page::{self, KeyStates, PAGE_BYTES_LIMIT};
-use super::throttle::RepairThrottle;
+use super::page::PAGE_BYTES_LIMIT;
 use crate::cluster::wire::ExchangeFrame;
 
-/// The timeout for the peer's next frame. The peer may have to wait for its throttle several times.
+/// The timeout for the peer's next frame.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+/// A side that is working or waiting for bandwidth sends a frame at least this often.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// The call number of all frames after the opening one.
 const CALL: u64 = 1;
 /// The most bytes of a page that one frame carries.
@@ -30,44 +33,65 @@ pub(super) fn frames(reader: FrameReader) -> InboundFrames {
 
 /// Both halves of an exchange's stream, with traffic counters.
 pub(super) struct ExchangeStream<'a> {
-    throttle: &'a RepairThrottle,
+    bandwidth: &'a BandwidthLimit,
     frames: InboundFrames,
     writer: FrameSender,
     pub(super) bytes: u64,
     /// The number of times that the direction of traffic has changed.
     pub(super) turns: u64,
     sent_last: bool,
+    last_send: Instant,
 }
 
 impl<'a> ExchangeStream<'a> {
     /// Wraps a stream on which the initiator has sent the opening frame.
-    pub(super) const fn new(
-        throttle: &'a RepairThrottle,
-        frames: InboundFrames,
-        writer: FrameSender,
-    ) -> Self {
-        Self { throttle, frames, writer, bytes: 0, turns: 1, sent_last: true }
+    pub(super) fn new(bandwidth: &'a BandwidthLimit, frames: InboundFrames, writer: FrameSender) -> Self {
+        Self { bandwidth, frames, writer, bytes: 0, turns: 1, sent_last: true, last_send: Instant::now() }
     }
 
-    pub(super) async fn send_states(&mut self, states: KeyStates) -> Result<(), ExchangeError> {
-        if states.is_empty() {
-            return Ok(());
-        }
-        let mut page = page::pack(states)?;
+    /// Sends a [packed](super::page::pack) page of key states.
+    pub(super) async fn send_states(&mut self, mut page: Bytes) -> Result<(), ExchangeError> {
         while page.len() > PART_BYTES {
             self.send(&ExchangeFrame::StatesPart(page.split_to(PART_BYTES))).await?;
         }
         self.send(&ExchangeFrame::States(page)).await
     }
 
-    /// Sends a frame once the repair throttle allows it.
+    /// Sends a frame once the bandwidth limit allows it.
     pub(super) async fn send(&mut self, frame: &ExchangeFrame) -> Result<(), ExchangeError> {
         let body = codec::encode(frame);
         if body.len() > codec::MESSAGE_BYTES_MAX {
             return Err(ExchangeError::TooLong(body.len()));
         }
-        self.count(body.len(), true);
-        self.throttle.charge_bytes(body.len()).await;
+        let bandwidth = self.bandwidth;
+        tokio::select! {
+            biased;
+            () = bandwidth.acquire(body.len()) => self.write(frame, body).await,
+            error = self.keep_alive_until_error() => Err(error),
+        }
+    }
+
+    /// Keeps the peer from timing out. Call this between the steps of work that the peer waits for.
+    pub(super) async fn keep_alive(&mut self) -> Result<(), ExchangeError> {
+        if self.last_send.elapsed() < KEEP_ALIVE_INTERVAL {
+            return Ok(());
+        }
+        self.write(&ExchangeFrame::Working, codec::encode(&ExchangeFrame::Working)).await
+    }
+
+    async fn keep_alive_until_error(&mut self) -> ExchangeError {
+        loop {
+            sleep_until(self.last_send + KEEP_ALIVE_INTERVAL).await;
+            if let Err(error) = self.keep_alive().await {
+                return error;
+            }
+        }
+    }
+
+    /// Sends `body`, which encodes `frame`, regardless of the bandwidth limit.
+    async fn write(&mut self, frame: &ExchangeFrame, body: Bytes) -> Result<(), ExchangeError> {
+        self.count(frame, body.len(), true);
+        self.last_send = Instant::now();
         Ok(self.writer.send(Frame { call: CALL, body }).await?)
     }
 
@@ -76,6 +100,7 @@ impl<'a> ExchangeStream<'a> {
         let mut page = Vec::new();
         while page.len() <= PAGE_BYTES_LIMIT {
             match self.receive().await? {
+                ExchangeFrame::Working => {}
                 ExchangeFrame::StatesPart(part) => page.extend_from_slice(&part),
                 frame if page.is_empty() => return Ok(frame),
                 ExchangeFrame::States(end) => {
@@ -92,16 +117,19 @@ impl<'a> ExchangeStream<'a> {
         match timeout(STEP_TIMEOUT, self.frames.next()).await {
             Ok(frame) => {
                 let body = frame.ok_or(ExchangeError::Ended)??.body;
-                self.count(body.len(), false);
-                Ok(codec::decode(&body)?)
+                let frame = codec::decode(&body)?;
+                self.count(&frame, body.len(), false);
+                Ok(frame)
             }
             Err(_elapsed) => Err(ExchangeError::Timeout),
         }
     }
 
-    fn count(&mut self, bytes: usize, sent: bool) {
+    fn count(&mut self, frame: &ExchangeFrame, bytes: usize, sent: bool) {
         self.bytes += bytes as u64;
-        self.turns += u64::from(self.sent_last != sent);
-        self.sent_last = sent;
+        if !matches!(frame, ExchangeFrame::Working) {
+            self.turns += u64::from(self.sent_last != sent);
+            self.sent_last = sent;
+        }
     }
 }

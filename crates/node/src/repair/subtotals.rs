@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use chinwag_merkle::{Cutoff, ReplicaGroup};
 use futures_util::future::try_join_all;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::RepairService;
 use super::reclamation::ReclamationError;
@@ -38,9 +38,7 @@ async fn fold_group(repair: &RepairService, group: ReplicaGroup) -> Result<(), R
     let requests = peers.into_iter().map(|peer| rpc.fetch_group_clock(peer, group, view.epoch_tag(group)));
     let clocks = timeout(PEER_TIMEOUT, try_join_all(requests)).await??;
     for key in repair.store.confirm_lineage(group, &clocks) {
-        let began = Instant::now();
-        repair.store.fold_subtotals(&key, repair.context.cluster_time.now_ms())?;
-        repair.charge_work(began).await;
+        repair.step(|| repair.store.fold_subtotals(&key, repair.context.cluster_time.now_ms())).await?;
     }
     Ok(())
 }

@@ -78,6 +78,7 @@ impl NodeService {
         StorageUsage {
             keys: groups.into_iter().map(|group| (group, self.store.keys_in(group))).collect(),
             bytes_per_key: bytes / keys.max(1),
+            received_keys_per_minute: self.repair.counters.transfer.keys_per_minute(),
         }
     }
 
@@ -185,7 +186,7 @@ fn to_configuration_change(
 /// its largest replica.
 fn plan_moves(next: &ClusterConfiguration, usage: impl Iterator<Item = StorageUsage>) -> Vec<MemberMove> {
     let mut largest = BTreeMap::new();
-    for StorageUsage { keys, bytes_per_key } in usage {
+    for StorageUsage { keys, bytes_per_key, .. } in usage {
         for (group, keys) in keys {
             let size = largest.entry(group).or_insert((0, 0));
             *size = (keys, keys.saturating_mul(bytes_per_key)).max(*size);

@@ -1,7 +1,8 @@
 //! The export and import of buckets, from which clients build backups, restores and copies.
 //!
-//! An export is a strict quorum read of a range of keys. An import replicates each key like a put whose
-//! versions already have their dots. The node keeps no state between requests, and holds one page at a time.
+//! An export is a strict quorum read of a range of keys. A replica sends its keys only if they differ from
+//! those of the coordinator. An import replicates each key like a put whose versions already have their dots.
+//! The node keeps no state between requests, and holds one page at a time.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,19 +22,18 @@ use chinwag_storage::{
 use futures_util::future::{join_all, try_join_all};
 use rand::RngExt;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
 
 use super::NodeService;
+use crate::background::KEYS_PER_PAGE;
 use crate::buckets::{Bucket, bucket_id};
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{ScanRequest, ScanResponse};
 use crate::coordinator::deadline;
 use crate::coordinator::outcomes::Responder;
-use crate::foreground_load::KEYS_PER_STEP;
 use crate::key_location::KeyLocation;
 use crate::reply::ClientReply;
 
-/// How long replicas have to respond, in milliseconds. It exceeds the longest pause of the repair throttle.
+/// How long replicas have to respond, in milliseconds. A replica may have to wait for its background budget.
 const REPLICA_TIMEOUT_MS: u32 = 8_000;
 /// An exported page ends once it has this many bytes.
 const PAGE_BYTES: usize = 4 << 20;
@@ -77,7 +77,8 @@ impl NodeService {
         let coverage = Coverage { bucket: Some(bucket.name), consistency, timeout_ms: REPLICA_TIMEOUT_MS };
         // Level `one` is the last resort after a disaster, and saves the data of any replica that responds.
         let is_strict = consistency != Consistency::One;
-        let scan = |_| ScanRequest::Partition { partition, after: after.clone(), is_strict };
+        let scan =
+            |_| ScanRequest::Partition { partition, after: after.clone(), is_strict, known_hash: None };
         let result = self.coverage_query(&coverage, Some(partition), scan).await?;
         let shortfall = result.shortfall(Some(partition));
         if let Some(reason) = &shortfall
@@ -89,10 +90,12 @@ impl NodeService {
         }
         let mut states = Vec::new();
         let mut registers = Vec::new();
+        let mut absent = Vec::new();
         for (response, incomplete) in result.responses.values().flatten() {
             match response {
                 _ if incomplete.contains(&partition) && shortfall.is_none() => {}
                 ScanResponse::States(page) => states.push(&**page),
+                ScanResponse::SameStates { absent: on_replica } => absent.push(on_replica),
                 ScanResponse::Index(page) => registers.push(page),
                 ScanResponse::ChangeLog(_) => {}
             }
@@ -101,19 +104,22 @@ impl NodeService {
         if result.bucket.kind.has_registers() {
             return self.export_registers(group, &result.bucket, &registers).await;
         }
-        let began = Instant::now();
+        let is_degraded = states.len() + absent.len()
+            < self.peers.view().placement(group).read_replicas().len()
+            || !is_strict && !self.topology.is_confirmed();
+        let mut pages = Vec::from_iter(states.into_iter().map(|page| (page, &page.absent)));
+        for absent in absent {
+            let own_page = result.own_page(self.peers.me).ok_or_else(|| {
+                ErrorResponse::internal("a replica referred to a page that the coordinator has not read")
+            })?;
+            pages.push((own_page, absent));
+        }
         // A wall clock that is ahead must not remove keys from a backup.
         let now_ms = self.context.cluster_time.reliable_ms().unwrap_or(0);
-        let mut page = merge_pages(&states, now_ms, self.replica.max_timestamp());
+        let mut page =
+            self.context.background.run(|| merge_pages(&pages, now_ms, self.replica.max_timestamp())).await;
         page.keys.iter_mut().for_each(|exported| exported.key = self.client_key(&exported.key));
-        page.is_degraded = states.len() < self.peers.view().placement(group).read_replicas().len()
-            || !is_strict && !self.topology.is_confirmed();
-        page.shortfall = shortfall.or(page.shortfall);
-        drop(result);
-        if !page.keys.is_empty() {
-            self.repair.charge_work(began).await;
-        }
-        Ok(page)
+        Ok(ExportPage { is_degraded, shortfall: shortfall.or(page.shortfall), ..page })
     }
 
     /// Reads the registers of which any acceptor in `pages` has a record.
@@ -142,24 +148,24 @@ impl NodeService {
         bucket: &Bucket,
         partition: u16,
         after: Option<Bytes>,
+        known_hash: Option<u128>,
     ) -> Result<ScanResponse, ReadError> {
         let group = self.group_of(bucket, partition);
-        let id = bucket_id(bucket);
         if bucket.kind.has_registers() {
-            return self
-                .registers
-                .stored_keys(group, id, &after.unwrap_or_default())
-                .map(ScanResponse::Index);
+            let keys = self.registers.stored_keys(group, bucket_id(bucket), &after.unwrap_or_default())?;
+            return Ok(ScanResponse::Index(keys));
         }
-        let began = Instant::now();
+        let id = bucket_id(bucket);
         let after =
             after.map(|key| StoreKey::new(id, self.config.parameters.partitioner.position(&key).0, key));
-        let limit = if self.context.foreground_load.is_busy() { KEYS_PER_STEP } else { BULK_KEYS_MAX };
-        let page = self.store.partition_page(group, id, after.as_ref(), limit)?;
-        if !page.states.is_empty() {
-            self.repair.charge_work(began).await;
-        }
-        Ok(ScanResponse::States(Box::new(page)))
+        let read = || {
+            let page = self.store.partition_page(group, id, after.as_ref(), KEYS_PER_PAGE)?;
+            if known_hash == Some(page.hash) {
+                return Ok(ScanResponse::SameStates { absent: page.absent });
+            }
+            Ok(ScanResponse::States(Box::new(page)))
+        };
+        self.context.background.run(read).await
     }
 
     fn group_of(&self, bucket: &Bucket, partition: u16) -> ReplicaGroup {
@@ -244,7 +250,17 @@ fn common_range<K: Ord + Copy>(
 
 /// Merges the replicas' states of each key as a get does, and omits the keys that have no value at `now_ms`.
 /// An oversized key ends the page, and is named in its shortfall.
-fn merge_pages(pages: &[&PartitionPage], now_ms: u64, max_timestamp: Option<HlcTimestamp>) -> ExportPage {
+///
+/// `replicas` has each replica's page, and its state of the keys that the page lacks. Replicas may share a
+/// page.
+fn merge_pages(
+    replicas: &[(&PartitionPage, &KeyState)],
+    now_ms: u64,
+    max_timestamp: Option<HlcTimestamp>,
+) -> ExportPage {
+    let mut pages = Vec::from_iter(replicas.iter().map(|&(page, _)| page));
+    pages.sort_by_key(|page| page.hash);
+    pages.dedup_by_key(|page| page.hash);
     let all_keys = pages.iter().flat_map(|page| &page.states).map(|(key, _)| key);
     let (keys, next) = common_range(all_keys, pages.iter().filter_map(|page| page.next.as_ref()));
     let mut merged = ExportPage { next: next.map(|key| key.key.clone()), ..ExportPage::default() };
@@ -254,8 +270,9 @@ fn merge_pages(pages: &[&PartitionPage], now_ms: u64, max_timestamp: Option<HlcT
         for stored in pages.iter().filter_map(|page| page.state_of(key)) {
             state.merge_response(stored, max_timestamp);
         }
-        for page in pages.iter().filter(|page| page.state_of(key).is_none()) {
-            state.merge(&page.absent);
+        for (_, absent) in replicas.iter().filter(|(page, _)| pages.len() > 1 && page.state_of(key).is_none())
+        {
+            state.merge(absent);
         }
         if state.is_oversized() || pages.iter().any(|page| page.oversized.as_ref() == Some(key)) {
             merged.shortfall = Some(format!(

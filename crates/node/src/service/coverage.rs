@@ -10,7 +10,7 @@ use chinwag_membership::{KeySpace, NodeId};
 use chinwag_merkle::ReplicaGroup;
 use chinwag_protocol::listing::{Coverage, PAGE_KEYS_MAX};
 use chinwag_protocol::wire::{Consistency, ErrorResponse};
-use chinwag_storage::ReadError;
+use chinwag_storage::{PartitionPage, ReadError};
 use chinwag_topology::{EpochTag, Placement, QuorumRule};
 use futures_util::future::join_all;
 use tokio::time::timeout;
@@ -52,6 +52,14 @@ pub(super) struct CoverageResult {
 }
 
 impl CoverageResult {
+    /// Returns the page of key states that the coordinator `me` has read, whether or not its replica counts.
+    pub(super) fn own_page(&self, me: NodeId) -> Option<&PartitionPage> {
+        match self.responses.get(&me)? {
+            Ok((ScanResponse::States(page), _)) => Some(page),
+            Ok(_) | Err(_) => None,
+        }
+    }
+
     /// Returns, for each partition, the primaries whose responses count.
     pub(super) fn counted_replicas(&self) -> Vec<Vec<NodeId>> {
         placements(&self.view, &self.bucket)
@@ -121,7 +129,8 @@ pub(super) fn placements<'a>(
 
 impl NodeService {
     /// Runs a scan on every read replica of the bucket that counts towards the consistency level, or on
-    /// the replicas of the partition `only` if that is set.
+    /// the replicas of the partition `only` if that is set. In the latter case this node scans first, so that
+    /// the other replicas need not send a page that equals its own.
     pub(super) async fn coverage_query(
         &self,
         coverage: &Coverage,
@@ -139,12 +148,21 @@ impl NodeService {
             primaries.extend(requirement.quorums().iter().flat_map(|quorum| quorum.replicas.iter()));
         }
         let scan_timeout = Duration::from_millis(coverage.timeout_ms.into());
-        let scans = primaries
-            .iter()
-            .map(|&primary| timeout(scan_timeout, self.scan_at(&view, primary, &bucket.name, scan(primary))));
-        let responses =
-            join_all(scans).await.into_iter().map(|result| result.unwrap_or(Err(ScanError::TimedOut)));
-        Ok(CoverageResult { responses: primaries.into_iter().zip(responses).collect(), view, bucket, rule })
+        let mut result =
+            CoverageResult { view: view.clone(), bucket: bucket.clone(), rule, responses: BTreeMap::new() };
+        let run = async |primary, scan| {
+            let response = timeout(scan_timeout, self.scan_at(&view, primary, &bucket.name, scan)).await;
+            (primary, response.unwrap_or(Err(ScanError::TimedOut)))
+        };
+        let me = self.peers.me;
+        if only.is_some() && primaries.remove(&me) {
+            result.responses.extend([run(me, scan(me)).await]);
+        }
+        let own_hash = result.own_page(me).map(|page| page.hash);
+        let scans =
+            primaries.into_iter().map(|primary| run(primary, scan(primary).with_known_hash(own_hash)));
+        result.responses.extend(join_all(scans).await);
+        Ok(result)
     }
 
     async fn scan_at(
@@ -191,19 +209,6 @@ impl NodeService {
             ScanRequest::Partition { partition, is_strict, .. } => (Some(partition), is_strict),
             ScanRequest::Index { .. } | ScanRequest::ChangeLog { .. } => (None, true),
         };
-        let is_complete = |group| match bucket.kind {
-            BucketKind::Register => self.topology.has_all_votes(group, view.epoch_tag(group)),
-            BucketKind::Siblings | BucketKind::Lww | BucketKind::Typed => {
-                view.is_primary(group, self.peers.me)
-                    && self.topology.is_complete(view, group, is_strict) == Ok(true)
-            }
-        };
-        let incomplete = placements(view, bucket).filter(|(group, placement)| {
-            is_selected(*group, only)
-                && placement.read_replicas().contains(&self.peers.me)
-                && !is_complete(*group)
-        });
-        let incomplete = incomplete.map(|(group, _)| group.partition).collect();
         let id = bucket_id(bucket);
         let scanned = match scan {
             ScanRequest::Index { prefix, after, limit } => {
@@ -223,15 +228,31 @@ impl NodeService {
                     after,
                     view.members.contains_key(&reader).then_some(reader),
                 )?;
-                // Wait for durability: if a crash took back the returned offset, the watcher would have to
-                // start over.
-                self.replica.until_durable(self.store.barrier()).await?;
                 ScanResponse::ChangeLog(excerpt)
             }
-            ScanRequest::Partition { partition, after, .. } => {
-                self.scan_partition(bucket, partition, after).await?
+            ScanRequest::Partition { partition, after, known_hash, .. } => {
+                self.scan_partition(bucket, partition, after, known_hash).await?
             }
         };
+        // Completeness is checked after the scan, which may have waited for the budget or found a corrupt
+        // record.
+        let is_complete = |group| match bucket.kind {
+            BucketKind::Register => self.topology.has_all_votes(group, view.epoch_tag(group)),
+            BucketKind::Siblings | BucketKind::Lww | BucketKind::Typed => {
+                view.is_primary(group, self.peers.me)
+                    && self.topology.is_complete(view, group, is_strict) == Ok(true)
+            }
+        };
+        let incomplete = placements(view, bucket).filter(|(group, placement)| {
+            is_selected(*group, only)
+                && placement.read_replicas().contains(&self.peers.me)
+                && !is_complete(*group)
+        });
+        let incomplete = incomplete.map(|(group, _)| group.partition).collect();
+        if matches!(scanned, ScanResponse::ChangeLog(_)) {
+            // If a crash took back the returned offset, the watcher would have to start over.
+            self.replica.until_durable(self.store.barrier()).await?;
+        }
         Ok((scanned, incomplete))
     }
 
@@ -256,7 +277,7 @@ impl NodeService {
     }
 
     /// Converts a stored key to the form in which clients write it.
-    pub(super) fn client_key(&self, key: &Bytes) -> Bytes {
+    pub(crate) fn client_key(&self, key: &Bytes) -> Bytes {
         match self.config.parameters.key_space {
             KeySpace::Bytes => key.clone(),
             KeySpace::Integers => KeySpace::Integers.display(key).into(),

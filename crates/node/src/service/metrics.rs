@@ -8,7 +8,7 @@ use chinwag_membership::NodeId;
 use chinwag_protocol::auth::CredentialStatus;
 use chinwag_protocol::metrics::{Metric, sample};
 use chinwag_protocol::wire::{MemberChangeKind, MemberState};
-use chinwag_storage::HintBacklog;
+use chinwag_storage::{HintBacklog, StoreStatistics};
 use chinwag_topology::ReplicaGroup;
 
 use super::NodeService;
@@ -36,6 +36,8 @@ pub(crate) async fn metrics(service: &NodeService) -> Vec<Metric> {
     hints(service, &mut metrics);
     anti_entropy(service, &mut metrics);
     storage(service, &mut metrics);
+    caches_and_engine(service, &mut metrics);
+    background(service, &mut metrics);
     queues(service, &mut metrics);
     metrics
 }
@@ -274,6 +276,31 @@ fn storage(service: &NodeService, metrics: &mut Vec<Metric>) {
     metrics.push(catalog::STORAGE_CORRUPT_RECORDS.with_value(counters.corrupt_records));
     metrics.push(catalog::STORAGE_DUPLICATE_DOTS.with_value(counters.reused_dots));
     metrics.push(catalog::STORAGE_ACTOR_CHANGES.with_value(counters.actor_renewals));
+}
+
+fn caches_and_engine(service: &NodeService, metrics: &mut Vec<Metric>) {
+    let StoreStatistics { key_cache_hits, key_cache_misses, engine } = service.store.statistics();
+    let lookups = [
+        ("key", "hit", key_cache_hits),
+        ("key", "miss", key_cache_misses),
+        ("block", "hit", engine.block_cache_hits),
+        ("block", "miss", engine.block_cache_misses),
+    ];
+    let lookups =
+        lookups.map(|(cache, result, count)| sample(&[("cache", cache), ("result", result)], count));
+    metrics.push(catalog::STORAGE_CACHE_LOOKUPS.with_samples(lookups.into()));
+    metrics.push(catalog::STORAGE_FLUSHES.with_value(engine.flushes));
+    metrics.push(catalog::STORAGE_COMPACTIONS.with_value(engine.compactions));
+    metrics.push(catalog::STORAGE_LEVEL0_FILES.with_value(engine.level0_files));
+    metrics.push(catalog::STORAGE_SSTABLE_BYTES.with_value(engine.sstable_bytes));
+}
+
+fn background(service: &NodeService, metrics: &mut Vec<Metric>) {
+    let budget = &service.context.background;
+    metrics.push(catalog::BACKGROUND_WORK.with_value(budget.worked.total_ms()));
+    let throttled = [("requests", &budget.throttled), ("bandwidth", &service.repair.bandwidth().throttled)];
+    let throttled = throttled.map(|(limit, time)| sample(&[("limit", limit)], time.total_ms()));
+    metrics.push(catalog::BACKGROUND_THROTTLED.with_samples(throttled.into()));
 }
 
 fn queues(service: &NodeService, metrics: &mut Vec<Metric>) {

@@ -15,7 +15,7 @@ use crate::cluster::wire::{PeerRequest, PeerResponse};
 use crate::coordinator::StalenessCounts;
 use crate::coordinator::outcomes::Responder;
 use crate::registers::state_transfer;
-use crate::repair::{anti_entropy, reclamation};
+use crate::repair::{anti_entropy, hints, reclamation};
 use crate::reply::{ReplyBatch, ReplyHandle};
 
 impl NodeService {
@@ -47,6 +47,10 @@ impl NodeService {
             PeerRequest::Register { key, epoch_tag, request } => {
                 self.registers.paxos.handle_request(&key, epoch_tag, request, responder(reply()));
             }
+            PeerRequest::DeliverHints { epoch_tag, hints } => self
+                .spawn_handler(reply(), async move |node| {
+                    hints::handle_delivery(&node.repair, epoch_tag, &hints).await
+                }),
             PeerRequest::Membership(bytes) => self.handle_push_pull(bytes, reply()),
             PeerRequest::Time => self.spawn_handler(reply(), async |node| node.time_response()),
             PeerRequest::CheckWritable => self.spawn_handler(reply(), async |node| {

@@ -1,6 +1,7 @@
 //! Cluster status, assembled from the reports of all nodes. A node that does not respond is treated as
 //! holding no data.
 
+mod transfers;
 mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,7 +9,7 @@ use std::num::NonZeroU16;
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
-use chinwag_protocol::admin::{ClusterStatus, MemberStatus, NodeStatus, NodeUsage};
+use chinwag_protocol::admin::{ClusterStatus, IncomingTransfer, MemberStatus, NodeStatus, NodeUsage};
 use chinwag_protocol::staleness::{FreshnessCounts, StaleReads};
 use chinwag_protocol::tls::TlsMode;
 use chinwag_protocol::wire::Response;
@@ -37,10 +38,15 @@ impl NodeService {
         let newest = &*view.configuration;
         let (diverged, reports) =
             reports.into_iter().partition(|(_, report)| has_diverged(newest.id(), &report.configuration_id));
-        let (staleness, settings) =
-            tokio::join!(biased; self.staleness(&reports), self.settings_of(&reports));
+        let (staleness, settings, transfers) = tokio::join!(
+            biased;
+            self.staleness(&reports),
+            self.settings_of(&reports),
+            self.transfers(&view, &reports),
+        );
         let clock_offsets_ms = self.context.cluster_time.skewed_offsets_ms(self.peers.me);
-        let snapshot = StatusSnapshot { view: &view, newest, reports, diverged, settings, clock_offsets_ms };
+        let snapshot =
+            StatusSnapshot { view: &view, newest, reports, diverged, settings, transfers, clock_offsets_ms };
         Response::Status(Box::new(snapshot.status(self.peers.me, staleness)))
     }
 
@@ -85,6 +91,24 @@ impl NodeService {
         join_all(requests).await.into_iter().flatten().collect()
     }
 
+    /// Estimates the progress of each node in `reports` that is receiving keys.
+    async fn transfers(
+        &self,
+        view: &ClusterView,
+        reports: &NodeReports,
+    ) -> BTreeMap<NodeId, IncomingTransfer> {
+        if reports.values().all(|report| report.incoming.is_empty()) {
+            return BTreeMap::new();
+        }
+        let requests = reports.keys().map(|&node| async move {
+            if node == self.peers.me {
+                return Some((node, self.storage_usage()));
+            }
+            Some((node, timeout(DETAILS_TIMEOUT, self.peers.storage_usage(node)).await.ok()?.ok()?))
+        });
+        transfers::estimate(view, reports, &join_all(requests).await.into_iter().flatten().collect())
+    }
+
     /// Sums the staleness statistics of the nodes in `reports`.
     async fn staleness(&self, reports: &NodeReports) -> Vec<StaleReads> {
         let others = reports.keys().filter(|&&it| it != self.peers.me);
@@ -118,6 +142,7 @@ struct StatusSnapshot<'a> {
     /// The reports of nodes whose configuration has diverged from this node's.
     diverged: NodeReports,
     settings: BTreeMap<NodeId, NodeSettings>,
+    transfers: BTreeMap<NodeId, IncomingTransfer>,
     /// The nodes whose wall clocks are wrong, and how far each is ahead.
     clock_offsets_ms: BTreeMap<NodeId, i64>,
 }
@@ -196,6 +221,7 @@ impl StatusSnapshot<'_> {
             usage: report
                 .or_else(|| self.diverged.get(&id))
                 .map(|it| NodeUsage { keys: it.keys, hints: it.hints }),
+            transfer: self.transfers.get(&id).cloned(),
         }
     }
 

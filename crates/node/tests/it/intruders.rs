@@ -264,6 +264,7 @@ async fn large_responses_are_subject_to_backpressure() {
     let epoch_tag = a.configuration().epoch_tag(ReplicaGroup { partition, n: 1 });
     let read = codec::encode(&(READ, key, epoch_tag, [false; 3], None::<()>, None::<()>));
     let get = codec::encode(&Request::Get {
+        entries: Vec::new(),
         bucket: None,
         key: "key".into(),
         options: RequestOptions {

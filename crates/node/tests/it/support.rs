@@ -115,6 +115,7 @@ fn environment_with(engine: Arc<dyn Engine>) -> Environment {
         tracer: None,
         message_tap: None,
         processor: None,
+        idle_timer: Arc::default(),
         scheduling_delay: Environment::OS_SCHEDULING_DELAY,
     }
 }

@@ -80,7 +80,8 @@ pub async fn replicas_converge(
 }
 
 /// Waits until all replicas of each key hold the same versions and `is_finished` returns true, or until
-/// `deadline`. With an `inspector`, the `clients` only confirm the final state.
+/// `deadline`. With an `inspector`, the keys are those that it inspects instead of those in `placements`, and
+/// the `clients` only confirm the final state.
 pub(super) async fn wait_for_convergence(
     clients: &StoreClients,
     placements: &Placements,
@@ -90,16 +91,7 @@ pub(super) async fn wait_for_convergence(
     deadline: Instant,
 ) -> ConvergenceTimes {
     let start = Instant::now();
-    let keys: Vec<String> = placements.keys().cloned().collect();
-    let mut converged_since = vec![None; keys.len()];
-    // Records the result of a comparison that has just ended, and returns true if all keys have converged.
-    let mut record = |unconverged: BTreeSet<String>| {
-        let now = Instant::now();
-        for (key, since) in keys.iter().zip(&mut converged_since) {
-            *since = (!unconverged.contains(key)).then(|| since.unwrap_or(now));
-        }
-        unconverged.is_empty()
-    };
+    let mut tracker = ConvergenceTracker::default();
     let mut is_converged = false;
     let mut last_fingerprint = None;
     let mut inspected_at = start;
@@ -110,20 +102,20 @@ pub(super) async fn wait_for_convergence(
             let fingerprint = Some(inspector.fingerprint());
             let is_overdue = !is_converged && inspected_at.elapsed() >= UNCHANGED_POLL_INTERVAL;
             if fingerprint != last_fingerprint || is_overdue {
-                is_converged = record(inspector.unconverged_keys());
+                is_converged = tracker.record(inspector.unconverged_keys());
                 last_fingerprint = fingerprint;
                 inspected_at = Instant::now();
             }
             if is_converged && was_finished {
-                is_converged = record(read_unconverged_keys(clients, &keys, &inspector.placements()).await);
+                is_converged = tracker.record(read_unconverged_inspected_keys(clients, inspector).await);
             }
             pause = pause.min((start.elapsed() / INSPECTIONS_PER_ELAPSED).max(INSPECTION_INTERVAL_MIN));
         } else {
-            is_converged = record(read_unconverged_keys(clients, &keys, placements).await);
+            is_converged = tracker.record(read_unconverged_keys(clients, placements).await);
         }
         let is_done = is_converged && was_finished;
         if is_done || Instant::now() >= deadline {
-            let times: Vec<Instant> = converged_since.into_iter().flatten().collect();
+            let times = tracker.into_times(inspector.map_or(placements.len(), ReplicaInspector::key_count));
             let all = is_done.then(|| times.iter().copied().fold(start, Instant::max));
             return ConvergenceTimes { all, keys: times };
         }
@@ -132,16 +124,57 @@ pub(super) async fn wait_for_convergence(
 }
 
 /// Reads all replicas, and returns the keys whose replicas differ or do not all respond.
-async fn read_unconverged_keys(
-    clients: &StoreClients,
-    keys: &[String],
-    placements: &Placements,
-) -> BTreeSet<String> {
+async fn read_unconverged_keys(clients: &StoreClients, placements: &Placements) -> BTreeSet<String> {
     let owners = owners(placements);
-    let state = read_replicas(clients, keys).await;
+    let state = read_replicas(clients, &Vec::from_iter(placements.keys().cloned())).await;
     let divergent = not_converged(&state, &owners).into_iter().map(|violation| violation.key);
     let unread = owners
         .into_iter()
         .filter(|(_, owners)| !owners.iter().all(|owner| state.replicas.contains_key(owner)));
     divergent.chain(unread.map(|(key, _)| key)).collect()
+}
+
+/// Like [`read_unconverged_keys`], for the keys of `inspector`. The replicas of a key that no node stores
+/// agree.
+async fn read_unconverged_inspected_keys(
+    clients: &StoreClients,
+    inspector: &ReplicaInspector,
+) -> BTreeSet<String> {
+    let state = read_replicas(clients, &[]).await;
+    let owners = owners(&inspector.placements(state.keys()));
+    let divergent = not_converged(&state, &owners).into_iter().map(|violation| violation.key);
+    divergent.chain(inspector.keys_owned_by(|owner| !state.replicas.contains_key(owner))).collect()
+}
+
+/// Tracks since when each key has been converged. Only the keys that a comparison has found unconverged take
+/// memory and time.
+#[derive(Debug, Default)]
+struct ConvergenceTracker {
+    first_comparison: Option<Instant>,
+    unconverged: BTreeSet<String>,
+    /// The keys that were unconverged and no longer are, each with the time of the comparison that found it
+    /// so.
+    converged_since: BTreeMap<String, Instant>,
+}
+
+impl ConvergenceTracker {
+    /// Records the result of a comparison that has just ended, and returns true if all keys have converged.
+    fn record(&mut self, unconverged: BTreeSet<String>) -> bool {
+        let now = Instant::now();
+        self.first_comparison.get_or_insert(now);
+        self.converged_since.extend(self.unconverged.difference(&unconverged).map(|key| (key.clone(), now)));
+        for key in &unconverged {
+            self.converged_since.remove(key);
+        }
+        self.unconverged = unconverged;
+        self.unconverged.is_empty()
+    }
+
+    /// Returns the time at which each converged key converged, out of `key_count` keys.
+    fn into_times(self, key_count: usize) -> Vec<Instant> {
+        let never_unconverged = key_count - self.unconverged.len() - self.converged_since.len();
+        let first =
+            self.first_comparison.into_iter().flat_map(|time| std::iter::repeat_n(time, never_unconverged));
+        first.chain(self.converged_since.into_values()).collect()
+    }
 }

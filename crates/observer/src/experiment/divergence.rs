@@ -1,6 +1,9 @@
 //! Divergence over time: periodically inspects the nodes' stores in process, and counts the keys whose
-//! replicas differ. Sampling sends no messages, so it does not affect the run.
+//! replicas differ. Sampling sends no messages, so it does not affect the run. It reads only the
+//! partitions whose Merkle trees differ, so its cost does not grow with the number of keys that are never
+//! written.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -27,7 +30,8 @@ pub struct ReplicaInspector(Arc<Mutex<InspectorState>>);
 
 #[derive(Debug, Default)]
 struct InspectorState {
-    placements: Placements,
+    /// The keys to inspect, by partition.
+    partitions: BTreeMap<u16, WatchedPartition>,
     nodes: BTreeMap<String, ReplicaHandle>,
     /// Every configuration that was seen on any node, by epoch.
     configurations: BTreeMap<Epoch, Arc<ClusterConfiguration>>,
@@ -39,6 +43,23 @@ struct InspectorState {
     starts: u64,
 }
 
+#[derive(Debug, Default)]
+struct WatchedPartition {
+    /// The keys, in sorted order.
+    keys: Vec<String>,
+    /// The names of the partition's primaries in the newest configuration.
+    owners: Vec<String>,
+}
+
+impl WatchedPartition {
+    fn contains(&self, key: &str) -> bool {
+        self.keys.binary_search_by(|watched| watched.as_str().cmp(key)).is_ok()
+    }
+}
+
+/// The dots of the live versions of each key that has any.
+type PartitionVersions = BTreeMap<String, BTreeSet<WireDot>>;
+
 impl InspectorState {
     fn running(&self) -> Vec<(String, Arc<Node>)> {
         let running = |(name, replica): (&String, &ReplicaHandle)| match replica {
@@ -48,11 +69,44 @@ impl InspectorState {
         self.nodes.iter().filter_map(running).collect()
     }
 
-    /// Returns true if the replicas of `key` do not all hold the same versions.
-    fn is_divergent(&self, key: &str, placement: &KeyPlacement) -> bool {
-        let mut versions = placement.owners.iter().map(|it| self.nodes.get(it).map(|it| it.versions(key)));
-        let first = versions.next();
-        versions.any(|other| first.as_ref() != Some(&other))
+    /// Returns the keys whose replicas do not all hold the same versions.
+    fn divergent_keys(&self) -> BTreeSet<String> {
+        let mut divergent = BTreeSet::new();
+        for (&partition, watched) in &self.partitions {
+            let replicas = Vec::from_iter(watched.owners.iter().filter_map(|owner| self.nodes.get(owner)));
+            let fingerprints = BTreeSet::from_iter(replicas.iter().map(|it| it.fingerprint(partition)));
+            if fingerprints.len() == 1 && !fingerprints.contains(&None) {
+                continue;
+            }
+            let versions = Vec::from_iter(replicas.iter().map(|it| it.versions(partition)));
+            let differs =
+                |key: &&String| versions.windows(2).any(|pair| pair[0].get(*key) != pair[1].get(*key));
+            let stored = versions.iter().flat_map(|versions| versions.keys());
+            divergent.extend(stored.filter(differs).filter(|key| watched.contains(key)).cloned());
+        }
+        divergent
+    }
+
+    /// Returns the keys that have a primary for which `is_selected` returns true.
+    fn keys_owned_by(&self, is_selected: impl Fn(&String) -> bool) -> impl Iterator<Item = String> {
+        let owned = self.partitions.values().filter(move |watched| watched.owners.iter().any(&is_selected));
+        owned.flat_map(|watched| watched.keys.iter().cloned())
+    }
+
+    /// Returns the partition of a key, or `None` if the key is invalid or no configuration is known.
+    fn partition_of(&self, key: &str) -> Option<u16> {
+        let parameters = self.configurations.values().next()?.parameters();
+        let key = parameters.key_space.parse(key.as_bytes()).ok()?;
+        Some(parameters.partitions.of(parameters.partitioner.position(&key)).0)
+    }
+
+    /// Sets the primaries of all partitions from `configuration`.
+    fn place(&mut self, configuration: &ClusterConfiguration) {
+        let n = configuration.parameters().n.get();
+        for (&partition, watched) in &mut self.partitions {
+            let owners = configuration.placement(ReplicaGroup { partition, n }).read_replicas();
+            watched.owners = owners.iter().map(|id| configuration.members()[id].name.to_string()).collect();
+        }
     }
 
     /// Records the nodes' current configurations, and updates the key placements from the newest one.
@@ -64,15 +118,8 @@ impl InspectorState {
                 continue;
             }
             let epoch = configuration.id().epoch();
-            let n = configuration.parameters().n.get();
             if self.configurations.last_key_value().is_some_and(|(newest, _)| *newest < epoch) {
-                for placement in self.placements.values_mut() {
-                    let owners = configuration
-                        .placement(ReplicaGroup { partition: placement.partition, n })
-                        .read_replicas();
-                    placement.owners =
-                        owners.iter().map(|id| configuration.members()[id].name.to_string()).collect();
-                }
+                self.place(&configuration);
             }
             if epoch > 0
                 && *self.configurations.entry(epoch).or_insert_with(|| configuration.clone()) != configuration
@@ -88,27 +135,52 @@ impl InspectorState {
 enum ReplicaHandle {
     Running(Weak<Node>),
     /// A snapshot of a crashed node's versions, taken at the crash.
-    Down(BTreeMap<String, BTreeSet<WireDot>>),
+    Down(BTreeMap<u16, PartitionVersions>),
 }
 
 impl ReplicaHandle {
-    /// Returns the dots of a key's live versions; empty if the key is deleted. An unreadable record counts as
-    /// absent.
-    fn versions(&self, key: &str) -> BTreeSet<WireDot> {
+    /// Returns a hash of the partition's records, if the node is running and knows the hash.
+    fn fingerprint(&self, partition: u16) -> Option<u128> {
+        match self {
+            Self::Running(node) => node.upgrade()?.partition_fingerprint(partition),
+            Self::Down(_) => None,
+        }
+    }
+
+    /// Returns the versions of the partition's keys. Unreadable records count as absent.
+    fn versions(&self, partition: u16) -> Cow<'_, PartitionVersions> {
         let versions = match self {
-            Self::Running(node) => node.upgrade().and_then(|node| node.versions(key).ok()),
-            Self::Down(disk) => disk.get(key).cloned(),
+            Self::Running(node) => {
+                node.upgrade().and_then(|it| it.partition_versions(partition).ok()).map(Cow::Owned)
+            }
+            Self::Down(disk) => disk.get(&partition).map(Cow::Borrowed),
         };
         versions.unwrap_or_default()
     }
 }
 
 impl ReplicaInspector {
-    /// Sets the keys to inspect, and their placements.
-    pub(super) fn watch(&self, placements: &Placements) {
+    /// Sets the keys to inspect. The cluster must have a configuration.
+    pub(super) fn watch(&self, keys: &[String]) {
         let mut state = self.0.lock();
-        state.placements.clone_from(placements);
         state.refresh_placements();
+        let mut partitions = BTreeMap::<_, WatchedPartition>::new();
+        for (partition, key) in keys.iter().filter_map(|key| Some((state.partition_of(key)?, key))) {
+            partitions.entry(partition).or_default().keys.push(key.clone());
+        }
+        for watched in partitions.values_mut() {
+            watched.keys.sort_unstable();
+            watched.keys.dedup();
+        }
+        state.partitions = partitions;
+        if let Some(newest) = state.configurations.values().next_back().cloned() {
+            state.place(&newest);
+        }
+    }
+
+    /// Returns the number of keys that are inspected.
+    pub(super) fn key_count(&self) -> usize {
+        self.0.lock().partitions.values().map(|watched| watched.keys.len()).sum()
     }
 
     /// Records the nodes' current configurations, in which [`forks`](Self::forks) are found.
@@ -116,11 +188,21 @@ impl ReplicaInspector {
         self.0.lock().refresh_placements();
     }
 
-    /// Returns the current placement of the keys.
-    pub(super) fn placements(&self) -> Placements {
+    /// Returns the current placement of those of `keys` that are inspected.
+    pub(super) fn placements<'a>(&self, keys: impl IntoIterator<Item = &'a str>) -> Placements {
         let mut state = self.0.lock();
         state.refresh_placements();
-        state.placements.clone()
+        let place = |key: &str| {
+            let partition = state.partition_of(key)?;
+            let watched = state.partitions.get(&partition).filter(|watched| watched.contains(key))?;
+            Some((key.to_owned(), KeyPlacement { partition, owners: watched.owners.clone() }))
+        };
+        BTreeSet::from_iter(keys).into_iter().filter_map(place).collect()
+    }
+
+    /// Returns the inspected keys that have a primary for which `is_selected` returns true.
+    pub(super) fn keys_owned_by(&self, is_selected: impl Fn(&String) -> bool) -> Vec<String> {
+        self.0.lock().keys_owned_by(is_selected).collect()
     }
 
     pub(super) fn fingerprint(&self) -> ClusterFingerprint {
@@ -173,11 +255,11 @@ impl ReplicaInspector {
     /// Snapshots the versions of a node that is about to crash. The snapshot represents the node until it
     /// restarts.
     pub(super) fn record_crash(&self, name: &str) {
-        let InspectorState { placements, nodes, .. } = &mut *self.0.lock();
+        let InspectorState { partitions, nodes, .. } = &mut *self.0.lock();
         if let Some(replica) = nodes.get_mut(name) {
-            *replica = ReplicaHandle::Down(
-                placements.keys().map(|key| (key.clone(), replica.versions(key))).collect(),
-            );
+            let versions =
+                partitions.keys().map(|&partition| (partition, replica.versions(partition).into_owned()));
+            *replica = ReplicaHandle::Down(versions.collect());
         }
     }
 
@@ -197,8 +279,7 @@ impl ReplicaInspector {
 
     /// Returns the number of keys whose replicas do not all hold the same versions.
     fn count_divergent_keys(&self) -> u64 {
-        let state = self.0.lock();
-        state.placements.iter().filter(|(key, placement)| state.is_divergent(key, placement)).count() as u64
+        self.0.lock().divergent_keys().len() as u64
     }
 
     /// Returns the keys whose replicas differ or are not all running.
@@ -206,10 +287,9 @@ impl ReplicaInspector {
         let mut state = self.0.lock();
         state.refresh_placements();
         let is_running = |node: &String| matches!(state.nodes.get(node), Some(ReplicaHandle::Running(_)));
-        let unconverged = state.placements.iter().filter(|(key, placement)| {
-            !placement.owners.iter().all(is_running) || state.is_divergent(key, placement)
-        });
-        unconverged.map(|(key, _)| key.clone()).collect()
+        let mut unconverged = state.divergent_keys();
+        unconverged.extend(state.keys_owned_by(|node| !is_running(node)));
+        unconverged
     }
 }
 
@@ -245,7 +325,7 @@ impl DivergenceSampler {
 
     /// Returns the number of keys that are sampled.
     pub(super) fn keys(&self) -> u64 {
-        self.replicas.0.lock().placements.len() as u64
+        self.replicas.key_count() as u64
     }
 
     /// Takes a final sample and returns all samples.

@@ -3,7 +3,6 @@
 use std::error::Error;
 use std::io;
 
-use chinwag_client::RequestError;
 use chinwag_fuzz_net::PlayError;
 use chinwag_sim::ClusterError;
 
@@ -29,9 +28,6 @@ pub enum ExperimentError {
     /// The scenario has simulated disks, and the experiment is not a simulation. Nothing was started.
     #[error("disk faults and the [disk] table work only in a simulation")]
     NeedsSimulation,
-    /// The placement of the keys could not be fetched from the cluster.
-    #[error("cannot fetch the ring from the cluster: {0}")]
-    Ring(#[source] RequestError),
     /// A node's data could not be read after the workload. The history is complete.
     #[error(
         "cannot check for lost writes, because the final read of {node} failed{}",
@@ -65,7 +61,6 @@ impl ExperimentError {
             Self::Play { hint, .. } => return hint.clone(),
             Self::Workload(error) => return error.hint(),
             Self::NeedsSimulation => "run without --live or --store",
-            Self::Ring(error) => return error.hint(),
             Self::UnreadableReplica { .. } => {
                 "check that every node is running and can be read at the end of the run"
             }

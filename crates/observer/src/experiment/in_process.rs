@@ -20,7 +20,7 @@ use super::divergence::ReplicaInspector;
 use super::driver::session_clients;
 use super::error::ExperimentError;
 use super::events::is_buffered;
-use super::placement::{Placements, fetch_placements};
+use super::placement::Placements;
 use super::recorder::Recorder;
 use super::registers::RegisterClient;
 use super::results::{ExperimentResults, QueuePeak};
@@ -39,7 +39,6 @@ use crate::workload::{ArrivalProcess, SessionRouting, Workload};
 #[derive(Debug)]
 pub(super) struct InProcessSystem {
     cluster: Cluster,
-    placements: Placements,
     /// The watch and the listings that accompany the workload, if the scenario asks for them.
     watchers: Option<Watchers>,
 }
@@ -62,7 +61,7 @@ impl SystemUnderTest for InProcessSystem {
     }
 
     fn placements(&self) -> &Placements {
-        &self.placements
+        const { &Placements::new() }
     }
 
     fn nodes(&self) -> StoreClients {
@@ -105,14 +104,11 @@ impl SystemUnderTest for InProcessSystem {
 }
 
 impl InProcessSystem {
-    /// Wraps a started cluster, and locates the replicas of `keys`.
-    pub(super) async fn new(cluster: Cluster, keys: &[String]) -> Result<Self, ExperimentError> {
+    /// Wraps a started cluster, in which the replicas of `keys` must converge.
+    pub(super) fn new(cluster: Cluster, keys: &[String]) -> Self {
         // The acceptors of a register never have to converge, so no keys are compared.
-        let compared = if cluster.plan().has_registers() { &[] } else { keys };
-        let client = cluster.clients().values().next().expect("a cluster has nodes");
-        let placements = fetch_placements(client, compared).await.map_err(ExperimentError::Ring)?;
-        cluster.replicas().watch(&placements);
-        Ok(Self { cluster, placements, watchers: None })
+        cluster.replicas().watch(if cluster.plan().has_registers() { &[] } else { keys });
+        Self { cluster, watchers: None }
     }
 
     async fn check_and_shut_down(self, run: FinishedRun<'_>, results: &mut ExperimentResults) {
@@ -121,7 +117,7 @@ impl InProcessSystem {
         let compact_history = &results.compact_history;
         let violations = &mut results.violations;
 
-        let placements = cluster.replicas().placements();
+        let placements = cluster.replicas().placements(run.state.keys().chain(compact_history.key_names()));
         violations.extend(data_violations(
             &results.history,
             compact_history,

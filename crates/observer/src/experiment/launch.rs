@@ -104,7 +104,7 @@ impl Experiment {
         // A sample reads the disks, and may thus find corruption. A replay must find it at the same time.
         runner.samples_divergence = is_traced || testbed.has_faulty_disks();
         let cluster = Cluster::start(plan, testbed, is_traced.then(Arc::default), seed).await?;
-        let system = InProcessSystem::new(cluster, if is_checked { runner.keys() } else { &[] }).await?;
+        let system = InProcessSystem::new(cluster, if is_checked { runner.keys() } else { &[] });
         runner.run(Box::new(system)).await
     }
 

@@ -158,9 +158,10 @@ impl Runner<'_> {
         let placements = system.placements().clone();
         let nodes = system.nodes();
         let inspector = system.inspector();
+        let key_count = inspector.as_ref().map_or(placements.len(), ReplicaInspector::key_count);
         let mut sampler = inspector
             .clone()
-            .filter(|_| samples_divergence && !placements.is_empty())
+            .filter(|_| samples_divergence && key_count > 0)
             .map(|inspector| DivergenceSampler::new(inspector, zero));
         let (loaded, config) = prepare(&mut plan, &clients, &recorder, zero, duration, writes_until).await;
         let start = config.start;
@@ -225,7 +226,7 @@ impl Runner<'_> {
             faults: FaultTimeline::new(&scenario).periods(start - zero),
             divergence,
             region_bytes,
-            convergence: Convergence::new(placements.len() as u64, keys_converged_after),
+            convergence: Convergence::new(key_count as u64, keys_converged_after),
             ..ExperimentResults::default()
         };
         let run = FinishedRun {

@@ -35,7 +35,8 @@ pub trait SystemUnderTest {
         recorder: &'a Recorder,
     ) -> LocalBoxFuture<'a, (Vec<NodeClient>, Instant)>;
 
-    /// Returns the placement of the keys whose replicas must converge.
+    /// Returns the placement of the keys whose replicas must converge. The result is empty if the
+    /// [`inspector`](Self::inspector) knows those keys.
     fn placements(&self) -> &Placements;
 
     /// Returns the clients through which the runner reads each node's local state.
@@ -91,7 +92,7 @@ pub struct FinishedRun<'a> {
     pub workload: &'a Workload,
     /// All keys of the workload, including the inserted ones.
     pub keys: &'a [String],
-    /// The placement of the keys when the run began.
+    /// The result of [`SystemUnderTest::placements`].
     pub placements: &'a Placements,
     /// The history's time zero.
     pub zero: Instant,

@@ -121,9 +121,9 @@ pub struct WorkloadSpec {
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub probe_until: Duration,
-    /// Initial number of keys, up to 100000, or up to 256 with the four-node preset. Default: 256.
-    #[serde(deserialize_with = "integer::<_, _, 1, 100_000>")]
-    #[schemars(range(min = 1, max = 100_000))]
+    /// Initial number of keys, up to 1000000, or up to 256 with the four-node preset. Default: 256.
+    #[serde(deserialize_with = "integer::<_, _, 1, 1_000_000>")]
+    #[schemars(range(min = 1, max = 1_000_000))]
     pub records: u32,
     /// Distribution of keys: uniform, zipfian, zipf, latest, hotspot, exponential or sequential. Default: latest
     /// for the workload `d`, otherwise zipfian.

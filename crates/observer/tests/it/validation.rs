@@ -95,7 +95,7 @@ impl ModelValidation {
         };
         let cluster =
             Cluster::start(plan, Testbed::simulated(table.clone()), Some(Arc::default()), self.seed).await?;
-        let roles = NodeRoles::assign(&cluster).await.map_err(ExperimentError::Ring)?;
+        let roles = NodeRoles::assign(&cluster).await.expect("the nodes locate the keys");
         self.set_links(&table, &roles);
         let start = Instant::now();
         let mut operations = self.drive(&cluster, &roles, start).await;

@@ -11,6 +11,7 @@ mod killed_replica;
 mod outages;
 mod routing;
 mod startup_time;
+mod transfers;
 mod zones;
 
 use std::collections::BTreeMap;

@@ -32,8 +32,8 @@ use super::writer::{
     WriterDriver, WriterStart,
 };
 use super::{
-    AdmissionError, CloseError, ColumnFamily, Commit, Engine, EngineHealth, Metadata, ReadError, RecordPage,
-    WriteBatch,
+    AdmissionError, CloseError, ColumnFamily, Commit, Engine, EngineHealth, EngineStatistics, Metadata,
+    ReadError, RecordPage, ScanLimit, WriteBatch,
 };
 use crate::format;
 
@@ -287,15 +287,15 @@ impl Engine for DiskEngine {
             .inspect_err(|error| files.schedule_salvage(error, || KeyRange::single(key)))
     }
 
-    fn scan(
+    fn scan_page(
         &self,
         family: ColumnFamily,
         from: &[u8],
         to: Option<&[u8]>,
-        limit: usize,
+        mut limit: ScanLimit,
     ) -> Result<RecordPage, ReadError> {
         let mut page = RecordPage::new();
-        if limit == 0 || to.is_some_and(|to| to <= from) {
+        if limit.is_zero() || to.is_some_and(|to| to <= from) {
             return Ok(page);
         }
         let files = self.files()?;
@@ -303,15 +303,16 @@ impl Engine for DiskEngine {
         loop {
             // The memtables are read first, so a record that is flushed meanwhile is still found in the
             // SSTables.
-            let MemtablePage { changes, more } = self.writer.memtable_range(family, &from, to, limit)?;
+            let MemtablePage { changes, more } =
+                self.writer.memtable_range(family, &from, to, limit.records)?;
             let end = changes.last().filter(|_| more).map(|(key, _)| format::successor(key));
             let keys = KeyRange::new(&from, end.as_deref().or(to));
             files
                 .sstables
                 .range(family, &keys)
-                .and_then(|stored| overlay_changes(&mut page, stored, changes, limit))
+                .and_then(|stored| limit.fill(&mut page, overlay_changes(stored, changes)))
                 .inspect_err(|error| files.schedule_salvage(error, || keys))?;
-            match end.filter(|_| page.len() < limit) {
+            match end.filter(|_| !limit.is_zero()) {
                 Some(end) => from = end,
                 None => return Ok(page),
             }
@@ -378,6 +379,10 @@ impl Engine for DiskEngine {
         {
             self.writer.request_flush();
         }
+    }
+
+    fn statistics(&self) -> EngineStatistics {
+        self.files().map(|files| files.sstables.statistics()).unwrap_or_default()
     }
 
     fn durability(&self) -> Option<Durability> {
@@ -552,33 +557,25 @@ impl WalSink for DiskSink {
     }
 }
 
-/// Fills `page` with the SSTable records `stored`, overlaid with the memtable's `changes`, up to `limit`
-/// records. Both inputs are in key order.
+/// The SSTable records `stored`, overlaid with the memtable's `changes`. Both inputs are in key order.
 fn overlay_changes(
-    page: &mut RecordPage,
     stored: impl Iterator<Item = Result<(Bytes, Bytes), ReadError>>,
     changes: Vec<(Bytes, Option<Bytes>)>,
-    limit: usize,
-) -> Result<(), ReadError> {
+) -> impl Iterator<Item = Result<(Bytes, Bytes), ReadError>> {
+    let mut stored = stored.peekable();
     let mut changes = changes.into_iter().peekable();
-    for entry in stored {
-        let (key, record) = entry?;
-        while page.len() < limit
-            && let Some((earlier, change)) = changes.next_if(|(changed_key, _)| *changed_key < key)
-        {
-            page.extend(change.map(|record| (earlier, record)));
+    std::iter::from_fn(move || {
+        loop {
+            let is_next = |(changed_key, _): &(Bytes, _)| {
+                stored.peek().is_none_or(|entry| entry.as_ref().is_ok_and(|(key, _)| changed_key <= key))
+            };
+            let Some((changed_key, change)) = changes.next_if(is_next) else { return stored.next() };
+            stored.next_if(|entry| entry.as_ref().is_ok_and(|(key, _)| *key == changed_key));
+            if let Some(record) = change {
+                return Some(Ok((changed_key, record)));
+            }
         }
-        if page.len() >= limit {
-            return Ok(());
-        }
-        match changes.next_if(|(changed_key, _)| *changed_key == key) {
-            Some((_, change)) => page.extend(change.map(|record| (key, record))),
-            None => page.push((key, record)),
-        }
-    }
-    let rest = changes.filter_map(|(key, change)| change.map(|record| (key, record)));
-    page.extend(rest.take(limit - page.len()));
-    Ok(())
+    })
 }
 
 fn unusable(path: &Path, source: io::Error) -> EngineOpenError {

@@ -6,7 +6,7 @@
 use super::commit::CommitTracker;
 use super::{
     AdmissionError, CloseError, ColumnFamily, Commit, CommitError, Engine, EngineHealth, ReadError,
-    RecordPage, WriteBatch,
+    RecordPage, ScanLimit, WriteBatch,
 };
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -179,12 +179,12 @@ impl Engine for FaultyEngine {
         Ok(self.0.lock().read(family)?.get(&family).and_then(|records| records.get(key).cloned()))
     }
 
-    fn scan(
+    fn scan_page(
         &self,
         family: ColumnFamily,
         from: &[u8],
         to: Option<&[u8]>,
-        limit: usize,
+        limit: ScanLimit,
     ) -> Result<RecordPage, ReadError> {
         let mut state = self.0.lock();
         let Some(records) = state.read(family)?.get(&family) else { return Ok(RecordPage::new()) };
@@ -193,7 +193,7 @@ impl Engine for FaultyEngine {
         }
         let range =
             records.range::<[u8], _>((Bound::Included(from), to.map_or(Bound::Unbounded, Bound::Excluded)));
-        Ok(range.take(limit).map(|(key, record)| (key.clone(), record.clone())).collect())
+        Ok(limit.collect(range))
     }
 
     fn admit(&self) -> Result<(), AdmissionError> {

@@ -5,7 +5,7 @@
 
 use super::{
     AdmissionError, CloseError, ColumnFamily, Commit, CommitError, Engine, EngineHealth, ReadError,
-    RecordPage, WriteBatch,
+    RecordPage, ScanLimit, WriteBatch,
 };
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -49,12 +49,12 @@ impl Engine for MemoryEngine {
         Ok(self.families()?.get(&family).and_then(|records| records.get(key).cloned()))
     }
 
-    fn scan(
+    fn scan_page(
         &self,
         family: ColumnFamily,
         from: &[u8],
         to: Option<&[u8]>,
-        limit: usize,
+        limit: ScanLimit,
     ) -> Result<RecordPage, ReadError> {
         let families = self.families()?;
         let upper = match to {
@@ -64,7 +64,7 @@ impl Engine for MemoryEngine {
         };
         let Some(records) = families.get(&family) else { return Ok(RecordPage::new()) };
         let range = records.range::<[u8], _>((Bound::Included(from), upper));
-        Ok(range.take(limit).map(|(key, record)| (key.clone(), record.clone())).collect())
+        Ok(limit.collect(range))
     }
 
     fn admit(&self) -> Result<(), AdmissionError> {

@@ -32,7 +32,8 @@ use super::sstables::describe_error;
 use super::writer::WriterStep;
 use super::{
     AdmissionError, CloseError, ColumnFamily, Commit, DiskEngine, DiskOptions, Durability, Engine,
-    EngineHealth, EngineOpenError, LossReport, ReadError, RecordPage, WriteBatch,
+    EngineHealth, EngineOpenError, EngineStatistics, LossReport, ReadError, RecordPage, ScanLimit,
+    WriteBatch,
 };
 
 /// The unit in which unsynced data reaches the disk, or does not.
@@ -400,15 +401,15 @@ impl Engine for SimulatedEngine {
         self.engine.get(family, key)
     }
 
-    fn scan(
+    fn scan_page(
         &self,
         family: ColumnFamily,
         from: &[u8],
         to: Option<&[u8]>,
-        limit: usize,
+        limit: ScanLimit,
     ) -> Result<RecordPage, ReadError> {
         self.check_read(family)?;
-        self.engine.scan(family, from, to, limit)
+        self.engine.scan_page(family, from, to, limit)
     }
 
     fn admit(&self) -> Result<(), AdmissionError> {
@@ -445,6 +446,10 @@ impl Engine for SimulatedEngine {
 
     fn release_memory(&self) {
         self.engine.release_memory();
+    }
+
+    fn statistics(&self) -> EngineStatistics {
+        self.engine.statistics()
     }
 
     fn durability(&self) -> Option<Durability> {

@@ -16,17 +16,21 @@ pub(super) use salvage::{CATALOG, DATABASE, LOSSES};
 
 use super::losses::{KeyRange, LossReport, LostRange};
 use super::memtable::Memtable;
-use super::{ColumnFamily, ReadError};
+use super::{ColumnFamily, EngineStatistics, ReadError};
 use bytes::Bytes;
 use lsm_tree::compaction::Leveled;
 use lsm_tree::config::{CompressionPolicy, PinningPolicy};
-use lsm_tree::{AbstractTree, AnyTree, Cache, Config, Guard, SeqNo, SequenceNumberCounter};
+use lsm_tree::{
+    AbstractTree, AnyTree, Cache, Config, Guard, InternalValue, SeqNo, SequenceNumberCounter, ValueType,
+};
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use salvage::{SalvagedFile, SsTableInventory};
 use std::fmt;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// The target size of the files that a compaction writes. Small files limit how much a compaction writes
 /// before it can delete its input, and so keep the disk reserve small.
@@ -55,6 +59,10 @@ pub(super) struct SsTables {
     maintenance: RwLock<()>,
     inventory: Mutex<SsTableInventory>,
     current: RwLock<CurrentTree>,
+    flushes: AtomicU64,
+    compactions: AtomicU64,
+    /// The result of [`file_bytes`] after the last change of the files.
+    bytes: AtomicU64,
 }
 
 /// The state that reads depend on.
@@ -72,6 +80,7 @@ impl SsTables {
     pub(super) fn open(root: &Path, cache_bytes: u64) -> lsm_tree::Result<Self> {
         let (inventory, tree) = SsTableInventory::open(root, cache_bytes)?;
         Ok(Self {
+            bytes: file_bytes(&tree).into(),
             root: root.to_owned(),
             cache_bytes,
             maintenance: RwLock::new(()),
@@ -81,6 +90,8 @@ impl SsTables {
                 unreported: LossReport::default(),
                 needs_reopening: false,
             }),
+            flushes: AtomicU64::new(0),
+            compactions: AtomicU64::new(0),
         })
     }
 
@@ -123,25 +134,31 @@ impl SsTables {
     /// The memtable flush: writes a memtable whose last batch has the number `last_batch` to a new SSTable,
     /// atomically and durably.
     pub(super) fn flush(&self, memtable: &Memtable, last_batch: u64) -> lsm_tree::Result<()> {
-        self.ingest(memtable.all(), last_batch)
+        self.add_run(memtable.all(), last_batch)
     }
 
-    /// Ingests records and deletions, which must be ordered by column family and key.
-    fn ingest(
+    /// Adds records and deletions to level 0. They must be ordered by column family and key.
+    ///
+    /// The library's bulk ingestion would do the same, but it does not keep the new filters in memory.
+    fn add_run(
         &self,
         records: impl IntoIterator<Item = (ColumnFamily, impl AsRef<[u8]>, Option<Bytes>)>,
         last_batch: u64,
     ) -> lsm_tree::Result<()> {
         self.change(|tree| {
-            let mut ingestion = tree.ingestion()?;
-            for (family, key, record) in records {
-                match record {
-                    Some(record) => ingestion.write(prefixed_key(family, key.as_ref()), record)?,
-                    None => ingestion.write_tombstone(prefixed_key(family, key.as_ref()))?,
-                }
+            let seqno = tree.get_highest_seqno().map_or(0, |highest| highest + 1);
+            let entry = |key, record: Option<Bytes>| match record {
+                Some(record) => InternalValue::from_components(key, record, seqno, ValueType::Value),
+                None => InternalValue::new_tombstone(key, seqno),
+            };
+            let entries = records
+                .into_iter()
+                .map(|(family, key, record)| entry(prefixed_key(family, key.as_ref()), record))
+                .chain([entry(LAST_BATCH.to_vec(), Some(last_batch.to_le_bytes().to_vec().into()))]);
+            if let Some((files, _no_blob_files)) = tree.flush_to_tables(entries.map(Ok))? {
+                tree.register_tables(&files, None, None, &[], 0)?;
             }
-            ingestion.write(LAST_BATCH, last_batch.to_le_bytes())?;
-            ingestion.finish()?;
+            self.flushes.fetch_add(1, Relaxed);
             self.inventory.lock().advance(last_batch);
             Ok(())
         })
@@ -159,14 +176,18 @@ impl SsTables {
                 || (Vec::from_iter((0..7).map(|level| tree.level_table_count(level))), tree.disk_space());
             let before = shape();
             tree.compact(strategy, NO_SNAPSHOT)?;
-            Ok(before != shape())
+            let has_compacted = before != shape();
+            self.compactions.fetch_add(has_compacted.into(), Relaxed);
+            Ok(has_compacted)
         })
     }
 
     /// Runs a major compaction: rewrites all files without deleted and overwritten records. The old and the
     /// new files are both on disk until it ends.
     pub(super) fn major_compact(&self) -> lsm_tree::Result<()> {
-        self.change(|tree| tree.major_compact(FILE_BYTES, NO_SNAPSHOT))
+        self.change(|tree| tree.major_compact(FILE_BYTES, NO_SNAPSHOT))?;
+        self.compactions.fetch_add(1, Relaxed);
+        Ok(())
     }
 
     /// Runs `change`, which may add and remove files, and then updates the catalog.
@@ -176,9 +197,16 @@ impl SsTables {
         let version = tree.current_version().id();
         let result = change(&tree)?;
         if tree.current_version().id() != version {
-            self.inventory.lock().update_catalog(&tree)?;
+            self.record_files(&tree)?;
         }
         Ok(result)
+    }
+
+    /// Updates the catalog and the total size after the files of `tree` have changed.
+    fn record_files(&self, tree: &AnyTree) -> io::Result<()> {
+        let mut inventory = self.inventory.lock();
+        self.bytes.store(file_bytes(tree), Relaxed);
+        inventory.update_catalog(tree)
     }
 
     /// Verifies the files that may contain keys of `suspect`, and salvages the corrupt ones. `None` means all
@@ -226,7 +254,7 @@ impl SsTables {
     fn reopen_if_needed(&self, _exclusive: &RwLockWriteGuard<'_, ()>) -> lsm_tree::Result<()> {
         if self.current.read().needs_reopening {
             let tree = open_tree(&self.root, self.cache_bytes)?;
-            self.inventory.lock().update_catalog(&tree)?;
+            self.record_files(&tree)?;
             let mut current = self.current.write();
             current.tree = tree;
             current.needs_reopening = false;
@@ -258,12 +286,24 @@ impl SsTables {
 
     /// The total size of the SSTable files in bytes.
     pub(super) fn bytes(&self) -> u64 {
-        self.tree().disk_space()
+        self.bytes.load(Relaxed)
     }
 
     /// The approximate number of records, including overwritten and deleted ones.
     pub(super) fn approximate_len(&self) -> usize {
         self.tree().approximate_len()
+    }
+
+    pub(super) fn statistics(&self) -> EngineStatistics {
+        let tree = self.tree();
+        EngineStatistics {
+            block_cache_hits: tree.metrics().block_load_cached_count() as u64,
+            block_cache_misses: tree.metrics().block_load_io_count() as u64,
+            flushes: self.flushes.load(Relaxed),
+            compactions: self.compactions.load(Relaxed),
+            level0_files: tree.level_table_count(0).unwrap_or(0) as u64,
+            sstable_bytes: self.bytes(),
+        }
     }
 
     fn tree(&self) -> AnyTree {
@@ -302,8 +342,11 @@ fn open_tree(root: &Path, cache_bytes: u64) -> lsm_tree::Result<AnyTree> {
     let tree = Config::new(root.join(DATABASE), seqno.clone(), visible.clone())
         .use_cache(Arc::new(Cache::with_capacity_bytes(cache_bytes)))
         .data_block_compression_policy(CompressionPolicy::all(file::COMPRESSION))
-        // Otherwise a get that misses the cache reads a file's whole filter and index.
-        .filter_block_partitioning_policy(PinningPolicy::all(true))
+        // A get checks the filter of every file in level 0, so those filters are whole and stay in memory.
+        // Each takes less than 1 % of its memtable. The other filters and all indexes are partitioned, so
+        // that their memory does not grow with the data. Pinning has no effect on a partitioned filter.
+        .filter_block_partitioning_policy(PinningPolicy::new([false, true]))
+        .filter_block_pinning_policy(PinningPolicy::all(true))
         .index_block_partitioning_policy(PinningPolicy::all(true))
         .open()?;
     let next = tree.get_highest_seqno().map_or(1, |highest| highest + 1);
@@ -363,6 +406,12 @@ pub(super) fn describe_error(error: &lsm_tree::Error) -> String {
     .to_owned()
 }
 
+/// The total length of the live files. The library's own figure leaves out their indexes and filters.
+fn file_bytes(tree: &AnyTree) -> u64 {
+    let length = |file: &lsm_tree::Table| file.path.metadata().map_or(0, |metadata| metadata.len());
+    tree.current_version().iter_tables().map(length).sum()
+}
+
 /// True if an I/O error means that a file is missing, truncated or invalid, rather than temporarily
 /// inaccessible.
 fn is_io_corruption(error: &io::Error) -> bool {
@@ -387,12 +436,49 @@ mod tests {
     }
 
     #[test]
+    fn statistics_match_the_files_and_the_reads() {
+        let directory = tempfile::tempdir().unwrap();
+        let sstables = SsTables::open(directory.path(), 1 << 20).unwrap();
+        let bytes_on_disk = || -> u64 {
+            let files = std::fs::read_dir(directory.path().join("db/tables")).unwrap();
+            files.map(|file| file.unwrap().metadata().unwrap().len()).sum()
+        };
+        // The keys of all three runs interleave, and each run has many blocks.
+        for run in 0..3_u32 {
+            let record =
+                |index: u32| (ColumnFamily::Keys, (3 * index + run).to_be_bytes(), Some(vec![0; 500].into()));
+            sstables.add_run((0..100).map(record), run.into()).unwrap();
+        }
+        let flushed = sstables.statistics();
+        assert_eq!((flushed.flushes, flushed.compactions, flushed.level0_files), (3, 0, 3));
+        assert_eq!(flushed.sstable_bytes, bytes_on_disk());
+
+        // The key is in the oldest run. The filters of the newer runs are in memory, so the get reads one
+        // index block, which the catalog has cached, and one data block.
+        let get = || {
+            let before = sstables.statistics();
+            sstables.get(ColumnFamily::Keys, &150_u32.to_be_bytes()).unwrap().unwrap();
+            let after = sstables.statistics();
+            (
+                after.block_cache_hits - before.block_cache_hits,
+                after.block_cache_misses - before.block_cache_misses,
+            )
+        };
+        assert_eq!([get(), get()], [(1, 1), (2, 0)]);
+
+        sstables.major_compact().unwrap();
+        let compacted = sstables.statistics();
+        assert_eq!((compacted.compactions, compacted.level0_files), (1, 0));
+        assert_eq!(compacted.sstable_bytes, bytes_on_disk());
+    }
+
+    #[test]
     fn major_compaction_drops_deleted_records() {
         let directory = tempfile::tempdir().unwrap();
         let sstables = SsTables::open(directory.path(), 1 << 20).unwrap();
         for record in [Some(Bytes::from("record")), None] {
             sstables
-                .ingest(
+                .add_run(
                     (0..1000_u32).map(|index| (ColumnFamily::Registers, index.to_be_bytes(), record.clone())),
                     1,
                 )

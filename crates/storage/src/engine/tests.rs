@@ -155,6 +155,23 @@ fn scan_respects_its_bounds_and_limit() {
 }
 
 #[test]
+fn scan_ends_with_the_record_that_reaches_its_byte_limit() {
+    for medium in media() {
+        let engine = medium.open();
+        engine.commit(batch(&["a", "c"].map(|key| (ColumnFamily::Keys, key, Some("1234"))))).wait().unwrap();
+        engine.close().unwrap();
+        // A disk engine now has two of the records in an SSTable, and the others in its memtable.
+        let engine = medium.open();
+        engine.commit(batch(&["b", "d"].map(|key| (ColumnFamily::Keys, key, Some("1234"))))).wait().unwrap();
+        for (bytes, count) in [(1, 1), (4, 1), (5, 2), (12, 3), (16, 4), (17, 4)] {
+            let limit = ScanLimit { records: 9, bytes };
+            let page = engine.scan_page(ColumnFamily::Keys, b"", None, limit).unwrap();
+            assert_eq!((page.len(), limit.is_reached_by(&page)), (count, bytes <= 16));
+        }
+    }
+}
+
+#[test]
 fn closed_engine_rejects_reads_and_writes() {
     for medium in media() {
         let engine = medium.open();

@@ -10,6 +10,7 @@ use quick_cache::{OptionsBuilder, Weighter};
 use siphasher::sip128::{Hasher128, SipHasher13};
 use std::fmt;
 use std::hash::{BuildHasherDefault, Hasher};
+use std::sync::Arc;
 
 /// The overhead of one cache entry in bytes: 64 in the array of entries, 8 for its share of the ghost entries,
 /// and up to 16 in the hash table.
@@ -24,6 +25,11 @@ const GHOSTS_PER_STATE: f64 = 0.125;
 const PARTS: u8 = 32;
 /// A state whose values average at least this many bytes is cached decoded, which takes hardly more memory.
 const SHARED_BYTES_MIN: usize = 4 << 10;
+/// A state with at least this many siblings is cached decoded, because decoding it would dominate each
+/// request.
+const DECODED_SIBLINGS_MIN: usize = 32;
+/// The allocations of a decoded sibling that [`KeyState::weight`] omits: a typed element and its buffers.
+const DECODED_SIBLING_BYTES: usize = 192;
 /// Under memory pressure, the cache keeps at least its configured size divided by this number.
 const MIN_CAPACITY_DIVISOR: u64 = 8;
 /// States below this average size share allocator pages with so many others that evicting them returns no
@@ -82,17 +88,17 @@ enum CachedState {
     /// The body of the state's record, which is several times smaller than the decoded state. Padding for a
     /// longer body may follow.
     Encoded(Box<[u8]>),
-    /// A decoded state, whose large values are shared with readers and writers instead of copied.
-    Decoded(Box<KeyState>),
+    /// A decoded state, which is shared with readers and writers instead of copied.
+    Decoded(Arc<KeyState>),
 }
 
 impl CacheEntry {
-    pub(super) fn state(&self) -> KeyState {
+    pub(super) fn state(&self) -> Arc<KeyState> {
         match &self.stored {
-            CachedState::Encoded(body) => {
-                postcard::from_bytes(body).expect("the cache contains only validly encoded key states")
-            }
-            CachedState::Decoded(state) => KeyState::clone(state),
+            CachedState::Encoded(body) => Arc::new(
+                postcard::from_bytes(body).expect("the cache contains only validly encoded key states"),
+            ),
+            CachedState::Decoded(state) => Arc::clone(state),
         }
     }
 }
@@ -146,14 +152,20 @@ impl KeyCache {
     }
 
     /// Caches `state`, whose encoding is `body`.
-    pub(super) fn insert(&mut self, key: &StoreKey, state: &KeyState, body: &[u8], entry_hash: EntryHash) {
+    pub(super) fn insert(
+        &mut self,
+        key: &StoreKey,
+        state: &Arc<KeyState>,
+        body: &[u8],
+        entry_hash: EntryHash,
+    ) {
         self.reserve_when_half_full();
         let hash = self.hash(key);
-        if body.len() >= SHARED_BYTES_MIN * state.siblings().len().max(1) {
-            return self.states.insert(
-                hash,
-                CacheEntry { stored: CachedState::Decoded(Box::new(state.clone())), entry_hash },
-            );
+        let siblings = state.siblings().len();
+        if siblings >= DECODED_SIBLINGS_MIN || body.len() >= SHARED_BYTES_MIN * siblings.max(1) {
+            return self
+                .states
+                .insert(hash, CacheEntry { stored: CachedState::Decoded(state.clone()), entry_hash });
         }
         if let Some(mut entry) = self.states.get_mut(&hash)
             && let CachedState::Encoded(before) = &mut entry.stored
@@ -211,7 +223,7 @@ impl Weighter<KeyHash, CacheEntry> for EntryWeighter {
     fn weight(&self, _: &KeyHash, entry: &CacheEntry) -> u64 {
         let bytes = match &entry.stored {
             CachedState::Encoded(body) => body.len(),
-            CachedState::Decoded(state) => state.weight(),
+            CachedState::Decoded(state) => state.weight() + DECODED_SIBLING_BYTES * state.siblings().len(),
         };
         ENTRY_BYTES + bytes as u64
     }
@@ -241,9 +253,10 @@ mod tests {
     use rand::{RngExt, SeedableRng};
 
     /// Caches a state with a value of `bytes` bytes, and returns the state.
-    fn insert_state(cache: &mut KeyCache, key: &StoreKey, bytes: usize) -> KeyState {
+    fn insert_state(cache: &mut KeyCache, key: &StoreKey, bytes: usize) -> Arc<KeyState> {
         let mut state = KeyState::default();
         state.put(&DotSet::EMPTY, Dot::new(Actor(1), 1), Content::Value(vec![7; bytes].into()), 0);
+        let state = Arc::new(state);
         cache.insert(key, &state, &encode_padded(0, &state, 0), EntryHash(bytes as u128));
         state
     }

@@ -63,7 +63,7 @@ impl StoreState {
             self.cache.remove(key);
             return false;
         }
-        let old = LoadedState { state: None, entry_hash: Some(entry_hash) };
+        let old = LoadedState { entry_hash: Some(entry_hash), ..LoadedState::default() };
         drop(self.write(key, &old, Some(&state), WriteBatch::default()));
         true
     }

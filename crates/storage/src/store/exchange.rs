@@ -9,10 +9,10 @@
 //! initiator                                      responder
 //!   snapshot, with its replica clock         ─►    snapshot, with its replica clock
 //!   (the Merkle trees are compared: each side learns the positions at which its own keys differ)
-//!   offer(its positions): every key there    ─►    merge_state(key, state), for each
-//!   merge_state(key, state), merge_absent    ◄─    next_response(): the keys whose states still differ
-//!   merge_state(key, state), for each        ◄─    offer(its positions), except keys that it received
-//!   next_response()                          ─►    merge_state(key, state), merge_absent(key)
+//!   offer(its positions): every key there    ─►    merge_states(page)
+//!   merge_states(page), merge_absent(key)    ◄─    next_response(): the keys whose states still differ
+//!   merge_states(page)                       ◄─    offer(its positions), except keys that it received
+//!   next_response()                          ─►    merge_states(page), merge_absent(key)
 //!   finish(is_complete)                     ◄─►    finish(is_complete)
 //! ```
 //!
@@ -35,9 +35,11 @@
 //! A record that is found corrupt during the exchange must not be mistaken for a superseded one, so it aborts
 //! the exchange.
 
+use super::replica::{LoadedState, StoreState};
 use super::scan::PAGE_BYTES_MAX;
 use super::{StatePage, Store, StoreMergeResult, WriteError};
-use crate::engine::{Commit, ReadError};
+use crate::engine::{ColumnFamily, Commit, ReadError, ScanLimit};
+use crate::format;
 use crate::key::StoreKey;
 use crate::version::{DotSet, KeyState};
 use chinwag_merkle::{Cutoff, Digest, ReplicaGroup, TreeSnapshot};
@@ -84,6 +86,9 @@ pub struct OfferResponse {
 
 /// The most received keys that are remembered in order not to offer them back.
 const RECEIVED_KEYS_MAX: usize = 1 << 15;
+/// A page of states is checked with one scan only if it has this many keys. Fewer lookups cost less than a
+/// scan.
+const SCANNED_PAGE_KEYS_MIN: usize = 16;
 
 /// The reason why an exchange must abort. The states that were merged before the error remain valid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -215,24 +220,53 @@ impl StateExchange {
         Ok(page)
     }
 
-    /// Merges the peer's state of a key.
+    /// Merges the peer's states of some keys in order, and returns the result for each. If a merge other than
+    /// the first one fails, returns the results so far. The caller then repeats the call with the remaining
+    /// states.
     ///
     /// # Errors
-    /// See [`StateExchangeError`].
-    pub fn merge_state(
+    /// See [`StateExchangeError`]. Nothing was merged.
+    pub fn merge_states(
+        &mut self,
+        store: &Store,
+        states: &[(StoreKey, Arc<KeyState>)],
+    ) -> Result<Vec<StoreMergeResult>, StateExchangeError> {
+        store.engine.admit().map_err(WriteError::from)?;
+        let mut inner = store.lock();
+        let stored_keys = inner.few_stored_keys_around(states)?;
+        let mut results = Vec::with_capacity(states.len());
+        for (key, state) in states {
+            let is_absent = stored_keys.as_ref().is_some_and(|stored| stored.binary_search(key).is_err());
+            let merged = if is_absent && inner.cache.get(key).is_none() {
+                let absent = LoadedState { bypasses_cache: true, ..LoadedState::default() };
+                inner.merge_into(key, &absent, state, self.superseding_clock())
+            } else {
+                inner.merge(key, state, self.superseding_clock())
+            };
+            let merged = match merged {
+                Ok(merged) => merged,
+                Err(error) if results.is_empty() => return Err(error.into()),
+                Err(_reported_by_next_call) => break,
+            };
+            if merged.state != *state {
+                self.differing.insert(key.clone());
+            }
+            if self.received.len() < RECEIVED_KEYS_MAX {
+                self.received.insert(key.clone());
+            }
+            results.push(merged);
+        }
+        Ok(results)
+    }
+
+    #[cfg(test)]
+    pub(super) fn merge_state(
         &mut self,
         store: &Store,
         key: StoreKey,
         state: &KeyState,
     ) -> Result<StoreMergeResult, StateExchangeError> {
-        let merged = self.merge(store, &key, state)?;
-        if merged.state != *state {
-            self.differing.insert(key.clone());
-        }
-        if self.received.len() < RECEIVED_KEYS_MAX {
-            self.received.insert(key);
-        }
-        Ok(merged)
+        Ok(self.merge_states(store, &[(key, Arc::new(state.clone()))])?.remove(0))
     }
 
     /// Handles the peer's report that it has no record of an offered key: drops the local versions that the
@@ -245,10 +279,11 @@ impl StateExchange {
         store: &Store,
         key: &StoreKey,
     ) -> Result<StoreMergeResult, StateExchangeError> {
-        self.merge(store, key, &KeyState::default())
+        store.engine.admit().map_err(WriteError::from)?;
+        Ok(store.lock().merge(key, &KeyState::default(), self.superseding_clock())?)
     }
 
-    /// Returns the next response about keys that the peer sent, with at most `limit` keys or about 4 MiB.
+    /// Returns the next response about keys that the peer sent, with at most `limit` keys or about 256 KiB.
     /// Returns `None` if no key is left.
     ///
     /// # Errors
@@ -292,15 +327,35 @@ impl StateExchange {
         Ok(inner.merge_clock(self.group, &proven_dots))
     }
 
-    fn merge(
+    /// The versions that the peer has superseded, unless it sends them.
+    fn superseding_clock(&self) -> &DotSet {
+        without_rule!(DropSupersededByPeer, {
+            static NOTHING: DotSet = DotSet::EMPTY;
+            return &NOTHING;
+        });
+        &self.peer_clock
+    }
+}
+
+impl StoreState {
+    /// Returns, in order, the keys that have a record in the range from the first key of `states` to the
+    /// last. An initial copy thus needs one scan for each page instead of one lookup for each key. Returns
+    /// `None` if the range has many records, or if `states` is short or not in ascending order.
+    fn few_stored_keys_around(
         &self,
-        store: &Store,
-        key: &StoreKey,
-        state: &KeyState,
-    ) -> Result<StoreMergeResult, StateExchangeError> {
-        store.engine.admit().map_err(WriteError::from)?;
-        let mut inner = store.lock();
-        without_rule!(DropSupersededByPeer, return Ok(inner.merge(key, state, &DotSet::EMPTY)?));
-        Ok(inner.merge(key, state, &self.peer_clock)?)
+        states: &[(StoreKey, Arc<KeyState>)],
+    ) -> Result<Option<Vec<StoreKey>>, ReadError> {
+        let [(first, _), .., (last, _)] = states else { return Ok(None) };
+        if states.len() < SCANNED_PAGE_KEYS_MIN || !states.is_sorted_by(|(a, _), (b, _)| a < b) {
+            return Ok(None);
+        }
+        let limit = ScanLimit { records: states.len() / 4, bytes: PAGE_BYTES_MAX };
+        let to = format::successor(&format::state_key(last));
+        let records =
+            self.engine.scan_page(ColumnFamily::Keys, &format::state_key(first), Some(&to), limit)?;
+        if limit.is_reached_by(&records) {
+            return Ok(None);
+        }
+        Ok(records.iter().map(|(raw_key, _)| format::parse_state_key(raw_key)).collect())
     }
 }

@@ -107,19 +107,18 @@ impl Store {
         Ok(page.finish())
     }
 
-    /// Deletes a hint after the state `delivered` was handed off. Returns `None` and deletes nothing if the
-    /// hint is missing, or has changed since it was read.
+    /// Deletes hints for `target` in one batch, after the given states of distinct keys were handed off. A
+    /// hint that has changed since it was read is kept.
     ///
     /// # Errors
-    /// See [`WriteError`].
-    pub fn delete_hint(
+    /// See [`WriteError`]. No hint was deleted.
+    pub fn delete_hints(
         &self,
         target: u64,
-        key: &StoreKey,
-        delivered: &KeyState,
-    ) -> Result<Option<Commit>, WriteError> {
+        delivered: &[(StoreKey, Arc<KeyState>)],
+    ) -> Result<Commit, WriteError> {
         self.admit_from_reserve()?;
-        self.lock().delete_hint(target, key, delivered)
+        self.lock().delete_hints(target, delivered)
     }
 
     /// The hint backlog of each target, in order of target.
@@ -192,25 +191,28 @@ impl StoreState {
         }
     }
 
-    fn delete_hint(
+    fn delete_hints(
         &mut self,
         target: u64,
-        key: &StoreKey,
-        delivered: &KeyState,
-    ) -> Result<Option<Commit>, WriteError> {
-        let raw_key = format::hint_key(target, key);
-        let RecordLookup::Record { body: hint, record } =
-            self.read::<HintBody>(ColumnFamily::Hints, &raw_key)?
-        else {
-            return Ok(None);
-        };
-        if hint.state != *delivered {
-            return Ok(None);
+        delivered: &[(StoreKey, Arc<KeyState>)],
+    ) -> Result<Commit, WriteError> {
+        // A corrupt hint causes a recount, so all hints are read before the backlog changes.
+        let mut unchanged = Vec::with_capacity(delivered.len());
+        for (key, state) in delivered {
+            let raw_key = format::hint_key(target, key);
+            if let RecordLookup::Record { body: hint, record } =
+                self.read::<HintBody>(ColumnFamily::Hints, &raw_key)?
+                && hint.state == **state
+            {
+                unchanged.push((size(&raw_key, &record), hint.stored_at_ms, raw_key));
+            }
         }
-        self.backlogs.remove(target, size(&raw_key, &record), hint.stored_at_ms);
         let mut batch = WriteBatch::default();
-        batch.remove(ColumnFamily::Hints, raw_key);
-        Ok(Some(self.engine.commit(batch)))
+        for (size, stored_at_ms, raw_key) in &unchanged {
+            self.backlogs.remove(target, *size, *stored_at_ms);
+            batch.remove(ColumnFamily::Hints, raw_key);
+        }
+        Ok(self.engine.commit(batch))
     }
 }
 
@@ -225,6 +227,7 @@ pub(super) struct HintBacklogs {
 
 #[derive(Debug, Default)]
 struct BacklogTotals {
+    hints: u64,
     bytes: u64,
     /// The number of hints by the time at which they were stored.
     hints_by_time: BTreeMap<u64, u64>,
@@ -263,6 +266,7 @@ impl HintBacklogs {
 
     fn add(&mut self, target: u64, size: u64, stored_at_ms: u64) {
         let totals = self.targets.entry(target).or_default();
+        totals.hints += 1;
         totals.bytes += size;
         self.peak_bytes = self.peak_bytes.max(totals.bytes);
         *totals.hints_by_time.entry(stored_at_ms).or_default() += 1;
@@ -272,6 +276,7 @@ impl HintBacklogs {
         let Some(totals) = self.targets.get_mut(&target) else { return };
         totals.bytes = totals.bytes.saturating_sub(size);
         if let Some(count) = totals.hints_by_time.get_mut(&stored_at_ms) {
+            totals.hints -= 1;
             *count -= 1;
             if *count == 0 {
                 totals.hints_by_time.remove(&stored_at_ms);
@@ -282,15 +287,14 @@ impl HintBacklogs {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.targets.is_empty()
+    }
+
     pub(super) fn all(&self) -> Vec<HintBacklog> {
         let backlog = |(&target, totals): (&u64, &BacklogTotals)| {
             let (&oldest_ms, _) = totals.hints_by_time.first_key_value()?;
-            Some(HintBacklog {
-                target,
-                hints: totals.hints_by_time.values().sum(),
-                bytes: totals.bytes,
-                oldest_ms,
-            })
+            Some(HintBacklog { target, hints: totals.hints, bytes: totals.bytes, oldest_ms })
         };
         self.targets.iter().filter_map(backlog).collect()
     }

@@ -20,11 +20,11 @@ const STATUS: &str = "own/indexed";
 const COMPLETE: &[u8] = b"";
 const INCOMPLETE: &[u8] = b"rebuilding";
 /// The number of records that one step of a rebuild reads.
-const STEP_RECORDS: usize = 1024;
+const STEP_RECORDS: usize = 128;
 /// A rebuild at start-up waits for the disk after this many steps, which bounds its queue of writes.
-const STEPS_PER_SYNC: usize = 8;
+const STEPS_PER_SYNC: usize = 64;
 /// A rebuild at start-up logs its progress after this many steps.
-const STEPS_PER_LOG_LINE: usize = 256;
+const STEPS_PER_LOG_LINE: usize = 2048;
 
 /// The progress of an index rebuild. The rebuild empties the index, and then reads the keys and the
 /// registers. Writes continue meanwhile and maintain their own entries.

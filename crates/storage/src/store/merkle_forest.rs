@@ -9,8 +9,8 @@ use super::group_map::GroupMap;
 use super::history_limit::HistoryLimit;
 use crate::key::{BucketId, GroupLayout, StoreKey};
 use chinwag_merkle::{
-    Cutoff, Digest, EntryHash, MerkleTree, PrefixInterval, RefineOutcome, ReplicaGroup, TreeCheckpoint,
-    TreeEntry, TreeKey,
+    Cutoff, Digest, EntryHash, LEAF_KEYS_MAX, MerkleLeaf, MerkleTree, PrefixInterval, RefineOutcome,
+    ReplicaGroup, TreeCheckpoint, TreeEntry, TreeKey,
 };
 
 /// How long a tree remembers a key's previous entry hash, in milliseconds. A tree can be compared at any
@@ -19,6 +19,9 @@ const HISTORY_WINDOW_MS: u64 = 20_000;
 /// A version whose write time is further in the future than this counts at all cutoffs: its coordinator's
 /// clock is wrong, and anti-entropy must not wait for that time.
 const FUTURE_SKEW_MAX_MS: u64 = 60_000;
+/// A leaf with more than [`LEAF_KEYS_MAX`] keys is split in the background. A write splits the leaf only if
+/// it has more keys than this, which bounds the time that the scan of one leaf takes.
+const UNSPLIT_KEYS_MAX: u64 = 4 * LEAF_KEYS_MAX;
 
 #[derive(Debug)]
 pub(super) struct MerkleForest {
@@ -28,6 +31,8 @@ pub(super) struct MerkleForest {
     trees: GroupMap<MerkleTree>,
     /// The groups with dirty leaves, which must be rebuilt before the tree is compared with a peer's.
     dirty_groups: BTreeSet<ReplicaGroup>,
+    /// The first positions of the leaves that writes have made too large.
+    oversized: BTreeSet<(ReplicaGroup, u128)>,
     /// The buckets that hold, or once held, a key.
     buckets: BTreeSet<BucketId>,
     /// The wall time of the last call of `advance_time`, in milliseconds since 1970.
@@ -42,6 +47,7 @@ impl MerkleForest {
             tree_key,
             trees: GroupMap::new(),
             dirty_groups: BTreeSet::new(),
+            oversized: BTreeSet::new(),
             buckets: BTreeSet::new(),
             now_ms: None,
             history_limit: HistoryLimit::new(history_bytes),
@@ -67,7 +73,7 @@ impl MerkleForest {
     }
 
     /// Updates the Merkle tree for a key that was written, or removed if `new` is `None`. `written_at_ms` is
-    /// the write time of the key's newest version. Returns the interval of a leaf that has grown too large;
+    /// the write time of the key's newest version. Returns the interval of a leaf whose split cannot wait;
     /// the caller must scan it and pass its entries to [`refine`](Self::refine).
     pub(super) fn apply(
         &mut self,
@@ -78,7 +84,35 @@ impl MerkleForest {
     ) -> Option<PrefixInterval> {
         self.add_bucket(key.bucket);
         let time_ms = self.admit_to_history(written_at_ms);
-        self.tree_mut(self.layout.group_of(key)).apply(key.position, old, new, time_ms)
+        let group = self.layout.group_of(key);
+        let interval = self.tree_mut(group).apply(key.position, old, new, time_ms)?;
+        self.oversized.insert((group, interval.first()));
+        self.leaf(group, key.position).filter(|leaf| leaf.digest.count > UNSPLIT_KEYS_MAX).map(|_| interval)
+    }
+
+    /// Removes the first leaves that wait to be split, and returns them. The leaves are adjacent, so that one
+    /// scan covers them, and have about [`UNSPLIT_KEYS_MAX`] keys at most.
+    pub(super) fn pop_oversized_leaves(&mut self) -> Option<(ReplicaGroup, Vec<PrefixInterval>)> {
+        let is_oversized = |leaf: &MerkleLeaf| leaf.digest.count > LEAF_KEYS_MAX && !leaf.interval.is_point();
+        let (group, first) = loop {
+            let (group, position) = self.oversized.pop_first()?;
+            if let Some(leaf) = self.leaf(group, position).filter(is_oversized) {
+                break (group, leaf);
+            }
+        };
+        let mut keys = 0;
+        let next =
+            |leaf: &MerkleLeaf| self.leaf(group, leaf.interval.last().checked_add(1)?).filter(is_oversized);
+        let leaves = std::iter::successors(Some(first), next).take_while(|leaf| {
+            let has_space = keys < UNSPLIT_KEYS_MAX;
+            keys += leaf.digest.count;
+            has_space
+        });
+        Some((group, leaves.map(|leaf| leaf.interval).collect()))
+    }
+
+    fn leaf(&self, group: ReplicaGroup, position: u128) -> Option<MerkleLeaf> {
+        self.trees.get(group)?.leaf_index().leaf_at(position)
     }
 
     /// The time from which comparisons include the key's current state; see
@@ -186,8 +220,7 @@ impl MerkleForest {
 
     /// The interval of the Merkle leaf that contains a key.
     pub(super) fn leaf_at(&self, key: &StoreKey) -> Option<PrefixInterval> {
-        let tree = self.trees.get(self.layout.group_of(key))?;
-        tree.leaf_index().leaf_at(key.position).map(|leaf| leaf.interval)
+        self.leaf(self.layout.group_of(key), key.position).map(|leaf| leaf.interval)
     }
 
     /// Calls `read` with a group's Merkle tree, which is empty if the group has no keys. Returns `None` if

@@ -201,6 +201,8 @@ fn open_with(
         vote_losses: Arc::new(VoteLosses::new(Arc::clone(engine))),
         index_rebuild: None,
         register_has_value: options.register_has_value,
+        cache_hits: 0,
+        cache_misses: 0,
         cache: KeyCache::new(options.cache_bytes, rng.next_u64()),
         rng,
         hlc: options.hlc.clone(),

@@ -77,13 +77,19 @@ impl Store {
         let mut inner = self.lock();
         let group = inner.group_of(key);
         let old = inner.load(key)?;
-        match old.state.as_ref().filter(|state| !dots.is_empty() && state.expired_dots(horizon_ms) == *dots) {
-            None => inner.tombstones.update(group, key, None, old.state.as_ref()),
+        match old.state.as_deref().filter(|state| !dots.is_empty() && state.expired_dots(horizon_ms) == *dots)
+        {
+            None => inner.tombstones.update(group, key, None, old.state.as_deref()),
             Some(state) if state.dead_since_ms().is_some_and(|time_ms| time_ms <= horizon_ms) => {
                 inner.tombstones.allow_purge(group, key);
             }
             Some(state) if may_purge(&state.filtered(|sibling| dots.contains(sibling.dot))) => {
-                drop(inner.write(key, &old, Some(&state.without_versions(dots)), WriteBatch::default()));
+                drop(inner.write(
+                    key,
+                    &old,
+                    Some(&state.without_versions(dots).into()),
+                    WriteBatch::default(),
+                ));
             }
             Some(_) => {}
         }

@@ -93,6 +93,10 @@ pub(super) struct StoreState {
     /// See [`StoreOptions::register_has_value`](super::StoreOptions::register_has_value).
     pub(super) register_has_value: fn(&[u8]) -> bool,
     pub(super) cache: KeyCache,
+    /// The number of loads that have found their key in the cache.
+    pub(super) cache_hits: u64,
+    /// The number of loads that have read the engine.
+    pub(super) cache_misses: u64,
     pub(super) rng: StdRng,
     pub(super) hlc: Option<Arc<dyn HlcSource>>,
 }
@@ -100,9 +104,17 @@ pub(super) struct StoreState {
 /// The stored state of a key, read before the key is changed.
 #[derive(Debug, Default)]
 pub(super) struct LoadedState {
-    pub(super) state: Option<KeyState>,
+    pub(super) state: Option<Arc<KeyState>>,
     /// The key's current entry hash in the Merkle tree.
     pub(super) entry_hash: Option<EntryHash>,
+    /// True if the key is not cached, and the write must not cache it because no client has asked for it.
+    pub(super) bypasses_cache: bool,
+}
+
+impl LoadedState {
+    const fn stored(state: Arc<KeyState>, entry_hash: EntryHash) -> Self {
+        Self { state: Some(state), entry_hash: Some(entry_hash), bypasses_cache: false }
+    }
 }
 
 impl StoreState {
@@ -115,12 +127,12 @@ impl StoreState {
         check: impl FnOnce(&KeyState) -> Result<(), E>,
     ) -> Result<Result<StorePutResult, E>, WriteError> {
         let old = self.load(key)?;
-        if let Some(Err(error)) = old.state.as_ref().map(check) {
+        if let Some(Err(error)) = old.state.as_deref().map(check) {
             return Ok(Err(error));
         }
         self.renew_actor_if_behind(self.group_of(key), seen);
         let mut state =
-            old.state.as_ref().unwrap_or(&NO_STATE).filtered(|sibling| !seen.contains(sibling.dot));
+            old.state.as_deref().unwrap_or(&NO_STATE).filtered(|sibling| !seen.contains(sibling.dot));
         let dot = self.next_dot(key);
         state.put(seen, dot, version, now_ms);
         let mut context = seen.clone();
@@ -134,7 +146,7 @@ impl StoreState {
         version: NewVersion,
     ) -> Result<StorePutResult, WriteError> {
         let old = self.load(key)?;
-        let mut state = old.state.clone().unwrap_or_default();
+        let mut state = old.state.as_deref().cloned().unwrap_or_default();
         let timestamp = self.next_timestamp(state.timestamp());
         let dot = self.next_dot(key);
         state.put_lww(dot, timestamp, version);
@@ -179,25 +191,37 @@ impl StoreState {
         peer_clock: &DotSet,
     ) -> Result<StoreMergeResult, WriteError> {
         let old = self.load(key)?;
+        self.merge_into(key, &old, incoming, peer_clock)
+    }
+
+    /// Like [`merge`](Self::merge), for a key whose stored state is known to be `old`.
+    pub(super) fn merge_into(
+        &mut self,
+        key: &StoreKey,
+        old: &LoadedState,
+        incoming: &KeyState,
+        peer_clock: &DotSet,
+    ) -> Result<StoreMergeResult, WriteError> {
         let group = self.group_of(key);
         let max_plausible = incoming.timestamp().and_then(|_| self.max_plausible_timestamp());
-        let seen = self.clocks.get(group);
-        let is_new =
-            incoming.siblings().iter().any(|sibling| seen.is_none_or(|seen| !seen.contains(sibling.dot)));
+        let is_new = || incoming.siblings().iter().any(|sibling| !self.clock(group).contains(sibling.dot));
         let is_ahead = incoming.timestamp().is_some_and(|timestamp| timestamp.is_ahead_of(max_plausible));
-        if is_new && is_ahead && self.hlc.as_ref().is_some_and(|hlc| !hlc.is_confirmed()) {
+        if is_ahead && is_new() && self.hlc.as_ref().is_some_and(|hlc| !hlc.is_confirmed()) {
             return Err(WriteError::TimeUnconfirmed);
         }
         let mut batch = WriteBatch::default();
         self.renew_actor_if_behind(group, incoming.context());
-        let current = old.state.as_ref().unwrap_or(&NO_STATE);
-        let mut state = current.filtered(|ours| {
-            !incoming.supersedes(ours) && (incoming.has(ours.dot) || !peer_clock.contains(ours.dot))
-        });
-        let mut changed = state.siblings().len() != current.siblings().len();
-        let filtered = self.without_superseded(group, old.state.as_ref(), incoming);
+        let current = old.state.as_deref().unwrap_or(&NO_STATE);
+        let is_dropped = |ours: &&StoredSibling| {
+            incoming.supersedes(ours) || !incoming.has(ours.dot) && peer_clock.contains(ours.dot)
+        };
+        let dropped: DotSet =
+            current.siblings_missing_from(incoming).filter(is_dropped).map(|it| it.dot).collect();
+        let mut state = current.filtered(|ours| !dropped.contains(ours.dot));
+        let mut changed = !dropped.is_empty();
+        let filtered = self.without_superseded(group, current, incoming);
         let admitted = filtered.as_ref().unwrap_or(incoming);
-        let displaced = old.state.as_ref().and_then(|ours| ours.find_displaced(admitted, max_plausible));
+        let displaced = old.state.as_deref().and_then(|ours| ours.find_displaced(admitted, max_plausible));
         let report = state.merge(admitted);
         changed |= report.changed;
         if !report.reused_dots.is_empty() {
@@ -237,14 +261,14 @@ impl StoreState {
             }
             self.put_clock_for_removed(&mut batch, group, incoming, &state);
         }
+        let state = Arc::new(state);
         // A state without siblings adds nothing to the replica clock, so it is not stored.
         let kept = Some(&state).filter(|state| !state.siblings().is_empty());
         changed &= kept.is_some() || old.state.is_some();
-        let change =
-            if changed { self.classify_change(old.state.as_ref(), &state) } else { KeyStateChange::None };
+        let change = if changed { self.classify_change(current, &state) } else { KeyStateChange::None };
         // The existing state may not be durable yet, so even an empty batch is committed, as a barrier.
         let (commit, entry_hash) = if changed {
-            self.write(key, &old, kept, batch)
+            self.write(key, old, kept, batch)
         } else {
             (self.engine.commit(batch), old.entry_hash)
         };
@@ -261,16 +285,17 @@ impl StoreState {
     }
 
     /// Classifies the change from `old` to `state`, which must differ.
-    fn classify_change(&self, old: Option<&KeyState>, state: &KeyState) -> KeyStateChange {
-        let old = old.map_or(&[][..], KeyState::siblings);
-        if old == state.siblings() {
+    fn classify_change(&self, old: &KeyState, state: &KeyState) -> KeyStateChange {
+        if old.siblings() == state.siblings() {
             return KeyStateChange::ContextOnly;
         }
         let now_ms = self.forest.now_ms().unwrap_or(0);
         let is_visible =
             |sibling: &StoredSibling| sibling.content.dead_since_ms().is_none_or(|time_ms| now_ms < time_ms);
-        let has_new = state.siblings().iter().any(|sibling| !old.contains(sibling));
-        if has_new || old.iter().any(|sibling| is_visible(sibling) && !state.has(sibling.dot)) {
+        let has_new = state.siblings_missing_from(old).next().is_some();
+        if has_new
+            || old.siblings_missing_from(state).any(|sibling| is_visible(sibling) && !state.has(sibling.dot))
+        {
             KeyStateChange::Versions
         } else {
             KeyStateChange::TombstonesRemoved
@@ -306,13 +331,13 @@ impl StoreState {
     fn without_superseded(
         &self,
         group: ReplicaGroup,
-        ours: Option<&KeyState>,
+        ours: &KeyState,
         incoming: &KeyState,
     ) -> Option<KeyState> {
         without_rule!(RejectSuperseded, return None);
         let clock = self.clock(group);
-        let is_superseded = |dot| clock.contains(dot) && !ours.is_some_and(|ours| ours.has(dot));
-        if !incoming.siblings().iter().any(|theirs| is_superseded(theirs.dot)) {
+        let is_superseded = |dot| clock.contains(dot) && !ours.has(dot);
+        if !incoming.siblings_missing_from(ours).any(|theirs| is_superseded(theirs.dot)) {
             return None;
         }
         let mut admitted = incoming.clone();
@@ -412,7 +437,7 @@ impl StoreState {
         after: &KeyState,
     ) {
         let Some(unsaved) = self.unsaved.get(group) else { return };
-        let removed = before.siblings().iter().map(|it| it.dot).filter(|&dot| !after.has(dot));
+        let removed = before.siblings_missing_from(after).map(|it| it.dot).filter(|&dot| !after.has(dot));
         let removed: SmallVec<[Actor; 4]> =
             removed.filter(|&dot| unsaved.contains(dot)).map(|dot| dot.actor).collect();
         without_rule!(StoreClockOnRemoval, return);
@@ -422,15 +447,17 @@ impl StoreState {
     /// Loads the stored state of a key, from the key cache if possible.
     pub(super) fn load(&mut self, key: &StoreKey) -> Result<LoadedState, ReadError> {
         if let Some(cached) = self.cache.get(key) {
-            return Ok(LoadedState { state: Some(cached.state()), entry_hash: Some(cached.entry_hash) });
+            self.cache_hits += 1;
+            return Ok(LoadedState::stored(cached.state(), cached.entry_hash));
         }
+        self.cache_misses += 1;
         let raw_key = format::state_key(key);
         match self.read(ColumnFamily::Keys, &raw_key)? {
             RecordLookup::Missing | RecordLookup::Corrupt => Ok(LoadedState::default()),
             RecordLookup::Record { body, record } => {
                 let entry_hash = entry_hash_of(self.forest.tree_key(), &raw_key, &record);
                 self.cache.insert(key, &body, format::body(&record), entry_hash);
-                Ok(LoadedState { state: Some(body), entry_hash: Some(entry_hash) })
+                Ok(LoadedState::stored(body, entry_hash))
             }
         }
     }
@@ -512,9 +539,10 @@ impl StoreState {
         &mut self,
         key: &StoreKey,
         old: &LoadedState,
-        state: Option<&KeyState>,
+        shared: Option<&Arc<KeyState>>,
         mut batch: WriteBatch,
     ) -> (Commit, Option<EntryHash>) {
+        let state = shared.map(Arc::as_ref);
         if let Some(before) = &old.state {
             let after = state.unwrap_or(&NO_STATE);
             self.put_clock_for_removed(&mut batch, self.group_of(key), before, after);
@@ -523,8 +551,10 @@ impl StoreState {
         let record = state.map(|state| format::encode_record(ColumnFamily::Keys, &raw_key, state));
         let entry_hash =
             record.as_ref().map(|record| entry_hash_of(self.forest.tree_key(), &raw_key, record));
-        if let (Some(state), Some(record), Some(entry_hash)) = (state, record, entry_hash) {
-            self.cache.insert(key, state, format::body(&record), entry_hash);
+        if let (Some(state), Some(record), Some(entry_hash)) = (shared, record, entry_hash) {
+            if !old.bypasses_cache {
+                self.cache.insert(key, state, format::body(&record), entry_hash);
+            }
             batch.put(ColumnFamily::Keys, &raw_key, record);
         } else {
             self.cache.remove(key);
@@ -535,14 +565,14 @@ impl StoreState {
             let record = format::encode_record(ColumnFamily::DirtyLeaves, &mark, &());
             batch.put(ColumnFamily::DirtyLeaves, mark, record);
         }
-        let commit = self.commit_indexed(batch, key, old.state.as_ref(), state);
+        let commit = self.commit_indexed(batch, key, old.state.as_deref(), state);
 
         if !self.known_corrupt.is_empty() {
             self.known_corrupt.remove(&(ColumnFamily::Keys, format::state_key(key)));
         }
-        self.tombstones.update(self.group_of(key), key, old.state.as_ref(), state);
+        self.tombstones.update(self.group_of(key), key, old.state.as_deref(), state);
         if self.change_logs.head(key.bucket).is_some() {
-            self.expiries.update(key, old.state.as_ref(), state);
+            self.expiries.update(key, old.state.as_deref(), state);
         }
         // A version with a timestamp from the future counts at all cutoffs, so that anti-entropy does not
         // wait for that time.

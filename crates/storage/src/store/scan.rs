@@ -2,7 +2,7 @@
 
 use super::Store;
 use super::replica::StoreState;
-use crate::engine::{ColumnFamily, Engine, ReadError, RecordPage};
+use crate::engine::{ColumnFamily, Engine, ReadError, RecordPage, ScanLimit};
 use crate::format::{self, RecordError};
 use crate::key::{BucketId, StoreKey};
 use crate::version::KeyState;
@@ -14,17 +14,19 @@ use chinwag_merkle::{
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 use std::sync::Arc;
+use xxhash_rust::xxh3::Xxh3Default;
 
-/// The number of records in one engine scan.
-const PAGE_RECORDS: usize = 32;
-/// A page ends once its key states take this many bytes, however few they are.
-pub(super) const PAGE_BYTES_MAX: usize = 4 << 20;
+/// The most records in one engine scan. Each scan has to seek in every sorted run of the LSM tree.
+const SCAN_RECORDS_MAX: usize = 512;
+/// A page or an engine scan ends once it has this many bytes, however few its records are. Requests wait
+/// while a page is read.
+pub(super) const PAGE_BYTES_MAX: usize = 256 << 10;
 
 /// One page of keys with their states.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StatePage {
-    /// The keys and their states. A page ends at the requested limit or at about 4 MiB, but has at least one
-    /// key if any is left.
+    /// The keys and their states. A page ends at the requested limit or at about 256 KiB, but has at least
+    /// one key if any is left.
     pub states: Vec<(StoreKey, Arc<KeyState>)>,
     /// The last key of this page, to pass as `after` for the next page; `None` on the last page.
     pub next: Option<StoreKey>,
@@ -52,6 +54,9 @@ pub struct PartitionPage {
     pub next: Option<StoreKey>,
     /// The result of [`Store::read`] for every other key in the page's range.
     pub absent: KeyState,
+    /// A hash of the records that were read. Pages with equal hashes differ at most in `absent`.
+    #[serde(with = "postcard::fixint::le")]
+    pub hash: u128,
 }
 
 impl PartitionPage {
@@ -80,12 +85,27 @@ impl Store {
         let mut inner = self.lock();
         let loss_count = inner.loss_count(group);
         let mut page = StatePageBuilder::new(limit);
+        let mut hasher = Xxh3Default::new();
+        let read_and_hash = |raw_key: &Bytes, record: &Bytes| {
+            let state = read_state(raw_key, record)?;
+            for part in [raw_key, format::body(record)] {
+                hasher.update(&(part.len() as u64).to_le_bytes());
+                hasher.update(part);
+            }
+            Ok(state)
+        };
         if let Some(interval) = inner.forest.layout().interval_of(group)
             && after.is_none_or(|key| key.position <= interval.last())
         {
             let resumed = after.map(|key| format::successor(&format::state_key(key)));
             let from = format::position_bound(bucket, interval.first()).max(resumed.unwrap_or_default());
-            page.fill(&mut inner, family, from, format::after_position(bucket, interval.last()), read_state)?;
+            page.fill(
+                &mut inner,
+                family,
+                from,
+                format::after_position(bucket, interval.last()),
+                read_and_hash,
+            )?;
         }
         if inner.loss_count(group) != loss_count {
             return Err(ReadError::Corrupt {
@@ -101,6 +121,7 @@ impl Store {
             oversized,
             next,
             absent: KeyState::context_only(inner.clock(group).clone()),
+            hash: hasher.digest128(),
         })
     }
 
@@ -168,8 +189,8 @@ impl Store {
         )
     }
 
-    /// Returns the stored states of the next of `keys`: up to `limit` states or about 4 MiB, but at least one
-    /// if any is left.
+    /// Returns the stored states of the next of `keys`: up to `limit` states or about 256 KiB, but at least
+    /// one if any is left.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -311,9 +332,11 @@ impl StatePageBuilder {
         family: ColumnFamily,
         from: Bytes,
         to: Option<Bytes>,
-        read: impl Fn(&Bytes, &Bytes) -> Result<(StoreKey, KeyState), RecordError>,
+        mut read: impl FnMut(&Bytes, &Bytes) -> Result<(StoreKey, KeyState), RecordError>,
     ) -> Result<(), ReadError> {
-        let mut records = RecordCursor::new(family, from, to);
+        // One further record shows whether another page follows.
+        let wanted = (self.limit - self.states.len()).saturating_add(1);
+        let mut records = RecordCursor::new(family, from, to).with_scans_of(wanted);
         while !self.full
             && let Some((raw_key, record)) = records.next(&*inner.engine)?
         {
@@ -388,19 +411,26 @@ pub(super) struct RecordCursor {
     /// The first key of the next page; `None` after the last page.
     from: Option<Bytes>,
     to: Option<Bytes>,
+    limit: ScanLimit,
 }
 
 impl RecordCursor {
     pub(super) fn new(family: ColumnFamily, from: Bytes, to: Option<Bytes>) -> Self {
-        Self { family, page: RecordPage::new().into_iter(), from: Some(from), to }
+        let limit = ScanLimit { records: SCAN_RECORDS_MAX, bytes: PAGE_BYTES_MAX };
+        Self { family, page: RecordPage::new().into_iter(), from: Some(from), to, limit }
+    }
+
+    /// Reads at most `records` records at a time, for a caller that stops after that many.
+    fn with_scans_of(self, records: usize) -> Self {
+        Self { limit: ScanLimit { records: records.min(SCAN_RECORDS_MAX), ..self.limit }, ..self }
     }
 
     pub(super) fn next(&mut self, engine: &dyn Engine) -> Result<Option<(Bytes, Bytes)>, ReadError> {
         if self.page.len() == 0
             && let Some(from) = self.from.take()
         {
-            let page = engine.scan(self.family, &from, self.to.as_deref(), PAGE_RECORDS)?;
-            if page.len() == PAGE_RECORDS {
+            let page = engine.scan_page(self.family, &from, self.to.as_deref(), self.limit)?;
+            if self.limit.is_reached_by(&page) {
                 self.from = page.last().map(|(key, _)| format::successor(key));
             }
             self.page = page.into_iter();

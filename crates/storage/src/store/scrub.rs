@@ -4,6 +4,8 @@
 //! Scanning a leaf also recovers facts that only the records hold: which keys are deleted or will expire, and
 //! the versions that a lost replica clock no longer contains. The caller sets the pace of all scans.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use chinwag_merkle::{PrefixInterval, RefineOutcome, ReplicaGroup, TreeEntry};
 
@@ -44,6 +46,12 @@ impl ScrubCursor {
 }
 
 impl Store {
+    /// True if some Merkle leaves must be [rebuilt](Self::rebuild_dirty_leaves) after a crash or a loss.
+    #[must_use]
+    pub fn has_dirty_leaves(&self) -> bool {
+        self.lock().forest.next_dirty_leaf().is_some()
+    }
+
     /// Rebuilds up to `leaves` dirty Merkle leaves from their records, and returns true if more remain. While
     /// a group has dirty leaves, [`root`](Self::root) and [`exchange_snapshot`](Self::exchange_snapshot)
     /// return `None` for it.
@@ -59,7 +67,20 @@ impl Store {
                 return Ok(false);
             }
         }
-        Ok(self.lock().forest.next_dirty_leaf().is_some())
+        Ok(self.has_dirty_leaves())
+    }
+
+    /// Splits some adjacent Merkle leaves that writes have made too large, with one scan of their records.
+    /// Returns false if no leaf was waiting. Until a leaf is split, anti-entropy has to scan more keys for
+    /// each difference.
+    ///
+    /// # Errors
+    /// See [`ReadError`]. The next write to one of the leaves, or the scrubber, requests the split again.
+    pub fn split_leaves(&self) -> Result<bool, ReadError> {
+        let mut inner = self.lock();
+        let Some((group, leaves)) = inner.forest.pop_oversized_leaves() else { return Ok(false) };
+        inner.rebuild_leaves(group, &leaves)?;
+        Ok(true)
     }
 
     /// Scrubs the next `leaves` Merkle leaves, cycling through all replica groups: reads their records and
@@ -90,16 +111,33 @@ impl StoreState {
         group: ReplicaGroup,
         leaf: PrefixInterval,
     ) -> Result<LeafRebuild, ReadError> {
-        let mut scan = self.read_leaf(group, leaf)?;
-        // Reporting a corrupt record may rewrite it or rebuild this leaf, so it must happen while the tree
+        self.rebuild_leaves(group, &[leaf])
+    }
+
+    /// Like [`rebuild_leaf`](Self::rebuild_leaf), for adjacent leaves in ascending order. The result has the
+    /// outcome of the last leaf.
+    fn rebuild_leaves(
+        &mut self,
+        group: ReplicaGroup,
+        leaves: &[PrefixInterval],
+    ) -> Result<LeafRebuild, ReadError> {
+        let positions = leaves[0].first()..=leaves[leaves.len() - 1].last();
+        let mut scan = self.read_leaves(group, &positions)?;
+        // Reporting a corrupt record may rewrite it or rebuild its leaf, so it must happen while the tree
         // still includes the record.
         while let Some((raw_key, error)) =
             scan.corrupt.iter().find(|(raw_key, _)| !self.is_known_corrupt(raw_key))
         {
             self.report_corrupt(ColumnFamily::Keys, raw_key, error);
-            scan = self.read_leaf(group, leaf)?;
+            scan = self.read_leaves(group, &positions)?;
         }
-        let refined = self.forest.refine(group, leaf, &scan.entries);
+        let mut refined = None;
+        let mut rest = &scan.entries[..];
+        for &leaf in leaves {
+            let (entries, later) = rest.split_at(rest.partition_point(|entry| entry.position <= leaf.last()));
+            refined = self.forest.refine(group, leaf, entries);
+            rest = later;
+        }
         let new_runs = self.clocks.or_default(group).union_new_runs(&scan.stored_dots);
         if !new_runs.is_empty() {
             let mut batch = WriteBatch::default();
@@ -109,12 +147,16 @@ impl StoreState {
         Ok(LeafRebuild { refined, keys: scan.entries.len() as u64 })
     }
 
-    fn read_leaf(&mut self, group: ReplicaGroup, leaf: PrefixInterval) -> Result<LeafScan, ReadError> {
+    fn read_leaves(
+        &mut self,
+        group: ReplicaGroup,
+        positions: &RangeInclusive<u128>,
+    ) -> Result<LeafScan, ReadError> {
         let mut scan = LeafScan::default();
         for bucket in self.forest.buckets_of(group).collect::<Vec<_>>() {
-            let from = format::position_bound(bucket, leaf.first());
+            let from = format::position_bound(bucket, *positions.start());
             let mut records =
-                RecordCursor::new(ColumnFamily::Keys, from, format::after_position(bucket, leaf.last()));
+                RecordCursor::new(ColumnFamily::Keys, from, format::after_position(bucket, *positions.end()));
             while let Some((raw_key, record)) = records.next(&*self.engine)? {
                 match read_state(&raw_key, &record) {
                     Ok((key, state)) => {
@@ -156,7 +198,7 @@ impl StoreState {
     }
 }
 
-/// The result of reading the records of one Merkle leaf.
+/// The result of reading the records of adjacent Merkle leaves.
 #[derive(Default)]
 struct LeafScan {
     entries: Vec<TreeEntry>,

@@ -12,6 +12,7 @@ mod lww;
 mod merkle_forest;
 mod oracle;
 mod ownership;
+mod pages;
 mod sessions;
 mod sstable_corruption;
 mod tombstone_gc;
@@ -209,7 +210,7 @@ fn merge_adds_only_sibling_dots_to_the_replica_clock() {
     let current = put(&other, &key("k"), overwritten.state.context(), "2");
     let merged = store.merge(&key("k"), &current.state).unwrap();
     assert_eq!(merged.change, KeyStateChange::Versions);
-    assert_eq!(merged.state, *current.state);
+    assert_eq!(merged.state, current.state);
     assert_eq!(
         store.clock(group(0)),
         [current.dot].into_iter().collect(),
@@ -243,7 +244,7 @@ fn merge_without_change_still_waits_for_earlier_writes() {
     let written = put(&store, &key("k"), &no_context(), "1");
     let merged = store.merge(&key("k"), &written.state).unwrap();
     merged.commit.wait().unwrap();
-    assert_eq!(merged.state, *written.state);
+    assert_eq!(merged.state, written.state);
 }
 
 #[test]

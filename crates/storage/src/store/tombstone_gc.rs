@@ -42,7 +42,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 /// The most keys that one call of [`Store::purge`] examines.
-const PURGE_KEYS_MAX: usize = 256;
+const PURGE_KEYS_MAX: usize = 64;
 
 /// A node and one of its generations. Each restart of a node begins a new generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -142,7 +142,7 @@ impl StoreState {
                 // The time was set back since the expiry was confirmed.
                 self.tombstones.update(group, &key, None, Some(state));
             } else if is_purgeable && needs_tombstone(state, now_ms) {
-                let mut deleted = state.clone();
+                let mut deleted = KeyState::clone(state);
                 let dot = self.next_dot(&key);
                 deleted.put(state.context(), dot, Content::Tombstone, self.forest.now_ms().unwrap_or(now_ms));
                 purged.commit = self.store_coordinated(&key, &old, dot, DotSet::EMPTY, deleted).commit;

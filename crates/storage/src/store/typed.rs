@@ -26,7 +26,7 @@ impl Store {
         self.engine.admit()?;
         let mut inner = self.lock();
         let old = inner.load(key)?;
-        let mut state = old.state.clone().unwrap_or_default();
+        let mut state = old.state.as_deref().cloned().unwrap_or_default();
         let mut value = TypedKey::at(&state, now_ms);
         Ok(change(&mut value, &state).map(|dependencies| {
             let first = inner.next_dot(key);
@@ -57,7 +57,9 @@ impl Store {
         let mut inner = self.lock();
         let local = inner.load(key)?.state.unwrap_or_default();
         let is_superseded = |sibling: &StoredSibling| visible.supersedes(sibling);
-        if !local.context().includes(records.context()) || local.siblings().iter().any(is_superseded) {
+        if !local.context().includes(records.context())
+            || local.siblings_missing_from(visible).any(is_superseded)
+        {
             // Batches become durable in order, so the commit of the following write covers this one.
             inner.merge(key, &records.filtered(|sibling| !is_superseded(sibling)), visible.context())?;
         }

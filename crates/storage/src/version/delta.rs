@@ -51,7 +51,8 @@ impl StateDelta {
     #[must_use]
     pub fn reconstruct(self, local: &KeyState) -> Option<KeyState> {
         let others = local.siblings.iter().filter(|it| self.others.contains(it.dot));
-        let mut siblings: Vec<_> = others.cloned().chain(self.new).collect();
+        let mut siblings = Vec::with_capacity(local.siblings.len() + self.new.len());
+        siblings.extend(others.cloned().chain(self.new));
         siblings.sort();
         KeyState::checked(siblings, self.context).filter(|state| digest(state) == self.digest)
     }

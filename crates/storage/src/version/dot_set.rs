@@ -144,8 +144,12 @@ impl DotSet {
 
     /// The indices of the runs that overlap the dots `first..=last`, which must have the same actor.
     fn overlapping_runs(&self, first: Dot, last: Dot) -> Range<usize> {
-        let from = self.runs.partition_point(|&(start, end)| (start.actor, end) < (first.actor, first.seq));
-        from..self.runs.partition_point(|(start, _)| *start <= last).max(from)
+        // Dots are often added in ascending order, and then only the last run can overlap.
+        let skipped =
+            self.runs.last().filter(|(start, _)| *start <= first).map_or(0, |_| self.runs.len() - 1);
+        let is_before = |&(start, end): &(Dot, u64)| (start.actor, end) < (first.actor, first.seq);
+        let from = skipped + self.runs[skipped..].partition_point(is_before);
+        from..from + self.runs[from..].iter().take_while(|(start, _)| *start <= last).count()
     }
 
     fn replace(&mut self, indices: Range<usize>, runs: &[(Dot, u64)]) {

@@ -227,35 +227,47 @@ impl KeyState {
     /// sibling, or has not seen it. Of two last-writer-wins versions, the later one is kept. The new context
     /// is the union of both.
     pub fn merge(&mut self, other: &Self) -> MergeReport {
-        let count = self.siblings.len();
-        let gained: Siblings = other
-            .siblings
-            .iter()
-            .filter(|theirs| match theirs.timestamp() {
-                Some(_) if self.timestamp().is_some() => {
-                    !self.siblings.iter().any(|ours| ours.is_later_than(theirs))
-                }
-                Some(_) => !self.context.contains(theirs.dot),
-                None => self.has(theirs.dot) || !self.context.contains(theirs.dot),
-            })
-            .filter(|theirs| self.siblings.binary_search(theirs).is_err())
-            .cloned()
-            .collect();
+        let gained: Siblings =
+            other.siblings_missing_from(self).filter(|theirs| self.admits(theirs)).cloned().collect();
+        let lost: Siblings =
+            self.siblings_missing_from(other).filter(|ours| !other.admits(ours)).cloned().collect();
         let reused_dots = gained.iter().map(|theirs| theirs.dot).filter(|&dot| self.has(dot)).collect();
-        self.siblings.retain(|ours| match ours.timestamp() {
-            Some(_) if other.timestamp().is_some() => {
-                !other.siblings.iter().any(|theirs| theirs.is_later_than(ours))
-            }
-            Some(_) => !other.context.contains(ours.dot),
-            None => !other.supersedes(ours),
-        });
-        let mut changed = self.siblings.len() != count || !gained.is_empty();
-        if !gained.is_empty() {
+        let mut changed = !gained.is_empty() || !lost.is_empty();
+        if changed {
+            self.siblings.retain(|ours| lost.binary_search(ours).is_err());
             self.siblings.extend(gained);
-            self.siblings.sort_unstable();
+            // The stable sort detects the two sorted runs and merges them.
+            self.siblings.sort();
         }
         changed |= self.context.union_with(&other.context);
         MergeReport { changed, reused_dots }
+    }
+
+    /// The siblings that `other` does not have, found in one pass over both sorted lists.
+    pub(crate) fn siblings_missing_from<'a>(
+        &'a self,
+        other: &'a Self,
+    ) -> impl Iterator<Item = &'a StoredSibling> {
+        let mut theirs = other.siblings.iter().peekable();
+        self.siblings.iter().filter(move |&ours| {
+            while theirs.next_if_eq(&ours).is_none() {
+                if theirs.next_if(|&sibling| sibling < ours).is_none() {
+                    return true;
+                }
+            }
+            false
+        })
+    }
+
+    /// True if a merge with this state keeps `version`, which is not one of this state's siblings.
+    fn admits(&self, version: &StoredSibling) -> bool {
+        match version.timestamp() {
+            Some(_) if self.timestamp().is_some() => {
+                !self.siblings.iter().any(|ours| ours.is_later_than(version))
+            }
+            Some(_) => !self.context.contains(version.dot),
+            None => !self.supersedes(version),
+        }
     }
 
     /// True if this state has seen `version` superseded. Always false for a last-writer-wins version.
@@ -276,10 +288,9 @@ impl KeyState {
     /// Returns a copy with only the siblings for which `keep` returns true. The other siblings are not
     /// cloned.
     pub(crate) fn filtered(&self, keep: impl Fn(&StoredSibling) -> bool) -> Self {
-        Self {
-            siblings: self.siblings.iter().filter(|sibling| keep(sibling)).cloned().collect(),
-            context: self.context.clone(),
-        }
+        let mut siblings = Siblings::with_capacity(self.siblings.len());
+        siblings.extend(self.siblings.iter().filter(|sibling| keep(sibling)).cloned());
+        Self { siblings, context: self.context.clone() }
     }
 
     /// The wall time from which the key has no value unless it is written again, in milliseconds since 1970.

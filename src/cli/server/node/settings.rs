@@ -176,9 +176,10 @@ pub(super) struct NodeSettings {
     #[arg(long, env = "CHINWAG_ANTI_ENTROPY", value_name = "TIME")]
     #[arg(help_heading = "Repair", hide_short_help = true)]
     anti_entropy: Option<String>,
-    /// Maximum bytes per second that background repair sends [default: 16777216]
+    /// Maximum bytes per second that background repair sends [default: 67108864]
     ///
-    /// While the node is serving requests, the limit drops to a quarter of this value.
+    /// The limit covers anti-entropy, rebuilds and rebalancing. A busy node also limits the CPU time of this
+    /// work.
     #[arg(long, env = "CHINWAG_REPAIR_BANDWIDTH", value_name = "BYTES")]
     #[arg(help_heading = "Repair", hide_short_help = true)]
     repair_bandwidth: Option<u64>,

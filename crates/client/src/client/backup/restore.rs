@@ -229,6 +229,7 @@ impl<R: Read> RestorePlan<'_, R> {
             let name = &source.buckets[index].name;
             imports.insert(index, BucketImport::prepare(self.client, name, target, self.id.nonce).await?);
         }
+        let mut reached_partitions = BTreeMap::new();
         let manifest = loop {
             let chunk = match self.backup.next_item()? {
                 BackupItem::Keys(chunk) => chunk,
@@ -237,12 +238,10 @@ impl<R: Read> RestorePlan<'_, R> {
             if let Some(import) = imports.get_mut(&chunk.bucket) {
                 import.write(chunk.keys).await?;
                 let keys = self.backup.keys_read(chunk.bucket);
-                on_progress(TransferProgress::new(
-                    &source,
-                    &source.buckets[chunk.bucket],
-                    chunk.partition,
-                    keys,
-                ));
+                // The pages of a few neighboring partitions are interleaved.
+                let reached = reached_partitions.entry(chunk.bucket).or_default();
+                *reached = u32::from(chunk.partition).max(*reached);
+                on_progress(TransferProgress::new(&source, &source.buckets[chunk.bucket], *reached, keys));
             }
         };
         for import in imports.into_values() {

@@ -1,6 +1,7 @@
 //! The two halves of a backup, restore or copy: reading a partition, and writing keys to a bucket.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_membership::{ClusterParameters, PartitionId};
@@ -8,12 +9,14 @@ use chinwag_protocol::bulk::{
     Bucket, BucketCatalog, BucketRef, BulkRequest, BulkResponse, ExportPage, ExportRequest, ExportedData,
     ExportedKey, ImportRequest,
 };
-use chinwag_protocol::wire::{ErrorResponse, Request, Response};
+use chinwag_protocol::wire::{Consistency, ErrorResponse, Request, Response};
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::TransferError;
-use crate::client::{Client, RequestError, unexpected_response};
+use crate::client::{Client, RequestError, Transport, unexpected_response};
+use crate::connections::NodeConnection;
+use crate::route::RouteTo;
 
 /// The timeout of one request. It exceeds the time that a node waits for replicas or for the voters.
 const BULK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -44,7 +47,11 @@ impl Client {
     async fn send_bulk(&self, request: BulkRequest, retry_for: Duration) -> Result<Response, RequestError> {
         let mut first_failure = None;
         loop {
-            match self.send(Request::Bulk(Box::new(request.clone())), BULK_TIMEOUT).await {
+            let replicas = self.bulk_coordinators(&request);
+            match self
+                .send_with_failover(replicas, Request::Bulk(Box::new(request.clone())), BULK_TIMEOUT)
+                .await
+            {
                 Err(error)
                     if error.is_retryable()
                         && first_failure.get_or_insert_with(Instant::now).elapsed() < retry_for =>
@@ -55,11 +62,28 @@ impl Client {
             }
         }
     }
+
+    /// Returns the replicas that should coordinate `request` in place of the contact node. A replica exports
+    /// a partition without fetching its keys from other nodes.
+    fn bulk_coordinators(&self, request: &BulkRequest) -> Vec<Arc<NodeConnection>> {
+        match (&self.transport, request) {
+            // At the other levels, the result depends on the coordinator's zone or on its view of the
+            // cluster.
+            (Transport::Quic(connections), BulkRequest::Export(export))
+                if !export.consistency.is_local() && export.consistency != Consistency::One =>
+            {
+                let partition = RouteTo::Partition(PartitionId(export.partition));
+                connections.replicas(&Some(export.bucket.name.clone()), partition, self.timeout)
+            }
+            _ => Vec::new(),
+        }
+    }
 }
 
 /// Reads the keys that a bucket has in one partition.
 pub(super) struct PartitionExport<'a> {
     client: &'a Client,
+    pub(super) partition: u16,
     /// The request for the next page; `None` after the last page.
     request: Option<ExportRequest>,
 }
@@ -69,6 +93,7 @@ impl<'a> PartitionExport<'a> {
         let consistency = client.consistency;
         Self {
             client,
+            partition,
             request: Some(ExportRequest { bucket: bucket.into(), partition, after: None, consistency }),
         }
     }
@@ -83,10 +108,17 @@ impl<'a> PartitionExport<'a> {
         }
     }
 
-    pub(super) async fn next_page(
-        &mut self,
+    /// Returns the next page together with this export, so that the pages of many exports can be awaited at
+    /// once.
+    pub(super) async fn into_next_page(
+        mut self,
         retry_for: Duration,
-    ) -> Result<Option<ExportPage>, RequestError> {
+    ) -> (Self, Result<Option<ExportPage>, RequestError>) {
+        let page = self.next_page(retry_for).await;
+        (self, page)
+    }
+
+    async fn next_page(&mut self, retry_for: Duration) -> Result<Option<ExportPage>, RequestError> {
         let Some(request) = self.request.clone() else { return Ok(None) };
         match self.client.send_bulk(BulkRequest::Export(request.clone()), retry_for).await? {
             Response::Bulk(BulkResponse::Exported(page)) => {

@@ -56,13 +56,15 @@ pub(super) fn hstrlen(args: &mut Arguments) -> CommandResult<DataCommand> {
 fn read_field(args: &mut Arguments, format: fn(Option<Bytes>) -> Reply) -> CommandResult<DataCommand> {
     let key = args.word()?;
     let field = args.word()?;
-    Ok(DataCommand::read(key, fields, move |mut hash| format(hash.remove(&field))))
+    Ok(DataCommand::read_entries(key, vec![field.clone()], fields, move |mut hash| {
+        format(hash.remove(&field))
+    }))
 }
 
 pub(super) fn hmget(args: &mut Arguments) -> CommandResult<DataCommand> {
     let key = args.word()?;
     let wanted = args.rest();
-    Ok(DataCommand::read(key, fields, move |hash| {
+    Ok(DataCommand::read_entries(key, wanted.clone(), fields, move |hash| {
         Reply::array(wanted.iter().map(|field| hash.get(field).cloned()))
     }))
 }

@@ -38,13 +38,13 @@ pub(super) fn scard(args: &mut Arguments) -> CommandResult<DataCommand> {
 pub(super) fn sismember(args: &mut Arguments) -> CommandResult<DataCommand> {
     let key = args.word()?;
     let member = args.word()?;
-    Ok(DataCommand::read(key, members, move |set| set.contains(&member).into()))
+    Ok(DataCommand::read_entries(key, vec![member.clone()], members, move |set| set.contains(&member).into()))
 }
 
 pub(super) fn smismember(args: &mut Arguments) -> CommandResult<DataCommand> {
     let key = args.word()?;
     let wanted = args.rest();
-    Ok(DataCommand::read(key, members, move |set| {
+    Ok(DataCommand::read_entries(key, wanted.clone(), members, move |set| {
         Reply::array(wanted.iter().map(|member| set.contains(member)))
     }))
 }

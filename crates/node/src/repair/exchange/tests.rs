@@ -1,16 +1,19 @@
 //! Tests of exchanges between two in-memory replicas, without a network or a cluster.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Buf;
 use chinwag_protocol::frame::{Frame, FrameQueue, frame_queue};
-use chinwag_storage::{BucketId, Content, KeyState, MemoryEngine, StoreOptions};
+use chinwag_storage::{BucketId, Content, KeyState, MemoryEngine, StoreKey, StoreOptions};
+use futures_util::FutureExt;
 use futures_util::stream::{self, StreamExt};
 use proptest::prelude::*;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::sync::mpsc;
+use tokio::time::advance;
 
 use super::*;
 use crate::cluster_time::ClusterTime;
@@ -39,7 +42,14 @@ fn new_replica(me: u64) -> ExchangeContext {
     let (failure_sender, _) = mpsc::channel(1);
     let rng = StdRng::seed_from_u64(me);
     let tasks = TaskGroup::new(Arc::new(quinn::TokioRuntime), failure_sender);
-    let context = Arc::new(NodeContext::new(tasks, Arc::new(FixedClock), cluster_time, Duration::ZERO, rng));
+    let context = Arc::new(NodeContext::new(
+        tasks,
+        Arc::new(FixedClock),
+        cluster_time,
+        Arc::default(),
+        Duration::ZERO,
+        rng,
+    ));
     let replica = Replica::new(NodeId(me), context.clone(), store.clone(), hlc, None);
     ExchangeContext::new(NodeId(me), context, Arc::new(replica), store, Arc::default(), tree_key, 1 << 30)
 }
@@ -98,6 +108,70 @@ async fn equal_replicas_transfer_no_keys() {
     assert!(!run_exchange(&a, &b).await.unwrap().was_in_sync);
     assert_eq!(contents(&a), contents(&b));
     assert!(run_exchange(&b, &a).await.unwrap().was_in_sync, "either replica may initiate");
+}
+
+#[tokio::test(start_paused = true)]
+async fn bulk_transfer_to_the_initiator_is_complete_in_both_directions() {
+    let a = new_replica(1);
+    let b = new_replica(2);
+    write(&a, (true, 1, true, Some(1)));
+    run_exchange(&a, &b).await.unwrap();
+    write(&b, (false, 1, true, None));
+    write(&a, (true, 2, true, Some(2)));
+    for position in 0..5000 {
+        let key = StoreKey::new(BucketId::DEFAULT, position << 100, "key");
+        drop(b.store.put(&key, &DotSet::EMPTY, Content::Value("value".into()), 1).unwrap());
+    }
+    let outcome = run_exchange(&a, &b).await.unwrap();
+    assert!(outcome.is_complete);
+    assert_eq!((outcome.sent, outcome.received, outcome.round_trips), (2, 5001, 6));
+    assert_eq!(a.store.root(GROUP, Cutoff::NONE), b.store.root(GROUP, Cutoff::NONE));
+
+    let c = new_replica(3);
+    write(&c, (true, 3, true, Some(3)));
+    assert!(!run_exchange(&b, &c).await.unwrap().is_complete, "the initiator has not received the key of c");
+    assert!(run_exchange(&b, &c).await.unwrap().is_complete);
+    assert_eq!(b.store.root(GROUP, Cutoff::NONE), c.store.root(GROUP, Cutoff::NONE));
+}
+
+#[tokio::test(start_paused = true)]
+async fn peer_waits_for_a_comparison_that_gets_little_budget() {
+    let a = new_replica(1);
+    let b = new_replica(2);
+    for (replica, position) in
+        [&a, &b].into_iter().flat_map(|it| (0..4000).map(move |position| (it, position)))
+    {
+        let key = StoreKey::new(BucketId::DEFAULT, position << 100, "key");
+        drop(replica.store.put(&key, &DotSet::EMPTY, Content::Tombstone, 1).unwrap());
+        while replica.store.split_leaves().unwrap() {}
+    }
+    // Other work of the responder takes a second for each step of the exchange.
+    let other_work = async {
+        loop {
+            b.context.background.run(|| pin!(advance(Duration::from_secs(1))).now_or_never()).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        outcome = run_exchange(&a, &b) => assert_eq!(outcome.unwrap().received, 4000),
+        never = other_work => never,
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_values_keep_to_a_low_bandwidth_limit_without_a_timeout() {
+    let a = new_replica(1);
+    let b = new_replica(2);
+    for position in 0..3 {
+        let mut value = vec![0; 1_000_000];
+        b.context.with_rng(|rng| rng.fill(&mut value[..]));
+        let key = StoreKey::new(BucketId::DEFAULT, position, "key");
+        drop(b.store.put(&key, &DotSet::EMPTY, Content::Value(value.into()), 1).unwrap());
+    }
+    b.bandwidth.set(10_000);
+    let began = tokio::time::Instant::now();
+    assert_eq!(run_exchange(&a, &b).await.unwrap().received, 3);
+    assert_eq!(began.elapsed().as_secs() / 10, 30, "three megabytes take 300 s");
 }
 
 #[tokio::test(start_paused = true)]

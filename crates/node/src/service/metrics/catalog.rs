@@ -134,6 +134,24 @@ chinwag_protocol::describe_metrics! {
     STORAGE_ACTOR_CHANGES = Counter("chinwag_storage_actor_changes_total", []),
         "Times that this node had lost some of its own writes and therefore switched to a new actor id (the \
          id under which it creates versions).";
+    STORAGE_CACHE_LOOKUPS = Counter("chinwag_storage_cache_lookups_total", ["cache", "result"]),
+        "Lookups in the `key` cache and the `block` cache, by result: `hit` or `miss`. A miss in the key cache \
+         searches the memtable and the SSTables. A miss in the block cache reads from a file.";
+    STORAGE_FLUSHES = Counter("chinwag_storage_flushes_total", []),
+        "Memtables written to SSTables.";
+    STORAGE_COMPACTIONS = Counter("chinwag_storage_compactions_total", []),
+        "Completed compactions of SSTables.";
+    STORAGE_LEVEL0_FILES = Gauge("chinwag_storage_level0_files", []),
+        "SSTables in level 0, all of which a read may have to check. A compaction starts at 16 files, so a much \
+         higher value means that the disk does not keep up with the writes.";
+    STORAGE_SSTABLE_BYTES = Gauge("chinwag_storage_sstable_bytes", []),
+        "Total size of the SSTables.";
+    BACKGROUND_WORK = Counter("chinwag_background_work_milliseconds_total", []),
+        "Time for which the node's thread has run background work, such as anti-entropy, streaming, hinted \
+         handoff and backups.";
+    BACKGROUND_THROTTLED = Counter("chinwag_background_throttled_milliseconds_total", ["limit"]),
+        "Time for which background work was held back. The limit `requests` leaves the node's thread to client \
+         requests, and the limit `bandwidth` is the setting `repair-bandwidth`.";
     QUEUE_HIGH_WATER = Gauge("chinwag_queue_high_water", ["queue"]),
         "Highest occupancy of each bounded queue since this node started.";
     QUEUE_BOUND = Gauge("chinwag_queue_bound", ["queue"]),

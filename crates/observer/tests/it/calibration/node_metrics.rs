@@ -19,8 +19,8 @@ use chinwag_node::storage::{
 use chinwag_node::{Bucket, Buckets, Config};
 use fixture::{Fixture, PARTITIONS};
 use futures_util::future::join_all;
-use rand::SeedableRng as _;
 use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::sleep;
 
 use super::table::Known::{Between, Exactly, WithinPercent};
@@ -197,6 +197,60 @@ fn repair_metrics_match_the_missing_keys() {
         sleep(Duration::from_millis(30_500)).await;
         fixture.begin_case("c", "The last repair was 30 s ago").await;
         fixture.expect("anti_entropy_oldest_clean_age_seconds", Exactly(30.0));
+    });
+}
+
+#[test]
+fn background_metrics_match_a_slow_repair() {
+    Fixture::run("node-background", without_background_repair, async |fixture| {
+        // Makes the node c miss 160 incompressible values of 1,000 bytes.
+        let miss_writes = async |fixture: &mut Fixture, prefix: &str| {
+            fixture.cluster.network().partition([vec!["a", "b"], vec!["c"]]);
+            until_c_is_down(fixture).await;
+            for key in 0..160 {
+                let mut value = vec![0; 1000];
+                fixture.cluster.rng().fill(&mut value[..]);
+                fixture.client("a", Quorum).put(format!("{prefix}{key}"), value).await.unwrap();
+            }
+            fixture.cluster.network().heal();
+            fixture.until_stable().await;
+            // A connection attempt from the time of the network partition may still have to time out.
+            let reconnect = async { while fixture.client("c", All).get("key").await.is_err() {} };
+            tokio::time::timeout(Duration::from_secs(30), reconnect).await.unwrap();
+            fixture.reset_counters("c").await;
+        };
+        let client = fixture.client("c", One);
+        miss_writes(fixture, "first").await;
+        fixture.probes["c"].writes_slowly.store(true, Relaxed);
+        fixture.node("a").set_repair_bandwidth(40_000);
+        client.admin().repair().await.unwrap();
+        fixture.begin_case("c", "A repair writes 160 keys, for 1 ms each").await;
+        fixture.expect("background_work_seconds_total", Exactly(0.16));
+        fixture.expect("background_throttled_seconds_total requests", Exactly(0.0));
+        fixture.begin_case("a", "The peer sends their 160,000 bytes at 40,000 a second").await;
+        fixture.expect("background_throttled_seconds_total bandwidth", WithinPercent(4.0, 10.0));
+
+        fixture.node("a").set_repair_bandwidth(u64::MAX);
+        fixture.probes["c"].writes_slowly.store(false, Relaxed);
+        miss_writes(fixture, "second").await;
+        fixture.probes["c"].writes_slowly.store(true, Relaxed);
+        let requests = async {
+            loop {
+                join_all((0..20).map(|_| client.get("key").local(true).into_future())).await;
+                sleep(Duration::from_millis(5)).await;
+            }
+        };
+        let repair = async {
+            sleep(Duration::from_secs(3)).await;
+            client.admin().repair().await.unwrap();
+        };
+        tokio::select! {
+            biased;
+            () = repair => {}
+            never = requests => never,
+        }
+        fixture.begin_case("c", "Such a repair gets a tenth of a busy node's time").await;
+        fixture.expect("background_throttled_seconds_total requests", WithinPercent(1.44, 10.0));
     });
 }
 

@@ -27,6 +27,7 @@ fn populated_store(disk: &FaultyDisk) -> Store {
     for index in 0..KEYS {
         put(&store, &spread_key(index), &no_context(), "v");
     }
+    while store.split_leaves().unwrap() {}
     store
 }
 

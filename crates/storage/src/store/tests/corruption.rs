@@ -2,7 +2,7 @@
 //! versions that other replicas hold.
 
 use super::*;
-use crate::engine::{ColumnFamily, EngineHealth, RecordPage};
+use crate::engine::{ColumnFamily, EngineHealth, RecordPage, ScanLimit};
 use crate::format;
 
 /// An engine whose reads of one key fail as if its SSTable were being salvaged.
@@ -16,14 +16,14 @@ impl Engine for SalvagingEngine {
         }
         self.0.get(family, key)
     }
-    fn scan(
+    fn scan_page(
         &self,
         family: ColumnFamily,
         from: &[u8],
         to: Option<&[u8]>,
-        limit: usize,
+        limit: ScanLimit,
     ) -> Result<RecordPage, ReadError> {
-        self.0.scan(family, from, to, limit)
+        self.0.scan_page(family, from, to, limit)
     }
     fn admit(&self) -> Result<(), AdmissionError> {
         self.0.admit()

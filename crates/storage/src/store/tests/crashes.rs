@@ -113,7 +113,7 @@ impl ScriptedNode {
                 if let Some(hint) = hint {
                     drop(
                         self.store()
-                            .delete_hint(target, &key(name), &hint)
+                            .delete_hints(target, &[(key(name), hint)])
                             .map_err(|error| failed(&error))?,
                     );
                 }
@@ -239,6 +239,6 @@ fn check_store_continues(node: &ScriptedNode, store: &Store, label: &str) {
         assert_eq!(sent.siblings().iter().find(lost), None, "{label}");
         let mut joined = sent.clone();
         Arc::make_mut(&mut joined).merge(&merged);
-        assert_eq!(*joined, merged, "{label}: a merge takes all in");
+        assert_eq!(*joined, *merged, "{label}: a merge takes all in");
     }
 }

@@ -372,7 +372,9 @@ impl SimCluster {
                     self.deliver_write(ReplicaWrite { to, key: at, state: state.clone() })?;
                     // Sometimes the acknowledgement is lost, and the hint is delivered again.
                     if !self.chance(3) {
-                        drop(self.nodes[fallback].store.delete_hint(backlog.target, &key, &state).unwrap());
+                        drop(
+                            self.nodes[fallback].store.delete_hints(backlog.target, &[(key, state)]).unwrap(),
+                        );
                     }
                 }
             }

@@ -67,16 +67,16 @@ fn hint_is_deleted_only_if_unchanged_since_delivery() {
         let store = data_dir.store();
         let delivered = store_hint(&store, 9, "k", &foreign_state(1, 1, "one"), 10);
         let newer = store_hint(&store, 9, "k", &foreign_state(2, 1, "two"), 20);
-        assert!(store.delete_hint(9, &key("k"), &delivered).unwrap().is_none(), "more came since");
-        assert_eq!(store.get_hint(9, &key("k")).unwrap(), Some(newer.clone()));
-        assert!(store.delete_hint(8, &key("k"), &newer).unwrap().is_none());
-        store.delete_hint(9, &key("k"), &newer).unwrap().unwrap().wait().unwrap();
-        assert_eq!(store.get_hint(9, &key("k")).unwrap(), None);
-        assert_eq!(store.backlogs(), []);
-        assert!(
-            store.delete_hint(9, &key("k"), &newer).unwrap().is_none(),
-            "delivered twice, forgotten once"
-        );
+        let delete = |target, state: &Arc<KeyState>| {
+            store.delete_hints(target, &[(key("k"), state.clone())]).unwrap().wait().unwrap();
+            store.get_hint(9, &key("k")).unwrap()
+        };
+        assert_eq!(delete(9, &delivered), Some(newer.clone()), "the hint has changed since its delivery");
+        assert_eq!(delete(8, &newer), Some(newer.clone()));
+        for _ in 0..2 {
+            assert_eq!(delete(9, &newer), None);
+            assert_eq!(store.backlogs(), []);
+        }
         drop(store);
         assert_eq!(data_dir.store().backlogs(), []);
     }

@@ -64,7 +64,7 @@ proptest! {
             let seen = if *reads { store.get(key).unwrap().unwrap_or_default().context().clone() } else { no_context() };
             let at = if *here { &store } else { &other };
             let written = at.put(key, &seen, Content::Tombstone, NOW_MS).unwrap();
-            let state = if *here { written.state } else { store.merge(key, &written.state).unwrap().state.into() };
+            let state = if *here { written.state } else { store.merge(key, &written.state).unwrap().state };
             prop_assert_eq!(store.get(key).unwrap(), Some(state.clone()));
             expected.insert(key.clone(), state);
         }
@@ -146,7 +146,7 @@ fn scans_page_through_every_bucket() {
 fn page_ends_at_its_byte_limit() {
     let store = memory_store();
     for name in ["a", "b", "c"] {
-        store.put(&key(name), &no_context(), Content::Value(vec![0; 3 << 20].into()), NOW_MS).unwrap();
+        store.put(&key(name), &no_context(), Content::Value(vec![0; 200 << 10].into()), NOW_MS).unwrap();
     }
     let page = store.scan(None, 99).unwrap();
     assert_eq!((page.states.len(), page.next.clone()), (2, Some(key("b"))));

@@ -51,8 +51,15 @@ fn flushed() -> (TempDir, Store) {
     (directory, other)
 }
 
-fn readable(store: &Store) -> usize {
-    store.scan(None, 9999).unwrap().states.len()
+/// Counts the keys in a scan of the whole store.
+fn readable(store: &Store) -> Result<usize, ReadError> {
+    let mut page = store.scan(None, usize::MAX)?;
+    let mut keys = page.states.len();
+    while let Some(last) = page.next {
+        page = store.scan(Some(&last), usize::MAX)?;
+        keys += page.states.len();
+    }
+    Ok(keys)
 }
 
 #[test]
@@ -63,9 +70,9 @@ fn bit_flip_in_any_sstable_is_survived_and_repaired() {
     for file in &files {
         let relative_path = file.strip_prefix(pristine.path()).unwrap();
         let size = std::fs::metadata(file).unwrap().len();
-        // The flips hit the data blocks, which come first and make up most of a file.
-        for part in 1..10 {
-            let at = size * part / 12;
+        // The data blocks come first and make up most of a file. The index and the filter follow them.
+        for percent in (8..80).step_by(8).chain((88..100).step_by(2)) {
+            let at = size * percent / 100;
             let directory = copy_of(&pristine);
             let path = directory.path().join(relative_path);
             let mut bytes = std::fs::read(&path).unwrap();
@@ -81,14 +88,14 @@ fn check_recovery(directory: &TempDir, other: &Store, label: &str) -> usize {
     let options = StoreOptions { cache_bytes: 0, ..options() };
     let engine = Arc::new(DiskEngine::open(directory.path(), DiskOptions::default()).unwrap());
     let store = Store::open(engine.clone(), &options).unwrap_or_else(|error| panic!("{label}: {error}"));
-    if store.scan(None, 9999).is_err() {
+    if readable(&store).is_err() {
         engine.salvage().unwrap();
         let recovery = store.recover().unwrap().expect("the salvage has found something");
         recovery.commit.wait().unwrap();
         store.finish_recovery(&recovery.losses);
     }
     rebuild_all_leaves(&store);
-    let lost = KEYS as usize - readable(&store);
+    let lost = KEYS as usize - readable(&store).unwrap();
     for index in 0..KEYS {
         let served = store.get(&spread_key(index)).unwrap();
         let expected = other.get(&spread_key(index)).unwrap();
@@ -104,7 +111,7 @@ fn check_recovery(directory: &TempDir, other: &Store, label: &str) -> usize {
     store.close().unwrap();
     drop((store, engine));
     let store = open(directory);
-    assert_eq!(readable(&store), KEYS as usize, "{label}");
+    assert_eq!(readable(&store), Ok(KEYS as usize), "{label}");
     assert_eq!(totals(&store), totals(other), "{label}");
     lost
 }

@@ -86,7 +86,7 @@ fn tombstone_index_survives_restart_and_drops_overwritten_keys() {
 #[test]
 fn purge_examines_all_keys_in_bounded_steps() {
     let store = memory_store();
-    for number in 0..600_u32 {
+    for number in 0..150_u32 {
         let key = StoreKey::new(BucketId::DEFAULT, u128::from(number), "k");
         store.put(&key, &no_context(), Content::Tombstone, NOW_MS).unwrap();
     }
@@ -99,7 +99,7 @@ fn purge_examines_all_keys_in_bounded_steps() {
             break;
         }
     }
-    assert_eq!(calls, [256, 256, 88]);
+    assert_eq!(calls, [64, 64, 22]);
     assert!(store.is_empty());
 }
 

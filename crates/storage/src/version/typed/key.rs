@@ -76,6 +76,21 @@ impl TypedKey {
     /// are added to it.
     #[must_use]
     pub fn at(state: &KeyState, now_ms: u64) -> Self {
+        Self::fold(state, state.timed_versions(), now_ms)
+    }
+
+    /// Like [`at`](Self::at), but folds only the members or fields whose names are selected, and one
+    /// further entry that shows the key's type. The result serves only to read those entries and the type.
+    #[must_use]
+    pub fn partial_at(state: &KeyState, now_ms: u64, is_selected: impl Fn(&Bytes) -> bool) -> Self {
+        let mut versions = state.timed_versions();
+        let any_live = versions.iter().filter(|version| now_ms < version.end_ms).find_map(TimedVersion::name);
+        let is_wanted = |name: &EntryName| Some(name) == any_live || is_selected(name.bytes());
+        versions.retain(|version| version.name().is_some_and(is_wanted));
+        Self::fold(state, versions, now_ms)
+    }
+
+    fn fold<'a>(state: &KeyState, versions: impl IntoIterator<Item = TimedVersion<'a>>, now_ms: u64) -> Self {
         let mut subtotals = BTreeMap::<Dot, Vec<_>>::new();
         for sibling in state.siblings() {
             if let Some(&Element::Subtotal { base, sum }) = sibling.element() {
@@ -83,7 +98,7 @@ impl TypedKey {
             }
         }
         let mut key = Self { changes: state.expiry_changes().collect(), ..Self::empty(now_ms) };
-        for TimedVersion { sibling, end_ms } in state.timed_versions() {
+        for TimedVersion { sibling, end_ms } in versions {
             let Some(Element::Entry { name, value, lifetime, .. }) = sibling.element() else { continue };
             let mut version = EntryVersion {
                 dot: Some(sibling.dot),

@@ -69,7 +69,7 @@ pub(super) struct TimedVersion<'a> {
 }
 
 impl<'a> TimedVersion<'a> {
-    fn name(&self) -> Option<&'a EntryName> {
+    pub(super) fn name(&self) -> Option<&'a EntryName> {
         match self.sibling.element()? {
             Element::Entry { name, .. } => Some(name),
             Element::Subtotal { .. } | Element::Expiry(_) => None,
@@ -132,8 +132,8 @@ impl KeyState {
             let first = changes.partition_point(|change| change.lifetime < lifetime);
             changes[first..].iter().take_while(move |change| change.lifetime == lifetime)
         };
-        let mut versions = SmallVec::new();
-        for sibling in self.siblings.iter().filter(|sibling| sibling.content != Content::Tombstone) {
+        let mut versions = SmallVec::with_capacity(self.siblings.len());
+        for sibling in self.siblings.iter().filter(|sibling| !matches!(sibling.content, Content::Tombstone)) {
             let changed_ms = match sibling.element() {
                 Some(&Element::Entry { lifetime, .. }) => changes_of(lifetime)
                     .filter(|change| change.applies_to(lifetime, sibling.written.millis()))

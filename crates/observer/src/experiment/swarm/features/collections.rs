@@ -105,6 +105,19 @@ impl Collection {
         &self.bucket
     }
 
+    /// Checks that a strict read of the first item returns that item as a whole read would, and no other
+    /// item.
+    async fn check_one_item(&self, case: &mut Case<'_>) -> CaseResult {
+        let read = async |client: Client| {
+            client.bucket(&self.bucket).get(self.key.clone()).entries([item_name(0)]).await
+        };
+        let Ok(found) = case.send("strict get of item 0", read).await else { return Ok(()) };
+        let mut items = vec![WriteEffect::Rejected; self.items.len()];
+        items[0] = self.items[0];
+        Self { kind: self.kind, bucket: self.bucket.clone(), key: self.key.clone(), items }
+            .check(&found, WriteEffect::Visible)
+    }
+
     async fn check_finally(&self, case: &mut Case<'_>) -> CaseResult {
         self.check(&case.final_value(&self.bucket).await?, WriteEffect::Durable)
     }
@@ -118,6 +131,9 @@ pub(super) async fn grow(case: &mut Case<'_>, kind: CollectionType) -> CaseResul
         if let Ok(found) = case.get(&collection.bucket).await {
             collection.check(&found, WriteEffect::Visible)?;
         }
+    }
+    if matches!(kind, CollectionType::Set | CollectionType::Hash) {
+        collection.check_one_item(case).await?;
     }
     collection.check_finally(case).await
 }

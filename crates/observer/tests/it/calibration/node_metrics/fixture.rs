@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,25 +12,28 @@ use std::time::Duration;
 use chinwag_client::{Client, Consistency};
 use chinwag_fuzz_net::{Latency, LinkFaults, NodeSelector};
 use chinwag_node::membership::{Name, Partitions};
-use chinwag_node::storage::{AdmissionError, Engine};
+use chinwag_node::storage::{AdmissionError, ColumnFamily, Commit, Engine, WriteBatch};
 use chinwag_node::{Bucket, BucketKind, Buckets, Config, MessageTap, Node};
 use chinwag_protocol::frame::{Frame, StreamTap};
 use chinwag_protocol::metrics::prometheus_text;
 use chinwag_sim::{EngineInterceptor, InterceptedEngine, SimCluster, virtual_time_runtime};
+use futures_util::FutureExt;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, advance, sleep};
 
 use crate::calibration::table::{Known, Table};
 
 pub(super) const PARTITIONS: u32 = 16;
 
-/// Records the messages of one node, and can make its disk reject writes.
+/// Records the messages of one node, and can make its disk reject or delay writes.
 #[derive(Debug, Default)]
 pub(super) struct NodeProbe {
     pub(super) datagrams_sent: Mutex<u32>,
     pub(super) datagrams_received: Mutex<u32>,
     pub(super) streams: Mutex<Vec<Arc<StreamLog>>>,
     pub(super) rejects_writes: AtomicBool,
+    /// Makes each write of a key occupy the node's thread for a millisecond.
+    pub(super) writes_slowly: AtomicBool,
 }
 
 /// The frames of one stream: whether this node sent the frame, and the length of its body.
@@ -67,6 +71,16 @@ impl StreamTap for StreamLog {
 }
 
 impl EngineInterceptor for NodeProbe {
+    fn commit(&self, inner: &dyn Engine, batch: WriteBatch) -> Commit {
+        if self.writes_slowly.load(Relaxed)
+            && batch.changes().any(|(family, ..)| family == ColumnFamily::Keys)
+        {
+            // The clock advances in the first poll.
+            pin!(advance(Duration::from_millis(1))).now_or_never();
+        }
+        inner.commit(batch)
+    }
+
     fn rejection(&self) -> Option<AdmissionError> {
         self.rejects_writes.load(Relaxed).then_some(AdmissionError::Busy)
     }

@@ -143,6 +143,22 @@ fn play(schedule: Vec<(usize, Step)>) -> (Replicas, Vec<LoggedCommand>, Vec<Arc<
 
 proptest! {
     #[test]
+    fn a_partial_read_agrees_with_a_full_read(schedule in schedules(any_command()), now_ms in 0..90_u64) {
+        let (_, _, states) = play(schedule);
+        let mut merged = KeyState::default();
+        for state in states {
+            merged.merge(&state);
+            let full = TypedKey::at(&merged, now_ms);
+            let partial = TypedKey::partial_at(&merged, now_ms, |name| name == "x");
+            let value_type = |key: &TypedKey| key.iter().next().map(|(name, _)| std::mem::discriminant(name));
+            prop_assert_eq!(value_type(&partial), value_type(&full));
+            for name in [EntryName::String, EntryName::Member("x".into()), EntryName::Field("x".into())] {
+                prop_assert_eq!(partial.get(&name), full.get(&name));
+            }
+        }
+    }
+
+    #[test]
     fn a_set_has_exactly_the_adds_that_no_removal_observed(
         schedule in schedules(select(vec![Add("x"), Add("x"), Add("y"), Remove("x"), Remove("y"), Delete])),
     ) {

@@ -1,0 +1,281 @@
+//! The transfer of key states in an anti-entropy exchange.
+//!
+//! One side sends an *offer*, which consists of many pages, and then waits. The other side merges each page
+//! as it arrives, and responds at the end of the offer with its own states of the keys that still differ.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use chinwag_membership::NodeId;
+use chinwag_merkle::{Cutoff, ReplicaGroup};
+use chinwag_storage::{
+    KeyStateChange, StateExchange, StateExchangeError, StatePage, Store, StoreKey, StoreMergeResult,
+};
+
+use super::exchange::{ExchangeContext, ExchangeError, ExchangeOutcome};
+use super::log::RepairLogPosition;
+use super::page::{self, KeyStates};
+use super::stream::ExchangeStream;
+use crate::background::{KEYS_PER_PAGE, KEYS_PER_STEP};
+use crate::cluster::RpcError;
+use crate::cluster::wire::ExchangeFrame;
+use crate::tracer::MergeSource;
+
+/// An offer ends once it has this many keys. The receiver remembers the differing keys until then.
+const OFFER_KEYS_MAX: usize = 4096;
+/// An offer ends once it has this many bytes, which QUIC's flow control lets a stream send without waiting.
+const OFFER_BYTES_MAX: usize = 1 << 20;
+
+/// One side of a running exchange, with its stream.
+pub(super) struct ExchangeSession<'a> {
+    pub(super) shared: &'a ExchangeContext,
+    /// The peer and the replica group of the exchange.
+    pub(super) peer_and_group: (NodeId, ReplicaGroup),
+    /// Whether the comparison must find every difference. In the background, a later round finds any that
+    /// were missed.
+    pub(super) is_exact: bool,
+    pub(super) stream: ExchangeStream<'a>,
+    pub(super) state_exchange: StateExchange,
+    /// The differing keys at each position whose colliding keys were compared individually.
+    pub(super) compared: BTreeMap<u128, Vec<StoreKey>>,
+    pub(super) outcome: ExchangeOutcome,
+    offered: OfferSize,
+    log_position: RepairLogPosition,
+}
+
+/// The size of the pages that were sent since the last response.
+#[derive(Default)]
+struct OfferSize {
+    keys: usize,
+    bytes: usize,
+}
+
+impl<'a> ExchangeSession<'a> {
+    pub(super) fn new(
+        shared: &'a ExchangeContext,
+        peer_and_group: (NodeId, ReplicaGroup),
+        cutoff: Cutoff,
+        stream: ExchangeStream<'a>,
+        state_exchange: StateExchange,
+    ) -> Self {
+        Self {
+            shared,
+            peer_and_group,
+            is_exact: cutoff == Cutoff::NONE,
+            stream,
+            state_exchange,
+            compared: BTreeMap::new(),
+            outcome: ExchangeOutcome::default(),
+            offered: OfferSize::default(),
+            log_position: RepairLogPosition::default(),
+        }
+    }
+
+    /// Offers all local keys at `positions`, and merges the peer's responses. At positions with many
+    /// colliding keys, only the keys that differ are offered.
+    pub(super) async fn offer(&mut self, positions: &[u128]) -> Result<(), ExchangeError> {
+        let (colliding, positions): (Vec<u128>, Vec<u128>) =
+            positions.iter().partition(|position| self.has_collisions(**position));
+        for position in colliding {
+            let keys = match self.compared.remove(&position) {
+                Some(keys) => keys,
+                None => self.compare_collisions(position).await?,
+            };
+            let mut keys = keys.into_iter();
+            while keys.len() > 0 {
+                self.offer_page(|exchange, store| exchange.offer_keys(store, &mut keys, KEYS_PER_STEP))
+                    .await?;
+            }
+        }
+        // Each position needs a scan of its own, which takes several times as long as a lookup.
+        for positions in positions.chunks(KEYS_PER_STEP / 4) {
+            self.offer_pages(|exchange, store, after| exchange.offer(store, positions, after, KEYS_PER_PAGE))
+                .await?;
+        }
+        self.end_offer().await
+    }
+
+    /// Offers all local keys of the replica group, and merges the peer's responses.
+    pub(super) async fn offer_everything(&mut self) -> Result<(), ExchangeError> {
+        self.offer_pages(|exchange, store, after| exchange.offer_all(store, after, KEYS_PER_PAGE)).await?;
+        self.end_offer().await
+    }
+
+    /// Offers the pages that `read` returns. `read` receives the last key of the previous page.
+    async fn offer_pages(
+        &mut self,
+        read: impl Fn(&StateExchange, &Store, Option<&StoreKey>) -> Result<StatePage, StateExchangeError>,
+    ) -> Result<(), ExchangeError> {
+        let mut after = None;
+        loop {
+            after = self.offer_page(|exchange, store| read(exchange, store, after.as_ref())).await?;
+            if after.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Adds the page that `read` returns to the current offer. Returns the cursor of the next page.
+    async fn offer_page(
+        &mut self,
+        read: impl FnOnce(&StateExchange, &Store) -> Result<StatePage, StateExchangeError>,
+    ) -> Result<Option<StoreKey>, ExchangeError> {
+        let read_and_pack = || {
+            let StatePage { states, next } = read(&self.state_exchange, &self.shared.store)?;
+            Ok::<_, ExchangeError>((PackedPage::new(states)?, next))
+        };
+        let (page, next) = self.shared.context.background.run(read_and_pack).await?;
+        if let Some(page) = page {
+            self.offered.keys += page.keys;
+            self.offered.bytes += page.bytes.len();
+            self.send_page(page).await?;
+        }
+        self.stream.keep_alive().await?;
+        if self.offered.keys >= OFFER_KEYS_MAX || self.offered.bytes >= OFFER_BYTES_MAX {
+            self.end_offer().await?;
+        }
+        Ok(next)
+    }
+
+    async fn send_page(&mut self, page: PackedPage) -> Result<(), ExchangeError> {
+        self.outcome.sent += page.keys as u64;
+        self.stream.send_states(page.bytes).await
+    }
+
+    /// Ends the current offer unless it is empty, and merges the peer's response.
+    async fn end_offer(&mut self) -> Result<(), ExchangeError> {
+        if std::mem::take(&mut self.offered).keys == 0 {
+            return Ok(());
+        }
+        self.stream.send(&ExchangeFrame::EndOfOffer).await?;
+        loop {
+            match self.stream.next().await? {
+                ExchangeFrame::States(page) => self.merge_page(&page).await?,
+                ExchangeFrame::Purged(keys) => self.apply_purged(&keys).await?,
+                ExchangeFrame::EndOfResponse => return Ok(()),
+                _ => return Err(ExchangeError::UnexpectedFrame),
+            }
+        }
+    }
+
+    /// Asks the peer to offer its differing keys, or with `everything` all its keys. Merges and responds to
+    /// the peer's offers until the peer ends its turn.
+    pub(super) async fn end_turn_and_receive(&mut self, everything: bool) -> Result<(), ExchangeError> {
+        self.stream.send(&ExchangeFrame::EndOfTurn { everything }).await?;
+        loop {
+            match self.stream.next().await? {
+                ExchangeFrame::States(page) => self.merge_page(&page).await?,
+                ExchangeFrame::EndOfOffer => self.respond_to_offer().await?,
+                ExchangeFrame::Collision(position) => self.serve_collisions(position).await?,
+                ExchangeFrame::EndOfTurn { .. } => return Ok(()),
+                _ => return Err(ExchangeError::UnexpectedFrame),
+            }
+        }
+    }
+
+    /// Responds to an offer with the local states that differ from the offered ones.
+    pub(super) async fn respond_to_offer(&mut self) -> Result<(), ExchangeError> {
+        let ExchangeContext { context, store, .. } = self.shared;
+        loop {
+            let read_and_pack = || {
+                let response = self.state_exchange.next_response(store, KEYS_PER_STEP)?;
+                response
+                    .map(|it| Ok::<_, ExchangeError>((PackedPage::new(it.states)?, it.absent)))
+                    .transpose()
+            };
+            let Some((page, absent)) = context.background.run(read_and_pack).await? else {
+                return self.stream.send(&ExchangeFrame::EndOfResponse).await;
+            };
+            if let Some(page) = page {
+                self.send_page(page).await?;
+            }
+            if !absent.is_empty() {
+                self.stream.send(&ExchangeFrame::Purged(absent)).await?;
+            }
+        }
+    }
+
+    /// Merges a page of the peer's states.
+    pub(super) async fn merge_page(&mut self, packed: &[u8]) -> Result<(), ExchangeError> {
+        let ExchangeContext { context, store, replica, .. } = self.shared;
+        let states = context.background.run(|| page::unpack(packed)).await?;
+        let mut rest = &states[..];
+        let mut may_retry = true;
+        while !rest.is_empty() {
+            let states = &rest[..rest.len().min(KEYS_PER_STEP)];
+            let merge = || {
+                // A key of another group belongs to a bucket that this node has not learned of yet.
+                if states.iter().any(|(key, _)| store.group_of(key) != self.peer_and_group.1) {
+                    return Err(RpcError::EpochMismatch.into());
+                }
+                let results = self.state_exchange.merge_states(store, states)?;
+                for ((key, _), merged) in states.iter().zip(&results) {
+                    replica.trace_merge(key, merged, MergeSource::Exchange);
+                }
+                self.record_merges(&results);
+                Ok::<_, ExchangeError>(results.len())
+            };
+            let confirmation = context.cluster_time.next_confirmation();
+            match context.background.run(merge).await {
+                Err(error) if error.is_time_unconfirmed() && may_retry => {
+                    may_retry = false;
+                    confirmation.await;
+                }
+                merged_keys => {
+                    rest = &rest[merged_keys?..];
+                    may_retry = true;
+                }
+            }
+            self.stream.keep_alive().await?;
+        }
+        Ok(())
+    }
+
+    /// Drops the local versions of `keys` that the peer's replica clock supersedes.
+    async fn apply_purged(&mut self, keys: &[StoreKey]) -> Result<(), ExchangeError> {
+        let ExchangeContext { context, store, .. } = self.shared;
+        let purge = || {
+            keys.iter().try_for_each(|key| {
+                let merged = self.state_exchange.merge_absent(store, key)?;
+                self.record_merges(&[merged]);
+                Ok(())
+            })
+        };
+        context.background.run(purge).await
+    }
+
+    /// Updates the counters after some merges. A tombstone that the peer has already purged counts as purged,
+    /// not as repaired.
+    fn record_merges(&mut self, results: &[StoreMergeResult]) {
+        let (peer, group) = self.peer_and_group;
+        let counters = &self.shared.counters;
+        let mut repaired = 0;
+        for merged in results {
+            match merged.change {
+                KeyStateChange::None | KeyStateChange::ContextOnly => {}
+                KeyStateChange::TombstonesRemoved => counters.tombstones_purged.increment(),
+                KeyStateChange::Versions => {
+                    repaired += 1;
+                    self.shared.log.record_change(&mut self.log_position, peer, group);
+                }
+            }
+            self.outcome.received += u64::from(merged.change != KeyStateChange::None);
+        }
+        counters.keys_repaired.add(repaired);
+        counters.transfer.record(repaired);
+    }
+}
+
+/// A page of key states that is ready to be sent.
+struct PackedPage {
+    keys: usize,
+    bytes: Bytes,
+}
+
+impl PackedPage {
+    /// Returns `None` if there are no states.
+    fn new(states: KeyStates) -> Result<Option<Self>, ExchangeError> {
+        let keys = states.len();
+        (keys > 0).then(|| Ok(Self { keys, bytes: page::pack(states)? })).transpose()
+    }
+}
