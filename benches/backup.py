@@ -108,7 +108,7 @@ def main() -> None:
     parser.add_argument("binary", type=lambda path: Path(path).resolve(), help="a release build of chinwag")
     parser.add_argument("--keys", type=int, default=MILLION, help="number of keys, with values of 100 bytes")
     parser.add_argument("--rate", type=int, default=2000, help="client operations per second")
-    parser.add_argument("--seconds", type=int, default=15, help="duration of each half of a round")
+    parser.add_argument("--seconds", type=int, default=5, help="duration of each half of a round")
     options = parser.parse_args()
     keys, rate = options.keys, options.rate
 

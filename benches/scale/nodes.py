@@ -1,0 +1,190 @@
+"""A cluster of node processes that can be loaded with incompressible values, killed, wiped and started again."""
+
+import hashlib
+import json
+import re
+import shutil
+import signal
+import socket
+import subprocess
+import time
+import urllib.request
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from multiprocessing.sharedctypes import Synchronized
+from pathlib import Path
+
+import real_nodes
+from relay import start_relay
+from resp.servers import Connection
+
+VALUE_BYTES = 100
+# The Redis database of the bucket `lww`. Database 0 is the bucket `typed`.
+LWW = 1
+POLL_SECONDS = 0.05
+WAIT_SECONDS_MAX = 1800
+
+
+def key_of(number: int) -> bytes:
+    return b"key:%012d" % number
+
+
+def value_of(number: int) -> bytes:
+    return hashlib.shake_128(key_of(number)).digest(VALUE_BYTES)
+
+
+def load(port: int, numbers: Sequence[int]) -> float:
+    """Writes the keys with these numbers to chinwag or Redis, and returns the seconds that it took."""
+    began = time.monotonic()
+    command = ["redis-cli", "-p", str(port), "-n", str(LWW), "--pipe"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as pipe:
+        for number in numbers:
+            pipe.stdin.write(b"*3\r\n$3\r\nSET\r\n$16\r\n%s\r\n$100\r\n%s\r\n" % (key_of(number), value_of(number)))
+        report, _ = pipe.communicate()
+    if f"errors: 0, replies: {len(numbers)}".encode() not in report:
+        raise RuntimeError(f"some writes failed: {report[-500:]!r}")
+    return time.monotonic() - began
+
+
+def verify(port: int, numbers: range) -> None:
+    """Reads every key, and fails unless it has the value that `load` wrote."""
+    connection = Connection(port)
+    connection.call("SELECT", str(LWW))
+    for start in range(0, len(numbers), 500):
+        batch = numbers[start : start + 500]
+        replies = connection.call("MGET", *(key_of(number).decode() for number in batch))
+        for number, (_, value) in zip(batch, replies, strict=True):
+            if value != value_of(number).decode("latin-1"):
+                raise RuntimeError(f"the key {key_of(number)!r} has the wrong value {value!r}")
+
+
+def wait_until(description: str, condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + WAIT_SECONDS_MAX
+    while not condition():
+        if time.monotonic() > deadline:
+            raise TimeoutError(f"waited {WAIT_SECONDS_MAX} s until {description}")
+        time.sleep(POLL_SECONDS)
+
+
+@dataclass
+class Node:
+    """One start of a node."""
+
+    process: subprocess.Popen[str]
+    flags: str
+    address: str
+    http_address: str
+    resp_port: int
+
+    def metric(self, name: str) -> int:
+        """Returns the sum of all samples of a metric."""
+        with urllib.request.urlopen(f"http://{self.http_address}/metrics") as response:
+            text = response.read().decode()
+        return sum(map(int, re.findall(rf"^chinwag_{name}(?:{{.*}})? (\d+)$", text, re.MULTILINE)))
+
+    def peak_mib(self) -> float:
+        return int(re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{self.process.pid}/status").read_text())[0]) / 1024
+
+
+class ScaleCluster(real_nodes.Cluster):
+    """Nodes with the buckets `lww` and `typed`. With `round_trip`, peers reach each other through delaying relays."""
+
+    def __init__(
+        self,
+        binary: Path,
+        cleanup: ExitStack,
+        size: int = 3,
+        memory_mib: int = real_nodes.MEMORY_LIMIT_MIB,
+        round_trip: Synchronized | None = None,
+    ) -> None:
+        super().__init__(binary, 0, cleanup)
+        self.nodes: dict[str, Node] = {}
+        self.memory_mib = memory_mib
+        self.round_trip = round_trip
+        self.replication_factor = size
+        # The most memory that any killed node has used, in MiB.
+        self.killed_peak_mib = 0.0
+        for index in range(size):
+            self.add(f"n{index}")
+        self.wait_until_stable()
+        self.command(f"bucket create lww --kind lww --db {LWW}")
+        self.command("bucket create typed --kind typed --db 0")
+        self.wait_until_stable()
+
+    @property
+    def first(self) -> Node:
+        return self.nodes["n0"]
+
+    def command(self, arguments: str) -> str:
+        return self.run(f"{arguments} --connect {self.first.address} --timeout 30s")
+
+    def wait_until_stable(self) -> None:
+        def is_stable() -> bool:
+            # The exit code says whether the node is safe to stop.
+            output, _ = self.spawn(f"cluster status --json --connect {self.first.address}").communicate()
+            status = json.loads(output or "{}")
+            members = [member for member in status.get("members", []) if member["status"] == "member"]
+            return len(members) == len(self.nodes) and not status["in_progress"] and not status["under_replicated"]
+
+        wait_until("the cluster is stable", is_stable)
+
+    def add(self, name: str) -> Node:
+        with socket.socket(type=socket.SOCK_DGRAM) as probe:
+            probe.bind(("127.0.0.1", 0))
+            port = probe.getsockname()[1]
+        flags = f"--name {name} --n {self.replication_factor} --listen 127.0.0.1:{port} --memory {self.memory_mib}MiB"
+        if self.round_trip is not None:
+            flags += f" --advertise 127.0.0.1:{start_relay(port, self.round_trip, self.cleanup)}"
+        if self.nodes:
+            flags += f" --seed-node {self.first.address}"
+        return self.start(name, flags)
+
+    def start(self, name: str, flags: str) -> Node:
+        process = self.spawn(f"node {flags} --http 127.0.0.1:0 --resp 127.0.0.1:0")
+        ports = re.search(r"http://(\S+), redis://127\.0\.0\.1:(\d+)", process.stdout.readline())
+        if ports is None:
+            self.fail(f"the node {name} did not start")
+        address = re.findall(r"--listen (\S+)", flags)[0]
+        self.nodes[name] = Node(process, flags, address, ports[1], int(ports[2]))
+        self.pids = [node.process.pid for node in self.nodes.values()]
+        return self.nodes[name]
+
+    @contextmanager
+    def killed(self, name: str, wipe: bool = False) -> Iterator[None]:
+        """Kills a node, and starts it again afterwards, with `wipe` on an empty data directory."""
+        node = self.nodes[name]
+        self.killed_peak_mib = max(self.killed_peak_mib, node.peak_mib())
+        node.process.send_signal(signal.SIGKILL)
+        node.process.wait()
+        if wipe:
+            shutil.rmtree(Path(self.directory, name))
+        yield
+        self.start(name, node.flags)
+
+    def restart(self, name: str, wipe: bool = False) -> Node:
+        with self.killed(name, wipe):
+            pass
+        return self.nodes[name]
+
+    def wait_until_stored(self, name: str, keys: int) -> None:
+        wait_until(f"{name} has {keys} keys", lambda: self.nodes[name].metric("storage_keys") >= keys)
+
+    def wait_until_rebuilt(self, name: str, keys: int) -> None:
+        """Waits until a node has at least `keys` keys, and all of its partitions are complete."""
+        self.wait_until_stored(name, keys)
+        wait_until(f"{name} is complete", lambda: self.nodes[name].metric("ring_partitions_incoming") == 0)
+
+    def rebuild(self) -> None:
+        keys = self.nodes["n2"].metric("storage_keys")
+        self.restart("n2", wipe=True)
+        self.wait_until_rebuilt("n2", keys)
+
+    def back_up(self) -> Path:
+        path = Path(self.directory, "cluster.backup")
+        path.unlink(missing_ok=True)
+        self.command(f"cluster backup {path}")
+        return path
+
+    def peak_mib(self) -> float:
+        return max(self.killed_peak_mib, super().peak_mib())

@@ -1,0 +1,316 @@
+#!/usr/bin/env python3
+"""Measures how chinwag's costs grow with the data, as ratios to baselines from the same run.
+
+Three nodes store every key, and the values are 100 incompressible bytes. The script needs Linux, an otherwise idle
+machine, redis-server, redis-cli and redis-benchmark. The part `python` also needs `pip install ./clients/python`.
+A ratio that exceeds its target is marked, but only a wrong result makes the script fail.
+"""
+
+import argparse
+import json
+import multiprocessing
+import random
+import resource
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).parent.parent))
+
+from nodes import LWW, ScaleCluster, key_of, load, verify, wait_until
+from resp.servers import Connection, start_reference
+
+TURNS = 3
+CLIENT_KEYS = 2000
+# The time over which one percentile of the clients' latency is measured.
+INTERVAL = "3s"
+
+
+def report(label: str, measured: float, baseline: float, unit: str, target: float | None) -> None:
+    ratio = measured / baseline
+    verdict = "" if target is None else f"{'missed' if ratio > target else 'target'} {target}"
+    print(f"{label:<66}{ratio:6.2f}  {verdict:<12}{measured:.4g} and {baseline:.4g} {unit}", flush=True)
+
+
+def seconds(action: Callable[[], object]) -> float:
+    began = time.monotonic()
+    action()
+    return time.monotonic() - began
+
+
+def medians(*cases: Callable[[], float]) -> list[float]:
+    """Runs the cases in turns, so that a change in the machine's speed affects all of them."""
+    turns = [[case() for case in cases] for _ in range(TURNS)]
+    return [statistics.median(samples) for samples in zip(*turns, strict=True)]
+
+
+def loaded_cluster(options: argparse.Namespace, cleanup: ExitStack, **settings: object) -> ScaleCluster:
+    cluster = ScaleCluster(options.binary, cleanup, **settings)
+    load(cluster.first.resp_port, range(options.keys))
+    for name in cluster.nodes:
+        cluster.wait_until_rebuilt(name, options.keys)
+    return cluster
+
+
+@contextmanager
+def twenty_gets_per_second(cluster: ScaleCluster) -> Iterator[None]:
+    command = f"redis-cli -p {cluster.first.resp_port} -n {LWW} -r -1 -i 0.05 GET {key_of(0).decode()}"
+    with subprocess.Popen(command.split(), stdout=subprocess.DEVNULL) as client:
+        try:
+            yield
+        finally:
+            client.kill()
+
+
+def transfers(options: argparse.Namespace, cleanup: ExitStack) -> None:
+    """Compares rebuilds, backups and a join with and without traffic, and with their counterparts in Redis."""
+    cluster = loaded_cluster(options, cleanup)
+    primary = start_reference("redis-server", cleanup, "--repl-diskless-sync-delay", "0")
+    load(primary, range(options.keys))
+
+    def sync_redis() -> float:
+        with ExitStack() as replica_cleanup:
+            replica = Connection(start_reference("redis-server", replica_cleanup))
+            replica.call("REPLICAOF", "127.0.0.1", str(primary))
+            return seconds(lambda: wait_until("Redis is in sync", lambda: "status:up" in replica.call("INFO")))
+
+    def dump_redis() -> None:
+        command = ["redis-cli", "-p", str(primary), "--rdb", Path(cluster.directory, "redis.rdb")]
+        subprocess.run(command, check=True, capture_output=True)
+
+    def with_traffic(action: Callable[[], object]) -> float:
+        with twenty_gets_per_second(cluster):
+            return seconds(action)
+
+    def join() -> None:
+        cluster.add("n3")
+        cluster.wait_until_rebuilt("n3", 1)
+
+    redis_sync, rebuild, busy_rebuild, redis_dump, backup, busy_backup = medians(
+        sync_redis,
+        lambda: seconds(cluster.rebuild),
+        lambda: with_traffic(cluster.rebuild),
+        lambda: seconds(dump_redis),
+        lambda: seconds(cluster.back_up),
+        lambda: with_traffic(cluster.back_up),
+    )
+    report("rebuild at 20 gets per second, to an idle rebuild", busy_rebuild, rebuild, "s", 1.5)
+    report("backup at 20 gets per second, to an idle backup", busy_backup, backup, "s", 1.5)
+    report("idle rebuild, to the full sync of a Redis replica", rebuild, redis_sync, "s", 4)
+    report("idle join, to the full sync of a Redis replica", seconds(join), redis_sync, "s", 5)
+    report("idle backup, to redis-cli --rdb", backup, redis_dump, "s", 3)
+
+
+def hints(options: argparse.Namespace, cleanup: ExitStack) -> None:
+    """Writes keys while a node is down, and waits until the node has them and all hints are gone."""
+    cluster = ScaleCluster(options.binary, cleanup)
+    keys = options.keys // 10
+    with twenty_gets_per_second(cluster):
+        with cluster.killed("n2"):
+            wait_until("the node is known to be down", lambda: cluster.first.metric("ring_members_unreachable"))
+            writing = load(cluster.first.resp_port, range(keys))
+            wait_until("all hints are stored", lambda: cluster.first.metric("hints_stored") == keys)
+            began = time.monotonic()
+        cluster.wait_until_stored("n2", keys)
+        caught_up = time.monotonic() - began
+        wait_until("all hints are gone", lambda: not cluster.first.metric("hints_stored"))
+    report(f"delivery of {keys:,} hints, to the writes", time.monotonic() - began, writing, "s", 2)
+    report("catching up after the outage, to the writes", caught_up, writing, "s", 2)
+
+
+def cpu_us(cluster: ScaleCluster, requests: int, flags: str, command: str) -> float:
+    """Returns the CPU time of all nodes for one request of redis-benchmark, in microseconds."""
+    before = cluster.cpu_seconds()
+    arguments = f"redis-benchmark -p {cluster.first.resp_port} -q -n {requests} {flags} {command}"
+    subprocess.run(arguments.split(), check=True, capture_output=True)
+    return (cluster.cpu_seconds() - before) / requests * 1e6
+
+
+def load_cpu_us(cluster: ScaleCluster, numbers: Sequence[int]) -> float:
+    """Returns the CPU time of all nodes for writing one of the keys with these numbers, in microseconds."""
+    before = cluster.cpu_seconds()
+    load(cluster.first.resp_port, numbers)
+    return (cluster.cpu_seconds() - before) / len(numbers) * 1e6
+
+
+def collections(options: argparse.Namespace, cleanup: ExitStack) -> None:
+    """Writes and reads one random field of a hash with 1,000 fields, and of a hash with 10."""
+    cluster = ScaleCluster(options.binary, cleanup)
+    connection = Connection(cluster.first.resp_port)
+    for size in (10, 1000):
+        connection.call("HSET", f"hash{size}", *(word for field in range(size) for word in (f"{field:012}", "value")))
+
+    def cost(size: int, command: str, requests: int) -> Callable[[], float]:
+        return lambda: cpu_us(cluster, requests, f"-c 16 -r {size}", command.format(f"hash{size} __rand_int__"))
+
+    large, small = medians(cost(1000, "HSET {} value", 2000), cost(10, "HSET {} value", 20_000))
+    report("CPU of HSET with 1,000 fields, to 10 fields", large, small, "µs", 14)
+    large, small = medians(cost(1000, "HGET {}", 20_000), cost(10, "HGET {}", 50_000))
+    report("CPU of HGET with 1,000 fields, to 10 fields", large, small, "µs", 4)
+
+
+def experiments(options: argparse.Namespace, cleanup: ExitStack) -> None:
+    """Simulates the same requests on more and more keys, and then two consistency levels at once."""
+    directory = cleanup.enter_context(tempfile.TemporaryDirectory())
+
+    def cpu_seconds(flags: str) -> float:
+        before = resource.getrusage(resource.RUSAGE_CHILDREN)
+        arguments = f"experiment run quiet --nodes 5 --duration 60s {flags}".split()
+        subprocess.run([options.binary, *arguments], cwd=directory, check=True, capture_output=True)
+        after = resource.getrusage(resource.RUSAGE_CHILDREN)
+        return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
+
+    def cost(records: int) -> Callable[[], float]:
+        return lambda: cpu_seconds(f"--consistency one --records {records}")
+
+    few, many, million = medians(cost(256), cost(65_535), cost(1_000_000))
+    report("CPU of an experiment with 65,535 keys, to 256 keys", many, few, "s", 1.5)
+    report("CPU of an experiment with a million keys, to 256 keys", million, few, "s", 3)
+    began = time.monotonic()
+    cpu = cpu_seconds("--consistency one,quorum")
+    report("duration of two consistency levels, to their CPU time", time.monotonic() - began, cpu, "s", 0.6)
+
+
+def python(options: argparse.Namespace, cleanup: ExitStack) -> None:
+    """Measures the CPU time of the Python client."""
+    import python_client
+
+    costs = python_client.measure(ScaleCluster(options.binary, cleanup, size=1).first.http_address)
+    report("Python's CPU per get with 64 asyncio tasks, to one task", costs.many_tasks_us, costs.one_task_us, "µs", 1)
+    report("Python's CPU per blocking get, to http.client", costs.blocking_us, costs.http_client_us, "µs", 2.5)
+
+
+def requests(options: argparse.Namespace, cleanup: ExitStack) -> None:
+    """Sends gets and puts for keys that do not fit into memory, and for 10,000 keys."""
+    keys = options.keys * 3 // 2
+    small, large = (ScaleCluster(options.binary, cleanup, memory_mib=256) for _ in range(2))
+    load(small.first.resp_port, range(10_000))
+    insert = load_cpu_us(large, range(keys))
+
+    def get(cluster: ScaleCluster, count: int) -> Callable[[], float]:
+        return lambda: cpu_us(cluster, 100_000, f"--dbnum {LWW} -c 64 -r {count}", "GET key:__rand_int__")
+
+    def put(cluster: ScaleCluster, count: int) -> Callable[[], float]:
+        return lambda: load_cpu_us(cluster, random.choices(range(count), k=100_000))
+
+    large_get, small_get, large_put, small_put = medians(
+        get(large, keys), get(small, 10_000), put(large, keys), put(small, 10_000)
+    )
+    report(f"CPU of a get with {keys:,} keys in 256 MiB, to 10,000 keys", large_get, small_get, "µs", 3)
+    report(f"CPU of a put with {keys:,} keys in 256 MiB, to 10,000 keys", large_put, small_put, "µs", 2)
+    report("CPU of an insert up to that size, to a put with 10,000 keys", insert, small_put, "µs", 2)
+
+
+def latency(options: argparse.Namespace, cleanup: ExitStack) -> None:
+    """Rebuilds a node and takes a backup while clients use 1 %, 50 % and 100 % of the cluster's capacity."""
+    cluster = loaded_cluster(options, cleanup)
+    cluster.command("bucket create clients")
+
+    def bench(flags: str) -> list[dict]:
+        """Runs the clients for one interval, and returns the results of their gets and their puts."""
+        arguments = f"--json --bucket clients --records {CLIENT_KEYS} --clients 64 --duration {INTERVAL} {flags}"
+        results = json.loads(cluster.command(f"cluster bench {arguments}"))
+        if failed := results["get"]["failed"] + results["put"]["failed"]:
+            cluster.fail(f"{failed} operations failed")
+        return [results["get"], results["put"]]
+
+    def p99_ms(flags: str) -> float:
+        return max(results["p99_ms"] or 0 for results in bench(flags))
+
+    def start_rebuild() -> Callable[[], object]:
+        # The clients start after the kill, which would fail their requests to that node.
+        cluster.restart("n2", wipe=True)
+        cluster.wait_until_stored("n2", 1)
+        return lambda: cluster.wait_until_rebuilt("n2", options.keys)
+
+    capacity = statistics.median(sum(results["per_second"] for results in bench("")) for _ in range(TURNS))
+    print(f"capacity: {capacity:.0f} operations per second; the p99 is that of the median interval of {INTERVAL}")
+    background = cleanup.enter_context(ThreadPoolExecutor())
+    for percent in (1, 50, 100):
+        flags = f"--rate {capacity * percent / 100:.0f}" if percent < 100 else ""
+        for name, start in [("rebuild", start_rebuild), ("backup", lambda: cluster.back_up)]:
+            normal = [p99_ms(flags) for _ in range(TURNS)]
+            work = background.submit(seconds, start())
+            during = [p99_ms(flags)]
+            while not work.done():
+                during.append(p99_ms(flags))
+            normal += [p99_ms(flags) for _ in range(TURNS)]
+            label = f"p99 during a {name} of {work.result():.0f} s at {percent} % load, to its normal value"
+            report(label, statistics.median(during), statistics.median(normal), "ms", 2 if percent > 1 else None)
+            print(
+                f"  worst interval: {max(during):.3g} ms of {len(during)}, normally {max(normal):.3g} ms of {len(normal)}"
+            )
+
+
+def distance(options: argparse.Namespace, cleanup: ExitStack) -> None:
+    """Rebuilds a node over a round trip of 50 ms. The relays that add the delay take CPU time too."""
+    near = loaded_cluster(options, cleanup)
+    round_trip = multiprocessing.Value("d", 0)
+    far = loaded_cluster(options, cleanup, round_trip=round_trip)
+    round_trip.value = 0.05
+    over_link, on_loopback = medians(lambda: seconds(far.rebuild), lambda: seconds(near.rebuild))
+    report("rebuild over a round trip of 50 ms, to the loopback interface", over_link, on_loopback, "s", 2)
+
+
+def lifecycle(options: argparse.Namespace, cleanup: ExitStack) -> None:
+    """Loads, rebuilds, backs up and restores all keys, kills both sides of the rebuild, and verifies every key."""
+
+    @contextmanager
+    def phase(name: str) -> Iterator[None]:
+        began = time.monotonic()
+        yield
+        print(f"{name}: {time.monotonic() - began:.0f} s", flush=True)
+
+    keys = options.keys
+    with phase(f"load {keys:,} keys"):
+        cluster = loaded_cluster(options, cleanup)
+    with phase("rebuild, with the receiver and then a sender killed"):
+        cluster.restart("n2", wipe=True)
+        for victim, thirds in [("n2", 1), ("n1", 2)]:
+            cluster.wait_until_stored("n2", keys * thirds // 3)
+            cluster.restart(victim)
+        cluster.wait_until_rebuilt("n2", keys)
+        cluster.wait_until_stable()
+    repair = json.loads(cluster.run(f"cluster repair --json --connect {cluster.nodes['n2'].address}"))
+    if repair["keys_sent"] or repair["keys_received"]:
+        cluster.fail(f"the rebuilt node differs from its peers: {repair}")
+    with phase("back up"):
+        backup = cluster.back_up()
+    target = ScaleCluster(options.binary, cleanup, size=1)
+    with phase("restore into one node"):
+        target.command(f"cluster restore {backup}")
+    with phase("verify every key"):
+        verify(target.first.resp_port, range(keys))
+    report(
+        "peak memory of a node, to --memory", max(cluster.peak_mib(), target.peak_mib()), cluster.memory_mib, "MiB", 1
+    )
+
+
+DEFAULT_PARTS = [transfers, hints, collections, experiments, python, requests]
+PARTS = {part.__name__: part for part in [*DEFAULT_PARTS, latency, distance, lifecycle]}
+
+
+def main() -> None:
+    descriptions = "".join(f"\n  {name:<13}{part.__doc__}" for name, part in PARTS.items())
+    parser = argparse.ArgumentParser(
+        description=__doc__, epilog=f"parts:{descriptions}", formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("binary", type=lambda path: Path(path).resolve(), help="a release build of chinwag")
+    parser.add_argument("parts", nargs="*", metavar="part", help="the parts to run (default: the first six)")
+    parser.add_argument("--keys", type=int, default=1_000_000, help="number of keys (default: a million)")
+    options = parser.parse_intermixed_args()
+    if unknown := set(options.parts) - set(PARTS):
+        parser.error(f"unknown part {unknown.pop()}; choose from {', '.join(PARTS)}")
+    for part in [PARTS[name] for name in options.parts] or DEFAULT_PARTS:
+        with ExitStack() as cleanup:
+            part(options, cleanup)
+
+
+if __name__ == "__main__":
+    main()
