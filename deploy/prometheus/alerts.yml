@@ -86,7 +86,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Staleness cannot be verified for more than 5% of reads"
-          description: "Some replicas are not responding. During a network partition, these reads may be arbitrarily stale."
+          description: "Some replicas are not responding. During a network partition, these reads may be arbitrarily stale. Reads of a bucket with read-fanout nearest are unverified even without faults; exclude such buckets from this rule."
       - alert: ChinwagHintsAreOld
         expr: chinwag_hints_oldest_age_seconds > 3600
         for: 5m

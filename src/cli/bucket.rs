@@ -4,10 +4,11 @@ mod copy;
 
 use std::time::Duration;
 
-use chinwag_client::admin::{BucketKind, BucketSettings};
+use chinwag_client::admin::{BucketKind, BucketSettings, ReadFanout, ReadRepair};
 use chinwag_client::{Client, RequestError};
 use chinwag_gateway::documents::BucketList;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
+use humantime::format_duration;
 
 use crate::cli::connection::{ConnectionArgs, OutputArgs};
 use crate::cli::failure::{CliError, Diagnostic, Exit};
@@ -33,7 +34,7 @@ pub(crate) enum BucketCommand {
         /// How concurrent writes are handled: `siblings` keeps all of them, `lww` keeps the last one
         /// (last-writer-wins), `typed` merges counters, sets and hashes, and `register` makes each key
         /// linearizable [default: siblings]
-        #[arg(long, value_parser = bucket_kind_parser())]
+        #[arg(long, value_parser = one_of(BucketKind::ALL, BucketKind::name))]
         kind: Option<BucketKind>,
         /// Replication factor, from 1 to 15 [default: the cluster's replication factor]
         #[arg(long)]
@@ -43,12 +44,15 @@ pub(crate) enum BucketCommand {
         #[command(flatten)]
         request: BucketRequestArgs,
     },
-    /// Change a bucket's limits
+    /// Change a bucket's limits or its read policy
     ///
-    /// The new limits apply to future writes. Limits that are not specified keep their current values.
+    /// The new settings apply to future requests. Settings that are not specified keep their current values.
     #[command(after_long_help = "Examples:
   # Keep future values for a day
-  chinwag bucket set cache --ttl 1d")]
+  chinwag bucket set cache --ttl 1d
+
+  # Read as Cassandra does
+  chinwag bucket set cache --read-fanout nearest --read-repair blocking")]
     Set {
         #[command(flatten)]
         limits: BucketLimitArgs,
@@ -118,6 +122,27 @@ pub(crate) struct BucketLimitArgs {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(hide_short_help = true)]
     loose_conditions: Option<bool>,
+    /// Replicas to which a get is sent. A new bucket defaults to `all`
+    ///
+    /// With `nearest`, a get is sent to as many replicas as its consistency level needs, chosen by their
+    /// round-trip times. Another replica is contacted if one of them fails or is slow.
+    #[arg(long, value_name = "REPLICAS", value_parser = one_of(ReadFanout::ALL, ReadFanout::name))]
+    #[arg(hide_short_help = true)]
+    read_fanout: Option<ReadFanout>,
+    /// How long a get waits for a replica before it contacts another one, from 1ms to 60s. A new bucket
+    /// defaults to 50ms
+    ///
+    /// The delay applies to gets with `--read-fanout nearest`, and to blocking read repair.
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, hide_short_help = true)]
+    speculative_retry: Option<Duration>,
+    /// When a get updates the replicas that returned stale data. A new bucket defaults to `background`,
+    /// except on nodes that run with `--read-repair off`
+    ///
+    /// With `blocking`, a get responds only once its result is stored on as many replicas as its consistency
+    /// level needs. A strict quorum read then never returns less than an earlier one did.
+    #[arg(long, value_name = "WHEN", value_parser = one_of(ReadRepair::ALL, ReadRepair::name))]
+    #[arg(hide_short_help = true)]
+    read_repair: Option<ReadRepair>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -142,24 +167,29 @@ fn parse_ttl(text: &str) -> Result<Duration, ParseTtlError> {
 
 impl BucketLimitArgs {
     fn settings(&self) -> BucketSettings {
-        let &Self { ref name, ttl, value_bytes_max, siblings_max, db, loose_conditions } = self;
         BucketSettings {
-            name: name.clone(),
-            ttl,
-            value_bytes_max,
-            siblings_max,
-            db,
-            loose_conditions,
-            ..BucketSettings::default()
+            name: self.name.clone(),
+            kind: None,
+            n: None,
+            ttl: self.ttl,
+            value_bytes_max: self.value_bytes_max,
+            siblings_max: self.siblings_max,
+            db: self.db,
+            loose_conditions: self.loose_conditions,
+            read_fanout: self.read_fanout,
+            speculative_retry: self.speculative_retry,
+            read_repair: self.read_repair,
         }
     }
 }
 
-/// Returns the parser of the `--kind` flag.
-fn bucket_kind_parser() -> impl TypedValueParser<Value = BucketKind> {
-    PossibleValuesParser::new(BucketKind::ALL.map(BucketKind::name)).try_map(|name| {
-        BucketKind::ALL.into_iter().find(|kind| kind.name() == name).ok_or("unknown bucket kind")
-    })
+/// Returns the parser of a flag that takes the `name` of one of `values`.
+fn one_of<T: Copy + Send + Sync + 'static, const COUNT: usize>(
+    values: [T; COUNT],
+    name: fn(T) -> &'static str,
+) -> impl TypedValueParser<Value = T> {
+    PossibleValuesParser::new(values.map(name))
+        .try_map(move |text| values.into_iter().find(|&value| name(value) == text).ok_or("unknown value"))
 }
 
 impl BucketCommand {
@@ -201,33 +231,36 @@ impl BucketRequestArgs {
     }
 }
 
+/// Formats a table of `buckets`. The columns for Redis and for the read policy appear only if a bucket uses them.
 fn render(buckets: &[BucketSettings]) -> String {
     use Align::{Left, Right};
-    let mut headings = vec![
-        ("name", Left),
-        ("kind", Left),
-        ("n", Right),
-        ("ttl", Right),
-        ("value-bytes-max", Right),
-        ("siblings-max", Right),
+    type Cell = fn(&BucketSettings) -> String;
+    let mut columns: Vec<(&str, Align, Cell)> = vec![
+        ("name", Left, |bucket| bucket.name.clone()),
+        ("kind", Left, |bucket| or_dash(bucket.kind)),
+        ("n", Right, |bucket| or_dash(bucket.n)),
+        ("ttl", Right, |bucket| or_dash(bucket.ttl.map(format_duration))),
+        ("value-bytes-max", Right, |bucket| or_dash(bucket.value_bytes_max)),
+        ("siblings-max", Right, |bucket| or_dash(bucket.siblings_max)),
     ];
     if buckets.iter().any(|bucket| bucket.db.is_some() || bucket.loose_conditions == Some(true)) {
-        headings.extend([("db", Right), ("loose-conditions", Left)]);
+        columns.push(("db", Right, |bucket| or_dash(bucket.db)));
+        columns
+            .push(("loose-conditions", Left, |bucket| bucket.loose_conditions.unwrap_or(false).to_string()));
     }
-    let row = |bucket: &BucketSettings| {
-        let cells = [
-            bucket.name.clone(),
-            or_dash(bucket.kind),
-            or_dash(bucket.n),
-            or_dash(bucket.ttl.map(humantime::format_duration)),
-            or_dash(bucket.value_bytes_max),
-            or_dash(bucket.siblings_max),
-            or_dash(bucket.db),
-            bucket.loose_conditions.unwrap_or(false).to_string(),
-        ];
-        cells[..headings.len()].to_vec()
-    };
-    table(&headings, &buckets.iter().map(row).collect::<Vec<_>>())
+    if buckets.iter().any(|it| it.read_fanout == Some(ReadFanout::Nearest) || it.read_repair.is_some()) {
+        columns.push(("read-fanout", Left, |bucket| or_dash(bucket.read_fanout)));
+        columns.push(("speculative-retry", Right, |bucket| {
+            or_dash(bucket.speculative_retry.map(format_duration))
+        }));
+        columns.push(("read-repair", Left, |bucket| match bucket.read_repair {
+            None if bucket.read_fanout.is_some() => "per node".to_owned(),
+            repair => or_dash(repair),
+        }));
+    }
+    let headings = Vec::from_iter(columns.iter().map(|&(heading, align, _)| (heading, align)));
+    let row = |bucket| Vec::from_iter(columns.iter().map(|(_, _, cell)| cell(bucket)));
+    table(&headings, &Vec::from_iter(buckets.iter().map(row)))
 }
 
 fn or_dash(setting: Option<impl ToString>) -> String {

@@ -70,7 +70,7 @@ async fn cache_survives_concurrent_sweeps_and_corrupt_entries() {
 
     workspace.run("sweep x.toml --seeds 2..3", 0, &["2 simulated, 2 from the cache"]).await;
     workspace
-        .run("sweep x.toml --n 2 --set sweep.read_repair=[true,false]", 0, &["2 simulated, 2 from"])
+        .run("sweep x.toml --n 2 --set sweep.read_repair=['background','off']", 0, &["2 simulated, 2 from"])
         .await;
     workspace.run("sweep x.toml --n 1 --cache x.toml", 0, &["warning", "2 simulated, 0 from"]).await;
 }

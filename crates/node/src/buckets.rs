@@ -11,7 +11,7 @@ use bytes::Bytes;
 use chinwag_protocol::typed::{Expiry, TypedOp};
 use chinwag_protocol::wire::{Mutation, VALUE_BYTES_LIMIT};
 use chinwag_storage::{BucketId, Content};
-pub use chinwag_topology::{Bucket, BucketKind};
+pub use chinwag_topology::{Bucket, BucketKind, ReadFanout, ReadPolicy, ReadRepair};
 
 use crate::config::ConfigError;
 
@@ -93,6 +93,12 @@ fn validate(bucket: &Bucket) -> Result<(), InvalidBucketReason> {
     if bucket.loose_conditions && !bucket.kind.is_typed() {
         return Err(InvalidBucketReason::LooseConditionsUnsupported(bucket.kind));
     }
+    if bucket.kind.has_registers() && bucket.read_policy != ReadPolicy::DEFAULT {
+        return Err(InvalidBucketReason::RegisterWithReadPolicy);
+    }
+    if !ReadPolicy::is_valid_speculative_retry(bucket.read_policy.speculative_retry) {
+        return Err(InvalidBucketReason::SpeculativeRetry(bucket.read_policy.speculative_retry));
+    }
     match (bucket.kind, bucket.siblings_max) {
         (BucketKind::Siblings | BucketKind::Typed, Some(0)) => Err(InvalidBucketReason::ZeroSiblingLimit),
         (kind @ (BucketKind::Lww | BucketKind::Register), Some(_)) => {
@@ -173,6 +179,12 @@ pub enum InvalidBucketReason {
     /// `loose-conditions` is enabled for a bucket that is not typed.
     #[error("loose-conditions requires a bucket of kind typed, but this bucket is of kind {0}")]
     LooseConditionsUnsupported(BucketKind),
+    /// A register bucket has a read policy.
+    #[error("registers are read by consensus, to which no read policy applies")]
+    RegisterWithReadPolicy,
+    /// The delay of a speculative retry is out of range.
+    #[error("speculative-retry must be from 1ms to {:?}, but is {:?}", ReadPolicy::SPECULATIVE_RETRY_MAX, .0)]
+    SpeculativeRetry(Duration),
 }
 
 impl InvalidBucketReason {
@@ -182,6 +194,9 @@ impl InvalidBucketReason {
             Self::DefaultN => "remove the setting `n`",
             Self::SiblingLimitUnsupported(_) => "remove the setting `siblings-max`",
             Self::RegisterWithTtl => "remove the setting `ttl`",
+            Self::RegisterWithReadPolicy => {
+                "remove the settings `read-fanout`, `speculative-retry` and `read-repair`"
+            }
             Self::DbWithSiblings => "remove the setting `db`, or use the kind typed",
             _ => return None,
         };
@@ -280,6 +295,8 @@ mod tests {
     #[test]
     fn invalid_buckets_are_rejected_with_name_and_reason() {
         let bucket = || Bucket::new("carts");
+        let retry_after =
+            |seconds| ReadPolicy { speculative_retry: Duration::from_secs(seconds), ..ReadPolicy::DEFAULT };
         for (bucket, expected) in [
             (Bucket::new("a b"), "`a b`: the name must consist of 1 to 64 letters"),
             (Bucket::new(""), "letters, digits"),
@@ -293,6 +310,12 @@ mod tests {
             (Bucket { siblings_max: Some(1), kind: BucketKind::Lww, ..bucket() }, "has no siblings"),
             (Bucket { db: Some(0), ..bucket() }, "remove the setting `db`"),
             (Bucket { loose_conditions: true, ..bucket() }, "requires a bucket of kind typed"),
+            (Bucket { read_policy: retry_after(0), ..bucket() }, "must be from 1ms to 60s, but is 0ns"),
+            (Bucket { read_policy: retry_after(61), ..bucket() }, "must be from 1ms to 60s, but is 61s"),
+            (
+                Bucket { kind: BucketKind::Register, read_policy: retry_after(1), ..bucket() },
+                "no read policy",
+            ),
         ] {
             assert!(error_message(bucket.clone()).contains(expected), "{}", error_message(bucket));
         }

@@ -84,7 +84,8 @@ pub struct PlacementConfig {
 /// can be studied in isolation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RepairConfig {
-    /// Enables read repair: a get writes the merged state back to stale replicas. On by default.
+    /// Enables background read repair in the buckets that do not set their own: a get writes the merged state
+    /// back to stale replicas. On by default.
     pub read_repair: bool,
     /// Enables hinted handoff: writes for an unreachable primary are stored as hints and delivered later. On
     /// by default.

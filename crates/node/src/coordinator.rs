@@ -4,7 +4,8 @@
 //! `pending` is the sans-IO state machine that tracks all requests in flight. This module is its driver: it
 //! builds preference lists, sends requests to replicas, and executes read repair and the storing of hints.
 //! `get` and `put` start requests and build the responses. `quorum` counts responses towards the read quorum
-//! and the write quorum. `typed` adds a read to the writes of typed buckets. `staleness` counts stale reads.
+//! and the write quorum. `read_policy` decides which replicas a get contacts and repairs. `typed` adds a read
+//! to the writes of typed buckets. `staleness` counts stale reads.
 //!
 //! Session guarantees are implemented in `session`, `session_wait` and `session_tokens`. Registers use
 //! CASPaxos instead of quorum reads and writes: see the `registers` module.
@@ -15,6 +16,7 @@ pub(crate) mod outcomes;
 mod pending;
 mod put;
 mod quorum;
+mod read_policy;
 pub(crate) mod session;
 pub(crate) mod session_tokens;
 mod session_wait;
@@ -30,7 +32,7 @@ use chinwag_membership::{Name, NodeId};
 use chinwag_merkle::ReplicaGroup;
 use chinwag_protocol::codec;
 use chinwag_protocol::session::WireSessionToken;
-use chinwag_protocol::wire::{ErrorResponse, GetResponse, RequestOptions};
+use chinwag_protocol::wire::{ErrorResponse, RequestOptions};
 use chinwag_storage::{ContextKey, KeyState};
 use chinwag_topology::{Quorum, QuorumRequirement, QuorumRule};
 use error::ReplicaError;
@@ -39,7 +41,7 @@ use outcomes::{RequestOutcomes, Responder};
 use parking_lot::Mutex;
 use pending::{
     CoordinatedRequest, CoordinatorAction, CoordinatorActions, CoordinatorContext, PendingGet, PendingPut,
-    PendingRequests, ReplicaRequest, ReplicaResponse, RequestKind,
+    PendingRepair, PendingRequests, ReplicaRequest, ReplicaResponse, RequestKind,
 };
 use session::ActiveSession;
 use session_tokens::SessionTokens;
@@ -79,7 +81,7 @@ pub(crate) struct Coordinator {
     context_key: ContextKey,
     pending: Mutex<PendingRequests<Responder>>,
     staleness_checks: StalenessChecks,
-    /// Notified when a new request has the earliest deadline.
+    /// Notified when a new request has the earliest deadline or speculative retry.
     deadline_changed: Notify,
     /// Limits the number of reads that wait for their session's dependencies.
     session_wait_permits: Arc<Semaphore>,
@@ -146,8 +148,9 @@ impl Coordinator {
     fn begin(&self, request: CoordinatedRequest<Responder>, replicas: &[ReplicaTarget]) -> Option<u64> {
         let mut actions = CoordinatorActions::new();
         let mut pending = self.pending.lock();
-        let is_earliest = pending.next_deadline().is_none_or(|first| request.deadline < first);
-        let tag = pending.begin(request, replicas, &mut actions);
+        let earliest = pending.next_deadline();
+        let tag = pending.begin(request, replicas, Instant::now, &mut actions);
+        let is_earliest = pending.next_deadline() != earliest;
         drop(pending);
         if is_earliest {
             self.deadline_changed.notify_one();
@@ -200,47 +203,7 @@ impl Coordinator {
                 CoordinatorAction::Restart(request) => self.restart(*request),
                 CoordinatorAction::WaitForReplicas { id, since } => self.wait_for_replicas(id, since),
                 CoordinatorAction::RetryLater(request) => self.retry_later(*request),
-                CoordinatorAction::RespondToGet {
-                    responder: Responder::Write(write),
-                    location,
-                    state,
-                    records,
-                    ..
-                } => self.write_after_read(location, *write, &records, &state),
-                CoordinatorAction::RespondToGet {
-                    responder,
-                    location,
-                    view,
-                    state,
-                    replicas,
-                    session,
-                    staleness,
-                    ..
-                } => {
-                    let replicas = responder.replica_names(&view, replicas);
-                    let response = match session {
-                        Some((read, clock)) => self.build_session_response(
-                            *read,
-                            &location,
-                            &state,
-                            clock,
-                            replicas,
-                            responder.entries(),
-                        ),
-                        None => Ok(self.build_response(
-                            &location,
-                            &state,
-                            self.context.cluster_time.now_ms(),
-                            state.context(),
-                            replicas,
-                            responder.entries(),
-                        )),
-                    };
-                    responder.respond_to_get(
-                        &self.outcomes,
-                        response.map(|response| GetResponse { staleness, ..response }),
-                    );
-                }
+                CoordinatorAction::RespondToGet(outcome) => self.respond_to_get(outcome),
                 CoordinatorAction::CheckStaleness { read, response: None, .. } => {
                     self.check_staleness_later(*read)
                 }
@@ -259,7 +222,7 @@ impl Coordinator {
                 CoordinatorAction::Reject { responder, error } => responder.reject(&self.outcomes, error),
                 CoordinatorAction::ReadRepair { location, view, trace, state, stale } => {
                     let deadline = Instant::now() + PEER_TIMEOUT;
-                    let kind = RequestKind::ReadRepair { state };
+                    let kind = RequestKind::ReadRepair(PendingRepair { state, blocked: None });
                     self.begin(CoordinatedRequest { location, view, trace, deadline, kind }, &stale);
                 }
                 CoordinatorAction::CountReadRepair => self.read_repairs.increment(),
@@ -272,23 +235,25 @@ impl Coordinator {
 
     /// Restarts a request under the newest configuration.
     fn restart(&self, CoordinatedRequest { location, deadline, kind, .. }: CoordinatedRequest<Responder>) {
+        let view = self.peers.view();
         match kind {
-            RequestKind::Get(PendingGet { client, .. }) | RequestKind::Put(PendingPut { client, .. })
-                if self.peers.view().is_deleted_bucket(location.key.bucket) =>
-            {
-                let Some(responder) = client.responder else { return };
+            kind if view.is_deleted_bucket(location.key.bucket) => {
+                let Some(responder) = kind.into_responder() else { return };
                 let description = format!("bucket {:?} was deleted during the request", location.bucket.name);
                 responder.reject(&self.outcomes, ErrorResponse::unavailable(description));
             }
             RequestKind::Get(PendingGet { client, session, .. }) => {
                 let Some(responder) = client.responder else { return };
-                self.start_get(location, self.peers.view(), client.options, deadline, session, responder);
+                self.start_get(location, view, client.options, deadline, session, responder);
             }
             RequestKind::Put(PendingPut { client, state, written, .. }) => {
                 let Some(responder) = client.responder else { return };
                 self.restart_put(location, state, written, client.options, deadline, responder);
             }
-            RequestKind::ReadRepair { .. } => {}
+            RequestKind::ReadRepair(PendingRepair { blocked, .. }) => {
+                let Some(blocked) = blocked else { return };
+                self.repair_before_response(view, blocked.outcome, blocked.progress);
+            }
         }
     }
 
@@ -390,7 +355,7 @@ impl Coordinator {
         (tag, target): (u64, ReplicaTarget),
         request: &Bytes,
     ) {
-        self.replica.trace_message(replica_request.trace, target.replica, TraceEvent::RequestSent);
+        self.replica.trace_message(replica_request.message_trace, target.replica, TraceEvent::RequestSent);
         match replica_request.view.address(target.replica) {
             Some(address) => self.peers.send_request(address, tag, replica_request.deadline, request),
             None => self.record_response(tag, Err(ReplicaError::UnknownAddress(target.replica))),

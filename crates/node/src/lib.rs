@@ -42,7 +42,9 @@ pub mod tracer;
 mod transport;
 mod typed;
 
-pub use buckets::{Bucket, BucketKind, Buckets, BucketsError, SIBLINGS_MAX};
+pub use buckets::{
+    Bucket, BucketKind, Buckets, BucketsError, ReadFanout, ReadPolicy, ReadRepair, SIBLINGS_MAX,
+};
 pub use chinwag_membership as membership;
 pub use chinwag_storage as storage;
 pub use chinwag_topology as topology;

@@ -27,7 +27,7 @@ const REPEAT: usize = 10;
 
 /// A replica receives 10/3 writes of each key per second from other nodes. Over links of d seconds, the share
 /// of stale reads is therefore 1 - exp(-10 d / 3).
-const SYSTEM: &str = "duration = '6s'\ntopology.nodes = 3\nreplication = { consistency = 'one', read_repair = false }\n\
+const SYSTEM: &str = "duration = '6s'\ntopology.nodes = 3\nreplication = { consistency = 'one', read_repair = 'off' }\n\
     workload = { workload = 'a', rate = 100, reads = 0.8, records = 4, keys = 'uniform', clients = 6 }";
 const FIVE_PERCENT: &str = "links.latency = '15400us'";
 const EIGHT_PERCENT: &str = "links.latency = '25ms'";

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use chinwag_fuzz_net::{DiskDurability, DiskSettings, SimulationSettings};
 use chinwag_history::text::milliseconds;
-use chinwag_node::RepairConfig;
+use chinwag_node::{ReadFanout, ReadRepair, RepairConfig};
 use humantime::format_duration;
 use serde::Deserialize;
 use serde_json::Value;
@@ -16,7 +16,9 @@ use crate::summary::RunSummary;
 #[derive(Debug, Deserialize)]
 struct NodeSettings {
     anti_entropy_ms: Option<f64>,
-    read_repair: bool,
+    read_fanout: ReadFanout,
+    speculative_retry_ms: f64,
+    read_repair: ReadRepair,
     hinted_handoff: bool,
     preset: Option<String>,
     scenario: Hardware,
@@ -40,10 +42,16 @@ impl NodeSettings {
         };
         // A live node stores its data as a default node does.
         let disk = self.scenario.disk.filter(|_| is_simulated);
+        let is_nearest = self.read_fanout == ReadFanout::Nearest;
+        let is_blocking = self.read_repair == ReadRepair::Blocking;
         let differences = [
             (interval != default)
                 .then(|| format!("anti-entropy {} (not {})", every(interval), every(default))),
-            (!self.read_repair).then(|| "no read repair".to_owned()),
+            is_nearest.then(|| "reads from the nearest replicas".to_owned()),
+            (self.read_repair == ReadRepair::Off).then(|| "no read repair".to_owned()),
+            is_blocking.then(|| "blocking read repair".to_owned()),
+            (is_nearest || is_blocking)
+                .then(|| format!("a speculative retry after {}ms", self.speculative_retry_ms)),
             (!self.hinted_handoff).then(|| "no hinted handoff".to_owned()),
             self.preset.as_ref().map(|preset| format!("the {preset} preset")),
             (is_simulated && disk.is_none()).then(|| "data in memory".to_owned()),
@@ -113,10 +121,15 @@ mod tests {
     fn each_difference_from_a_default_node_is_listed() {
         for (settings, expected) in [
             ("", "anti-entropy every 1s (not every 10s), data in memory"),
+            (
+                "replication = { anti_entropy = '10s', read_fanout = 'nearest', read_repair = 'blocking' }",
+                "reads from the nearest replicas, blocking read repair, a speculative retry after 50ms, data in \
+                 memory",
+            ),
             ("replication.anti_entropy = '10s'\n[disk]", "a sync for every write, memtables of 32768 bytes"),
             (
                 "topology.preset = 'four-node'\n\
-                 replication = { anti_entropy = 'off', read_repair = false, hinted_handoff = false }",
+                 replication = { anti_entropy = 'off', read_repair = 'off', hinted_handoff = false }",
                 "anti-entropy off (not every 10s), no read repair, no hinted handoff, the four-node preset, \
                  data in memory",
             ),

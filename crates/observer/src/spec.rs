@@ -34,7 +34,7 @@ mod ycsb;
 
 use chinwag_fuzz_net::Scenario;
 use chinwag_history::history::ConsistencyLevel;
-use chinwag_node::BucketKind;
+use chinwag_node::{BucketKind, ReadFanout, ReadRepair};
 pub use document::Override;
 pub use error::{InvalidSetting, SpecError, SpecProblem};
 pub use file::ExperimentFile;
@@ -137,6 +137,8 @@ impl ExperimentSpec {
         };
         let cluster = ClusterPlan {
             anti_entropy: self.replication.anti_entropy.0,
+            read_fanout: self.replication.read_fanout,
+            speculative_retry: self.replication.speculative_retry,
             read_repair: self.replication.read_repair,
             hinted_handoff: self.replication.hinted_handoff,
             kind: self.kind(),
@@ -179,12 +181,15 @@ impl ExperimentSpec {
 
     /// Rejects the settings that have no meaning for registers.
     fn check_registers(&self) -> Result<(), InvalidSetting> {
-        let ReplicationSpec { kind, consistency, r, write_consistency, .. } = &self.replication;
+        let ReplicationSpec { kind, consistency, r, write_consistency, read_fanout, read_repair, .. } =
+            &self.replication;
         let conflicts = [
             ("replication.kind", *kind == BucketKind::Lww),
             ("replication.consistency", consistency.iter().any(|it| it.levels != [ConsistencyLevel::Quorum])),
             ("replication.r", r.is_some_and(|level| level != ConsistencyLevel::Quorum)),
             ("replication.write_consistency", write_consistency.is_some()),
+            ("replication.read_fanout", *read_fanout != ReadFanout::All),
+            ("replication.read_repair", *read_repair == ReadRepair::Blocking),
             ("workload.workload", self.workload.has_scans()),
             ("workload.guarantee", self.workload.guarantee.is_some()),
         ];
@@ -204,6 +209,8 @@ impl ExperimentSpec {
             "consistency": self.treatment().levels,
             "write_consistency": workload.write_consistency,
             "strict": workload.strict,
+            "read_fanout": cluster.read_fanout,
+            "speculative_retry_ms": cluster.speculative_retry.as_secs_f64() * 1000.0,
             "read_repair": cluster.read_repair,
             "hinted_handoff": cluster.hinted_handoff,
             "anti_entropy_ms": cluster.anti_entropy.map(|interval| interval.as_secs_f64() * 1000.0),

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-pub use chinwag_topology::BucketKind;
+pub use chinwag_topology::{BucketKind, ReadFanout, ReadRepair};
 use serde::{Deserialize, Serialize};
 
 use crate::staleness::StaleReads;
@@ -193,4 +193,12 @@ pub struct BucketSettings {
     /// Whether a typed bucket accepts conditional writes, although several concurrent ones may succeed. The
     /// default is false.
     pub loose_conditions: Option<bool>,
+    /// The replicas to which a get is sent. The default is all replicas. Registers do not have this setting, or
+    /// the next two.
+    pub read_fanout: Option<ReadFanout>,
+    /// How long a get waits for a replica before it contacts another one, from 1 ms to 60 s. The default is
+    /// 50 ms.
+    pub speculative_retry: Option<Duration>,
+    /// When a get updates stale replicas. By default, the setting of the coordinating node applies.
+    pub read_repair: Option<ReadRepair>,
 }

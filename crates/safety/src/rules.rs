@@ -189,6 +189,9 @@ pub enum SafetyRule {
     ConfirmOnStartup,
     /// Reads go to the old replicas while data is streamed to the new ones.
     ReadOldUntilSwitch,
+    /// During a move, the blocking read repair of a strict get needs a quorum of both the old and the new
+    /// replicas.
+    RepairJointQuorum,
     /// During a move, a write needs W acknowledgements from the old replicas.
     WriteToOldQuorum,
     /// During a move, a write needs W acknowledgements from the new replicas.

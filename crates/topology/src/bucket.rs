@@ -6,6 +6,8 @@ use std::time::Duration;
 use chinwag_membership::ReplicationFactor;
 use serde::{Deserialize, Serialize};
 
+use crate::ReadPolicy;
+
 /// How a bucket resolves concurrent writes to a key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -97,6 +99,8 @@ pub struct Bucket {
     pub db: Option<u32>,
     /// Whether a typed bucket accepts conditional writes, although several concurrent ones may succeed.
     pub loose_conditions: bool,
+    /// How gets use the replicas. A register bucket always has the default.
+    pub read_policy: ReadPolicy,
     /// The state that the cluster maintains for the bucket.
     pub lifecycle: BucketLifecycle,
 }
@@ -133,6 +137,7 @@ impl Bucket {
             siblings_max: None,
             db: None,
             loose_conditions: false,
+            read_policy: ReadPolicy::DEFAULT,
             lifecycle: BucketLifecycle::default(),
         }
     }

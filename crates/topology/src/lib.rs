@@ -32,6 +32,7 @@ mod configuration_id;
 mod paxos;
 mod placement;
 mod quorum;
+mod read_policy;
 mod rebalance;
 mod rumor;
 #[cfg(test)]
@@ -48,6 +49,7 @@ pub use configuration_id::{ConfigurationId, Epoch, EpochTag};
 pub use paxos::{BallotAction, ProposedConfiguration, ReconfigurationBallot, VoterState};
 pub use placement::Placement;
 pub use quorum::{Quorum, QuorumRequirement, QuorumShortfall};
+pub use read_policy::{ReadFanout, ReadPolicy, ReadRepair};
 pub use rebalance::MovePhase;
 pub use rumor::RumorSchedule;
 pub use zones::QuorumRule;

@@ -54,7 +54,9 @@ const FLAGS: [(&str, &[Flag]); 3] = [
             flag("write-consistency", "write_consistency", Named("LEVEL")).symbol("w"),
             flag("strict", "strict", Implied("true")),
             flag("kind", "kind", Named("KIND")),
-            flag("read-repair", "read_repair", Switch),
+            flag("read-fanout", "read_fanout", Named("REPLICAS")),
+            flag("speculative-retry", "speculative_retry", Named("TIME")),
+            flag("read-repair", "read_repair", Named("WHEN")),
             flag("hinted-handoff", "hinted_handoff", Switch),
             flag("anti-entropy", "anti_entropy", Named("TIME")),
         ],
@@ -276,7 +278,11 @@ mod tests {
             ("--consistency all --clients 2", "replication.consistency = 'all'\nworkload.clients = 2"),
             ("--set clients=2 --routing pinned", "workload = { clients = 2, routing = 'pinned' }"),
             ("--guarantee causal", "workload.guarantee = 'causal'"),
-            ("--read-repair off --hinted-handoff on", "replication.read_repair = false"),
+            ("--read-repair off --hinted-handoff on", "replication.read_repair = 'off'"),
+            (
+                "--read-fanout nearest --speculative-retry 5ms",
+                "replication = { read_fanout = 'nearest', speculative_retry = '5ms' }",
+            ),
             (
                 "--hinted-handoff off --anti-entropy off",
                 "replication = { hinted_handoff = false, anti_entropy = 'off' }",

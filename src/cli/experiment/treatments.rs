@@ -359,8 +359,16 @@ impl<'a> PendingRuns<'a> {
 /// Replaces the chinwag-specific settings in a run's recorded configuration with the name of the external
 /// store.
 fn describe_store(store: &ExternalTarget, configuration: &mut Json) {
-    const CHINWAG_SETTINGS: [&str; 6] =
-        ["preset", "n", "kind", "read_repair", "hinted_handoff", "anti_entropy_ms"];
+    const CHINWAG_SETTINGS: [&str; 8] = [
+        "preset",
+        "n",
+        "kind",
+        "read_fanout",
+        "speculative_retry_ms",
+        "read_repair",
+        "hinted_handoff",
+        "anti_entropy_ms",
+    ];
     if let Json::Object(settings) = configuration {
         settings.retain(|name, _| !CHINWAG_SETTINGS.contains(&name.as_str()));
         if store.is_already_running() && store.node_count().is_none() {

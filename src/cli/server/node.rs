@@ -164,7 +164,7 @@ impl Diagnostic for NodeCommandError {
             }
             Self::Time { flag: "durability", .. } => "use buffered, fsync, or a sync interval, e.g. 5s",
             Self::Time { .. } => "use off, or a number and a unit, e.g. 5s",
-            Self::Buckets(BucketTableError::Ttl { .. }) => "use a number and a unit, e.g. 1h",
+            Self::Buckets(BucketTableError::Duration { .. }) => "use a number and a unit, e.g. 1h",
             Self::Size { .. } => "use a number and a unit, e.g. 512MiB",
             Self::Replicas { source, .. } => return source.hint(),
             Self::Certificate(error) => return error.hint(),

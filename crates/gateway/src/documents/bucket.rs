@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chinwag_client::admin::{BucketKind, BucketSettings};
+use chinwag_client::admin::{BucketKind, BucketSettings, ReadFanout, ReadRepair};
 use chinwag_protocol::wire::{N_MAX, VALUE_BYTES_LIMIT};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -39,27 +39,53 @@ pub struct BucketDocument {
     /// default is false.
     #[serde(skip_serializing_if = "Option::is_none")]
     loose_conditions: Option<bool>,
+    /// The replicas to which a get is sent. The default is `all`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    read_fanout: Option<ReadFanout>,
+    /// How long a get waits for a replica before it contacts another one, in milliseconds. The default is 50.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 60_000))]
+    speculative_retry_ms: Option<u64>,
+    /// When a get updates stale replicas. By default, the setting of the coordinating node applies.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    read_repair: Option<ReadRepair>,
 }
 
 impl BucketDocument {
     /// Returns the settings for the bucket `name`, or `None` if this document names another bucket.
     pub(crate) fn into_settings(self, name: String) -> Option<BucketSettings> {
-        let Self { name: own_name, kind, n, ttl_ms, value_bytes_max, siblings_max, db, loose_conditions } =
-            self;
-        if own_name.is_some_and(|own_name| own_name != name) {
-            return None;
-        }
-        let ttl = ttl_ms.map(Duration::from_millis);
-        Some(BucketSettings { name, kind, n, ttl, value_bytes_max, siblings_max, db, loose_conditions })
+        self.name.is_none_or(|own_name| own_name == name).then_some(BucketSettings {
+            name,
+            kind: self.kind,
+            n: self.n,
+            ttl: self.ttl_ms.map(Duration::from_millis),
+            value_bytes_max: self.value_bytes_max,
+            siblings_max: self.siblings_max,
+            db: self.db,
+            loose_conditions: self.loose_conditions,
+            read_fanout: self.read_fanout,
+            speculative_retry: self.speculative_retry_ms.map(Duration::from_millis),
+            read_repair: self.read_repair,
+        })
     }
 }
 
 impl From<BucketSettings> for BucketDocument {
     fn from(settings: BucketSettings) -> Self {
-        let BucketSettings { name, kind, n, ttl, value_bytes_max, siblings_max, db, loose_conditions } =
-            settings;
-        let ttl_ms = ttl.map(|ttl| ttl.as_millis().try_into().unwrap_or(u64::MAX));
-        Self { name: Some(name), kind, n, ttl_ms, value_bytes_max, siblings_max, db, loose_conditions }
+        let millis = |time: Duration| time.as_millis().try_into().unwrap_or(u64::MAX);
+        Self {
+            name: Some(settings.name),
+            kind: settings.kind,
+            n: settings.n,
+            ttl_ms: settings.ttl.map(millis),
+            value_bytes_max: settings.value_bytes_max,
+            siblings_max: settings.siblings_max,
+            db: settings.db,
+            loose_conditions: settings.loose_conditions,
+            read_fanout: settings.read_fanout,
+            speculative_retry_ms: settings.speculative_retry.map(millis),
+            read_repair: settings.read_repair,
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use chinwag_client::wire::MemberState;
 use chinwag_client::{Consistency, Guarantees};
 use chinwag_fuzz_net::ClockOffset;
 use chinwag_node::membership::{Name, Partitions, Preset, ReplicationFactor};
-use chinwag_node::{BucketKind, RepairConfig};
+use chinwag_node::{BucketKind, ReadRepair, RepairConfig};
 
 use crate::failure::FailureCode;
 use crate::messages::MessageTopic;
@@ -45,10 +45,18 @@ pub(crate) struct ClusterSpec {
     pub(crate) n: Option<ReplicationFactor>,
     pub(crate) kind: BucketKind,
     pub(crate) partitions: Partitions,
+    pub(super) read_repair: Option<ReadRepair>,
     pub(crate) repair: RepairConfig,
     pub(crate) latency: Duration,
     pub(crate) seed: u64,
     pub(crate) requests: RequestSettings,
+}
+
+impl ClusterSpec {
+    /// Returns the `read-repair` setting of a bucket of `kind`.
+    pub(crate) fn read_repair_of(&self, kind: BucketKind) -> Option<ReadRepair> {
+        self.read_repair.filter(|_| !kind.has_registers())
+    }
 }
 
 #[derive(Debug, Clone)]

@@ -63,8 +63,9 @@ pub(super) const CLUSTER: &[OptionHelp] = &[
     },
     OptionHelp {
         name: "read-repair",
-        values: "on|off",
-        meaning: "Whether a get updates the stale replicas that it finds. The default is `on`.",
+        values: "off|background|blocking",
+        meaning: "When a get updates the stale replicas that it finds: never, after its response, or before \
+                  its response. The default is `background`.",
     },
     OptionHelp {
         name: "hinted-handoff",

@@ -9,7 +9,7 @@ use chinwag_client::admin::BucketSettings;
 use chinwag_client::typed::{Expiry, TypedOp};
 use chinwag_client::wire::MemberState;
 use chinwag_node::membership::{N_MAX, Name, Partitions, Preset, ReplicationFactor};
-use chinwag_node::{BucketKind, RepairConfig};
+use chinwag_node::{BucketKind, ReadRepair, RepairConfig};
 
 use super::arguments::{Arguments, Parsed, duration, either, from_str, invalid, unless};
 use super::command::{
@@ -229,12 +229,13 @@ impl Parser {
             kind,
             partitions: partitions
                 .unwrap_or_else(|| Partitions::new(PARTITIONS_DEFAULT).expect("the default is valid")),
+            read_repair: arguments.option("read-repair", read_repair)?,
             repair: RepairConfig {
-                read_repair: arguments.option("read-repair", either("on", "off"))?.unwrap_or(true),
                 hinted_handoff: arguments.option("hinted-handoff", either("on", "off"))?.unwrap_or(true),
                 anti_entropy: arguments
                     .option("anti-entropy", unless("off", interval))?
                     .unwrap_or(Some(ANTI_ENTROPY_DEFAULT)),
+                ..RepairConfig::default()
             },
             latency: arguments.option("latency", duration)?.unwrap_or(LATENCY_DEFAULT),
             seed: arguments.option("seed", from_str)?.unwrap_or(1),
@@ -490,6 +491,10 @@ fn message_filter(arguments: &mut Arguments) -> Parsed<MessageFilter> {
 
 fn bucket_kind(name: &str) -> Option<BucketKind> {
     BucketKind::ALL.into_iter().find(|kind| kind.name() == name)
+}
+
+fn read_repair(name: &str) -> Option<ReadRepair> {
+    ReadRepair::ALL.into_iter().find(|repair| repair.name() == name)
 }
 
 fn replication_factor(text: &str) -> Option<ReplicationFactor> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use chinwag_fuzz_net::ClockOffset;
 use chinwag_node::membership::{N_MAX, ReplicationFactor, Tokens};
-use chinwag_node::{Bucket, Buckets, Config, Node, buckets};
+use chinwag_node::{Bucket, Buckets, Config, Node, ReadPolicy, buckets};
 use futures_util::FutureExt as _;
 use serde::Serialize;
 
@@ -155,7 +155,9 @@ impl Simulation {
         let mut config = Config::new(name.clone(), address);
         config.repair = self.spec.repair;
         config.placement.zone = zone;
-        config.buckets = Buckets::new([Bucket { kind: self.spec.kind, ..Bucket::new(buckets::DEFAULT) }])
+        let kind = self.spec.kind;
+        let read_policy = ReadPolicy { repair: self.spec.read_repair_of(kind), ..ReadPolicy::DEFAULT };
+        config.buckets = Buckets::new([Bucket { kind, read_policy, ..Bucket::new(buckets::DEFAULT) }])
             .expect("the bucket has no limits");
         config.parameters.n =
             self.spec.n.unwrap_or_else(|| ReplicationFactor::new(N_MAX).expect("the maximum is valid"));

@@ -217,7 +217,8 @@ impl Simulation {
                 .with_hint("give the bucket its own `n=`"));
         }
         self.traffic.lock().names.add_bucket(&name);
-        self.operator_client()?.admin().create_bucket(settings).await?;
+        let read_repair = self.spec.read_repair_of(settings.kind.unwrap_or_default());
+        self.operator_client()?.admin().create_bucket(BucketSettings { read_repair, ..settings }).await?;
         self.await_ring(&format!("the announcement of bucket {name}")).await?;
         Ok(format!("created bucket {name}"))
     }

@@ -113,6 +113,16 @@ impl Peers {
             .filter(|_| view.configuration.is_current_member(node) && !self.is_connection_failing(view, node))
     }
 
+    /// Returns a value that orders nodes by how soon they are expected to respond: this node, then the others
+    /// by their round-trip times, and last those that seem to be down. A peer without a connection comes before
+    /// the connected ones, so that a request measures its round-trip time.
+    pub(crate) fn distance(&self, view: &ClusterView, node: NodeId) -> impl Ord + use<> {
+        (node != self.me).then(|| {
+            let round_trip = view.address(node).and_then(|address| self.connections.round_trip(address));
+            (self.is_connection_failing(view, node), view.is_suspect(node), round_trip)
+        })
+    }
+
     /// Returns the reachable primaries of `group`, with those most likely to respond first. Among equally
     /// responsive primaries, those in `zone` come first.
     pub(crate) fn primaries_by_responsiveness(

@@ -1,8 +1,9 @@
-//! Coordinates a get: sends the read to every reachable replica, and merges and returns the first R
-//! responses. Later responses are still used for read repair. A read at a local level is sent only to the
-//! replicas in the coordinator's zone.
+//! Coordinates a get: sends the read to the replicas that the bucket's read policy selects, and merges and
+//! returns the first R responses. Later responses are still used for read repair. A read at a local level is
+//! sent only to the replicas in the coordinator's zone.
 
 use std::collections::BTreeSet;
+use std::mem;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,13 +12,18 @@ use chinwag_protocol::typed::{Ttl, TypedValue};
 use chinwag_protocol::wire::{
     CausalMetadata, ErrorResponse, GetResponse, RequestOptions, WireDot, WireSibling,
 };
+use chinwag_safety::without_rule;
 use chinwag_storage::{Content, Dot, DotSet, KeyState, StoredSibling, TypedKey};
 use chinwag_topology::{Quorum, QuorumRequirement};
 use smallvec::smallvec;
 use tokio::time::Instant;
 
 use super::outcomes::Responder;
-use super::pending::{CoordinatedRequest, PendingGet, RequestKind, WaitingClient};
+use super::pending::{
+    BlockedGet, CoordinatedRequest, GetOutcome, PendingGet, PendingRepair, RepairProgress, RequestKind,
+    WaitingClient,
+};
+use super::read_policy::{self, ReadPurpose, SpareReplicas};
 use super::session::SessionRead;
 use super::session_tokens::check_token_size;
 use super::{Coordinator, deadline, names};
@@ -97,21 +103,96 @@ impl Coordinator {
             }
             Ok((requirement, list.primaries))
         });
-        match plan {
-            Err(error) => responder.reject(&self.outcomes, error),
-            Ok((requirement, targets)) => {
-                let precedes_write = matches!(responder, Responder::Write(_));
-                let client_round_trip = responder.round_trip();
-                let client = WaitingClient::new(responder, options, allow_fallbacks);
-                let mut get = PendingGet::new(client, requirement, self.config.repair.read_repair, session);
-                get.precedes_write = precedes_write;
-                get.client_round_trip = client_round_trip;
-                let kind = RequestKind::Get(get);
-                self.begin(
-                    CoordinatedRequest { location, view, trace: options.trace, deadline, kind },
-                    &targets,
-                );
+        let (requirement, candidates) = match plan {
+            Ok(plan) => plan,
+            Err(error) => return responder.reject(&self.outcomes, error),
+        };
+        let purpose = if matches!(responder, Responder::Write(_)) {
+            ReadPurpose::BeforeWrite
+        } else if options.staleness || session.as_ref().is_some_and(|read| read.attempts > 0) {
+            ReadPurpose::GetFromAll
+        } else {
+            ReadPurpose::Get
+        };
+        let policy = &location.bucket.read_policy;
+        let distance = |node| self.peers.distance(&view, node);
+        let (targets, spares) = read_policy::fan_out(policy, purpose, &requirement, candidates, distance);
+        let repair = read_policy::repair(policy, purpose, self.config.repair.read_repair);
+        let client_round_trip = responder.round_trip();
+        let client = WaitingClient::new(responder, options, allow_fallbacks);
+        let mut get = PendingGet::new(client, requirement, repair, session);
+        get.precedes_write = purpose == ReadPurpose::BeforeWrite;
+        get.client_round_trip = client_round_trip;
+        get.spares = spares;
+        let kind = RequestKind::Get(get);
+        self.begin(CoordinatedRequest { location, view, trace: options.trace, deadline, kind }, &targets);
+    }
+
+    /// Continues a get that has reached its read quorum.
+    pub(super) fn respond_to_get(&self, mut outcome: GetOutcome<Responder>) {
+        if let Some(progress) = outcome.repair.take() {
+            return self.repair_before_response(outcome.view.clone(), outcome, *progress);
+        }
+        let GetOutcome { responder, location, view, state, records, replicas, session, staleness, .. } =
+            outcome;
+        if let Responder::Write(write) = responder {
+            return self.write_after_read(location, *write, &records, &state);
+        }
+        let replicas = responder.replica_names(&view, replicas);
+        let entries = responder.entries();
+        let response = match session {
+            Some((read, clock)) => {
+                self.build_session_response(*read, &location, &state, clock, replicas, entries)
             }
+            None => {
+                let now_ms = self.context.cluster_time.now_ms();
+                Ok(self.build_response(&location, &state, now_ms, state.context(), replicas, entries))
+            }
+        };
+        responder
+            .respond_to_get(&self.outcomes, response.map(|response| GetResponse { staleness, ..response }));
+    }
+
+    /// Blocking read repair: responds to a get once its result is stored on as many replicas as its
+    /// consistency level needs under `view`.
+    pub(super) fn repair_before_response(
+        &self,
+        view: Arc<ClusterView>,
+        outcome: GetOutcome<Responder>,
+        mut progress: RepairProgress,
+    ) {
+        let RepairProgress { options, deadline, .. } = progress;
+        let location = outcome.location.clone();
+        // During a move, a strict get needs the joint quorum of a write. Otherwise a later get from the new
+        // replicas could miss the result.
+        let is_joint = options.strict;
+        without_rule!(RepairJointQuorum, let is_joint = false);
+        let requirement = match self.quorum_rule(&view, &location, options) {
+            Ok(rule) if is_joint => view.configuration.write_requirement(location.group, &rule),
+            Ok(rule) => view.configuration.read_requirement(location.group, &rule),
+            Err(error) => return outcome.responder.reject(&self.outcomes, error),
+        };
+        let mut targets = mem::take(&mut progress.stale);
+        let mut expected = progress.up_to_date.clone();
+        expected.extend(targets.iter().map(ReplicaTarget::primary));
+        let is_spare = |node| !expected.contains(&node) && self.accepts_writes(node);
+        let others = view.preference_list(location.group, &requirement, false, is_spare).primaries;
+        let distance = |node| self.peers.distance(&view, node);
+        let mut spares = SpareReplicas::new(&location.bucket.read_policy, others, distance);
+        targets.extend(spares.take_needed(&requirement, expected));
+
+        let state = outcome.records.clone();
+        let is_decided = targets.is_empty() || progress.shortfall(&requirement).is_none();
+        let get = BlockedGet { outcome, progress, requirement, spares, failed: Vec::new() };
+        let blocked = if is_decided {
+            self.execute(&mut smallvec![get.finish()]);
+            None
+        } else {
+            Some(Box::new(get))
+        };
+        if !targets.is_empty() {
+            let kind = RequestKind::ReadRepair(PendingRepair { state, blocked });
+            self.begin(CoordinatedRequest { location, view, trace: options.trace, deadline, kind }, &targets);
         }
     }
 

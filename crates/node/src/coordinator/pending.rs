@@ -27,11 +27,13 @@ use chinwag_protocol::wire::{ErrorResponse, RequestOptions, WireDot};
 use chinwag_storage::{Dot, DotSet, HlcTimestamp, KeyState};
 pub(super) use get::PendingGet;
 pub(super) use put::PendingPut;
+pub(super) use read_repair::{BlockedGet, PendingRepair, RepairProgress};
 use request::PendingRequest;
 use smallvec::{SmallVec, smallvec};
 use tokio::time::Instant;
 
 use super::error::ReplicaError;
+use super::read_policy::SpareReplicas;
 use super::session::SessionRead;
 use super::staleness::{LoggedWrite, StalenessCounts, SuspectRead};
 use crate::cluster::view::{ClusterView, PerReplica, ReplicaTarget};
@@ -54,15 +56,59 @@ pub(super) struct CoordinatedRequest<A> {
     pub(super) kind: RequestKind<A>,
 }
 
+impl<A> CoordinatedRequest<A> {
+    /// Returns the trace id under which the coordinator reports its messages. A read repair has none, because
+    /// its writes would be mistaken for the reads of its get.
+    fn message_trace(&self) -> Option<u64> {
+        self.trace.filter(|_| !matches!(self.kind, RequestKind::ReadRepair(_)))
+    }
+}
+
 /// The kind of a request, with the state specific to that kind.
 #[derive(Debug)]
 pub(super) enum RequestKind<A> {
     Get(PendingGet<A>),
     Put(PendingPut<A>),
-    /// Read repair: writes the merged state to stale replicas.
-    ReadRepair {
-        state: Arc<KeyState>,
-    },
+    ReadRepair(PendingRepair<A>),
+}
+
+impl<A> RequestKind<A> {
+    /// Returns the responder of the client, unless no client waits for the request.
+    pub(super) fn into_responder(self) -> Option<A> {
+        match self {
+            Self::Get(PendingGet { client, .. }) | Self::Put(PendingPut { client, .. }) => client.responder,
+            Self::ReadRepair(repair) => repair.blocked.map(|blocked| blocked.outcome.responder),
+        }
+    }
+
+    /// Returns the replicas that the request may yet contact for a waiting client.
+    fn spares(&mut self) -> Option<&mut SpareReplicas> {
+        match self {
+            Self::Get(get) => get.client.is_waiting().then_some(&mut get.spares),
+            Self::Put(_) => None,
+            Self::ReadRepair(repair) => repair.blocked.as_mut().map(|blocked| &mut blocked.spares),
+        }
+    }
+}
+
+/// The result of a get that has reached its read quorum.
+#[derive(Debug)]
+pub(super) struct GetOutcome<A> {
+    pub(super) responder: A,
+    pub(super) location: KeyLocation,
+    pub(super) view: Arc<ClusterView>,
+    /// The merged state of the responses.
+    pub(super) state: Arc<KeyState>,
+    /// Like `state`, but without the clocks of the replicas that have no record of the key.
+    pub(super) records: Arc<KeyState>,
+    /// The replicas that contributed to `state`.
+    pub(super) replicas: PerReplica<NodeId>,
+    /// The session's read state, and the merged replica clock of the responding replicas.
+    pub(super) session: Option<(Box<SessionRead>, DotSet)>,
+    /// The staleness verdict, if the client waited for it.
+    pub(super) staleness: Option<Staleness>,
+    /// The blocking read repair that must precede the response.
+    pub(super) repair: Option<Box<RepairProgress>>,
 }
 
 /// The client that waits for a request's result, and its options.
@@ -133,25 +179,13 @@ pub(super) enum CoordinatorAction<A> {
     },
     /// An attempt did not satisfy a session. Retry it after a pause, if the deadline allows.
     RetryLater(Box<CoordinatedRequest<A>>),
-    /// Respond to a get with the merged state and the replicas that contributed to it.
-    RespondToGet {
-        responder: A,
-        location: KeyLocation,
-        view: Arc<ClusterView>,
-        state: Arc<KeyState>,
-        /// Like `state`, but without the clocks of the replicas that have no record of the key.
-        records: Arc<KeyState>,
-        replicas: PerReplica<NodeId>,
-        /// The session's read state, and the merged replica clock of the responding replicas.
-        session: Option<(Box<SessionRead>, DotSet)>,
-        /// The staleness verdict, if the client waited for it.
-        staleness: Option<Staleness>,
-    },
+    /// Respond to a get, after its blocking read repair if it has one.
+    RespondToGet(GetOutcome<A>),
     /// Determine whether a get that missed writes was stale. If the client waits for the verdict, send it the
     /// `response` by the `deadline`.
     CheckStaleness {
         read: Box<SuspectRead>,
-        response: Option<Box<Self>>,
+        response: Option<Box<GetOutcome<A>>>,
         deadline: Instant,
     },
     /// Acknowledge a put, and name the replicas that stored it.
@@ -165,7 +199,7 @@ pub(super) enum CoordinatorAction<A> {
         responder: A,
         error: ErrorResponse,
     },
-    /// Read repair: write the merged state to the stale primaries.
+    /// Write the merged state to the stale primaries in the background.
     ReadRepair {
         location: KeyLocation,
         view: Arc<ClusterView>,
@@ -184,12 +218,9 @@ pub(super) enum CoordinatorAction<A> {
 }
 
 impl<A> CoordinatorAction<A> {
-    /// Adds the staleness `verdict` to the response to a get.
-    pub(super) const fn with_staleness(mut self, verdict: Staleness) -> Self {
-        if let Self::RespondToGet { staleness, .. } = &mut self {
-            *staleness = Some(verdict);
-        }
-        self
+    /// Returns the response to a get whose client has waited for the staleness `verdict`.
+    pub(super) fn respond_with_staleness(outcome: GetOutcome<A>, verdict: Staleness) -> Self {
+        Self::RespondToGet(GetOutcome { staleness: Some(verdict), ..outcome })
     }
 }
 
@@ -202,6 +233,8 @@ pub(super) struct ReplicaRequest {
     pub(super) location: KeyLocation,
     pub(super) view: Arc<ClusterView>,
     pub(super) trace: Option<u64>,
+    /// See [`CoordinatedRequest::message_trace`].
+    pub(super) message_trace: Option<u64>,
     pub(super) deadline: Instant,
     /// The options of a read. Ignored for a write.
     pub(super) read_options: ReadOptions,
@@ -225,7 +258,8 @@ pub(super) struct CoordinatorContext<'a> {
 #[derive(Debug)]
 pub(super) struct PendingRequests<A> {
     requests: BTreeMap<u64, Box<PendingRequest<A>>>,
-    deadlines: BTreeSet<(Instant, u64)>,
+    /// For each request, its next speculative retry or else its deadline.
+    timers: BTreeSet<(Instant, u64)>,
     last_id: u64,
     is_closed: bool,
     pub(super) staleness: StalenessCounts,
@@ -238,7 +272,7 @@ impl<A> Default for PendingRequests<A> {
     fn default() -> Self {
         Self {
             requests: BTreeMap::new(),
-            deadlines: BTreeSet::new(),
+            timers: BTreeSet::new(),
             last_id: 0,
             is_closed: false,
             staleness: StalenessCounts::default(),
@@ -254,14 +288,15 @@ impl<A> PendingRequests<A> {
         &mut self,
         request: CoordinatedRequest<A>,
         targets: &[ReplicaTarget],
+        now: impl FnOnce() -> Instant,
         actions: &mut CoordinatorActions<A>,
     ) -> Option<u64> {
         if self.is_closed {
             return None;
         }
         self.last_id += 1;
-        self.deadlines.insert((request.deadline, self.last_id));
         let mut pending = Box::new(PendingRequest::new(self.last_id, request));
+        self.timers.insert((pending.set_timer(now), self.last_id));
         actions.push(pending.send_to(targets));
         self.requests.insert(self.last_id, pending);
         Some(self.last_id << REPLICA_INDEX_BITS)
@@ -272,7 +307,7 @@ impl<A> PendingRequests<A> {
     pub(super) fn awaited_target(&self, tag: u64) -> Option<(ReplicaTarget, Option<u64>)> {
         let (id, index) = split_tag(tag);
         let pending = self.requests.get(&id)?;
-        Some((pending.awaited_target(index)?, pending.request.trace))
+        Some((pending.awaited_target(index)?, pending.request.message_trace()))
     }
 
     /// Records the response or failure of the replica that `tag` refers to.
@@ -331,15 +366,26 @@ impl<A> PendingRequests<A> {
         }
     }
 
-    /// Times out all requests whose deadlines have passed.
+    /// Starts the speculative retries that are due, and times out the requests whose deadlines have passed.
     pub(super) fn expire(
         &mut self,
         now: Instant,
         context: &CoordinatorContext<'_>,
         actions: &mut CoordinatorActions<A>,
     ) {
-        while let Some(&(_, id)) = self.deadlines.first().filter(|(deadline, _)| *deadline <= now) {
-            self.time_out(id, context, actions);
+        while let Some(&(_, id)) = self.timers.first().filter(|(due, _)| *due <= now) {
+            self.timers.pop_first();
+            match self.requests.get_mut(&id) {
+                Some(pending) if now < pending.request.deadline => {
+                    pending.mark_overdue();
+                    if pending.advance(context, actions) {
+                        self.finish(id, context, actions);
+                    } else {
+                        self.timers.insert((pending.set_timer(|| now), id));
+                    }
+                }
+                _ => self.time_out(id, context, actions),
+            }
         }
     }
 
@@ -382,9 +428,9 @@ impl<A> PendingRequests<A> {
             || self.requests.values().any(|pending| matches!(pending.request.kind, RequestKind::Get(_)))
     }
 
-    /// Returns the earliest deadline of any request.
+    /// Returns the instant at which [`expire`](Self::expire) must be called next.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.deadlines.first().map(|(deadline, _)| *deadline)
+        self.timers.first().map(|(due, _)| *due)
     }
 
     /// Drops all requests, and ignores any that start later.
@@ -394,7 +440,7 @@ impl<A> PendingRequests<A> {
 
     fn remove(&mut self, id: u64) -> Option<Box<PendingRequest<A>>> {
         let pending = self.requests.remove(&id)?;
-        self.deadlines.remove(&(pending.request.deadline, id));
+        self.timers.remove(&(pending.timer, id));
         Some(pending)
     }
 }

@@ -275,7 +275,12 @@ impl ReadQuorum {
     }
 
     fn counted(&self, quorum: &Quorum) -> usize {
-        quorum.count(self.responses.iter().map(|(target, _)| target.primary()))
+        quorum.count(self.counted_primaries())
+    }
+
+    /// Returns the primaries that have responded, or for which a fallback has responded.
+    pub(super) fn counted_primaries(&self) -> impl Iterator<Item = NodeId> {
+        self.responses.iter().map(|(target, _)| target.primary())
     }
 }
 

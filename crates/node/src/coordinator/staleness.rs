@@ -30,7 +30,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Coordinator;
 use super::outcomes::Responder;
-use super::pending::CoordinatorAction;
+use super::pending::{CoordinatorAction, GetOutcome};
 use crate::buckets::{Bucket, bucket_id};
 use crate::cluster::PEER_TIMEOUT;
 use crate::cluster::view::PerReplica;
@@ -185,14 +185,16 @@ impl Coordinator {
     pub(super) fn check_staleness_and_respond(
         &self,
         read: SuspectRead,
-        response: Box<CoordinatorAction<Responder>>,
+        response: Box<GetOutcome<Responder>>,
         deadline: Instant,
     ) {
         let Some(this) = self.this.upgrade() else { return };
         self.context.tasks.spawn(async move {
             let verdicts = this.context.run_until_cancelled(this.check_staleness(vec![read], deadline)).await;
             if let Some(&[verdict]) = verdicts.as_deref() {
-                this.execute(&mut smallvec::smallvec![response.with_staleness(verdict)]);
+                this.execute(&mut smallvec::smallvec![CoordinatorAction::respond_with_staleness(
+                    *response, verdict
+                )]);
             }
         });
     }

@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::NodeService;
-use crate::buckets::{Bucket, Buckets, siblings_limit};
+use crate::buckets::{Bucket, Buckets, ReadPolicy, siblings_limit};
 use crate::cluster::PEER_TIMEOUT;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::StorageUsage;
@@ -83,6 +83,7 @@ impl NodeService {
     }
 
     pub(super) fn buckets(&self) -> Result<Response, ErrorResponse> {
+        let policy = |bucket: &Bucket| (!bucket.kind.has_registers()).then_some(bucket.read_policy);
         let settings = |bucket: Bucket| BucketSettings {
             kind: Some(bucket.kind),
             n: Some(bucket.replication_factor(self.config.parameters.n).get()),
@@ -91,6 +92,9 @@ impl NodeService {
             siblings_max: siblings_limit(&bucket),
             db: bucket.db,
             loose_conditions: bucket.kind.is_typed().then_some(bucket.loose_conditions),
+            read_fanout: policy(&bucket).map(|policy| policy.fanout),
+            speculative_retry: policy(&bucket).map(|policy| policy.speculative_retry),
+            read_repair: bucket.read_policy.repair,
             name: bucket.name,
         };
         Ok(Response::Buckets(self.peers.view().buckets()?.to_vec().into_iter().map(settings).collect()))
@@ -222,6 +226,11 @@ fn with_settings(bucket: &Bucket, settings: &BucketSettings) -> Result<Bucket, E
         siblings_max: settings.siblings_max.or(bucket.siblings_max),
         db: settings.db.or(bucket.db),
         loose_conditions: settings.loose_conditions.unwrap_or(bucket.loose_conditions),
+        read_policy: ReadPolicy {
+            fanout: settings.read_fanout.unwrap_or(bucket.read_policy.fanout),
+            speculative_retry: settings.speculative_retry.unwrap_or(bucket.read_policy.speculative_retry),
+            repair: settings.read_repair.or(bucket.read_policy.repair),
+        },
     })
 }
 

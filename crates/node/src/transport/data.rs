@@ -198,6 +198,11 @@ impl ConnectionPool {
         self.if_open(address, |_| ()).is_some()
     }
 
+    /// Returns QUIC's estimate of the round-trip time to `address`, or `None` if no connection is open.
+    pub(crate) fn round_trip(&self, address: SocketAddr) -> Option<Duration> {
+        self.if_open(address, |open| open.connection.rtt())
+    }
+
     /// Ensures that there is a connection to the peer at `address`. No request has been sent if this fails.
     pub(crate) async fn ready(&self, address: SocketAddr) -> Result<(), PeerConnectionError> {
         self.open(address).await.map(drop)

@@ -130,8 +130,15 @@ async fn create_buckets(cluster: &mut Cluster, plan: &SwarmPlan) -> Result<(), S
     // A register bucket changes how nodes recover and hand off partitions, so some seeds must have none.
     let register = plan.features.contains(&SwarmFeature::Registers).then_some(BucketKind::Register);
     for kind in features::MERGING_KINDS.into_iter().chain(register) {
-        let settings =
-            BucketSettings { name: kind.to_string(), kind: Some(kind), ..BucketSettings::default() };
+        let policy = plan.cluster.read_policy(kind);
+        let settings = BucketSettings {
+            name: kind.to_string(),
+            kind: Some(kind),
+            read_fanout: Some(policy.fanout),
+            speculative_retry: Some(policy.speculative_retry),
+            read_repair: policy.repair,
+            ..BucketSettings::default()
+        };
         cluster.clients()[&plan.victim]
             .admin()
             .create_bucket(settings)

@@ -13,11 +13,13 @@ use super::{ExperimentSpec, ycsb};
 const DEFAULT_DURATION: &str = "20s";
 
 /// The settings that an experiment cannot apply to another store, or to a cluster that is already running.
-const IN_PROCESS_ONLY: [&str; 8] = [
+const IN_PROCESS_ONLY: [&str; 10] = [
     "topology.regions",
     "topology.rtt_ms",
     "replication.n",
     "replication.kind",
+    "replication.read_fanout",
+    "replication.speculative_retry",
     "replication.read_repair",
     "replication.hinted_handoff",
     "replication.anti_entropy",

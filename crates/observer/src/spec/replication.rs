@@ -1,17 +1,19 @@
-//! The `[replication]` table: N, R and W, the bucket kind and the repair mechanisms.
+//! The `[replication]` table: N, R and W, the bucket kind, the read policy and the repair mechanisms.
 
 use std::fmt;
 use std::str::FromStr;
+use std::time::Duration;
 
 use chinwag_history::history::{ConsistencyLevel, ParseLevelError};
-use chinwag_node::BucketKind;
 use chinwag_node::membership::{N_MAX, ReplicationFactor};
+use chinwag_node::{BucketKind, ReadFanout, ReadPolicy, ReadRepair};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::error::{InvalidSetting, SpecProblem};
 use super::values::{
     AntiEntropyInterval, displayed, parsed, parsed_list, parsed_list_schema, parsed_schema, some_parsed,
+    speculative_retry,
 };
 use crate::experiment::ClusterPlan;
 
@@ -52,8 +54,21 @@ pub struct ReplicationSpec {
     /// With `register`, a write that is based on an earlier read is a compare-and-set, and the history must be
     /// linearizable.
     pub kind: BucketKind,
-    /// Whether reads update the replicas that returned stale data. Enabled by default.
-    pub read_repair: bool,
+    /// Replicas to which a get is sent: all or nearest. Default: all.
+    ///
+    /// With `nearest`, a get is sent to the R replicas with the shortest round trips, as in Cassandra. Another
+    /// replica is contacted if one of them fails or is slow.
+    pub read_fanout: ReadFanout,
+    /// How long a get waits for a replica before it contacts another one, from 1ms to 60s. Default: 50ms.
+    ///
+    /// The delay applies to the fan-out `nearest`, and to blocking read repair.
+    #[serde(serialize_with = "humantime_serde::serialize", deserialize_with = "speculative_retry")]
+    #[schemars(with = "String")]
+    pub speculative_retry: Duration,
+    /// When a get updates the replicas that returned stale data: off, background or blocking. Default: background.
+    ///
+    /// With `blocking`, a get responds only once its result is stored on R replicas.
+    pub read_repair: ReadRepair,
     /// Whether writes for an unreachable replica are stored as hints and delivered later. Enabled by default.
     pub hinted_handoff: bool,
     /// Mean interval between a node's anti-entropy rounds, or `off`. Default: 1s.
@@ -71,7 +86,9 @@ impl Default for ReplicationSpec {
             write_consistency: None,
             strict: false,
             kind: BucketKind::Siblings,
-            read_repair: true,
+            read_fanout: ReadPolicy::DEFAULT.fanout,
+            speculative_retry: ReadPolicy::DEFAULT.speculative_retry,
+            read_repair: ReadRepair::Background,
             hinted_handoff: true,
             anti_entropy: AntiEntropyInterval(Some(ClusterPlan::ANTI_ENTROPY_INTERVAL)),
         }

@@ -47,7 +47,7 @@ const COMPLETE: &str = "
     write_consistency = 'all'
     strict = true
     kind = 'lww'
-    read_repair = false
+    read_repair = 'off'
     anti_entropy = 'off'
     [workload]
     workload = 'b'
@@ -67,7 +67,10 @@ fn settings_reach_the_experiment() {
         resolve(COMPLETE, &[]).unwrap().experiment(7).unwrap();
     assert_eq!((scenario.name.as_str(), scenario.duration()), ("x", Duration::from_secs(9)));
     assert_eq!((&configuration["nodes"], &configuration["n"]), (&json!(7), &json!(5)));
-    assert_eq!((cluster.read_repair, cluster.hinted_handoff, cluster.anti_entropy), (false, true, None));
+    assert_eq!(
+        (cluster.read_repair, cluster.hinted_handoff, cluster.anti_entropy),
+        (ReadRepair::Off, true, None)
+    );
     assert_eq!(cluster.kind, BucketKind::Lww);
     assert_eq!(workload.consistency, [("2".parse().unwrap(), 1.0)]);
     assert_eq!((workload.write_consistency, workload.strict), (Some(ConsistencyLevel::All), true));

@@ -4,6 +4,7 @@ use std::fmt::{self, Display};
 use std::str::FromStr;
 use std::time::Duration;
 
+use chinwag_node::ReadPolicy;
 use schemars::{Schema, SchemaGenerator, json_schema};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serializer};
@@ -136,6 +137,16 @@ pub(super) fn parsed_schema(_: &mut SchemaGenerator) -> Schema {
 /// The schema of a value that [`parsed_list`] accepts.
 pub(super) fn parsed_list_schema(generator: &mut SchemaGenerator) -> Schema {
     json_schema!({ "type": ["array", "string", "integer"], "items": parsed_schema(generator), "minItems": 1 })
+}
+
+/// Deserializes the delay of a speculative retry.
+pub(super) fn speculative_retry<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+    let text = label(&Value::deserialize(deserializer)?);
+    let delay = humantime::parse_duration(&text).ok();
+    delay.filter(|&delay| ReadPolicy::is_valid_speculative_retry(delay)).ok_or_else(|| {
+        let expected = format!("a time from 1ms to {:?}", ReadPolicy::SPECULATIVE_RETRY_MAX);
+        Error::custom(ParseSettingError::new(text, expected))
+    })
 }
 
 /// Deserializes an integer from `MIN` to `MAX`.

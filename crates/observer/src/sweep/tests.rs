@@ -24,7 +24,9 @@ fn cache_key_depends_only_on_the_settings_that_affect_a_run() {
         let grid = grid(text);
         grid.configuration(&grid.points[0]).cache_key()
     };
-    for text in ["name = 'renamed'", "sweep = { seeds = 3, precision = '1%', read_repair = [true, false] }"] {
+    for text in
+        ["name = 'renamed'", "sweep = { seeds = 3, precision = '1%', read_repair = ['background', 'off'] }"]
+    {
         assert_eq!(key(text), key(""), "{text}");
     }
     for text in [

@@ -5,6 +5,7 @@ mod access;
 mod backup;
 mod buckets;
 mod guarantees;
+mod read_policies;
 mod registers;
 mod sessions;
 mod status;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use chinwag_node::buckets::DEFAULT;
 use chinwag_node::membership::{ReplicationFactor, ReplicationFactorError};
-use chinwag_node::{Bucket, BucketKind, Buckets, BucketsError};
+use chinwag_node::{Bucket, BucketKind, Buckets, BucketsError, ReadFanout, ReadPolicy, ReadRepair};
 use serde::Deserialize;
 
 /// The contents of one `[buckets.NAME]` table.
@@ -18,6 +18,9 @@ struct BucketTable {
     siblings_max: Option<usize>,
     db: Option<u32>,
     loose_conditions: bool,
+    read_fanout: ReadFanout,
+    speculative_retry: Option<String>,
+    read_repair: Option<ReadRepair>,
 }
 
 /// A `[buckets.NAME]` table is invalid. The node was not started.
@@ -27,8 +30,8 @@ pub(crate) enum BucketTableError {
     Table { name: String, reason: String },
     #[error("[buckets.{name}]: {source}")]
     ReplicationFactor { name: String, source: ReplicationFactorError },
-    #[error("[buckets.{name}]: invalid ttl `{text}`: {source}")]
-    Ttl { name: String, text: String, source: humantime::DurationError },
+    #[error("[buckets.{name}]: invalid {setting} `{text}`: {source}")]
+    Duration { name: String, setting: &'static str, text: String, source: humantime::DurationError },
     #[error("--last-write-wins conflicts with kind = \"siblings\" in [buckets.default]")]
     LastWriteWins,
     #[error(transparent)]
@@ -76,21 +79,34 @@ impl BucketTable {
             ReplicationFactor::new(n)
                 .map_err(|source| BucketTableError::ReplicationFactor { name: name.to_owned(), source })
         };
-        let ttl = |text: &String| {
-            humantime::parse_duration(text).map_err(|source| BucketTableError::Ttl {
+        let duration = |setting, text: &String| {
+            humantime::parse_duration(text).map_err(|source| BucketTableError::Duration {
                 name: name.to_owned(),
+                setting,
                 text: text.clone(),
                 source,
             })
         };
+        let retry =
+            self.speculative_retry.as_ref().map(|text| duration("speculative-retry", text)).transpose()?;
         Ok(Bucket {
             kind: self.kind,
             n: self.n.map(replication_factor).transpose()?,
-            ttl: self.ttl.as_ref().filter(|text| *text != "off").map(ttl).transpose()?,
+            ttl: self
+                .ttl
+                .as_ref()
+                .filter(|text| *text != "off")
+                .map(|text| duration("ttl", text))
+                .transpose()?,
             value_bytes_max: self.value_bytes_max,
             siblings_max: self.siblings_max,
             db: self.db,
             loose_conditions: self.loose_conditions,
+            read_policy: ReadPolicy {
+                fanout: self.read_fanout,
+                speculative_retry: retry.unwrap_or(ReadPolicy::DEFAULT.speculative_retry),
+                repair: self.read_repair,
+            },
             ..Bucket::new(name)
         })
     }

@@ -164,7 +164,8 @@ pub(super) struct NodeSettings {
     /// When a new node joins the ring [default: auto]
     #[arg(long, env = "CHINWAG_JOIN", value_name = "WHEN", help_heading = "Ring", hide_short_help = true)]
     join: Option<JoinMode>,
-    /// Whether reads update the replicas that returned stale data [default: on]
+    /// Whether reads update the replicas that returned stale data, in buckets without their own `read-repair`
+    /// setting [default: on]
     #[arg(long, env = "CHINWAG_READ_REPAIR", value_name = "SWITCH")]
     #[arg(help_heading = "Repair", hide_short_help = true)]
     read_repair: Option<Switch>,

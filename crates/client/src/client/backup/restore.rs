@@ -187,6 +187,9 @@ fn mutable_settings(bucket: &Bucket) -> BucketSettings {
         siblings_max: bucket.siblings_max,
         db: bucket.db,
         loose_conditions: Some(bucket.loose_conditions),
+        read_fanout: Some(bucket.read_policy.fanout),
+        speculative_retry: Some(bucket.read_policy.speculative_retry),
+        read_repair: bucket.read_policy.repair,
     }
 }
 

@@ -1,24 +1,27 @@
-//! The handler of a get in flight: responds once the read quorum is reached, tries fallbacks if it is not,
-//! and starts read repair once all replicas have responded.
+//! The handler of a get in flight: responds once the read quorum is reached, tries spare replicas and then
+//! fallbacks if it is not, and starts read repair.
 
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chinwag_membership::NodeId;
 use chinwag_protocol::staleness::Staleness;
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::KeyState;
-use chinwag_topology::{QuorumRequirement, QuorumShortfall};
+use chinwag_topology::{QuorumRequirement, QuorumShortfall, ReadRepair};
 use tokio::time::Instant;
 
 use super::request::{NextStep, RequestInfo};
 use super::{
-    CoordinatorAction, CoordinatorActions, CoordinatorContext, ReplicaResponse, WaitingClient, read_repair,
+    CoordinatorAction, CoordinatorActions, CoordinatorContext, GetOutcome, RepairProgress, ReplicaResponse,
+    WaitingClient,
 };
 use crate::cluster::view::{ClusterView, PerReplica, ReplicaTarget};
 use crate::cluster::wire::ReadOptions;
 use crate::coordinator::error::ReplicaError;
 use crate::coordinator::quorum::{ReadQuorum, ReplicaResult};
+use crate::coordinator::read_policy::SpareReplicas;
 use crate::coordinator::session::SessionRead;
 use crate::coordinator::staleness::{StalenessCounts, SuspectRead};
 use crate::key_location::KeyLocation;
@@ -33,15 +36,16 @@ pub(in crate::coordinator) struct PendingGet<A> {
     pub(in crate::coordinator) read_quorum: ReadQuorum,
     /// The session's read state, until the client has its response.
     pub(in crate::coordinator) session: Option<Box<SessionRead>>,
-    /// True for the read before a typed write. Such a read does not count in the staleness statistics, and needs
-    /// no read repair, because the write sends its state to all replicas.
+    /// True for the read before a typed write. Such a read does not count in the staleness statistics.
     pub(in crate::coordinator) precedes_write: bool,
     /// The estimated round-trip time to the client.
     pub(in crate::coordinator) client_round_trip: Duration,
-    /// Whether read repair is enabled.
-    read_repair: bool,
+    pub(in crate::coordinator) spares: SpareReplicas,
+    read_repair: ReadRepair,
+    /// The state that a blocking read repair writes, and the primaries to which it is sent.
+    repaired: Option<(Arc<KeyState>, Vec<ReplicaTarget>)>,
     /// The response to a client that waits for the staleness verdict.
-    deferred_response: Option<Box<CoordinatorAction<A>>>,
+    deferred_response: Option<Box<GetOutcome<A>>>,
 }
 
 impl<A> PendingGet<A> {
@@ -49,7 +53,7 @@ impl<A> PendingGet<A> {
     pub(in crate::coordinator) fn new(
         client: WaitingClient<A>,
         requirement: QuorumRequirement,
-        read_repair: bool,
+        read_repair: ReadRepair,
         session: Option<Box<SessionRead>>,
     ) -> Self {
         Self {
@@ -58,7 +62,9 @@ impl<A> PendingGet<A> {
             session,
             precedes_write: false,
             client_round_trip: Duration::ZERO,
+            spares: SpareReplicas::default(),
             read_repair,
+            repaired: None,
             deferred_response: None,
         }
     }
@@ -107,6 +113,13 @@ impl<A> PendingGet<A> {
         context: &CoordinatorContext<'_>,
         actions: &mut CoordinatorActions<A>,
     ) -> NextStep {
+        if self.client.is_waiting() {
+            let expected = self.read_quorum.counted_primaries().chain(request.expected());
+            let spares = self.spares.take_needed(&self.read_quorum.requirement, expected);
+            if !spares.is_empty() {
+                return NextStep::Contact(spares.into_vec());
+            }
+        }
         if self.wait_for_session(request, context, actions) {
             return request.wait_or_finish();
         }
@@ -130,10 +143,47 @@ impl<A> PendingGet<A> {
         if self.client.is_waiting() {
             return self.try_fallbacks_or_reject(request, actions);
         }
-        if self.read_repair && !self.precedes_write {
-            actions.extend(read_repair::plan(request, &self.read_quorum, context));
+        if self.read_repair != ReadRepair::Off {
+            actions.extend(self.plan_background_repair(request, context));
         }
         NextStep::Finish
+    }
+
+    /// Returns the read repair that follows all responses, or `None` if no primary needs one.
+    fn plan_background_repair(
+        &self,
+        request: &RequestInfo<'_>,
+        context: &CoordinatorContext<'_>,
+    ) -> Option<CoordinatorAction<A>> {
+        let state = self.read_quorum.merged((context.max_timestamp)(request.location));
+        let mut stale = self.read_quorum.stale_primaries(&state);
+        if let Some((_, repaired)) = self.repaired.as_ref().filter(|(written, _)| *written == state) {
+            stale.retain(|target| !repaired.contains(target));
+        }
+        (!stale.is_empty()).then(|| CoordinatorAction::ReadRepair {
+            location: request.location.clone(),
+            view: request.view.clone(),
+            trace: request.trace,
+            state,
+            stale,
+        })
+    }
+
+    /// Returns the blocking read repair that precedes a response with the `merged` state, if there is one.
+    fn plan_blocking_repair(
+        &mut self,
+        merged: &Arc<KeyState>,
+        request: &RequestInfo<'_>,
+    ) -> Option<Box<RepairProgress>> {
+        if self.read_repair != ReadRepair::Blocking || merged.siblings().is_empty() {
+            return None;
+        }
+        let stale = self.read_quorum.stale_primaries(merged);
+        let is_up_to_date = |primary: &NodeId| stale.iter().all(|target| target.replica != *primary);
+        let up_to_date = self.read_quorum.counted_primaries().filter(is_up_to_date).collect();
+        self.repaired = Some((merged.clone(), stale.clone()));
+        let options = self.client.options;
+        Some(Box::new(RepairProgress { options, deadline: request.deadline, up_to_date, stale }))
     }
 
     /// Responds with the `merged` state, or defers the response if the client waits for the staleness
@@ -149,20 +199,21 @@ impl<A> PendingGet<A> {
         if !self.precedes_write {
             self.read_quorum.record_returned(state.clone());
         }
-        let response = CoordinatorAction::RespondToGet {
+        let outcome = GetOutcome {
             responder,
             location: request.location.clone(),
             view: request.view.clone(),
             state,
+            repair: self.plan_blocking_repair(&merged, request),
             records: merged,
             replicas: self.read_quorum.replicas().collect(),
             session: self.session.take().map(|read| (read, mem::take(&mut self.read_quorum.clock))),
             staleness: None,
         };
         if self.client.options.staleness {
-            self.deferred_response = Some(Box::new(response));
+            self.deferred_response = Some(Box::new(outcome));
         } else {
-            actions.push(response);
+            actions.push(CoordinatorAction::RespondToGet(outcome));
         }
     }
 
@@ -183,7 +234,7 @@ impl<A> PendingGet<A> {
                 |_| true,
             );
             if !fallbacks.is_empty() {
-                return NextStep::ContactFallbacks(fallbacks);
+                return NextStep::Contact(fallbacks);
             }
         }
         self.client.reject(self.quorum_error(view), actions);
@@ -226,7 +277,7 @@ impl<A> PendingGet<A> {
         let Some(missed) = self.read_quorum.missed_writes(location, (context.max_timestamp)(location)) else {
             let verdict = if has_all_primaries { Staleness::Fresh } else { Staleness::Unverified };
             counts.count(location.key.bucket, &location.bucket.name, level, verdict);
-            return response.map(|response| response.with_staleness(verdict));
+            return response.map(|outcome| CoordinatorAction::respond_with_staleness(*outcome, verdict));
         };
         let read = SuspectRead {
             bucket: location.bucket.clone(),

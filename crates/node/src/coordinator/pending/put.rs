@@ -83,7 +83,7 @@ impl<A> PendingPut<A> {
         if self.client.is_waiting() && !request.awaited().any(counts) {
             let fallbacks = self.choose_fallbacks(request, context);
             if !fallbacks.is_empty() {
-                return NextStep::ContactFallbacks(fallbacks);
+                return NextStep::Contact(fallbacks);
             }
             self.client.reject(self.quorum_error(request.view), actions);
         }

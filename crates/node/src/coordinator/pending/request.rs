@@ -3,13 +3,17 @@
 
 use std::sync::Arc;
 
+use chinwag_membership::NodeId;
+use tokio::time::Instant;
+
 use super::{
     CoordinatedRequest, CoordinatorAction, CoordinatorActions, CoordinatorContext, REPLICA_INDEX_BITS,
-    ReplicaRequest, ReplicaResponse, RequestKind, read_repair,
+    ReplicaRequest, ReplicaResponse, RequestKind,
 };
 use crate::cluster::view::{ClusterView, PerReplica, ReplicaTarget};
 use crate::cluster::wire::ReadOptions;
 use crate::coordinator::error::ReplicaError;
+use crate::coordinator::read_policy::SpareReplicas;
 use crate::coordinator::staleness::StalenessCounts;
 use crate::key_location::KeyLocation;
 
@@ -21,6 +25,10 @@ pub(super) struct PendingRequest<A> {
     contacted: PerReplica<ReplicaTarget>,
     /// A bit mask of the replicas in `contacted` that have not responded.
     waiting: u64,
+    /// A bit mask of the replicas in `contacted` that had not responded at the last speculative retry.
+    overdue: u64,
+    /// The instant of the next speculative retry, or else the deadline.
+    pub(super) timer: Instant,
 }
 
 /// The parts of a request that do not depend on its kind, as the handlers see them.
@@ -29,30 +37,39 @@ pub(super) struct RequestInfo<'a> {
     pub(super) location: &'a KeyLocation,
     pub(super) view: &'a Arc<ClusterView>,
     pub(super) trace: Option<u64>,
+    pub(super) deadline: Instant,
     pub(super) contacted: &'a [ReplicaTarget],
     /// Whether every contacted replica has responded, failed or timed out.
     pub(super) all_responded: bool,
     /// A bit mask of the replicas in `contacted` that have not responded.
     waiting: u64,
+    /// A bit mask of the replicas in `contacted` that a speculative retry replaces.
+    overdue: u64,
 }
 
 /// A handler's decision on how its request continues.
 pub(super) enum NextStep {
     /// Wait for the replicas that have not responded.
     Wait,
-    /// Send the request to these fallbacks, and wait for them.
-    ContactFallbacks(Vec<ReplicaTarget>),
+    /// Send the request to these spare replicas or fallbacks, and wait for them.
+    Contact(Vec<ReplicaTarget>),
     Finish,
 }
 
 impl RequestInfo<'_> {
     /// Returns the contacted replicas that have not responded.
     pub(super) fn awaited(&self) -> impl Iterator<Item = ReplicaTarget> {
-        self.contacted
-            .iter()
-            .enumerate()
-            .filter(|(index, _)| self.waiting >> index & 1 == 1)
-            .map(|(_, target)| *target)
+        self.selected(self.waiting)
+    }
+
+    /// Returns the primaries whose responses are awaited and not overdue.
+    pub(super) fn expected(&self) -> impl Iterator<Item = NodeId> {
+        self.selected(self.waiting & !self.overdue).map(|target| target.primary())
+    }
+
+    fn selected(&self, mask: u64) -> impl Iterator<Item = ReplicaTarget> {
+        let indexed = self.contacted.iter().enumerate();
+        indexed.filter(move |(index, _)| mask >> index & 1 == 1).map(|(_, target)| *target)
     }
 
     /// Returns the next step of a request that contacts no further replica.
@@ -63,7 +80,20 @@ impl RequestInfo<'_> {
 
 impl<A> PendingRequest<A> {
     pub(super) fn new(id: u64, request: CoordinatedRequest<A>) -> Self {
-        Self { id, request, contacted: PerReplica::new(), waiting: 0 }
+        Self { id, timer: request.deadline, request, contacted: PerReplica::new(), waiting: 0, overdue: 0 }
+    }
+
+    /// Sets and returns [`timer`](Self::timer).
+    pub(super) fn set_timer(&mut self, now: impl FnOnce() -> Instant) -> Instant {
+        let CoordinatedRequest { deadline, kind, .. } = &mut self.request;
+        let retry = kind.spares().and_then(|spares| spares.next_retry(now));
+        self.timer = retry.map_or(*deadline, |retry| retry.min(*deadline));
+        self.timer
+    }
+
+    /// Lets spare replicas replace those that have not responded. Late responses still count.
+    pub(super) const fn mark_overdue(&mut self) {
+        self.overdue = self.waiting;
     }
 
     /// Returns true if a client still waits for the result.
@@ -71,7 +101,7 @@ impl<A> PendingRequest<A> {
         match &self.request.kind {
             RequestKind::Get(get) => get.client.is_waiting(),
             RequestKind::Put(put) => put.client.is_waiting(),
-            RequestKind::ReadRepair { .. } => false,
+            RequestKind::ReadRepair(repair) => repair.blocked.is_some(),
         }
     }
 
@@ -100,12 +130,13 @@ impl<A> PendingRequest<A> {
                 targets.retain(|(_, target)| !put.is_local(*target));
                 (ReadOptions::default(), Some(put.state.clone()), Some(put.dot()))
             }
-            RequestKind::ReadRepair { state } => (ReadOptions::default(), Some(state.clone()), None),
+            RequestKind::ReadRepair(repair) => (ReadOptions::default(), Some(repair.state.clone()), None),
         };
         ReplicaRequest {
             location: location.clone(),
             view: view.clone(),
             trace: *trace,
+            message_trace: self.request.message_trace(),
             deadline: *deadline,
             read_options,
             state,
@@ -127,11 +158,11 @@ impl<A> PendingRequest<A> {
         match &mut self.request.kind {
             RequestKind::Get(get) => get.record_response(target, result),
             RequestKind::Put(put) => put.record_response(target, result, actions),
-            RequestKind::ReadRepair { .. } => read_repair::record_response(result, actions),
+            RequestKind::ReadRepair(repair) => repair.record_response(target, result, actions),
         }
     }
 
-    /// Treats every replica that has not responded as failed. No fallbacks are contacted afterwards.
+    /// Treats every replica that has not responded as failed. No further replica is contacted afterwards.
     pub(super) fn time_out(&mut self, actions: &mut CoordinatorActions<A>) {
         for index in 0..self.contacted.len() {
             self.record_response(index, Err(ReplicaError::TimedOut), actions);
@@ -139,7 +170,10 @@ impl<A> PendingRequest<A> {
         match &mut self.request.kind {
             RequestKind::Get(get) => get.client.allow_fallbacks = false,
             RequestKind::Put(put) => put.client.allow_fallbacks = false,
-            RequestKind::ReadRepair { .. } => {}
+            RequestKind::ReadRepair(_) => {}
+        }
+        if let Some(spares) = self.request.kind.spares() {
+            *spares = SpareReplicas::default();
         }
     }
 
@@ -149,25 +183,27 @@ impl<A> PendingRequest<A> {
         context: &CoordinatorContext<'_>,
         actions: &mut CoordinatorActions<A>,
     ) -> bool {
-        let CoordinatedRequest { location, view, trace, kind, .. } = &mut self.request;
+        let CoordinatedRequest { location, view, trace, deadline, kind } = &mut self.request;
         let request = RequestInfo {
             id: self.id,
             location,
             view,
             trace: *trace,
+            deadline: *deadline,
             contacted: &self.contacted,
             all_responded: self.waiting == 0,
             waiting: self.waiting,
+            overdue: self.overdue,
         };
         let next_step = match kind {
             RequestKind::Get(get) => get.advance(&request, context, actions),
             RequestKind::Put(put) => put.advance(&request, context, actions),
-            RequestKind::ReadRepair { .. } => request.wait_or_finish(),
+            RequestKind::ReadRepair(repair) => repair.advance(&request, actions),
         };
         match next_step {
             NextStep::Wait => false,
-            NextStep::ContactFallbacks(fallbacks) => {
-                actions.push(self.send_to(&fallbacks));
+            NextStep::Contact(targets) => {
+                actions.push(self.send_to(&targets));
                 false
             }
             NextStep::Finish => true,

@@ -1,11 +1,13 @@
 //! Tests of the coordinator's state machine with five nodes, three of which are primaries of the key. The
 //! tests supply the replicas' responses.
 
+mod read_policies;
+
 use std::time::Duration;
 
 use chinwag_protocol::wire::{Consistency, ErrorCode, MemberState};
 use chinwag_storage::{Actor, Content, Dot, DotSet};
-use chinwag_topology::{Quorum, QuorumRequirement, QuorumRule};
+use chinwag_topology::{Quorum, QuorumRequirement, QuorumRule, ReadFanout, ReadPolicy, ReadRepair};
 use proptest::prelude::*;
 
 use super::*;
@@ -13,6 +15,7 @@ use crate::cluster::RpcError;
 use crate::cluster::view::PreferenceList;
 use crate::cluster::view::tests::{GROUP, view};
 use crate::coordinator::quorum::WriteQuorum;
+use crate::coordinator::read_policy::{ReadPurpose, fan_out};
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 const OPTIONS: RequestOptions = RequestOptions {
@@ -40,17 +43,21 @@ struct Fixture {
 
 impl Fixture {
     fn begin(kind: impl FnOnce(&ClusterView) -> RequestKind<()>) -> Self {
+        Self::begin_with(|view, primaries| (kind(view), primaries))
+    }
+
+    /// Begins the request that `plan` returns, and sends it to the primaries that `plan` selects.
+    fn begin_with(
+        plan: impl FnOnce(&ClusterView, PerReplica<ReplicaTarget>) -> (RequestKind<()>, PerReplica<ReplicaTarget>),
+    ) -> Self {
         let (view, members) = view([MemberState::Alive; 5]);
         let location = view.locate(None, &Bytes::from_static(b"key")).unwrap();
         let view = Arc::new(view);
         let begun = Instant::now();
-        let request = CoordinatedRequest {
-            location,
-            view: view.clone(),
-            trace: None,
-            deadline: begun + TIMEOUT,
-            kind: kind(&view),
-        };
+        let primaries = members[..3].iter().map(|&replica| ReplicaTarget { replica, hint_for: None });
+        let (kind, primaries) = plan(&view, primaries.collect());
+        let request =
+            CoordinatedRequest { location, view: view.clone(), trace: None, deadline: begun + TIMEOUT, kind };
         let mut fixture = Self {
             pending: PendingRequests::default(),
             view,
@@ -59,10 +66,8 @@ impl Fixture {
             actions: Vec::new(),
             members,
         };
-        let primaries: Vec<_> =
-            fixture.members[..3].iter().map(|&replica| ReplicaTarget { replica, hint_for: None }).collect();
         let mut actions = CoordinatorActions::new();
-        let first = fixture.pending.begin(request, &primaries, &mut actions).unwrap();
+        let first = fixture.pending.begin(request, &primaries, || begun, &mut actions).unwrap();
         // The coordinator does not send a request to itself for its own write.
         fixture.contacted.push((first, primaries[0]));
         fixture.record_actions(actions);
@@ -71,7 +76,27 @@ impl Fixture {
 
     fn get(needed: usize) -> Self {
         let client = WaitingClient { responder: Some(()), options: OPTIONS, allow_fallbacks: true };
-        Self::begin(|view| RequestKind::Get(PendingGet::new(client, any_replicas(view, needed), true, None)))
+        Self::begin(|view| {
+            RequestKind::Get(PendingGet::new(
+                client,
+                any_replicas(view, needed),
+                ReadRepair::Background,
+                None,
+            ))
+        })
+    }
+
+    /// Begins a get whose nearest replicas are the first ones in the preference list.
+    fn get_from_nearest(needed: usize) -> Self {
+        Self::begin_with(|view, primaries| {
+            let client = WaitingClient::new((), OPTIONS, true);
+            let policy = ReadPolicy { fanout: ReadFanout::Nearest, ..ReadPolicy::DEFAULT };
+            let requirement = any_replicas(view, needed);
+            let (first, spares) = fan_out(&policy, ReadPurpose::Get, &requirement, primaries, |_| ());
+            let mut get = PendingGet::new(client, requirement, ReadRepair::Background, None);
+            get.spares = spares;
+            (RequestKind::Get(get), first)
+        })
     }
 
     fn put(needed: usize) -> Self {
@@ -129,10 +154,15 @@ impl Fixture {
         });
     }
 
+    /// Runs the next timer, and returns the time from the start of the request until then.
+    fn run_timer(&mut self) -> Duration {
+        let due = self.pending.next_deadline().unwrap();
+        self.handle_event(|pending, context, actions| pending.expire(due, context, actions));
+        due - self.begun
+    }
+
     fn expire(&mut self) {
-        let end = self.begun + TIMEOUT;
-        assert_eq!(self.pending.next_deadline(), Some(end));
-        self.handle_event(|pending, context, actions| pending.expire(end, context, actions));
+        assert_eq!(self.run_timer(), TIMEOUT);
         assert_eq!(self.pending.next_deadline(), None, "nothing is left");
     }
 
@@ -165,7 +195,7 @@ fn get_responds_at_quorum_and_read_repairs_after_all_responses() {
     get.respond(2, Ok(ReplicaResponse::SameState));
     let responded = [get.members[0], get.members[2]];
     let actions = get.take_actions();
-    let [CoordinatorAction::RespondToGet { state: known, replicas, .. }] = &actions[..] else {
+    let [CoordinatorAction::RespondToGet(GetOutcome { state: known, replicas, .. })] = &actions[..] else {
         panic!("{actions:?}")
     };
     assert_eq!((known, &replicas[..]), (&state(1), &responded[..]));
@@ -192,7 +222,7 @@ async fn late_responses_determine_staleness_without_changing_the_result() {
             allow_fallbacks: true,
         };
         let mut get = Fixture::begin(|view| {
-            RequestKind::Get(PendingGet::new(client, any_replicas(view, 1), false, None))
+            RequestKind::Get(PendingGet::new(client, any_replicas(view, 1), ReadRepair::Off, None))
         });
         get.respond(0, holds(2));
         tokio::time::advance(Duration::from_millis(10)).await;
@@ -205,13 +235,10 @@ async fn late_responses_determine_staleness_without_changing_the_result() {
                 assert_eq!((read.began, read.has_all_primaries), (get.begun, false));
                 &**response
             }
-            [response] => response,
+            [CoordinatorAction::RespondToGet(response)] => response,
             _ => panic!("{actions:?}"),
         };
-        let CoordinatorAction::RespondToGet { state: known, staleness, .. } = response else {
-            panic!("{actions:?}")
-        };
-        assert_eq!((known, *staleness), (&state(2), verdict));
+        assert_eq!((&response.state, response.staleness), (&state(2), verdict));
         let counted: u64 = get.pending.staleness.reads().iter().map(|it| it.verdicts.reads()).sum();
         assert_eq!(counted, u64::from(verdict.is_some()));
     }
@@ -296,7 +323,7 @@ fn incomplete_replica_counts_only_as_a_last_resort() {
     assert!(get.take_actions().is_empty());
     get.respond(2, Err("no"));
     assert!(
-        matches!(&get.take_actions()[..], [CoordinatorAction::RespondToGet { state: known, .. }] if *known == state(1))
+        matches!(&get.take_actions()[..], [CoordinatorAction::RespondToGet(GetOutcome { state: known, .. })] if *known == state(1))
     );
 }
 
@@ -348,9 +375,10 @@ fn request_awaits_old_and_new_primaries_and_their_fallbacks_at_the_highest_n() {
         view: fixture.view.clone(),
         trace: None,
         deadline: fixture.begun,
-        kind: RequestKind::ReadRepair { state: state(1) },
+        kind: RequestKind::ReadRepair(PendingRepair { state: state(1), blocked: None }),
     };
-    let first_tag = fixture.pending.begin(request, &targets, &mut CoordinatorActions::new()).unwrap();
+    let first_tag =
+        fixture.pending.begin(request, &targets, Instant::now, &mut CoordinatorActions::new()).unwrap();
     for (tag, &target) in (first_tag..).zip(&targets) {
         assert_eq!(fixture.pending.next_deadline(), Some(fixture.begun), "the request is in flight");
         assert_eq!(fixture.pending.awaited_target(tag), Some((target, None)));
@@ -369,11 +397,11 @@ fn no_request_starts_after_close() {
     get.respond(0, Ok(ReplicaResponse::State(state(1))));
     assert!(get.take_actions().is_empty());
     let client = WaitingClient { responder: Some(()), options: OPTIONS, allow_fallbacks: false };
-    let kind = RequestKind::Get(PendingGet::new(client, any_replicas(&get.view, 1), false, None));
+    let kind = RequestKind::Get(PendingGet::new(client, any_replicas(&get.view, 1), ReadRepair::Off, None));
     let location = get.view.locate(None, &Bytes::from_static(b"key")).unwrap();
     let request =
         CoordinatedRequest { location, view: get.view.clone(), trace: None, deadline: get.begun, kind };
-    assert_eq!(get.pending.begin(request, &[], &mut CoordinatorActions::new()), None);
+    assert_eq!(get.pending.begin(request, &[], Instant::now, &mut CoordinatorActions::new()), None);
 }
 
 /// Generates a sequence of responses: the index of a replica, and whether it succeeds. Replicas that do not
@@ -385,9 +413,13 @@ fn response_sequences() -> impl Strategy<Value = Vec<(usize, bool)>> {
 proptest! {
     #[test]
     fn every_client_gets_exactly_one_truthful_response(
-        is_put in any::<bool>(), needed in 1..=3_usize, answers in response_sequences(),
+        is_put in any::<bool>(), is_nearest in any::<bool>(), needed in 1..=3_usize, answers in response_sequences(),
     ) {
-        let mut fixture = if is_put { Fixture::put(needed) } else { Fixture::get(needed) };
+        let mut fixture = match (is_put, is_nearest) {
+            (true, _) => Fixture::put(needed),
+            (false, true) => Fixture::get_from_nearest(needed),
+            (false, false) => Fixture::get(needed),
+        };
         let mut done = BTreeSet::new();
         for (index, is_done) in answers {
             let Some(&(tag, target)) = fixture.contacted.get(index) else { continue };
@@ -397,13 +429,13 @@ proptest! {
             let response = if is_put { ReplicaResponse::Stored } else { ReplicaResponse::State(state(1)) };
             fixture.respond(index, if is_done { Ok(response) } else { Err("no") });
         }
-        if fixture.pending.next_deadline().is_some() {
-            fixture.expire();
+        while fixture.pending.next_deadline().is_some() {
+            fixture.run_timer();
         }
         let mut client_responses = 0;
         for action in fixture.take_actions() {
             match action {
-                CoordinatorAction::RespondToGet { replicas, .. } | CoordinatorAction::RespondToPut { replicas, .. } => {
+                CoordinatorAction::RespondToGet(GetOutcome { replicas, .. }) | CoordinatorAction::RespondToPut { replicas, .. } => {
                     client_responses += 1;
                     prop_assert!(replicas.len() >= needed);
                     prop_assert!(replicas.iter().all(|it| done.contains(it)));

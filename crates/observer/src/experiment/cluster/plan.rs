@@ -7,7 +7,7 @@ use std::time::Duration;
 use chinwag_history::history::{DataModel, Region};
 use chinwag_node::membership::{KeySpace, Name, NodeId, Partitions, Preset, ReplicationFactor, Tokens};
 use chinwag_node::topology::{ClusterConfiguration, ReplicaGroup};
-use chinwag_node::{Bucket, BucketKind, Buckets, Config, buckets};
+use chinwag_node::{Bucket, BucketKind, Buckets, Config, ReadFanout, ReadPolicy, ReadRepair, buckets};
 
 use crate::experiment::typed::WorkloadDataType;
 
@@ -20,8 +20,12 @@ pub struct ClusterPlan {
     pub partitions: Option<Partitions>,
     /// The mean interval between a node's anti-entropy rounds. `None` disables anti-entropy.
     pub anti_entropy: Option<Duration>,
-    /// Whether read repair is enabled.
-    pub read_repair: bool,
+    /// The replicas to which a get is sent.
+    pub read_fanout: ReadFanout,
+    /// How long a get waits for a replica before it contacts another one. See [`ReadPolicy`] for the range.
+    pub speculative_retry: Duration,
+    /// When a get updates stale replicas.
+    pub read_repair: ReadRepair,
     /// Whether hinted handoff is enabled.
     pub hinted_handoff: bool,
     /// The kind of the default bucket, which determines how concurrent writes are resolved.
@@ -46,7 +50,9 @@ impl ClusterPlan {
             shape,
             partitions: None,
             anti_entropy,
-            read_repair: true,
+            read_fanout: ReadPolicy::DEFAULT.fanout,
+            speculative_retry: ReadPolicy::DEFAULT.speculative_retry,
+            read_repair: ReadRepair::Background,
             hinted_handoff: true,
             kind: BucketKind::Siblings,
             data_type: WorkloadDataType::Counter,
@@ -69,10 +75,23 @@ impl ClusterPlan {
         self.kind.has_registers()
     }
 
+    /// Returns the read policy of a bucket of `kind`.
+    pub(in crate::experiment) const fn read_policy(&self, kind: BucketKind) -> ReadPolicy {
+        if kind.has_registers() {
+            return ReadPolicy::DEFAULT;
+        }
+        ReadPolicy {
+            fanout: self.read_fanout,
+            speculative_retry: self.speculative_retry,
+            repair: Some(self.read_repair),
+        }
+    }
+
     /// Returns the nodes' bucket table.
     pub(super) fn buckets(&self) -> Buckets {
-        Buckets::new([Bucket { kind: self.kind, ..Bucket::new(buckets::DEFAULT) }])
-            .expect("the bucket has no limits")
+        let read_policy = self.read_policy(self.kind);
+        Buckets::new([Bucket { kind: self.kind, read_policy, ..Bucket::new(buckets::DEFAULT) }])
+            .expect("the delay of a speculative retry is in its range")
     }
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use chinwag_fuzz_net::DiskSettings;
 use chinwag_history::history::Region;
 use chinwag_node::membership::Partitions;
+use chinwag_node::{ReadFanout, ReadRepair};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use serde::{Deserialize, Serialize};
@@ -156,7 +157,9 @@ impl SwarmPlan {
         let cluster = ClusterPlan {
             partitions: Partitions::new(pick(rng, &[1, 4, 8])).ok(),
             anti_entropy: Some(Duration::from_secs(pick(rng, &[2, 10]))),
-            read_repair: rng.random(),
+            read_fanout: pick(rng, &ReadFanout::ALL),
+            speculative_retry: Duration::from_millis(pick(rng, &[1, 50])),
+            read_repair: pick(rng, &ReadRepair::ALL),
             hinted_handoff: rng.random(),
             regions: (0..zone_count).map(zone).collect(),
             ..ClusterPlan::new(shape)
@@ -187,9 +190,10 @@ impl SwarmPlan {
     }
 
     pub(super) fn describe_cluster(&self) -> String {
-        let ClusterPlan { regions, read_repair, hinted_handoff, .. } = &self.cluster;
+        let ClusterPlan { regions, read_fanout, read_repair, hinted_handoff, .. } = &self.cluster;
         format!(
-            "{} nodes, {} zones, read repair: {read_repair}, hinted handoff: {hinted_handoff}",
+            "{} nodes, {} zones, read fan-out: {read_fanout}, read repair: {read_repair}, \
+             hinted handoff: {hinted_handoff}",
             self.nodes.len(),
             regions.len()
         )

@@ -17,7 +17,7 @@ use crate::advise::{probe, query};
 
 /// Every node has a replica of every key, and a write reaches the other two nodes after 100 ms.
 const THREE_NODES: &str = "topology.nodes = 3\nlinks.latency = '100ms'\n\
-                           replication = { r = 1, read_repair = false, anti_entropy = 'off' }";
+                           replication = { r = 1, read_repair = 'off', anti_entropy = 'off' }";
 
 /// Adds a row for each dotted path in `output`. A figure's name is `prefix` and its path without indexes.
 fn add_rows(table: &mut Table, prefix: &str, output: &Value, case: &str, rows: &[(&str, Known)]) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use chinwag_history::history::{ConsistencyLevel, Operation};
 use chinwag_history::predict::{ComparisonSettings, MeasuredDelays, TimeBinning};
+use chinwag_node::ReadRepair;
 use chinwag_observer::experiment::ClusterPlan;
 
 use super::{ClusterShape, run_on};
@@ -22,14 +23,14 @@ simulation.service_time = "0s"
 latency = "5ms"
 "#;
 
-fn quiet(read_repair: bool) -> Vec<Operation> {
+fn quiet(read_repair: ReadRepair) -> Vec<Operation> {
     let cluster = ClusterPlan { anti_entropy: None, read_repair, ..ClusterPlan::new(ClusterShape::Nodes(4)) };
     run_on(cluster, QUIET).history.operations
 }
 
 #[test]
 fn remote_spans_take_the_link_latency_and_local_spans_none() {
-    for operations in [quiet(true), quiet(false)] {
+    for operations in [ReadRepair::Background, ReadRepair::Off].map(quiet) {
         assert!(operations.len() > 50);
         let mut remote = 0;
         let mut slower = 0;
