@@ -81,7 +81,7 @@ groups:
           summary: "More than 5% of reads in bucket {{ $labels.bucket }} at consistency level {{ $labels.level }} are stale"
           description: "These reads missed acknowledged writes. Check for a slow node. To reduce stale reads, use a higher consistency level or session guarantees."
       - alert: ChinwagReadsAreUnverified
-        expr: sum by (job) (rate(chinwag_reads_total{verdict="unverified",level!~"local_.*"}[5m])) / sum by (job) (rate(chinwag_reads_total{level!~"local_.*"}[5m])) > 0.05
+        expr: sum by (job) (rate(chinwag_reads_total{verdict="unverified",level!~"local_.*|bounded"}[5m])) / sum by (job) (rate(chinwag_reads_total{level!~"local_.*|bounded"}[5m])) > 0.05
         for: 15m
         labels: { severity: warning }
         annotations:

@@ -100,7 +100,7 @@ pub(crate) struct BucketLimitArgs {
     name: String,
     /// Time after a write at which its value expires, e.g. 1h, or `off` for no expiry. A new bucket defaults
     /// to `off`
-    #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration_or_off)]
     ttl: Option<Duration>,
     /// Maximum value size in bytes, up to 2097152 (2 MiB). A new bucket defaults to each node's
     /// --value-bytes-max
@@ -143,6 +143,13 @@ pub(crate) struct BucketLimitArgs {
     #[arg(long, value_name = "WHEN", value_parser = one_of(ReadRepair::ALL, ReadRepair::name))]
     #[arg(hide_short_help = true)]
     read_repair: Option<ReadRepair>,
+    /// Default maximum staleness of gets, such as 500ms, or `off`
+    ///
+    /// A new bucket has none. The setting applies to every get that is not strict and does not set its own,
+    /// including those of Redis clients. Such a get may miss the writes of this last period, even the client's
+    /// own. `chinwag get --help` describes the guarantee.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration_or_off)]
+    max_staleness: Option<Duration>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -155,14 +162,14 @@ pub(crate) struct BucketRequestArgs {
 
 #[derive(Debug, thiserror::Error)]
 #[error("expected a positive duration such as 1h, or `off`")]
-struct ParseTtlError;
+struct ParseDurationError;
 
-fn parse_ttl(text: &str) -> Result<Duration, ParseTtlError> {
+/// Parses a positive duration, or `off` as zero.
+fn parse_duration_or_off(text: &str) -> Result<Duration, ParseDurationError> {
     if text == "off" {
         return Ok(Duration::ZERO);
     }
-    let ttl = humantime::parse_duration(text).ok().filter(|it| !it.is_zero());
-    ttl.ok_or(ParseTtlError)
+    humantime::parse_duration(text).ok().filter(|it| !it.is_zero()).ok_or(ParseDurationError)
 }
 
 impl BucketLimitArgs {
@@ -179,6 +186,7 @@ impl BucketLimitArgs {
             read_fanout: self.read_fanout,
             speculative_retry: self.speculative_retry,
             read_repair: self.read_repair,
+            max_staleness: self.max_staleness,
         }
     }
 }
@@ -257,6 +265,9 @@ fn render(buckets: &[BucketSettings]) -> String {
             None if bucket.read_fanout.is_some() => "per node".to_owned(),
             repair => or_dash(repair),
         }));
+    }
+    if buckets.iter().any(|bucket| bucket.max_staleness.is_some()) {
+        columns.push(("max-staleness", Right, |bucket| or_dash(bucket.max_staleness.map(format_duration))));
     }
     let headings = Vec::from_iter(columns.iter().map(|&(heading, align, _)| (heading, align)));
     let row = |bucket| Vec::from_iter(columns.iter().map(|(_, _, cell)| cell(bucket)));

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use chinwag_client::MaxStaleness;
 use chinwag_client::admin::{BucketKind, BucketSettings, RingChange};
 use chinwag_client::auth::{AccessRequest, PolicyChange};
 use chinwag_client::client::quic_config;
@@ -118,6 +119,7 @@ fn quic_key_samples() -> Vec<(Need, Request)> {
         key: key(),
         options,
         local: false,
+        max_staleness: MaxStaleness::Off,
         include_metadata: false,
         session: None,
         accept_loss,

@@ -65,6 +65,10 @@ async fn demo_shows_the_trade_off_on_one_screen() {
     assert_eq!(count(&strict["stale"]["count"]), 0);
     assert!(failed(one) * 100 < count(&one["failed"]["n"]), "clients fail over: {text}");
     assert!(failed(strict) > failed(sloppy), "{text}");
+    let bounded = &summary["treatments"][3]["repetitions"];
+    let stalest_ms = |run: &Value| run["stalest_ms"].as_f64().unwrap();
+    assert!(stalest_ms(bounded) <= 500.0 && stalest_ms(one) > 500.0, "{text}");
+    assert!(text.contains("bounded 500ms") && text.contains("stalest read"), "{text}");
     assert!(text.contains("seeds 42 to 46") && text.contains("95 % interval"), "{text}");
     assert!(only_run(&directory, "chinwag-out").join("one/history-46.jsonl").exists());
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use chinwag_client::MaxStaleness;
 use chinwag_client::typed::{Expiry, TypedOp};
 use chinwag_client::wire::{Mutation, PutRequest, Request, RequestOptions, Response};
 use chinwag_client::{Consistency, EndpointKind, Expectation, Guarantees, OperationId, TlsIdentity};
@@ -151,6 +152,7 @@ async fn client_seeds(connection: &mut FuzzConnection) -> Vec<Bytes> {
             key: key.clone(),
             options,
             local: false,
+            max_staleness: MaxStaleness::Off,
             include_metadata: true,
             session: session(written.session),
             accept_loss: false,

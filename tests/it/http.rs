@@ -251,7 +251,8 @@ async fn schemathesis_finds_nothing() {
         let cluster = single_node_with_http(&[]).await;
         // Schemathesis sends back the cursors that it gets, and would wait out each long poll. On writes it
         // would also expect an unknown header to be rejected, which RFC 9110, section 5.1, advises against.
-        let settings = "parameters = { 'query.wait' = '10ms' }
+        // A generated timeout of a few milliseconds would rightly cause status 504 on a busy machine.
+        let settings = "parameters = { 'query.wait' = '10ms', 'query.timeout' = '30s' }
             [[operations]]
             include-method = ['PUT', 'DELETE']
             generation.allow-extra-parameters = false";

@@ -6,6 +6,7 @@
 mod access;
 mod adapters;
 mod admin_api;
+mod bounded_staleness;
 mod browser;
 mod certificates;
 mod checking;

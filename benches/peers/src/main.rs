@@ -15,9 +15,11 @@
 //! `-- --registers` compares linearizable registers with etcd; both fsync every write on a majority. `--
 //! --http` compares the HTTP gateway with QUIC at the same number of connections, and with etcd's gateway.
 //! `-- --authorization` compares clients that have a credential with clients that have the cluster secret.
+//! `-- --bounded` compares gets that have a maximum staleness with strict quorum reads and with Redis.
 //! The environment variable CHINWAG selects another binary to measure.
 
 mod authorization;
+mod bounded;
 mod clusters;
 mod listing;
 mod load;
@@ -61,6 +63,9 @@ struct Arguments {
     /// Compare clients that have a credential with clients that have the cluster secret
     #[arg(long, conflicts_with_all = ["registers", "http", "listing", "strain"])]
     authorization: bool,
+    /// Compare gets that have a maximum staleness with strict quorum reads and with Redis
+    #[arg(long, conflicts_with_all = ["registers", "http", "listing", "authorization", "strain"])]
+    bounded: bool,
     /// Run these stress tests, which compare chinwag under overload or a fault with normal operation
     #[arg(long, value_delimiter = ',', conflicts_with_all = ["registers", "http", "listing"])]
     strain: Vec<stress::StressTest>,
@@ -68,7 +73,7 @@ struct Arguments {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
-    let Arguments { rounds, seconds, keys, registers, http, listing, authorization, strain } =
+    let Arguments { rounds, seconds, keys, registers, http, listing, authorization, bounded, strain } =
         Arguments::parse();
     if listing {
         return listing::run(keys.unwrap_or(1_000_000), rounds, Duration::from_secs(seconds)).await;
@@ -82,6 +87,9 @@ async fn main() -> Result<()> {
     }
     if authorization {
         return authorization::run(table, keys.unwrap_or(4_000)).await;
+    }
+    if bounded {
+        return bounded::run(table, keys.unwrap_or(4_000)).await;
     }
     if http {
         return over_http(table, keys.unwrap_or(4_000)).await;

@@ -154,6 +154,17 @@ def test_error_has_a_separate_hint(client: Client) -> None:
     assert rejected.value.code == "context-required"
 
 
+def test_read_with_a_maximum_staleness_states_its_bound(nodes: list[str]) -> None:
+    with Client(nodes) as client:
+        entries = [client.get("absent", max_staleness=0.5), *client.get_many(["absent"], max_staleness=0.5)]
+        for entry in entries:
+            assert isinstance(entry, Entry) and entry.staleness_bound is not None
+            assert 0 <= entry.staleness_bound <= 0.5
+        assert client.get("absent").staleness_bound is None
+        with pytest.raises(ValueError, match="maximum staleness must be positive"):
+            client.get("absent", max_staleness=-1)
+
+
 @pytest.mark.parametrize(
     ("method", "arguments", "message"),
     [

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use chinwag_client::Client;
+use chinwag_client::MaxStaleness;
 use chinwag_fuzz_net::{FaultTable, LinkFaults, Scenario, ScenarioAction};
 use chinwag_history::history::{ConsistencyLevel, OperationKind};
 use chinwag_observer::experiment::{
@@ -184,6 +185,9 @@ impl ExternalStore {
             return Err(ExternalStoreError::Regions);
         }
         if !matches!(self.driver, StoreDriver::Chinwag(_)) {
+            if workload.max_staleness.is_some() {
+                return Err(ExternalStoreError::ChinwagOnly("bounded reads"));
+            }
             if workload.strict {
                 return Err(ExternalStoreError::ChinwagOnly("strict quorums"));
             }
@@ -191,7 +195,7 @@ impl ExternalStore {
                 return Err(ExternalStoreError::ChinwagOnly("session guarantees"));
             }
         }
-        Ok(RunLevels { is_strict: workload.strict, ..levels })
+        Ok(RunLevels { is_strict: workload.strict, max_staleness: workload.staleness_limit(), ..levels })
     }
 
     /// Runs the conformance test of the store's adapter program at the level `read`, and passes the result of
@@ -304,7 +308,7 @@ impl ExternalStore {
             (None, Some(program)) => program.capabilities.common_write_level(&reads)?,
             _ => write,
         };
-        let levels = RunLevels { reads, write, is_strict: false };
+        let levels = RunLevels { reads, write, is_strict: false, max_staleness: MaxStaleness::Off };
         levels
             .writes()
             .iter()
@@ -344,7 +348,7 @@ impl ExternalStore {
         };
         match (&self.driver, self.url.as_ref()) {
             (StoreDriver::Chinwag(clients), _) => {
-                run_task(Box::pin(chinwag::attach(clients, &context.namespace, plan.levels.is_strict))).await
+                run_task(Box::pin(chinwag::attach(clients, &context.namespace, &plan.levels))).await
             }
             #[cfg(feature = "store-redis")]
             (StoreDriver::Redis(_), Some(url)) => run_task(Box::pin(async { redis::attach(url) })).await,

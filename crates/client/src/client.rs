@@ -24,6 +24,7 @@ use chinwag_protocol::auth::Principal;
 use chinwag_protocol::frame::CallError;
 use chinwag_protocol::ids::client_initial_id;
 use chinwag_protocol::metrics::Metric;
+use chinwag_protocol::staleness::MaxStaleness;
 use chinwag_protocol::tls::{DialError, TlsError, TlsIdentity, certificate_rejection};
 use chinwag_protocol::wire::{
     Consistency, ErrorResponse, LocateResponse, MemberInfo, Request, RequestHandler, RequestOptions,
@@ -74,6 +75,8 @@ pub struct Client {
     strict: bool,
     /// The consistency level of requests that do not set their own.
     consistency: Consistency,
+    /// The maximum staleness of gets that do not set their own.
+    max_staleness: MaxStaleness,
     /// The principal whose permissions limit the requests; see [`Client::on_behalf_of`].
     principal: Option<Principal>,
 }
@@ -194,6 +197,7 @@ impl Client {
             timeout: TIMEOUT_DEFAULT,
             bucket: None,
             strict: false,
+            max_staleness: MaxStaleness::BucketDefault,
             consistency: Consistency::Quorum,
             principal: None,
         }
@@ -261,6 +265,23 @@ impl Client {
     #[must_use]
     pub fn strict(&self, strict: bool) -> Self {
         Self { strict, ..self.clone() }
+    }
+
+    /// Returns a client whose gets have the given [maximum staleness](MaxStaleness) unless they set their own.
+    /// The default is the bucket's setting. Updates and watches ignore the maximum staleness.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(client: chinwag_client::Client) -> Result<(), chinwag_client::RequestError> {
+    /// let recent = client.max_staleness(std::time::Duration::from_millis(500));
+    /// let cart = recent.get("alice").await?;
+    /// println!("{} siblings, at most {:?} old", cart.siblings.len(), cart.staleness_bound);
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn max_staleness(&self, max_staleness: impl Into<MaxStaleness>) -> Self {
+        Self { max_staleness: max_staleness.into(), ..self.clone() }
     }
 
     /// Returns a client whose requests use the given consistency level unless they set their own. The default

@@ -43,6 +43,7 @@ pub use chinwag_protocol::listing::{KeySelector, PAGE_KEYS_MAX};
 pub use chinwag_protocol::register::{
     Expectation, OperationId, OperationIdError, RegisterVersion, VersionedValue,
 };
+pub use chinwag_protocol::staleness::MaxStaleness;
 pub use chinwag_protocol::tls::TlsFiles;
 pub use chinwag_protocol::wire::{ErrorCode, ErrorResponse};
 pub use chinwag_protocol::{

@@ -19,12 +19,17 @@ use entry::{DELAY_OVERFLOW, KindAndOutcome, NO_BASIS, OutcomeCode};
 use intern::{NONE, StringInterner};
 use packed::VarintReader;
 
+/// The clients' request timeout in nanoseconds, if the header states none.
+const TIMEOUT_DEFAULT_NS: u64 = 1_000_000_000;
+
 /// The node and the consistency level of a request. A history has few distinct combinations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct RequestRoute {
     /// The interned name of the node that the client contacted.
     node: u32,
     level: ConsistencyLevel,
+    /// See [`CompactHistory::is_local`].
+    is_local: Option<bool>,
 }
 
 /// All operations of one history, in compact form.
@@ -36,6 +41,9 @@ pub struct CompactHistory {
     pub(crate) compare_and_set: bool,
     /// See [`HistoryHeader::regions`].
     pub(crate) regions: Vec<Region>,
+    /// See [`HistoryHeader::max_staleness_ns`].
+    pub(crate) max_staleness_ns: Option<u64>,
+    timeout_ns: Option<u64>,
     measured_from_ns: u64,
     keys: StringInterner,
     values: StringInterner,
@@ -69,11 +77,13 @@ impl CompactHistory {
         Self { model, ..Self::default() }
     }
 
-    /// Creates an empty history with the data model, compare-and-set flag and regions of `header`.
+    /// Creates an empty history with the settings of `header` that the analyses need.
     pub fn with_header(header: &HistoryHeader) -> Self {
         Self {
             compare_and_set: header.compare_and_set,
             regions: header.regions.clone(),
+            max_staleness_ns: header.max_staleness_ns,
+            timeout_ns: header.timeout_ns,
             ..Self::new(header.model)
         }
     }
@@ -134,6 +144,11 @@ impl CompactHistory {
     #[must_use]
     pub fn model(&self) -> DataModel {
         self.model
+    }
+
+    /// Returns the clients' [request timeout](HistoryHeader::timeout_ns) in nanoseconds.
+    pub(crate) fn timeout_ns(&self) -> u64 {
+        self.timeout_ns.unwrap_or(TIMEOUT_DEFAULT_NS)
     }
 
     /// Returns the number of operations.
@@ -263,6 +278,12 @@ impl CompactHistory {
         self.route(entry_index).level
     }
 
+    /// Returns whether all replicas that responded to an operation were in the region of the node that the client
+    /// contacted, or without regions, were that node. Returns `None` if the replicas are unknown.
+    pub(crate) fn is_local(&self, entry_index: u32) -> Option<bool> {
+        self.route(entry_index).is_local
+    }
+
     fn route(&self, entry_index: u32) -> &RequestRoute {
         &self.routes[self.entry_routes[entry_index as usize] as usize]
     }
@@ -320,8 +341,13 @@ impl CompactHistory {
             replicas: u8::try_from(operation.replicas.len()).unwrap_or(u8::MAX),
         };
         self.entries.push(entry);
-        let route =
-            RequestRoute { node: self.nodes.intern(operation.node.as_bytes()), level: operation.level };
+        let region = self.regions.iter().find(|region| region.contains(&operation.node));
+        let is_near = |replica: &String| region.map_or(*replica == operation.node, |it| it.contains(replica));
+        let route = RequestRoute {
+            node: self.nodes.intern(operation.node.as_bytes()),
+            level: operation.level,
+            is_local: (!operation.replicas.is_empty()).then(|| operation.replicas.iter().all(is_near)),
+        };
         let route_index = self.route_indexes.entry(route).or_insert_with(|| {
             self.routes.push(route);
             to_u32(self.routes.len() - 1)

@@ -65,6 +65,13 @@ pub struct HistoryHeader {
     /// The regions of the nodes and clients. Empty if the run had none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub regions: Vec<Region>,
+    /// The clients' request timeout in nanoseconds, if it is known. An operation with an unknown outcome has timed
+    /// out if it took at least this long. The default is one second.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeout_ns: Option<u64>,
+    /// The maximum staleness of all reads in nanoseconds, if they had one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_staleness_ns: Option<u64>,
 }
 
 /// The data model of a history's keys: how a put combines with the current value.

@@ -69,6 +69,9 @@ pub enum Invariant {
     /// With strict quorums, a quorum read sees every write that a quorum acknowledged before the read was
     /// sent.
     QuorumsOverlap,
+    /// A read with a maximum staleness sees every write that an overlapping quorum acknowledged more than that
+    /// time before the read was sent.
+    StalenessBounded,
     /// No read violates the guarantees of its session.
     SessionGuarantees,
     /// The operations on a register are linearizable, and its versions increase in the linearization order.

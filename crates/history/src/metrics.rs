@@ -64,20 +64,11 @@ pub use visibility::{TVisibility, VisibilityBin, VisibilityCurve, VisibilitySamp
 pub use write_set::{WriteIndex, WriteSet};
 
 /// The parameters of [`measure`].
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MetricsSettings {
-    /// The client timeout in nanoseconds. An operation with an unknown outcome has timed out if it took at least
-    /// this long. An operation that never ended counts with this latency. The default is one second.
-    pub timeout_ns: u64,
     /// The width of a timeline bucket in nanoseconds, at least 1. `None`, the default, selects a width that
     /// gives at most 120 buckets.
     pub bucket_ns: Option<u64>,
-}
-
-impl Default for MetricsSettings {
-    fn default() -> Self {
-        Self { timeout_ns: 1_000_000_000, bucket_ns: None }
-    }
 }
 
 /// All metrics of one history.
@@ -93,6 +84,11 @@ pub struct HistoryMetrics {
     pub rejected: u64,
     /// The stale read rate over all consistency levels.
     pub stale: RateEstimate,
+    /// The age of the stalest read in milliseconds: the longest time from the acknowledgement of a write to the
+    /// start of a read that missed the write. It is 0 if no read was stale, and `None` if no read was answered.
+    pub stalest_ms: Option<f64>,
+    /// See [`local_reads`].
+    pub local_reads: Rate,
     /// The width of a timeline bucket, in milliseconds.
     pub bucket_ms: f64,
     /// The metrics of each consistency level that occurs, sorted by level.
@@ -152,13 +148,32 @@ pub struct LevelMetrics {
 /// function computes no bootstrap interval and no other metric.
 #[must_use]
 pub fn stale_rate(history: &CompactHistory) -> Rate {
+    stale_reads(history).0
+}
+
+/// Returns the [`stale_rate`] together with the [age of the stalest read](HistoryMetrics::stalest_ms).
+#[must_use]
+pub fn stale_reads(history: &CompactHistory) -> (Rate, Option<f64>) {
     let mut stale = 0;
     let mut reads = 0;
+    let mut stalest_ns = None;
     for verdict in measured_verdicts(history) {
         stale += u64::from(verdict.acknowledged.missing > 0);
         reads += 1;
+        stalest_ns = stalest_ns.max(Some(verdict.acknowledged.age_ns.unwrap_or(0)));
     }
-    Rate::new(stale, reads)
+    (Rate::new(stale, reads), stalest_ns.map(millis))
+}
+
+/// Returns the fraction of answered reads that were local: all replicas whose responses formed the result were in
+/// the client's region. Without regions, a read is local if the contacted node answered alone. Reads whose
+/// replicas the history does not name are not counted.
+#[must_use]
+pub fn local_reads(history: &CompactHistory) -> Rate {
+    let reads = (0..).zip(history.entries()).filter(|(_, entry)| entry.is_answered_read());
+    let measured = reads.filter(|(_, entry)| entry.sent_ns >= history.measured_from_ns());
+    let flags = measured.filter_map(|(entry_index, _)| history.is_local(entry_index));
+    Rate::new(count(flags.clone()), flags.count() as u64)
 }
 
 /// Returns the reads of all consistency levels that had no concurrent write, for a t-visibility curve that
@@ -193,7 +208,9 @@ pub fn measure(history: &CompactHistory, settings: &MetricsSettings) -> HistoryM
     let bucket_ns = settings.bucket_ns.unwrap_or_else(|| timeline::bucket_width(end_ns)).max(1);
 
     let from_ns = history.measured_from_ns();
+    let timeout_ns = history.timeout_ns();
     let mut stale = BlockedTrials::default();
+    let mut stalest_ns = None;
     let mut accumulators: BTreeMap<ConsistencyLevel, LevelAccumulator<'_>> = BTreeMap::new();
     let measured = (0..).zip(history.entries()).filter(|(_, entry)| entry.sent_ns >= from_ns);
     let entry_indexes: Vec<u32> = measured.map(|(entry_index, _)| entry_index).collect();
@@ -212,6 +229,7 @@ pub fn measure(history: &CompactHistory, settings: &MetricsSettings) -> HistoryM
             let bucket_index = verdict.sent_ns / bucket_ns;
             let is_stale = verdict.acknowledged.missing > 0;
             stale.add(block, is_stale);
+            stalest_ns = stalest_ns.max(Some(verdict.acknowledged.age_ns.unwrap_or(0)));
             let node_of = |at: usize| history.node(history.entry_indexes(key)[at]);
             nodes.add_read(node_of(at), bucket_index, is_stale);
             let accumulator = accumulators.entry(verdict.level).or_default();
@@ -224,27 +242,24 @@ pub fn measure(history: &CompactHistory, settings: &MetricsSettings) -> HistoryM
     }
     let levels: Vec<LevelMetrics> = accumulators
         .into_iter()
-        .map(|(level, accumulator)| accumulator.metrics(level, history, bucket_ns, settings.timeout_ns))
+        .map(|(level, accumulator)| accumulator.metrics(level, history, bucket_ns, timeout_ns))
         .collect();
 
-    let latency = OperationLatencies::compute(history, &entry_indexes, settings.timeout_ns, response_time_ns);
+    let latency = OperationLatencies::compute(history, &entry_indexes, timeout_ns, response_time_ns);
     HistoryMetrics {
         duration_ms: millis(end_ns),
         operations: levels.iter().map(|level| level.operations).sum(),
         unknown: levels.iter().map(|level| level.unknown).sum(),
         rejected: levels.iter().map(|level| level.rejected).sum(),
         stale: stale.estimate(BOOTSTRAP_SEED),
+        stalest_ms: stalest_ns.map(millis),
+        local_reads: local_reads(history),
         bucket_ms: millis(bucket_ns),
         levels,
-        service_time: OperationLatencies::compute(
-            history,
-            &entry_indexes,
-            settings.timeout_ns,
-            service_time_ns,
-        ),
+        service_time: OperationLatencies::compute(history, &entry_indexes, timeout_ns, service_time_ns),
         latency,
-        nodes: nodes.metrics(history, bucket_ns, settings.timeout_ns),
-        regions: regions::measure_regions(history, settings.timeout_ns),
+        nodes: nodes.metrics(history, bucket_ns, timeout_ns),
+        regions: regions::measure_regions(history, timeout_ns),
     }
 }
 

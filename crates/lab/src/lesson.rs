@@ -85,6 +85,7 @@ pub const LESSONS: &[Lesson] = &[
     lesson!(11, "gossip", "membership.md"),
     lesson!(12, "registers", "registers.md"),
     lesson!(13, "data-types", "data-types.md"),
+    lesson!(14, "bounded-staleness", "bounded-staleness.md"),
 ];
 
 impl Lesson {

@@ -70,6 +70,8 @@ enum Reply {
     Values {
         key: String,
         values: Vec<String>,
+        /// The staleness that the get is proven not to exceed, if it had a maximum staleness.
+        bound: Option<Duration>,
     },
     Done(String),
 }
@@ -152,7 +154,10 @@ impl Simulation {
 
     fn describe(&self, result: &Result<Reply, Failure>) -> String {
         match result {
-            Ok(Reply::Values { key, values }) => key_values(key, values),
+            Ok(Reply::Values { key, values, bound: None }) => key_values(key, values),
+            Ok(Reply::Values { key, values, bound: Some(bound) }) => {
+                format!("{} (at most {} ms stale)", key_values(key, values), bound.as_millis())
+            }
             Ok(Reply::Done(text)) => text.clone(),
             Err(failure) => self.traffic.lock().names.translate(&format!("{failure}{}", failure.hint_line())),
         }

@@ -93,7 +93,7 @@ fn validate(bucket: &Bucket) -> Result<(), InvalidBucketReason> {
     if bucket.loose_conditions && !bucket.kind.is_typed() {
         return Err(InvalidBucketReason::LooseConditionsUnsupported(bucket.kind));
     }
-    if bucket.kind.has_registers() && bucket.read_policy != ReadPolicy::DEFAULT {
+    if bucket.read_policy != bucket.read_policy.for_kind(bucket.kind) {
         return Err(InvalidBucketReason::RegisterWithReadPolicy);
     }
     if !ReadPolicy::is_valid_speculative_retry(bucket.read_policy.speculative_retry) {
@@ -195,7 +195,7 @@ impl InvalidBucketReason {
             Self::SiblingLimitUnsupported(_) => "remove the setting `siblings-max`",
             Self::RegisterWithTtl => "remove the setting `ttl`",
             Self::RegisterWithReadPolicy => {
-                "remove the settings `read-fanout`, `speculative-retry` and `read-repair`"
+                "remove the settings `read-fanout`, `speculative-retry`, `read-repair` and `max-staleness`"
             }
             Self::DbWithSiblings => "remove the setting `db`, or use the kind typed",
             _ => return None,

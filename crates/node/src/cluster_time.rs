@@ -429,9 +429,13 @@ impl ClusterTime {
     }
 
     /// Returns the monotonic time since `origin`, including any time for which the machine was suspended.
+    pub(crate) fn uptime(&self) -> Duration {
+        without_rule!(UptimeCountsSuspension, return self.origin.elapsed());
+        self.origin.elapsed() + self.wall_clock.time_suspended().saturating_sub(self.suspended_at_origin)
+    }
+
     fn monotonic_us(&self) -> i64 {
-        let slept = self.wall_clock.time_suspended().saturating_sub(self.suspended_at_origin);
-        micros(self.origin.elapsed() + slept)
+        micros(self.uptime())
     }
 }
 

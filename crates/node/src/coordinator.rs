@@ -5,11 +5,13 @@
 //! builds preference lists, sends requests to replicas, and executes read repair and the storing of hints.
 //! `get` and `put` start requests and build the responses. `quorum` counts responses towards the read quorum
 //! and the write quorum. `read_policy` decides which replicas a get contacts and repairs. `typed` adds a read
-//! to the writes of typed buckets. `staleness` counts stale reads.
+//! to the writes of typed buckets. `staleness` counts stale reads. `bounded` serves gets with a maximum
+//! staleness, which `safe_time` proves.
 //!
 //! Session guarantees are implemented in `session`, `session_wait` and `session_tokens`. Registers use
 //! CASPaxos instead of quorum reads and writes: see the `registers` module.
 
+mod bounded;
 mod error;
 mod get;
 pub(crate) mod outcomes;
@@ -17,6 +19,7 @@ mod pending;
 mod put;
 mod quorum;
 mod read_policy;
+pub(crate) mod safe_time;
 pub(crate) mod session;
 pub(crate) mod session_tokens;
 mod session_wait;
@@ -33,7 +36,7 @@ use chinwag_merkle::ReplicaGroup;
 use chinwag_protocol::codec;
 use chinwag_protocol::session::WireSessionToken;
 use chinwag_protocol::wire::{ErrorResponse, RequestOptions};
-use chinwag_storage::{ContextKey, KeyState};
+use chinwag_storage::{ContextKey, HlcTimestamp, KeyState};
 use chinwag_topology::{Quorum, QuorumRequirement, QuorumRule};
 use error::ReplicaError;
 pub(crate) use get::ClientGet;
@@ -43,6 +46,7 @@ use pending::{
     CoordinatedRequest, CoordinatorAction, CoordinatorActions, CoordinatorContext, PendingGet, PendingPut,
     PendingRepair, PendingRequests, ReplicaRequest, ReplicaResponse, RequestKind,
 };
+use safe_time::SafeTimes;
 use session::ActiveSession;
 use session_tokens::SessionTokens;
 use staleness::StalenessChecks;
@@ -71,6 +75,7 @@ pub(crate) struct Coordinator {
     /// The number of client requests for keys of which this node is not a primary.
     pub(crate) non_primary_requests: Counter,
     pub(crate) session_tokens: SessionTokens,
+    pub(crate) safe_times: SafeTimes,
     this: Weak<Self>,
     config: Arc<Config>,
     context: Arc<NodeContext>,
@@ -91,17 +96,19 @@ impl Coordinator {
     pub(crate) fn new(
         config: Arc<Config>,
         context: Arc<NodeContext>,
-        peers: Arc<Peers>,
         topology: Arc<Topology>,
         replica: Arc<Replica>,
         context_key: ContextKey,
         session_tokens: SessionTokens,
+        safe_times: SafeTimes,
     ) -> Arc<Self> {
+        let peers = topology.peers.clone();
         Arc::new_cyclic(|this: &Weak<Self>| Self {
             read_repairs: Counter::default(),
             outcomes: RequestOutcomes::default(),
             non_primary_requests: Counter::default(),
             session_tokens,
+            safe_times,
             replica_handler: ReplicaHandler::new(peers.clone(), topology.clone(), replica.clone()),
             this: this.clone(),
             config,
@@ -117,8 +124,8 @@ impl Coordinator {
         })
     }
 
-    /// Expires requests at their deadlines and tracks stable versions for session tokens, until the node
-    /// stops. Then drops all requests.
+    /// Expires requests at their deadlines, tracks stable versions for session tokens and refreshes safe times,
+    /// until the node stops. Then drops all requests.
     pub(crate) async fn run(&self) {
         let expiring = async {
             loop {
@@ -132,8 +139,10 @@ impl Coordinator {
                 }
             }
         };
-        let both = async { tokio::join!(biased; expiring, self.session_tokens.track_stability()) };
-        let never: Option<((), ())> = self.context.run_until_cancelled(both).await;
+        let all = async {
+            tokio::join!(biased; expiring, self.session_tokens.track_stability(), self.safe_times.refresh())
+        };
+        let never: Option<((), (), ())> = self.context.run_until_cancelled(all).await;
         debug_assert!(never.is_none());
         self.pending.lock().close();
     }
@@ -179,9 +188,7 @@ impl Coordinator {
     ) {
         let mut actions = CoordinatorActions::new();
         let context = CoordinatorContext {
-            max_timestamp: &|location| {
-                location.bucket.kind.uses_timestamps().then(|| self.replica.max_timestamp())?
-            },
+            max_timestamp: &|location| self.max_timestamp(location),
             accepts_writes: &|node| self.accepts_writes(node),
             now: &Instant::now,
         };
@@ -409,6 +416,11 @@ impl Coordinator {
             return Err(quorum_unavailable(reachable, quorum.needed, &what, view.members.len()));
         }
         Ok(preference_list)
+    }
+
+    /// Returns the highest timestamp that a correct clock can have issued, if the key's bucket uses timestamps.
+    fn max_timestamp(&self, location: &KeyLocation) -> Option<HlcTimestamp> {
+        location.bucket.kind.uses_timestamps().then(|| self.replica.max_timestamp())?
     }
 
     /// Returns this node's zone, to which the local consistency levels refer.

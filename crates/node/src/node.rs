@@ -34,6 +34,7 @@ use crate::cluster::{AccessControl, Peers, Topology, time_sync, topology};
 use crate::config::{Config, ConfigError};
 use crate::context::{NodeContext, NodeFailure, TaskGroup};
 use crate::coordinator::Coordinator;
+use crate::coordinator::safe_time::SafeTimes;
 use crate::coordinator::session_tokens::SessionTokens;
 use crate::counters::QueueLoad;
 use crate::environment::Environment;
@@ -364,7 +365,6 @@ fn run(opened: OpenedNode, secret: &ClusterSecret) -> Node {
     let coordinator = Coordinator::new(
         config.clone(),
         context.clone(),
-        peers.clone(),
         topology.clone(),
         replica.clone(),
         ContextKey::new(stable_key(secret, "context")),
@@ -375,6 +375,7 @@ fn run(opened: OpenedNode, secret: &ClusterSecret) -> Node {
             store.clone(),
             replica.stable_versions.clone(),
         ),
+        SafeTimes::new(context.clone(), topology.clone(), replica.clone(), store.clone()),
     );
     let registers = RegisterService::new(
         config.clone(),

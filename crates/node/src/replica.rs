@@ -42,7 +42,7 @@ pub(crate) struct Replica {
     tracer: Option<Arc<dyn RequestTracer>>,
     /// The peers that missed a write for which no hint could be stored.
     missed_writes: Mutex<BTreeSet<NodeId>>,
-    /// The replica groups that sessions are waiting for, and the notification that the set is not empty.
+    /// The replica groups that need an on-demand repair, and the notification that the set is not empty.
     repair_requests: (Mutex<BTreeSet<ReplicaGroup>>, Notify),
     commit_queue: CommitQueue,
     /// The greatest number of siblings that a put has left on this node.
@@ -81,7 +81,7 @@ impl Replica {
         self.store.identity().actor.0
     }
 
-    /// Requests an on-demand repair of a replica group that a session is waiting for.
+    /// Requests an on-demand repair of a replica group that a session or a safe time is waiting for.
     pub(crate) fn request_repair(&self, group: ReplicaGroup) {
         self.repair_requests.0.lock().insert(group);
         self.repair_requests.1.notify_one();

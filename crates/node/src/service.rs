@@ -109,6 +109,7 @@ impl StreamService for NodeService {
         for Frame { call, body } in frames {
             requests.push((call, replies.decode(body)?));
         }
+        self.peers.rpcs_received.add(requests.len() as u64);
         if let count @ 1.. = requests.iter().filter(|(_, request)| request.is_foreground()).count() {
             self.context.foreground_load.record_requests(count as u64, Instant::now());
         }
@@ -169,11 +170,23 @@ impl NodeService {
     fn handle_client_request(self: &Arc<Self>, request: Request, mut reply: ClientReply) {
         self.context.foreground_load.client_requests.increment();
         match request {
-            Request::Get { bucket, key, options, local, include_metadata, session, accept_loss, entries } => {
+            Request::Get {
+                bucket,
+                key,
+                options,
+                local,
+                max_staleness,
+                include_metadata,
+                session,
+                accept_loss,
+                entries,
+            } => {
                 self.context.foreground_load.record_requests(1, reply.began);
-                let responder = Responder::Get { reply, include_metadata, entries };
-                self.coordinator
-                    .get(&ClientGet { bucket, key, options, local, session, accept_loss }, responder);
+                let responder = Responder::Get { reply, include_metadata, entries, max_staleness: None };
+                self.coordinator.get(
+                    &ClientGet { bucket, key, options, local, max_staleness, session, accept_loss },
+                    responder,
+                );
             }
             Request::Put(request) => {
                 self.context.foreground_load.record_requests(1, reply.began);

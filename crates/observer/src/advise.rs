@@ -7,6 +7,9 @@
 //!
 //! Quorums larger than needed to overlap (R + W = N + 1) are not considered. Only primaries count towards a
 //! quorum, because fallbacks would break the overlap.
+//!
+//! One candidate for each N has bounded reads: majorities that overlap, and the given time as the maximum
+//! staleness. It counts as a candidate with R = 1, provided that one replica answers most of its reads.
 
 use std::fmt;
 use std::num::NonZeroU8;
@@ -18,7 +21,7 @@ use chinwag_node::membership::{N_MAX, ReplicationFactor};
 use serde::Serialize;
 
 use crate::conditions::describe_settings;
-use crate::spec::{ExperimentSpec, SamplingPlan};
+use crate::spec::{ExperimentSpec, SamplingPlan, TimeOrOff};
 use crate::sweep::{Measurements, SeedBatch, SweepRun, TrialConfiguration};
 
 /// The number of runs after which a candidate can first be rejected.
@@ -32,6 +35,8 @@ const PROBE_MARGIN: f64 = 4.0;
 const MIN_PROBES: f64 = 500.0;
 /// The fraction of a candidate's runs that, by clearly missing the target, makes the result inconclusive.
 const MISSING_RUNS_LIMIT: f64 = 0.05;
+/// The shortest delay for which bounded reads are tried: four times the nodes' shortest refresh period.
+const BOUND_MIN: Duration = Duration::from_millis(40);
 
 /// A freshness target, and the experiment in which it must be met.
 #[derive(Debug, Clone)]
@@ -41,9 +46,11 @@ pub struct AdviceQuery {
     /// The delay between the acknowledgement of a write and the read that probes for it. Must be at most
     /// half of the experiment's duration.
     pub read_delay: Duration,
-    /// The system to advise on. Each candidate replaces only N, R and W, and makes the quorums strict.
+    /// The system to advise on. Each candidate replaces only N, R, W and the maximum staleness, and makes the
+    /// quorums strict.
     pub spec: ExperimentSpec,
-    /// If set, the only candidate to try, as `[N, R, W]`. R + W must be at most N + 1.
+    /// If set, the only candidate to try, as `[N, R, W]`. R + W must be at most N + 1. The candidate has the
+    /// maximum staleness of `spec`.
     pub only: Option<[u8; 3]>,
     /// The first seed, the maximum number of seeds and the precision. With a precision, each candidate gets seeds
     /// until its fraction of fresh probes is known that precisely, instead of a fixed number of
@@ -51,7 +58,7 @@ pub struct AdviceQuery {
     pub sampling: SamplingPlan,
 }
 
-/// One choice of N, R and W. It is displayed as `N=3 R=1 W=2`.
+/// One choice of N, R and W. It is displayed as `N=3 R=1 W=2`, or as `N=3 R=2 W=2 within 100ms`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct QuorumCandidate {
     /// The replication factor.
@@ -60,11 +67,24 @@ pub struct QuorumCandidate {
     pub r: u8,
     /// The number of acknowledgements that a write waits for.
     pub w: u8,
+    /// The maximum staleness of reads, if they have one.
+    #[serde(with = "humantime_serde")]
+    pub max_staleness: Option<Duration>,
+}
+
+impl QuorumCandidate {
+    /// Returns the key by which candidates are ordered, cheapest first.
+    fn cost(self) -> impl Ord {
+        let Self { r, w, max_staleness, .. } = self;
+        let awaited_reads = if max_staleness.is_some() { 1 } else { r };
+        (u16::from(awaited_reads) + u16::from(w), max_staleness, r.max(w), r)
+    }
 }
 
 impl fmt::Display for QuorumCandidate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "N={} R={} W={}", self.n, self.r, self.w)
+        write!(f, "N={} R={} W={}", self.n, self.r, self.w)?;
+        self.max_staleness.map_or(Ok(()), |bound| write!(f, " within {}", TimeOrOff(Some(bound))))
     }
 }
 
@@ -76,6 +96,8 @@ pub enum AdviceVerdict {
     Meets,
     /// The confidence interval of the probes is below the target.
     Misses,
+    /// The candidate meets the target, but most of its bounded reads needed a quorum, so the bound saves little.
+    NoGain,
     /// The simulations do not decide.
     Inconclusive(InconclusiveReason),
 }
@@ -133,6 +155,8 @@ pub struct CandidateResult {
     /// The fraction of the workload's successful reads that saw every write which was at least as old as the
     /// query's delay; `None` without reads.
     pub workload_fresh: Option<f64>,
+    /// The fraction of the workload's successful reads that one replica answered alone; `None` without reads.
+    pub single_replica_reads: Option<f64>,
     /// The fraction of the workload's reads and writes that succeeded; `None` without requests.
     pub availability: Option<f64>,
     /// The number of a key's replicas that can be down while its reads and writes both succeed.
@@ -178,13 +202,21 @@ impl AdviceQuery {
     }
 
     /// Returns the candidates with the replication factor `n`, cheapest first: by R + W, then by the number of
-    /// failures that they tolerate, and then by R.
+    /// failures that they tolerate, and then by R. Bounded reads count as R = 1, and follow the other candidates
+    /// with their sum.
     #[must_use]
     pub fn candidates(&self, n: u8) -> Vec<QuorumCandidate> {
-        let mut candidates: Vec<_> =
-            (1..=n).flat_map(|r| (1..=n - r + 1).map(move |w| QuorumCandidate { n, r, w })).collect();
-        candidates.retain(|&QuorumCandidate { r, w, .. }| self.only.is_none_or(|only| only == [n, r, w]));
-        candidates.sort_by_key(|&QuorumCandidate { r, w, .. }| (u16::from(r) + u16::from(w), r.max(w), r));
+        let quorums = (1..=n).flat_map(|r| (1..=n - r + 1).map(move |w| (r, w)));
+        let candidate = |(r, w), max_staleness| QuorumCandidate { n, r, w, max_staleness };
+        if let Some(only) = self.only {
+            let chosen = quorums.filter(|&(r, w)| only == [n, r, w]);
+            return chosen.map(|quorums| candidate(quorums, self.spec.replication.max_staleness.0)).collect();
+        }
+        let mut candidates = Vec::from_iter(quorums.map(|quorums| candidate(quorums, None)));
+        if n > 1 && self.read_delay >= BOUND_MIN {
+            candidates.push(candidate((n / 2 + 1, n.div_ceil(2)), Some(self.read_delay)));
+        }
+        candidates.sort_by_key(|candidate| candidate.cost());
         candidates
     }
 
@@ -204,12 +236,13 @@ impl AdviceQuery {
     /// If `n` is not from 1 to 15.
     #[must_use]
     pub fn configuration(&self, candidate: QuorumCandidate) -> TrialConfiguration {
-        let QuorumCandidate { n, r, w } = candidate;
+        let QuorumCandidate { n, r, w, max_staleness } = candidate;
         let mut spec = self.spec.clone();
         spec.replication.n = Some(ReplicationFactor::new(n).expect("a candidate has a valid N"));
         spec.replication.r = NonZeroU8::new(r).map(ConsistencyLevel::Count);
         spec.replication.write_consistency = NonZeroU8::new(w).map(ConsistencyLevel::Count);
         spec.replication.strict = true;
+        spec.replication.max_staleness = TimeOrOff(max_staleness);
         TrialConfiguration { label: candidate.to_string(), spec, probe_delay: Some(self.read_delay) }
     }
 
@@ -243,15 +276,21 @@ impl AdviceQuery {
         let target = self.target_freshness;
         let by_seed = fresh_by_seed(&measured.runs);
         let fresh = self.sampling.estimate(&by_seed);
-        let predicted = if candidate.r > candidate.n.saturating_sub(candidate.w) {
+        let is_overlapping = candidate.r > candidate.n.saturating_sub(candidate.w);
+        let predicted = if is_overlapping && candidate.max_staleness <= Some(self.read_delay) {
             // In the model, overlapping quorums are fresh with any delays.
             Some(1.0)
+        } else if candidate.max_staleness.is_some() {
+            None
         } else {
             average(&Vec::from_iter(measured.runs.iter().filter_map(|run| run.freshness?.predicted)))
         };
         let stale_reads = measured.total(|run| run.freshness.unwrap_or_default().stale_reads);
         let workload_fresh =
             Rate::new(stale_reads, measured.total(|run| run.reads)).rate.map(|stale| 1.0 - stale);
+        let alone = measured.total(|run| run.freshness.unwrap_or_default().single_replica_reads);
+        let single_replica_reads = Rate::new(alone, measured.total(|run| run.reads)).rate;
+        let has_useless_bound = candidate.max_staleness.is_some() && single_replica_reads < Some(0.5);
         let missing_runs = by_seed.iter().filter(|run| run.high < target).count() as f64;
         let doubts = [
             (!measured.served_workload(), InconclusiveReason::WorkloadNotServed),
@@ -264,6 +303,7 @@ impl AdviceQuery {
         let verdict = match doubts.into_iter().find(|(applies, _)| *applies) {
             _ if fresh.high < target => AdviceVerdict::Misses,
             Some((_, reason)) => AdviceVerdict::Inconclusive(reason),
+            None if has_useless_bound && self.only.is_none() => AdviceVerdict::NoGain,
             None => AdviceVerdict::Meets,
         };
         CandidateResult {
@@ -275,6 +315,7 @@ impl AdviceQuery {
             probes: fresh.n,
             predicted,
             workload_fresh,
+            single_replica_reads,
             availability: measured.failed().rate.map(|failed| 1.0 - failed),
             tolerated_failures: candidate.n.saturating_sub(candidate.r.max(candidate.w)),
             read_p99_ms: measured.read.p99_ms,

@@ -33,6 +33,7 @@ mod swarm;
 mod system;
 mod time;
 mod tracing;
+mod traffic;
 mod typed;
 mod watches;
 

@@ -9,20 +9,23 @@ use chinwag_node::membership;
 use crate::conditions::describe_runs;
 use crate::regions::RegionTable;
 use crate::summary::{Repetition, Repetitions, RunSummary};
-use crate::table::INTERVAL_ROW;
+use crate::table::{INTERVAL_ROW, stalest_cell};
 
 /// Formats one cell from the results of a treatment.
 type TreatmentFormatter = fn(&Repetitions) -> String;
 
-const ROWS: [(&str, TreatmentFormatter); 7] = [
+const ROWS: [(&str, TreatmentFormatter); 9] = [
     ("requests", |seeds| seeds.failed.n.to_string()),
     ("stale reads", |seeds| percent(seeds.stale.rate)),
     (INTERVAL_ROW, |seeds| interval(&seeds.stale)),
+    ("stalest read", |seeds| stalest_cell(seeds.stalest_ms)),
     ("failed requests", |seeds| percent(seeds.failed.rate)),
     (INTERVAL_ROW, |seeds| interval(&seeds.failed)),
     ("latency, median", |seeds| percentile_cell(seeds.latency.p50())),
     ("latency, p99", |seeds| percentile_cell(seeds.latency.p99())),
+    (TRAFFIC_ROW, |seeds| seeds.per_request.cells().join(" / ")),
 ];
+const TRAFFIC_ROW: &str = "messages / bytes per request";
 
 fn percentile_cell(percentile: Option<(f64, bool)>) -> String {
     match percentile {
@@ -38,10 +41,16 @@ pub fn overview(runs: &[RunSummary]) -> String {
     let mut lines = vec![(String::new(), runs.iter().map(|run| title(run, runs)).collect())];
     let pooled: Vec<Repetitions> = runs.iter().map(RunSummary::over_seeds).collect();
     let has_intervals = pooled.iter().all(Repetitions::has_enough_seeds);
-    let rows = ROWS.into_iter().filter(|(name, _)| has_intervals || *name != INTERVAL_ROW);
+    let has_traffic = runs.iter().any(|run| run.traffic.is_some());
+    let rows = ROWS.into_iter().filter(|(name, _)| match *name {
+        INTERVAL_ROW => has_intervals,
+        TRAFFIC_ROW => has_traffic,
+        _ => true,
+    });
     lines.extend(rows.map(|(name, cell)| (name.to_owned(), pooled.iter().map(cell).collect())));
     let mut paragraphs = vec![runs.first().map(heading).unwrap_or_default()];
-    paragraphs.extend(trade_off(runs));
+    paragraphs
+        .extend(trade_off(runs).or_else(|| Some(describe_bounds(runs)).filter(|text| !text.is_empty())));
     paragraphs.push(aligned(&lines));
     if !has_intervals {
         paragraphs.push(
@@ -65,6 +74,10 @@ pub fn overview(runs: &[RunSummary]) -> String {
     }
     paragraphs.push(describe_runs(runs) + &verdicts(runs));
     paragraphs.join("\n")
+}
+
+fn is_bounded(run: &RunSummary) -> bool {
+    run.configuration["max_staleness_ms"].is_number()
 }
 
 fn has_probes(run: &RunSummary) -> bool {
@@ -117,6 +130,10 @@ fn heading(run: &RunSummary) -> String {
 /// Returns a treatment's name as the literature writes it. A level is called sloppy if `all` has its strict form.
 fn title(run: &RunSummary, all: &[RunSummary]) -> String {
     let strict_level = |run: &RunSummary| run.treatment.strip_prefix("strict_").map(str::to_uppercase);
+    if let Some((level, bound)) = run.treatment.split_once("_within_").filter(|_| is_bounded(run)) {
+        let level = if level == "quorum" { String::new() } else { level.to_uppercase() + " " };
+        return format!("bounded {level}{bound}");
+    }
     let level = run.treatment.to_uppercase();
     match strict_level(run) {
         Some(level) => format!("strict {level}"),
@@ -137,15 +154,17 @@ pub(crate) fn trade_off(runs: &[RunSummary]) -> Option<String> {
     let stale = |run: &RunSummary| run.over_seeds().stale.rate;
     let measured =
         runs.iter().map(|run| Some((median(run)?, stale(run)?, run))).collect::<Option<Vec<_>>>()?;
-    // The other figure breaks a tie, so that the order of the treatments does not matter.
-    let (.., fastest) = *measured.iter().min_by(|a, b| a.0.total_cmp(&b.0).then(a.1.total_cmp(&b.1)))?;
+    // The other figures break a tie, so that the order of the treatments does not matter.
+    let p99 = |run: &RunSummary| run.over_seeds().latency.p99_ms.unwrap_or(f64::INFINITY);
+    let (.., fastest) = *measured
+        .iter()
+        .min_by(|a, b| a.0.total_cmp(&b.0).then(p99(a.2).total_cmp(&p99(b.2))).then(a.1.total_cmp(&b.1)))?;
     let (.., freshest) = *measured.iter().min_by(|a, b| a.1.total_cmp(&b.1).then(a.0.total_cmp(&b.0)))?;
     let is_staler = |run: &RunSummary| exceeds(run, freshest, |seed| seed.stale);
     if !is_staler(fastest) {
-        return Some(format!(
-            "No level was faster than {}, and none was clearly fresher.\n",
-            title(fastest, runs)
-        ));
+        let verdict =
+            format!("No level was faster than {}, and none was clearly fresher.\n", title(fastest, runs));
+        return Some(verdict + &describe_bounds(runs));
     }
     let mut sentences = vec![format!(
         "{} was the fastest, but {} of its reads were stale.",
@@ -170,7 +189,24 @@ pub(crate) fn trade_off(runs: &[RunSummary]) -> Option<String> {
         format!("at a median latency of {}", milliseconds(median(freshest)))
     };
     sentences.push(format!("With {}, {freshness}, {cost}.", title(freshest, runs)));
-    Some(sentences.join("\n") + "\n")
+    Some(sentences.join("\n") + "\n" + &describe_bounds(runs))
+}
+
+/// States the age of the stalest read and the share of local reads, in one line for each bounded treatment.
+fn describe_bounds(runs: &[RunSummary]) -> String {
+    let describe = |run: &RunSummary| {
+        let seeds = run.over_seeds();
+        let freshness = match seeds.stale.count {
+            0 => "none was stale".to_owned(),
+            _ => format!("the stalest was {} behind", milliseconds(seeds.stalest_ms)),
+        };
+        format!(
+            "With {}, {} of reads were local, and {freshness}.\n",
+            title(run, runs),
+            percent(seeds.local_reads.rate)
+        )
+    };
+    runs.iter().filter(|run| is_bounded(run)).map(describe).collect()
 }
 
 /// Returns true if a rate was higher in `run` than in `baseline`. If there are enough seeds for a test, the

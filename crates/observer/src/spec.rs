@@ -34,19 +34,19 @@ mod ycsb;
 
 use chinwag_fuzz_net::Scenario;
 use chinwag_history::history::ConsistencyLevel;
-use chinwag_node::{BucketKind, ReadFanout, ReadRepair};
+use chinwag_node::{BucketKind, ReadFanout, ReadPolicy, ReadRepair};
 pub use document::Override;
 pub use error::{InvalidSetting, SpecError, SpecProblem};
 pub use file::ExperimentFile;
 pub use grid::{GridPoint, SweepGrid};
 pub use regions::{RegionProblem, RegionSpec};
-pub use replication::{ReplicationSpec, Treatment};
+pub use replication::{ParseTreatmentError, ReplicationSpec, Treatment};
 pub use sampling::{Precision, SamplingPlan, SeedRange};
 pub use schema::{json_schema, setting_description};
 use serde::Serialize;
 use serde_json::{Value as Json, json};
 pub use topology::TopologySpec;
-pub use values::{AntiEntropyInterval, ParseSettingError};
+pub use values::{ParseSettingError, TimeOrOff};
 pub use workload::{Arrivals, KeyChoice, KeyPattern, OperationMix, WorkloadSpec};
 
 use crate::experiment::{ClusterPlan, ClusterShape, Experiment, WorkloadDataType};
@@ -133,13 +133,17 @@ impl ExperimentSpec {
             consistency: treatment.levels.iter().map(|&level| (level, 1.0)).collect(),
             write_consistency: self.replication.write_consistency,
             strict: treatment.is_strict,
+            max_staleness: treatment.max_staleness,
             ..workload
         };
         let cluster = ClusterPlan {
             anti_entropy: self.replication.anti_entropy.0,
-            read_fanout: self.replication.read_fanout,
-            speculative_retry: self.replication.speculative_retry,
-            read_repair: self.replication.read_repair,
+            read_policy: ReadPolicy {
+                fanout: self.replication.read_fanout,
+                speculative_retry: self.replication.speculative_retry,
+                repair: Some(self.replication.read_repair),
+                max_staleness: None,
+            },
             hinted_handoff: self.replication.hinted_handoff,
             kind: self.kind(),
             data_type: self.workload.workload.data_type().unwrap_or(WorkloadDataType::Counter),
@@ -185,7 +189,13 @@ impl ExperimentSpec {
             &self.replication;
         let conflicts = [
             ("replication.kind", *kind == BucketKind::Lww),
-            ("replication.consistency", consistency.iter().any(|it| it.levels != [ConsistencyLevel::Quorum])),
+            (
+                "replication.consistency",
+                consistency
+                    .iter()
+                    .any(|it| it.levels != [ConsistencyLevel::Quorum] || it.max_staleness.is_some()),
+            ),
+            ("replication.max_staleness", self.replication.max_staleness.0.is_some()),
             ("replication.r", r.is_some_and(|level| level != ConsistencyLevel::Quorum)),
             ("replication.write_consistency", write_consistency.is_some()),
             ("replication.read_fanout", *read_fanout != ReadFanout::All),
@@ -209,9 +219,10 @@ impl ExperimentSpec {
             "consistency": self.treatment().levels,
             "write_consistency": workload.write_consistency,
             "strict": workload.strict,
-            "read_fanout": cluster.read_fanout,
-            "speculative_retry_ms": cluster.speculative_retry.as_secs_f64() * 1000.0,
-            "read_repair": cluster.read_repair,
+            "max_staleness_ms": workload.max_staleness.map(|bound| bound.as_secs_f64() * 1000.0),
+            "read_fanout": self.replication.read_fanout,
+            "speculative_retry_ms": self.replication.speculative_retry.as_secs_f64() * 1000.0,
+            "read_repair": self.replication.read_repair,
             "hinted_handoff": cluster.hinted_handoff,
             "anti_entropy_ms": cluster.anti_entropy.map(|interval| interval.as_secs_f64() * 1000.0),
             "scenario": scenario,

@@ -22,8 +22,10 @@ use crate::registers::LinearizabilityResult;
 use crate::sessions::SessionResults;
 
 mod repetitions;
+mod traffic;
 
 pub use repetitions::{LatencyPercentiles, RepeatedRun, Repetition, Repetitions};
+pub use traffic::{Traffic, TrafficPerRequest};
 
 /// The version of the schema. It is incremented when a field changes its meaning or is removed.
 pub const SCHEMA_VERSION: u32 = 2;
@@ -35,6 +37,12 @@ pub struct RunSummary {
     pub schema_version: u32,
     /// The fraction of successful reads that were stale, over all consistency levels.
     pub stale: RateEstimate,
+    /// See [`HistoryMetrics::stalest_ms`].
+    pub stalest_ms: Option<f64>,
+    /// The fraction of successful reads that were [local](chinwag_history::metrics::local_reads).
+    pub local_reads: Rate,
+    /// The traffic between the nodes. `None` for an external store.
+    pub traffic: Option<Traffic>,
     /// The number of operations whose outcome the clients never learned.
     pub unknown: u64,
     /// The number of planned operations that were not sent, because the run or its write period had ended, or
@@ -313,6 +321,8 @@ pub struct RunDetails {
     pub convergence: Convergence,
     /// The accuracy and speed of the failure detector. `None` for an external store.
     pub failure_detector: Option<FailureDetectorStats>,
+    /// See [`RunSummary::traffic`].
+    pub traffic: Option<Traffic>,
     /// See [`RunSummary::region_bytes`].
     pub region_bytes: Vec<Vec<u64>>,
     /// The effect of the session guarantees, if the workload used any.
@@ -340,6 +350,9 @@ impl RunSummary {
         Self {
             schema_version: SCHEMA_VERSION,
             stale: metrics.stale,
+            stalest_ms: metrics.stalest_ms,
+            local_reads: metrics.local_reads,
+            traffic: details.traffic,
             unknown: metrics.unknown,
             unsent: details.unsent,
             load: details.load,

@@ -14,7 +14,7 @@ use chinwag_history::text::{
 
 use crate::regions::RegionTable;
 use crate::sessions::SessionResults;
-use crate::summary::RunSummary;
+use crate::summary::{RunSummary, TrafficPerRequest};
 
 /// Formats one cell from the metrics of a consistency level.
 type CellFormatter = fn(&LevelMetrics) -> String;
@@ -113,6 +113,7 @@ pub fn table(summary: &RunSummary) -> String {
         lines.push(((*name).to_owned(), cells));
     }
     let mut text = format!("{}\n{WITHIN_RUN_NOTE}\n\n", aligned(&lines));
+    text.extend(whole_run_figures(summary).map(|(name, figure)| format!("{name}: {figure}\n")));
     text.extend(RegionTable::details(summary).into_iter().map(|table| table.into_text() + "\n"));
     text.extend(summary.sessions.as_ref().map(SessionResults::table));
     text.push_str(
@@ -130,6 +131,26 @@ pub fn table(summary: &RunSummary) -> String {
         text.push_str(&format!("{line}\n"));
     }
     text
+}
+
+/// Returns the names and the values of the figures that cover all levels, as far as they are known.
+pub(crate) fn whole_run_figures(
+    summary: &RunSummary,
+) -> impl Iterator<Item = (&'static str, String)> + use<> {
+    let per_request = TrafficPerRequest::of([(summary.traffic, summary.operations)]);
+    let [messages, bytes] = per_request.cells();
+    let figures = [
+        summary.stalest_ms.map(|age_ms| ("Stalest read", stalest_cell(Some(age_ms)))),
+        summary.local_reads.rate.map(|rate| ("Local reads", percent(Some(rate)))),
+        per_request.messages.map(|_| ("Messages per request", messages)),
+        per_request.bytes.map(|_| ("Bytes per request", bytes)),
+    ];
+    figures.into_iter().flatten()
+}
+
+/// Formats the age of the stalest read.
+pub(crate) fn stalest_cell(age_ms: Option<f64>) -> String {
+    if age_ms == Some(0.0) { "none".to_owned() } else { milliseconds(age_ms) }
 }
 
 /// Describes the divergence and the convergence of the replicas.

@@ -5,7 +5,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use chinwag_client::Guarantees;
+use chinwag_client::{Guarantees, MaxStaleness};
 use chinwag_history::check::SESSIONS_MAX;
 use chinwag_history::history::{ConsistencyLevel, OperationKind};
 use rand::rngs::StdRng;
@@ -94,6 +94,10 @@ pub struct Workload {
     /// Whether only primaries count towards the consistency level, which makes quorums strict instead of
     /// sloppy.
     pub strict: bool,
+    /// The maximum staleness of all reads, if they have one.
+    pub max_staleness: Option<Duration>,
+    /// The clients' request timeout.
+    pub timeout: Duration,
     /// If set, plans staleness probes instead of a mix of operations. A probe is a put by one session,
     /// followed by a get by another at a delay after the acknowledgement. The delays lie in this range.
     /// The shares are then ignored, the rate counts probes, and half of the sessions write.
@@ -275,6 +279,15 @@ pub struct WorkloadPlan {
 }
 
 impl Workload {
+    /// The clients' default request timeout.
+    pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1);
+
+    /// Returns the maximum staleness that every read asks for. A bucket's own setting never applies.
+    #[must_use]
+    pub fn staleness_limit(&self) -> MaxStaleness {
+        self.max_staleness.map_or(MaxStaleness::Off, MaxStaleness::Bound)
+    }
+
     /// Creates the default workload: 500 operations per second from 64 sessions, with 60 % reads and 40 %
     /// writes. Most writes are read-modify-writes.
     #[must_use]
@@ -300,6 +313,8 @@ impl Workload {
             consistency: vec![(ConsistencyLevel::One, 1.0), (ConsistencyLevel::Quorum, 1.0)],
             write_consistency: None,
             strict: false,
+            max_staleness: None,
+            timeout: Self::DEFAULT_TIMEOUT,
             probe: None,
             trace: None,
             keys,

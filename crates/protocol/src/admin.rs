@@ -194,11 +194,14 @@ pub struct BucketSettings {
     /// default is false.
     pub loose_conditions: Option<bool>,
     /// The replicas to which a get is sent. The default is all replicas. Registers do not have this setting, or
-    /// the next two.
+    /// the next three.
     pub read_fanout: Option<ReadFanout>,
     /// How long a get waits for a replica before it contacts another one, from 1 ms to 60 s. The default is
     /// 50 ms.
     pub speculative_retry: Option<Duration>,
     /// When a get updates stale replicas. By default, the setting of the coordinating node applies.
     pub read_repair: Option<ReadRepair>,
+    /// The maximum staleness of the gets that are not strict and do not set their own. Zero means that they have
+    /// none, which is the default.
+    pub max_staleness: Option<Duration>,
 }

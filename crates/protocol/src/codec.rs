@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 /// The protocol version. It is the first byte of every message, and part of the protocol name in the
 /// handshake. Raise it for any change that older builds would misread. Builds with different versions reject
 /// each other.
-pub const PROTOCOL_VERSION: u8 = 15;
+pub const PROTOCOL_VERSION: u8 = 16;
 
 /// The maximum size of a message from the network, in bytes. A larger message closes the connection.
 pub const MESSAGE_BYTES_MAX: usize = 16 << 20;

@@ -1,10 +1,37 @@
-//! The types for measuring stale reads. A read is stale if it misses a write that was acknowledged before the
-//! read began. `docs/how-to/live-staleness.md` explains how the nodes determine this.
+//! The types for measuring and limiting stale reads. A read is stale if it misses a write that was acknowledged
+//! before the read began. `docs/how-to/live-staleness.md` explains how the nodes determine this.
 
 use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+
+/// The limit on the staleness of a get.
+///
+/// A get with the bound D reflects every write that a strict read at the same consistency level, sent D earlier,
+/// was guaranteed to reflect. At `quorum`, those are the writes that a strict quorum acknowledged more than D
+/// before the get was sent. At `all`, they are the writes of every level. At `one`, they are only the writes at
+/// `all`.
+///
+/// One replica answers alone if it can prove the bound. Otherwise the get is a strict read, which may fail during
+/// a network partition. The proof needs no synchronized clocks. This is the bounded staleness of Terry et al.,
+/// "Consistency-Based Service Level Agreements for Cloud Storage" (2013).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MaxStaleness {
+    /// The bucket's maximum staleness applies, if the bucket has one and the get is neither strict nor local.
+    #[default]
+    BucketDefault,
+    /// The get is an ordinary read at its consistency level, whatever the bucket's setting.
+    Off,
+    /// The result may be at most this stale. A bound of zero always causes a strict read.
+    Bound(Duration),
+}
+
+impl From<Duration> for MaxStaleness {
+    fn from(bound: Duration) -> Self {
+        Self::Bound(bound)
+    }
+}
 
 /// Whether the response to one get was stale.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,7 +123,8 @@ impl fmt::Display for FreshnessCounts {
 pub struct StaleReads {
     /// The bucket's name.
     pub bucket: String,
-    /// The consistency level: a name such as `one` or `local_quorum`, or a number of replicas.
+    /// The consistency level: a name such as `one` or `local_quorum`, or a number of replicas. `bounded` stands
+    /// for the gets with a maximum staleness that one replica answered alone.
     pub consistency: String,
     /// The numbers of reads by verdict.
     pub verdicts: FreshnessCounts,

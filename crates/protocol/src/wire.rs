@@ -21,7 +21,7 @@ use crate::metrics::Metric;
 pub use crate::put::{Mutation, PutRequest};
 use crate::register::{OperationId, RegisterRequest, RegisterResponse};
 use crate::session::WireSessionToken;
-use crate::staleness::Staleness;
+use crate::staleness::{MaxStaleness, Staleness};
 use crate::typed::{Ttl, TypedResult, TypedValue};
 
 /// The highest allowed value size limit, in bytes. It also limits the total size of a key's siblings at the
@@ -66,6 +66,8 @@ pub enum Request {
         options: RequestOptions,
         /// Reads only this node's own copy, without contacting peers and without read repair.
         local: bool,
+        /// How stale the result may be.
+        max_staleness: MaxStaleness,
         /// Also returns the [`CausalMetadata`], for tools that measure the cluster.
         include_metadata: bool,
         /// The session token, if the request belongs to a session.
@@ -229,6 +231,8 @@ pub struct GetResponse {
     pub waited: Option<Duration>,
     /// Whether the response is stale, if the request asked for that.
     pub staleness: Option<Staleness>,
+    /// The staleness that the response is proven not to exceed, if the get had a maximum staleness.
+    pub staleness_bound: Option<Duration>,
     /// The set or hash of a typed key. A string or a counter is returned as the only sibling instead.
     pub collection: Option<TypedValue>,
     /// The key's time to live. `None` if the key is missing or has a value that does not expire.

@@ -92,6 +92,23 @@ pub enum SafetyRule {
     /// purged.
     TombstoneBeforePurge,
 
+    // Bounded staleness (`docs/concepts/bounded-staleness.md`).
+    /// A peer's replica clock counts for the time at which it was requested, not for the time at which it
+    /// arrived.
+    SafeTimeFromRequest,
+    /// A safe time advances only once the local replica clock covers the clocks that the peers reported.
+    SafeTimeNeedsCoverage,
+    /// A replica clock covers another only if it has all its dots, not merely the highest dot of each actor.
+    SafeTimeCountsGaps,
+    /// A replica that has lost data reports no clock until it is complete again.
+    SafeTimeFromCompleteReplicas,
+    /// A replica that has lost data does not use its safe time until it is complete again.
+    SafeTimeNeedsIntactReplica,
+    /// A replica reports its clocks only to a node that has the same configuration.
+    SafeTimeInSameEpoch,
+    /// The age of a safe time includes the time for which the machine was suspended.
+    UptimeCountsSuspension,
+
     // Paxos and registers (`docs/concepts/registers.md`).
     /// No ballot is promised twice.
     PromiseOnce,

@@ -393,6 +393,14 @@ impl Store {
         self.lock().clocks.get(group).cloned().unwrap_or_default()
     }
 
+    /// Like [`clock`](Self::clock), but returns `None` while the clock may lack stored versions. That is the
+    /// case after a crash, until the dirty Merkle leaves are [rebuilt](Self::rebuild_dirty_leaves).
+    #[must_use]
+    pub fn recovered_clock(&self, group: ReplicaGroup) -> Option<DotSet> {
+        let inner = self.lock();
+        inner.forest.is_clean(group).then(|| inner.clock(group).clone())
+    }
+
     /// Returns the replica clock entries of the given groups and actors, and whether those entries contain
     /// every stored version. After a crash they may not, until the dirty Merkle leaves are
     /// [rebuilt](Self::rebuild_dirty_leaves).

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::BucketKind;
+
 /// The replicas to which a get is sent.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -83,14 +85,31 @@ pub struct ReadPolicy {
     /// When a get updates stale replicas. `None` leaves the choice to the coordinating node, which repairs in
     /// the background unless its read repair is switched off.
     pub repair: Option<ReadRepair>,
+    /// The maximum staleness of the gets that are not strict and do not set their own.
+    pub max_staleness: Option<Duration>,
 }
 
 impl ReadPolicy {
     /// The policy of a new bucket: gets are sent to all replicas, and a speculative retry waits for 50 ms.
-    pub const DEFAULT: Self =
-        Self { fanout: ReadFanout::All, speculative_retry: Duration::from_millis(50), repair: None };
+    pub const DEFAULT: Self = Self {
+        fanout: ReadFanout::All,
+        speculative_retry: Duration::from_millis(50),
+        repair: None,
+        max_staleness: None,
+    };
     /// The longest delay of a speculative retry.
     pub const SPECULATIVE_RETRY_MAX: Duration = Duration::from_secs(60);
+
+    /// Returns the default policy, except that gets update stale replicas as `repair` says.
+    pub const fn with_repair(repair: ReadRepair) -> Self {
+        Self { repair: Some(repair), ..Self::DEFAULT }
+    }
+
+    /// Returns this policy if it applies to a bucket of `kind`, and otherwise the default.
+    #[must_use]
+    pub const fn for_kind(self, kind: BucketKind) -> Self {
+        if kind.has_registers() { Self::DEFAULT } else { self }
+    }
 
     /// Returns true if `delay` is a valid delay of a speculative retry.
     pub fn is_valid_speculative_retry(delay: Duration) -> bool {

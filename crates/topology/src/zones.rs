@@ -7,11 +7,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use chinwag_membership::{Name, NodeId};
+use serde::{Deserialize, Serialize};
 
 use crate::{Bucket, ClusterConfiguration, NodeReports, Quorum, QuorumRequirement, ReplicaGroup};
 
 /// A consistency level as one coordinator applies it. The zone `None` consists of the members without a zone.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum QuorumRule {
     /// This many replicas, in any zones.
     Count(usize),

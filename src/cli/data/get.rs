@@ -1,11 +1,12 @@
 //! `chinwag get`: reads a key and prints its siblings and their causal context.
 
 use std::ffi::OsString;
+use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_client::typed::ValueType;
 use chinwag_client::wire::{CausalMetadata, WireDot};
-use chinwag_client::{ErrorCode, GetResult, Sibling};
+use chinwag_client::{ErrorCode, GetResult, MaxStaleness, Sibling};
 use chinwag_gateway::documents::KeyDocument;
 
 use super::session::SessionArgs;
@@ -34,6 +35,9 @@ use crate::cli::request::read_failed;
   # Accept the first response, which may be stale
   chinwag get cart --consistency one
 
+  # Let one replica answer alone, but only with data that is at most half a second old
+  chinwag get cart --max-staleness 500ms
+
   # Save a value to a file
   chinwag get logo --bucket images --raw > logo.png")]
 pub(crate) struct GetCommand {
@@ -46,6 +50,21 @@ pub(crate) struct GetCommand {
 
     #[command(flatten)]
     level: ConsistencyArgs,
+
+    /// How stale the result may be, such as 500ms, or `off` [default: the bucket's setting, unless --strict is
+    /// given]
+    ///
+    /// One replica answers alone if it can prove the bound. Otherwise the read is a strict read, which may fail
+    /// during a network partition. The output states the bound that was proven.
+    ///
+    /// The result reflects every write that a strict read at the same consistency level, sent TIME earlier, was
+    /// guaranteed to reflect. The level thus decides which writes are covered. At `quorum`, they are the strict
+    /// writes at `quorum` or `all`. At `all`, they are the writes of every level that a replica stores. At `one`
+    /// and `local_one`, they are only the strict writes at `all`. At `local_quorum`, they are the strict writes at
+    /// `each_quorum`, and at `local_quorum` in the same zone. At `each_quorum`, they are those at `quorum`, and
+    /// at `local_quorum` in any zone.
+    #[arg(long, value_name = "TIME", value_parser = parse_max_staleness, conflicts_with = "local")]
+    max_staleness: Option<MaxStaleness>,
 
     #[command(flatten)]
     session: SessionArgs,
@@ -74,6 +93,15 @@ pub(crate) struct GetCommand {
 
     #[command(flatten)]
     connection: ConnectionArgs,
+}
+
+fn parse_max_staleness(text: &str) -> Result<MaxStaleness, &'static str> {
+    if text == "off" {
+        return Ok(MaxStaleness::Off);
+    }
+    humantime::parse_duration(text)
+        .map(MaxStaleness::Bound)
+        .or(Err("expected a duration such as 500ms, or `off`"))
 }
 
 /// A flag does not apply to the key. Nothing was printed.
@@ -107,6 +135,7 @@ impl GetCommand {
         let get = requester.get(key.clone()).consistency(self.level.consistency).strict(self.level.strict);
         let result = get
             .local(self.local)
+            .max_staleness(self.max_staleness.unwrap_or_default())
             .include_metadata(self.metadata)
             .staleness(self.metadata)
             .accept_loss(self.accept_loss)
@@ -128,10 +157,20 @@ impl GetCommand {
         if let Some(collection) = value.collection.as_ref().filter(|_| self.raw) {
             return Err(GetCommandError::RawCollection(collection.value_type()).into());
         }
+        if value.staleness_bound.is_some() && self.level.consistency.needed(u8::MAX) == Some(1) {
+            output::print_stderr(
+                "note: at this consistency level, the staleness bound covers only writes at level `all`",
+            );
+        }
         match value.siblings.as_slice() {
             _ if self.output.json => output::print_json(&KeyDocument::from_get(key, value.clone()))?,
             _ if !value.exists() => {
-                output::print_stderr(&format!("{} has no value", text::readable(&key)));
+                let age = value.staleness_bound.map(|bound| format!(" (staleness {})", format_bound(bound)));
+                output::print_stderr(&format!(
+                    "{} has no value{}",
+                    text::readable(&key),
+                    age.unwrap_or_default()
+                ));
                 if self.metadata {
                     output::print(&render(&value))?;
                 }
@@ -162,8 +201,15 @@ fn render(value: &GetResult) -> String {
         rows.push(("covers".to_owned(), format_covered(metadata)));
         rows.push(("replicas".to_owned(), metadata.replicas.join(", ")));
     }
-    rows.extend(value.staleness.map(|it| ("staleness".to_owned(), it.to_string())));
+    let staleness =
+        value.staleness.map(|it| it.to_string()).into_iter().chain(value.staleness_bound.map(format_bound));
+    let staleness = staleness.reduce(|verdict, bound| format!("{verdict}, {bound}"));
+    rows.extend(staleness.map(|staleness| ("staleness".to_owned(), staleness)));
     fields(&rows)
+}
+
+fn format_bound(bound: Duration) -> String {
+    format!("at most {} ms", bound.as_millis())
 }
 
 /// Returns one row per sibling, numbered from 1.
@@ -211,6 +257,7 @@ mod tests {
             ttl: None,
             waited: None,
             staleness: None,
+            staleness_bound: None,
         }
     }
 

@@ -4,12 +4,12 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use chinwag_history::text::milliseconds;
+use chinwag_history::text::{milliseconds, percent};
 use chinwag_node::membership::N_MAX;
 use chinwag_observer::advise::{AdviceQuery, AdviceVerdict, CandidateResult, QuorumCandidate};
 use chinwag_observer::batch::AdviceError;
 use chinwag_observer::results::{DEFAULT_RUNS_DIRECTORY, RunFile, locate, read_summaries};
-use chinwag_observer::spec::ExperimentFile;
+use chinwag_observer::spec::{ExperimentFile, TimeOrOff};
 use serde_json::json;
 
 use super::batch::{TrialArgs, print_totals, with_progress};
@@ -33,6 +33,9 @@ const DEFAULT_EXPERIMENT: &str = "links.latency.log_normal = { median = '250us',
 /// by replication factor (N), then by the number of responses to wait for (R + W), then by fault tolerance.
 /// Each candidate is simulated with the experiment's nodes, links, faults and workload, and with strict
 /// quorums. After a sample of the workload's writes, a probe reads the key at the time set by --within.
+///
+/// If --within is at least 40ms, one candidate has bounded reads, with that time as their maximum staleness.
+/// It is ranked as if R were 1, and is chosen only if one replica answers most of its reads.
 ///
 /// A candidate meets the target if the 95% confidence interval of its fresh probes is at or above --fresh. The
 /// result is inconclusive if the workload's own reads, the prediction from the message delays or some of the
@@ -71,7 +74,7 @@ pub(crate) struct AdviseCommand {
     #[arg(long, value_name = "RUN", num_args = 0..=1, default_missing_value = DEFAULT_RUNS_DIRECTORY)]
     from: Option<PathBuf>,
 
-    /// Evaluate only this combination of N, R and W, e.g. 3,1,2
+    /// Evaluate only this combination of N, R and W, e.g. 3,1,2, with --max-staleness if that is given
     #[arg(long, value_name = "N,R,W", value_parser = parse_choice)]
     only: Option<[u8; 3]>,
 
@@ -154,6 +157,9 @@ impl AdviseCommand {
         if let Some(name) = UNSUPPORTED_FLAGS.into_iter().find(|name| self.settings.has(name)) {
             return Err(UnsupportedFlagError(name).into());
         }
+        if self.settings.has("max-staleness") && self.only.is_none() {
+            return Err(UnsupportedFlagError("max-staleness").into());
+        }
         if let Some(from) = self.from.take() {
             self.experiment = Some(if file::is_scenario(&from) { from } else { experiment_of_run(&from)? });
         }
@@ -200,8 +206,14 @@ impl AdviseCommand {
     }
 
     /// Returns the command line that repeats the simulation of one candidate.
-    fn replay_command(&self, query: &AdviceQuery, QuorumCandidate { n, r, w }: &QuorumCandidate) -> String {
-        let within = humantime::format_duration(self.within).to_string().replace(' ', "");
+    fn replay_command(&self, query: &AdviceQuery, candidate: &QuorumCandidate) -> String {
+        let &QuorumCandidate { n, r, w, max_staleness } = candidate;
+        let settings = if max_staleness == query.spec.replication.max_staleness.0 {
+            self.settings.clone()
+        } else {
+            self.settings.with("max-staleness", TimeOrOff(max_staleness))
+        };
+        let within = TimeOrOff(Some(self.within));
         let source = self
             .experiment
             .as_ref()
@@ -210,19 +222,27 @@ impl AdviseCommand {
         let fresh = query.target_percent();
         format!(
             "chinwag experiment advise{source} --fresh {fresh}% --within {within}{} --only {n},{r},{w}",
-            self.settings.flags() + &self.trials.flags()
+            settings.flags() + &self.trials.flags()
         )
     }
 
     fn recommendation(&self, query: &AdviceQuery, chosen: Option<&CandidateResult>) -> String {
         let within = humantime::format_duration(self.within);
         let target = format!("{} % of reads fresh {within} after a write", query.target_percent());
-        let Some(CandidateResult { candidate, .. }) = chosen else {
+        let Some(CandidateResult { candidate, single_replica_reads, .. }) = chosen else {
             return format!("No choice was shown to keep {target}.\n");
         };
-        let QuorumCandidate { n, r, w } = *candidate;
+        let QuorumCandidate { n, r, w, max_staleness } = *candidate;
+        let bounded = max_staleness.map(|bound| {
+            let share = percent(*single_replica_reads);
+            format!(
+                "With `get --max-staleness {}`, one replica answered {share} of the reads alone.\n",
+                TimeOrOff(Some(bound))
+            )
+        });
         format!(
-            "{candidate} with strict quorums (--strict) keeps {target}.\n{}\nTo repeat this measurement: {}\n",
+            "{candidate} with strict quorums (--strict) keeps {target}.\n{}{}\nTo repeat this measurement: {}\n",
+            bounded.unwrap_or_default(),
             fault_tolerance([n, r, w]),
             self.replay_command(query, candidate)
         )
@@ -293,7 +313,7 @@ fn results_table(tried: &[CandidateResult], target: f64) -> String {
         "workload",
     ];
     let row = |result: &CandidateResult| {
-        let QuorumCandidate { n, r, w } = result.candidate;
+        let QuorumCandidate { n, r, w, max_staleness } = result.candidate;
         let decimals = if target > 0.9999 { 5 } else { 3 };
         let digits = |fraction| percent_digits(fraction, decimals);
         let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
@@ -306,11 +326,13 @@ fn results_table(tried: &[CandidateResult], target: f64) -> String {
         let verdict = match result.verdict {
             AdviceVerdict::Meets => "meets",
             AdviceVerdict::Misses => "misses",
+            AdviceVerdict::NoGain => "no gain",
             AdviceVerdict::Inconclusive(_) => "inconclusive",
         };
         vec![
             n.to_string(),
-            r.to_string(),
+            max_staleness
+                .map_or_else(|| r.to_string(), |bound| format!("{r} within {}", TimeOrOff(Some(bound)))),
             w.to_string(),
             format!("{verdict}{}", if result.precision_reached == Some(false) { " !" } else { "" }),
             percent(result.fresh),
@@ -331,8 +353,14 @@ fn results_table(tried: &[CandidateResult], target: f64) -> String {
 fn legend(tried: &[CandidateResult]) -> String {
     let mut text = String::new();
     for CandidateResult { candidate, verdict, .. } in tried {
-        if let AdviceVerdict::Inconclusive(reason) = verdict {
-            text += &format!("{candidate} is inconclusive: {reason}.\n");
+        match verdict {
+            AdviceVerdict::Inconclusive(reason) => {
+                text += &format!("{candidate} is inconclusive: {reason}.\n")
+            }
+            AdviceVerdict::NoGain => {
+                text += &format!("{candidate} gains little: most of its reads needed a quorum.\n")
+            }
+            AdviceVerdict::Meets | AdviceVerdict::Misses => {}
         }
     }
     if tried.iter().any(|result| result.read_p99_is_lower_bound || result.write_p99_is_lower_bound) {

@@ -1,4 +1,4 @@
-//! `chinwag demo`: compares three consistency levels under a crash and a network partition.
+//! `chinwag demo`: compares four consistency levels under a crash and a network partition.
 
 use std::path::PathBuf;
 
@@ -9,10 +9,10 @@ use crate::cli::failure::{CliError, Exit};
 /// The default number of seeds of the simulated demo: the fewest that give confidence intervals.
 const SEEDS: u16 = 5;
 
-/// Compare three consistency levels under a crash and a network partition
+/// Compare four consistency levels under a crash and a network partition
 ///
-/// Simulates a four-node cluster with the same workload and faults at ONE, at sloppy QUORUM and at strict
-/// QUORUM, each with five seeds. Prints the stale reads, failed requests and latency of the levels side by side.
+/// Simulates a four-node cluster with the same workload and faults at ONE, at sloppy QUORUM, at strict QUORUM
+/// and with a maximum staleness of 500 ms, each with five seeds. Prints the stale reads, failed requests and latency of the levels side by side.
 /// Exits with 5 if an invariant was violated, for example if an acknowledged write was lost or the replicas
 /// did not converge.
 #[derive(Debug, clap::Args)]
@@ -41,8 +41,10 @@ impl DemoCommand {
         let overrides = self.run.settings.overrides();
         let mut spec = file.resolve(&overrides)?;
         // With registers, or with strict quorums throughout, there is no sloppy quorum to compare with.
-        if !spec.replication.strict && !spec.kind().has_registers() {
-            spec = file.with_default("consistency", "one,quorum,strict_quorum").resolve(&overrides)?;
+        if !spec.treatment().is_strict && !spec.kind().has_registers() {
+            spec = file
+                .with_default("consistency", "one,quorum,strict_quorum,quorum_within_500ms")
+                .resolve(&overrides)?;
         }
         let mode = if self.live { RunMode::Live } else { RunMode::Simulated };
         if !self.live {

@@ -9,7 +9,8 @@ use chinwag_observer::spec::ExperimentFile;
 use crate::cli::failure::{CliError, Diagnostic};
 
 /// Every scenario in `scenarios/`, by file stem.
-const BUILT_IN: [(&str, &str); 18] = [
+const BUILT_IN: [(&str, &str); 19] = [
+    ("bounded-staleness", include_str!("../../../scenarios/bounded-staleness.toml")),
     ("calm", include_str!("../../../scenarios/calm.toml")),
     ("churn", include_str!("../../../scenarios/churn.toml")),
     ("data-types", include_str!("../../../scenarios/data-types.toml")),
@@ -31,7 +32,8 @@ const BUILT_IN: [(&str, &str); 18] = [
 ];
 
 /// Every sweep in `scenarios/sweeps/`, by file stem.
-const BUILT_IN_SWEEPS: [(&str, &str); 3] = [
+const BUILT_IN_SWEEPS: [(&str, &str); 4] = [
+    ("bounds", include_str!("../../../scenarios/sweeps/bounds.toml")),
     ("regions", include_str!("../../../scenarios/sweeps/regions.toml")),
     ("replication", include_str!("../../../scenarios/sweeps/replication.toml")),
     ("staleness", include_str!("../../../scenarios/sweeps/staleness.toml")),
@@ -102,7 +104,7 @@ mod tests {
         let slice =
             ["r", "write_consistency"].map(|path| chinwag_observer::spec::Override::new("test", path, 1));
         let size = |(name, _)| load(Path::new(name)).unwrap().grid(&slice).unwrap().points.len();
-        assert_eq!(BUILT_IN_SWEEPS.map(size), [3, 40, 135]);
+        assert_eq!(BUILT_IN_SWEEPS.map(size), [8, 3, 40, 135]);
     }
 
     #[test]

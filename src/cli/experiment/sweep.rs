@@ -137,14 +137,17 @@ fn describe(summary: &SweepSummary<'_>) -> String {
     let is_listed = |row: &SweepRow<'_>| {
         !is_abridged || row.is_pareto_optimal || row.point.precision_reached == Some(false)
     };
-    let headings =
-        [&[("", Align::Left)][..], &SweepRow::HEADINGS.map(|heading| (heading, Align::Right))].concat();
     let mut text = summary.conclusion() + "\n\n";
     for condition in &summary.conditions {
-        let rows = condition.rows.iter().filter(|row| is_listed(row));
-        let rows = rows.map(|row| [row.marked_name()].into_iter().chain(row.cells()).collect());
-        let table = table(&headings, &rows.collect::<Vec<_>>());
-        text += format!("{}\n{table}\n", condition.name).trim_start_matches('\n');
+        let figures = |headings: &[&str], cells: fn(&SweepRow<'_>) -> Vec<String>| {
+            let headings = headings.iter().map(|&heading| (heading, Align::Right));
+            let rows = condition.rows.iter().filter(|row| is_listed(row));
+            let rows = rows.map(|row| [vec![row.marked_name()], cells(row)].concat());
+            table(&Vec::from_iter([("", Align::Left)].into_iter().chain(headings)), &Vec::from_iter(rows))
+        };
+        let main = figures(&SweepRow::HEADINGS, |row| row.cells().into());
+        let reads = figures(&SweepRow::READ_HEADINGS, |row| row.read_cells().into());
+        text += format!("{}\n{main}\n{reads}\n", condition.name).trim_start_matches('\n');
     }
     if is_abridged {
         text += "The report also lists the choices that are not Pareto-optimal.\n";

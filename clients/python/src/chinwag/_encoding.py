@@ -28,11 +28,16 @@ def decode(data: str | dict[str, str]) -> bytes:
 
 
 def format_ttl(ttl: Ttl) -> str:
-    seconds = ttl.total_seconds() if isinstance(ttl, timedelta) else ttl
+    return format_limit(ttl, "time to live")
+
+
+def format_limit(limit: float | timedelta, name: str) -> str:
+    """Formats a positive duration for a query. `math.inf` stands for no limit."""
+    seconds = limit.total_seconds() if isinstance(limit, timedelta) else limit
     if isinstance(seconds, bool) or not isinstance(seconds, int | float):
         raise TypeError(
-            f"the time to live must be a number of seconds, a timedelta, or math.inf for never, not {ttl!r}"
+            f"the {name} must be a number of seconds, a timedelta, or math.inf for no limit, not {limit!r}"
         )
     if not seconds > 0:
-        raise ValueError(f"the time to live must be positive, not {ttl}")
+        raise ValueError(f"the {name} must be positive, not {limit}")
     return "off" if math.isinf(seconds) else f"{max(1, round(1000 * seconds))}ms"

@@ -6,17 +6,19 @@ or the pool's error back into the generator.
 
 import copy
 import json
+import math
 import random
 import time
 import uuid
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from datetime import timedelta
 from typing import Any, Literal, Self, TypeVar
 from urllib.parse import quote, urlencode
 
 from yarl import URL
 
-from ._encoding import Data, Ttl, decode, encode, format_ttl, to_bytes
+from ._encoding import Data, Ttl, decode, encode, format_limit, format_ttl, to_bytes
 from ._errors import Error, Incomplete, Mismatch, Refused, Unavailable, UnknownOutcome, error_from_problem
 from ._http import ConnectError, LongPollLimitReached, Request, Response, TransportError
 
@@ -51,6 +53,8 @@ class Entry:
     """The fields and their values, if the key is a hash in a typed bucket."""
     ttl: float | None = None
     """The seconds until the key expires. None if the key does not expire, and in the entries of a watch."""
+    staleness_bound: float | None = None
+    """The seconds of staleness that the entry is proven not to exceed, if the read had a maximum staleness."""
 
     @property
     def exists(self) -> bool:
@@ -279,19 +283,32 @@ def _error_from_response(url: str, response: Response) -> Error | None:
     return Unavailable(message) if response.status in (408, 429) else Refused(message)
 
 
-def get(self: BaseClient, key: Data) -> Operation[Entry]:
-    """Reads a key of any kind of bucket. An absent key yields an entry without values."""
+def get(self: BaseClient, key: Data, *, max_staleness: float | timedelta | None = None) -> Operation[Entry]:
+    """Reads a key of any kind of bucket. An absent key yields an entry without values.
+
+    With `max_staleness`, in seconds, the entry reflects every write that a strict read at the same consistency
+    level, sent that much earlier, had to reflect. One replica answers alone if it can prove that. Otherwise the
+    read is strict, and raises `Unavailable` without a quorum. A register bucket raises `Refused`. The default is
+    the bucket's setting, unless the client is strict. Pass `math.inf` for an ordinary read.
+    """
     key = to_bytes(key, "key")
-    response = yield from send(self, "GET", "key", query={"key": key})
-    ttl = _parse_ttl(response.headers.get("Chinwag-TTL-Ms"))
+    response = yield from send(self, "GET", "key", query={"key": key, **_staleness_query(max_staleness)})
+    ttl = _parse_millis(response.headers.get("Chinwag-TTL-Ms"))
+    bound = _parse_millis(response.headers.get("Chinwag-Staleness-Bound-Ms"))
     if response.headers.get("Chinwag-Type") in ("set", "hash"):
         members, fields = _parse_collection(response.json())
-        return Entry(key, [], members=members, fields=fields, ttl=ttl)
+        return Entry(key, [], members=members, fields=fields, ttl=ttl, staleness_bound=bound)
     values = [response.body] if response.status == 200 else []
     if response.status == 300:
         values = [decode(sibling["value"]) for sibling in response.json()["siblings"]]
     receipt = _parse_receipt(response)
-    return Entry(key, values, receipt.context, receipt.version, ttl=ttl)
+    return Entry(key, values, receipt.context, receipt.version, ttl=ttl, staleness_bound=bound)
+
+
+def _staleness_query(max_staleness: float | timedelta | None) -> dict[str, str]:
+    if max_staleness is None:
+        return {}
+    return {"max_staleness": format_limit(max_staleness, "maximum staleness")}
 
 
 def put(
@@ -359,7 +376,7 @@ def update(
     bucket accepts `ttl`.
     """
     backoff = _Backoff(self)
-    current = yield from get(self, key)
+    current = yield from get(self, key, max_staleness=math.inf)
     if ttl is not None and not current.context:
         message = "`update` accepts `ttl` only in a siblings bucket"
         raise Refused(message, code="wrong-kind", hint="Use a siblings bucket.")
@@ -376,15 +393,18 @@ def update(
                 message = "a last-writer-wins or typed bucket does not support `update`"
                 raise Refused(message, code=error.code, hint="Use a siblings or register bucket.") from None
             yield backoff.next_delay(error)
-            previous, current = current, (yield from get(self, key))
+            previous, current = current, (yield from get(self, key, max_staleness=math.inf))
             # A put is rejected if it would leave too many siblings. Retry only if the key has changed.
             if isinstance(error, Refused) and (error.code != "refused" or current.values == previous.values):
                 raise
 
 
-def get_many(self: BaseClient, keys: Iterable[Data]) -> Operation[list[Entry | Error]]:
-    """Reads keys concurrently. Returns an `Entry` or an `Error` for each, in the order of `keys`."""
-    return _batch(self, "batch/get", [encode(key, "key") for key in keys], _parse_entry)
+def get_many(
+    self: BaseClient, keys: Iterable[Data], *, max_staleness: float | timedelta | None = None
+) -> Operation[list[Entry | Error]]:
+    """Reads keys concurrently, as `get` does. Returns an `Entry` or an `Error` for each, in the order of `keys`."""
+    items = [encode(key, "key") for key in keys]
+    return _batch(self, "batch/get", items, _parse_entry, _staleness_query(max_staleness))
 
 
 def put_many(
@@ -408,7 +428,7 @@ def put_many(
 
 
 def _batch(
-    client: BaseClient, path: str, items: list[Any], parse_item: Callable[[Any], T]
+    client: BaseClient, path: str, items: list[Any], parse_item: Callable[[Any], T], query: Mapping[str, str] = {}
 ) -> Operation[list[T | Error]]:
     pending = {index: json.dumps(item, ensure_ascii=False).encode() for index, item in enumerate(items)}
     results: dict[int, T | Error] = {}
@@ -419,6 +439,7 @@ def _batch(
                 client,
                 "POST",
                 path,
+                query=query,
                 headers={"Content-Type": "application/json"},
                 body=body,
                 wait=client._timeout,
@@ -533,7 +554,8 @@ def _parse_entry(item: dict[str, Any]) -> Entry:
         item.get("context"),
         item.get("version"),
         *_parse_collection(item),
-        _parse_ttl(item.get("ttl_ms")),
+        _parse_millis(item.get("ttl_ms")),
+        _parse_millis(item.get("staleness_bound_ms")),
     )
 
 
@@ -545,7 +567,7 @@ def _parse_collection(item: dict[str, Any]) -> tuple[frozenset[bytes], dict[byte
     return members, {decode(name): decode(value) for name, value in pairs}
 
 
-def _parse_ttl(milliseconds: str | int | None) -> float | None:
+def _parse_millis(milliseconds: str | int | None) -> float | None:
     return None if milliseconds is None else int(milliseconds) / 1000
 
 

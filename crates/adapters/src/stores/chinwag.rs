@@ -17,6 +17,7 @@ use chinwag_observer::workload::value_name;
 use futures_util::future::{BoxFuture, LocalBoxFuture, join_all};
 
 use super::adapter::{Adapter, OpenedStore, node_error};
+use super::plan::RunLevels;
 use crate::error::ExternalStoreError;
 
 /// The number of keys that are read or deleted concurrently.
@@ -54,10 +55,10 @@ pub(super) fn check_level(kind: OperationKind, level: ConsistencyLevel) -> Resul
 pub(super) async fn attach(
     clients: &BTreeMap<String, Client>,
     namespace: &str,
-    is_strict: bool,
+    levels: &RunLevels,
 ) -> Result<OpenedStore, ExternalStoreError> {
     let wrap = |client: &Client| PrefixedClient {
-        client: client.strict(is_strict),
+        client: client.strict(levels.is_strict).max_staleness(levels.max_staleness),
         key_prefix: format!("chinwag:{namespace}:"),
     };
     let nodes: BTreeMap<_, _> = clients.iter().map(|(name, client)| (name.clone(), wrap(client))).collect();
@@ -105,7 +106,7 @@ impl Adapter for ChinwagAdapter {
             run.placements,
             run.disks_lost,
         );
-        if run.workload.strict && self.model != DataModel::Register {
+        if run.workload.strict {
             violations.extend(missed_by_quorums(&results.compact_history, u64::MAX));
         }
         violations

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::slice;
 
+use chinwag_client::MaxStaleness;
 use chinwag_fuzz_net::FaultTable;
 use chinwag_history::history::ConsistencyLevel;
 use tokio_util::sync::CancellationToken;
@@ -53,6 +54,8 @@ pub(crate) struct RunLevels {
     pub(crate) write: Option<ConsistencyLevel>,
     /// Whether only primaries count towards the levels. Only chinwag supports this.
     pub(crate) is_strict: bool,
+    /// The maximum staleness of reads. Only chinwag supports this.
+    pub(crate) max_staleness: MaxStaleness,
 }
 
 impl RunLevels {

@@ -5,6 +5,7 @@ use std::future::IntoFuture;
 use bytes::Bytes;
 use chinwag_protocol::listing::{Coverage, ListRequest, ListResponse, PAGE_KEYS_MAX};
 use chinwag_protocol::register::RegisterVersion;
+use chinwag_protocol::staleness::MaxStaleness;
 use chinwag_protocol::typed::TypedValue;
 use chinwag_protocol::wire::{Request, Response};
 use futures_util::{Stream, StreamExt, stream};
@@ -149,7 +150,10 @@ impl Client {
                     version,
                 });
             }
-            Ok(KeyEntry::from_get(key.clone(), self.get(key).strict(true).await?))
+            Ok(KeyEntry::from_get(
+                key.clone(),
+                self.get(key).strict(true).max_staleness(MaxStaleness::Off).await?,
+            ))
         };
         stream::iter(keys).map(read).buffered(BATCH_CONCURRENCY)
     }

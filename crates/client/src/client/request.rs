@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_protocol::session::WireSessionToken;
-use chinwag_protocol::staleness::Staleness;
+use chinwag_protocol::staleness::{MaxStaleness, Staleness};
 use chinwag_protocol::typed::{Expiry, Ttl, TypedOp, TypedResult, TypedValue};
 use chinwag_protocol::wire::{
     CausalMetadata, Consistency, GetResponse, Mutation, PutRequest, PutResponse, Request, RequestOptions,
@@ -28,6 +28,7 @@ pub struct Get<'a> {
     key: Bytes,
     options: RequestOptions,
     local: bool,
+    max_staleness: MaxStaleness,
     include_metadata: bool,
     accept_loss: bool,
     entries: Vec<Bytes>,
@@ -79,6 +80,9 @@ pub struct GetResult {
     pub waited: Option<Duration>,
     /// Whether the get missed an acknowledged write, if [`Get::staleness`] was set.
     pub staleness: Option<Staleness>,
+    /// The staleness that the result is proven not to exceed, if the get had a
+    /// [maximum staleness](Get::max_staleness). The bound is zero after a strict read.
+    pub staleness_bound: Option<Duration>,
 }
 
 impl GetResult {
@@ -188,6 +192,7 @@ impl<'a> Get<'a> {
             key,
             options: client.options(),
             local: false,
+            max_staleness: client.max_staleness,
             include_metadata: false,
             accept_loss: false,
             entries: Vec::new(),
@@ -216,6 +221,17 @@ impl<'a> Get<'a> {
     /// false.
     pub fn local(mut self, local: bool) -> Self {
         self.local = local;
+        self
+    }
+
+    /// Limits how stale the result may be, so that one replica can usually answer alone. [`MaxStaleness`] defines
+    /// the guarantee. The default is the [client's setting](Client::max_staleness).
+    ///
+    /// The get fails with [`ErrorCode::Unavailable`] or [`ErrorCode::Unknown`] if neither a replica nor a strict
+    /// read can meet the bound. It fails with [`ErrorCode::Invalid`] if it is [local](Self::local), or if the
+    /// bucket has registers.
+    pub fn max_staleness(mut self, max_staleness: impl Into<MaxStaleness>) -> Self {
+        self.max_staleness = max_staleness.into();
         self
     }
 
@@ -290,6 +306,7 @@ impl<'a> IntoFuture for Get<'a> {
                 key: self.key,
                 options: self.options,
                 local: self.local,
+                max_staleness: self.max_staleness,
                 include_metadata: self.include_metadata,
                 session: self.session.as_deref().cloned(),
                 accept_loss: self.accept_loss,
@@ -299,15 +316,24 @@ impl<'a> IntoFuture for Get<'a> {
                 Response::Get(response) => response,
                 other => return Err(unexpected_response(other)),
             };
-            let GetResponse { siblings, context, metadata, session, waited, staleness, collection, ttl } =
-                response;
+            let GetResponse {
+                siblings,
+                context,
+                metadata,
+                session,
+                waited,
+                staleness,
+                staleness_bound,
+                collection,
+                ttl,
+            } = response;
             update_session_token(self.session, session);
             let siblings = siblings
                 .into_iter()
                 .map(|sibling| Sibling { dot: sibling.dot, value: sibling.value })
                 .collect();
             let context = Context::from_sealed(context);
-            Ok(GetResult { siblings, collection, ttl, context, metadata, waited, staleness })
+            Ok(GetResult { siblings, collection, ttl, context, metadata, waited, staleness, staleness_bound })
         })
     }
 }

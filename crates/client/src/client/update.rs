@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_protocol::register::Expectation;
 use chinwag_protocol::session::WireSessionToken;
+use chinwag_protocol::staleness::MaxStaleness;
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse};
 use tokio::time::{Instant, sleep};
 
@@ -131,22 +132,22 @@ impl Client {
         let mut backoff = Backoff::new(self);
         let mut rejected = None;
         loop {
-            let KeyEntry { values, context, .. } =
-                match self.get(key.clone()).in_session(session.as_deref_mut()).await {
-                    Ok(value) => KeyEntry::from_get(key.clone(), value),
-                    Err(error) if error.code() == ErrorCode::WrongKind && ttl.is_some() => {
-                        return Err(UpdateError::NotApplied(
-                            ErrorResponse::wrong_kind("registers cannot expire").into(),
-                        ));
-                    }
-                    Err(error) if error.code() == ErrorCode::WrongKind => {
-                        return Box::pin(self.update_register(key, merge, session, backoff)).await;
-                    }
-                    Err(error) => {
-                        backoff.wait_after(error).await?;
-                        continue;
-                    }
-                };
+            let get = self.get(key.clone()).max_staleness(MaxStaleness::Off);
+            let KeyEntry { values, context, .. } = match get.in_session(session.as_deref_mut()).await {
+                Ok(value) => KeyEntry::from_get(key.clone(), value),
+                Err(error) if error.code() == ErrorCode::WrongKind && ttl.is_some() => {
+                    return Err(UpdateError::NotApplied(
+                        ErrorResponse::wrong_kind("registers cannot expire").into(),
+                    ));
+                }
+                Err(error) if error.code() == ErrorCode::WrongKind => {
+                    return Box::pin(self.update_register(key, merge, session, backoff)).await;
+                }
+                Err(error) => {
+                    backoff.wait_after(error).await?;
+                    continue;
+                }
+            };
             let context = context.ok_or_else(|| {
                 let error = ErrorResponse::wrong_kind(
                     "a last-writer-wins or typed bucket does not support `update`, because concurrent \

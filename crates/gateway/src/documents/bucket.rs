@@ -49,6 +49,10 @@ pub struct BucketDocument {
     /// When a get updates stale replicas. By default, the setting of the coordinating node applies.
     #[serde(skip_serializing_if = "Option::is_none")]
     read_repair: Option<ReadRepair>,
+    /// The maximum staleness of the gets that are not strict and do not set their own, in milliseconds. 0 means
+    /// that they have none, which is the default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_staleness_ms: Option<u64>,
 }
 
 impl BucketDocument {
@@ -66,6 +70,7 @@ impl BucketDocument {
             read_fanout: self.read_fanout,
             speculative_retry: self.speculative_retry_ms.map(Duration::from_millis),
             read_repair: self.read_repair,
+            max_staleness: self.max_staleness_ms.map(Duration::from_millis),
         })
     }
 }
@@ -85,6 +90,7 @@ impl From<BucketSettings> for BucketDocument {
             read_fanout: settings.read_fanout,
             speculative_retry_ms: settings.speculative_retry.map(millis),
             read_repair: settings.read_repair,
+            max_staleness_ms: settings.max_staleness.map(millis),
         }
     }
 }

@@ -31,6 +31,10 @@ pub struct KeyDocument {
     /// The result of the staleness check, if it was requested.
     #[serde(skip_serializing_if = "Option::is_none")]
     staleness: Option<String>,
+    /// The staleness that the result is proven not to exceed, in milliseconds, if the read had a maximum
+    /// staleness.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    staleness_bound_ms: Option<u64>,
 }
 
 /// One value of a key.
@@ -71,6 +75,9 @@ impl KeyDocument {
             version: None,
             metadata: result.metadata.map(MetadataDocument::from),
             staleness: result.staleness.map(|staleness| staleness.to_string()),
+            staleness_bound_ms: result
+                .staleness_bound
+                .map(|it| it.as_millis().try_into().unwrap_or(u64::MAX)),
         }
     }
 
@@ -95,6 +102,7 @@ impl From<KeyEntry> for KeyDocument {
             version,
             metadata: None,
             staleness: None,
+            staleness_bound_ms: None,
         }
     }
 }

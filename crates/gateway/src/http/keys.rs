@@ -12,8 +12,8 @@ use bytes::Bytes;
 use chinwag_client::admin::BucketKind;
 use chinwag_client::typed::{Expiry, TypedValue, ValueType};
 use chinwag_client::{
-    Client, Context, Expectation, GetResult, OperationId, RegisterError, RegisterVersion, Session,
-    TIMEOUT_DEFAULT,
+    Client, Context, Expectation, GetResult, MaxStaleness, OperationId, RegisterError, RegisterVersion,
+    Session, TIMEOUT_DEFAULT,
 };
 use hyper::http::header::{ACCEPT, CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
 use hyper::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
@@ -31,6 +31,7 @@ const OPERATION: HeaderName = HeaderName::from_static("chinwag-operation");
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 const RETRY_AGE: HeaderName = HeaderName::from_static("chinwag-retry-age");
 const STALENESS: HeaderName = HeaderName::from_static("chinwag-staleness");
+const STALENESS_BOUND_MS: HeaderName = HeaderName::from_static("chinwag-staleness-bound-ms");
 const DOT: HeaderName = HeaderName::from_static("chinwag-dot");
 const TTL_MS: HeaderName = HeaderName::from_static("chinwag-ttl-ms");
 const TYPE: HeaderName = HeaderName::from_static("chinwag-type");
@@ -82,20 +83,7 @@ impl FromStr for TtlParameter {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        const UNITS_MS: [(&str, u64); 5] =
-            [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
-        if text == "off" {
-            return Ok(Self(Expiry::Never));
-        }
-        let in_unit = |(unit, unit_ms)| {
-            let count =
-                text.strip_suffix(unit)?.parse().ok().filter(|count| (1..10_u64.pow(13)).contains(count))?;
-            Some(Self(Expiry::After(Duration::from_millis(u64::saturating_mul(count, unit_ms)))))
-        };
-        UNITS_MS
-            .into_iter()
-            .find_map(in_unit)
-            .ok_or("expected a positive whole number with the unit ms, s, m, h or d, such as 30m, or `off`")
+        Ok(Self(parse_duration_or_off(text)?.map_or(Expiry::Never, Expiry::After)))
     }
 }
 
@@ -105,6 +93,40 @@ impl TryFrom<String> for TtlParameter {
     fn try_from(text: String) -> Result<Self, Self::Error> {
         text.parse()
     }
+}
+
+/// A maximum staleness, such as `500ms`, or `off`.
+struct MaxStalenessParameter(MaxStaleness);
+
+impl FromStr for MaxStalenessParameter {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        Ok(Self(parse_duration_or_off(text)?.map_or(MaxStaleness::Off, MaxStaleness::Bound)))
+    }
+}
+
+/// Parses a positive duration with one unit. Returns `None` for `off`.
+fn parse_duration_or_off(text: &str) -> Result<Option<Duration>, &'static str> {
+    const UNITS_MS: [(&str, u64); 5] =
+        [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
+    if text == "off" {
+        return Ok(None);
+    }
+    let in_unit = |(unit, unit_ms)| {
+        let count =
+            text.strip_suffix(unit)?.parse().ok().filter(|count| (1..10_u64.pow(13)).contains(count))?;
+        Some(Some(Duration::from_millis(u64::saturating_mul(count, unit_ms))))
+    };
+    UNITS_MS
+        .into_iter()
+        .find_map(in_unit)
+        .ok_or("expected a positive whole number with the unit ms, s, m, h or d, such as 30m, or `off`")
+}
+
+/// Returns the maximum staleness that the query asks for.
+pub(crate) fn max_staleness(call: &ApiCall) -> Result<MaxStaleness, Problem> {
+    Ok(call.query("max_staleness")?.map(|MaxStalenessParameter(limit)| limit).unwrap_or_default())
 }
 
 /// Returns a client for the request's bucket, configured from the query, and the bucket's kind.
@@ -156,15 +178,18 @@ impl BucketClient {
 pub(crate) async fn get(call: &ApiCall) -> HandlerResult {
     let local = call.flag("local")?;
     let staleness = call.flag("staleness")?;
+    let max_staleness = max_staleness(call)?;
     let mut bucket_client = BucketClient::from_call(call).await?;
-    if bucket_client.kind.has_registers() {
+    // The node explains why a register has no maximum staleness.
+    if bucket_client.kind.has_registers() && !matches!(max_staleness, MaxStaleness::Bound(_)) {
         return Box::pin(read_register(call, bucket_client)).await;
     }
     let get = match &mut bucket_client.session {
         Some(session) => session.get(call.key()?),
         None => bucket_client.client.get(call.key()?),
     };
-    let mut result = get.local(local).staleness(staleness).await.map_err(Problem::from_read_error)?;
+    let get = get.local(local).staleness(staleness).max_staleness(max_staleness);
+    let mut result = get.await.map_err(Problem::from_read_error)?;
     let value_type = (bucket_client.kind.is_typed() && result.exists())
         .then(|| result.collection.as_ref().map_or(ValueType::String, TypedValue::value_type));
     let mut response = match &mut result.siblings[..] {
@@ -188,6 +213,9 @@ pub(crate) async fn get(call: &ApiCall) -> HandlerResult {
     }
     if let Some(staleness) = result.staleness {
         set_header(&mut response, STALENESS, staleness);
+    }
+    if let Some(bound) = result.staleness_bound {
+        set_header(&mut response, STALENESS_BOUND_MS, bound.as_millis());
     }
     Ok(bucket_client.with_session(with_context(response, &result.context)))
 }

@@ -14,7 +14,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::call::{ApiCall, HandlerResult};
-use super::keys::{DurationParameter, SESSION, client_for};
+use super::keys::{DurationParameter, SESSION, client_for, max_staleness};
 use super::problem::{Code, Problem};
 use super::response::json;
 use crate::documents::{ChangesDocument, JsonBytes, KeyDocument, WriteDocument};
@@ -119,7 +119,7 @@ pub(crate) async fn list(call: ApiCall) -> HandlerResult {
 
 pub(crate) async fn get(call: ApiCall) -> HandlerResult {
     let keys = parse_batch(&call)?;
-    let client = sessionless_client(&call).await?;
+    let client = sessionless_client(&call).await?.max_staleness(max_staleness(&call)?);
     let keys = keys.into_iter().map(JsonBytes::into_bytes).collect::<Result<Vec<_>, _>>()?;
     let mut items = Vec::new();
     let mut bytes = 0;

@@ -35,6 +35,8 @@ pub(crate) const fn parameter(
 }
 
 pub(crate) const TEXT_SCHEMA: &str = r#"{"type": "string"}"#;
+pub(crate) const DURATION_OR_OFF_SCHEMA: &str =
+    r#"{"type": "string", "pattern": "^(off|[1-9][0-9]{0,12}(ms|s|m|h|d))$"}"#;
 pub(crate) const FLAG_SCHEMA: &str = r#"{"type": "boolean", "default": false}"#;
 const ETAG_SCHEMA: &str = r#"{"type": "string", "pattern": "^\"[0-9]{1,19}\"$"}"#;
 
@@ -97,6 +99,15 @@ pub(crate) const STALENESS: Parameter = parameter(
     "Chinwag-Staleness",
     TEXT_SCHEMA,
     "The staleness verdict: `fresh`, `undecided`, `unverified`, or for example `stale;age-ms=12`.",
+);
+pub(crate) const MAX_STALENESS: Parameter = parameter(
+    ParameterLocation::Query,
+    "max_staleness",
+    DURATION_OR_OFF_SCHEMA,
+    "How stale the result may be, such as `500ms`, or `off` for an ordinary read. The result reflects every write \
+     that a strict read at the same consistency level, sent that much earlier, had to reflect. One replica answers \
+     alone if it can prove that. Otherwise the read is strict. The default is the bucket's setting, unless the read \
+     is strict or local. Registers have no maximum staleness.",
 );
 pub(crate) const PREFIX: Parameter = parameter(
     ParameterLocation::Query,

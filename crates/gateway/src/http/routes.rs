@@ -12,8 +12,8 @@ use hyper::http::header::ALLOW;
 
 use super::call::{Access, ApiCall, HandlerFuture, HandlerResult};
 use super::parameters::{
-    BUCKET, CONSISTENCY, KEY_IN_QUERY, PREFIX, Parameter, ParameterLocation, STRICT, TEXT_SCHEMA, TIMEOUT,
-    parameter,
+    BUCKET, CONSISTENCY, KEY_IN_QUERY, MAX_STALENESS, PREFIX, Parameter, ParameterLocation, STRICT,
+    TEXT_SCHEMA, TIMEOUT, parameter,
 };
 use super::problem::{Code, Problem};
 use super::response::json;
@@ -116,7 +116,7 @@ const BATCH_GET: Route = Route {
     summary: "Read several keys (not atomically)",
     method: "POST",
     path: "/v1/buckets/{bucket}/batch/get",
-    parameters: &[BUCKET, CONSISTENCY, TIMEOUT, STRICT],
+    parameters: &[BUCKET, CONSISTENCY, MAX_STALENESS, TIMEOUT, STRICT],
     body: Some(json_of::<multi_key::Batch<JsonBytes>>()),
     responses: &[ResponseSpec(
         200,
@@ -132,6 +132,7 @@ const BATCH_PUT: Route = Route {
     id: "batch_put",
     summary: "Write several keys (not atomically)",
     path: "/v1/buckets/{bucket}/batch/put",
+    parameters: &[BUCKET, CONSISTENCY, TIMEOUT, STRICT],
     access: Access::Write,
     body: Some(json_of::<multi_key::Batch<multi_key::Put>>()),
     responses: &[ResponseSpec(

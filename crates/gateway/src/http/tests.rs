@@ -298,7 +298,7 @@ async fn http2_connection_survives_waiting_and_is_throttled_after_many_cancellat
 async fn an_error_names_its_cause_and_has_a_separate_hint() {
     let cases = [
         ("GET /v1/buckets/b/keys/k?r=2", "", "invalid", "unknown query parameter `r`", "Use `consistency`"),
-        ("GET /v1/buckets/b/keys/k?x", "", "invalid", "unknown query parameter `x`", "consistency, timeout"),
+        ("GET /v1/buckets/b/keys/k?x", "", "invalid", "unknown query parameter `x`", "timeout, strict"),
         ("GET /v1/status?r=2", "", "invalid", "unknown query parameter `r`", "no query parameters"),
         ("GET /v1/buckets/b/keys/k?local&local", "", "invalid", "`local` occurs more than once", "only once"),
         ("DELETE /v1/buckets/b/keys/k", "", "context-required", "requires a causal context", "GET the key"),

@@ -8,7 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_client::admin::BucketKind;
 use chinwag_client::typed::{SetOptions, TypedOp, TypedReply};
-use chinwag_client::{Client, ErrorResponse, Expectation, GetResult, RegisterError, RequestError};
+use chinwag_client::{
+    Client, ErrorResponse, Expectation, GetResult, MaxStaleness, RegisterError, RequestError,
+};
 use tokio::time::{Instant, timeout_at};
 
 use super::databases::Database;
@@ -133,7 +135,8 @@ impl Backend {
             }
             KeyOperation::Plain(TypedOp::Delete) => {
                 // The read only determines the reply. A replica that the read missed may have a value.
-                let existed = self.get(key.clone(), &[]).await?.exists();
+                let read = send!(self, |sender| sender.get(key.clone()).max_staleness(MaxStaleness::Off));
+                let existed = read.flatten().map_err(CommandError::from_read_error)?.exists();
                 send!(self, |sender| sender.delete(key, None))??;
                 Ok(TypedReply::Integer(existed.into()))
             }

@@ -9,7 +9,7 @@ use crate::history::{Operation, OperationKind, OperationOutcome};
 
 /// The clock skew tolerance in nanoseconds: of two writes at most this far apart, either may win. Each node's
 /// clock may be off by one second in either direction.
-const CLOCK_SKEW_MAX_NS: u64 = 2_000_000_000;
+pub(super) const CLOCK_SKEW_MAX_NS: u64 = 2_000_000_000;
 
 /// Finds acknowledged writes in a last-writer-wins bucket that lost to an older write: the stored write was
 /// assigned its version more than the clock skew tolerance (2 s) before the lost write was sent.

@@ -1,14 +1,16 @@
 //! The quorum intersection invariant: a read sees every acknowledged write whose quorum overlaps its own.
+//! A read with a maximum staleness may miss only the writes of that last period.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::data_types::discard_acknowledgment;
+use super::lww::CLOCK_SKEW_MAX_NS;
 use super::{Invariant, InvariantViolation};
 use crate::compact::CompactHistory;
 use crate::history::ConsistencyLevel::{All, EachQuorum, LocalQuorum, Quorum};
 use crate::history::{DataModel, Operation, OperationKind};
-use crate::metrics::{StalenessChecker, VisibilityEvidence, WriteOrder, for_each_missed_set};
+use crate::metrics::{StalenessChecker, VisibilityEvidence, WriteOrder, for_each_missed_set, millis};
 
 /// Finds reads that missed a write that was acknowledged before the read was sent, although their quorums
 /// must overlap. Two operations overlap if both reach
@@ -16,30 +18,44 @@ use crate::metrics::{StalenessChecker, VisibilityEvidence, WriteOrder, for_each_
 /// - a majority of all replicas: `quorum`, `each_quorum` and `all`; or
 /// - a majority of the replicas in one region: `local_quorum` in that region, `each_quorum` and `all`.
 ///
-/// Applies to runs with siblings, counters or sets, and without fallbacks. Reads that ended after `until_ns`,
-/// in nanoseconds, are not checked.
+/// If the history's reads have a [maximum staleness](crate::history::HistoryHeader::max_staleness_ns), a write
+/// counts only if it was acknowledged more than that time before the read was sent.
+///
+/// Applies to runs without fallbacks. Reads that ended after `until_ns`, in nanoseconds, are not checked. In a
+/// last-writer-wins bucket, only reads with a maximum staleness are checked, and a write counts only if it is
+/// newer than the returned one by more than the clock skew tolerance (2 s).
 #[must_use]
 pub fn missed_by_quorums(history: &CompactHistory, until_ns: u64) -> Vec<InvariantViolation> {
+    let (invariant, description) = match history.max_staleness_ns.map(millis) {
+        Some(bound_ms) => (
+            Invariant::StalenessBounded,
+            format!("a read missed a write that was older than its maximum staleness of {bound_ms} ms"),
+        ),
+        None if history.model() == DataModel::Register => return Vec::new(),
+        None => (
+            Invariant::QuorumsOverlap,
+            "a strict quorum read missed a write that an overlapping quorum had acknowledged".to_owned(),
+        ),
+    };
     let mut violations = Vec::new();
     for (number, (key, operations)) in history.by_key().enumerate() {
         let level = |index: usize| operations[index].level;
-        let mut missed = missed_among(history.model(), &operations, until_ns, |index| {
+        let mut missed = missed_among(history, &operations, until_ns, |index| {
             matches!(level(index), Quorum | EachQuorum | All)
         });
         let region_of = history.regions_of_operations(number);
         let local = (0..operations.len()).filter(|&index| level(index) == LocalQuorum);
         for region in local.map(|index| region_of[index]).collect::<BTreeSet<_>>() {
-            missed.extend(missed_among(history.model(), &operations, until_ns, |index| {
+            missed.extend(missed_among(history, &operations, until_ns, |index| {
                 matches!(level(index), EachQuorum | All)
                     || (level(index) == LocalQuorum && region_of[index] == region)
             }));
         }
         violations.extend(missed.into_iter().map(|(read, write)| InvariantViolation {
-            invariant: Invariant::QuorumsOverlap,
+            invariant,
             key: key.to_owned(),
             operations: vec![write, read],
-            description:
-                "a strict quorum read missed a write that an overlapping quorum had acknowledged".to_owned(),
+            description: description.clone(),
         }));
     }
     violations
@@ -48,11 +64,13 @@ pub fn missed_by_quorums(history: &CompactHistory, until_ns: u64) -> Vec<Invaria
 /// Checks the operations of one key whose indexes `is_included` accepts. Maps the id of each read that missed
 /// a write to the id of one such write.
 fn missed_among(
-    model: DataModel,
+    history: &CompactHistory,
     operations: &[Operation],
     until_ns: u64,
     is_included: impl Fn(usize) -> bool,
 ) -> BTreeMap<u64, u64> {
+    let model = history.model();
+    let bound_ns = history.max_staleness_ns.unwrap_or(0);
     let mut operations = Cow::Borrowed(operations);
     if model == DataModel::Counter {
         // The visible increments are inferred from the acknowledged ones.
@@ -63,7 +81,7 @@ fn missed_among(
     let StalenessChecker { mut reads, mut acknowledged, .. } = StalenessChecker::new(order);
     acknowledged.retain(|&(_, write)| is_included(order.operation_index(write)));
     reads.retain(|&read| is_included(read) && operations[read].done <= Some(until_ns));
-    let reads = reads.into_iter().map(|read| (operations[read].sent, read));
+    let reads = reads.into_iter().map(|read| (operations[read].sent.saturating_sub(bound_ns), read));
     let mut missed = BTreeMap::new();
     for_each_missed_set(order, reads, &acknowledged, |read, missing, _| {
         let read = &operations[read];
@@ -81,9 +99,21 @@ fn missed_among(
                 .filter_map(|version| order.writer_of(version))
                 .any(|returned| order.visible_to_write(write).contains(returned))
         };
-        let write = missing
-            .iter()
-            .find(|&&write| model.is_mergeable() || !is_deleted(write) || is_resurrected(write));
+        // The last writer is decided by timestamps, which need not follow the order of the writes.
+        let may_have_lost = |write| {
+            let mut winners = read.returned.iter().filter_map(|version| order.writer_of(version));
+            let versioned_by_ns = |winner| order.write(winner).answered_at().unwrap_or(u64::MAX);
+            winners.any(|winner| {
+                order.write(write).sent <= versioned_by_ns(winner).saturating_add(CLOCK_SKEW_MAX_NS)
+            })
+        };
+        let write = missing.iter().find(|&&write| match model {
+            DataModel::Counter | DataModel::Set => true,
+            DataModel::Register if may_have_lost(write) => false,
+            DataModel::Register | DataModel::Siblings | DataModel::List => {
+                !is_deleted(write) || is_resurrected(write)
+            }
+        });
         missed.extend(write.map(|&write| (read.id, order.write(write).id)));
     });
     missed
@@ -93,7 +123,40 @@ fn missed_among(
 mod tests {
     use super::*;
     use crate::history::ConsistencyLevel::LocalOne;
-    use crate::history::{History, OperationOutcome, Region};
+    use crate::history::{History, OperationOutcome, RecordedVersion, Region};
+
+    /// Returns the invariant that a read violates, which is sent at `read_ms` and returns only the first of two
+    /// writes. The writes are acknowledged at 0 and at `second_ms`.
+    fn violated(model: DataModel, bound_ms: Option<u64>, second_ms: u64, read_ms: u64) -> Option<Invariant> {
+        let operation = |id, kind, at_ms: u64| Operation {
+            sent: at_ms * 1_000_000,
+            done: Some(at_ms * 1_000_000),
+            outcome: OperationOutcome::Ok,
+            ..Operation::new(id, 0, "a", kind, Quorum, "k")
+        };
+        let put = |id: u64, at_ms| Operation {
+            value: Some(id.to_string()),
+            ..operation(id, OperationKind::Put, at_ms)
+        };
+        let first = RecordedVersion { value: Some("1".to_owned()), dot: (1, 1).into() };
+        let read = Operation { returned: vec![first], ..operation(3, OperationKind::Get, read_ms) };
+        let mut history =
+            History { operations: vec![put(1, 0), put(2, second_ms), read], ..History::default() };
+        history.header.model = model;
+        history.header.max_staleness_ns = bound_ms.map(|bound_ms| bound_ms * 1_000_000);
+        missed_by_quorums(&CompactHistory::from_history(&history), u64::MAX).pop().map(|it| it.invariant)
+    }
+
+    #[test]
+    fn bounded_read_may_miss_only_the_writes_within_its_bound() {
+        use DataModel::{Register, Set, Siblings};
+        for model in [Siblings, Set, Register] {
+            assert_eq!(violated(model, Some(500), 3000, 3500), None);
+            assert_eq!(violated(model, Some(500), 3000, 3501), Some(Invariant::StalenessBounded));
+        }
+        assert_eq!(violated(Siblings, None, 3000, 3001), Some(Invariant::QuorumsOverlap));
+        assert_eq!(violated(Register, Some(500), 2000, 9000), None, "the first write may have won");
+    }
 
     #[test]
     fn only_overlapping_quorums_must_see_each_other() {

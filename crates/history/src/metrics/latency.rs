@@ -185,9 +185,9 @@ pub struct LatencySamples {
 }
 
 /// Returns the read latencies and the write latencies, in milliseconds, of the operations sent at or after
-/// `from_ns`. Rejected operations are excluded. `timeout_ns` is the
-/// [client timeout](super::MetricsSettings::timeout_ns). Both parameters are in nanoseconds.
-pub fn latencies(history: &CompactHistory, from_ns: u64, timeout_ns: u64) -> [LatencySamples; 2] {
+/// `from_ns`, in nanoseconds. Rejected operations are excluded.
+pub fn latencies(history: &CompactHistory, from_ns: u64) -> [LatencySamples; 2] {
+    let timeout_ns = history.timeout_ns();
     let mut times = [LatencySamples::default(), LatencySamples::default()];
     for (entry_index, entry) in (0..).zip(history.entries()).filter(|(_, entry)| entry.sent_ns >= from_ns) {
         let samples = &mut times[usize::from(entry.is_write())];

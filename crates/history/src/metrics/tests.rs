@@ -447,9 +447,10 @@ fn latency_starts_at_scheduled_time_and_includes_timeouts() {
     let unfinished = builder.get(99, (0, 0), &[]);
     (unfinished.outcome, unfinished.done) = (unknown(), None);
     builder.put(100, (0, 9_000 * ms)).outcome = OperationOutcome::Rejected { reason: "no".to_owned() };
-    let settings = MetricsSettings { timeout_ns: 500 * ms, ..MetricsSettings::default() };
+    let mut history = builder.history();
+    history.header.timeout_ns = Some(500 * ms);
     let LevelMetrics { latency, service_time, .. } =
-        measure(&CompactHistory::from_history(&builder.history()), &settings).levels.remove(0);
+        measure(&CompactHistory::from_history(&history), &MetricsSettings::default()).levels.remove(0);
     let near = |value: Option<f64>, ms: f64| (value.unwrap() - ms).abs() <= ms / 1000.0;
     assert_eq!((latency.all.n, latency.all.censored, latency.writes.n, latency.reads.n), (99, 1, 98, 1));
     assert!(near(latency.writes.max_ms, 4.0), "an error after 3 ms is not a timeout: {latency:?}");
@@ -467,7 +468,7 @@ fn timeline_has_equal_buckets_that_cover_all_operations() {
     builder.get(10, (5 * ms, 7 * ms), &[1]);
     builder.get(11, (99 * ms, 103 * ms), &[]);
     builder.get(12, (200 * ms, 203 * ms), &[1]).level = ConsistencyLevel::All;
-    let settings = MetricsSettings { bucket_ns: Some(100 * ms), ..MetricsSettings::default() };
+    let settings = MetricsSettings { bucket_ns: Some(100 * ms) };
     let metrics = measure(&CompactHistory::from_history(&builder.history()), &settings);
     let buckets: Vec<Vec<_>> = metrics
         .levels

@@ -5,7 +5,7 @@ use std::time::Duration;
 use chinwag_client::admin::BucketSettings;
 use chinwag_client::typed::TypedOp;
 use chinwag_client::wire::MemberState;
-use chinwag_client::{Consistency, Guarantees};
+use chinwag_client::{Consistency, Guarantees, MaxStaleness};
 use chinwag_fuzz_net::ClockOffset;
 use chinwag_node::membership::{Name, Partitions, Preset, ReplicationFactor};
 use chinwag_node::{BucketKind, ReadRepair, RepairConfig};
@@ -136,6 +136,7 @@ pub(crate) struct RequestSettings {
     pub(crate) r: Option<Consistency>,
     pub(crate) w: Option<Consistency>,
     pub(crate) is_strict: Option<bool>,
+    pub(crate) max_staleness: Option<MaxStaleness>,
     pub(crate) timeout: Option<Duration>,
 }
 
@@ -145,6 +146,7 @@ impl RequestSettings {
             r: self.r.or(defaults.r),
             w: self.w.or(defaults.w),
             is_strict: self.is_strict.or(defaults.is_strict),
+            max_staleness: self.max_staleness.or(defaults.max_staleness),
             timeout: self.timeout.or(defaults.timeout),
         }
     }

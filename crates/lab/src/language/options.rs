@@ -39,6 +39,12 @@ pub(super) const REQUEST_OPTIONS: &[OptionHelp] = &[
                   nodes (fallbacks) in place of unreachable replicas. The default is `sloppy`.",
     },
     OptionHelp {
+        name: "max-staleness",
+        values: "DURATION|off",
+        meaning: "How stale the result of a get may be. One replica answers alone if it can prove the bound, and \
+                  otherwise the get uses a strict quorum. The default is `off`.",
+    },
+    OptionHelp {
         name: "timeout",
         values: "DURATION",
         meaning: "How long the coordinator may take to complete the request. The default is 5s.",

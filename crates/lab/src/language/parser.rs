@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use chinwag_client::MaxStaleness;
 use chinwag_client::admin::BucketSettings;
 use chinwag_client::typed::{Expiry, TypedOp};
 use chinwag_client::wire::MemberState;
@@ -471,6 +472,9 @@ fn request_settings(arguments: &mut Arguments) -> Parsed<RequestSettings> {
         r: arguments.option("r", from_str)?.or(both),
         w: arguments.option("w", from_str)?.or(both),
         is_strict: arguments.option("quorum", either("strict", "sloppy"))?,
+        max_staleness: arguments
+            .option("max-staleness", unless("off", duration))?
+            .map(|bound| bound.map_or(MaxStaleness::Off, MaxStaleness::Bound)),
         timeout: arguments.option("timeout", duration)?,
     })
 }

@@ -53,6 +53,9 @@ impl StreamDecoder {
 fn peer_request(request: PeerRequest, names: &Names) -> (MessageTopic, String) {
     match request {
         PeerRequest::Read { key, .. } => (Data, format!("read {}", store_key(&key, names))),
+        PeerRequest::BoundedRead { read, .. } => {
+            (Data, format!("read {}, if recent enough", store_key(&read.key, names)))
+        }
         PeerRequest::Write { key, state, hint_for, trace, .. } => {
             let purpose = match (hint_for, trace) {
                 (Some(primary), _) => format!("store a hint for {}:", names.node(primary)),
@@ -107,7 +110,9 @@ fn peer_request(request: PeerRequest, names: &Names) -> (MessageTopic, String) {
         }
         PeerRequest::Acknowledgements(_) => (Cluster, "ask when writes were acknowledged".to_owned()),
         PeerRequest::Time => (Cluster, "request the time".to_owned()),
-        PeerRequest::ReplicaClocks { .. } => (Cluster, "request replica clocks".to_owned()),
+        PeerRequest::ReplicaClocks { .. } | PeerRequest::ChangedClocks(_) => {
+            (Cluster, "request replica clocks".to_owned())
+        }
         PeerRequest::Reclamation { .. } => (Cluster, "ask whether space can be reclaimed".to_owned()),
         PeerRequest::VoteWatermark { .. } => (Cluster, "check for a disk rollback".to_owned()),
         PeerRequest::AbandonVersions { .. } | PeerRequest::Salvage(_) => {
@@ -126,6 +131,8 @@ fn peer_response(response: PeerResponse, names: &Names) -> String {
         PeerResponse::State(state) | PeerResponse::StateWithClock(Some(state), _) => {
             format!("has {}", versions(&state, names))
         }
+        PeerResponse::BoundedState(Some(proven)) => format!("has {}", versions(&proven.state, names)),
+        PeerResponse::BoundedState(None) => "cannot prove the bound".to_owned(),
         PeerResponse::Incomplete(state) => {
             format!("has {}, but is still catching up", versions(&state, names))
         }
@@ -167,7 +174,9 @@ fn peer_response(response: PeerResponse, names: &Names) -> String {
         }
         PeerResponse::Acknowledgements(..) => "report when writes were acknowledged".to_owned(),
         PeerResponse::Time(_) => "report the time".to_owned(),
-        PeerResponse::ReplicaClocks(_) | PeerResponse::GroupClock(_) => "report replica clocks".to_owned(),
+        PeerResponse::ReplicaClocks(_) | PeerResponse::ChangedClocks(_) | PeerResponse::GroupClock(_) => {
+            "report replica clocks".to_owned()
+        }
         PeerResponse::ExpiryConfirmed(_) => "report which values have expired".to_owned(),
         PeerResponse::RegistersFetched(_) => "send registers".to_owned(),
         PeerResponse::RolledBack(true) => "the disk was rolled back".to_owned(),

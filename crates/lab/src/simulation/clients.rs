@@ -151,6 +151,7 @@ impl Simulation {
         let mut client = Client::in_process(Arc::new(connection))
             .consistency(level)
             .strict(settings.is_strict.unwrap_or(false))
+            .max_staleness(settings.max_staleness.unwrap_or_default())
             .with_timeout(timeout);
         if let Some(bucket_name) = bucket_name {
             client = client.bucket(bucket_name);
@@ -254,7 +255,7 @@ impl KeyRequest {
         let mut values = Vec::from_iter(found.siblings.iter().map(|sibling| utf8(&sibling.value)));
         values.extend(found.collection.as_ref().map(typed_value));
         values.sort();
-        Ok(Reply::Values { key: self.name.clone(), values })
+        Ok(Reply::Values { key: self.name.clone(), values, bound: found.staleness_bound })
     }
 
     /// Puts `value`, or deletes the key if there is no value.
@@ -302,6 +303,7 @@ impl KeyRequest {
                 key: field
                     .map_or_else(|| self.name.clone(), |field| format!("{}.{}", self.name, utf8(&field))),
                 values: vec![value.to_string()],
+                bound: None,
             },
             (TypedOp::RemoveMembers(_) | TypedOp::RemoveFields(_) | TypedOp::Expire(..), 0) => {
                 Reply::Done("ok, but the coordinator found nothing to change".to_owned())
@@ -315,7 +317,11 @@ impl KeyRequest {
             Some(session) => session.read(self.key.clone()).await?,
             None => self.client.read(self.key.clone()).await?,
         };
-        Ok(Reply::Values { key: self.name.clone(), values: Vec::from_iter(found.map(|it| utf8(&it.value))) })
+        Ok(Reply::Values {
+            key: self.name.clone(),
+            values: Vec::from_iter(found.map(|it| utf8(&it.value))),
+            bound: None,
+        })
     }
 
     async fn change_register(

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use chinwag_membership::{Name, NodeId};
 use chinwag_merkle::ReplicaGroup;
@@ -30,6 +31,8 @@ pub(crate) struct Peers {
     pub(crate) view_changed: Notify,
     /// The number of RPCs sent to peers, excluding anti-entropy exchanges.
     pub(crate) rpcs_sent: Counter,
+    /// The number of RPCs received from peers, excluding anti-entropy exchanges.
+    pub(crate) rpcs_received: Counter,
     /// The number of connections that peers have opened to this node.
     pub(crate) inbound_connections: Counter,
     pub(super) context: Arc<NodeContext>,
@@ -61,6 +64,7 @@ impl Peers {
             inbound_connections: Counter::default(),
             peer_returned: Notify::new(),
             rpcs_sent: Counter::default(),
+            rpcs_received: Counter::default(),
             context,
             connections,
             gossip,
@@ -118,9 +122,13 @@ impl Peers {
     /// the connected ones, so that a request measures its round-trip time.
     pub(crate) fn distance(&self, view: &ClusterView, node: NodeId) -> impl Ord + use<> {
         (node != self.me).then(|| {
-            let round_trip = view.address(node).and_then(|address| self.connections.round_trip(address));
-            (self.is_connection_failing(view, node), view.is_suspect(node), round_trip)
+            (self.is_connection_failing(view, node), view.is_suspect(node), self.round_trip(view, node))
         })
+    }
+
+    /// Returns the estimated round-trip time to a peer, or `None` if no connection to it is open.
+    pub(crate) fn round_trip(&self, view: &ClusterView, node: NodeId) -> Option<Duration> {
+        self.connections.round_trip(view.address(node)?)
     }
 
     /// Returns the reachable primaries of `group`, with those most likely to respond first. Among equally

@@ -9,8 +9,8 @@ use chinwag_storage::{Actor, DotSet, ExpiredVersions};
 use chinwag_topology::EpochTag;
 
 use super::wire::{
-    FetchRegistersResponse, PeerRequest, PeerResponse, ReclamationQuery, ReplicaClocksResponse, ScanRequest,
-    ScanResponse,
+    BoundedRead, BoundedState, ChangedClocks, ClockCursor, ClockRequest, FetchRegistersResponse, PeerRequest,
+    PeerResponse, ReclamationQuery, ReplicaClocksResponse, ScanRequest, ScanResponse,
 };
 use super::{Peers, RpcError, Topology};
 
@@ -98,6 +98,35 @@ impl ReplicaRpc<'_> {
         let request = PeerRequest::ReplicaClocks { member: node, epoch_tag, actors };
         match self.send_and_wait(node, &request).await? {
             PeerResponse::ReplicaClocks(clocks) => Ok(clocks),
+            other => Err(RpcError::from_response(other)),
+        }
+    }
+
+    /// Fetches the replica clocks of `node` that have changed after `since`. Fails unless that node's
+    /// configuration matches `epoch_tag`.
+    pub(crate) async fn fetch_changed_clocks(
+        self,
+        node: NodeId,
+        epoch_tag: EpochTag,
+        since: Option<ClockCursor>,
+    ) -> Result<ChangedClocks, RpcError> {
+        let request =
+            PeerRequest::ChangedClocks(ClockRequest { from: self.peers.me, to: node, epoch_tag, since });
+        match self.send_and_wait(node, &request).await? {
+            PeerResponse::ChangedClocks(changes) => Ok(changes),
+            other => Err(RpcError::from_response(other)),
+        }
+    }
+
+    /// Reads a key from `node` alone. Returns `None` if that replica cannot prove the read's bound.
+    pub(crate) async fn read_bounded(
+        self,
+        node: NodeId,
+        epoch_tag: EpochTag,
+        read: BoundedRead,
+    ) -> Result<Option<BoundedState>, RpcError> {
+        match self.send_and_wait(node, &PeerRequest::BoundedRead { epoch_tag, read }).await? {
+            PeerResponse::BoundedState(proven) => Ok(proven.map(|proven| *proven)),
             other => Err(RpcError::from_response(other)),
         }
     }

@@ -84,6 +84,8 @@ impl RpcError {
             | PeerResponse::EarlierCutoff(_)
             | PeerResponse::ExpiryConfirmed(_)
             | PeerResponse::GroupClock(_)
+            | PeerResponse::BoundedState(_)
+            | PeerResponse::ChangedClocks(_)
             | PeerResponse::Time(_) => Self::NoResponse("unexpected response type from the peer".to_owned()),
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_consensus::{PaxosRequest, PaxosResponse, register};
@@ -16,8 +17,8 @@ use chinwag_storage::{
     RegisterKey, RegisterPage, ReplicaClocks, StateDelta, StoreKey,
 };
 use chinwag_topology::{
-    AcceptorStatus, ClusterConfiguration, ConfigurationId, Epoch, EpochTag, NodeReport, ReplicaGroup,
-    StorageId,
+    AcceptorStatus, ClusterConfiguration, ConfigurationId, Epoch, EpochTag, NodeReport, QuorumRule,
+    ReplicaGroup, StorageId,
 };
 use serde::{Deserialize, Serialize};
 
@@ -105,6 +106,10 @@ pub enum PeerRequest {
     Acknowledgements(Vec<MissedWrites>),
     /// Merges the states of keys of one replica group, which the sender has stored as hints.
     DeliverHints { epoch_tag: EpochTag, hints: Vec<(StoreKey, Arc<KeyState>)> },
+    /// Reads a key's state if the replica can prove a bound on its staleness.
+    BoundedRead { epoch_tag: EpochTag, read: BoundedRead },
+    /// Requests the replica clocks that have changed.
+    ChangedClocks(ClockRequest),
 }
 
 impl PeerRequest {
@@ -114,6 +119,7 @@ impl PeerRequest {
         matches!(
             self,
             Self::Read { .. }
+                | Self::BoundedRead { .. }
                 | Self::Write { .. }
                 | Self::WriteDelta { .. }
                 | Self::Coordinate(..)
@@ -212,6 +218,56 @@ pub struct ReadOptions {
     pub(crate) requests_repair: bool,
 }
 
+/// A read that one replica answers alone, if it reflects every write that a strict read under `rule`, sent
+/// `max_staleness` earlier, had to reflect.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct BoundedRead {
+    pub key: StoreKey,
+    pub(crate) rule: QuorumRule,
+    pub(crate) max_staleness: Duration,
+    /// The read belongs to a session, which needs the replica clock of the key's group.
+    pub(crate) is_session_read: bool,
+}
+
+/// The result of a [`BoundedRead`].
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct BoundedState {
+    pub state: Arc<KeyState>,
+    /// The replica clock of the key's group. It is empty unless the read belongs to a session.
+    pub(crate) clock: DotSet,
+    /// The staleness that the replica has proven not to exceed.
+    pub(crate) bound: Duration,
+}
+
+/// A request for the replica clocks of the groups that the nodes `from` and `to` share.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct ClockRequest {
+    pub(crate) from: NodeId,
+    /// The addressee. Another node may have taken over its address.
+    pub(crate) to: NodeId,
+    pub(crate) epoch_tag: EpochTag,
+    /// The position up to which the sender knows the changes.
+    pub(crate) since: Option<ClockCursor>,
+}
+
+/// A position in the sequence of changes to a node's replica clocks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClockCursor {
+    /// Identifies one start of the node. Each start has its own sequence.
+    pub(crate) boot_id: u64,
+    pub(crate) version: u64,
+}
+
+/// A node's replica clocks as of `cursor`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ChangedClocks {
+    /// The clocks that have not changed after this version are omitted. If it is `None`, no clock is omitted.
+    pub(crate) since: Option<u64>,
+    pub(crate) cursor: ClockCursor,
+    /// A group has no clock while its replica may not count towards a strict read.
+    pub(crate) clocks: Vec<(ReplicaGroup, Option<DotSet>)>,
+}
+
 /// A node's replica clock entries for the requested actors.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ReplicaClocksResponse {
@@ -291,6 +347,10 @@ pub enum PeerResponse {
     Acknowledgements(ClockReading, Vec<AcknowledgementReport>),
     /// For each delivered hint, whether it is now as durable as a write.
     HintsStored(Vec<bool>),
+    /// The response to a bounded read, or `None` if the replica cannot prove the bound.
+    BoundedState(Option<Box<BoundedState>>),
+    /// The requested replica clocks.
+    ChangedClocks(ChangedClocks),
 }
 
 /// The writes that the result of one read lacked, according to the replicas that responded later.

@@ -7,7 +7,9 @@ use std::mem;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use chinwag_membership::NodeId;
 use chinwag_protocol::session::WireSessionToken;
+use chinwag_protocol::staleness::MaxStaleness;
 use chinwag_protocol::typed::{Ttl, TypedValue};
 use chinwag_protocol::wire::{
     CausalMetadata, ErrorResponse, GetResponse, RequestOptions, WireDot, WireSibling,
@@ -18,6 +20,7 @@ use chinwag_topology::{Quorum, QuorumRequirement};
 use smallvec::smallvec;
 use tokio::time::Instant;
 
+use super::bounded::BoundedGet;
 use super::outcomes::Responder;
 use super::pending::{
     BlockedGet, CoordinatedRequest, GetOutcome, PendingGet, PendingRepair, RepairProgress, RequestKind,
@@ -38,6 +41,7 @@ pub(crate) struct ClientGet {
     pub(crate) key: Bytes,
     pub(crate) options: RequestOptions,
     pub(crate) local: bool,
+    pub(crate) max_staleness: MaxStaleness,
     pub(crate) session: Option<WireSessionToken>,
     pub(crate) accept_loss: bool,
 }
@@ -46,30 +50,31 @@ impl Coordinator {
     /// Coordinates a get.
     pub(crate) fn get(&self, get: &ClientGet, responder: Responder) {
         let view = self.peers.view();
-        let session = self.open_session(get.session.as_ref());
-        match (view.locate(get.bucket.as_deref(), &get.key).and_then(KeyLocation::reject_register), session) {
-            (Err(error), _) | (_, Err(error)) => responder.reject(&self.outcomes, error),
-            (Ok(location), Ok(None)) if get.local => self.get_local(&location, &view, responder),
-            (Ok(location), Ok(session)) => {
-                if !view.is_primary(location.group, self.peers.me) {
-                    self.non_primary_requests.increment();
-                }
-                let read = session.map(|session| {
-                    Box::new(SessionRead {
-                        is_local: get.local,
-                        accepts_loss: get.accept_loss,
-                        ..SessionRead::new(session, self.session_tokens.abandoned())
-                    })
-                });
-                self.start_get(
-                    location,
-                    view,
-                    get.options,
-                    deadline(get.options.timeout_ms),
-                    read,
-                    responder,
-                );
+        let validated = view.locate(get.bucket.as_deref(), &get.key).and_then(|location| {
+            let max_staleness = get.max_staleness_in(&location.bucket)?;
+            Ok((location.reject_register()?, max_staleness, self.open_session(get.session.as_ref())?))
+        });
+        let (location, max_staleness, session) = match validated {
+            Ok((location, _, None)) if get.local => return self.get_local(&location, &view, responder),
+            Ok(validated) => validated,
+            Err(error) => return responder.reject(&self.outcomes, error),
+        };
+        if !view.is_primary(location.group, self.peers.me) {
+            self.non_primary_requests.increment();
+        }
+        let session = session.map(|session| {
+            Box::new(SessionRead {
+                is_local: get.local,
+                accepts_loss: get.accept_loss,
+                ..SessionRead::new(session, self.session_tokens.abandoned())
+            })
+        });
+        let options = get.options;
+        match max_staleness {
+            Some(bound) => {
+                self.start_bounded_get(view, BoundedGet { location, options, session, responder }, bound)
             }
+            None => self.start_get(location, view, options, deadline(options.timeout_ms), session, responder),
         }
     }
 
@@ -121,7 +126,7 @@ impl Coordinator {
         let client_round_trip = responder.round_trip();
         let client = WaitingClient::new(responder, options, allow_fallbacks);
         let mut get = PendingGet::new(client, requirement, repair, session);
-        get.precedes_write = purpose == ReadPurpose::BeforeWrite;
+        get.purpose = purpose;
         get.client_round_trip = client_round_trip;
         get.spares = spares;
         let kind = RequestKind::Get(get);
@@ -138,17 +143,7 @@ impl Coordinator {
         if let Responder::Write(write) = responder {
             return self.write_after_read(location, *write, &records, &state);
         }
-        let replicas = responder.replica_names(&view, replicas);
-        let entries = responder.entries();
-        let response = match session {
-            Some((read, clock)) => {
-                self.build_session_response(*read, &location, &state, clock, replicas, entries)
-            }
-            None => {
-                let now_ms = self.context.cluster_time.now_ms();
-                Ok(self.build_response(&location, &state, now_ms, state.context(), replicas, entries))
-            }
-        };
+        let response = self.build_get_response(&location, &view, &state, session, replicas, &responder);
         responder
             .respond_to_get(&self.outcomes, response.map(|response| GetResponse { staleness, ..response }));
     }
@@ -217,15 +212,10 @@ impl Coordinator {
 
     /// Serves a get from the local replica only.
     fn get_local(&self, location: &KeyLocation, view: &ClusterView, responder: Responder) {
-        let me = responder.replica_names(view, [self.peers.me]);
-        let state = self
-            .replica
-            .read_without_hints(&location.key)
-            .map_err(|error| ErrorResponse::internal(error.to_string()));
-        let now_ms = self.context.cluster_time.now_ms();
-        let response = state.map(|state| {
-            self.build_response(location, &state, now_ms, state.context(), me, responder.entries())
-        });
+        let response = match self.replica.read_without_hints(&location.key) {
+            Ok(state) => self.build_get_response(location, view, &state, None, [self.peers.me], &responder),
+            Err(error) => Err(ErrorResponse::internal(error.to_string())),
+        };
         responder.respond_to_get(&self.outcomes, response);
     }
 
@@ -249,6 +239,26 @@ impl Coordinator {
         let mut context = state.context().clone();
         context.subtract(&expired);
         self.seal_context(location, &context)
+    }
+
+    /// Builds the response to a get that has read `state` from `replicas`. A session's read comes with the
+    /// merged replica clock of those replicas.
+    pub(super) fn build_get_response(
+        &self,
+        location: &KeyLocation,
+        view: &ClusterView,
+        state: &KeyState,
+        session: Option<(Box<SessionRead>, DotSet)>,
+        replicas: impl IntoIterator<Item = NodeId>,
+        responder: &Responder,
+    ) -> Result<GetResponse, ErrorResponse> {
+        let replicas = responder.replica_names(view, replicas);
+        let entries = responder.entries();
+        if let Some((read, clock)) = session {
+            return self.build_session_response(*read, location, state, clock, replicas, entries);
+        }
+        let now_ms = self.context.cluster_time.now_ms();
+        Ok(self.build_response(location, state, now_ms, state.context(), replicas, entries))
     }
 
     /// Builds the response to a session's read of `state`, and updates the session token. `seen` is the
@@ -303,8 +313,7 @@ impl Coordinator {
                 replicas,
             }
         });
-        let session = Bytes::new();
-        GetResponse { siblings, context, metadata, session, waited: None, staleness: None, collection, ttl }
+        GetResponse { siblings, context, metadata, collection, ttl, ..GetResponse::default() }
     }
 }
 

@@ -24,6 +24,10 @@ pub(crate) struct RequestOutcomes {
     pub(crate) register_changes: OutcomeCounters,
     /// The number of gets that were served after waiting for their session's dependencies.
     pub(crate) waited: Counter,
+    /// The number of gets with a maximum staleness that one replica answered alone.
+    pub(crate) bounded_by_replica: Counter,
+    /// The number of gets with a maximum staleness that continued as strict reads.
+    pub(crate) bounded_by_quorum: Counter,
 }
 
 impl RequestOutcomes {
@@ -61,8 +65,8 @@ pub(crate) struct OutcomeCounters {
 #[derive(Debug)]
 pub(crate) enum Responder {
     /// A client that sent a get. `include_metadata` is set if it asked for response metadata, and `entries`
-    /// has the members or fields that it asked for.
-    Get { reply: ClientReply, include_metadata: bool, entries: Vec<Bytes> },
+    /// has the members or fields that it asked for. `max_staleness` is the get's own or that of its bucket.
+    Get { reply: ClientReply, include_metadata: bool, entries: Vec<Bytes>, max_staleness: Option<Duration> },
     /// A client that sent a put or a delete.
     Put { reply: ClientReply, is_delete: bool },
     /// A peer that forwarded a put.
@@ -88,6 +92,14 @@ impl Responder {
         match self {
             Self::Get { entries, .. } => entries,
             Self::Put { .. } | Self::Peer { .. } | Self::Write(_) => &[],
+        }
+    }
+
+    /// Records the maximum staleness of a get, so that its response states a bound, and its error the reason
+    /// for the strict read.
+    pub(super) const fn set_max_staleness(&mut self, bound: Duration) {
+        if let Self::Get { max_staleness, .. } = self {
+            *max_staleness = Some(bound);
         }
     }
 
@@ -130,7 +142,10 @@ impl Responder {
 
     fn respond(self, outcomes: &RequestOutcomes, response: Result<Response, ErrorResponse>) {
         let (reply, outcome) = match self {
-            Self::Get { reply, .. } => (reply, &outcomes.gets),
+            Self::Get { reply, max_staleness: None, .. } => (reply, &outcomes.gets),
+            Self::Get { reply, max_staleness: Some(bound), .. } => {
+                return outcomes.gets.respond(reply, bounded_response(response, bound));
+            }
             Self::Put { reply, is_delete: false } => (reply, &outcomes.puts),
             Self::Put { reply, is_delete: true } => (reply, &outcomes.deletes),
             Self::Peer { reply, .. } => return respond_to_peer(reply, response),
@@ -145,6 +160,27 @@ impl Responder {
         };
         outcome.respond(reply, response);
     }
+}
+
+/// Completes the response to a get with `max_staleness`. The result of a strict read has a bound of zero.
+fn bounded_response(
+    mut response: Result<Response, ErrorResponse>,
+    max_staleness: Duration,
+) -> Result<Response, ErrorResponse> {
+    match &mut response {
+        Ok(Response::Get(GetResponse { staleness_bound: bound @ None, .. })) => *bound = Some(Duration::ZERO),
+        Err(error) if matches!(error.code, ErrorCode::Unavailable | ErrorCode::Unknown) => {
+            error.message =
+                format!("cannot guarantee a staleness of at most {max_staleness:?}: {}", error.message);
+            error.hint = Some(
+                "check which nodes are down with `chinwag cluster members`; to accept an older result, raise \
+                 the maximum staleness or set it to `off`"
+                    .to_owned(),
+            );
+        }
+        Ok(_) | Err(_) => {}
+    }
+    response
 }
 
 /// Sends the outcome of a forwarded write to the peer that forwarded it.

@@ -23,6 +23,8 @@ use crate::repair::log::RepairLogEntry;
 pub struct NodeActivity {
     /// The number of RPCs sent to peers, excluding anti-entropy exchanges.
     pub peer_requests: u64,
+    /// The number of RPCs received from peers, each of which gets one response.
+    pub peer_responses: u64,
     /// The number of key states that read repair wrote to stale replicas.
     pub read_repairs: u64,
     /// The number of hints delivered by hinted handoff.
@@ -41,6 +43,7 @@ pub struct NodeActivity {
 impl AddAssign for NodeActivity {
     fn add_assign(&mut self, other: Self) {
         self.peer_requests += other.peer_requests;
+        self.peer_responses += other.peer_responses;
         self.read_repairs += other.read_repairs;
         self.hints_delivered += other.hints_delivered;
         self.exchanges += other.exchanges;
@@ -105,6 +108,7 @@ impl Node {
         NodeActivity {
             verdicts,
             peer_requests: self.service.peers.rpcs_sent.value(),
+            peer_responses: self.service.peers.rpcs_received.value(),
             read_repairs: self.service.coordinator.read_repairs.value(),
             hints_delivered: counters.hints_delivered.value(),
             exchanges: counters.rounds.value(),

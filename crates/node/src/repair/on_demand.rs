@@ -1,7 +1,7 @@
-//! On-demand repair: a replica group that a session is waiting for is exchanged with its other primaries
-//! immediately, without a cutoff and outside the anti-entropy rounds. This fetches versions that only a new
-//! primary has, or that only a primary has which the session's coordinator cannot reach. At most one exchange
-//! runs per group and primary, however many reads are waiting.
+//! On-demand repair: a replica group that a session or a safe time is waiting for is exchanged with its other
+//! primaries immediately, without a cutoff and outside the anti-entropy rounds. This fetches versions that this
+//! node has missed, that only a new primary has, or that only a primary has which the session's coordinator
+//! cannot reach. At most one exchange runs per group and primary, however many reads are waiting.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ async fn serve(repair: &RepairService) {
         let me = repair.peers.me;
         for group in groups {
             for primary in view.reachable_primaries(group).into_iter().filter(|&it| it != me) {
-                // If this request is skipped, the waiting read repeats it.
+                // If this request is skipped, its sender repeats it.
                 let has_capacity =
                     in_flight.iter().filter(|(_, peer)| *peer == primary).count() < CONCURRENT_EXCHANGES_MAX;
                 if has_capacity && in_flight.insert((group, primary)) {

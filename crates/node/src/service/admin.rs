@@ -95,6 +95,7 @@ impl NodeService {
             read_fanout: policy(&bucket).map(|policy| policy.fanout),
             speculative_retry: policy(&bucket).map(|policy| policy.speculative_retry),
             read_repair: bucket.read_policy.repair,
+            max_staleness: bucket.read_policy.max_staleness,
             name: bucket.name,
         };
         Ok(Response::Buckets(self.peers.view().buckets()?.to_vec().into_iter().map(settings).collect()))
@@ -230,6 +231,10 @@ fn with_settings(bucket: &Bucket, settings: &BucketSettings) -> Result<Bucket, E
             fanout: settings.read_fanout.unwrap_or(bucket.read_policy.fanout),
             speculative_retry: settings.speculative_retry.unwrap_or(bucket.read_policy.speculative_retry),
             repair: settings.read_repair.or(bucket.read_policy.repair),
+            max_staleness: settings
+                .max_staleness
+                .or(bucket.read_policy.max_staleness)
+                .filter(|it| !it.is_zero()),
         },
     })
 }

@@ -95,6 +95,12 @@ fn staleness(service: &NodeService, metrics: &mut Vec<Metric>) {
     });
     metrics.push(catalog::READS.with_samples(samples.collect()));
     metrics.push(catalog::STALE_READ_AGE.with_samples(service.coordinator.staleness(StalenessCounts::ages)));
+    let outcomes = &service.coordinator.outcomes;
+    let bounded = [("replica", &outcomes.bounded_by_replica), ("quorum", &outcomes.bounded_by_quorum)];
+    let samples = bounded.map(|(server, count)| sample(&[("served_by", server)], count.value()));
+    metrics.push(catalog::BOUNDED_READS.with_samples(samples.into()));
+    metrics
+        .push(catalog::SAFE_TIME_REQUESTS.with_value(service.coordinator.safe_times.requests_sent.value()));
 }
 
 fn membership(service: &NodeService, metrics: &mut Vec<Metric>) {

@@ -19,8 +19,8 @@ use crate::repair::{anti_entropy, hints, reclamation};
 use crate::reply::{ReplyBatch, ReplyHandle};
 
 impl NodeService {
-    /// Serves the peer request with the number `call`. A read is served immediately. Other data requests are
-    /// completed by the commit queue or the coordinator. Every remaining request gets its own task.
+    /// Serves the peer request with the number `call`. A read or a short query is served immediately. Other data
+    /// requests are completed by the commit queue or the coordinator. Every remaining request gets its own task.
     pub(super) fn dispatch_peer_request(
         self: &Arc<Self>,
         request: PeerRequest,
@@ -28,12 +28,15 @@ impl NodeService {
         replies: &mut ReplyBatch<'_>,
     ) {
         let stream = replies.stream;
+        let send = |response| stream.send(call, &response, PeerResponse::failed);
+        let safe_times = &self.coordinator.safe_times;
         let mut reply = || replies.defer(call, None);
         match request {
             PeerRequest::Read { key, epoch_tag, options, known_hash, trace } => {
-                let response = self.replica_handler.handle_read(&key, epoch_tag, options, known_hash, trace);
-                stream.send(call, &response, PeerResponse::failed);
+                send(self.replica_handler.handle_read(&key, epoch_tag, options, known_hash, trace));
             }
+            PeerRequest::BoundedRead { epoch_tag, read } => send(safe_times.handle_read(epoch_tag, &read)),
+            PeerRequest::ChangedClocks(request) => send(safe_times.handle_clock_request(request)),
             PeerRequest::Write { key, epoch_tag, state, hint_for, trace } => {
                 let respond = responder(reply());
                 self.replica_handler.handle_write(&key, epoch_tag, &state, hint_for, trace, respond);
@@ -120,12 +123,8 @@ impl NodeService {
             }),
             PeerRequest::Acknowledgements(reads) => self
                 .spawn_handler(reply(), async move |node| node.coordinator.report_acknowledgements(&reads)),
-            PeerRequest::Settings => {
-                self.spawn_handler(reply(), async |node| PeerResponse::Settings(node.settings()))
-            }
-            PeerRequest::StorageUsage => {
-                self.spawn_handler(reply(), async |node| PeerResponse::StorageUsage(node.storage_usage()))
-            }
+            PeerRequest::Settings => send(PeerResponse::Settings(self.settings())),
+            PeerRequest::StorageUsage => send(PeerResponse::StorageUsage(self.storage_usage())),
         }
     }
 

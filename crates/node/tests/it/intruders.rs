@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use chinwag_client::MaxStaleness;
 use chinwag_client::metrics::Metric;
 use chinwag_client::{Client, ClusterSecret, Consistency, EndpointKind, RequestError, TlsIdentity};
 use chinwag_node::Node;
@@ -275,6 +276,7 @@ async fn large_responses_are_subject_to_backpressure() {
             staleness: false,
         },
         local: true,
+        max_staleness: MaxStaleness::Off,
         include_metadata: false,
         session: None,
         accept_loss: false,

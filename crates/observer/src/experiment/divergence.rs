@@ -41,6 +41,8 @@ struct InspectorState {
     forks: BTreeSet<Epoch>,
     /// The number of times that any node was started.
     starts: u64,
+    /// The messages that nodes had sent when they crashed.
+    messages_of_crashed: u64,
 }
 
 #[derive(Debug, Default)]
@@ -139,6 +141,13 @@ enum ReplicaHandle {
 }
 
 impl ReplicaHandle {
+    /// Returns the number of messages that a running node has sent since its start.
+    fn messages(&self) -> u64 {
+        let Self::Running(node) = self else { return 0 };
+        let activity = node.upgrade().map(|node| node.activity()).unwrap_or_default();
+        activity.peer_requests + activity.peer_responses
+    }
+
     /// Returns a hash of the partition's records, if the node is running and knows the hash.
     fn fingerprint(&self, partition: u16) -> Option<u128> {
         match self {
@@ -205,6 +214,13 @@ impl ReplicaInspector {
         self.0.lock().keys_owned_by(is_selected).collect()
     }
 
+    /// Returns the number of [messages](crate::summary::Traffic::messages) that all nodes have sent, in all their
+    /// runs.
+    pub(super) fn messages(&self) -> u64 {
+        let state = self.0.lock();
+        state.messages_of_crashed + state.nodes.values().map(ReplicaHandle::messages).sum::<u64>()
+    }
+
     pub(super) fn fingerprint(&self) -> ClusterFingerprint {
         let running = self.0.lock().running().into_iter();
         running.map(|(name, node)| (name, node.configuration().id().epoch(), node.fingerprint())).collect()
@@ -255,8 +271,9 @@ impl ReplicaInspector {
     /// Snapshots the versions of a node that is about to crash. The snapshot represents the node until it
     /// restarts.
     pub(super) fn record_crash(&self, name: &str) {
-        let InspectorState { partitions, nodes, .. } = &mut *self.0.lock();
+        let InspectorState { partitions, nodes, messages_of_crashed, .. } = &mut *self.0.lock();
         if let Some(replica) = nodes.get_mut(name) {
+            *messages_of_crashed += replica.messages();
             let versions =
                 partitions.keys().map(|&partition| (partition, replica.versions(partition).into_owned()));
             *replica = ReplicaHandle::Down(versions.collect());

@@ -25,7 +25,7 @@ use super::session_pool::{LOADERS, PooledSession, SessionPool};
 use super::store_client::{NodeClient, SessionHandle, StoreClients};
 use crate::workload::{
     ArrivalProcess, ContextSource, PlannedKey, PlannedOperation, ProbeRead, RecordSet, SessionRouting,
-    WorkloadError, WorkloadPlan,
+    Workload, WorkloadError, WorkloadPlan,
 };
 
 /// Nodes whose round-trip times differ by less than this factor count as equally near.
@@ -59,6 +59,13 @@ pub(super) struct DriverConfig {
     /// puts of a preload count as the plan's first operations. In a closed loop of n sessions, the i-th
     /// operation of session s is operation i * n + s.
     pub(super) recorder: Recorder,
+}
+
+impl DriverConfig {
+    /// Returns the timeout of the preload and of the final reads, which a short request timeout must not fail.
+    pub(super) fn unmeasured_timeout(&self) -> Duration {
+        self.timeout.max(Workload::DEFAULT_TIMEOUT)
+    }
 }
 
 /// The records that were written before the workload began.
@@ -122,7 +129,7 @@ pub(super) async fn preload(
     }
     let mut loaders = JoinSet::new();
     for (puts, client) in by_loader.into_values().zip(clients.iter().cycle()) {
-        let mut session = ClientSession::pinned(client.clone(), config.zero, config.timeout);
+        let mut session = ClientSession::pinned(client.clone(), config.zero, config.unmeasured_timeout());
         let recorder = config.recorder.clone();
         loaders.spawn(async move {
             for (id, put) in puts {

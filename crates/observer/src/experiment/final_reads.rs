@@ -29,7 +29,9 @@ pub(super) async fn read_final_values(
             let mut read = Operation::new(id, SESSION, node, OperationKind::Get, ConsistencyLevel::All, key);
             read.sent = nanos(config.zero.elapsed());
             read.intended = read.sent;
-            if client.get(&mut read, config.timeout, None).await.is_ok() || attempt == clients.len() {
+            if client.get(&mut read, config.unmeasured_timeout(), None).await.is_ok()
+                || attempt == clients.len()
+            {
                 read.done = Some(nanos(config.zero.elapsed()));
                 config.recorder.unmeasured_operation(read.clone());
                 reads.push(read);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use chinwag_client::Client;
 use chinwag_fuzz_net::{DiskFault, FaultTable, Scenario, ScenarioAction, ScenarioStep, play};
-use chinwag_history::history::{ConsistencyLevel, DataModel};
+use chinwag_history::history::ConsistencyLevel;
 use chinwag_history::invariants::{
     Invariant, InvariantViolation, check_data_type_invariants, missed_by_quorums,
 };
@@ -140,7 +140,7 @@ impl InProcessSystem {
 
         let intact_until_ns = quorums_intact_until(run.scenario, cluster.plan(), run.workload)
             .map_or(u64::MAX, |at| nanos(run.start - run.zero + at));
-        if run.workload.strict && compact_history.model() != DataModel::Register {
+        if run.workload.strict {
             violations.extend(missed_by_quorums(compact_history, intact_until_ns));
         }
         if let Some(watchers) = watchers {
@@ -169,10 +169,12 @@ async fn begin_traced_history(
 ) -> (Vec<NodeClient>, Instant) {
     // With regions, the nearest nodes of a session are those of its region, so no node is left out.
     let routing = if cluster.plan().regions.is_empty() { workload.routing } else { SessionRouting::Pinned };
+    let configured =
+        |client: &Client| client.strict(workload.strict).max_staleness(workload.staleness_limit());
     let clients = cluster
         .clients()
         .iter()
-        .map(|(node, client)| (node.clone(), bucket_client(cluster.plan(), client.strict(workload.strict))));
+        .map(|(node, client)| (node.clone(), bucket_client(cluster.plan(), configured(client))));
     let node_clients = session_clients(&clients.collect(), routing).await;
     let coordinators = coordinators(&node_clients, &cluster.plan().regions, workload);
     // A closed loop ignores the rate, and sends as fast as the cluster responds.

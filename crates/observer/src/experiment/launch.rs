@@ -15,6 +15,7 @@ use super::error::ExperimentError;
 use super::in_process::InProcessSystem;
 use super::results::ExperimentResults;
 use super::runner::{RunOptions, Runner};
+use super::time::nanos;
 use crate::workload::Workload;
 
 /// The definition of an experiment.
@@ -102,6 +103,7 @@ impl Experiment {
         let is_traced = options.traces || (is_checked && plan.kind == BucketKind::Lww);
         let mut runner = self.into_runner(testbed.table().clone(), options)?;
         // A sample reads the disks, and may thus find corruption. A replay must find it at the same time.
+        runner.is_simulated = testbed.is_simulated();
         runner.samples_divergence = is_traced || testbed.has_faulty_disks();
         let cluster = Cluster::start(plan, testbed, is_traced.then(Arc::default), seed).await?;
         let system = InProcessSystem::new(cluster, if is_checked { runner.keys() } else { &[] });
@@ -121,7 +123,16 @@ impl Experiment {
         let Self { scenario, workload, mut keys, .. } = self;
         let plan = workload.plan()?;
         keys.extend(plan.inserted(scenario.duration()));
-        Ok(Runner { scenario, plan, keys, header, table, samples_divergence: true, options })
+        Ok(Runner {
+            scenario,
+            plan,
+            keys,
+            header,
+            table,
+            samples_divergence: true,
+            is_simulated: false,
+            options,
+        })
     }
 
     /// Returns the history's header for a run on the planned cluster.
@@ -133,6 +144,8 @@ impl Experiment {
             model: self.cluster.data_model(),
             compare_and_set: self.cluster.has_registers(),
             regions: self.cluster.regions.clone(),
+            timeout_ns: Some(nanos(self.workload.timeout)),
+            max_staleness_ns: self.workload.max_staleness.map(nanos),
         }
     }
 }

@@ -16,7 +16,7 @@ use super::recorder::Recorder;
 use crate::failure_detection::FailureDetectorStats;
 use crate::registers::LinearizabilityResult;
 use crate::sessions::SessionResults;
-use crate::summary::{Convergence, Divergence, ExchangeRecord, FaultPeriod};
+use crate::summary::{Convergence, Divergence, ExchangeRecord, FaultPeriod, Traffic};
 
 /// A snapshot of a running experiment's progress.
 #[derive(Debug, Clone)]
@@ -114,6 +114,8 @@ pub struct ExperimentResults {
     /// The bytes of UDP payload that nodes sent to each other while the workload ran, indexed by the sender's
     /// region and then by the receiver's region. Empty without regions.
     pub region_bytes: Vec<Vec<u64>>,
+    /// The traffic between the nodes. `None` for an external store.
+    pub traffic: Option<Traffic>,
     /// For a simulated run, the hash of every packet's time, endpoints and bytes.
     pub trace: Option<String>,
     /// The effect of the session guarantees, if the workload used any.

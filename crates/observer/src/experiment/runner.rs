@@ -27,11 +27,10 @@ use super::results::{ExperimentProgress, ExperimentResults};
 use super::store_client::NodeClient;
 use super::system::{FinishedRun, SystemUnderTest};
 use super::time::nanos;
+use super::traffic::TrafficMeter;
 use crate::summary::Convergence;
 use crate::workload::WorkloadPlan;
 
-/// The clients' request timeout.
-const CLIENT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often progress is reported.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -47,7 +46,7 @@ pub struct RunOptions<'a> {
     pub traces: bool,
     /// Makes the run cheaper, for callers that make thousands. Writes continue to the end, no recovery is
     /// awaited, no invariant is checked and no progress is reported. Of the results, only `history`,
-    /// `compact_history` and `unsent` are set.
+    /// `compact_history`, `unsent` and `traffic` are set.
     pub history_only: bool,
     /// With `history_only`, follows a sample of the workload's writes with a read after this delay. These
     /// probes add about a tenth to the requests, and are in `history` but not in `compact_history`. Writes stop
@@ -89,6 +88,8 @@ pub struct Runner<'a> {
     pub(super) table: FaultTable,
     /// Whether to count the keys with divergent replicas every second, if the nodes can be inspected.
     pub(super) samples_divergence: bool,
+    /// Whether `table` sees all packets between the nodes.
+    pub(super) is_simulated: bool,
     pub(super) options: RunOptions<'a>,
 }
 
@@ -119,10 +120,15 @@ impl Runner<'_> {
         }
     }
 
+    fn traffic_meter(&self, system: &dyn SystemUnderTest) -> TrafficMeter {
+        TrafficMeter { nodes: system.inspector(), network: self.is_simulated.then(|| self.table.clone()) }
+    }
+
     async fn record(
         self,
         mut system: Box<dyn SystemUnderTest + '_>,
     ) -> Result<ExperimentResults, ExperimentError> {
+        let meter = self.traffic_meter(&*system);
         let Self { scenario, mut plan, header, table, options, .. } = self;
         let duration = scenario.duration();
         let recorder = Recorder::new(&options.storage, header).map_err(ExperimentError::History)?;
@@ -136,19 +142,21 @@ impl Runner<'_> {
         );
         let timeline = RefCell::new(FaultTimeline::new(&scenario));
         let playing = play_and_record(&scenario, &table, &mut *system, &timeline, &config);
-        let (played, driven, _) =
-            tokio::join!(playing, drive(plan, &clients, loaded, config.clone()), probing);
+        let measured_from = config.start + plan.workload().measured_after();
+        let driving = meter.measure(measured_from, drive(plan, &clients, loaded, config.clone()));
+        let (played, (driven, traffic), _) = tokio::join!(playing, driving, probing);
         played?;
         let unsent = driven?.unsent;
         let (history, compact_history) = recorder.finish().map_err(ExperimentError::History)?;
-        Ok(ExperimentResults { history, compact_history, unsent, ..ExperimentResults::default() })
+        Ok(ExperimentResults { history, compact_history, unsent, traffic, ..ExperimentResults::default() })
     }
 
     async fn record_and_check(
         self,
         mut system: Box<dyn SystemUnderTest + '_>,
     ) -> Result<ExperimentResults, ExperimentError> {
-        let Self { scenario, mut plan, keys, header, table, samples_divergence, mut options } = self;
+        let meter = self.traffic_meter(&*system);
+        let Self { scenario, mut plan, keys, header, table, samples_divergence, mut options, .. } = self;
         let workload = plan.workload().clone();
         let duration = scenario.duration();
         let writes_until = workload.last_write(&scenario);
@@ -173,9 +181,10 @@ impl Runner<'_> {
         let playing = play_and_record(&scenario, &table, &mut *system, &timeline, &config);
         let driving = async {
             let links_before = table.stats();
-            let pacing = drive(plan, &clients, loaded, config.clone()).await;
+            let driving = drive(plan, &clients, loaded, config.clone());
+            let (pacing, traffic) = meter.measure(start + workload.measured_after(), driving).await;
             is_load_done.set(true);
-            (pacing, bytes_between(&recorder.regions(), &links_before, &table.stats()))
+            (pacing, traffic, bytes_between(&recorder.regions(), &links_before, &table.stats()))
         };
         let converging = async {
             sleep_until(start + if policy.waits_for_workload { duration } else { writes_until }).await;
@@ -196,7 +205,7 @@ impl Runner<'_> {
             }
         });
         let running = Box::pin(async { tokio::join!(playing, driving, converging) });
-        let (played, (pacing, region_bytes), converged) = tokio::select! {
+        let (played, (pacing, traffic, region_bytes), converged) = tokio::select! {
             biased;
             results = running => results,
             never = reporting => never,
@@ -226,6 +235,7 @@ impl Runner<'_> {
             faults: FaultTimeline::new(&scenario).periods(start - zero),
             divergence,
             region_bytes,
+            traffic,
             convergence: Convergence::new(key_count as u64, keys_converged_after),
             ..ExperimentResults::default()
         };
@@ -304,7 +314,7 @@ async fn prepare(
         start: zero,
         duration,
         writes_until,
-        timeout: CLIENT_TIMEOUT,
+        timeout: plan.workload().timeout,
         finished: Arc::default(),
         recorder: recorder.clone(),
     };

@@ -130,7 +130,7 @@ async fn create_buckets(cluster: &mut Cluster, plan: &SwarmPlan) -> Result<(), S
     // A register bucket changes how nodes recover and hand off partitions, so some seeds must have none.
     let register = plan.features.contains(&SwarmFeature::Registers).then_some(BucketKind::Register);
     for kind in features::MERGING_KINDS.into_iter().chain(register) {
-        let policy = plan.cluster.read_policy(kind);
+        let policy = plan.cluster.read_policy.for_kind(kind);
         let settings = BucketSettings {
             name: kind.to_string(),
             kind: Some(kind),

@@ -10,7 +10,7 @@ use super::Series;
 use super::distributions::{freshness, latency_figures, latency_measures, read_shares};
 use super::page::{Section, group_digits, table, titled_figure, typeset};
 use crate::summary::RunSummary;
-use crate::table::{INTERVAL_ROW, MetricRow, ROWS, format_quantile, quantile_interval};
+use crate::table::{INTERVAL_ROW, MetricRow, ROWS, format_quantile, quantile_interval, whole_run_figures};
 
 /// The latency quantiles that the table lists, with their column headers.
 const QUANTILES: [(f64, &str); 5] =
@@ -35,6 +35,7 @@ pub(super) fn levels(summary: &RunSummary) -> Section {
     let body = html! {
         p { "The ranges in small type are 95 % confidence intervals." }
         div.scroll { table.levels { thead { tr { td {} (headers) } } tbody { (rows) } } }
+        p { @for (name, figure) in whole_run_figures(summary) { (name) ": " (typeset(&figure)) ". " } }
     };
     Section::new("Statistics", body)
 }

@@ -332,7 +332,12 @@ fn results(condition: &SweepCondition<'_>) -> Markup {
         let increase = row.increase.map_or_else(|| "-".to_owned(), |it| it.to_string());
         (row.marked_name(), row.cells().iter().chain([&mean, &increase]).map(|cell| typeset(cell)).collect())
     });
-    table("", &[&SweepRow::HEADINGS[..], &["mean latency", "change in stale reads"]].concat(), rows)
+    let read_rows =
+        condition.rows.iter().map(|row| (row.marked_name(), row.read_cells().map(|it| typeset(&it)).into()));
+    html! {
+        (table("", &[&SweepRow::HEADINGS[..], &["mean latency", "change in stale reads"]].concat(), rows))
+        (table("", &SweepRow::READ_HEADINGS, read_rows))
+    }
 }
 
 fn definitions() -> Section {

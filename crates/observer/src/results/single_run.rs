@@ -61,6 +61,7 @@ impl ExperimentResults {
             divergence: self.divergence.clone(),
             convergence: self.convergence.clone(),
             faults: self.faults.clone(),
+            traffic: self.traffic,
             region_bytes: self.region_bytes.clone(),
             failure_detector: has_inspected_nodes.then(|| self.failure_detector.clone()),
             sessions: self.sessions.clone(),

@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use super::error::{InvalidSetting, SpecProblem};
 use super::values::{
-    AntiEntropyInterval, displayed, parsed, parsed_list, parsed_list_schema, parsed_schema, some_parsed,
-    speculative_retry,
+    ParseSettingError, TimeOrOff, displayed, parsed, parsed_list, parsed_list_schema, parsed_schema,
+    some_parsed, speculative_retry,
 };
 use crate::experiment::ClusterPlan;
 
@@ -21,6 +21,8 @@ use crate::experiment::ClusterPlan;
 const DEFAULT_LEVELS: [ConsistencyLevel; 2] = [ConsistencyLevel::One, ConsistencyLevel::Quorum];
 const MIXED: &str = "mixed";
 const STRICT_PREFIX: &str = "strict_";
+/// Separates the levels of a treatment from its maximum staleness.
+const BOUND_INFIX: &str = "_within_";
 
 /// How keys are replicated, read, written and repaired.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -33,7 +35,8 @@ pub struct ReplicationSpec {
     /// Consistency levels to compare, each in a separate run. Default: one,quorum.
     ///
     /// A level is one, quorum, all, local_one, local_quorum, each_quorum, or a number of replicas. With the
-    /// prefix `strict_`, as in strict_quorum, only primaries count. To mix levels in a single run, join them
+    /// prefix `strict_`, as in strict_quorum, only primaries count. With a suffix as in quorum_within_500ms,
+    /// reads have that maximum staleness, and quorums are strict. To mix levels in a single run, join them
     /// with `+`, as in one+all. Each operation then chooses one of those levels at random. `mixed` is short
     /// for one+quorum.
     #[serde(deserialize_with = "parsed_list", skip_serializing_if = "Vec::is_empty")]
@@ -49,6 +52,13 @@ pub struct ReplicationSpec {
     pub write_consistency: Option<ConsistencyLevel>,
     /// Use strict quorums at every level: only primaries count, and fallbacks do not. Default: sloppy quorums.
     pub strict: bool,
+    /// Maximum staleness of reads at every level that has none of its own, or `off`. Default: off.
+    ///
+    /// A read is answered by one replica if that replica can prove the bound. Quorums are strict, and a read beyond
+    /// its bound counts as an invariant violation. With this setting, the default level is quorum.
+    #[serde(serialize_with = "displayed", deserialize_with = "parsed")]
+    #[schemars(with = "String")]
+    pub max_staleness: TimeOrOff,
     /// Bucket kind: siblings, lww, register or typed. Default: siblings.
     ///
     /// With `register`, a write that is based on an earlier read is a compare-and-set, and the history must be
@@ -74,7 +84,7 @@ pub struct ReplicationSpec {
     /// Mean interval between a node's anti-entropy rounds, or `off`. Default: 1s.
     #[serde(serialize_with = "displayed", deserialize_with = "parsed")]
     #[schemars(with = "String")]
-    pub anti_entropy: AntiEntropyInterval,
+    pub anti_entropy: TimeOrOff,
 }
 
 impl Default for ReplicationSpec {
@@ -85,12 +95,13 @@ impl Default for ReplicationSpec {
             r: None,
             write_consistency: None,
             strict: false,
+            max_staleness: TimeOrOff(None),
             kind: BucketKind::Siblings,
             read_fanout: ReadPolicy::DEFAULT.fanout,
             speculative_retry: ReadPolicy::DEFAULT.speculative_retry,
             read_repair: ReadRepair::Background,
             hinted_handoff: true,
-            anti_entropy: AntiEntropyInterval(Some(ClusterPlan::ANTI_ENTROPY_INTERVAL)),
+            anti_entropy: TimeOrOff(Some(ClusterPlan::ANTI_ENTROPY_INTERVAL)),
         }
     }
 }
@@ -107,11 +118,14 @@ impl ReplicationSpec {
         let mut treatments = match self.r {
             Some(level) => vec![level.into()],
             None if !self.consistency.is_empty() => self.consistency.clone(),
-            None if kind.has_registers() => vec![ConsistencyLevel::Quorum.into()],
+            None if kind.has_registers() || self.max_staleness.0.is_some() => {
+                vec![ConsistencyLevel::Quorum.into()]
+            }
             None => DEFAULT_LEVELS.map(Treatment::from).into(),
         };
         for treatment in &mut treatments {
-            treatment.is_strict |= self.strict;
+            treatment.max_staleness = treatment.max_staleness.or(self.max_staleness.0);
+            treatment.is_strict |= self.strict || treatment.max_staleness.is_some();
         }
         treatments
     }
@@ -157,43 +171,61 @@ impl ReplicationSpec {
     }
 }
 
-/// The consistency level of one run, such as `one`, `strict_quorum` or `one+all`.
+/// The consistency level of one run, such as `one`, `strict_quorum`, `quorum_within_500ms` or `one+all`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Treatment {
     /// One level, or several from which each operation draws one at random.
     pub levels: Vec<ConsistencyLevel>,
     /// True if only primaries count towards the level.
     pub is_strict: bool,
+    /// The maximum staleness of reads. A treatment that has one is strict.
+    pub max_staleness: Option<Duration>,
+}
+
+/// The text is not a treatment.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ParseTreatmentError {
+    /// A level is invalid.
+    #[error(transparent)]
+    Level(#[from] ParseLevelError),
+    /// The maximum staleness is invalid.
+    #[error("invalid maximum staleness: {0}")]
+    MaxStaleness(#[from] ParseSettingError),
 }
 
 impl From<ConsistencyLevel> for Treatment {
     fn from(level: ConsistencyLevel) -> Self {
-        Self { levels: vec![level], is_strict: false }
+        Self { levels: vec![level], is_strict: false, max_staleness: None }
     }
 }
 
 impl FromStr for Treatment {
-    type Err = ParseLevelError;
+    type Err = ParseTreatmentError;
 
-    fn from_str(text: &str) -> Result<Self, ParseLevelError> {
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (text, bound) = text.split_once(BOUND_INFIX).unwrap_or((text, "off"));
+        let TimeOrOff(max_staleness) = bound.parse()?;
         let strict = text.strip_prefix(STRICT_PREFIX);
         let levels = match strict.unwrap_or(text) {
             MIXED => DEFAULT_LEVELS.into(),
             levels => levels.split('+').map(str::parse).collect::<Result<_, _>>()?,
         };
-        Ok(Self { levels, is_strict: strict.is_some() })
+        Ok(Self { levels, is_strict: strict.is_some() || max_staleness.is_some(), max_staleness })
     }
 }
 
 impl fmt::Display for Treatment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.is_strict {
-            f.write_str(STRICT_PREFIX)?;
+        let levels = if self.levels == DEFAULT_LEVELS {
+            MIXED.to_owned()
+        } else {
+            self.levels.iter().map(ConsistencyLevel::to_string).collect::<Vec<_>>().join("+")
+        };
+        match self.max_staleness {
+            Some(bound) => write!(f, "{levels}{BOUND_INFIX}{}", TimeOrOff(Some(bound))),
+            None if self.is_strict => write!(f, "{STRICT_PREFIX}{levels}"),
+            None => f.write_str(&levels),
         }
-        if self.levels == DEFAULT_LEVELS {
-            return f.write_str(MIXED);
-        }
-        f.write_str(&self.levels.iter().map(ConsistencyLevel::to_string).collect::<Vec<_>>().join("+"))
     }
 }
 

@@ -68,7 +68,7 @@ fn settings_reach_the_experiment() {
     assert_eq!((scenario.name.as_str(), scenario.duration()), ("x", Duration::from_secs(9)));
     assert_eq!((&configuration["nodes"], &configuration["n"]), (&json!(7), &json!(5)));
     assert_eq!(
-        (cluster.read_repair, cluster.hinted_handoff, cluster.anti_entropy),
+        (cluster.read_policy.repair.unwrap(), cluster.hinted_handoff, cluster.anti_entropy),
         (ReadRepair::Off, true, None)
     );
     assert_eq!(cluster.kind, BucketKind::Lww);

@@ -29,26 +29,26 @@ impl ParseSettingError {
     }
 }
 
-/// The mean time between two anti-entropy rounds, or `None` if anti-entropy is off.
+/// A positive time, or `None` for `off`. It is displayed without spaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct AntiEntropyInterval(pub Option<Duration>);
+pub struct TimeOrOff(pub Option<Duration>);
 
-impl FromStr for AntiEntropyInterval {
+impl FromStr for TimeOrOff {
     type Err = ParseSettingError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match humantime::parse_duration(text) {
-            Ok(interval) if !interval.is_zero() => Ok(Self(Some(interval))),
+            Ok(time) if !time.is_zero() => Ok(Self(Some(time))),
             _ if text == "off" => Ok(Self(None)),
             _ => Err(ParseSettingError::new(text, "`off`, or a time such as 5s")),
         }
     }
 }
 
-impl Display for AntiEntropyInterval {
+impl Display for TimeOrOff {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
-            Some(interval) => humantime::format_duration(interval).fmt(f),
+            Some(time) => f.write_str(&humantime::format_duration(time).to_string().replace(' ', "")),
             None => f.write_str("off"),
         }
     }
@@ -141,12 +141,18 @@ pub(super) fn parsed_list_schema(generator: &mut SchemaGenerator) -> Schema {
 
 /// Deserializes the delay of a speculative retry.
 pub(super) fn speculative_retry<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+    time_up_to(deserializer, ReadPolicy::SPECULATIVE_RETRY_MAX)
+}
+
+/// Deserializes a time from 1 ms to `max`.
+pub(super) fn time_up_to<'de, D: Deserializer<'de>>(
+    deserializer: D,
+    max: Duration,
+) -> Result<Duration, D::Error> {
     let text = label(&Value::deserialize(deserializer)?);
-    let delay = humantime::parse_duration(&text).ok();
-    delay.filter(|&delay| ReadPolicy::is_valid_speculative_retry(delay)).ok_or_else(|| {
-        let expected = format!("a time from 1ms to {:?}", ReadPolicy::SPECULATIVE_RETRY_MAX);
-        Error::custom(ParseSettingError::new(text, expected))
-    })
+    let time = humantime::parse_duration(&text).ok();
+    time.filter(|time| (Duration::from_millis(1)..=max).contains(time))
+        .ok_or_else(|| Error::custom(ParseSettingError::new(text, format!("a time from 1ms to {max:?}"))))
 }
 
 /// Deserializes an integer from `MIN` to `MAX`.

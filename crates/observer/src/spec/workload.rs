@@ -12,7 +12,7 @@ use serde_json::{Value as Json, json};
 use super::error::{InvalidSetting, SpecProblem};
 use super::values::{
     integer, number_in, parsed_list, parsed_list_schema, parsed_schema, some_displayed, some_fraction,
-    some_integer, some_parsed,
+    some_integer, some_parsed, time_up_to,
 };
 use crate::experiment::{ClusterShape, WorkloadDataType};
 use crate::workload::{
@@ -117,6 +117,10 @@ pub struct WorkloadSpec {
     #[serde(serialize_with = "some_displayed", deserialize_with = "some_parsed")]
     #[schemars(schema_with = "parsed_list_schema")]
     pub guarantee: Option<Guarantees>,
+    /// How long a client waits for a response, from 1ms to 10s. Default: 1s.
+    #[serde(serialize_with = "humantime_serde::serialize", deserialize_with = "timeout")]
+    #[schemars(with = "String")]
+    pub timeout: Duration,
     /// Maximum delay between a probe's write and its read. Default: 200ms.
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
@@ -191,6 +195,7 @@ impl Default for WorkloadSpec {
             clients: 64,
             routing: SessionRouting::Failover,
             guarantee: None,
+            timeout: Workload::DEFAULT_TIMEOUT,
             probe_until: Duration::from_millis(200),
             records: PRESET_KEYS,
             keys: None,
@@ -209,6 +214,10 @@ impl Default for WorkloadSpec {
 
 fn rate<'de, D: Deserializer<'de>>(deserializer: D) -> Result<f64, D::Error> {
     number_in(deserializer, 0.001, 1e7)
+}
+
+fn timeout<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+    time_up_to(deserializer, Duration::from_secs(10))
 }
 
 fn trace_speed<'de, D: Deserializer<'de>>(deserializer: D) -> Result<f64, D::Error> {
@@ -336,6 +345,7 @@ impl WorkloadSpec {
             },
             routing: self.routing,
             guarantee: self.guarantee,
+            timeout: self.timeout,
             value_bytes: self.value_bytes.unwrap_or_default(),
             ramp: self.ramp,
             warm_up: self.warm_up,
@@ -498,6 +508,7 @@ impl WorkloadSpec {
             ("clients", json!(self.clients)),
             ("routing", json!(self.routing)),
             ("guarantee", json!(self.guarantee.map(|it| it.to_string()))),
+            ("timeout_ms", json!(milliseconds(self.timeout))),
             ("value_bytes", json!(self.value_bytes.map(|it| it.to_string()))),
             ("warm_up_ms", json!(milliseconds(self.warm_up))),
             ("writes_until", json!(workload.writes_until)),

@@ -2,11 +2,11 @@
 //! from run to run, so comparisons are based on them.
 
 use chinwag_history::compact::CompactHistory;
-use chinwag_history::metrics::{LatencyDistribution, MetricsSettings, latencies};
+use chinwag_history::metrics::{LatencyDistribution, latencies};
 use chinwag_history::statistics::{Rate, is_among_timeouts, nearest_rank, pool_over_seeds};
 use serde::{Deserialize, Serialize};
 
-use super::RunSummary;
+use super::{RunSummary, Traffic, TrafficPerRequest};
 
 /// The number of random faults, over all seeds, below which intervals are unreliable.
 const RANDOM_FAULTS_MIN: u64 = 10;
@@ -20,6 +20,12 @@ pub struct Repetitions {
     pub failed: Rate,
     /// The response time of the requests of all seeds together.
     pub latency: LatencyPercentiles,
+    /// The highest [`RunSummary::stalest_ms`] of any seed.
+    pub stalest_ms: Option<f64>,
+    /// The fraction of successful reads that were local, with the interval of [`pool_over_seeds`].
+    pub local_reads: Rate,
+    /// The traffic between the nodes per request.
+    pub per_request: TrafficPerRequest,
     /// The results of each seed.
     pub runs: Vec<Repetition>,
 }
@@ -33,6 +39,12 @@ pub struct Repetition {
     pub stale: Rate,
     /// The fraction of requests that were rejected or whose outcome is unknown.
     pub failed: Rate,
+    /// See [`RunSummary::stalest_ms`].
+    pub stalest_ms: Option<f64>,
+    /// See [`RunSummary::local_reads`].
+    pub local_reads: Rate,
+    /// See [`RunSummary::traffic`].
+    pub traffic: Option<Traffic>,
     /// The response time of reads.
     pub reads: LatencyPercentiles,
     /// The response time of writes.
@@ -82,6 +94,9 @@ impl From<&RunSummary> for Repetition {
             seed: summary.seed,
             stale: summary.stale.rate,
             failed: summary.failed(),
+            stalest_ms: summary.stalest_ms,
+            local_reads: summary.local_reads,
+            traffic: summary.traffic,
             reads: (&summary.latency.reads).into(),
             writes: (&summary.latency.writes).into(),
             faults: summary.faults.len() as u64,
@@ -100,7 +115,15 @@ impl Repetitions {
     #[must_use]
     pub fn new(runs: Vec<Repetition>, latency: LatencyPercentiles) -> Self {
         let pool = |rate: fn(&Repetition) -> Rate| pool_over_seeds(&Vec::from_iter(runs.iter().map(rate)));
-        Self { stale: pool(|run| run.stale), failed: pool(|run| run.failed), latency, runs }
+        Self {
+            stale: pool(|run| run.stale),
+            failed: pool(|run| run.failed),
+            latency,
+            stalest_ms: runs.iter().filter_map(|run| run.stalest_ms).reduce(f64::max),
+            local_reads: pool(|run| run.local_reads),
+            per_request: TrafficPerRequest::of(runs.iter().map(|run| (run.traffic, run.failed.n))),
+            runs,
+        }
     }
 
     pub(crate) fn has_enough_seeds(&self) -> bool {
@@ -163,7 +186,7 @@ impl RepeatedRun {
     /// Adds the summary and the history of the next seed.
     pub fn add(&mut self, summary: RunSummary, history: &CompactHistory) {
         self.runs.push((&summary).into());
-        for samples in latencies(history, history.measured_from_ns(), MetricsSettings::default().timeout_ns) {
+        for samples in latencies(history, history.measured_from_ns()) {
             self.response_ms.extend(samples.response_ms);
             self.timeouts += samples.timeouts;
         }

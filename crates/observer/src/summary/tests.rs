@@ -53,6 +53,7 @@ pub(crate) fn small_summary() -> RunSummary {
     };
     let details = RunDetails {
         region_bytes: Vec::new(),
+        traffic: None,
         treatment: String::new(),
         faults: Vec::new(),
         linearizability: None,

@@ -22,6 +22,8 @@ pub struct ProbeResults {
     pub fresh_probes: u64,
     /// The number of the workload's own reads that were stale.
     pub stale_reads: u64,
+    /// The number of the workload's own reads that one replica answered alone.
+    pub single_replica_reads: u64,
     /// The fraction of fresh probes that the PBS model predicts from the simulation's message delays. `None`
     /// without traced reads, and if the probes continued the writer's session.
     pub predicted: Option<f64>,
@@ -49,6 +51,7 @@ impl ProbeResults {
             for read in operations.into_iter().filter(is_measured_read) {
                 let is_stale = stale.contains(&read.id);
                 results.stale_reads += u64::from(is_stale && !is_added(read));
+                results.single_replica_reads += u64::from(read.replicas.len() == 1 && !is_added(read));
                 if has_own_probes || is_added(read) {
                     results.probes += u64::from(read.is_answered() || shares_sessions);
                     results.fresh_probes += u64::from(read.is_answered() && !is_stale);

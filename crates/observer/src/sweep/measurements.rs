@@ -1,7 +1,7 @@
 //! Reduces the simulations of one configuration, one per seed, to staleness, failure and latency figures.
 
 use chinwag_history::metrics::{
-    LatencySamples, MetricsSettings, VisibilityCurve, VisibilitySamples, latencies, stale_rate,
+    LatencySamples, VisibilityCurve, VisibilitySamples, latencies, local_reads, stale_reads,
     uncontended_reads,
 };
 use chinwag_history::statistics::{
@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ProbeResults;
 use crate::experiment::ExperimentResults;
+use crate::summary::{Traffic, TrafficPerRequest};
 
 /// The results of one configuration, over all its seeds.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -38,6 +39,12 @@ pub struct SweepRun {
     pub reads: u64,
     /// The number of successful reads that missed an acknowledged write.
     pub stale: u64,
+    /// The [age of the stalest read](crate::summary::RunSummary::stalest_ms) in milliseconds.
+    pub stalest_ms: Option<f64>,
+    /// The number of successful reads that were [local](local_reads).
+    pub local_reads: u64,
+    /// The traffic between the nodes.
+    pub traffic: Option<Traffic>,
     /// The number of reads that were rejected or timed out.
     pub failed_reads: u64,
     /// The number of acknowledged writes.
@@ -53,7 +60,7 @@ pub struct SweepRun {
     pub mean_ms: Option<f64>,
 }
 
-/// Latencies in milliseconds. Timeouts count as at least one second, and rejected requests are excluded. A
+/// Latencies in milliseconds. Timeouts count with the time that the client waited, and rejected requests are excluded. A
 /// figure is `None` if there are [too few requests](chinwag_history::statistics::supports_quantile) for it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct LatencyStats {
@@ -110,11 +117,14 @@ impl LatencyStats {
 }
 
 impl From<ExperimentResults> for RunSamples {
-    fn from(ExperimentResults { history, compact_history, unsent, .. }: ExperimentResults) -> Self {
-        let settings = MetricsSettings::default();
+    fn from(ExperimentResults { history, compact_history, unsent, traffic, .. }: ExperimentResults) -> Self {
+        let (stale, stalest_ms) = stale_reads(&compact_history);
         let mut counts = SweepRun {
             seed: history.header.seed.unwrap_or_default(),
-            stale: stale_rate(&compact_history).count,
+            stale: stale.count,
+            stalest_ms,
+            local_reads: local_reads(&compact_history).count,
+            traffic,
             unsent,
             ..SweepRun::default()
         };
@@ -126,7 +136,7 @@ impl From<ExperimentResults> for RunSamples {
                 (true, false) => counts.failed_writes += 1,
             }
         }
-        let [reads, writes] = latencies(&compact_history, history.measured_from_ns, settings.timeout_ns);
+        let [reads, writes] = latencies(&compact_history, history.measured_from_ns);
         counts.mean_ms =
             average(&[&reads.response_ms[..], &writes.response_ms].concat()).map(round_to_microseconds);
         Self {
@@ -172,10 +182,31 @@ impl Measurements {
     /// Returns the fraction of the reads and writes sent that were rejected or timed out.
     #[must_use]
     pub fn failed(&self) -> Rate {
-        self.pooled(|run| {
-            let failed = run.failed_reads + run.failed_writes;
-            Rate::new(failed, failed + run.reads + run.writes)
-        })
+        self.pooled(|run| Rate::new(run.failed_reads + run.failed_writes, run.requests()))
+    }
+
+    /// Returns the fraction of the reads sent that were rejected or timed out.
+    #[must_use]
+    pub fn failed_reads(&self) -> Rate {
+        self.pooled(|run| Rate::new(run.failed_reads, run.failed_reads + run.reads))
+    }
+
+    /// Returns the fraction of successful reads that were [local](local_reads).
+    #[must_use]
+    pub fn local_reads(&self) -> Rate {
+        self.pooled(|run| Rate::new(run.local_reads, run.reads))
+    }
+
+    /// Returns the age of the stalest read of any seed, in milliseconds.
+    #[must_use]
+    pub fn stalest_ms(&self) -> Option<f64> {
+        self.runs.iter().filter_map(|run| run.stalest_ms).reduce(f64::max)
+    }
+
+    /// Returns the traffic between the nodes per request.
+    #[must_use]
+    pub fn per_request(&self) -> TrafficPerRequest {
+        TrafficPerRequest::of(self.runs.iter().map(|run| (run.traffic, run.requests())))
     }
 
     /// Returns the mean of [`SweepRun::mean_ms`] over the seeds that have one.
@@ -213,6 +244,10 @@ impl SweepRun {
     #[must_use]
     pub fn stale_rate(&self) -> Rate {
         Rate::new(self.stale, self.reads)
+    }
+
+    const fn requests(&self) -> u64 {
+        self.reads + self.failed_reads + self.writes + self.failed_writes
     }
 }
 

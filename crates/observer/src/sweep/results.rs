@@ -73,6 +73,9 @@ impl PointResult {
         }
         line["configuration"] = self.configuration.clone();
         line["stale_rate"] = json!(self.stale.rate);
+        line["stalest_ms"] = json!(self.measured.stalest_ms());
+        line["local_read_rate"] = json!(self.measured.local_reads().rate);
+        line["per_request"] = json!(self.measured.per_request());
         line["low"] = json!(self.stale.low);
         line["high"] = json!(self.stale.high);
         line["precision_reached"] = json!(self.precision_reached);
@@ -114,6 +117,10 @@ impl PointResult {
             ("fresh_99_ms", json!(fresh_after.and_then(|it| it.t_ms))),
             ("fresh_99_low_ms", json!(fresh_after.and_then(|it| it.low_ms))),
             ("fresh_99_high_ms", json!(fresh_after.and_then(|it| it.high_ms))),
+            ("stalest_ms", json!(measured.stalest_ms())),
+            ("local_read_rate", json!(measured.local_reads().rate)),
+            ("messages_per_request", json!(measured.per_request().messages)),
+            ("bytes_per_request", json!(measured.per_request().bytes)),
         ];
         let cell = |(name, value): (&'a str, Value)| match value {
             _ if name == "latency" => (name, self.latency.clone()),
@@ -180,7 +187,7 @@ impl SweepResults {
 /// Returns the settings that every result lists.
 fn common_settings(spec: &ExperimentSpec) -> [(&'static str, Value); 8] {
     let nodes = spec.shape().names().len();
-    let r = Treatment { is_strict: false, ..spec.treatment() }.to_string();
+    let r = Treatment { is_strict: false, max_staleness: None, ..spec.treatment() }.to_string();
     [
         ("nodes", json!(nodes)),
         ("n", json!(spec.replication.replication_factor())),

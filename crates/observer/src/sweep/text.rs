@@ -5,6 +5,7 @@ use chinwag_history::text::{decimal, interval, percent, threshold_time};
 use super::{Measurements, PointResult, SweepResults, SweepRow, SweepSummary};
 use crate::conditions::describe_settings;
 use crate::spec::Precision;
+use crate::table::stalest_cell;
 
 /// The indexes of the probabilities 90 % and 99 % among the thresholds of a t-visibility curve.
 pub(crate) const FRESH_90: usize = 1;
@@ -24,6 +25,20 @@ impl SweepRow<'_> {
         "unsent",
         "reads",
     ];
+
+    /// The headings of [`read_cells`](Self::read_cells).
+    pub const READ_HEADINGS: [&'static str; 5] =
+        ["stalest read", "local reads", "failed reads", "messages / request", "bytes / request"];
+
+    /// Formats the figures of the second table, which shows how the reads were served, and at what cost.
+    #[must_use]
+    pub fn read_cells(&self) -> [String; 5] {
+        let measured = &self.point.measured;
+        let [messages, bytes] = measured.per_request().cells();
+        let [local, failed] =
+            [measured.local_reads(), measured.failed_reads()].map(|share| percent(share.rate));
+        [stalest_cell(measured.stalest_ms()), local, failed, messages, bytes]
+    }
 
     /// Returns the row's name, followed by the marks that [`SweepSummary::legend`] explains.
     #[must_use]

@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use chinwag_history::statistics::Rate;
 use chinwag_observer::advise::AdviceVerdict::{Inconclusive, Meets, Misses};
-use chinwag_observer::advise::{AdviceQuery, CandidateResult, InconclusiveReason, QuorumCandidate};
+use chinwag_observer::advise::{
+    AdviceQuery, AdviceVerdict, CandidateResult, InconclusiveReason, QuorumCandidate,
+};
 use chinwag_observer::spec::{ExperimentFile, SamplingPlan};
 use chinwag_observer::sweep::{Measurements, ProbeResults, SweepRun};
 
 const SLOW_LINKS: &str = "duration = '500ms'\ntopology.nodes = 3\nlinks.latency = '20ms'";
-const R1_W1: QuorumCandidate = QuorumCandidate { n: 3, r: 1, w: 1 };
+const R1_W1: QuorumCandidate = QuorumCandidate { n: 3, r: 1, w: 1, max_staleness: None };
 
 /// Returns a query on the experiment file `text`.
 pub(crate) fn query(text: &str, target_freshness: f64, within_ms: u64) -> AdviceQuery {
@@ -25,7 +27,7 @@ pub(crate) fn query(text: &str, target_freshness: f64, within_ms: u64) -> Advice
 
 /// Evaluates a candidate from five runs.
 pub(crate) fn probe(query: &AdviceQuery, [n, r, w]: [u8; 3]) -> (CandidateResult, Measurements) {
-    let candidate = QuorumCandidate { n, r, w };
+    let candidate = QuorumCandidate { n, r, w, max_staleness: None };
     let measured = (1..=5).map(|seed| query.configuration(candidate).sample(seed).unwrap()).collect();
     (query.evaluate(candidate, &measured), measured)
 }
@@ -36,9 +38,24 @@ fn run(stale_probes: u64, stale_reads: u64, predicted: f64) -> SweepRun {
         probes: 200,
         fresh_probes: 200 - stale_probes,
         stale_reads,
+        single_replica_reads: 0,
         predicted: Some(predicted),
     };
     SweepRun { reads: 1000, freshness: Some(results), ..SweepRun::default() }
+}
+
+#[test]
+fn bounded_reads_are_a_candidate_that_must_save_round_trips() {
+    let text = "duration = '5s'\ntopology.nodes = 3\nlinks.latency = '40ms'\nworkload.rate = 100";
+    for (within_ms, verdict) in [(400, Meets), (50, AdviceVerdict::NoGain)] {
+        let query = query(text, 0.9, within_ms);
+        let candidate = query.candidates(3)[3];
+        assert_eq!(candidate.to_string(), format!("N=3 R=2 W=2 within {within_ms}ms"));
+        let measured = (1..=5).map(|seed| query.configuration(candidate).sample(seed).unwrap()).collect();
+        let result = query.evaluate(candidate, &measured);
+        assert_eq!((result.verdict, result.fresh), (verdict, Some(1.0)), "{result:?}");
+    }
+    assert!(query(text, 0.9, 39).candidates(3).iter().all(|candidate| candidate.max_staleness.is_none()));
 }
 
 #[test]

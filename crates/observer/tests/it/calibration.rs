@@ -10,6 +10,7 @@ mod inventory;
 mod load;
 mod network;
 mod node_metrics;
+mod reads;
 mod staleness;
 mod table;
 

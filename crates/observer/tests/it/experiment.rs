@@ -1,6 +1,7 @@
 //! Tests of the experiment runner: an experiment with a broken mechanism reports violations, and the same
 //! experiment without the defect reports none.
 
+mod bounded_staleness;
 mod data_types;
 mod delays;
 mod disk_faults;
@@ -27,8 +28,8 @@ use chinwag_history::invariants::{
     unwritten_values,
 };
 use chinwag_node::BucketKind;
-use chinwag_node::ReadRepair;
 use chinwag_node::membership::Preset;
+use chinwag_node::{ReadPolicy, ReadRepair};
 use chinwag_observer::experiment::{ClusterPlan, ClusterShape, Experiment, ExperimentResults, RunOptions};
 use chinwag_observer::workload::{
     ArrivalProcess, KeyDistribution, SessionRouting, ValueSize, Workload, WorkloadKeys, YcsbWorkload,
@@ -69,7 +70,10 @@ fn stuck_ring_change_and_disjoint_quorums_are_detected() {
         ]
     "#;
     let play = |scenario: &str, primaries| {
-        let plan = ClusterPlan { read_repair: ReadRepair::Off, ..ClusterPlan::new(ClusterShape::Nodes(5)) };
+        let plan = ClusterPlan {
+            read_policy: ReadPolicy::with_repair(ReadRepair::Off),
+            ..ClusterPlan::new(ClusterShape::Nodes(5))
+        };
         run_with_workload(plan, scenario, |workload| {
             (workload.consistency, workload.strict) = (vec![(ConsistencyLevel::Quorum, 1.0)], primaries)
         })
@@ -92,7 +96,7 @@ fn stuck_ring_change_and_disjoint_quorums_are_detected() {
 fn run(scenario: &str, repairs: bool) -> ExperimentResults {
     let cluster = ClusterPlan {
         anti_entropy: repairs.then_some(Duration::from_secs(2)),
-        read_repair: if repairs { ReadRepair::Background } else { ReadRepair::Off },
+        read_policy: ReadPolicy::with_repair(if repairs { ReadRepair::Background } else { ReadRepair::Off }),
         hinted_handoff: repairs,
         ..ClusterPlan::new(ClusterShape::Nodes(4))
     };
@@ -185,7 +189,7 @@ fn a_healed_cluster_keeps_no_tombstone() {
 fn divergence_is_seen_for_as_long_as_it_lasts() {
     let cluster = ClusterPlan {
         anti_entropy: Some(Duration::from_secs(1)),
-        read_repair: ReadRepair::Off,
+        read_policy: ReadPolicy::with_repair(ReadRepair::Off),
         hinted_handoff: false,
         ..ClusterPlan::new(ClusterShape::Nodes(4))
     };
@@ -215,8 +219,10 @@ fn corrected_clock_does_not_delay_anti_entropy() {
     let skewed = SPLIT_IN_TWO.replace("[[step]]\nat = \"13s\"", "[[step]]\nat = \"2s\"\nclock_jump = { node = \"node0\", by = \"1m\" }\n\n[[step]]\nat = \"12s\"\nclock_skew = { node = \"node0\", by = \"0s\" }\n\n[[step]]\nat = \"13s\"");
     assert_ne!(skewed, SPLIT_IN_TWO);
     let plan = ClusterPlan::new(ClusterShape::Nodes(4));
-    let results =
-        run_on(ClusterPlan { read_repair: ReadRepair::Off, hinted_handoff: false, ..plan }, &skewed);
+    let results = run_on(
+        ClusterPlan { read_policy: ReadPolicy::with_repair(ReadRepair::Off), hinted_handoff: false, ..plan },
+        &skewed,
+    );
     assert_eq!(results.violations, []);
     let after = results.converged_after.unwrap();
     assert!(after < Duration::from_secs(30), "{after:?}");
@@ -253,7 +259,7 @@ fn lost_disk_shows_as_divergence_immediately() {
     let after_crash = |scenario: &str| {
         let plan = ClusterPlan {
             anti_entropy: None,
-            read_repair: ReadRepair::Off,
+            read_policy: ReadPolicy::with_repair(ReadRepair::Off),
             hinted_handoff: false,
             ..ClusterPlan::new(ClusterShape::Nodes(3))
         };
@@ -286,7 +292,7 @@ fn probes_read_from_another_node_after_the_planned_delay() {
         .collect();
     let cluster = ClusterPlan {
         anti_entropy: None,
-        read_repair: ReadRepair::Off,
+        read_policy: ReadPolicy::with_repair(ReadRepair::Off),
         hinted_handoff: false,
         ..ClusterPlan::new(ClusterShape::Nodes(3))
     };
@@ -408,7 +414,11 @@ fn run_with_restart_at(time: Duration) -> History {
         ..YcsbWorkload::C.apply_to(workload)
     };
     let shape = ClusterShape::Preset(Preset::FourNode, Preset::FourNode.n());
-    let cluster = ClusterPlan { anti_entropy: None, read_repair: ReadRepair::Off, ..ClusterPlan::new(shape) };
+    let cluster = ClusterPlan {
+        anti_entropy: None,
+        read_policy: ReadPolicy::with_repair(ReadRepair::Off),
+        ..ClusterPlan::new(shape)
+    };
     let configuration = serde_json::Value::Null;
     let scenario = Scenario::parse(&scenario).unwrap();
     Experiment { cluster, scenario, workload, keys, seed: 7, configuration }

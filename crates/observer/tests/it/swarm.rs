@@ -1,4 +1,5 @@
-//! Tests of the swarm test: its first seeds pass, and it notices the absence of the rules for expiry.
+//! Tests of the swarm test: its first seeds pass, and it notices the absence of the rules for expiry and for
+//! bounded reads.
 
 use chinwag_observer::experiment::SwarmRun;
 use chinwag_safety::SafetyRule;
@@ -40,4 +41,9 @@ fn reclamation_by_a_fast_clock_is_found() {
 #[test]
 fn a_write_that_drops_expired_entries_is_found() {
     assert_found_without(SafetyRule::WriteKeepsExpired);
+}
+
+#[test]
+fn a_read_beyond_its_bound_is_found() {
+    assert_found_without(SafetyRule::SafeTimeNeedsCoverage);
 }

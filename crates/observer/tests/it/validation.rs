@@ -18,7 +18,7 @@ use std::time::Duration;
 use chinwag_client::RequestError;
 use chinwag_fuzz_net::{FaultTable, Latency, LinkFaults, NodeSelector};
 use chinwag_history::history::{ConsistencyLevel, History, HistoryHeader, Operation, OperationKind};
-use chinwag_node::ReadRepair;
+use chinwag_node::{ReadPolicy, ReadRepair};
 use chinwag_observer::experiment::{
     ClientSession, Cluster, ClusterPlan, ClusterShape, ExperimentError, NodeClient,
 };
@@ -90,7 +90,7 @@ impl ModelValidation {
         let shape = ClusterShape::Nodes(NODES);
         let plan = ClusterPlan {
             anti_entropy: None,
-            read_repair: ReadRepair::Off,
+            read_policy: ReadPolicy::with_repair(ReadRepair::Off),
             hinted_handoff: false,
             ..ClusterPlan::new(shape)
         };

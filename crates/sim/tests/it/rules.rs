@@ -3,6 +3,7 @@
 
 mod access;
 mod backup;
+mod bounded_staleness;
 mod buckets;
 mod guarantees;
 mod read_policies;

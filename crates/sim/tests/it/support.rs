@@ -74,7 +74,7 @@ impl TestNet {
         config.listen = self.testbed.borrow().listen_address(self.starts.replace(self.starts.get() + 1));
         let base =
             self.testbed.borrow_mut().environment(config.name.as_str(), &mut self.rng.borrow_mut()).unwrap();
-        let clock = Arc::new(NodeClock { true_time: base.clock, manual });
+        let clock = manual.applied_to(base.clock);
         let node = Box::pin(Node::start(config, &secret(), Environment { clock, engine, ..base })).await?;
         Ok(TestNode { node, net: self.clone() })
     }
@@ -131,6 +131,11 @@ impl ManualClock {
     /// Creates a clock that is `millis` ahead of the true time, or behind it if `millis` is negative.
     pub(crate) fn off_by(millis: i64) -> Arc<Self> {
         Arc::new(Self { offset_ms: millis, advanced_ms: 0.into() })
+    }
+
+    /// Returns a node's clock, which shows `true_time` with this clock's changes.
+    pub(crate) fn applied_to(self: &Arc<Self>, true_time: Arc<dyn WallClock>) -> Arc<dyn WallClock> {
+        Arc::new(NodeClock { true_time, manual: self.clone() })
     }
 
     /// Lets time pass as if the machine had been suspended, so that cluster time advances too.

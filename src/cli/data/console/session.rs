@@ -362,6 +362,7 @@ mod tests {
             ttl: None,
             waited: None,
             staleness: None,
+            staleness_bound: None,
         }
     }
 

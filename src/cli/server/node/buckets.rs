@@ -21,6 +21,7 @@ struct BucketTable {
     read_fanout: ReadFanout,
     speculative_retry: Option<String>,
     read_repair: Option<ReadRepair>,
+    max_staleness: Option<String>,
 }
 
 /// A `[buckets.NAME]` table is invalid. The node was not started.
@@ -87,17 +88,15 @@ impl BucketTable {
                 source,
             })
         };
+        let duration_or_off = |setting, text: &Option<String>| {
+            text.as_ref().filter(|text| *text != "off").map(|text| duration(setting, text)).transpose()
+        };
         let retry =
             self.speculative_retry.as_ref().map(|text| duration("speculative-retry", text)).transpose()?;
         Ok(Bucket {
             kind: self.kind,
             n: self.n.map(replication_factor).transpose()?,
-            ttl: self
-                .ttl
-                .as_ref()
-                .filter(|text| *text != "off")
-                .map(|text| duration("ttl", text))
-                .transpose()?,
+            ttl: duration_or_off("ttl", &self.ttl)?,
             value_bytes_max: self.value_bytes_max,
             siblings_max: self.siblings_max,
             db: self.db,
@@ -106,6 +105,7 @@ impl BucketTable {
                 fanout: self.read_fanout,
                 speculative_retry: retry.unwrap_or(ReadPolicy::DEFAULT.speculative_retry),
                 repair: self.read_repair,
+                max_staleness: duration_or_off("max-staleness", &self.max_staleness)?,
             },
             ..Bucket::new(name)
         })

@@ -211,7 +211,7 @@ impl AdapterCapabilities {
             }
             // These names have another meaning in `--consistency`.
             let name = level.to_string();
-            if name == "mixed" || name.starts_with("strict_") {
+            if name == "mixed" || name.starts_with("strict_") || name.contains("_within_") {
                 return Err(InvalidCapabilities::ReservedName(name));
             }
         }

@@ -190,6 +190,7 @@ fn mutable_settings(bucket: &Bucket) -> BucketSettings {
         read_fanout: Some(bucket.read_policy.fanout),
         speculative_retry: Some(bucket.read_policy.speculative_retry),
         read_repair: bucket.read_policy.repair,
+        max_staleness: Some(bucket.read_policy.max_staleness.unwrap_or_default()),
     }
 }
 

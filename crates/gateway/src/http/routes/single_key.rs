@@ -3,8 +3,8 @@
 use crate::documents::{Collection, KeyDocument};
 use crate::http::call::Access;
 use crate::http::parameters::{
-    BUCKET, CONSISTENCY, CONTEXT, ETAG, FLAG_SCHEMA, KEY, KEY_IN_QUERY, Parameter, ParameterLocation,
-    SESSION, STALENESS, STRICT, TEXT_SCHEMA, TIMEOUT, parameter,
+    BUCKET, CONSISTENCY, CONTEXT, DURATION_OR_OFF_SCHEMA, ETAG, FLAG_SCHEMA, KEY, KEY_IN_QUERY,
+    MAX_STALENESS, Parameter, ParameterLocation, SESSION, STALENESS, STRICT, TEXT_SCHEMA, TIMEOUT, parameter,
 };
 use crate::http::problem::Code;
 use crate::http::route::{MediaType, RAW, ResponseSpec, Route, json_of};
@@ -13,7 +13,7 @@ use crate::http::{keys, typed};
 const TTL: Parameter = parameter(
     ParameterLocation::Query,
     "ttl",
-    r#"{"type": "string", "pattern": "^(off|[1-9][0-9]{0,12}(ms|s|m|h|d))$"}"#,
+    DURATION_OR_OFF_SCHEMA,
     "The value's time to live, such as `30m`, or `off` for no expiry. The default is the bucket's. Registers \
      cannot expire.",
 );
@@ -22,6 +22,13 @@ const TTL_MS: Parameter = parameter(
     "Chinwag-TTL-Ms",
     r#"{"type": "integer", "minimum": 1}"#,
     "The milliseconds until the key expires. Absent if the key does not expire.",
+);
+const STALENESS_BOUND_MS: Parameter = parameter(
+    ParameterLocation::Header,
+    "Chinwag-Staleness-Bound-Ms",
+    r#"{"type": "integer", "minimum": 0}"#,
+    "The staleness that the result is proven not to exceed, in milliseconds, if the read had a maximum staleness. \
+     A response with status 404 has this header too.",
 );
 const TYPE: Parameter = parameter(
     ParameterLocation::Header,
@@ -93,11 +100,12 @@ const fn apply_parameters(key: Parameter) -> [Parameter; 6] {
     [BUCKET, key, CONSISTENCY, TIMEOUT, STRICT, SESSION]
 }
 
-const fn read_parameters(key: Parameter) -> [Parameter; 9] {
+const fn read_parameters(key: Parameter) -> [Parameter; 10] {
     [
         BUCKET,
         key,
         CONSISTENCY,
+        MAX_STALENESS,
         TIMEOUT,
         STRICT,
         SESSION,
@@ -160,13 +168,13 @@ pub(super) const GET: Route = Route {
             200,
             "The key has exactly one value. A set or a hash is returned as JSON.",
             &[RAW, json_of::<Collection>()],
-            &[CONTEXT, SESSION, ETAG, STALENESS, DOT, TYPE, TTL_MS],
+            &[CONTEXT, SESSION, ETAG, STALENESS, STALENESS_BOUND_MS, DOT, TYPE, TTL_MS],
         ),
         ResponseSpec(
             300,
             "The key has several concurrent values (siblings).",
             &[json_of::<KeyDocument>(), MediaType("multipart/mixed", None)],
-            &[CONTEXT, SESSION, STALENESS, TTL_MS],
+            &[CONTEXT, SESSION, STALENESS, STALENESS_BOUND_MS, TTL_MS],
         ),
         ResponseSpec(304, "The register's version matches If-None-Match.", &[], &[SESSION, ETAG]),
     ],

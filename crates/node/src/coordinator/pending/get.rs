@@ -21,7 +21,7 @@ use crate::cluster::view::{ClusterView, PerReplica, ReplicaTarget};
 use crate::cluster::wire::ReadOptions;
 use crate::coordinator::error::ReplicaError;
 use crate::coordinator::quorum::{ReadQuorum, ReplicaResult};
-use crate::coordinator::read_policy::SpareReplicas;
+use crate::coordinator::read_policy::{ReadPurpose, SpareReplicas};
 use crate::coordinator::session::SessionRead;
 use crate::coordinator::staleness::{StalenessCounts, SuspectRead};
 use crate::key_location::KeyLocation;
@@ -36,8 +36,8 @@ pub(in crate::coordinator) struct PendingGet<A> {
     pub(in crate::coordinator) read_quorum: ReadQuorum,
     /// The session's read state, until the client has its response.
     pub(in crate::coordinator) session: Option<Box<SessionRead>>,
-    /// True for the read before a typed write. Such a read does not count in the staleness statistics.
-    pub(in crate::coordinator) precedes_write: bool,
+    /// Why the key is read. The read before a typed write does not count in the staleness statistics.
+    pub(in crate::coordinator) purpose: ReadPurpose,
     /// The estimated round-trip time to the client.
     pub(in crate::coordinator) client_round_trip: Duration,
     pub(in crate::coordinator) spares: SpareReplicas,
@@ -60,7 +60,7 @@ impl<A> PendingGet<A> {
             client,
             read_quorum: ReadQuorum::new(requirement),
             session,
-            precedes_write: false,
+            purpose: ReadPurpose::Get,
             client_round_trip: Duration::ZERO,
             spares: SpareReplicas::default(),
             read_repair,
@@ -196,7 +196,7 @@ impl<A> PendingGet<A> {
         actions: &mut CoordinatorActions<A>,
     ) {
         let state = self.read_quorum.visible(merged.clone());
-        if !self.precedes_write {
+        if self.purpose != ReadPurpose::BeforeWrite {
             self.read_quorum.record_returned(state.clone());
         }
         let outcome = GetOutcome {

@@ -7,9 +7,10 @@ use chinwag_protocol::staleness::{FreshnessCounts, StaleReads, Staleness};
 use chinwag_protocol::wire::Consistency;
 use chinwag_storage::BucketId;
 
-/// The staleness verdicts since the node started, with histograms of the age of stale reads.
+/// The staleness verdicts since the node started, with histograms of the age of stale reads. The level `None`
+/// stands for the gets with a maximum staleness that one replica answered alone.
 #[derive(Debug, Default)]
-pub(crate) struct StalenessCounts(BTreeMap<(BucketId, Consistency), (StaleReads, Histogram)>);
+pub(crate) struct StalenessCounts(BTreeMap<(BucketId, Option<Consistency>), (StaleReads, Histogram)>);
 
 impl StalenessCounts {
     pub(crate) fn count(
@@ -19,14 +20,7 @@ impl StalenessCounts {
         level: Consistency,
         verdict: Staleness,
     ) {
-        let (StaleReads { verdicts, .. }, ages) = self.0.entry((bucket, level)).or_insert_with(|| {
-            let reads = StaleReads {
-                bucket: bucket_name.to_owned(),
-                consistency: level.to_string(),
-                verdicts: FreshnessCounts::default(),
-            };
-            (reads, Histogram::default())
-        });
+        let (StaleReads { verdicts, .. }, ages) = self.entry(bucket, bucket_name, Some(level));
         match verdict {
             Staleness::Fresh => verdicts.fresh += 1,
             Staleness::Unverified => verdicts.unverified += 1,
@@ -37,6 +31,27 @@ impl StalenessCounts {
                 ages.observe(age);
             }
         }
+    }
+
+    /// Counts a get that one replica answered within its maximum staleness. No other replica was compared.
+    pub(crate) fn count_bounded(&mut self, bucket: BucketId, bucket_name: &str) {
+        self.entry(bucket, bucket_name, None).0.verdicts.unverified += 1;
+    }
+
+    fn entry(
+        &mut self,
+        bucket: BucketId,
+        name: &str,
+        level: Option<Consistency>,
+    ) -> &mut (StaleReads, Histogram) {
+        self.0.entry((bucket, level)).or_insert_with(|| {
+            let reads = StaleReads {
+                bucket: name.to_owned(),
+                consistency: level.map_or_else(|| "bounded".to_owned(), |level| level.to_string()),
+                verdicts: FreshnessCounts::default(),
+            };
+            (reads, Histogram::default())
+        })
     }
 
     pub(crate) fn reads(&self) -> Vec<StaleReads> {

@@ -14,7 +14,13 @@ chinwag_protocol::describe_metrics! {
         "Gets coordinated by this node, by staleness verdict. A `stale` read missed a write that was \
          acknowledged before the read began, and a `fresh` read did not. The other reads may have been \
          stale: `undecided` means that the order of the read and an acknowledgement is unknown, and \
-         `unverified` that some replicas did not respond.";
+         `unverified` that some replicas did not respond. The level `bounded` has the gets with a maximum \
+         staleness that one replica answered alone, which are all `unverified`.";
+    BOUNDED_READS = Counter("chinwag_bounded_reads_total", ["served_by"]),
+        "Gets with a maximum staleness that this node coordinated. `replica` means that one replica proved the \
+         bound and answered alone, and `quorum` that the get continued as a strict read.";
+    SAFE_TIME_REQUESTS = Counter("chinwag_safe_time_requests_total", []),
+        "Requests for replica clocks that this node sent in order to prove the staleness of gets.";
     STALE_READ_AGE = Histogram("chinwag_stale_read_age_seconds", ["bucket", "level"]),
         "Time from the acknowledgement of the oldest write that a stale read missed to the start of the \
          read.";

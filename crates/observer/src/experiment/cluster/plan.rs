@@ -7,7 +7,7 @@ use std::time::Duration;
 use chinwag_history::history::{DataModel, Region};
 use chinwag_node::membership::{KeySpace, Name, NodeId, Partitions, Preset, ReplicationFactor, Tokens};
 use chinwag_node::topology::{ClusterConfiguration, ReplicaGroup};
-use chinwag_node::{Bucket, BucketKind, Buckets, Config, ReadFanout, ReadPolicy, ReadRepair, buckets};
+use chinwag_node::{Bucket, BucketKind, Buckets, Config, ReadPolicy, ReadRepair, buckets};
 
 use crate::experiment::typed::WorkloadDataType;
 
@@ -20,12 +20,8 @@ pub struct ClusterPlan {
     pub partitions: Option<Partitions>,
     /// The mean interval between a node's anti-entropy rounds. `None` disables anti-entropy.
     pub anti_entropy: Option<Duration>,
-    /// The replicas to which a get is sent.
-    pub read_fanout: ReadFanout,
-    /// How long a get waits for a replica before it contacts another one. See [`ReadPolicy`] for the range.
-    pub speculative_retry: Duration,
-    /// When a get updates stale replicas.
-    pub read_repair: ReadRepair,
+    /// How gets use the replicas, in every bucket that does not have registers.
+    pub read_policy: ReadPolicy,
     /// Whether hinted handoff is enabled.
     pub hinted_handoff: bool,
     /// The kind of the default bucket, which determines how concurrent writes are resolved.
@@ -50,9 +46,7 @@ impl ClusterPlan {
             shape,
             partitions: None,
             anti_entropy,
-            read_fanout: ReadPolicy::DEFAULT.fanout,
-            speculative_retry: ReadPolicy::DEFAULT.speculative_retry,
-            read_repair: ReadRepair::Background,
+            read_policy: ReadPolicy::with_repair(ReadRepair::Background),
             hinted_handoff: true,
             kind: BucketKind::Siblings,
             data_type: WorkloadDataType::Counter,
@@ -75,21 +69,9 @@ impl ClusterPlan {
         self.kind.has_registers()
     }
 
-    /// Returns the read policy of a bucket of `kind`.
-    pub(in crate::experiment) const fn read_policy(&self, kind: BucketKind) -> ReadPolicy {
-        if kind.has_registers() {
-            return ReadPolicy::DEFAULT;
-        }
-        ReadPolicy {
-            fanout: self.read_fanout,
-            speculative_retry: self.speculative_retry,
-            repair: Some(self.read_repair),
-        }
-    }
-
     /// Returns the nodes' bucket table.
     pub(super) fn buckets(&self) -> Buckets {
-        let read_policy = self.read_policy(self.kind);
+        let read_policy = self.read_policy.for_kind(self.kind);
         Buckets::new([Bucket { kind: self.kind, read_policy, ..Bucket::new(buckets::DEFAULT) }])
             .expect("the delay of a speculative retry is in its range")
     }

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use chinwag_protocol::staleness::MaxStaleness;
 use chinwag_protocol::typed::TypedOp;
 use chinwag_protocol::wire::{Mutation, PutRequest, Request};
 use serde::{Deserialize, Serialize};
@@ -65,6 +66,7 @@ impl SwarmFeature {
     /// Returns the reason if no case sends such requests.
     pub fn of_request(request: &Request) -> Result<Self, &'static str> {
         match request {
+            Request::Get { max_staleness: MaxStaleness::Bound(_), .. } => Ok(Self::BoundedReads),
             Request::Get { .. }
             | Request::Put(PutRequest { mutation: Mutation::Put { expiry: None, .. }, .. }) => {
                 Ok(Self::Siblings)

@@ -1,5 +1,6 @@
 //! The cases of the swarm test. A case ends early if a fault prevents the state that it needs.
 
+mod bounded;
 mod collections;
 mod operator;
 mod values;
@@ -44,6 +45,7 @@ pub(super) async fn run(feature: SwarmFeature, case: &mut Case<'_>) -> CaseResul
         SwarmFeature::Ttls => values::expire(case).await,
         SwarmFeature::Registers => values::change_register(case).await,
         SwarmFeature::Sessions => values::read_own_write(case).await,
+        SwarmFeature::BoundedReads => bounded::read_within_bound(case).await,
         SwarmFeature::Listings => values::list_and_watch(case).await,
         SwarmFeature::BucketDeletion => operator::recreate_bucket(case).await,
         SwarmFeature::Revocation => operator::revoke(case).await,

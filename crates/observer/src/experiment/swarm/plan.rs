@@ -5,7 +5,7 @@ use std::time::Duration;
 use chinwag_fuzz_net::DiskSettings;
 use chinwag_history::history::Region;
 use chinwag_node::membership::Partitions;
-use chinwag_node::{ReadFanout, ReadRepair};
+use chinwag_node::{ReadFanout, ReadPolicy, ReadRepair};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use serde::{Deserialize, Serialize};
@@ -45,6 +45,8 @@ pub enum SwarmFeature {
     Registers,
     /// Reads of a session's own writes on other nodes.
     Sessions,
+    /// Reads with a maximum staleness.
+    BoundedReads,
     /// Listings and watches.
     Listings,
     /// The deletion of a bucket, and the creation of another with the same name.
@@ -134,6 +136,8 @@ pub(super) struct SwarmPlan {
     /// The only node that loses data, leaves the ring or has a wrong clock. The guarantees assume that these
     /// faults affect a minority.
     pub(super) victim: String,
+    /// The maximum staleness of bounded reads. The smallest bound of a run decides how often the nodes refresh.
+    pub(super) max_staleness: Duration,
 }
 
 impl SwarmPlan {
@@ -157,14 +161,18 @@ impl SwarmPlan {
         let cluster = ClusterPlan {
             partitions: Partitions::new(pick(rng, &[1, 4, 8])).ok(),
             anti_entropy: Some(Duration::from_secs(pick(rng, &[2, 10]))),
-            read_fanout: pick(rng, &ReadFanout::ALL),
-            speculative_retry: Duration::from_millis(pick(rng, &[1, 50])),
-            read_repair: pick(rng, &ReadRepair::ALL),
+            read_policy: ReadPolicy {
+                fanout: pick(rng, &ReadFanout::ALL),
+                speculative_retry: Duration::from_millis(pick(rng, &[1, 50])),
+                repair: Some(pick(rng, &ReadRepair::ALL)),
+                max_staleness: None,
+            },
             hinted_handoff: rng.random(),
             regions: (0..zone_count).map(zone).collect(),
             ..ClusterPlan::new(shape)
         };
-        Self { cluster, features, faults, victim: pick(rng, &nodes), nodes }
+        let max_staleness = Duration::from_millis(pick(rng, &[500, 2000, 10_000]));
+        Self { cluster, features, faults, max_staleness, victim: pick(rng, &nodes), nodes }
     }
 
     pub(super) fn has(&self, fault: SwarmFault) -> bool {
@@ -190,7 +198,9 @@ impl SwarmPlan {
     }
 
     pub(super) fn describe_cluster(&self) -> String {
-        let ClusterPlan { regions, read_fanout, read_repair, hinted_handoff, .. } = &self.cluster;
+        let ClusterPlan { regions, read_policy, hinted_handoff, .. } = &self.cluster;
+        let read_fanout = read_policy.fanout;
+        let read_repair = read_policy.repair.unwrap_or_default();
         format!(
             "{} nodes, {} zones, read fan-out: {read_fanout}, read repair: {read_repair}, \
              hinted handoff: {hinted_handoff}",

@@ -16,8 +16,8 @@ use chinwag_fuzz_net::{
     DiskFault, DiskFile, DiskSettings, FaultTable, FileCorruption, IoFaultKind, NodeSupervisor as _,
     RingAction,
 };
-use chinwag_node::ReadRepair;
 use chinwag_node::storage::{ColumnFamily, RESTORED_FILE};
+use chinwag_node::{ReadPolicy, ReadRepair};
 use chinwag_sim::{Disks, Testbed, virtual_time_runtime};
 use tokio::time::{Instant, sleep};
 
@@ -100,7 +100,7 @@ impl Fixture {
         let data = disks.data_directory(SUBJECT).unwrap();
         let plan = ClusterPlan {
             anti_entropy: None,
-            read_repair: ReadRepair::Off,
+            read_policy: ReadPolicy::with_repair(ReadRepair::Off),
             ..ClusterPlan::new(ClusterShape::Nodes(5))
         };
         let cluster =

@@ -58,7 +58,19 @@ fn draw(rng: &mut StdRng, base: f64, effects: [f64; 10]) -> Repetitions {
         });
         let failed = Rate::new(stale / 2, 2 * READS);
         let stale = Rate::new(stale, READS);
-        Repetition { seed: Some(seed), stale, failed, reads, writes, faults: 0, unsent: 0, bottleneck: None }
+        Repetition {
+            seed: Some(seed),
+            stale,
+            failed,
+            reads,
+            writes,
+            faults: 0,
+            unsent: 0,
+            bottleneck: None,
+            stalest_ms: None,
+            local_reads: Rate::new(0, READS),
+            traffic: None,
+        }
     });
     Repetitions::new(runs.collect(), LatencyPercentiles::default())
 }

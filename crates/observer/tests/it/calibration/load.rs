@@ -222,7 +222,7 @@ fn open_loop_reports_the_planted_responses() {
         ("levels.timeline.max_ms", latency(1000.0)),
     ];
     add_rows(&mut table, &summary, "the first cycle", &first_bucket);
-    let by_second = MetricsSettings { bucket_ns: Some(1_000_000_000), ..MetricsSettings::default() };
+    let by_second = MetricsSettings { bucket_ns: Some(1_000_000_000) };
     let bucket = &measure(&results.compact_history, &by_second).levels[0].timeline[2];
     table.row("levels.timeline.at_ms", "the third second", Exactly(2000.0), bucket.at_ms);
     table.row("levels.timeline.p99_ms", "the third second", latency(1000.0), bucket.p99_ms.unwrap());

@@ -101,6 +101,23 @@ fn request_metrics_match_the_requests() {
 }
 
 #[test]
+fn metrics_of_bounded_reads_match_the_reads() {
+    Fixture::run("node-bounded", default_settings, async |fixture| {
+        let client = fixture.client("a", Quorum).max_staleness(Duration::from_millis(400));
+        for _ in 0..4 {
+            client.get("key").await.unwrap();
+            sleep(Duration::from_millis(240)).await;
+        }
+        fixture.begin_case("a", "Four gets within 400 ms, of which the first has no proof yet").await;
+        fixture.expect("bounded_reads_total quorum", Exactly(1.0));
+        fixture.expect("bounded_reads_total replica", Exactly(3.0));
+        fixture.expect("reads_total default bounded unverified", Exactly(3.0));
+        fixture.begin_case("a", "Two peers are asked every 100 ms, for 960 ms").await;
+        fixture.expect("safe_time_requests_total", Exactly(20.0));
+    });
+}
+
+#[test]
 fn membership_and_hint_metrics_match_an_outage() {
     let configure: fn(&mut Config) = |config| config.repair.anti_entropy = None;
     Fixture::run("node-outage", configure, async |fixture| {

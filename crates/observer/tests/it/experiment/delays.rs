@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use chinwag_history::history::{ConsistencyLevel, Operation};
 use chinwag_history::predict::{ComparisonSettings, MeasuredDelays, TimeBinning};
-use chinwag_node::ReadRepair;
+use chinwag_node::{ReadPolicy, ReadRepair};
 use chinwag_observer::experiment::ClusterPlan;
 
 use super::{ClusterShape, run_on};
@@ -24,7 +24,11 @@ latency = "5ms"
 "#;
 
 fn quiet(read_repair: ReadRepair) -> Vec<Operation> {
-    let cluster = ClusterPlan { anti_entropy: None, read_repair, ..ClusterPlan::new(ClusterShape::Nodes(4)) };
+    let cluster = ClusterPlan {
+        anti_entropy: None,
+        read_policy: ReadPolicy::with_repair(read_repair),
+        ..ClusterPlan::new(ClusterShape::Nodes(4))
+    };
     run_on(cluster, QUIET).history.operations
 }
 

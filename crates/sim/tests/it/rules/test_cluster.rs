@@ -11,11 +11,11 @@ use chinwag_client::{Client, Consistency};
 use chinwag_fuzz_net::NodeSelector;
 use chinwag_node::membership::{Name, Partitions, Position, Tokens};
 use chinwag_node::topology::MovePhase;
-use chinwag_node::{Config, Node, RepairConfig};
+use chinwag_node::{Config, Environment, Node, RepairConfig};
 use chinwag_sim::SimCluster;
 use tokio::time::sleep;
 
-use crate::support::{DiskState, TestDisk};
+use crate::support::{DiskState, ManualClock, TestDisk};
 
 pub(crate) const ALL: &str = "abcdef12345";
 const VOTERS: &str = "12345";
@@ -27,6 +27,8 @@ pub(crate) struct ScriptedCluster {
     clients: BTreeMap<String, Client>,
     hinted_handoff: bool,
     pub(crate) disks: BTreeMap<char, Arc<TestDisk>>,
+    /// The clocks that nodes get at their next start, in place of the true time.
+    pub(crate) clocks: BTreeMap<char, Arc<ManualClock>>,
 }
 
 fn names(nodes: &str) -> Vec<String> {
@@ -43,7 +45,13 @@ impl ScriptedCluster {
             &NodeSelector::All,
             toml::from_str("latency = '2ms'").unwrap(),
         );
-        let mut cluster = Self { nodes, clients: BTreeMap::new(), hinted_handoff, disks: BTreeMap::new() };
+        let mut cluster = Self {
+            nodes,
+            clients: BTreeMap::new(),
+            hinted_handoff,
+            disks: BTreeMap::new(),
+            clocks: BTreeMap::new(),
+        };
         cluster.start(ALL).await;
         cluster.clients = cluster.nodes.connect().unwrap();
         let voters: String =
@@ -72,7 +80,14 @@ impl ScriptedCluster {
                 RepairConfig { read_repair: false, hinted_handoff: self.hinted_handoff, anti_entropy: None };
             let disk = self.disks.get(&node).map_or_else(Arc::default, |it| it.reopen());
             self.disks.insert(node, disk.clone());
-            self.nodes.start_with(config, |environment| environment.engine = disk.engine()).await.unwrap();
+            let clock = self.clocks.get(&node);
+            let customize = |environment: &mut Environment| {
+                environment.engine = disk.engine();
+                if let Some(clock) = clock {
+                    environment.clock = clock.applied_to(environment.clock.clone());
+                }
+            };
+            self.nodes.start_with(config, customize).await.unwrap();
         }
     }
 

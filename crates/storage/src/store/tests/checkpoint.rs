@@ -114,6 +114,17 @@ fn a_clean_stop_leaves_nothing_to_scan() {
 }
 
 #[test]
+fn clock_is_not_reported_as_recovered_while_it_lacks_a_stored_version() {
+    let disk = FaultyDisk::default();
+    let incoming = foreign_state(9, 1, "v");
+    drop(open(&disk).merge(&spread_key(0), &incoming).unwrap());
+    let store = open(&disk);
+    assert_eq!((store.clock(group(0)), store.recovered_clock(group(0))), (DotSet::EMPTY, None));
+    count_rebuilt_leaves(&store);
+    assert_eq!(store.recovered_clock(group(0)).as_ref(), Some(incoming.context()));
+}
+
+#[test]
 fn unreadable_digests_are_rebuilt() {
     let disk = FaultyDisk::default();
     let store = populated_store(&disk);

@@ -10,11 +10,11 @@ use chinwag_client::{
 use tokio::time::sleep;
 
 use super::{LONG_TTL, MERGING_KINDS, PAUSE, SHORT_TTL};
-use crate::experiment::swarm::SwarmFault;
 use crate::experiment::swarm::case::{Case, CaseResult, WriteEffect, check};
+use crate::experiment::swarm::{SwarmFault, SwarmFeature};
 
 /// Writes that are this far apart are ordered by their timestamps.
-const ORDERED_AFTER: Duration = Duration::from_secs(3);
+pub(super) const ORDERED_AFTER: Duration = Duration::from_secs(3);
 
 /// The values that a key may have, where `None` means that the key does not exist.
 #[derive(Debug)]
@@ -128,8 +128,11 @@ pub(super) async fn read_own_write(case: &mut Case<'_>) -> CaseResult {
     };
     let effect = case.write(bucket, "put in a session", put).await;
     let Some(token) = token.filter(|_| effect >= WriteEffect::Durable) else { return Ok(()) };
+    let bound = case.plan.features.contains(&SwarmFeature::BoundedReads).then_some(case.plan.max_staleness);
     let get = async |client: Client| {
-        client.bucket(bucket).consistency(Consistency::One).resume(token.clone()).get(key.clone()).await
+        let client =
+            bound.map_or_else(|| client.consistency(Consistency::One), |bound| client.max_staleness(bound));
+        client.bucket(bucket).resume(token.clone()).get(key.clone()).await
     };
     for _ in 0..4 {
         if let Ok(found) = case.send("get in the session", get).await {
