@@ -172,6 +172,9 @@ pub struct CheckReport {
     pub sessions: u64,
     /// The time from the start of the run to the last timestamp in the history, in milliseconds.
     pub duration_ms: f64,
+    /// The maximum staleness of the history's reads in milliseconds, if they had one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_staleness_ms: Option<f64>,
     /// The information that the history lacks.
     pub missing_information: MissingInformation,
     /// How the file was interpreted, if another tool wrote it.
@@ -215,6 +218,7 @@ impl CheckReport {
             keys: history.key_count() as u64,
             sessions: sessions.len() as u64,
             duration_ms: millis(history.end_ns()),
+            max_staleness_ms: history.max_staleness_ns.map(millis),
             missing_information: settings.missing,
             interpretation: None,
             levels: Vec::new(),

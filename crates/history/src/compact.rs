@@ -43,6 +43,8 @@ pub struct CompactHistory {
     pub(crate) regions: Vec<Region>,
     /// See [`HistoryHeader::max_staleness_ns`].
     pub(crate) max_staleness_ns: Option<u64>,
+    /// The replication factor: the field `n` of [`HistoryHeader::configuration`].
+    pub(crate) n: Option<u64>,
     timeout_ns: Option<u64>,
     measured_from_ns: u64,
     keys: StringInterner,
@@ -83,6 +85,7 @@ impl CompactHistory {
             compare_and_set: header.compare_and_set,
             regions: header.regions.clone(),
             max_staleness_ns: header.max_staleness_ns,
+            n: header.configuration["n"].as_u64(),
             timeout_ns: header.timeout_ns,
             ..Self::new(header.model)
         }

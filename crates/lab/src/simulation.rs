@@ -70,8 +70,8 @@ enum Reply {
     Values {
         key: String,
         values: Vec<String>,
-        /// The staleness that the get is proven not to exceed, if it had a maximum staleness.
-        bound: Option<Duration>,
+        /// Describes the bound that the get has proven, if it had a maximum staleness.
+        staleness: Option<String>,
     },
     Done(String),
 }
@@ -154,9 +154,9 @@ impl Simulation {
 
     fn describe(&self, result: &Result<Reply, Failure>) -> String {
         match result {
-            Ok(Reply::Values { key, values, bound: None }) => key_values(key, values),
-            Ok(Reply::Values { key, values, bound: Some(bound) }) => {
-                format!("{} (at most {} ms stale)", key_values(key, values), bound.as_millis())
+            Ok(Reply::Values { key, values, staleness: None }) => key_values(key, values),
+            Ok(Reply::Values { key, values, staleness: Some(staleness) }) => {
+                format!("{} ({staleness})", key_values(key, values))
             }
             Ok(Reply::Done(text)) => text.clone(),
             Err(failure) => self.traffic.lock().names.translate(&format!("{failure}{}", failure.hint_line())),

@@ -99,6 +99,9 @@ fn validate(bucket: &Bucket) -> Result<(), InvalidBucketReason> {
     if !ReadPolicy::is_valid_speculative_retry(bucket.read_policy.speculative_retry) {
         return Err(InvalidBucketReason::SpeculativeRetry(bucket.read_policy.speculative_retry));
     }
+    if bucket.read_policy.max_staleness.is_some_and(|bound| bound < Duration::from_millis(1)) {
+        return Err(InvalidBucketReason::MaxStaleness);
+    }
     match (bucket.kind, bucket.siblings_max) {
         (BucketKind::Siblings | BucketKind::Typed, Some(0)) => Err(InvalidBucketReason::ZeroSiblingLimit),
         (kind @ (BucketKind::Lww | BucketKind::Register), Some(_)) => {
@@ -185,6 +188,9 @@ pub enum InvalidBucketReason {
     /// The delay of a speculative retry is out of range.
     #[error("speculative-retry must be from 1ms to {:?}, but is {:?}", ReadPolicy::SPECULATIVE_RETRY_MAX, .0)]
     SpeculativeRetry(Duration),
+    /// The maximum staleness is shorter than 1 ms.
+    #[error("max-staleness must be at least 1ms, or `off`")]
+    MaxStaleness,
 }
 
 impl InvalidBucketReason {
@@ -310,6 +316,13 @@ mod tests {
             (Bucket { siblings_max: Some(1), kind: BucketKind::Lww, ..bucket() }, "has no siblings"),
             (Bucket { db: Some(0), ..bucket() }, "remove the setting `db`"),
             (Bucket { loose_conditions: true, ..bucket() }, "requires a bucket of kind typed"),
+            (
+                Bucket {
+                    read_policy: ReadPolicy { max_staleness: Some(Duration::ZERO), ..ReadPolicy::DEFAULT },
+                    ..bucket()
+                },
+                "max-staleness must be at least 1ms",
+            ),
             (Bucket { read_policy: retry_after(0), ..bucket() }, "must be from 1ms to 60s, but is 0ns"),
             (Bucket { read_policy: retry_after(61), ..bucket() }, "must be from 1ms to 60s, but is 61s"),
             (

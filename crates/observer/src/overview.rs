@@ -130,9 +130,12 @@ fn heading(run: &RunSummary) -> String {
 /// Returns a treatment's name as the literature writes it. A level is called sloppy if `all` has its strict form.
 fn title(run: &RunSummary, all: &[RunSummary]) -> String {
     let strict_level = |run: &RunSummary| run.treatment.strip_prefix("strict_").map(str::to_uppercase);
-    if let Some((level, bound)) = run.treatment.split_once("_within_").filter(|_| is_bounded(run)) {
-        let level = if level == "quorum" { String::new() } else { level.to_uppercase() + " " };
-        return format!("bounded {level}{bound}");
+    if let Some((reads, rest)) = run.treatment.split_once("_within_").filter(|_| is_bounded(run)) {
+        let (bound, writes) = rest.split_at(rest.find('_').unwrap_or(rest.len()));
+        return match (reads.to_owned() + writes).to_uppercase().as_str() {
+            "QUORUM" => format!("bounded {bound}"),
+            levels => format!("bounded {bound} at {levels}"),
+        };
     }
     let level = run.treatment.to_uppercase();
     match strict_level(run) {
@@ -192,7 +195,7 @@ pub(crate) fn trade_off(runs: &[RunSummary]) -> Option<String> {
     Some(sentences.join("\n") + "\n" + &describe_bounds(runs))
 }
 
-/// States the age of the stalest read and the share of local reads, in one line for each bounded treatment.
+/// States the age of the stalest read and the share of local reads, for each bounded treatment.
 fn describe_bounds(runs: &[RunSummary]) -> String {
     let describe = |run: &RunSummary| {
         let seeds = run.over_seeds();
@@ -200,8 +203,13 @@ fn describe_bounds(runs: &[RunSummary]) -> String {
             0 => "none was stale".to_owned(),
             _ => format!("the stalest was {} behind", milliseconds(seeds.stalest_ms)),
         };
+        let remark = if seeds.stalest_ms > run.configuration["max_staleness_ms"].as_f64() {
+            "That exceeds the bound, which needs overlapping read and write quorums and no loss of data.\n"
+        } else {
+            ""
+        };
         format!(
-            "With {}, {} of reads were local, and {freshness}.\n",
+            "With {}, {} of reads were local, and {freshness}.\n{remark}",
             title(run, runs),
             percent(seeds.local_reads.rate)
         )

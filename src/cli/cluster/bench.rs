@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_client::{Client, Consistency, Context, ErrorCode, RequestError};
+use chinwag_client::{Client, Consistency, Context, ErrorCode, MaxStaleness, RequestError};
 use chinwag_history::statistics::supports_quantile;
 use chinwag_load::{
     Arrivals, KeyChoice, Load, LoadGenerator, LoadSession, LoadStats, OperationStats, ValueContents,
@@ -200,7 +200,9 @@ struct BenchSession {
 impl BenchSession {
     /// Reads the key and saves its context. Returns the size of the key's value, if it has exactly one.
     async fn read(&self, key: usize) -> Result<Option<usize>, RequestError> {
-        let result = self.client.get(key_name(key)).consistency(self.consistency).await?;
+        // A bucket's maximum staleness would hide the cost of the level that the results name.
+        let get = self.client.get(key_name(key)).max_staleness(MaxStaleness::Off);
+        let result = get.consistency(self.consistency).await?;
         *self.contexts[key].lock() = Some(result.context);
         Ok(if let [only] = &result.siblings[..] { Some(only.value.len()) } else { None })
     }

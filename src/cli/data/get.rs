@@ -55,7 +55,8 @@ pub(crate) struct GetCommand {
     /// given]
     ///
     /// One replica answers alone if it can prove the bound. Otherwise the read is a strict read, which may fail
-    /// during a network partition. The output states the bound that was proven.
+    /// during a network partition. The output states the bound that was proven. A bound of 0ms always causes a
+    /// strict read.
     ///
     /// The result reflects every write that a strict read at the same consistency level, sent TIME earlier, was
     /// guaranteed to reflect. The level thus decides which writes are covered. At `quorum`, they are the strict

@@ -39,7 +39,7 @@ const LISTED_MAX: usize = 60;
   # Run the first of four shards
   chinwag experiment sweep staleness --shard 0/4")]
 pub(crate) struct SweepCommand {
-    /// Experiment file, or a built-in sweep: staleness, replication or regions
+    /// Experiment file, or a built-in sweep: staleness, replication, regions or bounds
     #[arg(value_name = "EXPERIMENT")]
     sweep: PathBuf,
 

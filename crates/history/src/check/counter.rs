@@ -19,9 +19,10 @@ pub(super) struct UndecidedCounter {
 /// Adds the anomalies of the counter `key` to `anomalies`. Reads are given as operation indexes.
 pub(super) fn check_counter(
     key: &str,
-    KeyCheck { order, checker, .. }: &KeyCheck<'_>,
+    check @ KeyCheck { order, checker, .. }: &KeyCheck<'_>,
     stale_reads: &BTreeSet<usize>,
     final_reads: &FinalReads,
+    max_staleness_ns: Option<u64>,
     settings: &CheckSettings,
     anomalies: &mut AnomalyReport,
 ) -> UndecidedCounter {
@@ -50,6 +51,9 @@ pub(super) fn check_counter(
             }
             None => {
                 lacks_final_read |= is_final;
+                if check.overdue_writes(*index, max_staleness_ns).is_empty() {
+                    continue;
+                }
                 (CheckMetric::Stale, bounds.describe_stale(read))
             }
         };

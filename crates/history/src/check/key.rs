@@ -162,6 +162,17 @@ impl<'a> KeyCheck<'a> {
         pairs
     }
 
+    /// Returns the acknowledged writes that a read missed. With `max_staleness_ns`, a write counts only if it was
+    /// acknowledged more than that time before the read was sent.
+    pub(crate) fn overdue_writes(&self, read: usize, max_staleness_ns: Option<u64>) -> Vec<WriteIndex> {
+        let sent = self.order.operations()[read].sent;
+        let is_overdue = |write: &WriteIndex| {
+            let acknowledged = self.order.write(*write).answered_at();
+            max_staleness_ns.zip(acknowledged).is_none_or(|(bound, at)| at.saturating_add(bound) < sent)
+        };
+        self.checker.missed_by(read).filter(is_overdue).collect()
+    }
+
     /// Picks one of the missed writes to report. Prefers a write that is not lost, because lost writes are
     /// reported separately.
     pub(crate) fn pick_write_to_report(&self, missed: &[WriteIndex]) -> Option<WriteIndex> {

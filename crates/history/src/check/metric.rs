@@ -35,7 +35,8 @@ pub enum CheckMetric {
     WritesFollowReads,
     /// A read missed a write in its causal past.
     Causal,
-    /// A read missed an acknowledged write.
+    /// A read missed an acknowledged write. If the history's reads have a maximum staleness, only a read beyond
+    /// that bound is an anomaly, but the rates include every stale read.
     Stale,
     /// A key's responses are not linearizable.
     Linearizability,

@@ -109,6 +109,7 @@ impl<'a> CheckRun<'a> {
                 &key,
                 &stale_reads,
                 &final_reads,
+                self.history.max_staleness_ns,
                 self.settings,
                 &mut self.report.anomalies,
             );
@@ -220,7 +221,9 @@ impl<'a> CheckRun<'a> {
             return;
         }
         for &read in stale_reads {
-            if let Some(write) = key.pick_write_to_report(&Vec::from_iter(key.checker.missed_by(read))) {
+            if let Some(write) =
+                key.pick_write_to_report(&key.overdue_writes(read, self.history.max_staleness_ns))
+            {
                 let write = key.entry_index_of_write(write);
                 self.record_violation(CheckMetric::Stale, key.entry_index(read), write, None);
             }

@@ -86,6 +86,34 @@ fn stale_rate_includes_reads_reported_as_other_anomalies() {
     assert_eq!(listed_anomalies(&check_file("read-your-writes", &only)), [(CheckMetric::Stale, vec![2, 1])]);
 }
 
+#[test]
+fn stale_read_is_an_anomaly_only_beyond_the_maximum_staleness() {
+    use crate::history::{ConsistencyLevel, History, Operation, OperationKind, OperationOutcome};
+    for (model, written) in [(DataModel::Siblings, "v"), (DataModel::Set, "v"), (DataModel::Counter, "1")] {
+        let operation = |id, kind, at, outcome| Operation {
+            sent: at,
+            done: Some(at),
+            outcome,
+            ..Operation::new(id, id as u32, "a", kind, ConsistencyLevel::Quorum, "k")
+        };
+        let put = operation(1, OperationKind::Put, 1000, OperationOutcome::Ok);
+        let operations = vec![
+            Operation { value: Some(written.to_owned()), ..put },
+            operation(2, OperationKind::Get, 1500, OperationOutcome::NotFound),
+        ];
+        let mut history = History { operations, ..History::default() };
+        history.header.model = model;
+        let settings = CheckSettings { only: Some([CheckMetric::Stale].into()), ..CheckSettings::new(model) };
+        let anomalies = [None, Some(499), Some(500)].map(|bound| {
+            history.header.max_staleness_ns = bound;
+            let report = check(&CompactHistory::from_history(&history), &settings);
+            assert_eq!(report.levels[0].stale.as_ref().unwrap().rate.count, 1);
+            report.anomalies.listed.len()
+        });
+        assert_eq!(anomalies, [1, 1, 0], "{model:?}");
+    }
+}
+
 /// Imports and checks another tool's history through the public API.
 fn check_log(text: &str, settings: &CheckSettings) -> CheckReport {
     let ImportedFile::Operations(log) = read(text.as_bytes()).unwrap() else { panic!("{text}") };

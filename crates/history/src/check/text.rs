@@ -49,6 +49,14 @@ pub fn render(report: &CheckReport) -> String {
         ),
     );
     write_line(&mut out, "model", model);
+    if report.max_staleness_ms.is_some() {
+        let bound = milliseconds(report.max_staleness_ms);
+        write_line(
+            &mut out,
+            "maximum staleness",
+            &format!("{bound}; the anomaly `stale` counts only older results"),
+        );
+    }
     if let Some(interpretation) = &report.interpretation {
         write_line(&mut out, "parsed as", &interpretation.read_as.join("; "));
         interpretation.not_checked.iter().for_each(|part| write_line(&mut out, "not checked", part));

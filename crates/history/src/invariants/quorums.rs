@@ -8,14 +8,14 @@ use super::data_types::discard_acknowledgment;
 use super::lww::CLOCK_SKEW_MAX_NS;
 use super::{Invariant, InvariantViolation};
 use crate::compact::CompactHistory;
-use crate::history::ConsistencyLevel::{All, EachQuorum, LocalQuorum, Quorum};
+use crate::history::ConsistencyLevel::{All, Count, EachQuorum, LocalQuorum, Quorum};
 use crate::history::{DataModel, Operation, OperationKind};
 use crate::metrics::{StalenessChecker, VisibilityEvidence, WriteOrder, for_each_missed_set, millis};
 
 /// Finds reads that missed a write that was acknowledged before the read was sent, although their quorums
-/// must overlap. Two operations overlap if both reach
+/// must overlap. A write at `all` overlaps every read. Otherwise two operations overlap if both reach
 ///
-/// - a majority of all replicas: `quorum`, `each_quorum` and `all`; or
+/// - a majority of all replicas: `quorum`, `each_quorum`, `all` and a number above N / 2; or
 /// - a majority of the replicas in one region: `local_quorum` in that region, `each_quorum` and `all`.
 ///
 /// If the history's reads have a [maximum staleness](crate::history::HistoryHeader::max_staleness_ns), a write
@@ -40,9 +40,15 @@ pub fn missed_by_quorums(history: &CompactHistory, until_ns: u64) -> Vec<Invaria
     let mut violations = Vec::new();
     for (number, (key, operations)) in history.by_key().enumerate() {
         let level = |index: usize| operations[index].level;
-        let mut missed = missed_among(history, &operations, until_ns, |index| {
-            matches!(level(index), Quorum | EachQuorum | All)
+        let mut missed = missed_among(history, &operations, until_ns, |index| match level(index) {
+            Count(count) => history.n.is_some_and(|n| u64::from(count.get()) > n / 2),
+            level => matches!(level, Quorum | EachQuorum | All),
         });
+        if operations.iter().any(|operation| operation.is_write() && operation.level == All) {
+            missed.extend(missed_among(history, &operations, until_ns, |index| {
+                !operations[index].is_write() || level(index) == All
+            }));
+        }
         let region_of = history.regions_of_operations(number);
         let local = (0..operations.len()).filter(|&index| level(index) == LocalQuorum);
         for region in local.map(|index| region_of[index]).collect::<BTreeSet<_>>() {
@@ -160,6 +166,7 @@ mod tests {
 
     #[test]
     fn only_overlapping_quorums_must_see_each_other() {
+        let count = |count: u8| Count(count.try_into().unwrap());
         // The write's level, the read's level, and whether they overlap within a region and across regions.
         let cases = [
             (Quorum, Quorum, [true, true]),
@@ -170,6 +177,9 @@ mod tests {
             (Quorum, LocalQuorum, [false, false]),
             (LocalQuorum, Quorum, [false, false]),
             (EachQuorum, LocalOne, [false, false]),
+            (All, LocalOne, [true, true]),
+            (count(3), Quorum, [true, true]),
+            (count(3), count(2), [false, false]),
         ];
         let regions = ["a", "b"].map(|name| Region {
             name: name.to_owned(),
@@ -193,6 +203,7 @@ mod tests {
                 };
                 let mut history = History { operations: vec![write, read], ..History::default() };
                 history.header.regions = regions.to_vec();
+                history.header.configuration = serde_json::json!({ "n": 4 });
                 !missed_by_quorums(&CompactHistory::from_history(&history), u64::MAX).is_empty()
             };
             assert_eq!(["a1", "b0"].map(is_violation), expected, "{write_level}, {read_level}");

@@ -297,6 +297,9 @@ impl Parser {
             self.keys.insert(key.clone());
         }
         let settings = request_settings(arguments)?;
+        if settings.max_staleness.is_some() && !matches!(operation, KeyOperation::Get) {
+            return Err(SyntaxError::new("only a get has a maximum staleness"));
+        }
         Ok(ClientCommand::Request { key, operation, settings, in_background: arguments.keyword("&") })
     }
 

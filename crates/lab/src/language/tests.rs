@@ -22,6 +22,7 @@ fn mistakes_are_reported_with_a_remedy() {
         ("x put cart", "needs a value", "CLIENT put KEY VALUE"),
         ("x get cart r=most", "invalid option `r=most`", "one | quorum | all"),
         ("x get cart r=1 r=2", "given twice", "help get"),
+        ("x put cart milk max-staleness=1s", "only a get", "help put"),
         ("cluster a b read_repair=off", "unknown option", "`read-repair`"),
         ("cluster a b c n=all kind=register", "fixed replication factor", "a number"),
         ("run 5", "invalid duration", "50ms"),

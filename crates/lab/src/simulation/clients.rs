@@ -40,6 +40,7 @@ pub(super) struct LabClient {
 #[derive(Debug)]
 pub(super) struct KeyRequest {
     client: Client,
+    level: Consistency,
     session: Option<Session>,
     context: Option<Context>,
     kind: BucketKind,
@@ -162,6 +163,7 @@ impl Simulation {
         };
         Ok(KeyRequest {
             client,
+            level,
             session,
             context: state.contexts.get(&key).cloned(),
             kind: bucket.map_or(self.spec.kind, |bucket| bucket.kind),
@@ -255,7 +257,11 @@ impl KeyRequest {
         let mut values = Vec::from_iter(found.siblings.iter().map(|sibling| utf8(&sibling.value)));
         values.extend(found.collection.as_ref().map(typed_value));
         values.sort();
-        Ok(Reply::Values { key: self.name.clone(), values, bound: found.staleness_bound })
+        let covered =
+            if self.level.needed(u8::MAX) == Some(1) { ", but only for writes at w=all" } else { "" };
+        let staleness =
+            found.staleness_bound.map(|bound| format!("at most {} ms stale{covered}", bound.as_millis()));
+        Ok(Reply::Values { key: self.name.clone(), values, staleness })
     }
 
     /// Puts `value`, or deletes the key if there is no value.
@@ -303,7 +309,7 @@ impl KeyRequest {
                 key: field
                     .map_or_else(|| self.name.clone(), |field| format!("{}.{}", self.name, utf8(&field))),
                 values: vec![value.to_string()],
-                bound: None,
+                staleness: None,
             },
             (TypedOp::RemoveMembers(_) | TypedOp::RemoveFields(_) | TypedOp::Expire(..), 0) => {
                 Reply::Done("ok, but the coordinator found nothing to change".to_owned())
@@ -320,7 +326,7 @@ impl KeyRequest {
         Ok(Reply::Values {
             key: self.name.clone(),
             values: Vec::from_iter(found.map(|it| utf8(&it.value))),
-            bound: None,
+            staleness: None,
         })
     }
 

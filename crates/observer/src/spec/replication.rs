@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use super::error::{InvalidSetting, SpecProblem};
 use super::values::{
-    ParseSettingError, TimeOrOff, displayed, parsed, parsed_list, parsed_list_schema, parsed_schema,
-    some_parsed, speculative_retry,
+    TimeOrOff, displayed, parsed, parsed_list, parsed_list_schema, parsed_schema, some_parsed,
+    speculative_retry,
 };
 use crate::experiment::ClusterPlan;
 
@@ -54,8 +54,9 @@ pub struct ReplicationSpec {
     pub strict: bool,
     /// Maximum staleness of reads at every level that has none of its own, or `off`. Default: off.
     ///
-    /// A read is answered by one replica if that replica can prove the bound. Quorums are strict, and a read beyond
-    /// its bound counts as an invariant violation. With this setting, the default level is quorum.
+    /// A read is answered by one replica if that replica can prove the bound. Quorums are strict. If the read and
+    /// write quorums are majorities, or writes are at `all`, a read beyond its bound counts as an invariant violation.
+    /// With this setting, the default level is quorum.
     #[serde(serialize_with = "displayed", deserialize_with = "parsed")]
     #[schemars(with = "String")]
     pub max_staleness: TimeOrOff,
@@ -189,8 +190,10 @@ pub enum ParseTreatmentError {
     #[error(transparent)]
     Level(#[from] ParseLevelError),
     /// The maximum staleness is invalid.
-    #[error("invalid maximum staleness: {0}")]
-    MaxStaleness(#[from] ParseSettingError),
+    #[error(
+        "invalid maximum staleness `{0}`: expected one positive time after all levels, as in quorum+all_within_1s"
+    )]
+    MaxStaleness(String),
 }
 
 impl From<ConsistencyLevel> for Treatment {
@@ -203,8 +206,13 @@ impl FromStr for Treatment {
     type Err = ParseTreatmentError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let (text, bound) = text.split_once(BOUND_INFIX).unwrap_or((text, "off"));
-        let TimeOrOff(max_staleness) = bound.parse()?;
+        let (text, max_staleness) = match text.split_once(BOUND_INFIX) {
+            None => (text, None),
+            Some((levels, bound)) => match bound.parse() {
+                Ok(TimeOrOff(Some(time))) => (levels, Some(time)),
+                _ => return Err(ParseTreatmentError::MaxStaleness(bound.to_owned())),
+            },
+        };
         let strict = text.strip_prefix(STRICT_PREFIX);
         let levels = match strict.unwrap_or(text) {
             MIXED => DEFAULT_LEVELS.into(),

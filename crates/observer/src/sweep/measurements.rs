@@ -106,12 +106,13 @@ impl LatencyStats {
     pub(super) fn new(mut times_ms: Vec<f64>, timeouts: u64) -> Self {
         times_ms.sort_unstable_by(f64::total_cmp);
         let requests = times_ms.len() as u64;
+        let [p50_ms, p99_ms] = [500, 990].map(|per_mille| nearest_rank(&times_ms, per_mille).copied());
         Self {
             mean_ms: average(&times_ms).map(round_to_microseconds),
-            p50_ms: nearest_rank(&times_ms, 500).copied(),
-            p99_ms: nearest_rank(&times_ms, 990).copied(),
-            p50_is_lower_bound: is_among_timeouts(0.5, timeouts, requests),
-            p99_is_lower_bound: is_among_timeouts(0.01, timeouts, requests),
+            p50_ms,
+            p99_ms,
+            p50_is_lower_bound: p50_ms.is_some() && is_among_timeouts(0.5, timeouts, requests),
+            p99_is_lower_bound: p99_ms.is_some() && is_among_timeouts(0.01, timeouts, requests),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use chinwag_history::invariants::Invariant;
 use chinwag_observer::experiment::{ExperimentResults, RunOptions};
+use chinwag_observer::overview::overview;
 use chinwag_observer::spec::{ExperimentFile, Override};
 use chinwag_safety::SafetyRule;
 
@@ -43,6 +44,16 @@ fn bound_holds_under_random_faults_in_every_kind_of_bucket() {
         let results = simulate(NEMESIS, &settings, seed);
         assert_eq!(results.violations, [], "{kind}");
     }
+}
+
+#[test]
+fn overview_says_if_quorums_that_do_not_overlap_exceed_the_bound() {
+    let text =
+        "duration = '3s'\ntopology.nodes = 3\nlinks.latency = '200ms'\nworkload = { rate = 50, records = 2 }";
+    let overview_at =
+        |settings| overview(&[simulate(text, settings, 1).summarize(String::new(), String::new())]);
+    assert!(overview_at("consistency = 'one_within_50ms'").contains("That exceeds the bound"));
+    assert!(!overview_at("consistency = 'quorum_within_50ms'").contains("That exceeds the bound"));
 }
 
 #[test]
