@@ -32,6 +32,7 @@ tests:
       - { series: 'chinwag_reads_total{job="a key is hot",level="one",verdict="undecided"}', values: 0+96x70 }
       - { series: 'chinwag_reads_total{job="a key is hot",level="one",verdict="stale"}', values: 0+4x70 }
       - { series: 'chinwag_reads_total{job="a replica is silent",level="one",verdict="unverified"}', values: 0+1x70 }
+      - { series: 'chinwag_reads_total{job="reads are bounded",level="bounded",verdict="unverified"}', values: 0+1x70 }
     promql_expr_test:
       - expr: count by (job, alertname) (ALERTS{alertstate="firing"})
         eval_time: 65m

@@ -54,7 +54,7 @@ class Entry:
     ttl: float | None = None
     """The seconds until the key expires. None if the key does not expire, and in the entries of a watch."""
     staleness_bound: float | None = None
-    """The seconds of staleness that the entry is proven not to exceed, if the read had a maximum staleness."""
+    """The proven limit of the entry's staleness in seconds, if the read had a maximum staleness."""
 
     @property
     def exists(self) -> bool:
@@ -286,10 +286,11 @@ def _error_from_response(url: str, response: Response) -> Error | None:
 def get(self: BaseClient, key: Data, *, max_staleness: float | timedelta | None = None) -> Operation[Entry]:
     """Reads a key of any kind of bucket. An absent key yields an entry without values.
 
-    With `max_staleness`, in seconds, the entry reflects every write that a strict read at the same consistency
-    level, sent that much earlier, had to reflect. One replica answers alone if it can prove that. Otherwise the
-    read is strict, and raises `Unavailable` without a quorum. A register bucket raises `Refused`. The default is
-    the bucket's setting, unless the client is strict. Pass `math.inf` for an ordinary read.
+    With `max_staleness`, in seconds, the entry reflects every write that a strict read at the same
+    consistency level, sent that much earlier, had to reflect. One replica answers alone if it can prove that.
+    Otherwise the read is strict, and raises `Unavailable` without a quorum. A register bucket raises
+    `Refused`. The default is the bucket's setting, unless the client is strict. Pass `math.inf` for an
+    ordinary read.
     """
     key = to_bytes(key, "key")
     response = yield from send(self, "GET", "key", query={"key": key, **_staleness_query(max_staleness)})
@@ -402,7 +403,10 @@ def update(
 def get_many(
     self: BaseClient, keys: Iterable[Data], *, max_staleness: float | timedelta | None = None
 ) -> Operation[list[Entry | Error]]:
-    """Reads keys concurrently, as `get` does. Returns an `Entry` or an `Error` for each, in the order of `keys`."""
+    """Reads keys concurrently, as `get` does.
+
+    Returns an `Entry` or an `Error` for each key, in the order of `keys`.
+    """
     items = [encode(key, "key") for key in keys]
     return _batch(self, "batch/get", items, _parse_entry, _staleness_query(max_staleness))
 
@@ -424,11 +428,15 @@ def put_many(
         )
         for item in puts
     ]
-    return _batch(self, "batch/put", items, lambda item: Receipt(item.get("context")))
+    return _batch(self, "batch/put", items, lambda item: Receipt(item.get("context")), query={})
 
 
 def _batch(
-    client: BaseClient, path: str, items: list[Any], parse_item: Callable[[Any], T], query: Mapping[str, str] = {}
+    client: BaseClient,
+    path: str,
+    items: list[Any],
+    parse_item: Callable[[Any], T],
+    query: Mapping[str, str],
 ) -> Operation[list[T | Error]]:
     pending = {index: json.dumps(item, ensure_ascii=False).encode() for index, item in enumerate(items)}
     results: dict[int, T | Error] = {}

@@ -94,7 +94,7 @@ fn stale_read_is_an_anomaly_only_beyond_the_maximum_staleness() {
             sent: at,
             done: Some(at),
             outcome,
-            ..Operation::new(id, id as u32, "a", kind, ConsistencyLevel::Quorum, "k")
+            ..Operation::new(id, 0, "a", kind, ConsistencyLevel::Quorum, "k")
         };
         let put = operation(1, OperationKind::Put, 1000, OperationOutcome::Ok);
         let operations = vec![
