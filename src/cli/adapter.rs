@@ -4,7 +4,7 @@ use chinwag_adapters::{ConformanceResult, ConformanceVerdict, ExternalStoreError
 use chinwag_history::history::ConsistencyLevel;
 use serde_json::json;
 
-use super::experiment::external_target::{ExternalTarget, LoadedStore, ParseTargetError};
+use super::experiment::external_target::{ExternalTarget, LoadedStore, ParseTargetError, TargetParser};
 use super::experiment::{ExperimentCommandError, bundled_adapters};
 use super::failure::{CliError, Diagnostic, Exit};
 use super::{block_on, output};
@@ -49,7 +49,7 @@ impl AdapterCommand {
   chinwag adapter test './mystore.py mystore://127.0.0.1:4000'")]
 pub(crate) struct TestCommand {
     /// Adapter's command line, optionally ending in a URL, or the name or URL of a bundled adapter
-    #[arg(value_parser = parse_program)]
+    #[arg(value_parser = TargetParser(parse_program))]
     program: ExternalTarget,
 
     /// Read levels to test [default: all levels of the adapter]

@@ -137,14 +137,35 @@ async fn redis_password_is_used_and_never_printed() {
     let _server = Process::spawn(server.arg(port.to_string()).current_dir(directory.path()));
     let connect = async || satisfied(std::net::TcpStream::connect(("127.0.0.1", port)).is_ok(), port);
     wait_until("Redis listens", connect).await;
-    let run = async |login: &str| {
-        let store = format!("valkey://{login}127.0.0.1:{port}");
+    let run = async |login: &str, path: &str| {
+        let store = format!("valkey://{login}127.0.0.1:{port}{path}");
         CommandOutput::run(&mut observe(directory.path(), &store, "", "--consistency one --json"), &[]).await
     };
-    let output = run(":s3cret%40@").await;
+    let output = run(":s3cret%40@", "/3").await;
     assert_eq!(output.code, Some(0), "{output:?}");
     assert!(!output.text().contains("s3cret") && output.text().contains(":PASSWORD@"), "{}", output.text());
-    run("").await.assert_failed(2, &["127.0.0.1", "NOAUTH"]);
+    run("", "").await.assert_failed(2, &["127.0.0.1", "NOAUTH"]);
+}
+
+#[tokio::test]
+async fn invalid_url_is_not_quoted() {
+    let directory = TempDir::new().unwrap();
+    for url in [
+        "postgres://app:s3cret@host:port/db",
+        "redis://:x@s3cret@host",
+        "redis://app:s3cret",
+        "no://:s3cret@a",
+    ] {
+        for arguments in
+            [&["experiment", "run", "--store"][..], &["experiment", "probe", "--store"], &["adapter", "test"]]
+        {
+            let mut command = chinwag();
+            let output =
+                CommandOutput::run(command.args(arguments).arg(url).current_dir(directory.path()), &[]).await;
+            output.assert_failed(2, &["invalid value"]);
+            assert!(!output.stderr.contains("s3cret"), "{output:?}");
+        }
+    }
 }
 
 #[tokio::test]
@@ -193,7 +214,8 @@ async fn unsupported_options_of_other_stores_are_rejected_before_the_run() {
     )
     .await;
     assert_rejected("redis://127.0.0.1:1", "drop = 0.1", "--consistency one", &["faults", "`quiet`"]).await;
-    assert_rejected("redis://127.0.0.1", "", "--consistency one", &["expected HOST:PORT"]).await;
+    assert_rejected("redis://127.0.0.1:x", "", "--consistency one", &["expected HOST:PORT"]).await;
+    assert_rejected("etcd://127.0.0.1:1/0", "", "--consistency one", &["path or query"]).await;
     assert_rejected("redis", "", "--consistency strict_quorum", &["strict quorums apply only to"]).await;
     assert_rejected("etcd", "", "--guarantee causal", &["session guarantees apply only to"]).await;
     assert_rejected("etcd", "", "--pattern clustered", &["--store", "--pattern"]).await;

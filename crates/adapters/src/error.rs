@@ -43,8 +43,8 @@ pub enum ExternalStoreError {
     /// The driver of this name was left out of the build.
     #[error("this build has no {0} driver")]
     DriverNotBuilt(&'static str),
-    /// The URL for a built-in driver has a path or a query.
-    #[error("the driver does not support a path or a query in the URL")]
+    /// The URL for a built-in driver has a query, or a path that is not a Redis database.
+    #[error("the driver does not support this path or query in the URL")]
     UrlOptions,
     /// The adapter of this name cannot start servers, and no URL was given.
     #[error("the {0} adapter cannot start a local cluster")]
@@ -126,7 +126,9 @@ impl ExternalStoreError {
             Self::UnsupportedLevel { instead, .. } => instead,
             Self::AmbiguousWriteLevel => "choose one with --write-consistency",
             Self::DriverNotBuilt(name) => &format!("build chinwag with the Cargo feature `store-{name}`"),
-            Self::UrlOptions => "end the URL after the last port",
+            Self::UrlOptions => {
+                "end the URL after the last address, or for Redis after the number of the database"
+            }
             Self::UrlRequired(name) => &format!(
                 "put the URL of a running store after the program, as in './adapter.py {name}://HOST:PORT'"
             ),

@@ -90,12 +90,13 @@ impl ExternalStore {
     }
 
     /// Selects a built-in driver. A Redis URL lists the primary first, and uses TLS if its scheme is `rediss`
-    /// or `valkeys`.
+    /// or `valkeys`. Its path may be the number of a database.
     ///
     /// # Errors
-    /// If the build lacks the driver, or if the URL has a path or a query.
+    /// If the build lacks the driver, or if the URL has another path or a query.
     pub fn built_in(driver: BuiltInDriver, url: Option<StoreUrl>) -> Result<Self, ExternalStoreError> {
-        if url.as_ref().is_some_and(StoreUrl::has_options) {
+        let names_database = |url: &StoreUrl| driver != BuiltInDriver::Etcd && url.has_numeric_path();
+        if url.as_ref().is_some_and(|url| url.has_options() && !names_database(url)) {
             return Err(ExternalStoreError::UrlOptions);
         }
         let driver = match driver {

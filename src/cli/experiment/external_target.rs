@@ -1,6 +1,7 @@
 //! The value of `--store`: another store, or a chinwag cluster that is already running.
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::fmt;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
@@ -13,6 +14,8 @@ use chinwag_adapters::{
     StoreUrl,
 };
 use chinwag_client::wire::MemberState;
+use clap::builder::{StringValueParser, TypedValueParser};
+use clap::error::ErrorKind;
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
 
@@ -65,6 +68,27 @@ pub(crate) enum ParseTargetError {
     InvalidCommand,
     #[error(transparent)]
     Url(#[from] ParseStoreUrlError),
+}
+
+/// Parses an argument with the given function. Unlike clap's own parsers, this parser does not quote an invalid
+/// value, which may contain a password.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct TargetParser(pub(crate) fn(&str) -> Result<ExternalTarget, ParseTargetError>);
+
+impl TypedValueParser for TargetParser {
+    type Value = ExternalTarget;
+
+    fn parse_ref(
+        &self,
+        command: &clap::Command,
+        argument: Option<&clap::Arg>,
+        value: &OsStr,
+    ) -> Result<ExternalTarget, clap::Error> {
+        self.0(&StringValueParser::new().parse_ref(command, argument, value)?).map_err(|error| {
+            let name = argument.map(ToString::to_string).unwrap_or_default();
+            command.clone().error(ErrorKind::ValueValidation, format!("invalid value for '{name}': {error}"))
+        })
+    }
 }
 
 impl Diagnostic for ExternalStoreError {

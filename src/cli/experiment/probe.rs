@@ -17,7 +17,7 @@ use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 
 use super::ExperimentCommandError;
-use super::external_target::{ExternalTarget, LoadedStore};
+use super::external_target::{ExternalTarget, LoadedStore, TargetParser};
 use crate::cli::auth::identity::IdentityArgs;
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::{output, unoptimized};
@@ -42,6 +42,7 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 pub(crate) struct ProbeCommand {
     /// URL of a running store, or 'exec:PROGRAM URL'
     #[arg(long, value_name = "STORE", env = "CHINWAG_STORE", hide_env_values = true)]
+    #[arg(value_parser = TargetParser(str::parse))]
     store: ExternalTarget,
 
     /// Address on which to serve /metrics, without authentication

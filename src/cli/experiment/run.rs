@@ -7,7 +7,7 @@ use chinwag_observer::results::{MultiSeedSummary, TreatmentStaleness};
 use chinwag_observer::spec::{ExperimentFile, ExperimentSpec, Override, SeedRange};
 
 use super::batch::with_progress;
-use super::external_target::{ExternalTarget, LoadedStore};
+use super::external_target::{ExternalTarget, LoadedStore, TargetParser};
 use super::treatments::{RunArgs, RunMode};
 use super::violation::replay_command;
 use super::{ExperimentCommandError, describe_failure_detection, describe_repairs, file};
@@ -62,7 +62,7 @@ pub(crate) struct RunCommand {
     /// A URL selects a store that is already running, and requires a scenario without faults. Examples are
     /// `chinwag://HOST:PORT`, `redis://HOST:PORT,HOST:PORT` (primary first) and
     /// `postgres://USER:PASSWORD@HOST:PORT,HOST:PORT/DATABASE`.
-    #[arg(long, value_name = "STORE")]
+    #[arg(long, value_name = "STORE", value_parser = TargetParser(str::parse))]
     #[arg(conflicts_with_all = ["sim", "live", "seeds", "live_view"], hide_short_help = true)]
     store: Option<ExternalTarget>,
 

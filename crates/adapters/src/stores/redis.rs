@@ -100,7 +100,8 @@ pub(super) fn check_level(
 pub(super) fn attach(url: &StoreUrl) -> Result<OpenedStore, ExternalStoreError> {
     let scheme = if matches!(url.scheme(), "rediss" | "valkeys") { "rediss" } else { "redis" };
     let login = url.login.as_ref().map(|login| format!("{login}@")).unwrap_or_default();
-    let pool = |address: &String| RedisPool::new(address, format!("{scheme}://{login}{address}"));
+    let pool =
+        |address: &String| RedisPool::new(address, format!("{scheme}://{login}{address}{}", url.options));
     let pools = url.addresses().iter().map(pool).collect::<Result<_, _>>()?;
     Ok(OpenedStore::running(RedisAdapter { nodes: clients(pools) }))
 }

@@ -6,8 +6,9 @@ use std::str::FromStr;
 /// The value of a query parameter is secret if the parameter's name contains one of these words.
 const SECRET_PARAMETERS: [&str; 4] = ["pass", "secret", "token", "properties"];
 
-/// A URL of the form `SCHEME://[LOGIN@]HOST:PORT[,HOST:PORT...][/PATH][?QUERY]`, in which each address is a
-/// node. `Display` and `Debug` omit passwords, because their output goes into summaries and logs.
+/// A URL of the form `SCHEME://[LOGIN@]HOST[:PORT][,HOST[:PORT]...][/PATH][?QUERY]`, in which each address is a
+/// node. The port is optional if the scheme is that of Redis, Valkey, etcd, PostgreSQL, MongoDB or NATS.
+/// `Display` and `Debug` omit passwords, because their output goes into summaries and logs.
 #[derive(Clone, PartialEq, Eq)]
 pub struct StoreUrl {
     scheme: String,
@@ -15,21 +16,25 @@ pub struct StoreUrl {
     pub(super) login: Option<String>,
     addresses: Vec<String>,
     /// The path and the query, verbatim.
-    options: String,
+    pub(super) options: String,
 }
 
-/// The text is not a [`StoreUrl`].
+/// The text is not a [`StoreUrl`]. No error quotes the text, because any part of a malformed URL may be a
+/// password.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParseStoreUrlError {
     /// The text has no `://`.
     #[error("expected a URL such as SCHEME://HOST:PORT,HOST:PORT")]
     NoScheme,
-    /// A node's address is not of the form `HOST:PORT`.
-    #[error("invalid address `{0}`: expected HOST:PORT")]
-    InvalidAddress(String),
-    /// A node's address is listed twice.
-    #[error("the address `{0}` is listed twice")]
-    DuplicateAddress(String),
+    /// An `@` does not end the login.
+    #[error("an `@` in a password or in a query must be written as %40")]
+    UnescapedAt,
+    /// The address at this position, counted from 1, is not of the form `HOST:PORT`.
+    #[error("address {0} of the URL is invalid: expected HOST:PORT")]
+    InvalidAddress(usize),
+    /// The address at this position, counted from 1, repeats an earlier one.
+    #[error("address {0} of the URL repeats an earlier address")]
+    DuplicateAddress(usize),
 }
 
 impl StoreUrl {
@@ -45,8 +50,14 @@ impl StoreUrl {
         &self.addresses
     }
 
+    /// Returns true if the URL has a path or a query, other than a single slash.
     pub(super) fn has_options(&self) -> bool {
-        !self.options.is_empty()
+        !matches!(self.options.as_str(), "" | "/")
+    }
+
+    /// Returns true if the URL's path is a number, such as that of a Redis database, and there is no query.
+    pub(super) fn has_numeric_path(&self) -> bool {
+        self.options.strip_prefix('/').is_some_and(|path| path.parse::<u32>().is_ok())
     }
 
     /// Returns the URL with its passwords.
@@ -64,15 +75,17 @@ impl FromStr for StoreUrl {
         // A password may contain any character except `@`, which must be written as %40.
         let (login, rest) =
             rest.split_once('@').map_or((None, rest), |(login, rest)| (Some(login.to_owned()), rest));
+        let ends_in_query =
+            |login: &String| login.split_once('?').is_some_and(|(_, query)| query.contains('='));
+        if rest.contains('@') || login.as_ref().is_some_and(ends_in_query) {
+            return Err(ParseStoreUrlError::UnescapedAt);
+        }
         let (hosts, options) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
         let mut addresses = Vec::new();
-        for address in hosts.split(',').map(str::to_owned) {
-            let (host, port) = address.rsplit_once(':').unwrap_or_default();
-            if host.is_empty() || host.contains('@') || port.parse::<u16>().is_err() {
-                return Err(ParseStoreUrlError::InvalidAddress(address));
-            }
+        for (position, address) in (1..).zip(hosts.split(',')) {
+            let address = with_port(address, scheme).ok_or(ParseStoreUrlError::InvalidAddress(position))?;
             if addresses.contains(&address) {
-                return Err(ParseStoreUrlError::DuplicateAddress(address));
+                return Err(ParseStoreUrlError::DuplicateAddress(position));
             }
             addresses.push(address);
         }
@@ -80,11 +93,31 @@ impl FromStr for StoreUrl {
     }
 }
 
+/// Returns `address` as `HOST:PORT`, with the default port of `scheme` if the address has none. Returns `None` if
+/// the address is invalid.
+fn with_port(address: &str, scheme: &str) -> Option<String> {
+    let default_port = match scheme {
+        "redis" | "rediss" | "valkey" | "valkeys" => Some(6379),
+        "etcd" => Some(2379),
+        "postgres" | "postgresql" => Some(5432),
+        "mongodb" => Some(27017),
+        "nats" => Some(4222),
+        _ => None,
+    };
+    // The colons of an IPv6 address are within brackets.
+    let (host, port) = match address.rsplit_once(':').filter(|_| !address.ends_with(']')) {
+        Some((host, port)) => (host, port.parse::<u16>().ok()?),
+        None => (address, default_port?),
+    };
+    (!host.is_empty()).then(|| format!("{host}:{port}"))
+}
+
 impl fmt::Display for StoreUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let login = self.login.as_ref().map(|login| match login.split_once(':') {
             Some((user, _password)) => format!("{user}:PASSWORD"),
-            // A login without a colon may be a password, as it is for `redis-cli`.
+            None if matches!(self.scheme(), "postgres" | "postgresql" | "mongodb") => login.clone(),
+            // For other stores, a login without a colon may be a password, as it is for `redis-cli`.
             None => "PASSWORD".to_owned(),
         });
         let is_secret = |name: &str| SECRET_PARAMETERS.iter().any(|word| name.to_lowercase().contains(word));
@@ -111,6 +144,7 @@ mod tests {
         for (text, shown) in [
             ("etcd://[::1]:2379", "etcd://[::1]:2379"),
             ("redis://hunter2@a:1", "redis://PASSWORD@a:1"),
+            ("postgres://app@a:1/db", "postgres://app@a:1/db"),
             ("redis://:hun/ter2@a:1,b:2", "redis://:PASSWORD@a:1,b:2"),
             ("postgres://a:1/db?password=hunter2&x=y", "postgres://a:1/db?password=PASSWORD&x=y"),
         ] {
@@ -121,10 +155,19 @@ mod tests {
     }
 
     #[test]
+    fn known_schemes_have_a_default_port() {
+        let url: StoreUrl = "postgres://app:hunter2@a,[::1],b:1/db".parse().unwrap();
+        assert_eq!(url.addresses(), ["a:5432", "[::1]:5432", "b:1"]);
+    }
+
+    #[test]
     fn invalid_addresses_are_rejected() {
         let error = |text: &str| text.parse::<StoreUrl>().unwrap_err();
-        assert_eq!(error("redis://:a@b@c:1"), ParseStoreUrlError::InvalidAddress("b@c:1".to_owned()));
-        assert_eq!(error("redis://a"), ParseStoreUrlError::InvalidAddress("a".to_owned()));
-        assert_eq!(error("redis://a:1,a:1"), ParseStoreUrlError::DuplicateAddress("a:1".to_owned()));
+        assert_eq!(error("redis://:a@b@c:1"), ParseStoreUrlError::UnescapedAt);
+        assert_eq!(error("postgres://a/db?password=b@c"), ParseStoreUrlError::UnescapedAt);
+        assert_eq!(error("redis://user:hunter2"), ParseStoreUrlError::InvalidAddress(1));
+        assert_eq!(error("redis://a,"), ParseStoreUrlError::InvalidAddress(2));
+        assert_eq!(error("other://a"), ParseStoreUrlError::InvalidAddress(1));
+        assert_eq!(error("redis://a,a:6379"), ParseStoreUrlError::DuplicateAddress(2));
     }
 }
