@@ -162,7 +162,10 @@ pub(crate) fn trade_off(runs: &[RunSummary]) -> Option<String> {
     let (.., fastest) = *measured
         .iter()
         .min_by(|a, b| a.0.total_cmp(&b.0).then(p99(a.2).total_cmp(&p99(b.2))).then(a.1.total_cmp(&b.1)))?;
-    let (.., freshest) = *measured.iter().min_by(|a, b| a.1.total_cmp(&b.1).then(a.0.total_cmp(&b.0)))?;
+    // A bounded treatment loses a tie, because it has a sentence of its own.
+    let (.., freshest) = *measured.iter().min_by(|a, b| {
+        a.1.total_cmp(&b.1).then(is_bounded(a.2).cmp(&is_bounded(b.2))).then(a.0.total_cmp(&b.0))
+    })?;
     let is_staler = |run: &RunSummary| exceeds(run, freshest, |seed| seed.stale);
     if !is_staler(fastest) {
         let verdict =
