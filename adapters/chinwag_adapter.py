@@ -15,10 +15,10 @@ import threading
 import time
 import traceback
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, redirect_stdout, suppress
 from dataclasses import asdict, dataclass, fields
-from typing import Any, Literal, TextIO, TypeVar
+from typing import Any, Literal, Protocol, TextIO, TypeVar
 from urllib.parse import SplitResult, urlsplit
 
 PROTOCOL_VERSION = 1
@@ -80,6 +80,18 @@ class Levels:
 
 
 @dataclass(frozen=True)
+class Tls:
+    """The paths of the user's PEM files. The adapter must use TLS, and verify each server's name."""
+
+    ca: str
+    """The certificates of the authorities that sign the servers' certificates."""
+    cert: str | None = None
+    """The client's certificate, if the user has one."""
+    key: str | None = None
+    """The private key of `cert`."""
+
+
+@dataclass(frozen=True)
 class Deployment(Levels):
     """The store that a run measures."""
 
@@ -91,12 +103,20 @@ class Deployment(Levels):
     """Whether chinwag started the nodes."""
     url: SplitResult
     """The user's URL, for credentials and options. All parts are empty if chinwag started the nodes."""
+    tls: Tls | None = None
+    """The files from `--tls-ca`, `--tls-cert` and `--tls-key`, for an adapter with `supports_tls`."""
+    discovery: bool = False
+    """Whether chinwag will call `discover`. If so, `nodes` may be incomplete, and some may be down."""
+
+    def address(self, node: str) -> str:
+        """Returns the `HOST:PORT` of a node. The name of a discovered node is its address."""
+        return self.nodes.get(node, node)
 
     def node_url(self, node: str, default_scheme: str) -> str:
         """Returns the user's URL with `node` as its only host."""
         login, at, _hosts = self.url.netloc.rpartition("@")
         scheme = self.url.scheme or default_scheme
-        return self.url._replace(scheme=scheme, netloc=login + at + self.nodes[node]).geturl()
+        return self.url._replace(scheme=scheme, netloc=login + at + self.address(node)).geturl()
 
 
 @dataclass
@@ -123,6 +143,20 @@ class Siblings:
     context: str
 
 
+@dataclass(frozen=True)
+class Member:
+    """A node that `discover` has found. A member has either a role or an error."""
+
+    name: str
+    """The node's `HOST:PORT`. A node with an error may have any other name that the user will recognize."""
+    role: Literal["primary", "replica", "peer"] | None = None
+    """`peer` is the role of every node of a store without a primary."""
+    error: str | None = None
+    """The reason why the node cannot be measured."""
+    reported_lag_s: float | None = None
+    """The store's own figure for the node's lag, in seconds."""
+
+
 class Adapter(ABC):
     """A store's client. Requests run concurrently, so no method may block the event loop."""
 
@@ -136,6 +170,8 @@ class Adapter(ABC):
     """The server settings that affect the results, which `open` may set for the run's summary."""
     convergence_timeout_s = 60
     """The seconds that replicas may take to converge after a run before chinwag reports a violation."""
+    supports_tls = False
+    """Whether `open` applies `Deployment.tls`."""
 
     @abstractmethod
     async def open(self, deployment: Deployment) -> str | None:
@@ -167,6 +203,72 @@ class ManagedAdapter(Adapter):
     @abstractmethod
     def configure(self, nodes: list[LocalNode], levels: Levels) -> list[Server]:
         """Writes any configuration files, and returns one server for each node."""
+
+
+class DiscoveringAdapter(Adapter):
+    """An adapter that finds a store's replicas for `chinwag lag`, and follows failovers.
+
+    If `Deployment.discovery` is set, each request names a discovered node, and must go to that node. A put
+    has the level `default`, and must wait for the replicas that an application with the same URL waits for.
+    A get at a replica that does not have the run's table yet must return `None`.
+    """
+
+    lag_metric: str | None = None
+    """The name of the store's metric from which `Member.reported_lag_s` comes."""
+
+    @abstractmethod
+    async def discover(self, known: list[str], timeout_s: float) -> list[Member]:
+        """Examines the nodes at the `known` addresses and all nodes that they name, as `explore` does.
+
+        The result has each server once, and at most one primary. `timeout_s` applies to each node.
+        """
+
+
+class NodeStatus(Protocol):
+    """The result of examining a node."""
+
+    @property
+    def neighbors(self) -> Iterable[str]:
+        """The addresses of the other nodes that this node knows."""
+
+
+Status = TypeVar("Status", bound=NodeStatus)
+
+
+async def explore(
+    addresses: Iterable[str], examine: Callable[[str], Awaitable[Status]], timeout_s: float
+) -> tuple[dict[str, Status], dict[str, str]]:
+    """Examines `addresses` and their neighbors concurrently.
+
+    Returns the statuses and the errors by address, each in the order in which the addresses were found.
+    """
+    visits: dict[str, asyncio.Task[Status | str]] = {}
+
+    async def visit(address: str) -> Status | str:
+        try:
+            status = await asyncio.wait_for(examine(address), timeout_s)
+        except Exception as error:
+            return _failure(error)["error"] or type(error).__name__
+        schedule(status.neighbors)
+        return status
+
+    def schedule(found: Iterable[str]) -> None:
+        for address in found:
+            if address not in visits:
+                visits[address] = group.create_task(visit(address))
+
+    async with asyncio.TaskGroup() as group:
+        schedule(addresses)
+    results = {address: task.result() for address, task in visits.items()}
+    return (
+        {address: result for address, result in results.items() if not isinstance(result, str)},
+        {address: result for address, result in results.items() if isinstance(result, str)},
+    )
+
+
+def join_address(host: str, port: int | str) -> str:
+    """Returns `HOST:PORT`, with an IPv6 address in brackets."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 @contextmanager
@@ -268,6 +370,8 @@ class _Session:
                     "write_levels": list(adapter.write_levels),
                     "managed": isinstance(adapter, ManagedAdapter),
                     "lose_disk": isinstance(adapter, ManagedAdapter) and adapter.lose_disk,
+                    "tls": adapter.supports_tls,
+                    "discovery": isinstance(adapter, DiscoveringAdapter),
                 }
             case "configure" if isinstance(adapter, ManagedAdapter):
                 nodes = [LocalNode(**_fields_of(LocalNode, node)) for node in message["nodes"]]
@@ -280,6 +384,7 @@ class _Session:
             case "open":
                 message["nodes"] = {node["name"]: node["address"] for node in message["nodes"]}
                 message["url"] = urlsplit(message.get("url") or "")
+                message["tls"] = Tls(**_fields_of(Tls, message["tls"])) if message.get("tls") else None
                 self.needs_close = True
                 leader = await adapter.open(Deployment(**_fields_of(Deployment, message)))
                 return {
@@ -288,6 +393,9 @@ class _Session:
                     "settings": dict(adapter.settings),
                     "convergence_timeout_s": adapter.convergence_timeout_s,
                 }
+            case "discover" if isinstance(adapter, DiscoveringAdapter):
+                members = await adapter.discover(message["known"], message["timeout_ms"] / 1000)
+                return {"members": list(map(asdict, members)), "lag_metric": adapter.lag_metric}
             case "close":
                 await adapter.close()
                 self.needs_close = False
