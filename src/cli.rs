@@ -14,6 +14,7 @@ pub(crate) mod failure;
 mod generate;
 mod input;
 mod lab;
+mod lag;
 mod log;
 pub(crate) mod output;
 mod request;
@@ -33,7 +34,7 @@ use self::log::{LogFormat, Logger};
 const HEADINGS: [(&str, &[&str]); 3] = [
     ("Read and write data", &["get", "put", "delete", "list", "watch", "typed", "register", "console"]),
     ("Set up and operate", &["node", "gateway", "cluster", "bucket", "auth", "store", "generate"]),
-    ("Study consistency", &["demo", "lab", "experiment", "adapter"]),
+    ("Study consistency", &["demo", "lab", "experiment", "lag", "adapter"]),
 ];
 
 /// A parsed command line. Only the documented commands appear in help, completions and man pages.
@@ -73,6 +74,7 @@ pub(crate) enum Command {
     Lab(lab::LabCommand),
     #[command(subcommand)]
     Experiment(ExperimentCommand),
+    Lag(lag::LagCommand),
     #[command(subcommand)]
     Adapter(adapter::AdapterCommand),
 }
@@ -94,10 +96,14 @@ impl Invocation {
     fn default_log_filter(&self) -> Option<&'static str> {
         match self {
             Self::Documented(Command::Node(_) | Command::Gateway(_)) => None,
-            Self::Documented(Command::Experiment(ExperimentCommand::Probe(_))) => Some("warn"),
+            Self::Documented(Command::Lag(command)) if command.is_continuous() => Some("warn"),
             // These commands expect corruption, crashes and rejoins, and report them in their own output.
             Self::Documented(
-                Command::Store(_) | Command::Demo(_) | Command::Lab(_) | Command::Experiment(_),
+                Command::Store(_)
+                | Command::Demo(_)
+                | Command::Lab(_)
+                | Command::Experiment(_)
+                | Command::Lag(_),
             ) => Some("off"),
             _ => Some("warn"),
         }
@@ -124,6 +130,7 @@ impl Command {
             Self::Demo(command) => block_on(command.run()),
             Self::Lab(command) => command.run(),
             Self::Experiment(command) => command.run(),
+            Self::Lag(command) => block_on(command.run()),
             Self::Adapter(command) => command.run(),
             Self::Generate(command) => command.run(),
         }

@@ -17,7 +17,6 @@ mod format;
 mod live;
 pub(crate) mod merge;
 pub(crate) mod predict;
-mod probe;
 pub(crate) mod report;
 mod run;
 mod runs;
@@ -63,6 +62,8 @@ pub(crate) enum ExperimentCommandError {
     Store(ExternalStoreError),
     #[error("--nodes does not apply to a store that is already running")]
     StoreMembers,
+    #[error("expected the name or the file of an experiment, but got a URL")]
+    UrlAsExperiment,
     #[error("the cluster reports no live node")]
     NoLiveNodes,
     #[error("cannot generate a name for the run's data: {0}")]
@@ -81,6 +82,7 @@ impl Diagnostic for ExperimentCommandError {
             Self::Settings(error) => return error.hint(),
             Self::Store(error) => return error.hint(),
             Self::StoreMembers => "remove --nodes; the URL of --store determines the nodes",
+            Self::UrlAsExperiment => "pass the URL of a running store to --store",
             Self::NoLiveNodes => "check the nodes with `chinwag cluster members`",
             Self::Experiment(error) => return error.hint(),
             _ => return None,

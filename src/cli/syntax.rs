@@ -8,6 +8,7 @@ mod tests;
 
 use std::ffi::OsString;
 
+use chinwag_adapters::StoreUrl;
 use clap::error::ErrorKind;
 use clap::{FromArgMatches, Subcommand};
 
@@ -20,9 +21,20 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Invocati
     let matches =
         definition::<Invocation>().try_get_matches_from(&args).map_err(|error| match error.kind() {
             ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => reject_accidental_help(error, &args),
-            _ => suggestions::improve(error, &args),
+            _ => usage_error(error, &args),
         })?;
     Invocation::from_arg_matches(&matches)
+}
+
+/// Adds suggestions to a usage error. clap quotes a misplaced argument, so the error is produced again from a
+/// command line whose URLs have no passwords.
+fn usage_error(error: clap::Error, args: &[OsString]) -> clap::Error {
+    let without_password = |arg: &OsString| {
+        let url = arg.to_str().and_then(|text| text.parse::<StoreUrl>().ok());
+        url.filter(StoreUrl::has_password).map_or_else(|| arg.clone(), |url| url.to_string().into())
+    };
+    let args: Vec<_> = args.iter().map(without_password).collect();
+    suggestions::improve(definition::<Invocation>().try_get_matches_from(&args).err().unwrap_or(error), &args)
 }
 
 /// Returns the definition of the documented commands.

@@ -1,4 +1,4 @@
-//! Tests the adapter protocol, the conformance test and the probe with the toy store in the folder `adapters`.
+//! Tests the adapter protocol, the conformance test and `chinwag lag` with the toy store in the folder `adapters`.
 
 use std::fs::{self, File};
 use std::io::BufReader;
@@ -6,11 +6,11 @@ use std::process::Command;
 
 use chinwag_history::history::{History, OperationOutcome};
 use futures_util::future::join_all;
-use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::process::{CommandOutput, Process, WAIT_TIMEOUT, chinwag, is_installed, satisfied, wait_until};
+use crate::lag::LagProcess;
+use crate::process::{CommandOutput, Process, chinwag, is_installed, satisfied, wait_until};
 use crate::stores::processes_in;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
@@ -152,7 +152,7 @@ async fn setup_errors_name_their_remedy() {
 }
 
 #[tokio::test]
-async fn probe_reports_a_stuck_replica_and_cleans_up() {
+async fn lag_reports_a_stuck_replica_and_cleans_up() {
     if !is_installed("python3") {
         return;
     }
@@ -166,31 +166,27 @@ async fn probe_reports_a_stuck_replica_and_cleans_up() {
     let ((_primary_server, primary), (mut replica_server, replica)) =
         tokio::join!(start_server(), start_server());
     let directory = TempDir::new().unwrap();
-    let arguments = "experiment probe --listen 127.0.0.1:0 --interval 50ms --consistency replica --store";
-    let mut command = with_toy(&directory, arguments, &format!("toy://{primary},{replica}"));
-    let (mut probe, url) =
-        Process::spawn_until_output(command.env("CHINWAG_LOG", "off"), "metrics at ").await;
-    let client = reqwest::Client::builder().no_proxy().build().unwrap();
-    let metric = async |name: &str, node: &str| {
-        let text = client.get(url.trim()).send().await.unwrap().text().await.unwrap();
-        let series = format!("chinwag_probe_{name}{{node=\"{node}\",level=\"replica\"}} ");
-        text.lines().find_map(|line| line.strip_prefix(&series)?.parse::<f64>().ok())
-    };
-    let wait_for = async |name, node, condition: fn(Option<f64>) -> bool| {
-        wait_until(name, async || {
-            let value = metric(name, node).await;
-            satisfied(condition(value), value)
-        })
-        .await;
-    };
-    wait_for("staleness_seconds", &replica, |seconds| seconds > Some(0.3)).await;
-    wait_for("stale_reads_total", &replica, |reads| reads > Some(3.0)).await;
-    wait_for("visibility_seconds_count", &primary, |writes| writes > Some(3.0)).await;
-    assert_eq!(metric("stale_reads_total", &primary).await, Some(0.0));
+    let store = format!("toy://{primary},{replica}");
+    let mut command =
+        with_toy(&directory, "lag --listen 127.0.0.1:0 --interval 50ms --max-lag 100ms --json", &store);
+    let mut lag = LagProcess::start(&mut command, directory.path()).await;
+    lag.wait_for("behind_seconds", &replica, |seconds| seconds > Some(0.3)).await;
+    lag.wait_for("stale_immediate_reads_total", &replica, |reads| reads > Some(3.0)).await;
     replica_server.kill();
-    wait_for("staleness_seconds", &replica, |seconds| seconds.is_none()).await;
+    lag.wait_for("behind_seconds", &replica, |seconds| seconds.is_none()).await;
 
-    kill_process(Pid::from_raw(probe.id().cast_signed()).unwrap(), Signal::TERM).unwrap();
-    assert!(probe.wait(WAIT_TIMEOUT).await.success());
+    let (code, report) = lag.stop().await;
+    assert_eq!((code, &report["primaries"]), (Some(5), &json!([primary])), "{report}");
+    assert!(report["replicas"][0]["lag"]["max"]["at_most_ms"].is_null(), "{report}");
     assert!(directory.path().join("closed").exists());
+}
+
+#[tokio::test]
+async fn password_is_removed_from_the_errors_of_an_adapter() {
+    if !is_installed("python3") {
+        return;
+    }
+    let (output, _directory) = run_toy("lag", "quote-url toy://app:s3cret@127.0.0.1:1").await;
+    output.assert_failed(2, &["cannot open toy://app:PASSWORD@"]);
+    assert!(!output.stderr.contains("s3cret"), "{output:?}");
 }

@@ -210,11 +210,15 @@ async fn metrics_are_valid_and_bundled_alerts_and_panels_use_existing_names() {
     );
 
     let alerts = include_str!("../../deploy/prometheus/alerts.yml");
-    let grafana = include_str!("../../deploy/grafana/chinwag.json");
+    assert_metrics_suit(metrics.text(), alerts, include_str!("../../deploy/grafana/chinwag.json")).await;
+}
+
+/// Checks that `metrics`, the alerting rules and the Grafana dashboard are valid, and use the same names.
+pub(crate) async fn assert_metrics_suit(metrics: &str, alerts: &str, grafana: &str) {
     let words =
         [alerts, grafana].into_iter().flat_map(|file| file.split(|c: char| !c.is_alphanumeric() && c != '_'));
     for name in words.filter(|it| it.starts_with("chinwag_")) {
-        assert!(metrics.text().contains(&format!("# TYPE {} ", name.trim_end_matches("_bucket"))), "{name}");
+        assert!(metrics.contains(&format!("# TYPE {} ", name.trim_end_matches("_bucket"))), "{name}");
     }
     if is_installed("promtool") {
         let panels: Value = grafana.replace("$__rate_interval", "5m").parse().unwrap();
@@ -229,7 +233,7 @@ async fn metrics_are_valid_and_bundled_alerts_and_panels_use_existing_names() {
             .text();
         }
         assert_eq!(
-            CommandOutput::run(Command::new("promtool").args(["check", "metrics"]), &metrics.stdout)
+            CommandOutput::run(Command::new("promtool").args(["check", "metrics"]), metrics.as_bytes())
                 .await
                 .text(),
             ""

@@ -31,6 +31,7 @@ mod kills;
 mod kubernetes;
 mod lab;
 mod lab_web;
+mod lag;
 mod layering;
 mod listing;
 #[cfg(target_os = "linux")]

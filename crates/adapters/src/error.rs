@@ -1,6 +1,7 @@
 //! The errors of runs on external stores.
 
 use std::io;
+use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::time::Duration;
 
@@ -43,9 +44,37 @@ pub enum ExternalStoreError {
     /// The driver of this name was left out of the build.
     #[error("this build has no {0} driver")]
     DriverNotBuilt(&'static str),
-    /// The URL for a built-in driver has a query, or a path that is not a Redis database.
+    /// A built-in driver does not support a part of the URL. The text describes the URLs that it supports.
     #[error("the driver does not support this path or query in the URL")]
-    UrlOptions,
+    UrlOptions(&'static str),
+    /// A file for TLS cannot be read or parsed.
+    #[error("cannot use {} for TLS: {reason}", path.display())]
+    TlsFile {
+        /// The path of the file.
+        path: PathBuf,
+        /// The underlying error.
+        reason: String,
+    },
+    /// TLS files were given for a store that would not use them.
+    #[error("TLS certificates do not apply to {0}")]
+    TlsUnsupported(String),
+    /// Lag was to be measured on a store without a URL.
+    #[error("lag can be measured only on a running store")]
+    NotRunning,
+    /// The adapter of this name has no read level at which a chosen node answers from its own data.
+    #[error(
+        "{0} does not let a client read from a chosen replica, so the lag of a replica cannot be measured"
+    )]
+    NoPinnedReads(String),
+    /// None of the nodes, which these texts describe, accepts writes. Nothing was written.
+    #[error("no primary was found:\n  {}", .0.join("\n  "))]
+    NoPrimary(Vec<String>),
+    /// The store accepted none of the first writes. The text is the last error.
+    #[error("no write was acknowledged: {0}")]
+    NotWritable(String),
+    /// An experiment needs fixed nodes that all have every key, but the URL leads to this kind of deployment.
+    #[error("experiments do not support {0}")]
+    UnsupportedDeployment(&'static str),
     /// The adapter of this name cannot start servers, and no URL was given.
     #[error("the {0} adapter cannot start a local cluster")]
     UrlRequired(String),
@@ -86,9 +115,6 @@ pub enum ExternalStoreError {
         /// The remedy.
         hint: &'static str,
     },
-    /// The nodes did not converge after the keys were reset through this node.
-    #[error("{0} and the other nodes did not converge")]
-    NotConverged(String),
     /// The store's server program could not be run.
     #[error("cannot run {program}: {source}")]
     Program {
@@ -126,8 +152,22 @@ impl ExternalStoreError {
             Self::UnsupportedLevel { instead, .. } => instead,
             Self::AmbiguousWriteLevel => "choose one with --write-consistency",
             Self::DriverNotBuilt(name) => &format!("build chinwag with the Cargo feature `store-{name}`"),
-            Self::UrlOptions => {
-                "end the URL after the last address, or for Redis after the number of the database"
+            Self::UrlOptions(supported) => &format!("use a URL of the form {supported}"),
+            Self::TlsUnsupported(_) => "remove --tls-ca, --tls-cert and --tls-key",
+            Self::NotRunning => "pass the store's URL, such as redis://HOST:PORT",
+            Self::NoPinnedReads(_) => {
+                "measure the store as a whole with `chinwag experiment run --store URL`"
+            }
+            Self::NoPrimary(_) => {
+                "check the URL's addresses and login; for a private certificate authority, pass --tls-ca"
+            }
+            Self::NotWritable(_) => {
+                "check that the primary accepts writes, and is not waiting for a replica that is down; \
+                 docs/how-to/lag.md lists the privileges that the login needs"
+            }
+            Self::UnsupportedDeployment(_) => {
+                "measure its replicas with `chinwag lag`; an experiment needs the URL of one primary and its \
+                 replicas, without Cluster"
             }
             Self::UrlRequired(name) => &format!(
                 "put the URL of a running store after the program, as in './adapter.py {name}://HOST:PORT'"
@@ -139,7 +179,6 @@ impl ExternalStoreError {
             }
             Self::AdapterRequest { hint, .. } => return hint.clone(),
             Self::UnsupportedFault { hint, .. } => hint,
-            Self::NotConverged(_) => "list only nodes of one cluster; for Redis, list the primary first",
             Self::Program { .. } => "install the program, or pass the URL of a running store to --store",
             _ => return None,
         };

@@ -1,6 +1,6 @@
 //! Runs the experiments of `chinwag-observer` on stores outside this process: Redis, etcd, a running chinwag
-//! cluster, or any store behind an [`AdapterProgram`]. [`ContinuousProbe`] monitors the staleness of such a
-//! store.
+//! cluster, or any store behind an [`AdapterProgram`]. [`LagMonitor`] measures the replication lag of such
+//! a store while the store is in use.
 //!
 //! The Cargo features `store-redis` and `store-etcd` enable the built-in drivers.
 //!
@@ -17,12 +17,15 @@
 //! ```
 
 mod error;
-mod probe;
+mod lag;
 mod stores;
 
 pub use error::{AdapterFault, ExternalStoreError};
-pub use probe::{ContinuousProbe, ProbeMetrics};
+pub use lag::{
+    LagMonitor, LagQuantiles, LagRange, LagReport, LagSettings, LagVerdict, ReplicaReport, ReportedLag,
+    WriteCounts,
+};
 pub use stores::{
-    AdapterProgram, BuiltInDriver, ConformanceResult, ConformanceVerdict, ExternalStore, ParseStoreUrlError,
-    StoreContext, StoreUrl,
+    AdapterProgram, BuiltInDriver, ClientCertificate, ConformanceResult, ConformanceVerdict, ExternalStore,
+    ParseStoreUrlError, StoreContext, StoreTls, StoreUrl,
 };

@@ -2,7 +2,7 @@
 //!
 //! [`ExternalStore`] knows what a store supports, and [`ExternalStore::run`] opens the store, runs a task and
 //! cleans up. `adapter` has the trait that `chinwag`, `redis`, `etcd` and `exec` implement. `servers` manages
-//! the server processes of a local cluster.
+//! the server processes of a local cluster. `discovery` has the trait through which lag is measured.
 
 use std::collections::BTreeMap;
 
@@ -16,9 +16,11 @@ use chinwag_observer::experiment::{
 use futures_util::future::LocalBoxFuture;
 
 use crate::error::ExternalStoreError;
+use crate::lag::LagMonitor;
 
 mod adapter;
 mod chinwag;
+mod discovery;
 #[cfg(feature = "store-etcd")]
 mod etcd;
 mod exec;
@@ -28,17 +30,18 @@ mod redis;
 mod servers;
 #[cfg(any(feature = "store-redis", feature = "store-etcd"))]
 mod support;
+mod tls;
 mod url;
 
-pub(crate) use adapter::Adapter;
 use adapter::OpenedStore;
+pub(crate) use discovery::{Member, MemberRole, ReplicatedStore, Topology};
 pub use exec::{AdapterProgram, ConformanceResult, ConformanceVerdict};
-use plan::RunLevels;
 pub use plan::StoreContext;
-pub(crate) use plan::StorePlan;
+use plan::{RunLevels, StorePlan};
+pub use tls::{ClientCertificate, StoreTls};
 pub use url::{ParseStoreUrlError, StoreUrl};
 
-/// The local cluster of a conformance test or a probe, if the store has no URL.
+/// The local cluster of a conformance test, if the store has no URL.
 const DEFAULT_SHAPE: ClusterShape = ClusterShape::Nodes(3);
 
 /// A store that chinwag can measure without an adapter program.
@@ -89,25 +92,26 @@ impl ExternalStore {
         Self { driver: StoreDriver::Chinwag(clients), url: None }
     }
 
-    /// Selects a built-in driver. A Redis URL lists the primary first, and uses TLS if its scheme is `rediss`
-    /// or `valkeys`. Its path may be the number of a database.
+    /// Selects a built-in driver. The schemes `rediss`, `valkeys` and `etcds` select TLS. The path of a Redis URL
+    /// may be the number of a database, and `redis+sentinel://SENTINEL,.../NAME` names a group of Sentinel.
     ///
     /// # Errors
     /// If the build lacks the driver, or if the URL has another path or a query.
     pub fn built_in(driver: BuiltInDriver, url: Option<StoreUrl>) -> Result<Self, ExternalStoreError> {
-        let names_database = |url: &StoreUrl| driver != BuiltInDriver::Etcd && url.has_numeric_path();
-        if url.as_ref().is_some_and(|url| url.has_options() && !names_database(url)) {
-            return Err(ExternalStoreError::UrlOptions);
-        }
         let driver = match driver {
             #[cfg(feature = "store-redis")]
-            BuiltInDriver::Redis => Ok(StoreDriver::Redis(&["redis-server", "valkey-server"])),
+            BuiltInDriver::Redis => url
+                .iter()
+                .try_for_each(redis::check_url)
+                .and(Ok(StoreDriver::Redis(&["redis-server", "valkey-server"]))),
             #[cfg(feature = "store-redis")]
-            BuiltInDriver::Valkey => Ok(StoreDriver::Redis(&["valkey-server"])),
+            BuiltInDriver::Valkey => {
+                url.iter().try_for_each(redis::check_url).and(Ok(StoreDriver::Redis(&["valkey-server"])))
+            }
             #[cfg(not(feature = "store-redis"))]
             BuiltInDriver::Redis | BuiltInDriver::Valkey => Err(ExternalStoreError::DriverNotBuilt("redis")),
             #[cfg(feature = "store-etcd")]
-            BuiltInDriver::Etcd => Ok(StoreDriver::Etcd),
+            BuiltInDriver::Etcd => url.iter().try_for_each(etcd::check_url).and(Ok(StoreDriver::Etcd)),
             #[cfg(not(feature = "store-etcd"))]
             BuiltInDriver::Etcd => Err(ExternalStoreError::DriverNotBuilt("etcd")),
         };
@@ -123,6 +127,24 @@ impl ExternalStore {
             return Err(ExternalStoreError::UrlRequired(program.capabilities.name));
         }
         Ok(Self { driver: StoreDriver::Exec(Box::new(program)), url })
+    }
+
+    /// Connects to the running store with TLS, whatever the scheme of its URL.
+    ///
+    /// # Errors
+    /// If the store has no URL, if its adapter does not support TLS, or if a file cannot be read.
+    pub fn with_tls(mut self, tls: StoreTls) -> Result<Self, ExternalStoreError> {
+        if let Some(program) = self.program().filter(|program| !program.capabilities.tls) {
+            return Err(ExternalStoreError::TlsUnsupported(format!(
+                "the {} adapter",
+                program.capabilities.name
+            )));
+        }
+        let without_url = || ExternalStoreError::TlsUnsupported("a store without a URL".to_owned());
+        let url = self.url.as_mut().ok_or_else(without_url)?;
+        tls.check()?;
+        url.tls = Some(tls);
+        Ok(self)
     }
 
     /// Returns the read levels that are measured by default: all levels of an adapter program, and otherwise
@@ -212,22 +234,41 @@ impl ExternalStore {
         on_result: &mut dyn FnMut(ConformanceResult),
     ) -> Result<(), ExternalStoreError> {
         let program = self.program().ok_or(ExternalStoreError::NoAdapterProgram)?;
-        let plan = self.plan_without_scenario(vec![read], write, context)?;
-        program
-            .supervise(async |connection| program.test(connection, self.url.as_ref(), &plan, on_result).await)
-            .await
+        let names = self.node_names(DEFAULT_SHAPE);
+        let levels = self.select_levels(vec![read], write, names.len())?;
+        let plan = StorePlan { names, levels, table: FaultTable::new(0), context };
+        let url = self.url.as_ref();
+        program.supervise(url, async |connection| program.test(connection, url, &plan, on_result).await).await
     }
 
-    /// Plans a run that is not an experiment.
-    pub(crate) fn plan_without_scenario(
+    /// Connects to the running store, and lets `monitor` measure it.
+    pub(crate) async fn measure_lag(
         &self,
-        reads: Vec<ConsistencyLevel>,
-        write: Option<ConsistencyLevel>,
-        context: StoreContext,
-    ) -> Result<StorePlan, ExternalStoreError> {
-        let names = self.node_names(DEFAULT_SHAPE);
-        let levels = self.select_levels(reads, write, names.len())?;
-        Ok(StorePlan { names, levels, table: FaultTable::new(0), context })
+        monitor: &LagMonitor,
+        context: &StoreContext,
+    ) -> Result<(), ExternalStoreError> {
+        let timeout = monitor.timeout();
+        match (&self.driver, self.url.as_ref()) {
+            (StoreDriver::Chinwag(clients), _) => {
+                monitor.measure(&chinwag::ChinwagReplicas::new(clients, context, timeout), context).await
+            }
+            (_, None) => Err(ExternalStoreError::NotRunning),
+            #[cfg(feature = "store-redis")]
+            (StoreDriver::Redis(_), Some(url)) => {
+                monitor.measure(&redis::RedisReplicas::new(url, context, timeout)?, context).await
+            }
+            #[cfg(feature = "store-etcd")]
+            (StoreDriver::Etcd, Some(url)) => {
+                monitor.measure(&etcd::EtcdReplicas::new(url, context, timeout)?, context).await
+            }
+            (StoreDriver::Exec(program), Some(url)) => {
+                let measuring = program.supervise(Some(url), async |connection| {
+                    let opening = program.open_replicas(connection, url, context, timeout);
+                    monitor.measure(&context.interruptible(opening).await?, context).await
+                });
+                measuring.await.inspect_err(|error| warn_if_adapter_failed(error, context))
+            }
+        }
     }
 
     fn program(&self) -> Option<&AdapterProgram> {
@@ -335,7 +376,7 @@ impl ExternalStore {
     }
 
     /// Starts or connects to the store, runs `task`, and cleans up even if the task fails or is interrupted.
-    pub(crate) async fn run<T>(
+    async fn run<T>(
         &self,
         plan: &StorePlan,
         task: impl AsyncFnOnce(&mut OpenedStore) -> Result<T, ExternalStoreError>,
@@ -349,30 +390,32 @@ impl ExternalStore {
         };
         match (&self.driver, self.url.as_ref()) {
             (StoreDriver::Chinwag(clients), _) => {
-                run_task(Box::pin(chinwag::attach(clients, &context.namespace, &plan.levels))).await
+                run_task(Box::pin(chinwag::attach(clients, context, &plan.levels))).await
             }
             #[cfg(feature = "store-redis")]
-            (StoreDriver::Redis(_), Some(url)) => run_task(Box::pin(async { redis::attach(url) })).await,
+            (StoreDriver::Redis(_), Some(url)) => run_task(Box::pin(redis::attach(url, context))).await,
             #[cfg(feature = "store-redis")]
             (StoreDriver::Redis(programs), None) => run_task(Box::pin(redis::start(programs, plan))).await,
             #[cfg(feature = "store-etcd")]
-            (StoreDriver::Etcd, Some(url)) => run_task(Box::pin(etcd::attach(url))).await,
+            (StoreDriver::Etcd, Some(url)) => run_task(Box::pin(etcd::attach(url, context))).await,
             #[cfg(feature = "store-etcd")]
             (StoreDriver::Etcd, None) => run_task(Box::pin(etcd::start(plan))).await,
             (StoreDriver::Exec(program), url) => {
-                let result = program
-                    .supervise(async |connection| {
-                        run_task(Box::pin(program.open(connection, url, plan))).await
-                    })
-                    .await;
-                if url.is_some() && matches!(result, Err(ExternalStoreError::AdapterFailed { .. })) {
-                    (context.on_warning)(&format!(
-                        "the store may still hold data named `{}`",
-                        context.namespace
-                    ));
+                let running = program.supervise(url, async |connection| {
+                    run_task(Box::pin(program.open(connection, url, plan))).await
+                });
+                let result = running.await;
+                if let (Some(_), Err(error)) = (url, &result) {
+                    warn_if_adapter_failed(error, context);
                 }
                 result
             }
         }
+    }
+}
+
+fn warn_if_adapter_failed(error: &ExternalStoreError, context: &StoreContext) {
+    if matches!(error, ExternalStoreError::AdapterFailed { .. }) {
+        context.warn_of_remaining_data(&"the adapter failed");
     }
 }

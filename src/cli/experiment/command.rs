@@ -1,17 +1,16 @@
 //! `chinwag experiment`: the list of subcommands.
 
-use super::{advise, check, compare, explain, export, merge, predict, probe, report, run, soak, sweep};
+use super::{advise, check, compare, explain, export, merge, predict, report, run, soak, sweep};
 use crate::cli::block_on;
 use crate::cli::failure::{CliError, Exit};
 
 /// Run experiments with injected faults, and analyze their results
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum ExperimentCommand {
-    Run(run::RunCommand),
+    Run(Box<run::RunCommand>),
     Sweep(sweep::SweepCommand),
     Advise(advise::AdviseCommand),
     Soak(soak::SoakCommand),
-    Probe(probe::ProbeCommand),
     Merge(merge::MergeCommand),
     Report(report::ReportCommand),
     Compare(compare::CompareCommand),
@@ -28,7 +27,6 @@ impl ExperimentCommand {
             Self::Sweep(command) => command.run(),
             Self::Advise(command) => command.run(),
             Self::Soak(command) => command.run(),
-            Self::Probe(command) => block_on(command.run()),
             Self::Merge(command) => command.run(),
             Self::Report(command) => command.run(),
             Self::Compare(command) => command.run(),

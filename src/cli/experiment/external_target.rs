@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use super::bundled_adapters::{BundledAdapter, python};
 use super::settings::quote;
 use super::{ExperimentCommandError, data_directory};
-use crate::cli::auth::identity::IdentityArgs;
+use crate::cli::auth::identity::{IdentityArgs, StoreAccessArgs};
 use crate::cli::connection::{client_at, resolve_all};
 use crate::cli::failure::{CliError, Diagnostic};
 use crate::cli::output;
@@ -60,7 +60,7 @@ enum TargetKind {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ParseTargetError {
     #[error(
-        "expected redis, valkey, etcd, postgres, mongodb, nats, garage, exec:PROGRAM, or the URL of a running \
+        "expected redis, valkey, etcd, postgres, mysql, mongodb, couchdb, nats, garage, exec:PROGRAM, or the URL of a running \
          store, such as chinwag://HOST:PORT or redis://HOST:PORT,HOST:PORT"
     )]
     UnknownStore,
@@ -111,9 +111,15 @@ impl FromStr for ExternalTarget {
         let scheme = text.split_once("://").map(|(scheme, _)| scheme);
         let kind = match scheme.unwrap_or(text) {
             "redis" => TargetKind::BuiltIn(BuiltInDriver::Redis),
-            "rediss" | "valkeys" if scheme.is_some() => TargetKind::BuiltIn(BuiltInDriver::Redis),
             "valkey" => TargetKind::BuiltIn(BuiltInDriver::Valkey),
             "etcd" => TargetKind::BuiltIn(BuiltInDriver::Etcd),
+            "rediss" | "valkeys" | "redis+sentinel" | "rediss+sentinel" | "valkey+sentinel"
+            | "valkeys+sentinel"
+                if scheme.is_some() =>
+            {
+                TargetKind::BuiltIn(BuiltInDriver::Redis)
+            }
+            "etcds" if scheme.is_some() => TargetKind::BuiltIn(BuiltInDriver::Etcd),
             name => TargetKind::Bundled(BundledAdapter::find(name).ok_or(ParseTargetError::UnknownStore)?),
         };
         let url = scheme.map(|_| text.parse()).transpose()?;
@@ -149,13 +155,13 @@ impl ExternalTarget {
         self.url.as_ref()?.addresses().len().try_into().ok()
     }
 
-    /// Loads the store's driver or adapter, and runs `work`. A chinwag cluster is contacted as `identity`,
-    /// which is `None` for a command that accepts only adapters.
+    /// Loads the store's driver or adapter, and runs `work`. `access` is `None` for a command that
+    /// accepts only adapters.
     ///
     /// The first shutdown signal interrupts the run, which then deletes its data. A second signal ends `work`.
     pub(crate) async fn with_store<T>(
         &self,
-        identity: Option<&IdentityArgs>,
+        access: Option<&StoreAccessArgs>,
         work: impl AsyncFnOnce(&LoadedStore<'_>) -> Result<T, CliError>,
     ) -> Result<T, CliError> {
         let scripts = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir();
@@ -163,7 +169,7 @@ impl ExternalTarget {
         let store = tokio::select! {
             biased;
             _ = shutdown_signal() => return Err(ExperimentCommandError::Interrupted.into()),
-            store = self.load(identity, scripts.path()) => store?,
+            store = self.load(access, scripts.path()) => store?,
         };
         let loaded = LoadedStore { target: self, store, interrupt: CancellationToken::new() };
         let second_signal = async {
@@ -174,18 +180,34 @@ impl ExternalTarget {
         };
         tokio::select! {
             biased;
-            _ = second_signal => Err(ExperimentCommandError::Interrupted.into()),
+            _ = second_signal => {
+                if self.is_already_running() {
+                    warn("the store may still hold a table or keys whose name begins with `chinwag`");
+                }
+                Err(ExperimentCommandError::Interrupted.into())
+            }
             result = Box::pin(work(&loaded)) => result,
         }
     }
 
-    async fn load(&self, identity: Option<&IdentityArgs>, scripts: &Path) -> Result<ExternalStore, CliError> {
+    async fn load(
+        &self,
+        access: Option<&StoreAccessArgs>,
+        scripts: &Path,
+    ) -> Result<ExternalStore, CliError> {
+        let with_tls =
+            |store: ExternalStore| match access.map(StoreAccessArgs::for_other_store).transpose()? {
+                Some(Some(tls)) => Ok(store.with_tls(tls)?),
+                _ => Ok(store),
+            };
         let (program, arguments) = match &self.kind {
             TargetKind::Cluster(addresses) => {
-                return discover_cluster(identity.ok_or(ExternalStoreError::NoAdapterProgram)?, addresses)
-                    .await;
+                let identity = access.ok_or(ExternalStoreError::NoAdapterProgram)?.for_cluster()?;
+                return discover_cluster(identity, addresses).await;
             }
-            TargetKind::BuiltIn(driver) => return Ok(ExternalStore::built_in(*driver, self.url.clone())?),
+            TargetKind::BuiltIn(driver) => {
+                return with_tls(ExternalStore::built_in(*driver, self.url.clone())?);
+            }
             TargetKind::Bundled(adapter) => {
                 let write_error = |source| ExperimentCommandError::Write { path: scripts.to_owned(), source };
                 (python(), vec![adapter.extract(scripts).map_err(write_error)?.into()])
@@ -201,7 +223,7 @@ impl ExternalTarget {
             output::print_stderr("waiting for the adapter to respond to `hello`");
             loading.await
         };
-        Ok(ExternalStore::exec(program?, self.url.clone())?)
+        with_tls(ExternalStore::exec(program?, self.url.clone())?)
     }
 }
 

@@ -11,7 +11,7 @@ use super::external_target::{ExternalTarget, LoadedStore, TargetParser};
 use super::treatments::{RunArgs, RunMode};
 use super::violation::replay_command;
 use super::{ExperimentCommandError, describe_failure_detection, describe_repairs, file};
-use crate::cli::auth::identity::IdentityArgs;
+use crate::cli::auth::identity::StoreAccessArgs;
 use crate::cli::failure::{CliError, Exit};
 use crate::cli::output;
 
@@ -27,7 +27,6 @@ use crate::cli::output;
 ///
 /// Exits with 5 if an invariant was violated.
 #[derive(Debug, clap::Args)]
-#[command(mut_arg("secret", |arg| arg.hide_short_help(true)))]
 #[command(after_long_help = "Examples:
   # Compare two consistency levels under a network partition
   chinwag experiment run halves --consistency one,quorum
@@ -55,19 +54,19 @@ pub(crate) struct RunCommand {
 
     /// Run the scenario in real time against another store
     ///
-    /// `redis`, `valkey`, `etcd`, `postgres`, `mongodb`, `nats` or `garage` starts a local cluster of that
+    /// `redis`, `valkey`, `etcd`, `postgres`, `mysql`, `mongodb`, `couchdb`, `nats` or `garage` starts a local cluster of that
     /// store. `exec:PROGRAM` runs your own adapter. An adapter defines its own consistency levels. By
     /// default, the experiment compares all of them.
     ///
     /// A URL selects a store that is already running, and requires a scenario without faults. Examples are
-    /// `chinwag://HOST:PORT`, `redis://HOST:PORT,HOST:PORT` (primary first) and
+    /// `chinwag://HOST:PORT`, `redis://HOST:PORT,HOST:PORT` and
     /// `postgres://USER:PASSWORD@HOST:PORT,HOST:PORT/DATABASE`.
     #[arg(long, value_name = "STORE", value_parser = TargetParser(str::parse))]
     #[arg(conflicts_with_all = ["sim", "live", "seeds", "live_view"], hide_short_help = true)]
     store: Option<ExternalTarget>,
 
     #[command(flatten)]
-    identity: IdentityArgs,
+    access: StoreAccessArgs,
 
     /// Simulate a count or an inclusive range of seeds, e.g. 200 or 101..200, and report the seeds that violate an
     /// invariant
@@ -81,6 +80,12 @@ pub(crate) struct RunCommand {
 
 impl RunCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        if self.file.to_string_lossy().contains("://") {
+            return Err(ExperimentCommandError::UrlAsExperiment.into());
+        }
+        if !self.store.as_ref().is_some_and(ExternalTarget::is_already_running) {
+            self.access.require_unused()?;
+        }
         let file = file::load(&self.file)?;
         let spec = self.resolve(&file)?;
         if file.has_sweep() {
@@ -93,7 +98,7 @@ impl RunCommand {
         }
         if let Some(target) = &self.store {
             return target
-                .with_store(Some(&self.identity), async |loaded| self.run_on_store(spec, loaded).await)
+                .with_store(Some(&self.access), async |loaded| self.run_on_store(spec, loaded).await)
                 .await;
         }
         self.run.run(&self.file, &spec, if self.live { RunMode::Live } else { RunMode::Simulated }).await

@@ -35,6 +35,8 @@ class Toy(ManagedAdapter):
         return [Server([*command, node.port, *(replicas if node is primary else [])], node.port) for node in nodes]
 
     async def open(self, deployment):
+        if "quote-url" in OPTIONS:
+            raise NotApplied(f"cannot open {deployment.url.geturl()}")
         self.nodes = deployment.nodes
         self.primary = next(iter(self.nodes))
         self.idle = defaultdict(list)

@@ -21,7 +21,7 @@ use crate::error::ExternalStoreError;
 
 /// An open connection to an external store. The defaults suit a store in which every node has every key, and
 /// every write overwrites the previous value.
-pub(crate) trait Adapter {
+pub(super) trait Adapter {
     /// Returns a client for each node, by node name. There is at least one node.
     fn nodes(&self) -> StoreClients;
 
@@ -56,14 +56,6 @@ pub(crate) trait Adapter {
         })
     }
 
-    /// Deletes what earlier runs left under these keys. An adapter that uses the run's namespace does nothing.
-    fn prepare<'a>(
-        &'a self,
-        _placements: &'a Placements,
-    ) -> LocalBoxFuture<'a, Result<(), ExternalStoreError>> {
-        Box::pin(async move { Ok(()) })
-    }
-
     /// Returns the error of the last failed attempt to read the data of a node, if that error is known.
     fn inspection_error(&self, _node: &str) -> Option<String> {
         None
@@ -83,8 +75,8 @@ pub(crate) trait Adapter {
 }
 
 /// An external store that is ready for requests.
-pub(crate) struct OpenedStore {
-    pub(crate) adapter: Box<dyn Adapter>,
+pub(super) struct OpenedStore {
+    pub(super) adapter: Box<dyn Adapter>,
     /// Empty if the store was already running.
     servers: ServerProcesses,
     /// The placement of the run's keys.
@@ -105,12 +97,8 @@ impl OpenedStore {
     }
 
     /// Makes the store ready for a workload on `keys`.
-    pub(crate) async fn prepare_keys(&mut self, keys: &[String]) -> Result<(), ExternalStoreError> {
-        let placements = self.adapter.placements(keys).await?;
-        if self.servers.is_empty() {
-            self.adapter.prepare(&placements).await?;
-        }
-        self.placements = placements;
+    pub(super) async fn prepare_keys(&mut self, keys: &[String]) -> Result<(), ExternalStoreError> {
+        self.placements = self.adapter.placements(keys).await?;
         Ok(())
     }
 
@@ -121,9 +109,7 @@ impl OpenedStore {
         if let Err(error) = self.adapter.close(written).await
             && !is_local
         {
-            (context.on_warning)(&format!(
-                "the store may still hold data whose name begins with `chinwag`: {error}"
-            ));
+            context.warn_of_remaining_data(&error);
         }
     }
 }

@@ -17,8 +17,12 @@ use chinwag_observer::workload::value_name;
 use futures_util::future::{BoxFuture, LocalBoxFuture, join_all};
 
 use super::adapter::{Adapter, OpenedStore, node_error};
-use super::plan::RunLevels;
+use super::plan::{RunLevels, StoreContext};
 use crate::error::ExternalStoreError;
+
+mod replicas;
+
+pub(super) use replicas::ChinwagReplicas;
 
 /// The number of keys that are read or deleted concurrently.
 const CONCURRENCY: usize = 64;
@@ -54,12 +58,12 @@ pub(super) fn check_level(kind: OperationKind, level: ConsistencyLevel) -> Resul
 /// Wraps the client of each node so that it prefixes all keys, and detects the data model.
 pub(super) async fn attach(
     clients: &BTreeMap<String, Client>,
-    namespace: &str,
+    context: &StoreContext,
     levels: &RunLevels,
 ) -> Result<OpenedStore, ExternalStoreError> {
     let wrap = |client: &Client| PrefixedClient {
         client: client.strict(levels.is_strict).max_staleness(levels.max_staleness),
-        key_prefix: format!("chinwag:{namespace}:"),
+        key_prefix: context.key_prefix(),
     };
     let nodes: BTreeMap<_, _> = clients.iter().map(|(name, client)| (name.clone(), wrap(client))).collect();
     let (name, node) = nodes.first_key_value().expect("a store has nodes");
@@ -87,6 +91,15 @@ impl PrefixedClient {
                 .collect(),
         )
     }
+}
+
+/// Deletes all versions of `key`.
+async fn delete(client: &Client, key: String) -> Result<(), RequestError> {
+    let value = client.get(key.clone()).await?;
+    if !value.siblings.is_empty() {
+        client.delete(key, Some(value.context).filter(|context| !context.is_empty())).await?;
+    }
+    Ok(())
 }
 
 impl Adapter for ChinwagAdapter {
@@ -136,16 +149,8 @@ impl Adapter for ChinwagAdapter {
     fn close<'a>(&'a self, written: &'a Placements) -> LocalBoxFuture<'a, Result<(), ExternalStoreError>> {
         Box::pin(async move {
             let (name, node) = self.nodes.first_key_value().expect("a store has nodes");
-            let client = &node.client;
-            let delete = async |key: String| {
-                let value = client.get(key.clone()).await?;
-                if !value.siblings.is_empty() {
-                    client.delete(key, Some(value.context).filter(|context| !context.is_empty())).await?;
-                }
-                Ok::<_, RequestError>(())
-            };
             for keys in written.keys().collect::<Vec<_>>().chunks(CONCURRENCY) {
-                let deleted = join_all(keys.iter().map(|key| delete(node.key(key)))).await;
+                let deleted = join_all(keys.iter().map(|key| delete(&node.client, node.key(key)))).await;
                 let deleted: Result<(), _> = deleted.into_iter().collect();
                 deleted.map_err(|error| node_error(name, format!("failed to delete a key: {error}")))?;
             }

@@ -2,11 +2,11 @@
 //! returns the current state of the session's node. A read at `quorum` is linearizable. A write always needs
 //! a majority, and other levels are rejected.
 //!
-//! Requests go through etcd's JSON gateway, because the gRPC clients need a protocol buffers compiler at
-//! build time.
+//! `gateway` sends the requests, and `replicas` serves the measurement of lag.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -20,20 +20,24 @@ use chinwag_observer::experiment::{
     StoreClients, store_clients,
 };
 use chinwag_observer::workload::value_name;
-use futures_util::future::{BoxFuture, LocalBoxFuture};
-use percent_encoding::percent_decode_str;
-use reqwest::Client;
-use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
+use futures_util::future::{BoxFuture, LocalBoxFuture, join_all};
 use serde_json::{Value as Json, json};
 use tokio::time::{Instant, sleep};
 
 use super::adapter::{Adapter, OpenedStore, node_error};
-use super::plan::StorePlan;
+use super::plan::{StoreContext, StorePlan};
 use super::servers::{POLL_INTERVAL, START_TIMEOUT, ServerProcesses};
-use super::support::{CONTROL_TIMEOUT, PREFIX, clear, find_program};
+use super::support::{CONTROL_TIMEOUT, delete_keys, find_program};
 use super::url::StoreUrl;
 use crate::error::ExternalStoreError;
 
+mod gateway;
+mod replicas;
+
+use gateway::EtcdGateway;
+pub(super) use replicas::EtcdReplicas;
+
+const PROGRAM: &str = "etcd";
 /// The port of the peer addresses that the nodes advertise. Nothing is sent to these addresses directly: each
 /// node connects through its own proxy, which therefore knows both ends of every connection.
 const PEER_PORT: u16 = 2380;
@@ -48,7 +52,8 @@ pub(super) struct EtcdAdapter {
 #[derive(Debug, Clone)]
 pub(super) struct EtcdClient {
     address: String,
-    client: Client,
+    gateway: Arc<EtcdGateway>,
+    key_prefix: String,
 }
 
 /// Checks that etcd supports `level` for this kind of operation.
@@ -73,48 +78,28 @@ pub(super) fn check_level(kind: OperationKind, level: ConsistencyLevel) -> Resul
     }
 }
 
-/// Connects to running nodes, and authenticates with the URL's login, which has the form `USER:PASSWORD`.
-pub(super) async fn attach(url: &StoreUrl) -> Result<OpenedStore, ExternalStoreError> {
-    let mut client = client(HeaderMap::new());
-    let addresses = url.addresses();
-    if let Some(login) = &url.login {
-        let token = authenticate(&EtcdClient::new(&addresses[0], &client), login).await;
-        let token = token.map_err(|reason| {
-            node_error(&addresses[0], format!("did not authenticate the client: {reason}"))
-        })?;
-        client = self::client([(AUTHORIZATION, token)].into_iter().collect());
+/// Checks that `url` has no path and no query.
+pub(super) fn check_url(url: &StoreUrl) -> Result<(), ExternalStoreError> {
+    if url.path().is_empty() && url.parameters().next().is_none() {
+        return Ok(());
     }
-    let nodes = addresses.iter().map(|address| (address.clone(), EtcdClient::new(address, &client)));
-    let nodes = nodes.collect();
+    Err(ExternalStoreError::UrlOptions("etcd://[USER:PASSWORD@]HOST:PORT"))
+}
+
+/// Connects to running nodes.
+pub(super) async fn attach(
+    url: &StoreUrl,
+    context: &StoreContext,
+) -> Result<OpenedStore, ExternalStoreError> {
+    let gateway = Arc::new(EtcdGateway::new(Some(url))?);
+    let node = |address: &String| (address.clone(), EtcdClient::new(address, &gateway, context));
+    let nodes = url.addresses().iter().map(node).collect();
     wait_for_leader(&nodes, CONTROL_TIMEOUT).await?;
     Ok(OpenedStore::running(EtcdAdapter { nodes }))
 }
 
-/// The login to a running cluster failed.
-#[derive(Debug, thiserror::Error)]
-enum LoginError {
-    #[error("the URL needs USER:PASSWORD before the @")]
-    NoPassword,
-    #[error("{}", .0.reason())]
-    Request(OperationOutcome),
-    #[error("the response has no token")]
-    NoToken,
-}
-
-/// Authenticates, and returns the token for the `Authorization` header.
-async fn authenticate(node: &EtcdClient, login: &str) -> Result<HeaderValue, LoginError> {
-    let (user, password) = login.split_once(':').ok_or(LoginError::NoPassword)?;
-    let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
-    let request = json!({ "name": decode(user), "password": decode(password) });
-    let response = node.call("auth/authenticate", request, CONTROL_TIMEOUT).await;
-    let response = response.map_err(LoginError::Request)?;
-    let token = response["token"].as_str().and_then(|token| HeaderValue::from_str(token).ok());
-    let mut token = token.ok_or(LoginError::NoToken)?;
-    token.set_sensitive(true);
-    Ok(token)
-}
-
-/// Starts a cluster with the given node names, and waits until it accepts requests.
+/// Starts a cluster with the given node names, and waits until it accepts requests. The first node is the
+/// leader, so that a scenario can aim its faults at the leader or at a follower.
 pub(super) async fn start(
     StorePlan { names, table, context, .. }: &StorePlan,
 ) -> Result<OpenedStore, ExternalStoreError> {
@@ -134,7 +119,7 @@ pub(super) async fn start(
     }
     let peers: Vec<_> = endpoints.iter().map(|(name, at, peers, _)| (name.clone(), *at, *peers)).collect();
     let cluster: Vec<String> = peers.iter().map(|(name, at, _)| format!("{name}=http://{at}")).collect();
-    let client = client(HeaderMap::new());
+    let gateway = Arc::new(EtcdGateway::new(None)?);
     let cluster = cluster.join(",");
     for (name, advertised, peer, own) in endpoints {
         let setup_error = |source| ExternalStoreError::Setup { member: name.clone(), source };
@@ -146,12 +131,44 @@ pub(super) async fn start(
             servers.add_relay(proxy)
         );
         let command = command.split(' ').map(str::to_owned).collect();
-        nodes.insert(name.clone(), EtcdClient::new(&own.to_string(), &client));
+        nodes.insert(name.clone(), EtcdClient::new(&own.to_string(), &gateway, context));
         servers.start(&name, command, own.to_string(), &context.directory)?;
     }
     servers.wait_until_ready().await?;
     wait_for_leader(&nodes, START_TIMEOUT).await?;
+    transfer_leadership(&nodes, &names[0]).await?;
+    wait_for_leader(&nodes, START_TIMEOUT).await?;
     Ok(OpenedStore::new(EtcdAdapter { nodes }, servers))
+}
+
+/// Makes the node `name` the leader.
+async fn transfer_leadership(
+    nodes: &BTreeMap<String, EtcdClient>,
+    name: &str,
+) -> Result<(), ExternalStoreError> {
+    let deadline = Instant::now() + START_TIMEOUT;
+    loop {
+        let status = nodes[name].control("maintenance/status", json!({})).await.unwrap_or_default();
+        if is_leader(&status) {
+            return Ok(());
+        }
+        if Instant::now() > deadline {
+            return Err(node_error(
+                name,
+                format!("did not become the leader within {} s", START_TIMEOUT.as_secs()),
+            ));
+        }
+        // Only the current leader accepts the request.
+        let request = json!({ "targetID": status["header"]["member_id"] });
+        join_all(nodes.values().map(|node| node.control("maintenance/transfer-leadership", request.clone())))
+            .await;
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns true if the response to `maintenance/status` came from the leader.
+fn is_leader(status: &Json) -> bool {
+    status["leader"].is_string() && status["leader"] == status["header"]["member_id"]
 }
 
 /// Waits until every node serves a linearizable read, which shows that it has a leader.
@@ -161,7 +178,7 @@ async fn wait_for_leader(
 ) -> Result<(), ExternalStoreError> {
     let deadline = Instant::now() + timeout;
     for (name, node) in nodes {
-        while let Err(outcome) = node.call("kv/range", json!({ "key": key("0") }), CONTROL_TIMEOUT).await {
+        while let Err(outcome) = node.control("kv/range", json!({ "key": node.key("0") })).await {
             if Instant::now() > deadline {
                 let time = timeout.as_secs();
                 let reason = outcome.reason();
@@ -174,31 +191,32 @@ async fn wait_for_leader(
     Ok(())
 }
 
-const PROGRAM: &str = "etcd";
-
-/// Creates an HTTP client that sends `headers` with every request.
-fn client(headers: HeaderMap) -> Client {
-    // Ignore proxies from the environment, which are meant for other addresses.
-    let client = Client::builder().no_proxy().default_headers(headers);
-    client.build().expect("a client without TLS needs nothing from the system")
-}
-
 impl EtcdClient {
-    fn new(address: &str, client: &Client) -> Self {
-        Self { address: address.to_owned(), client: client.clone() }
+    fn new(address: &str, gateway: &Arc<EtcdGateway>, context: &StoreContext) -> Self {
+        Self { address: address.to_owned(), gateway: gateway.clone(), key_prefix: context.key_prefix() }
     }
 
     async fn call(&self, path: &str, request: Json, timeout: Duration) -> Result<Json, OperationOutcome> {
-        let url = format!("http://{}/v3/{path}", self.address);
-        let unknown = |reason: String| OperationOutcome::Unknown { reason };
-        let response = self.client.post(url).json(&request).timeout(timeout).send().await;
-        let response = response.map_err(|error| match error.is_connect() {
-            true => OperationOutcome::Rejected { reason: error.to_string() },
-            false => unknown(error.to_string()),
-        })?;
-        let status = response.status();
-        let response: Json = response.json().await.map_err(|error| unknown(error.to_string()))?;
-        if status.is_success() { Ok(response) } else { Err(unknown(response["error"].to_string())) }
+        self.gateway.call(&self.address, path, &request, timeout).await
+    }
+
+    async fn control(&self, path: &str, request: Json) -> Result<Json, OperationOutcome> {
+        self.gateway.control(&self.address, path, &request, CONTROL_TIMEOUT).await
+    }
+
+    fn key(&self, key: &str) -> String {
+        BASE64_STANDARD.encode(format!("{}{key}", self.key_prefix))
+    }
+
+    /// Returns the keys and versions in a range response. Revisions follow the order of writes.
+    fn versions(&self, response: &Json) -> impl Iterator<Item = (String, RecordedVersion)> {
+        let entries = response["kvs"].as_array().into_iter().flatten();
+        entries.filter_map(|entry| {
+            let key =
+                String::from_utf8(decode(&entry["key"])?).ok()?.strip_prefix(&self.key_prefix)?.to_owned();
+            let dot = revision(&entry["mod_revision"])?;
+            Some((key, RecordedVersion { value: Some(value_name(&decode(&entry["value"])?)), dot }))
+        })
     }
 }
 
@@ -210,9 +228,8 @@ impl Adapter for EtcdAdapter {
     fn leader(&self) -> LocalBoxFuture<'_, Option<String>> {
         Box::pin(async move {
             for (name, node) in &self.nodes {
-                let status =
-                    node.call("maintenance/status", json!({}), CONTROL_TIMEOUT).await.unwrap_or_default();
-                if status["leader"].is_string() && status["leader"] == status["header"]["member_id"] {
+                let status = node.control("maintenance/status", json!({})).await.unwrap_or_default();
+                if is_leader(&status) {
                     return Some(name.clone());
                 }
             }
@@ -220,19 +237,12 @@ impl Adapter for EtcdAdapter {
         })
     }
 
-    fn prepare<'a>(
-        &'a self,
-        placements: &'a Placements,
-    ) -> LocalBoxFuture<'a, Result<(), ExternalStoreError>> {
-        Box::pin(clear(self.nodes(), placements))
-    }
-
     fn close<'a>(&'a self, written: &'a Placements) -> LocalBoxFuture<'a, Result<(), ExternalStoreError>> {
-        Box::pin(clear(self.nodes(), written))
+        Box::pin(delete_keys(self.nodes(), written))
     }
 }
 
-/// Only a failure to connect causes a failover, because a running member without a quorum also times out.
+/// Only a request that was not applied causes a failover, because a running member without a quorum also times out.
 fn to_failure(outcome: OperationOutcome) -> OperationFailure {
     OperationFailure { should_fail_over: matches!(outcome, OperationOutcome::Rejected { .. }), outcome }
 }
@@ -245,9 +255,9 @@ impl StoreClient for EtcdClient {
         _: Option<&'a mut SessionHandle>,
     ) -> OperationFuture<'a> {
         Box::pin(async move {
-            let request = json!({ "key": key(&operation.key), "serializable": operation.level == ConsistencyLevel::One });
+            let request = json!({ "key": self.key(&operation.key), "serializable": operation.level == ConsistencyLevel::One });
             let response = self.call("kv/range", request, timeout).await.map_err(to_failure)?;
-            operation.returned = versions(&response).map(|(_, version)| version).collect();
+            operation.returned = self.versions(&response).map(|(_, version)| version).collect();
             operation.outcome =
                 if operation.returned.is_empty() { OperationOutcome::NotFound } else { OperationOutcome::Ok };
             Ok(OpaqueContext::default())
@@ -263,7 +273,7 @@ impl StoreClient for EtcdClient {
         _: Option<&'a mut SessionHandle>,
     ) -> OperationFuture<'a> {
         Box::pin(async move {
-            let key = key(&operation.key);
+            let key = self.key(&operation.key);
             match value {
                 Some(value) => {
                     let request = json!({ "key": key, "value": BASE64_STANDARD.encode(value) });
@@ -281,39 +291,25 @@ impl StoreClient for EtcdClient {
 
     fn ping(&self) -> BoxFuture<'_, bool> {
         Box::pin(async move {
-            self.call("kv/range", json!({ "key": key("0"), "serializable": true }), CONTROL_TIMEOUT)
-                .await
-                .is_ok()
+            self.control("kv/range", json!({ "key": self.key("0"), "serializable": true })).await.is_ok()
         })
     }
 
     fn dump<'a>(&'a self, keys: &'a [String]) -> BoxFuture<'a, Option<ReplicaDump>> {
         Box::pin(async move {
             // A prefix scan: the range ends at the prefix with its last byte incremented.
-            let end = PREFIX.replace(':', ";");
-            let range =
-                json!({ "key": key(""), "range_end": BASE64_STANDARD.encode(end), "serializable": true });
-            let response = self.call("kv/range", range, CONTROL_TIMEOUT).await.ok()?;
-            // The prefix may also hold the keys of a probe or of an earlier run.
-            let mut stored: BTreeMap<_, _> = versions(&response).collect();
+            let end = format!("{};", self.key_prefix.trim_end_matches(':'));
+            let range = json!({ "key": self.key(""), "range_end": BASE64_STANDARD.encode(end), "serializable": true });
+            let response = self.control("kv/range", range).await.ok()?;
+            let mut stored: BTreeMap<_, _> = self.versions(&response).collect();
             Some(keys.iter().filter_map(|key| Some((key.clone(), [stored.remove(key)?].into()))).collect())
         })
     }
 }
 
-fn key(key: &str) -> String {
-    BASE64_STANDARD.encode(format!("{PREFIX}{key}"))
-}
-
-/// Returns the keys and versions in a range response. Revisions follow the order of writes.
-fn versions(response: &Json) -> impl Iterator<Item = (String, RecordedVersion)> {
-    let entries = response["kvs"].as_array().into_iter().flatten();
-    entries.filter_map(|entry| {
-        let bytes = |field: &str| BASE64_STANDARD.decode(entry[field].as_str().unwrap_or_default()).ok();
-        let key = String::from_utf8(bytes("key")?).ok()?.strip_prefix(PREFIX)?.to_owned();
-        let dot = revision(&entry["mod_revision"])?;
-        Some((key, RecordedVersion { value: Some(value_name(&bytes("value")?)), dot }))
-    })
+/// Decodes a field of bytes, which the gateway omits if the field is empty.
+fn decode(field: &Json) -> Option<Vec<u8>> {
+    BASE64_STANDARD.decode(field.as_str().unwrap_or_default()).ok()
 }
 
 fn revision(number: &Json) -> Option<RecordedDot> {

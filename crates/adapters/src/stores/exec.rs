@@ -2,7 +2,7 @@
 //!
 //! `process` runs the program, `connection` matches its responses to requests, and `client` translates the
 //! workload's operations. This file has the steps before the workload: `hello`, `configure` and `open`.
-//! `conformance` tests a program.
+//! `replicas` serves the measurement of lag, and `conformance` tests a program.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -27,8 +27,9 @@ mod conformance;
 mod connection;
 mod messages;
 mod process;
+mod replicas;
 
-use client::{AdapterSession, ExecClient};
+use client::{AdapterSession, ExecClient, RequestLimit};
 pub use conformance::{ConformanceResult, ConformanceVerdict};
 use connection::AdapterConnection;
 use messages::{
@@ -67,16 +68,18 @@ impl AdapterProgram {
     /// If the program cannot be run, or does not send a valid response to `hello` within 30 s.
     pub async fn load(program: OsString, arguments: Vec<OsString>) -> Result<Self, ExternalStoreError> {
         let capabilities =
-            process::supervise(&program, &arguments, async |connection| hello(connection).await).await?;
+            process::supervise(&program, &arguments, None, async |connection| hello(connection).await)
+                .await?;
         Ok(Self { program, arguments, capabilities })
     }
 
-    /// Runs `work` with a connection to a new process of this program.
+    /// Runs `work` with a connection to a new process of this program, which is going to receive `url`.
     pub(super) async fn supervise<T>(
         &self,
+        url: Option<&StoreUrl>,
         work: impl AsyncFnOnce(&Arc<AdapterConnection>) -> Result<T, ExternalStoreError>,
     ) -> Result<T, ExternalStoreError> {
-        process::supervise(&self.program, &self.arguments, work).await
+        process::supervise(&self.program, &self.arguments, url, work).await
     }
 
     /// Opens the store at `url`, or else starts and opens a local cluster.
@@ -100,8 +103,7 @@ impl AdapterProgram {
         hello(connection).await?;
         let mut servers = ServerProcesses::default();
         if let Some(url) = url {
-            let node = |address: &String| NodeAddress { name: address.clone(), address: address.clone() };
-            return Ok((url.addresses().iter().map(node).collect(), servers));
+            return Ok((NodeAddress::all_of(url), servers));
         }
         let local_nodes = reserve_nodes(&mut servers, plan)
             .await
@@ -134,7 +136,9 @@ impl AdapterProgram {
     ) -> Result<ExecAdapter, ExternalStoreError> {
         let request = AdapterRequest::Open {
             url: url.map(StoreUrl::expose),
+            tls: url.and_then(|url| url.tls.as_ref()),
             managed: url.is_none(),
+            discovery: false,
             nodes,
             namespace: &plan.context.namespace,
             read_levels: &self.read_levels(plan),
@@ -148,6 +152,7 @@ impl AdapterProgram {
             names: plan.names.clone(),
             comparison_level: self.capabilities.comparison_level(&plan.levels.reads),
             preload_level: plan.levels.writes()[0],
+            limit: url.map(|_| RequestLimit::new(plan.context.on_warning)),
         });
         let client = |name: &String| {
             (

@@ -1,5 +1,6 @@
 //! The inputs of one run on an external store.
 
+use std::fmt::Display;
 use std::path::PathBuf;
 use std::slice;
 
@@ -25,42 +26,55 @@ pub struct StoreContext {
 
 impl StoreContext {
     /// Runs `work`, unless the run is interrupted first.
-    pub(super) async fn interruptible<T>(
+    pub(crate) async fn interruptible<T>(
         &self,
         work: impl Future<Output = Result<T, ExternalStoreError>>,
     ) -> Result<T, ExternalStoreError> {
         let result = self.interrupt.run_until_cancelled(work).await;
         result.ok_or(ExternalStoreError::Interrupted)?
     }
+
+    /// Tells the user that the run's data was not deleted, because of `error`.
+    pub(crate) fn warn_of_remaining_data(&self, error: &impl Display) {
+        (self.on_warning)(&format!(
+            "the store may still hold data whose name contains `{}`: {error}",
+            self.namespace
+        ));
+    }
+
+    /// Returns the prefix of the run's keys, for a store without tables.
+    pub(super) fn key_prefix(&self) -> String {
+        format!("chinwag:{}:", self.namespace)
+    }
 }
 
 /// Everything that a driver needs to start or open its store.
 #[derive(Debug)]
-pub(crate) struct StorePlan {
+pub(super) struct StorePlan {
     /// The names of the nodes.
-    pub(crate) names: Vec<String>,
-    pub(crate) levels: RunLevels,
+    pub(super) names: Vec<String>,
+    pub(super) levels: RunLevels,
     /// The faults of the links between local servers.
-    pub(crate) table: FaultTable,
-    pub(crate) context: StoreContext,
+    pub(super) table: FaultTable,
+    pub(super) context: StoreContext,
 }
 
 /// The consistency levels of one run.
 #[derive(Debug, Clone)]
-pub(crate) struct RunLevels {
+pub(super) struct RunLevels {
     /// At least one level.
-    pub(crate) reads: Vec<ConsistencyLevel>,
+    pub(super) reads: Vec<ConsistencyLevel>,
     /// `None` if writes use the levels of reads.
-    pub(crate) write: Option<ConsistencyLevel>,
+    pub(super) write: Option<ConsistencyLevel>,
     /// Whether only primaries count towards the levels. Only chinwag supports this.
-    pub(crate) is_strict: bool,
+    pub(super) is_strict: bool,
     /// The maximum staleness of reads. Only chinwag supports this.
-    pub(crate) max_staleness: MaxStaleness,
+    pub(super) max_staleness: MaxStaleness,
 }
 
 impl RunLevels {
     /// Returns the levels of writes.
-    pub(crate) fn writes(&self) -> &[ConsistencyLevel] {
+    pub(super) fn writes(&self) -> &[ConsistencyLevel] {
         self.write.as_ref().map_or(&self.reads, slice::from_ref)
     }
 }

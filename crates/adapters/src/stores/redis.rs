@@ -2,6 +2,9 @@
 //! it. A read at `one` goes to the session's node, and any other read to the primary. A write uses `WAIT`,
 //! and is acknowledged once as many nodes as its level requires, including the primary, have it. Other levels
 //! are rejected.
+//!
+//! `pool` has the connections. `replicas` serves the measurement of lag, for which `topology` interprets the
+//! servers' reports about each other.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,21 +21,25 @@ use chinwag_observer::experiment::{
 };
 use chinwag_observer::workload::value_name;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
-use parking_lot::{Mutex, MutexGuard};
-use redis::aio::{ConnectionLike as _, MultiplexedConnection};
-use redis::{AsyncConnectionConfig, Client, FromRedisValue, Pipeline, Value, pipe};
-use tokio::time::{Instant, sleep, timeout_at};
+use redis::{FromRedisValue as _, InfoDict, Value, pipe};
+use tokio::time::{Instant, sleep};
 
 use super::adapter::{Adapter, OpenedStore, node_error};
-use super::plan::StorePlan;
+use super::plan::{StoreContext, StorePlan};
 use super::servers::ServerProcesses;
-use super::support::{CONTROL_TIMEOUT, PREFIX, clear, find_program};
+use super::support::{CONTROL_TIMEOUT, delete_keys, find_program};
 use super::url::StoreUrl;
 use crate::error::ExternalStoreError;
 
-/// The error codes with which Redis rejects a command or a transaction before executing it.
-const NOT_APPLIED: [&str; 9] =
-    ["READONLY", "NOREPLICAS", "NOAUTH", "NOPERM", "OOM", "LOADING", "MASTERDOWN", "MISCONF", "EXECABORT"];
+mod pool;
+mod replicas;
+mod topology;
+
+use pool::{RedisConnector, RedisPool, RedisTarget, failed_outcome, first_error, is_rejection};
+pub(super) use replicas::RedisReplicas;
+
+/// The time that a running node has to answer the first request.
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Writes reach the operating system before they are acknowledged, but are not fsynced. A replica's full
 /// synchronization starts at once, without waiting for other replicas.
 const SETTINGS: [&str; 10] = [
@@ -65,6 +72,7 @@ pub(super) struct RedisClient {
     primary: Arc<RedisPool>,
     /// The number of nodes.
     node_count: usize,
+    key_prefix: String,
 }
 
 /// Checks that Redis supports `level` for this kind of operation.
@@ -96,14 +104,42 @@ pub(super) fn check_level(
     }
 }
 
-/// Connects to running nodes, the primary first.
-pub(super) fn attach(url: &StoreUrl) -> Result<OpenedStore, ExternalStoreError> {
-    let scheme = if matches!(url.scheme(), "rediss" | "valkeys") { "rediss" } else { "redis" };
-    let login = url.login.as_ref().map(|login| format!("{login}@")).unwrap_or_default();
-    let pool =
-        |address: &String| RedisPool::new(address, format!("{scheme}://{login}{address}{}", url.options));
-    let pools = url.addresses().iter().map(pool).collect::<Result<_, _>>()?;
-    Ok(OpenedStore::running(RedisAdapter { nodes: clients(pools) }))
+/// Checks that the driver supports the path and the query of `url`.
+pub(super) fn check_url(url: &StoreUrl) -> Result<(), ExternalStoreError> {
+    RedisTarget::parse(url).map(drop)
+}
+
+/// Connects to running nodes, of which exactly one must be a primary.
+pub(super) async fn attach(
+    url: &StoreUrl,
+    context: &StoreContext,
+) -> Result<OpenedStore, ExternalStoreError> {
+    let RedisTarget { connector, sentinel: None } = RedisTarget::parse(url)? else {
+        return Err(ExternalStoreError::UnsupportedDeployment("a Sentinel URL"));
+    };
+    let mut pools = Vec::new();
+    let mut replicas = Vec::new();
+    for address in url.addresses() {
+        let pool = connector.pool(address, address)?;
+        let info = pool.query(pipe().cmd("INFO"), ATTACH_TIMEOUT).await;
+        let (info,): (InfoDict,) =
+            info.map_err(|outcome| node_error(address, format!("cannot be queried: {}", outcome.reason())))?;
+        if info.get("cluster_enabled") == Some(1) {
+            return Err(ExternalStoreError::UnsupportedDeployment("Redis Cluster"));
+        }
+        match info.get::<String>("role").as_deref() {
+            Some("master") if pools.is_empty() => pools.push(pool),
+            Some("master") => return Err(ExternalStoreError::UnsupportedDeployment("several primaries")),
+            Some(_) => replicas.push(pool),
+            None => return Err(ExternalStoreError::UnsupportedDeployment("the address of a sentinel")),
+        }
+    }
+    if pools.is_empty() {
+        let reasons = replicas.iter().map(|pool| format!("{}: is a replica", pool.name));
+        return Err(ExternalStoreError::NoPrimary(reasons.collect()));
+    }
+    pools.extend(replicas);
+    Ok(OpenedStore::running(RedisAdapter { nodes: clients(pools, context) }))
 }
 
 /// Starts a primary with the first name and replicas with the others, and waits until the replicas are
@@ -129,7 +165,7 @@ pub(super) async fn start(
         }
         servers.start(name, command, address.to_string(), &context.directory)?;
         servers.wait_until_ready().await?;
-        pools.push(RedisPool::new(name, format!("redis://{address}"))?);
+        pools.push(RedisConnector::default().pool(name, &address.to_string())?);
         primary = primary.or(Some((name, address)));
     }
     // The first write may reach a replica in its initial snapshot. The second shows that the replication stream
@@ -137,7 +173,7 @@ pub(super) async fn start(
     for _ in 0..2 {
         wait_for_replicas(&pools[0], names.len() - 1).await?;
     }
-    Ok(OpenedStore::new(RedisAdapter { nodes: clients(pools) }, servers))
+    Ok(OpenedStore::new(RedisAdapter { nodes: clients(pools, context) }, servers))
 }
 
 /// Waits until `replicas` replicas have acknowledged a new write.
@@ -159,97 +195,19 @@ async fn wait_for_replicas(primary: &RedisPool, replicas: usize) -> Result<(), E
     }
 }
 
-fn clients(pools: Vec<RedisPool>) -> BTreeMap<String, RedisClient> {
+/// Creates a client for each of `pools`, of which the first belongs to the primary.
+fn clients(pools: Vec<RedisPool>, context: &StoreContext) -> BTreeMap<String, RedisClient> {
     let pools: Vec<Arc<RedisPool>> = pools.into_iter().map(Arc::new).collect();
     let entry = |local: &Arc<RedisPool>| {
-        let client = RedisClient { local: local.clone(), primary: pools[0].clone(), node_count: pools.len() };
+        let client = RedisClient {
+            local: local.clone(),
+            primary: pools[0].clone(),
+            node_count: pools.len(),
+            key_prefix: context.key_prefix(),
+        };
         (local.name.clone(), client)
     };
     pools.iter().map(entry).collect()
-}
-
-/// A pool of connections to one node. Each request has exclusive use of a connection, because `WAIT` blocks
-/// later commands and a late response must not reach another request.
-#[derive(Debug)]
-struct RedisPool {
-    name: String,
-    client: Client,
-    idle: Mutex<Vec<MultiplexedConnection>>,
-}
-
-impl RedisPool {
-    fn new(name: &str, url: String) -> Result<Self, ExternalStoreError> {
-        let client = Client::open(url);
-        let client = client.map_err(|error| node_error(name, format!("cannot be queried: {error}")))?;
-        Ok(Self { name: name.to_owned(), client, idle: Mutex::default() })
-    }
-
-    /// Sends `request`, and converts the list of its replies.
-    async fn query<V: FromRedisValue>(
-        &self,
-        request: &Pipeline,
-        timeout: Duration,
-    ) -> Result<V, OperationOutcome> {
-        let replies = self.send(request, timeout).await?;
-        if let Some(reason) = first_error(&replies) {
-            return Err(failed_outcome(replies.iter().all(is_rejection), reason));
-        }
-        V::from_redis_value(Value::Array(replies))
-            .map_err(|error| OperationOutcome::Unknown { reason: error.to_string() })
-    }
-
-    /// Sends `request`, and returns the reply to each command, which may be an error.
-    async fn send(&self, request: &Pipeline, timeout: Duration) -> Result<Vec<Value>, OperationOutcome> {
-        let deadline = Instant::now() + timeout;
-        let idle = self.idle().pop();
-        let mut connection = match idle {
-            Some(connection) => connection,
-            None => {
-                let config =
-                    AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
-                let connecting = self.client.get_multiplexed_async_connection_with_config(&config);
-                let refused = |reason: String| OperationOutcome::Rejected { reason };
-                let connected = timeout_at(deadline, connecting).await;
-                connected
-                    .map_err(|_elapsed| refused("the connection attempt timed out".to_owned()))?
-                    .map_err(|error| refused(error.to_string()))?
-            }
-        };
-        match timeout_at(deadline, connection.req_packed_commands(request, 0, request.len())).await {
-            Ok(Ok(response)) => {
-                self.idle().push(connection);
-                Ok(response)
-            }
-            Ok(Err(error)) => {
-                // The idle connections are just as old, and are probably broken too.
-                self.idle().clear();
-                Err(OperationOutcome::Unknown { reason: error.to_string() })
-            }
-            Err(_elapsed) => Err(OperationOutcome::Unknown { reason: "the request timed out".to_owned() }),
-        }
-    }
-
-    fn idle(&self) -> MutexGuard<'_, Vec<MultiplexedConnection>> {
-        self.idle.lock()
-    }
-}
-
-fn first_error(replies: &[Value]) -> Option<String> {
-    replies.iter().find_map(|reply| match reply {
-        Value::ServerError(error) => {
-            Some(format!("{} {}", error.code(), error.details().unwrap_or_default()))
-        }
-        Value::Array(nested) => first_error(nested),
-        _ => None,
-    })
-}
-
-fn is_rejection(reply: &Value) -> bool {
-    matches!(reply, Value::ServerError(error) if NOT_APPLIED.contains(&error.code()))
-}
-
-fn failed_outcome(is_rejected: bool, reason: String) -> OperationOutcome {
-    if is_rejected { OperationOutcome::Rejected { reason } } else { OperationOutcome::Unknown { reason } }
 }
 
 /// Judges the replies to a `SET` or a transaction, which are followed by the reply to `WAIT` if `replicas` is
@@ -282,15 +240,8 @@ impl Adapter for RedisAdapter {
         Box::pin(async move { self.nodes.values().next().map(|node| node.primary.name.clone()) })
     }
 
-    fn prepare<'a>(
-        &'a self,
-        placements: &'a Placements,
-    ) -> LocalBoxFuture<'a, Result<(), ExternalStoreError>> {
-        Box::pin(clear(self.nodes(), placements))
-    }
-
     fn close<'a>(&'a self, written: &'a Placements) -> LocalBoxFuture<'a, Result<(), ExternalStoreError>> {
-        Box::pin(clear(self.nodes(), written))
+        Box::pin(delete_keys(self.nodes(), written))
     }
 }
 
@@ -298,6 +249,12 @@ impl Adapter for RedisAdapter {
 fn to_failure(operation: &Operation, outcome: OperationOutcome) -> OperationFailure {
     let should_fail_over = !operation.is_write() && operation.level == ConsistencyLevel::One;
     OperationFailure { outcome, should_fail_over }
+}
+
+impl RedisClient {
+    fn key(&self, key: &str) -> String {
+        format!("{}{key}", self.key_prefix)
+    }
 }
 
 impl StoreClient for RedisClient {
@@ -311,7 +268,7 @@ impl StoreClient for RedisClient {
             let pool = if operation.level == ConsistencyLevel::One { &self.local } else { &self.primary };
             pool.name.clone_into(&mut operation.node);
             let (value,): (Option<Vec<u8>>,) = pool
-                .query(pipe().cmd("GET").arg(key(&operation.key)), timeout)
+                .query(pipe().cmd("GET").arg(self.key(&operation.key)), timeout)
                 .await
                 .map_err(|outcome| to_failure(operation, outcome))?;
             operation.outcome =
@@ -334,12 +291,12 @@ impl StoreClient for RedisClient {
             self.primary.name.clone_into(&mut operation.node);
             let mut write = pipe();
             match value {
-                Some(value) => write.cmd("SET").arg(key(&operation.key)).arg(value),
+                Some(value) => write.cmd("SET").arg(self.key(&operation.key)).arg(value),
                 None => {
                     // `WAIT` covers only this connection's writes, and deleting an absent key writes nothing, so
                     // replicas that still have the key would not be waited for. Setting the key first, in the
                     // same transaction, makes the delete a real write that no reader can observe half done.
-                    let key = key(&operation.key);
+                    let key = self.key(&operation.key);
                     write.cmd("MULTI").cmd("SET").arg(&key).arg("");
                     write.cmd("DEL").arg(&key).cmd("EXEC")
                 }
@@ -369,17 +326,13 @@ impl StoreClient for RedisClient {
             if keys.is_empty() {
                 return Some(ReplicaDump::new());
             }
-            let names: Vec<String> = keys.iter().map(|name| key(name)).collect();
+            let names: Vec<String> = keys.iter().map(|name| self.key(name)).collect();
             let (values,): (Vec<Option<Vec<u8>>>,) =
                 self.local.query(pipe().cmd("MGET").arg(names), CONTROL_TIMEOUT).await.ok()?;
             let entries = keys.iter().zip(values);
             Some(entries.filter_map(|(key, value)| Some((key.clone(), [version(&value?)].into()))).collect())
         })
     }
-}
-
-fn key(key: &str) -> String {
-    format!("{PREFIX}{key}")
 }
 
 fn version(value: &[u8]) -> RecordedVersion {

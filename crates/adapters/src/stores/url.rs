@@ -3,20 +3,28 @@
 use std::fmt;
 use std::str::FromStr;
 
+use percent_encoding::percent_decode_str;
+
+use super::tls::StoreTls;
+
 /// The value of a query parameter is secret if the parameter's name contains one of these words.
 const SECRET_PARAMETERS: [&str; 4] = ["pass", "secret", "token", "properties"];
+/// The schemes in which a login without a colon is a user.
+const SCHEMES_WITH_USER: [&str; 5] = ["postgres", "postgresql", "mongodb", "mysql", "mariadb"];
 
 /// A URL of the form `SCHEME://[LOGIN@]HOST[:PORT][,HOST[:PORT]...][/PATH][?QUERY]`, in which each address is a
-/// node. The port is optional if the scheme is that of Redis, Valkey, etcd, PostgreSQL, MongoDB or NATS.
+/// node. The port is optional if the store has a standard port.
 /// `Display` and `Debug` omit passwords, because their output goes into summaries and logs.
 #[derive(Clone, PartialEq, Eq)]
 pub struct StoreUrl {
     scheme: String,
     /// The text before the `@`, verbatim.
-    pub(super) login: Option<String>,
+    login: Option<String>,
     addresses: Vec<String>,
     /// The path and the query, verbatim.
-    pub(super) options: String,
+    options: String,
+    /// The files for TLS, which are not part of the text.
+    pub(super) tls: Option<StoreTls>,
 }
 
 /// The text is not a [`StoreUrl`]. No error quotes the text, because any part of a malformed URL may be a
@@ -50,14 +58,49 @@ impl StoreUrl {
         &self.addresses
     }
 
-    /// Returns true if the URL has a path or a query, other than a single slash.
-    pub(super) fn has_options(&self) -> bool {
-        !matches!(self.options.as_str(), "" | "/")
+    /// Returns true if `Display` hides a part of the URL.
+    #[must_use]
+    pub fn has_password(&self) -> bool {
+        self.to_string() != self.expose()
     }
 
-    /// Returns true if the URL's path is a number, such as that of a Redis database, and there is no query.
-    pub(super) fn has_numeric_path(&self) -> bool {
-        self.options.strip_prefix('/').is_some_and(|path| path.parse::<u32>().is_ok())
+    /// Returns the decoded user and password. A login without a colon is a password, as it is for `redis-cli`,
+    /// unless the store's own clients take it for a user.
+    #[cfg(any(feature = "store-redis", feature = "store-etcd"))]
+    pub(super) fn login(&self) -> (Option<String>, Option<String>) {
+        let (user, password) = self.raw_login();
+        (user.filter(|user| !user.is_empty()).map(decode), password.map(decode))
+    }
+
+    fn raw_login(&self) -> (Option<&str>, Option<&str>) {
+        let Some(login) = self.login.as_deref() else { return (None, None) };
+        match login.split_once(':') {
+            Some((user, password)) => (Some(user), Some(password)),
+            None if SCHEMES_WITH_USER.contains(&self.scheme()) => (Some(login), None),
+            None => (None, Some(login)),
+        }
+    }
+
+    /// Returns the decoded segments of the path.
+    #[cfg(any(feature = "store-redis", feature = "store-etcd"))]
+    pub(super) fn path(&self) -> Vec<String> {
+        let path = self.options.split('?').next().unwrap_or_default();
+        path.split('/').filter(|segment| !segment.is_empty()).map(decode).collect()
+    }
+
+    /// Returns the names and the undecoded values of the query's parameters.
+    pub(super) fn parameters(&self) -> impl Iterator<Item = (&str, &str)> {
+        let query = self.options.split_once('?').map_or("", |(_, query)| query);
+        query.split('&').filter(|it| !it.is_empty()).map(|it| it.split_once('=').unwrap_or((it, "")))
+    }
+
+    /// Replaces the URL's passwords in a text that a store or its client library has produced.
+    pub(super) fn redact(&self, text: &str) -> String {
+        let in_query = self.parameters().filter(|(name, _)| is_secret(name)).map(|(_, value)| value);
+        let passwords = in_query.chain(self.raw_login().1).flat_map(|raw| [raw.to_owned(), decode(raw)]);
+        passwords
+            .filter(|password| !password.is_empty())
+            .fold(text.to_owned(), |text, password| text.replace(&password, "PASSWORD"))
     }
 
     /// Returns the URL with its passwords.
@@ -89,7 +132,7 @@ impl FromStr for StoreUrl {
             }
             addresses.push(address);
         }
-        Ok(Self { scheme: scheme.to_owned(), login, addresses, options: options.to_owned() })
+        Ok(Self { scheme: scheme.to_owned(), login, addresses, options: options.to_owned(), tls: None })
     }
 }
 
@@ -98,7 +141,11 @@ impl FromStr for StoreUrl {
 fn with_port(address: &str, scheme: &str) -> Option<String> {
     let default_port = match scheme {
         "redis" | "rediss" | "valkey" | "valkeys" => Some(6379),
-        "etcd" => Some(2379),
+        "redis+sentinel" | "rediss+sentinel" | "valkey+sentinel" | "valkeys+sentinel" => Some(26379),
+        "etcd" | "etcds" => Some(2379),
+        "mysql" | "mariadb" => Some(3306),
+        "couchdb" => Some(5984),
+        "couchdbs" => Some(6984),
         "postgres" | "postgresql" => Some(5432),
         "mongodb" => Some(27017),
         "nats" => Some(4222),
@@ -112,15 +159,22 @@ fn with_port(address: &str, scheme: &str) -> Option<String> {
     (!host.is_empty()).then(|| format!("{host}:{port}"))
 }
 
+/// Decodes the percent-encoding of a part of a URL.
+pub(super) fn decode(text: &str) -> String {
+    percent_decode_str(text).decode_utf8_lossy().into_owned()
+}
+
+fn is_secret(parameter: &str) -> bool {
+    SECRET_PARAMETERS.iter().any(|word| parameter.to_lowercase().contains(word))
+}
+
 impl fmt::Display for StoreUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let login = self.login.as_ref().map(|login| match login.split_once(':') {
-            Some((user, _password)) => format!("{user}:PASSWORD"),
-            None if matches!(self.scheme(), "postgres" | "postgresql" | "mongodb") => login.clone(),
-            // For other stores, a login without a colon may be a password, as it is for `redis-cli`.
-            None => "PASSWORD".to_owned(),
-        });
-        let is_secret = |name: &str| SECRET_PARAMETERS.iter().any(|word| name.to_lowercase().contains(word));
+        let login = match self.raw_login() {
+            (Some(user), Some(_)) => Some(format!("{user}:PASSWORD")),
+            (None, Some(_)) => Some("PASSWORD".to_owned()),
+            (user, None) => user.map(str::to_owned),
+        };
         let options = self.options.split('&').map(|parameter| match parameter.split_once('=') {
             Some((name, _)) if is_secret(name) => format!("{name}=PASSWORD"),
             _ => parameter.to_owned(),
@@ -152,6 +206,12 @@ mod tests {
             assert_eq!(url.expose(), text);
             assert_eq!(format!("{url:?}"), format!("StoreUrl({shown})"));
         }
+    }
+
+    #[test]
+    fn passwords_are_removed_from_other_texts_in_both_spellings() {
+        let url: StoreUrl = "postgres://app:a%40b@host/db?sslpassword=hunter2&x=y".parse().unwrap();
+        assert_eq!(url.redact("app a%40b a@b hunter2 y"), "app PASSWORD PASSWORD PASSWORD y");
     }
 
     #[test]

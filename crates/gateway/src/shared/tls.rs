@@ -8,6 +8,7 @@ use chinwag_protocol::tls::earliest_expiry;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::version::TLS13;
 
 use super::error::BindError;
 
@@ -27,7 +28,7 @@ impl Certificate {
         let certificates: Vec<_> = certificates.map_err(|error| BindError::Pem(chain.to_owned(), error))?;
         let key = PrivateKeyDer::from_pem_file(key).map_err(|error| BindError::Pem(key.to_owned(), error))?;
         let config = ServerConfig::builder_with_provider(TlsEnvironment::default().provider)
-            .with_safe_default_protocol_versions()?;
+            .with_protocol_versions(&[&TLS13])?;
         let expires = earliest_expiry(&certificates).as_secs();
         let mut config = config.with_no_client_auth().with_single_cert(certificates, key)?;
         config.alpn_protocols = ["h2", "http/1.1", "http/1.0"].map(Vec::from).into();

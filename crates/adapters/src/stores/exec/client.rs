@@ -1,7 +1,7 @@
 //! The client for one node of a store behind an adapter program.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use chinwag_history::history::{
@@ -11,12 +11,16 @@ use chinwag_observer::experiment::{
     OpaqueContext, OperationFailure, OperationFuture, ReplicaDump, SessionHandle, StoreClient,
 };
 use chinwag_observer::workload::value_name;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::{BoxFuture, OptionFuture, join_all};
 use parking_lot::Mutex;
 use serde_json::Value as Json;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::{Instant, timeout_at};
 
 use super::connection::AdapterConnection;
 use super::messages::{AdapterCapabilities, AdapterRequest, KeyRequest, ResponseStatus, ValuesResponse};
+
+const REQUESTS_IN_FLIGHT_MAX: usize = 32;
 
 /// The timeout, the number of attempts and the concurrency of the reads that compare replicas.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -36,6 +40,35 @@ pub(super) struct AdapterSession {
     /// The level of the reads that compare replicas.
     pub(super) comparison_level: ConsistencyLevel,
     pub(super) preload_level: ConsistencyLevel,
+    /// `None` if the run has started the store.
+    pub(super) limit: Option<RequestLimit>,
+}
+
+/// Limits the requests in flight to a store that was already running. Each request may need its own connection, so
+/// an overloaded open loop would otherwise use up the connections of other clients.
+#[derive(Debug)]
+pub(super) struct RequestLimit {
+    permits: Semaphore,
+    on_warning: fn(&str),
+    warning: Once,
+}
+
+impl RequestLimit {
+    pub(super) fn new(on_warning: fn(&str)) -> Self {
+        Self { permits: Semaphore::new(REQUESTS_IN_FLIGHT_MAX), on_warning, warning: Once::new() }
+    }
+
+    /// Waits for a tenth of a request's `timeout`, which leaves the request enough time to open a connection.
+    async fn admit(&self, timeout: Duration) -> Result<SemaphorePermit<'_>, OperationFailure> {
+        if let Ok(Ok(permit)) = tokio::time::timeout(timeout / 10, self.permits.acquire()).await {
+            return Ok(permit);
+        }
+        let reason = format!("not sent, because {REQUESTS_IN_FLIGHT_MAX} requests were in flight");
+        self.warning.call_once(|| {
+            (self.on_warning)(&format!("some requests count as failed that were {reason}; lower --rate"));
+        });
+        Err(OperationFailure { outcome: OperationOutcome::Rejected { reason }, should_fail_over: false })
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -66,7 +99,10 @@ impl ExecClient {
         context: Option<&str>,
         timeout: Duration,
     ) -> Result<Json, OperationFailure> {
-        let AdapterSession { connection, capabilities, names, .. } = &*self.session;
+        let AdapterSession { connection, capabilities, names, limit, .. } = &*self.session;
+        let deadline = Instant::now() + timeout;
+        let _permit =
+            OptionFuture::from(limit.as_ref().map(|limit| limit.admit(timeout))).await.transpose()?;
         let target = KeyRequest {
             node: &self.node,
             key: &operation.key,
@@ -80,7 +116,7 @@ impl ExecClient {
         };
         // Other requests may fail because of another node, such as the primary.
         let is_pinned = !operation.is_write() && capabilities.is_pinned(operation.level);
-        let mut response = match tokio::time::timeout(timeout, connection.call(&request)).await {
+        let mut response = match timeout_at(deadline, connection.call(&request)).await {
             Ok(Ok(response)) => response,
             Ok(Err(fault)) => return Err(unknown(format!("the adapter {fault}"), false)),
             Err(_elapsed) => return Err(unknown("the request timed out".to_owned(), is_pinned)),
@@ -209,4 +245,20 @@ fn version(value: &str) -> RecordedVersion {
 
 fn tombstone_dot(operation_id: u64) -> RecordedDot {
     RecordedDot { actor: 1, seq: operation_id }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn request_beyond_the_limit_is_rejected_until_another_ends() {
+        let limit = RequestLimit::new(|_| {});
+        let admit = || limit.admit(Duration::from_secs(1));
+        let mut permits = join_all((0..REQUESTS_IN_FLIGHT_MAX).map(|_| admit())).await;
+        assert!(permits.iter().all(Result::is_ok));
+        assert!(matches!(admit().await.unwrap_err().outcome, OperationOutcome::Rejected { .. }));
+        permits.pop();
+        assert!(admit().await.is_ok());
+    }
 }

@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::messages::{AdapterRequest, AdapterResponse, ResponseStatus};
 use crate::error::{AdapterFault, ExternalStoreError};
+use crate::stores::StoreUrl;
 
 /// The time that an adapter has to delete its data.
 pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -27,6 +28,8 @@ const QUOTED_CHARS: usize = 200;
 #[derive(Debug)]
 pub(in crate::stores) struct AdapterConnection {
     lines: mpsc::UnboundedSender<String>,
+    /// The URL whose passwords the adapter knows.
+    url: Option<StoreUrl>,
     in_flight: Mutex<InFlightRequests>,
     /// The first fault. Each waiting caller holds a receiver.
     fault: watch::Sender<Option<AdapterFault>>,
@@ -43,9 +46,10 @@ struct InFlightRequests {
 
 impl AdapterConnection {
     /// Creates a connection that queues its encoded requests in `lines`.
-    pub(super) fn new(lines: mpsc::UnboundedSender<String>) -> Self {
+    pub(super) fn new(lines: mpsc::UnboundedSender<String>, url: Option<StoreUrl>) -> Self {
         Self {
             lines,
+            url,
             in_flight: Mutex::default(),
             fault: watch::Sender::new(None),
             opened: CancellationToken::new(),
@@ -100,14 +104,23 @@ impl AdapterConnection {
     pub(super) fn receive(&self, line: &[u8]) -> Result<(), AdapterFault> {
         // Responses cannot be trusted after a fault.
         self.check_health()?;
-        let Ok(response) = serde_json::from_slice::<AdapterResponse>(line) else {
-            let start = String::from_utf8_lossy(line).trim_end().chars().take(QUOTED_CHARS).collect();
+        let Ok(mut response) = serde_json::from_slice::<AdapterResponse>(line) else {
+            let start =
+                self.redact(String::from_utf8_lossy(line).trim_end()).chars().take(QUOTED_CHARS).collect();
             return Err(AdapterFault::NotAResponse(start));
         };
+        for text in [&mut response.error, &mut response.hint].into_iter().flatten() {
+            *text = self.redact(text);
+        }
         let caller = self.in_flight.lock().callers.remove(&response.id);
         // The caller is gone if the request has timed out.
         caller.ok_or(AdapterFault::UnknownId(response.id))?.send(response).ok();
         Ok(())
+    }
+
+    /// Removes the passwords from a text that the adapter has sent.
+    pub(super) fn redact(&self, text: &str) -> String {
+        self.url.as_ref().map_or_else(|| text.to_owned(), |url| url.redact(text))
     }
 
     /// Fails all requests from now on, and returns `fault`.

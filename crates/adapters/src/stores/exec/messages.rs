@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value as Json};
 
 use crate::error::ExternalStoreError;
+use crate::stores::{MemberRole, StoreTls, StoreUrl};
 
 pub(super) const PROTOCOL_VERSION: u32 = 1;
 
@@ -24,11 +25,17 @@ pub(super) enum AdapterRequest<'a> {
     },
     Open {
         url: Option<String>,
+        tls: Option<&'a StoreTls>,
         managed: bool,
+        discovery: bool,
         nodes: &'a [NodeAddress],
         namespace: &'a str,
         read_levels: &'a [ConsistencyLevel],
         write_levels: &'a [ConsistencyLevel],
+    },
+    Discover {
+        known: &'a [String],
+        timeout_ms: u128,
     },
     Get(KeyRequest<'a>),
     /// A put, or a delete if there is no value.
@@ -50,6 +57,7 @@ impl AdapterRequest<'_> {
             Self::Hello { .. } => "hello",
             Self::Configure { .. } => "configure",
             Self::Open { .. } => "open",
+            Self::Discover { .. } => "discover",
             Self::Get(_) => "get",
             Self::Write { value: Some(_), .. } => "put",
             Self::Write { value: None, .. } => "delete",
@@ -100,6 +108,16 @@ pub(super) struct NodeAddress {
     pub(super) address: String,
 }
 
+impl NodeAddress {
+    /// Returns the nodes that `url` lists, each of which is named after its address.
+    pub(super) fn all_of(url: &StoreUrl) -> Vec<Self> {
+        url.addresses()
+            .iter()
+            .map(|address| Self { name: address.clone(), address: address.clone() })
+            .collect()
+    }
+}
+
 #[derive(Debug, Deserialize)]
 pub(super) struct AdapterResponse {
     pub(super) id: u64,
@@ -148,6 +166,21 @@ pub(super) struct OpenResponse {
     pub(super) convergence_timeout_s: Option<u32>,
 }
 
+/// The response to `discover`.
+#[derive(Debug, Deserialize)]
+pub(super) struct DiscoverResponse {
+    pub(super) members: Vec<DiscoveredMember>,
+    pub(super) lag_metric: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct DiscoveredMember {
+    pub(super) name: String,
+    pub(super) role: Option<MemberRole>,
+    pub(super) error: Option<String>,
+    pub(super) reported_lag_s: Option<f64>,
+}
+
 /// The response to `get`.
 #[derive(Debug, Deserialize)]
 pub(super) struct ValuesResponse {
@@ -167,6 +200,10 @@ pub(in crate::stores) struct AdapterCapabilities {
     pub(in crate::stores) managed: bool,
     #[serde(default)]
     pub(in crate::stores) lose_disk: bool,
+    #[serde(default)]
+    pub(in crate::stores) tls: bool,
+    #[serde(default)]
+    pub(super) discovery: bool,
 }
 
 #[derive(Debug, Clone, Deserialize)]

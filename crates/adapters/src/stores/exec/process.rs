@@ -17,6 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::connection::{AdapterConnection, CLOSE_TIMEOUT};
 use crate::error::{AdapterFault, ExternalStoreError};
+use crate::stores::StoreUrl;
 
 const RESPONSE_BYTES_MAX: u64 = 64 << 20;
 /// The number of lines of standard error that are kept, and the length at which a line is split.
@@ -26,15 +27,18 @@ const STDERR_LINE_BYTES_MAX: u64 = 1000;
 const FAILED_EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs `work` with a connection to a new adapter process, and then stops that process. A failure of the
-/// adapter ends `work` early, and replaces its result.
+/// adapter ends `work` early, and replaces its result. The passwords of `url` are removed from the adapter's
+/// errors and logs.
 pub(super) async fn supervise<T>(
     program: &OsString,
     arguments: &[OsString],
+    url: Option<&StoreUrl>,
     work: impl AsyncFnOnce(&Arc<AdapterConnection>) -> Result<T, ExternalStoreError>,
 ) -> Result<T, ExternalStoreError> {
-    let mut process = AdapterProcess::spawn(Command::new(program).args(arguments)).map_err(|source| {
-        ExternalStoreError::AdapterProgram { program: program.display().to_string(), source }
-    })?;
+    let mut process =
+        AdapterProcess::spawn(Command::new(program).args(arguments), url).map_err(|source| {
+            ExternalStoreError::AdapterProgram { program: program.display().to_string(), source }
+        })?;
     let connection = &process.connection;
     let outcome = tokio::select! {
         biased;
@@ -66,7 +70,7 @@ struct AdapterProcess {
 }
 
 impl AdapterProcess {
-    fn spawn(command: &mut Command) -> io::Result<Self> {
+    fn spawn(command: &mut Command, url: Option<&StoreUrl>) -> io::Result<Self> {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         // A separate process group includes the adapter's children, and does not receive Ctrl-C.
         let mut child = command.process_group(0).spawn()?;
@@ -76,12 +80,12 @@ impl AdapterProcess {
         let stdout = child.stdout.take().expect("standard output is piped");
         let stderr = child.stderr.take().expect("standard error is piped");
         let (sender, lines) = mpsc::unbounded_channel();
-        let connection = Arc::new(AdapterConnection::new(sender));
+        let connection = Arc::new(AdapterConnection::new(sender, url.cloned()));
         let stderr_tail = Arc::default();
         Ok(Self {
             stdin_task: spawn(write_requests(lines, stdin, connection.clone())),
             _stdout_task: spawn(read_responses(stdout, connection.clone())),
-            stderr_task: spawn(read_stderr(stderr, Arc::clone(&stderr_tail))),
+            stderr_task: spawn(read_stderr(stderr, Arc::clone(&stderr_tail), connection.clone())),
             group: ProcessGroup(leader),
             child,
             connection,
@@ -134,10 +138,14 @@ async fn read_responses(stdout: ChildStdout, connection: Arc<AdapterConnection>)
     connection.fail(AdapterFault::ClosedPipe);
 }
 
-async fn read_stderr(stderr: ChildStderr, tail: Arc<Mutex<VecDeque<String>>>) {
+async fn read_stderr(
+    stderr: ChildStderr,
+    tail: Arc<Mutex<VecDeque<String>>>,
+    connection: Arc<AdapterConnection>,
+) {
     let mut stderr = BufReader::new(stderr);
     while let Some(line) = read_line(&mut stderr, STDERR_LINE_BYTES_MAX).await {
-        let line = String::from_utf8_lossy(&line).trim_end().to_owned();
+        let line = connection.redact(String::from_utf8_lossy(&line).trim_end());
         tracing::info!(target: "adapter", "{line}");
         let mut tail = tail.lock();
         if tail.len() == STDERR_LINES {

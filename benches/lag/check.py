@@ -1,0 +1,105 @@
+#!/usr/bin/env python3
+"""Starts real deployments on loopback, and checks `chinwag lag` against answers that are known without it."""
+
+import argparse
+import shlex
+import signal
+import sys
+import time
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+import checks
+from couchdb_deployment import CouchDb
+from deployment import Deployment
+from etcd_deployment import Etcd
+from lab import Failure, Lab
+from mongodb_deployment import MongoDB
+from mysql_deployments import MariaDb, MySql, no_errant_transactions
+from postgres_deployments import (
+    PgBouncer,
+    Pgpool,
+    Postgres,
+    backup_on_standby,
+    pooled_experiment,
+    publication,
+    refusal,
+    standby_url,
+)
+from redis_deployments import Cluster, Redis, Sentinel
+from runner import Runner
+
+DEPLOYMENTS: dict[str, tuple[Callable[[Lab], Deployment], list[checks.Check]]] = {
+    "postgres": (Postgres, [standby_url, backup_on_standby, publication, *checks.ALL]),
+    "pgbouncer": (PgBouncer, [*checks.ALL, pooled_experiment]),
+    "pgpool": (Pgpool, [refusal]),
+    "redis": (partial(Redis, program="redis-server"), checks.ALL),
+    "sentinel": (partial(Sentinel, program="redis-server"), checks.ALL),
+    "cluster": (partial(Cluster, program="redis-server"), checks.ALL),
+    "valkey": (partial(Redis, program="valkey-server"), checks.ALL),
+    "valkey-sentinel": (partial(Sentinel, program="valkey-server"), checks.ALL),
+    "valkey-cluster": (partial(Cluster, program="valkey-server"), checks.ALL),
+    "mongodb": (MongoDB, checks.ALL),
+    "etcd": (Etcd, checks.ALL),
+    "mysql": (MySql, [*checks.ALL, no_errant_transactions]),
+    "mariadb": (MariaDb, [*checks.ALL, no_errant_transactions]),
+    "couchdb": (CouchDb, checks.ALL),
+}
+
+
+def duration(text: str) -> float:
+    return float(text[:-1]) * (1, 60, 3600)["smh".index(text[-1])]
+
+
+def check(name: str, options: argparse.Namespace) -> bool:
+    start, selected = DEPLOYMENTS[name]
+    if options.soak:
+        selected = [partial(checks.soak, seconds=options.soak)]
+    with Lab() as lab:
+        try:
+            store = start(lab)
+            store.settle()
+            if options.serve:
+                print(shlex.join([options.binary, "lag", store.url(), "--tls-ca", lab.ca]), flush=True)
+                signal.pause()
+            runner = Runner(options.binary, store, options.any_speed)
+            for step in [*selected, checks.no_harm]:
+                step(runner)
+            return not runner.failures
+        except Failure as failure:
+            for server in lab.servers:
+                print(f"--- {server.log.name}", *server.log.read_text().splitlines()[-5:], sep="\n")
+            print(f"FAIL {failure}")
+            return False
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("binary", type=lambda path: str(Path(path).resolve()), help="the chinwag program")
+    parser.add_argument("deployments", nargs="*", help=f"by default, all of: {', '.join(DEPLOYMENTS)}")
+    parser.add_argument("--any-speed", action="store_true", help="omit the bounds that need an idle machine")
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--serve", action="store_true", help="print the command for a deployment, and wait")
+    mode.add_argument("--soak", type=duration, metavar="TIME", help="repeat failovers, for example for 30m")
+    options = parser.parse_intermixed_args()
+    if unknown := set(options.deployments) - set(DEPLOYMENTS):
+        parser.error(f"unknown deployments: {', '.join(unknown)}")
+    if options.serve and len(options.deployments) != 1:
+        parser.error("--serve needs exactly one deployment")
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, lambda number, _: sys.exit(128 + number))
+
+    failed = []
+    for name in options.deployments or DEPLOYMENTS:
+        print(f"== {name}")
+        start = time.monotonic()
+        if not check(name, options):
+            failed.append(name)
+        print(f"== {name} took {time.monotonic() - start:.0f} s\n")
+    if failed:
+        sys.exit(f"Failed: {', '.join(failed)}")
+
+
+if __name__ == "__main__":
+    main()
