@@ -21,6 +21,7 @@ SERVERS = {
     "nats": "nats-server",
     "garage": "garage",
 }
+BUNDLED_ADAPTERS = {"couchdb", "garage", "mongodb", "mysql", "nats", "postgres"}
 EXIT_CHECK_FAILED = 5
 Json = dict[str, Any]
 
@@ -81,7 +82,7 @@ def adapter(name: str) -> str:
 
 def target(store: str) -> str:
     """Prefers the checkout's adapter to the binary's copy, so that an edit needs no rebuild."""
-    return adapter(store) if store in ("postgres", "mongodb", "nats", "garage") else store
+    return adapter(store) if store in BUNDLED_ADAPTERS else store
 
 
 def version(program: str) -> str:
