@@ -10,6 +10,7 @@ import os
 import select
 import shlex
 import shutil
+import ssl
 import sys
 import threading
 import time
@@ -89,6 +90,13 @@ class Tls:
     """The client's certificate, if the user has one."""
     key: str | None = None
     """The private key of `cert`."""
+
+    def context(self) -> ssl.SSLContext:
+        """Returns a client context that trusts only `ca`, and presents `cert` if there is one."""
+        context = ssl.create_default_context(cafile=self.ca)
+        if self.cert:
+            context.load_cert_chain(self.cert, self.key)
+        return context
 
 
 @dataclass(frozen=True)

@@ -118,9 +118,7 @@ class CouchDB(ManagedAdapter, DiscoveringAdapter):
     async def open(self, deployment: Deployment) -> None:
         self.deployment, self.database, url = deployment, f"/{deployment.namespace}", deployment.url
         self.scheme = "https" if deployment.tls or url.scheme == "couchdbs" else "http"
-        context = ssl.create_default_context(cafile=deployment.tls.ca if deployment.tls else None)
-        if deployment.tls and deployment.tls.cert:
-            context.load_cert_chain(deployment.tls.cert, deployment.tls.key)
+        context = deployment.tls.context() if deployment.tls else ssl.create_default_context()
         login = unquote(url.username or ""), unquote(url.password or "")
         self.client = httpx.AsyncClient(
             auth=("admin", self.password) if deployment.managed else login,

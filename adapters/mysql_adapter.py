@@ -159,10 +159,8 @@ class MySQL(ManagedAdapter, DiscoveringAdapter):
         self.database = "chinwag" if deployment.managed else unquote(deployment.url.path.strip("/"))
         if not self.database:
             raise NotApplied("the URL names no database", "use mysql://USER:PASSWORD@HOST:PORT/DATABASE")
-        if tls := deployment.tls:
-            self.tls = ssl.create_default_context(cafile=tls.ca)
-            if tls.cert:
-                self.tls.load_cert_chain(tls.cert, tls.key)
+        if deployment.tls:
+            self.tls = deployment.tls.context()
         elif re.search("ssl|tls", deployment.url.query, re.IGNORECASE):
             raise NotApplied("the adapter does not support TLS options in the URL", "use --tls-ca instead")
         if deployment.managed:

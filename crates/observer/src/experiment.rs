@@ -38,7 +38,7 @@ mod typed;
 mod watches;
 
 pub use cluster::{Cluster, ClusterPlan, ClusterShape};
-pub use convergence::{ConvergencePolicy, replicas_converge};
+pub use convergence::ConvergencePolicy;
 pub use divergence::ReplicaInspector;
 pub use driver::session_clients;
 pub use error::ExperimentError;

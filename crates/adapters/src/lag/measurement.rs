@@ -181,8 +181,11 @@ impl Measurement {
             self.scheduled_writes = self.scheduled_writes.wrapping_add(1);
             writer.next_write = now + pause(self.settings.interval, self.scheduled_writes);
             let Some(node) = writer.node.clone() else {
-                writer.record_failure("no primary was found", &mut self.writes);
-                replicas_of(&mut self.replicas, shard).for_each(ReplicaLag::record_failed_write);
+                writer.record_failure(
+                    "no primary was found",
+                    &mut self.writes,
+                    replicas_of(&mut self.replicas, shard),
+                );
                 continue;
             };
             self.last_id += 1;
@@ -235,8 +238,7 @@ impl Measurement {
                 }
                 writer.unknown.push_back(sequence);
             }
-            writer.record_failure(outcome.reason(), &mut self.writes);
-            replicas_of(&mut self.replicas, shard).for_each(ReplicaLag::record_failed_write);
+            writer.record_failure(outcome.reason(), &mut self.writes, replicas_of(&mut self.replicas, shard));
             return;
         }
         writer.is_writable = true;
@@ -318,12 +320,18 @@ impl ShardWriter {
         }
     }
 
-    fn record_failure(&mut self, error: &str, writes: &mut WriteCounts) {
+    fn record_failure<'a>(
+        &mut self,
+        error: &str,
+        writes: &mut WriteCounts,
+        replicas: impl Iterator<Item = &'a mut ReplicaLag>,
+    ) {
         if std::mem::take(&mut self.is_writable) {
             tracing::warn!(node = self.node, error, "writes are failing");
         }
         writes.failed += 1;
         writes.last_error = Some(error.to_owned());
+        replicas.for_each(ReplicaLag::record_failed_write);
     }
 }
 

@@ -68,17 +68,6 @@ pub(super) struct ConvergenceTimes {
     pub(super) keys: Vec<Instant>,
 }
 
-/// Compares the replicas of the keys in `placements` every `poll_interval`. Returns true once they hold the
-/// same versions, and false at `deadline`.
-pub async fn replicas_converge(
-    clients: &StoreClients,
-    placements: &Placements,
-    poll_interval: Duration,
-    deadline: Instant,
-) -> bool {
-    wait_for_convergence(clients, placements, None, || true, poll_interval, deadline).await.all.is_some()
-}
-
 /// Waits until all replicas of each key hold the same versions and `is_finished` returns true, or until
 /// `deadline`. With an `inspector`, the keys are those that it inspects instead of those in `placements`, and
 /// the `clients` only confirm the final state.

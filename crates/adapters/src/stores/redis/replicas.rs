@@ -121,7 +121,8 @@ impl RedisReplicas {
 impl ReplicatedStore for RedisReplicas {
     async fn discover(&self, known: &[String]) -> Result<Topology, ExternalStoreError> {
         let sentinels = Vec::from_iter(self.state.lock().sentinels.clone());
-        let addresses = [&self.seeds, known, &sentinels].concat();
+        let required = [&self.seeds, known].concat();
+        let addresses = [required.as_slice(), &sentinels].concat();
         let mut nodes =
             explore(addresses, async |address| self.examine(address).await, NodeReport::neighbors).await;
 
@@ -140,7 +141,6 @@ impl ReplicatedStore for RedisReplicas {
         if nodes.iter().any(|(_, report)| report.is_ok()) {
             nodes.retain(|(address, report)| report.is_ok() || !examined_sentinels.contains(address));
         }
-        let required = [&self.seeds, known].concat();
         let members = members(&nodes, &required, state.written.get("").map(String::as_str));
         Ok(Topology { members, lag_metric: Some("lag".to_owned()) })
     }
