@@ -9,6 +9,7 @@ mod bucket;
 mod cluster;
 mod connection;
 mod data;
+mod dev;
 mod experiment;
 pub(crate) mod failure;
 mod generate;
@@ -16,6 +17,7 @@ mod input;
 mod lab;
 mod lag;
 mod log;
+mod open_files;
 pub(crate) mod output;
 mod request;
 mod server;
@@ -33,7 +35,7 @@ use self::log::{LogFormat, Logger};
 /// The top-level commands, by their heading in the help.
 const HEADINGS: [(&str, &[&str]); 3] = [
     ("Read and write data", &["get", "put", "delete", "list", "watch", "typed", "register", "console"]),
-    ("Set up and operate", &["node", "gateway", "cluster", "bucket", "auth", "store", "generate"]),
+    ("Set up and operate", &["dev", "node", "gateway", "cluster", "bucket", "auth", "store", "generate"]),
     ("Study consistency", &["demo", "lab", "experiment", "lag", "adapter"]),
 ];
 
@@ -58,6 +60,7 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Register(register::RegisterCommand),
     Console(console::ConsoleCommand),
+    Dev(dev::DevCommand),
     Node(Box<server::node::NodeCommand>),
     Gateway(server::gateway::GatewayCommand),
     #[command(subcommand)]
@@ -97,6 +100,8 @@ impl Invocation {
         match self {
             Self::Documented(Command::Node(_) | Command::Gateway(_)) => None,
             Self::Documented(Command::Lag(command)) if command.is_continuous() => Some("warn"),
+            // The nodes would report the faults that the user injects. The gateways report refused Redis commands.
+            Self::Documented(Command::Dev(_)) => Some("chinwag_gateway=warn"),
             // These commands expect corruption, crashes and rejoins, and report them in their own output.
             Self::Documented(
                 Command::Store(_)
@@ -121,6 +126,7 @@ impl Command {
             Self::Typed(command) => block_on(command.run()),
             Self::Register(command) => command.run(),
             Self::Console(command) => block_on(command.run()),
+            Self::Dev(command) => block_on(command.run()),
             Self::Node(command) => command.run(),
             Self::Gateway(command) => block_on(command.run()),
             Self::Cluster(command) => command.run(),

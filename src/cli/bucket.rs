@@ -115,6 +115,11 @@ pub(crate) struct BucketLimitArgs {
     /// A bucket of kind `siblings` cannot have a database number.
     #[arg(long, value_name = "NUMBER", hide_short_help = true)]
     db: Option<u32>,
+    /// Take the database number from the bucket that has it
+    ///
+    /// That bucket keeps its keys, but Redis clients no longer see them.
+    #[arg(long, requires = "db", hide_short_help = true)]
+    move_db: bool,
     /// Let a typed bucket accept conditional Redis commands such as SET NX
     ///
     /// The condition is not checked atomically across replicas. For example, two concurrent SET NX commands
@@ -182,6 +187,7 @@ impl BucketLimitArgs {
             value_bytes_max: self.value_bytes_max,
             siblings_max: self.siblings_max,
             db: self.db,
+            moves_db: self.move_db,
             loose_conditions: self.loose_conditions,
             read_fanout: self.read_fanout,
             speculative_retry: self.speculative_retry,

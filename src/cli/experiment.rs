@@ -42,7 +42,6 @@ use chinwag_observer::failure_detection::FailureDetectorStats;
 use chinwag_observer::spec::{InvalidSetting, SpecError};
 use chinwag_observer::summary::{RepairTotals, RunSummary};
 use chinwag_observer::table::table;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::time::{ClockId, clock_gettime};
 use tempfile::TempDir;
 
@@ -131,7 +130,8 @@ pub(crate) async fn run_live(
     let start = Instant::now();
     let options = RunOptions { storage: keep, on_progress: Some(&mut on_progress), ..RunOptions::default() };
     let mut results = if let Some(loaded) = store {
-        raise_open_file_limit();
+        // The drivers of other stores need a connection for each request in flight.
+        super::open_files::raise_limit();
         let (context, _data) = loaded.new_context()?;
         loaded.store.run_experiment(experiment, context, options).await?
     } else {
@@ -140,14 +140,6 @@ pub(crate) async fn run_live(
     };
     results.load.cpu_share = Some(cpu_time().saturating_sub(before).div_duration_f64(start.elapsed()));
     Ok(results)
-}
-
-/// Raises the limit on open files as far as the system allows. The drivers of other stores need a connection for
-/// each request in flight, and an open loop has many of them while a store does not respond.
-fn raise_open_file_limit() {
-    let limit = getrlimit(Resource::Nofile);
-    // At low rates, the old limit is enough.
-    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).ok();
 }
 
 /// Returns the CPU time that this process has used.

@@ -8,6 +8,7 @@ use chinwag_client::MaxStaleness;
 use chinwag_client::admin::{BucketKind, BucketSettings, RingChange};
 use chinwag_client::auth::{AccessRequest, PolicyChange};
 use chinwag_client::client::quic_config;
+use chinwag_client::typed::Expiry;
 use chinwag_client::wire::{ErrorCode, Mutation, PutRequest, RepairScope, Request, RequestOptions, Response};
 use chinwag_client::{Consistency, EndpointKind, KeySelector, OperationId};
 use chinwag_protocol::bulk::{Bucket, BucketRef, BulkRequest, ExportRequest, ImportRequest};
@@ -126,12 +127,25 @@ fn quic_key_samples() -> Vec<(Need, Request)> {
     };
     let register = |operation| {
         let bucket = Some("register".to_owned());
-        Request::Register(RegisterRequest { bucket, key: key(), operation, timeout_ms, session: None })
+        Request::Register(RegisterRequest {
+            bucket,
+            key: key(),
+            operation,
+            expiry: Expiry::Never,
+            timeout_ms,
+            session: None,
+        })
     };
     let id = OperationId { created_at_us: 1, client: 1 };
-    let update =
-        RegisterUpdate { id, acked_before_us: 0, expect: None, value: None, dependencies: Bytes::new() };
-    let mutation = Mutation::Put { value: None, context: None, expiry: None };
+    let update = RegisterUpdate {
+        id,
+        acked_before_us: 0,
+        expect: None,
+        value: None,
+        expires_at_ms: None,
+        dependencies: Bytes::new(),
+    };
+    let mutation = Mutation::Put { value: None, context: None, expiry: None, idempotency_key: None };
     let coverage = || Coverage { bucket: bucket(), consistency, timeout_ms };
     let list =
         |prefix| Request::List(ListRequest { coverage: coverage(), prefix, after: Bytes::new(), limit: 1 });
@@ -172,6 +186,8 @@ fn quic_samples() -> Vec<(Need, Request)> {
         (Nothing, Request::Buckets),
         (Nothing, Request::Ready),
         (Nothing, Request::FirstId),
+        (Nothing, Request::RespAddresses),
+        (Monitor, Request::ReportRefusals(BTreeMap::new())),
         (Monitor, Request::Status),
         (Monitor, Request::Metrics),
         (Monitor, Request::AntiEntropy { partition: None }),
@@ -231,7 +247,7 @@ fn http_samples(operation: &str, path: &str) -> Vec<(Need, &'static str, Value)>
     match operation {
         "live" | "ready" | "openapi" => vec![plain(Nothing, "")],
         "buckets" | "members" | "ring" | "status" | "metrics" | "activity" => vec![plain(Monitor, "")],
-        "get" => vec![plain(ReadKey, "")],
+        "get" | "get_raw" => vec![plain(ReadKey, "")],
         "put" | "delete" => vec![plain(WriteKey, "")],
         "get_by_query" | "replicas" => vec![plain(ReadKey, "key=eu/k")],
         "put_by_query" | "delete_by_query" => vec![plain(WriteKey, "key=eu/k")],
@@ -278,6 +294,8 @@ const RESP_SAMPLES: &[(Need, &str, &str)] = &[
         "auth client command config discard echo exec function hello info multi ping quit reset select time",
         "",
     ),
+    (Nothing, "role", ""),
+    (Nothing, "sentinel", "sentinels mymaster"),
     (
         ReadKey,
         "exists expiretime get getex hgetall hkeys hlen hrandfield hvals keys mget pexpiretime pttl",

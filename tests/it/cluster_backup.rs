@@ -67,7 +67,7 @@ async fn backup_of_an_older_format_is_rejected_and_restores_nothing() {
     let source = single_node().await;
     source.run("x", &["put", "cart", "tea"]).await.text();
     let current = source.run("x", &["cluster", "backup", "-"]).await.stdout;
-    let chunks = current.strip_prefix(b"chinwag cluster backup 5\n").unwrap();
+    let chunks = current.strip_prefix(b"chinwag cluster backup 6\n").unwrap();
     let target = single_node().await;
     let file = target.path("old.backup");
     for first_line in ["chinwag cluster backup 2\n", "chinwag backup 1\n", "chinwag backup 2\n"] {

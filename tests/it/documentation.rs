@@ -7,7 +7,9 @@ use std::process::Command;
 /// Returns all files below `folder`, except build output and the Git directory.
 pub(crate) fn files(folder: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    let is_source = |path: &PathBuf| ![".git", "target", "chinwag-out"].iter().any(|it| path.ends_with(it));
+    let is_source = |path: &PathBuf| {
+        ![".git", "target", "chinwag-out", "node_modules"].iter().any(|it| path.ends_with(it))
+    };
     let below = |path: PathBuf| if path.is_dir() { files(&path) } else { vec![path] };
     entries.filter(is_source).flat_map(below).collect()
 }

@@ -117,7 +117,12 @@ async fn client_seeds(connection: &mut FuzzConnection) -> Vec<Bytes> {
         Request::Put(PutRequest {
             bucket: None,
             key: key.clone(),
-            mutation: Mutation::Put { value: Some("v".into()), context, expiry: None },
+            mutation: Mutation::Put {
+                value: Some("v".into()),
+                context,
+                expiry: None,
+                idempotency_key: Some(1),
+            },
             options,
             session: session(sealed),
         })
@@ -125,6 +130,7 @@ async fn client_seeds(connection: &mut FuzzConnection) -> Vec<Bytes> {
     let response = connection.caller().await.call(&encode(&put(None, Bytes::new()))).await.unwrap();
     let Response::Put(written) = codec::decode(&response).unwrap() else { panic!("a put is taken") };
     let change = RegisterUpdate {
+        expires_at_ms: None,
         id: OperationId { created_at_us: 9, client: 9 },
         acked_before_us: 1,
         expect: Some(Expectation::Absent),
@@ -158,6 +164,7 @@ async fn client_seeds(connection: &mut FuzzConnection) -> Vec<Bytes> {
             accept_loss: false,
         },
         Request::Register(RegisterRequest {
+            expiry: Expiry::AtMs(u64::MAX),
             bucket: Some("register".into()),
             key: key.clone(),
             operation: RegisterOperation::RegisterUpdate(change),
@@ -206,7 +213,7 @@ async fn peer_seeds(connection: &mut FuzzConnection) -> Vec<Bytes> {
             12_u8,
             RegisterKey::new(group, &key),
             epoch_tag,
-            [1_u8, 1, 0, 1, 1, 1, 1, 1, 7, 1, 0, 0, 0],
+            [1_u8, 1, 0, 1, 1, 1, 1, 1, 7, 0, 1, 0, 0, 0],
         )),
         encode(&(13_u8, member, group, epoch_tag, Some("after"))),
         encode(&(17_u8, member, report.configuration_id.epoch_tag(), "lww", 0_u8, "h", "h", 9_u8)),
@@ -239,7 +246,7 @@ async fn http_seeds(cluster: &TestCluster) -> Vec<Bytes> {
     let requests = [
         (
             "GET /v1/buckets/default/keys/h?consistency=1&timeout=9ms&staleness",
-            format!("Chinwag-Session: {session}\r\nAccept: multipart/mixed;q=0.5"),
+            format!("Chinwag-Session: {session}"),
             "",
         ),
         ("PUT /v1/buckets/default/keys/%68", format!("Chinwag-Context: {context}\r\nContent-Length: 1"), "v"),

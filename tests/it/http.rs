@@ -163,27 +163,25 @@ async fn standalone_gateway_serves_binary_keys_over_tls_with_a_token() {
     let token = create_token(&cluster, "app", "read-write").await;
     let (_gateway, url) = Process::spawn_until_output(&mut command, "serves ").await;
     let binary_key_url = format!("{url}/v1/buckets/default/keys/%00%ff/a+b%2F%3F");
-    let request = async |arguments: &[&str]| {
-        curl(&binary_key_url, &[&["--cacert", &chain, "--oauth2-bearer", &token], arguments].concat()).await
+    let request_to = async |url: &str, arguments: &[&str]| {
+        curl(url, &[&["--cacert", &chain, "--oauth2-bearer", &token], arguments].concat()).await
     };
+    let request = async |arguments: &[&str]| request_to(&binary_key_url, arguments).await;
+    let raw =
+        async |arguments: &[&str]| request_to(&binary_key_url.replace("/keys/", "/raw/"), arguments).await;
 
     assert_eq!(curl(&binary_key_url, &["--cacert", &chain]).await.json()["code"], "unauthorized");
     assert_eq!(curl(&format!("{url}/health/ready"), &["--cacert", &chain]).await.text(), "ready\n");
     assert_eq!(request(&["-G", "-d", "timeout=1h2m"]).await.json()["code"], "invalid");
     assert!(request(&["-i"]).await.text().contains("chinwag-context: "));
     cluster.client(&["a"]).put(&b"\0\xff/a+b/?"[..], &b"\xfe"[..]).await.unwrap();
-    assert_eq!(request(&["--http1.1", "-w", "%{http_version}"]).await.stdout, b"\xfe1.1");
-    assert_eq!(request(&["--http2", "-w", "%{http_version}"]).await.stdout, b"\xfe2");
-    assert!(request(&["--http2", "--head"]).await.text().contains("content-length: 1\r\n"));
+    assert_eq!(raw(&["--http1.1", "-w", "%{http_version}"]).await.stdout, b"\xfe1.1");
+    assert_eq!(raw(&["--http2", "-w", "%{http_version}"]).await.stdout, b"\xfe2");
+    assert!(raw(&["--http2", "--head"]).await.text().contains("content-length: 1\r\n"));
     assert_eq!(request(&["-X", "PUT", "-d", ""]).await.text(), "");
-    let siblings =
-        request(&["-H", "Accept: multipart/mixed;q=0.5, application/json"]).await.json()["siblings"].take();
+    let siblings = request(&[]).await.json()["siblings"].take();
     assert_eq!((&siblings[0]["value"]["base64"], &siblings[1]["value"]), (&json!("/g=="), &json!("")));
-    let parts = request(&["-H", "Accept: multipart/mixed", "-w", "%{content_type}"]).await.stdout;
-    let parts = String::from_utf8_lossy(&parts);
-    let boundary = parts.rsplit_once("boundary=").unwrap().1;
-    let expected = "--B\r\n…\r\n\r\n\u{fffd}\r\n--B\r\n…\r\n\r\n\r\n--B--\r\nmultipart/mixed; boundary=B";
-    assert!(matches_pattern(&parts.replace(boundary, "B"), expected), "{parts}");
+    assert_eq!(raw(&[]).await.json()["code"], "conflict");
     assert!(cluster.log("gateway").contains("TRACE") && !cluster.log("gateway").contains("chinwag-token"));
 }
 

@@ -25,7 +25,7 @@ async fn nodes_with_ipv6_sockets_serve_both_address_families() {
         cluster.wait_until_all_alive().await;
         cluster.wait_until_stable().await;
         cluster.run("a", &["put", "k", "v", "--consistency", "all"]).await.text();
-        assert_eq!(curl(&format!("{}/v1/buckets/default/keys/k", cluster.url("b")), &[]).await.text(), "v");
+        assert_eq!(curl(&format!("{}/v1/buckets/default/raw/k", cluster.url("b")), &[]).await.text(), "v");
 
         // Only a gossip datagram can tell `a` that `b` has left.
         cluster.interrupt("b").await;

@@ -25,7 +25,7 @@ impl WatchMirror {
             if changes.is_reset {
                 *self = Self { resets: self.resets + 1, ..Self::default() };
             }
-            self.keys.extend(changes.entries.into_iter().map(|entry| (entry.key, entry.values)));
+            self.keys.extend(changes.entries.into_iter().map(|entry| (entry.key.clone(), entry.values())));
             self.keys.retain(|_, values| !values.is_empty());
         }
     }
@@ -75,7 +75,7 @@ async fn watch_resumes_on_another_node_after_crashes_and_resets_after_disk_loss(
     let first = client.watch(keys.clone()).next().await.unwrap();
     assert!(first.is_reset && !first.cursor.is_listing());
     let mut mirror = WatchMirror {
-        keys: first.entries.into_iter().map(|entry| (entry.key, entry.values)).collect(),
+        keys: first.entries.into_iter().map(|entry| (entry.key.clone(), entry.values())).collect(),
         resets: 0,
     };
     // More data than fits in one change log excerpt, one page or one batch.
@@ -119,8 +119,7 @@ async fn event_stream_and_watch_command_resume_from_a_cursor() {
     };
     let (_, cursor) = Process::spawn_until_output(&mut events("A: a"), "id: ").await;
     cluster.client(&["a"]).bucket("lww").put("k", "v").await.unwrap();
-    let change_event =
-        r#"data: {"reset":false,"listing":false,"entries":[{"key":"k","siblings":[{"value":"v"}]}]"#;
+    let change_event = r#"data: {"reset":false,"listing":false,"entries":[{"key":"k","siblings":[{"dot":"#;
     for expected_text in [change_event, r#""entries":[]"#] {
         Process::spawn_until_output(&mut events(&format!("Last-Event-ID: {cursor}")), expected_text).await;
     }

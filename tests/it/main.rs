@@ -18,6 +18,7 @@ mod corruption;
 mod credentials;
 mod dashboard;
 mod data_directory;
+mod dev;
 mod disaster;
 mod documentation;
 mod experiments;

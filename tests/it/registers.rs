@@ -61,7 +61,7 @@ async fn register_stays_consistent_across_crash_restart_and_join() {
     cluster
         .run("a", &["bucket", "set", "config", "--ttl", "1h"])
         .await
-        .assert_failed(2, &["do not support expiry"]);
+        .assert_failed(2, &["no default time to live"]);
 }
 
 #[tokio::test]

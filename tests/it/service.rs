@@ -98,7 +98,7 @@ async fn secret_rotates_while_nodes_and_clients_run() {
         cluster.signal("a", "HUP").await;
         wait_for_log(&cluster, "a", &format!("step={step}")).await;
         let got =
-            curl(&format!("{}/v1/buckets/default/keys/k", cluster.url("a")), &["--oauth2-bearer", &token])
+            curl(&format!("{}/v1/buckets/default/raw/k", cluster.url("a")), &["--oauth2-bearer", &token])
                 .await;
         assert_eq!(got.text(), "v", "a rotation does not affect credentials");
     }

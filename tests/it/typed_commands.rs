@@ -39,10 +39,11 @@ async fn documented_commands_run_as_written() {
         ("typed set-fields cart tea --bucket shop", 2, "expected FIELD=VALUE"),
         ("get tags --raw --bucket shop", 2, "the key is a set"),
         ("put k v --ttl 0s", 2, "at least 1ms"),
-        ("put k v --ttl 1h --bucket register", 2, "registers cannot expire"),
     ] {
         run(&cluster, line).await.assert_failed(code, &[message]);
     }
+    run(&cluster, "put k v --ttl 1h --bucket register").await.text();
+    assert!(run(&cluster, "get k --json --bucket register").await.json()["ttl_ms"].is_u64());
 }
 
 #[tokio::test]

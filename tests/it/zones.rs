@@ -18,7 +18,7 @@ async fn local_levels_work_while_the_other_zone_is_paused() {
     cluster.signal("b", "STOP").await;
     let url = format!("{}/v1/buckets/default/keys/near?consistency=local_quorum", cluster.url("a"));
     curl(&url, &["--fail", "-X", "PUT", "--data", "sunrise"]).await.text();
-    assert_eq!(curl(&url, &["--fail"]).await.text(), "sunrise");
+    assert_eq!(curl(&url.replace("/keys/", "/raw/"), &["--fail"]).await.text(), "sunrise");
     let console = cluster.run_with_input("a", &["console"], b"consistency local_quorum\nget near\n").await;
     assert!(console.text().contains("sunrise"), "{console:?}");
     assert_eq!(cluster.run("a", &["list", "--consistency", "local_one"]).await.text(), "both\nnear\n");

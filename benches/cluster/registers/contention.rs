@@ -62,7 +62,7 @@ async fn increment_until(
     stats: &Mutex<OperationStats>,
 ) -> Result<()> {
     while Instant::now() < end {
-        let current = send(http.get(url), stats).await?;
+        let current = send(http.get(url.replace("/keys/", "/raw/")), stats).await?;
         let version = current.headers().get(ETAG).context("the response has no ETag")?.clone();
         let next = current.text().await?.parse::<u64>()? + 1;
         let swap = http.put(url).header(IF_MATCH, version).body(next.to_string());

@@ -165,10 +165,7 @@ impl HttpConnection {
             String::new()
         };
         let head = self
-            .send(
-                format!("{method} /v1/buckets/default/keys/{} HTTP/1.1\r\n{context_header}", key_name(key)),
-                value,
-            )
+            .send(format!("{method} {} HTTP/1.1\r\n{context_header}", http_path(key, method == "PUT")), value)
             .await?;
         let header = head.split_inclusive('\n').find(|it| it.starts_with("chinwag-context"));
         *context.lock().expect("the lock is not poisoned") = header.unwrap_or_default().to_owned();
@@ -202,11 +199,16 @@ impl HttpConnection {
                 .find(|it| it.0.eq_ignore_ascii_case("content-length"));
             if received.len() >= head.len() + length.map_or(Ok(0), |it| it.1.parse())? {
                 received.clear();
-                ensure!(matches!(head.get(9..12), Some("200" | "204" | "300")), "{head}");
+                ensure!(matches!(head.get(9..12), Some("200" | "204")), "{head}");
                 return Ok(head);
             }
         }
     }
+}
+
+/// Returns the path for a put, or for a get of the raw value.
+fn http_path(key: usize, is_put: bool) -> String {
+    format!("/v1/buckets/default/{}/{}", if is_put { "keys" } else { "raw" }, key_name(key))
 }
 
 /// Sends a put of `value` over HTTP/2, or a get if `value` is `None`.
@@ -218,7 +220,7 @@ async fn send_http2(
 ) -> Result<()> {
     const CONTEXT: HeaderName = HeaderName::from_static("chinwag-context");
     let mut request =
-        http::Request::get(format!("http://localhost/v1/buckets/default/keys/{}", key_name(key))).body(())?;
+        http::Request::get(format!("http://localhost{}", http_path(key, value.is_some()))).body(())?;
     if let Some(value) = &value {
         *request.method_mut() = Method::PUT;
         request.headers_mut().insert(http::header::CONTENT_LENGTH, value.len().into());
@@ -230,7 +232,7 @@ async fn send_http2(
     let (response, mut body) = http.send_request(request, value.is_none())?;
     value.map(|data| body.send_data(data, true)).transpose()?;
     let (mut head, mut body) = response.await?.into_parts();
-    ensure!(matches!(head.status.as_u16(), 200 | 204 | 300), "{head:?}");
+    ensure!(matches!(head.status.as_u16(), 200 | 204), "{head:?}");
     while let Some(bytes) = body.data().await {
         body.flow_control().release_capacity(bytes?.len())?;
     }

@@ -33,9 +33,9 @@ use chinwag_protocol::wire::{
 use chinwag_protocol::{codec, socket};
 pub use error::{RequestError, SetupError};
 pub use lock::{LEASE_DEFAULT, LEASE_RANGE, Lease, LeaseLost, LockError, LockRequest, LockWaitReason};
-pub use multi_key::{KeyEntry, KeyPage, List};
-pub use register::{RegisterChange, RegisterError};
-pub use request::{Apply, ApplyResult, Get, GetResult, Put, PutResult, Sibling};
+pub use multi_key::{KeyContents, KeyEntry, KeyPage, List};
+pub use register::{RegisterChange, RegisterError, VersionedValue};
+pub use request::{Apply, ApplyResult, ConflictingDelete, Get, GetResult, Put, PutResult, Sibling};
 pub use session::{Session, SessionToken, SessionTokenError};
 use tokio::time::{Instant, timeout_at};
 pub use update::{MergeError, UpdateError};

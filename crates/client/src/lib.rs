@@ -40,9 +40,7 @@ mod route;
 mod system;
 
 pub use chinwag_protocol::listing::{KeySelector, PAGE_KEYS_MAX};
-pub use chinwag_protocol::register::{
-    Expectation, OperationId, OperationIdError, RegisterVersion, VersionedValue,
-};
+pub use chinwag_protocol::register::{Expectation, OperationId, OperationIdError, RegisterVersion};
 pub use chinwag_protocol::staleness::MaxStaleness;
 pub use chinwag_protocol::tls::TlsFiles;
 pub use chinwag_protocol::wire::{ErrorCode, ErrorResponse};
@@ -51,10 +49,11 @@ pub use chinwag_protocol::{
     SecretError, TlsEnvironment, TlsError, TlsIdentity, admin, auth, metrics, staleness, typed, wire,
 };
 pub use client::{
-    AdminClient, Apply, ApplyResult, ChangeBatch, ChangeCursor, Client, CursorError, Get, GetResult,
-    KeyEntry, KeyPage, LEASE_DEFAULT, LEASE_RANGE, Lease, LeaseLost, List, LockError, LockRequest,
-    LockWaitReason, MergeError, Put, PutResult, RegisterChange, RegisterError, RequestError, Session,
-    SessionToken, SessionTokenError, SetupError, Sibling, TIMEOUT_DEFAULT, UpdateError, Watch, backup,
+    AdminClient, Apply, ApplyResult, ChangeBatch, ChangeCursor, Client, ConflictingDelete, CursorError, Get,
+    GetResult, KeyContents, KeyEntry, KeyPage, LEASE_DEFAULT, LEASE_RANGE, Lease, LeaseLost, List, LockError,
+    LockRequest, LockWaitReason, MergeError, Put, PutResult, RegisterChange, RegisterError, RequestError,
+    Session, SessionToken, SessionTokenError, SetupError, Sibling, TIMEOUT_DEFAULT, UpdateError,
+    VersionedValue, Watch, backup,
 };
 pub use context::{Context, ContextError};
 pub use system::ClientIdentity;

@@ -9,6 +9,10 @@
 //! also writes in one round trip if it was the last proposer to use the key, because an acceptor that accepts
 //! a value promises the proposer's next ballot in advance.
 //!
+//! A value may have an expiry time. Expiry is a delete like any other: a proposer that finds the time passed has
+//! the delete chosen before it reports the value as absent. A proposer with a slower clock therefore never returns
+//! a value that another has reported as expired.
+//!
 //! An acceptor handles requests with [`handle_request`], using its [`RegisterRecord`] of the register. The
 //! records of deleted registers are garbage-collected, and a [`GcWatermark`] keeps what the acceptor must
 //! still remember about them.
@@ -27,11 +31,11 @@ mod tests;
 
 pub use acceptor::{
     AcceptorEffect, AcceptorRequest, AcceptorResponse, GcWatermark, RegisterRecord, accepted_value,
-    handle_request, is_absent, merge_transferred, raise_version,
+    handle_request, merge_transferred, raise_version,
 };
 pub use operation::{
     Expectation, OperationId, OperationIdError, RegisterOperation, RegisterOutcome, RegisterUpdate,
-    RegisterVersion, VersionedValue,
+    RegisterValue, RegisterVersion,
 };
 pub use proposer::{AcceptorSet, Proposer, ProposerDriver, ProposerResult};
 pub use state::RegisterState;

@@ -21,5 +21,5 @@ pub use access::{CreatedCredential, CredentialList, RoleList};
 pub use bucket::{BucketDocument, BucketList};
 pub use cluster::{MemberList, OwnerRange, RingDocument};
 pub use key::{ChangesDocument, KeyDocument, OperationDocument, WriteDocument};
-pub(crate) use value::{Collection, HashFields, format_dots, remaining_ms};
+pub(crate) use value::{HashFields, format_dots, remaining_ms};
 pub use value::{JsonBytes, format_dot};

@@ -3,13 +3,16 @@
 //! Start reading at `routes`, the table of endpoints, from which `openapi` generates the API document.
 //! `route` defines the table's entries. `connection` serves one connection, and `call` validates each
 //! request. The handlers are in `keys`, `typed`, `multi_key`, `cluster`, `inspect`, `admin` and
-//! `credentials`, and `problem` defines their errors.
+//! `credentials`, and `problem` defines their errors. `idempotency` and `cors` each implement one group of
+//! headers.
 
 mod admin;
 mod call;
 mod cluster;
 mod connection;
+mod cors;
 mod credentials;
+mod idempotency;
 mod inspect;
 mod keys;
 mod multi_key;

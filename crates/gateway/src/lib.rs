@@ -16,4 +16,4 @@ pub use server::{Gateway, GatewayListener};
 pub use shared::error::BindError;
 pub use shared::metrics::METRICS;
 pub use shared::policy_follower::PolicyFollower;
-pub use shared::settings::{GatewaySettings, Protocol};
+pub use shared::settings::{GatewaySettings, HostPort, HostPortError, Origin, OriginError, Protocol};

@@ -2,7 +2,7 @@
 //! are required on every address except loopback.
 
 use std::collections::VecDeque;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,13 +18,13 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::http;
 use crate::resp::{self, RespState};
-use crate::shared::ByteStream;
 use crate::shared::error::BindError;
 use crate::shared::limits::{ConnectionClass, HEAD_TIMEOUT, RESERVED_CONNECTIONS, RESERVED_LIFETIME};
 use crate::shared::metrics::GatewayMetrics;
 use crate::shared::settings::{GatewaySettings, Protocol};
 use crate::shared::state::GatewayState;
 use crate::shared::tls::Certificate;
+use crate::shared::{ByteStream, Endpoints};
 
 /// The buffer size of each direction of an in-memory connection.
 const IN_MEMORY_BUFFER_BYTES: usize = 64 << 10;
@@ -98,15 +98,19 @@ impl GatewayListener {
         self.ports.iter().map(|port| format!("{}://{}", scheme(port.protocol), port.address)).collect()
     }
 
+    /// Returns the address that was bound for `protocol`, if any.
+    pub fn address(&self, protocol: Protocol) -> Option<SocketAddr> {
+        self.ports.iter().find(|port| port.protocol == protocol).map(|port| port.address)
+    }
+
     /// Starts serving on the current tokio runtime.
     pub fn serve(self, settings: GatewaySettings) -> Gateway {
         let gateway =
             GatewayState::new(settings, GatewayMetrics::new(http::route_names()), self.tls.is_some());
-        let resp_state = Arc::<RespState>::default();
+        let resp_state = RespState::start(&gateway);
         *gateway.certificate.lock() = self.tls;
         for port in self.ports {
-            let accepting = port.accept(gateway.clone(), resp_state.clone());
-            gateway.tasks.spawn(gateway.stop.clone().run_until_cancelled_owned(accepting));
+            gateway.spawn(port.accept(gateway.clone(), resp_state.clone()));
         }
         Gateway { state: gateway, resp_state }
     }
@@ -188,6 +192,7 @@ async fn serve_connection(
     remote: IpAddr,
     stream: TcpStream,
 ) {
+    let Ok(local) = stream.local_addr() else { return };
     stream.set_nodelay(true).ok();
     SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE).ok();
     let tls = gateway.certificate.lock().as_ref().map(|it| it.config.clone());
@@ -198,7 +203,7 @@ async fn serve_connection(
             Ok(Err(_)) | Err(_) => return,
         },
     };
-    serve_stream(gateway, resp_state, protocol, class, remote, stream).await;
+    serve_stream(gateway, resp_state, protocol, class, Endpoints { local, remote }, stream).await;
 }
 
 async fn serve_stream(
@@ -206,13 +211,17 @@ async fn serve_stream(
     resp_state: Arc<RespState>,
     protocol: Protocol,
     class: ConnectionClass,
-    remote: IpAddr,
+    endpoints: Endpoints,
     stream: Box<dyn ByteStream>,
 ) {
-    match protocol {
-        Protocol::Http => http::serve(gateway, remote.into(), class, stream).await,
-        Protocol::Resp => resp::serve(gateway, resp_state, remote, stream).await,
-    }
+    let abort = gateway.abort.clone();
+    let serving = async {
+        match protocol {
+            Protocol::Http => http::serve(gateway, endpoints.remote.into(), class, stream).await,
+            Protocol::Resp => resp::serve(gateway, resp_state, endpoints, stream).await,
+        }
+    };
+    abort.run_until_cancelled(serving).await;
 }
 
 impl Gateway {
@@ -230,7 +239,7 @@ impl Gateway {
             self.resp_state.clone(),
             protocol,
             ConnectionClass::Regular,
-            Ipv4Addr::LOCALHOST.into(),
+            Endpoints::IN_MEMORY,
             Box::new(server),
         ));
         client
@@ -242,6 +251,12 @@ impl Gateway {
     /// [`BindError`] if the files cannot be loaded. The gateway then keeps its previous certificate.
     pub fn reload_certificate(&self) -> Result<(), BindError> {
         self.state.certificate.lock().as_mut().map_or(Ok(()), Certificate::reload)
+    }
+
+    /// Closes all ports and connections without responding to the requests in flight, as a crash would.
+    pub async fn abort(self) {
+        self.state.abort.cancel();
+        self.stop().await;
     }
 
     /// Stops accepting connections, and waits up to 3 s for the requests in flight.

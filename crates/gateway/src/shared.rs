@@ -10,7 +10,24 @@ pub(crate) mod state;
 pub(crate) mod test_support;
 pub(crate) mod tls;
 
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
 use tokio::io::{AsyncRead, AsyncWrite};
+
+/// The addresses of a connection's two ends.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Endpoints {
+    pub(crate) local: SocketAddr,
+    pub(crate) remote: IpAddr,
+}
+
+impl Endpoints {
+    /// The addresses that stand for a connection without a socket.
+    pub(crate) const IN_MEMORY: Self = Self {
+        local: SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0),
+        remote: IpAddr::V4(Ipv4Addr::LOCALHOST),
+    };
+}
 
 /// A byte stream, with or without TLS.
 pub(crate) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}

@@ -14,11 +14,13 @@
 //! In reading order: `language` parses a line into a command, `session` passes the command to `simulation`,
 //! and `simulation` executes it on a [`SimCluster`](chinwag_sim::SimCluster). `messages` records
 //! and holds the nodes' messages, which `diagram` draws. `script`, `check` and `lesson` handle whole files.
-//! `web` shows a lab in a browser.
+//! `web` shows a lab in a browser, and `dev` runs the same commands on a live cluster for applications.
 
 mod check;
+mod dev;
 mod diagram;
 mod failure;
+mod http;
 mod language;
 mod lesson;
 mod messages;
@@ -30,6 +32,7 @@ mod text;
 mod web;
 
 pub use check::{ScriptCheck, ScriptProblem, junit_report};
+pub use dev::{DevCluster, DevController, DevDescription, DevError, DevNodeUrls, DevSettings};
 pub use language::{SyntaxError, reference_page};
 pub use lesson::{LESSONS, Lesson, LessonStep};
 pub use messages::{LabMessage, MessageState, MessageTopic};

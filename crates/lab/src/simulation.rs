@@ -1,4 +1,4 @@
-//! The interpreter: executes commands on one simulated cluster.
+//! The interpreter: executes commands on one cluster, which is simulated except in `chinwag dev`.
 //!
 //! `nodes`, `operator`, `network`, `clients` and `settle` change the cluster or let time pass. `inspect`,
 //! `expect` and `snapshot` only read, through `stores`, so they cannot affect a run.
@@ -18,8 +18,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use chinwag_client::Client;
 use chinwag_node::membership::{KeySpace, NodeId, Preset};
 use chinwag_node::topology::StorageId;
+use chinwag_node::{Config, buckets};
 use chinwag_sim::SimCluster;
 use clients::LabClient;
 use network::Network;
@@ -79,10 +81,19 @@ enum Reply {
 impl Simulation {
     /// Starts the nodes, and waits until the cluster has formed.
     pub(crate) async fn start(spec: ClusterSpec) -> Result<Self, Failure> {
+        Self::start_on(SimCluster::new(spec.seed), spec, |_| {}).await
+    }
+
+    /// Like [`start`](Self::start), but on an empty `cluster`, and `configure` may change each node's settings.
+    pub(crate) async fn start_on(
+        cluster: SimCluster,
+        spec: ClusterSpec,
+        configure: impl Fn(&mut Config),
+    ) -> Result<Self, Failure> {
         let names = Names::new(spec.preset.map_or(KeySpace::Bytes, Preset::key_space));
         let traffic = Traffic { names, log: MessageLog::new(), transit: Transit::default() };
         let mut simulation = Self {
-            cluster: SimCluster::new(spec.seed),
+            cluster,
             nodes: BTreeMap::new(),
             clients: BTreeMap::new(),
             network: Network::new(spec.latency),
@@ -93,7 +104,7 @@ impl Simulation {
             last_result: None,
             spec,
         };
-        Box::pin(simulation.start_initial_nodes()).await?;
+        Box::pin(simulation.start_initial_nodes(configure)).await?;
         if !simulation.run_until(FORMATION_LIMIT, |it| it.unsettled().is_none()).await {
             let reason = simulation.unsettled().unwrap_or_default();
             let message = format!("the cluster did not form within {FORMATION_LIMIT:?}: {reason}");
@@ -112,6 +123,23 @@ impl Simulation {
         self.output.messages = self.traffic.lock().log.take_changed();
         self.last_text.clone_from(&self.output.text);
         std::mem::take(&mut self.output)
+    }
+
+    /// Like [`execute`](Self::execute), but returns only the text, and returns a failure instead of printing it.
+    pub(crate) async fn try_execute(&mut self, command: Command, line: &str) -> Result<String, Failure> {
+        self.observe().await;
+        self.last_result = None;
+        let output = self.execute(command, line).await;
+        self.last_result.take().transpose().map(|_| output.text)
+    }
+
+    /// See [`SimCluster::connect`].
+    pub(crate) fn connect(&mut self) -> Result<BTreeMap<String, Client>, Failure> {
+        Ok(self.cluster.connect()?)
+    }
+
+    pub(crate) const fn cluster(&self) -> &SimCluster {
+        &self.cluster
     }
 
     async fn dispatch(&mut self, command: Command, line: &str) -> Result<(), Failure> {
@@ -185,6 +213,12 @@ impl Simulation {
         let mut traffic = self.traffic.lock();
         for (name, node) in self.cluster.running() {
             traffic.names.add_actor(name, node.store().identity().actor);
+            // Applications create buckets too.
+            for bucket in
+                node.configuration().buckets().iter().filter(|bucket| bucket.name != buckets::DEFAULT)
+            {
+                traffic.names.add_bucket(&bucket.name);
+            }
         }
         let now_ms = traffic.log.now_ms();
         traffic.update_states(|message| {

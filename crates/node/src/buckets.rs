@@ -173,8 +173,8 @@ pub enum InvalidBucketReason {
     /// A sibling limit is set for a bucket kind that has no siblings.
     #[error("a bucket of kind {0} has no siblings")]
     SiblingLimitUnsupported(BucketKind),
-    /// A register bucket has a TTL. Nodes could not agree on the moment at which a value expires.
-    #[error("registers do not support expiry")]
+    /// A register bucket has a TTL. Locks and their fencing tokens would expire with it.
+    #[error("a register bucket has no default time to live")]
     RegisterWithTtl,
     /// A bucket with siblings has a database number.
     #[error("Redis clients cannot use a bucket of kind siblings")]
@@ -199,7 +199,7 @@ impl InvalidBucketReason {
         let hint = match self {
             Self::DefaultN => "remove the setting `n`",
             Self::SiblingLimitUnsupported(_) => "remove the setting `siblings-max`",
-            Self::RegisterWithTtl => "remove the setting `ttl`",
+            Self::RegisterWithTtl => "remove the setting `ttl`, and give each write its own time to live",
             Self::RegisterWithReadPolicy => {
                 "remove the settings `read-fanout`, `speculative-retry`, `read-repair` and `max-staleness`"
             }

@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
+use chinwag_protocol::wire::ErrorResponse;
 use chinwag_safety::without_rule;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -222,6 +223,20 @@ impl ClusterTime {
             return None;
         }
         self.agreed_ms().or_else(|| self.estimate.lock().is_alone.then(|| self.wall_ms()))
+    }
+
+    /// Returns the [reliable time](Self::reliable_ms), or the error for a write that sets an expiry time.
+    pub(crate) fn time_for_expiry_ms(&self) -> Result<u64, ErrorResponse> {
+        self.reliable_ms().ok_or_else(|| {
+            ErrorResponse::unavailable(
+                "this node cannot set or change a TTL, because no majority of the nodes has agreed with it on \
+                 the time",
+            )
+            .with_hint(
+                "connect to another node, or run `chinwag cluster status` to find unreachable nodes and wrong \
+                 clocks",
+            )
+        })
     }
 
     /// Like [`ClusterTime::now_us`], but ignores corrections that have set cluster time back. Version numbers that

@@ -64,6 +64,9 @@ pub struct Config {
     /// The node's initial certificates from the operator's authority. By default, certificates are derived from
     /// the cluster secret.
     pub tls: Option<NodeTls>,
+    /// The address at which clients reach this node's Redis front end, as `HOST:PORT`. Other front ends give it to
+    /// Sentinel clients. By default, the node advertises none.
+    pub resp_address: Option<String>,
 }
 
 /// The settings that determine which partitions a node owns.
@@ -189,6 +192,7 @@ impl Config {
             seeds: Vec::new(),
             more_seeds: false,
             tls: None,
+            resp_address: None,
             parameters: ClusterParameters {
                 partitions: Partitions::default(),
                 partitioner: Partitioner::Md5,

@@ -44,7 +44,7 @@ use crate::repair::{
     subtotals,
 };
 use crate::replica::{Replica, ReplicaHandler};
-use crate::service::{Listeners, NodeService, WatchRegistry};
+use crate::service::{Listeners, NodeService, RespFrontEnds, WatchRegistry};
 use crate::transport::admission::MemoryLimiter;
 use crate::transport::data::ConnectionPool;
 use crate::transport::endpoint::{CertificateSources, Endpoint, EndpointError};
@@ -342,8 +342,7 @@ fn run(opened: OpenedNode, secret: &ClusterSecret) -> Node {
         environment.scheduling_delay,
         StdRng::from_rng(&mut rng),
     ));
-    let config = Arc::new(config);
-    let store = Arc::new(store);
+    let (config, store) = (Arc::new(config), Arc::new(store));
     let (inputs, input_receiver) = mpsc::channel(gossip::INPUTS_MAX);
     let (datagrams, datagram_receiver) = mpsc::channel(gossip::DATAGRAMS_MAX);
     let [data, gossip] = endpoints.clone();
@@ -414,6 +413,7 @@ fn run(opened: OpenedNode, secret: &ClusterSecret) -> Node {
     let service = Arc::new(NodeService {
         access,
         watches: WatchRegistry::new(store.change_logs()),
+        resp: RespFrontEnds::default(),
         replica_handler: ReplicaHandler::new(peers.clone(), topology.clone(), replica.clone()),
         config,
         context,

@@ -8,7 +8,7 @@
 //! - `paxos` carries messages between this node's proposer and the acceptors.
 //! - `acceptor` stores this node's votes.
 //! - `state_transfer` copies votes to a node that becomes an acceptor.
-//! - `gc` removes the records of deleted registers.
+//! - `gc` deletes expired values, and removes the records of deleted registers.
 //! - `bulk` exports and imports registers.
 
 mod acceptor;
@@ -18,7 +18,7 @@ mod paxos;
 mod requests;
 pub(crate) mod state_transfer;
 
-pub(crate) use acceptor::has_value;
+pub(crate) use acceptor::encoded_presence;
 pub(crate) use paxos::is_paxos_tag;
 
 use std::sync::Arc;

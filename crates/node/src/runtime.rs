@@ -54,7 +54,7 @@ use chinwag_protocol::TlsEnvironment;
 use chinwag_storage::{Engine, WalAppender};
 pub use clock::SystemClock;
 use futures_util::future::BoxFuture;
-pub use memory::MemoryGovernor;
+pub use memory::{MemoryGovernor, resident_bytes};
 use quinn::{AsyncTimer, AsyncUdpSocket, TokioRuntime};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::sync::{CancellationToken, DropGuard};

@@ -2,7 +2,8 @@
 //!
 //! `peer` dispatches the requests of other nodes. `pages` serves dumps. `metrics` reports on this
 //! node and `status` on the cluster. `admin` executes operators' changes. `listing` and `watches` cover many
-//! keys, and query all primaries through `coverage`. `bulk` exports and imports buckets.
+//! keys, and query all primaries through `coverage`. `bulk` exports and imports buckets. `resp` keeps
+//! track of the Redis front ends.
 
 mod admin;
 mod bucket_lifecycle;
@@ -12,6 +13,7 @@ mod listing;
 pub(crate) mod metrics;
 mod pages;
 mod peer;
+mod resp;
 mod status;
 mod watches;
 
@@ -29,6 +31,7 @@ use chinwag_protocol::wire::{
 };
 use chinwag_storage::Store;
 use rand::RngExt;
+pub(crate) use resp::RespFrontEnds;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -63,6 +66,7 @@ pub(crate) struct NodeService {
     pub(crate) registers: Arc<RegisterService>,
     pub(crate) repair: Arc<RepairService>,
     pub(crate) watches: WatchRegistry,
+    pub(crate) resp: RespFrontEnds,
     pub(crate) listeners: Listeners,
 }
 
@@ -234,6 +238,11 @@ impl NodeService {
             Request::Ring { bucket } => self.ring_info(bucket.as_deref()).map(Response::Ring),
             Request::Locate { bucket, key } => self.locate(bucket.as_deref(), &key).map(Response::Locate),
             Request::Zones => self.zone_info().map(Response::Zones),
+            Request::RespAddresses => Ok(Response::RespAddresses(self.resp_addresses().await)),
+            Request::ReportRefusals(refusals) => {
+                self.resp.record_refusals(refusals);
+                Ok(Response::RefusalsReported)
+            }
             Request::Ready => self.check_ready().map(|()| Response::Ready),
             Request::List(request) => self.list(request).await.map(Response::List),
             Request::Access(request) => self.access.handle_request(request).await.map(Response::Access),

@@ -190,6 +190,9 @@ pub struct BucketSettings {
     /// The database number with which Redis clients select this bucket. No two buckets have the same number,
     /// and a bucket of kind `siblings` has none.
     pub db: Option<u32>,
+    /// In a request, whether another bucket that has the number `db` loses that number. That bucket keeps its keys.
+    /// By default, such a request fails.
+    pub moves_db: bool,
     /// Whether a typed bucket accepts conditional writes, although several concurrent ones may succeed. The
     /// default is false.
     pub loose_conditions: Option<bool>,

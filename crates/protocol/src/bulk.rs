@@ -9,7 +9,7 @@ use chinwag_membership::ClusterParameters;
 pub use chinwag_topology::Bucket;
 use serde::{Deserialize, Serialize};
 
-use crate::register::VersionedValue;
+use crate::register::RegisterValue;
 use crate::wire::Consistency;
 
 /// The maximum number of keys in an exported page or an import request.
@@ -141,14 +141,14 @@ pub enum ExportedData {
         state: Bytes,
     },
     /// The value of a register.
-    Register(VersionedValue),
+    Register(RegisterValue),
 }
 
 impl ExportedKey {
     /// Returns the size of the key and its encoded data, in bytes.
     pub fn bytes(&self) -> usize {
         let (ExportedData::Siblings { state: data, .. }
-        | ExportedData::Register(VersionedValue { value: data, .. })) = &self.data;
+        | ExportedData::Register(RegisterValue { value: data, .. })) = &self.data;
         self.key.len() + data.len()
     }
 }

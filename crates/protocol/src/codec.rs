@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 /// The protocol version. It is the first byte of every message, and part of the protocol name in the
 /// handshake. Raise it for any change that older builds would misread. Builds with different versions reject
 /// each other.
-pub const PROTOCOL_VERSION: u8 = 16;
+pub const PROTOCOL_VERSION: u8 = 17;
 
 /// The maximum size of a message from the network, in bytes. A larger message closes the connection.
 pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
@@ -112,7 +112,7 @@ mod tests {
                 consistency: crate::Consistency::All,
                 trace: Some(timeout_ms.into()),
             };
-            let mutation = Mutation::Put { value: value.map(Bytes::from), context: None, expiry: None };
+            let mutation = Mutation::Put { value: value.map(Bytes::from), context: None, expiry: None, idempotency_key: None };
             let request =
                 Request::Put(PutRequest { bucket, key: key.into(), mutation, options, session: None });
             let bytes = encode(&request);

@@ -2,6 +2,7 @@
 //! values separately.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -57,9 +58,8 @@ pub struct ListRequest {
 /// One page of the keys for which any replica has a value, in key order.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListResponse {
-    /// Each key, and whether all responding replicas have a value for it. If they do not, only a read can
-    /// distinguish a new key from a deleted one.
-    pub keys: Vec<(Bytes, bool)>,
+    /// The keys.
+    pub keys: Vec<ListedKey>,
     /// The `after` for the next page, or `None` on the last page.
     pub next: Option<Bytes>,
     /// A human-readable reason why keys may be missing. `None` if enough replicas of every partition
@@ -67,6 +67,18 @@ pub struct ListResponse {
     pub incomplete: Option<String>,
     /// True if the keys are registers.
     pub has_registers: bool,
+}
+
+/// One key of a [`ListResponse`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListedKey {
+    /// The key.
+    pub key: Bytes,
+    /// True if all responding replicas have a value for the key, and agree on whether the key expires. Otherwise
+    /// only a read can distinguish a new key from a deleted one.
+    pub is_unanimous: bool,
+    /// The longest time to live that a replica reports. `None` if the key does not expire.
+    pub ttl: Option<Duration>,
 }
 
 /// A position in one node's change log: an entry's number and its term.

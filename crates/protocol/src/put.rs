@@ -33,6 +33,9 @@ pub enum Mutation {
         context: Option<Bytes>,
         /// The value's expiry. `None` means the bucket's TTL, or no expiry if the bucket has none.
         expiry: Option<Expiry>,
+        /// A number that is the same in all attempts at this write, and in no other write of the key. Only a
+        /// bucket with siblings accepts it.
+        idempotency_key: Option<u64>,
     },
     /// Applies operations to a typed key, in order and as one write.
     Apply(Vec<TypedOp>),

@@ -3,11 +3,12 @@
 use bytes::Bytes;
 pub use chinwag_consensus::register::{
     Expectation, OperationId, OperationIdError, RegisterOperation, RegisterOutcome, RegisterUpdate,
-    RegisterVersion, VersionedValue,
+    RegisterValue, RegisterVersion,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::session::WireSessionToken;
+use crate::typed::Expiry;
 
 /// One attempt at a register operation. If it fails with `Unavailable`, this attempt applied nothing, but an
 /// earlier attempt may have.
@@ -17,9 +18,11 @@ pub struct RegisterRequest {
     pub bucket: Option<String>,
     /// The register's key, 1 byte to 4 KiB.
     pub key: Bytes,
-    /// The operation, which must not be garbage collection. The coordinator fills in the dependencies of a
-    /// change.
+    /// A read, a change or a resolve operation. The coordinator fills in the dependencies and the expiry time of
+    /// a change.
     pub operation: RegisterOperation,
+    /// The expiry of the value that a change writes.
+    pub expiry: Expiry,
     /// How long the coordinator may take, in milliseconds.
     pub timeout_ms: u32,
     /// The session token, if the request belongs to a session.
@@ -31,6 +34,9 @@ pub struct RegisterRequest {
 pub struct RegisterResponse {
     /// The outcome of the operation.
     pub outcome: RegisterOutcome,
+    /// The coordinator's cluster time in milliseconds since the Unix epoch, from which a value's remaining time to
+    /// live follows.
+    pub now_ms: u64,
     /// The sealed session state for the session's next request. It is empty outside a session.
     pub session: Bytes,
 }

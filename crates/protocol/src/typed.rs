@@ -68,10 +68,14 @@ pub struct Ttl {
 }
 
 impl Ttl {
+    /// Returns the time to live of a key that still exists at `now_ms`, although `expires_at_ms` may have passed.
+    pub fn of_existing(now_ms: u64, expires_at_ms: u64) -> Self {
+        Self { remaining: Duration::from_millis(expires_at_ms.saturating_sub(now_ms).max(1)), expires_at_ms }
+    }
+
     /// Returns the time to live at `now_ms`, or `None` if `expires_at_ms` is not in the future.
     pub fn at(now_ms: u64, expires_at_ms: u64) -> Option<Self> {
-        (now_ms < expires_at_ms)
-            .then(|| Self { remaining: Duration::from_millis(expires_at_ms - now_ms), expires_at_ms })
+        (now_ms < expires_at_ms).then(|| Self::of_existing(now_ms, expires_at_ms))
     }
 }
 

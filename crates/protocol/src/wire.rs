@@ -1,6 +1,7 @@
 //! The client protocol: the requests that a client sends to a coordinator, and the responses.
 //! [`crate::codec`] encodes them.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -157,6 +158,11 @@ pub enum Request {
     Bulk(Box<BulkRequest>),
     /// Deletes the bucket of this name, with all its keys.
     DeleteBucket(String),
+    /// Returns the addresses at which the reachable members serve the Redis protocol.
+    RespAddresses,
+    /// Reports Redis commands that a gateway has refused, so that the cluster's status can show them. Each
+    /// command's name has the number of refusals since the gateway's previous report.
+    ReportRefusals(BTreeMap<String, u64>),
 }
 
 /// A coordinator's response.
@@ -209,6 +215,10 @@ pub enum Response {
     Access(AccessResponse),
     /// The response to `Bulk`.
     Bulk(BulkResponse),
+    /// The response to `RespAddresses`, with each address in the form `HOST:PORT`.
+    RespAddresses(Vec<String>),
+    /// The response to `ReportRefusals`.
+    RefusalsReported,
 }
 
 /// A dot, which identifies a version: the actor id of the replica that coordinated the write, and that
@@ -220,6 +230,9 @@ pub type WireDot = (u64, u64);
 pub struct GetResponse {
     /// The concurrent values, in a stable order. It is empty if the key is missing, deleted or expired.
     pub siblings: Vec<WireSibling>,
+    /// The deletes that are concurrent with the siblings, each with its write time in milliseconds since the Unix
+    /// epoch. Only a key that has a value in a bucket with siblings has such deletes.
+    pub conflicting_deletes: Vec<(WireDot, u64)>,
     /// The sealed causal context of the returned versions. It is empty in an LWW bucket.
     pub context: Bytes,
     /// The causal metadata, if the request asked for it.
@@ -244,6 +257,8 @@ pub struct GetResponse {
 pub struct WireSibling {
     /// The dot that identifies the version.
     pub dot: WireDot,
+    /// The cluster time at which the version was written, in milliseconds since the Unix epoch.
+    pub written_at_ms: u64,
     /// The value.
     pub value: Bytes,
 }

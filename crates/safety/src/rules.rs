@@ -128,6 +128,8 @@ pub enum SafetyRule {
     /// A read skips the Paxos round only if the accepted ballot is of the current epoch. A record of an
     /// earlier epoch may have been copied to a majority by state transfer although it was never chosen.
     FastReadNeedsCurrentEpoch,
+    /// A read reports an expired register as absent only after Paxos has chosen the delete.
+    ExpiryIsChosen,
     /// Once a proposer has sent a change in an accept request, it assumes that the change may have been
     /// applied, even if acceptors rejected the request.
     SentMayBeApplied,

@@ -2,9 +2,10 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
+use chinwag_client::auth::Authorizer;
 use chinwag_client::{Client, ClusterSecret, EndpointKind, SetupError, TlsIdentity};
-use chinwag_gateway::{Gateway, GatewayListener, GatewaySettings};
-use chinwag_node::runtime::SystemClock;
+use chinwag_gateway::{Gateway, GatewayListener, GatewaySettings, HostPort, Origin};
+use chinwag_node::runtime::{SystemClock, resident_bytes};
 use chinwag_node::{Node, WallClock};
 use chinwag_protocol::tls::NodeTls;
 
@@ -29,6 +30,34 @@ impl NodeGatewayError {
     }
 }
 
+/// The settings that an operator chooses for a gateway. [`GatewaySettings`] describes them.
+#[derive(Debug, Clone)]
+pub struct GatewayOptions {
+    /// The names in the `Host` header that are served without a token.
+    pub allowed_hosts: Vec<String>,
+    /// The origins of the web pages that may use the HTTP API.
+    pub allowed_origins: Vec<Origin>,
+    /// The address that Sentinel clients are given.
+    pub resp_address: Option<HostPort>,
+    /// The maximum number of connections.
+    pub connections_max: usize,
+}
+
+impl GatewayOptions {
+    /// Returns the settings of a standalone gateway in this process.
+    pub fn into_settings(self, client: Client, authorizer: Authorizer) -> GatewaySettings {
+        let Self { allowed_hosts, allowed_origins, resp_address, connections_max } = self;
+        GatewaySettings {
+            allowed_hosts,
+            allowed_origins,
+            resp_address,
+            connections_max,
+            resident_bytes,
+            ..GatewaySettings::new(client, authorizer)
+        }
+    }
+}
+
 /// A node's gateway. It hands requests for keys to the node directly. Requests for registers go through a
 /// QUIC client, which sends them to the replica that all other clients use.
 #[derive(Debug)]
@@ -45,8 +74,7 @@ impl NodeGateway {
         mut address: SocketAddr,
         secret: &ClusterSecret,
         tls: Option<&NodeTls>,
-        allowed_hosts: Vec<String>,
-        connections_max: usize,
+        options: GatewayOptions,
     ) -> Result<Self, NodeGatewayError> {
         if address.ip().is_unspecified() {
             // A socket on `[::]` also accepts IPv4, whereas `::1` is missing where IPv6 is disabled.
@@ -54,12 +82,9 @@ impl NodeGateway {
         }
         let register_client = Client::new(&[address], &mint_client_identity(secret, tls)?)?;
         let gateway = listener.serve(GatewaySettings {
-            client: Client::in_process(node.in_process()),
             is_embedded: true,
             register_client: register_client.clone(),
-            allowed_hosts,
-            connections_max,
-            authorizer: node.authorizer(),
+            ..options.into_settings(Client::in_process(node.in_process()), node.authorizer())
         });
         Ok(Self { gateway, register_client })
     }

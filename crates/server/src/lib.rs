@@ -12,7 +12,7 @@ mod server;
 mod tls;
 
 pub use addresses::{AddressesError, PersistedAddresses};
-pub use gateway::{NodeGateway, NodeGatewayError, reload_gateway_certificate};
+pub use gateway::{GatewayOptions, NodeGateway, NodeGatewayError, reload_gateway_certificate};
 pub use resolver::AddressResolver;
 pub use secret::{ReloadableSecret, SecretFileError, read_secret};
 pub use server::{Server, ShutdownError};

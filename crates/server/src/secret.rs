@@ -33,7 +33,7 @@ impl SecretFileError {
         match self {
             Self::Read { source, .. } if source.kind() == io::ErrorKind::NotFound => Some(
                 "pass the secret file with --secret, or create one for a new cluster with `chinwag auth \
-                 secret new --out cluster.secret`"
+                 secret new --out cluster.secret`; for `chinwag dev`, run the `export` line that it has printed"
                     .to_owned(),
             ),
             Self::Read { source, .. } if source.kind() == io::ErrorKind::PermissionDenied => {

@@ -58,6 +58,7 @@ const SIMULATED_GOSSIP_PORT: u16 = 7100;
 pub struct Testbed {
     kind: TestbedKind,
     table: FaultTable,
+    runtime: SimRuntime,
     pub(crate) true_time: Arc<dyn WallClock>,
     /// Each node's wall clock, by node name. A clock shows the true time unless the scenario skews it.
     clocks: BTreeMap<String, Arc<SkewedClock>>,
@@ -92,7 +93,6 @@ enum TestbedKind {
     },
     Simulated {
         net: SimNet,
-        runtime: SimRuntime,
         disks: Disks,
         /// The number of tasks in the tokio runtime that do not belong to the simulation.
         tasks_before: usize,
@@ -116,7 +116,7 @@ impl Testbed {
         let tasks_before = Handle::current().metrics().num_alive_tasks();
         let net = SimNet::new(table.clone());
         net.set_client_latency(CLIENT_LATENCY);
-        let kind = TestbedKind::Simulated { net, runtime: SimRuntime::new(), disks, tasks_before };
+        let kind = TestbedKind::Simulated { net, disks, tasks_before };
         let true_time = Arc::new(SimulatedTime(Instant::now()));
         Self::new(kind, table, true_time)
     }
@@ -173,6 +173,7 @@ impl Testbed {
         Self {
             kind,
             table,
+            runtime: SimRuntime::new(),
             true_time,
             clocks: BTreeMap::new(),
             tracer: None,
@@ -207,26 +208,25 @@ impl Testbed {
     pub fn environment(&mut self, node: &str, rng: &mut StdRng) -> Result<Environment, ClusterError> {
         let seed = rng.random();
         let clock = self.clock_of(node);
-        let (sockets, runtime, tls, engine): (Arc<dyn SocketFactory>, Arc<dyn quinn::Runtime>, _, _) =
-            match &mut self.kind {
-                TestbedKind::Live { directory } => {
-                    let engine: Arc<dyn Engine> = Arc::new(
-                        DiskEngine::open(directory.join(node), DiskOptions::default())
-                            .map_err(|source| ClusterError::Store { member: node.to_owned(), source })?,
-                    );
-                    let sockets = LiveSockets { node: node.to_owned(), table: self.table.clone() };
-                    (Arc::new(sockets), Arc::new(quinn::TokioRuntime), TlsEnvironment::default(), engine)
-                }
-                TestbedKind::Simulated { net, runtime, disks, .. } => {
-                    let runtime = runtime.for_node(node);
-                    let disk = disks
-                        .open(node, &*runtime)
-                        .map_err(|source| ClusterError::Store { member: node.to_owned(), source })?;
-                    let sockets = SimulatedSockets { node: node.to_owned(), net: net.clone() };
-                    let tls = pinned::tls(rng.random(), SIMULATED_START);
-                    (Arc::new(sockets), runtime, tls, disk)
-                }
-            };
+        let runtime = self.runtime.for_node(node);
+        let (sockets, tls, engine): (Arc<dyn SocketFactory>, _, _) = match &mut self.kind {
+            TestbedKind::Live { directory } => {
+                let engine: Arc<dyn Engine> = Arc::new(
+                    DiskEngine::open(directory.join(node), DiskOptions::default())
+                        .map_err(|source| ClusterError::Store { member: node.to_owned(), source })?,
+                );
+                let sockets = LiveSockets { node: node.to_owned(), table: self.table.clone() };
+                (Arc::new(sockets), TlsEnvironment::default(), engine)
+            }
+            TestbedKind::Simulated { net, disks, .. } => {
+                let disk = disks
+                    .open(node, &*runtime)
+                    .map_err(|source| ClusterError::Store { member: node.to_owned(), source })?;
+                let sockets = SimulatedSockets { node: node.to_owned(), net: net.clone() };
+                let tls = pinned::tls(rng.random(), SIMULATED_START);
+                (Arc::new(sockets), tls, disk)
+            }
+        };
         let environment = Environment {
             sockets,
             gossip_runtime: runtime.clone(),
@@ -289,7 +289,7 @@ impl Testbed {
             TestbedKind::Live { .. } => {
                 (quinn::Endpoint::client(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?, identity)
             }
-            TestbedKind::Simulated { net, runtime, .. } => {
+            TestbedKind::Simulated { net, .. } => {
                 let socket = match host {
                     Some(host) => net.bind((SIMULATED_CLIENT_IP, 0).into(), host)?,
                     None => net.bind_client((SIMULATED_CLIENT_IP, SIMULATED_PORT).into())?,
@@ -297,7 +297,7 @@ impl Testbed {
                 let reset_key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &rng.random::<[u8; 32]>());
                 let mut config = quinn::EndpointConfig::new(Arc::new(reset_key));
                 config.rng_seed(Some(rng.random())).cid_generator(SeededIds::factory(rng));
-                let runtime = runtime.for_node("clients");
+                let runtime = self.runtime.for_node("clients");
                 let endpoint = quinn::Endpoint::new_with_abstract_socket(config, None, socket, runtime)?;
                 (endpoint, identity.with_tls(pinned::tls(rng.random(), SIMULATED_START)))
             }
@@ -316,41 +316,38 @@ impl Testbed {
 
     /// Makes sure that a crashed node's tasks and sockets are released.
     pub(crate) async fn wait_until_released(&self, node: &str, address: SocketAddr) {
+        // After a network partition, QUIC's tasks could otherwise keep the socket for minutes.
+        self.runtime.kill(node);
         match &self.kind {
             TestbedKind::Live { .. } => {
-                // QUIC's tasks release the socket with a short delay, and a restart needs the same port.
+                // The tasks are dropped with a short delay, and a restart needs the same port.
                 let deadline = Instant::now() + RELEASE_TIMEOUT;
                 while std::net::UdpSocket::bind(address).is_err() && Instant::now() < deadline {
                     sleep(POLL_INTERVAL).await;
                 }
             }
-            TestbedKind::Simulated { net, runtime, .. } => {
-                runtime.kill(node);
-                net.close_sockets(node);
-            }
+            TestbedKind::Simulated { net, .. } => net.close_sockets(node),
         }
     }
 
     /// Suspends a simulated node, including its timers, for `lasting`. A live node shares this process with
     /// the others and keeps running; the fault table delays its packets instead.
     pub(crate) fn pause(&self, node: &str, lasting: Duration) {
-        if let TestbedKind::Simulated { runtime, .. } = &self.kind {
-            runtime.pause(node, lasting);
+        if self.is_simulated() {
+            self.runtime.pause(node, lasting);
         }
     }
 
     /// Ends all pauses of a node.
     pub(crate) fn resume(&self, node: &str) {
-        if let TestbedKind::Simulated { runtime, .. } = &self.kind {
-            runtime.resume(node);
-        }
+        self.runtime.resume(node);
     }
 
     /// Waits for all tasks of a simulation to end, after the nodes and clients were stopped. Returns the
     /// number of tasks still running at the timeout, by node. Tasks that belong to no node are counted under
     /// the empty name.
     pub(crate) async fn leaked_tasks(self) -> BTreeMap<String, usize> {
-        let TestbedKind::Simulated { net, runtime, tasks_before, .. } = self.kind else {
+        let TestbedKind::Simulated { net, tasks_before, .. } = self.kind else {
             return BTreeMap::new();
         };
         drop(net);
@@ -359,7 +356,7 @@ impl Testbed {
         while alive() > 0 && Instant::now() < deadline {
             sleep(TASK_EXIT_POLL_INTERVAL).await;
         }
-        let mut leaked = runtime.tasks_alive();
+        let mut leaked = self.runtime.tasks_alive();
         let unowned = alive().saturating_sub(leaked.values().sum());
         if unowned > 0 {
             leaked.insert(String::new(), unowned);
@@ -485,5 +482,28 @@ struct SkewedClock {
 impl WallClock for SkewedClock {
     fn now(&self) -> Duration {
         ClockOffset::from_nanos(self.offset_nanos.load(Relaxed)).applied_to(self.true_time.now())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn live_node_releases_a_port_that_one_of_its_tasks_holds() {
+        let directory = tempfile::tempdir().unwrap();
+        let clock = Arc::new(SimulatedTime(Instant::now()));
+        let mut testbed = Testbed::live(FaultTable::new(1), directory.path().to_owned(), clock);
+        let environment = testbed.environment("a", &mut StdRng::seed_from_u64(1)).unwrap();
+        let socket = environment.sockets.bind(testbed.listen_address(0), &*environment.runtime).unwrap();
+        let (address, released) = (socket.local_addr().unwrap(), Arc::downgrade(&socket));
+        environment.runtime.spawn(Box::pin(async move {
+            let _socket = socket;
+            std::future::pending::<()>().await;
+        }));
+        testbed.wait_until_released("a", address).await;
+        assert!(released.upgrade().is_none());
     }
 }

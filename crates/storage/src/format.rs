@@ -31,7 +31,7 @@
 //!      in clocks     DotSet
 //!      in meta       IdentityBody, or the bytes of a named metadata record
 //!      in registers  defined by the caller
-//!      in absences   milliseconds since 1970
+//!      in absences   RegisterAbsence
 //!      in index      IndexBody
 //!      in journal    the term u64 | the key's bytes
 //! ```

@@ -63,14 +63,15 @@ pub use format::RecordError;
 pub use key::{BucketId, RegisterKey, StoreKey};
 pub use store::{
     BucketPurge, ChangeLogOffset, ChangeLogs, ColumnFamilySize, DroppedPage, ExchangeSnapshot,
-    ExpiredVersions, HintBacklog, IndexPage, InspectedRecord, Inspection, InspectionFault, KeyStateChange,
-    LossRecovery, NodeGeneration, OfferResponse, PartitionPage, PurgeResult, RegisterBatch, RegisterPage,
-    RegisterStore, ScrubStats, StateExchange, StateExchangeError, StatePage, Store, StoreCounters,
-    StoreHintError, StoreIdentity, StoreMergeResult, StoreOpenError, StoreOptions, StorePutResult,
-    StoreStatistics, StoredHint, StoredLayout, VoteIntegrity, WriteError, inspect,
+    ExpiredVersions, HintBacklog, IndexPage, IndexedKey, InspectedRecord, Inspection, InspectionFault,
+    KeyStateChange, LossRecovery, NodeGeneration, OfferResponse, PartitionPage, PurgeResult, RegisterAbsence,
+    RegisterBatch, RegisterPage, RegisterPresence, RegisterStore, ScrubStats, StateExchange,
+    StateExchangeError, StatePage, Store, StoreCounters, StoreHintError, StoreIdentity, StoreMergeResult,
+    StoreOpenError, StoreOptions, StorePutResult, StoreStatistics, StoredHint, StoredLayout, VoteIntegrity,
+    WriteError, inspect,
 };
 pub use version::{
     Actor, Content, ContextKey, ContextTokenError, Dependencies, Dot, DotSet, Element, EntryName,
-    ExpiryChange, HlcSource, HlcTimestamp, KeyState, LifetimeId, MergeReport, NewVersion, ReplicaClocks,
-    SessionState, StateDelta, StoredSibling, TypedKey, WrittenAt,
+    ExpiryChange, HlcSource, HlcTimestamp, KeyState, LifetimeId, Lineage, MergeReport, NewVersion,
+    ReplicaClocks, SessionState, StateDelta, StoredSibling, TypedKey, WrittenAt,
 };

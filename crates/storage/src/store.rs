@@ -43,13 +43,13 @@ pub use deleted_buckets::BucketPurge;
 pub use exchange::{ExchangeSnapshot, OfferResponse, StateExchange, StateExchangeError};
 pub use hints::{HintBacklog, StoreHintError, StoredHint};
 pub use identity::StoreIdentity;
-pub use index::IndexPage;
+pub use index::{IndexPage, IndexedKey};
 pub use inspect::{ColumnFamilySize, InspectedRecord, Inspection, InspectionFault, inspect};
 pub use opening::{StoreOpenError, StoreOptions};
 pub use ownership::DroppedPage;
 pub use reclamation::ExpiredVersions;
 pub use recovery::LossRecovery;
-pub use registers::{RegisterBatch, RegisterPage, RegisterStore};
+pub use registers::{RegisterAbsence, RegisterBatch, RegisterPage, RegisterPresence, RegisterStore};
 use replica::{LoadedState, StoreState};
 pub use scan::{PartitionPage, StatePage};
 pub use scrub::ScrubStats;
@@ -91,6 +91,9 @@ pub struct StorePutResult {
     pub state: Arc<KeyState>,
     /// Resolves when the put is durable on this node.
     pub commit: Commit,
+    /// True if the put repeated an earlier attempt with the same idempotency key, and created no version. `dot` is
+    /// then that of the earlier attempt, or of the version that has replaced it.
+    pub is_repeated: bool,
 }
 
 /// The result of merging another replica's state of a key into this store.

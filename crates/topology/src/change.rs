@@ -348,6 +348,10 @@ impl ClusterConfiguration {
         let members = self.active_members().count();
         let bucket_n = bucket.replication_factor(n).get();
         let count = self.buckets().len();
+        // No two buckets have the same database number.
+        for other in self.buckets[..count].iter_mut().filter(|other| other.db == bucket.db) {
+            other.db = None;
+        }
         match self.buckets[..count].iter_mut().find(|existing| existing.name == bucket.name) {
             Some(known) if known.immutable_settings(n) != bucket.immutable_settings(n) => {
                 return Err(ChangeError::ImmutableBucketSettings(bucket.name.clone()));

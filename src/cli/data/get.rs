@@ -176,8 +176,12 @@ impl GetCommand {
                     output::print(&render(&value))?;
                 }
             }
-            [only] if self.raw => output::print_bytes(&only.value)?,
-            several if self.raw => return Err(GetCommandError::RawSiblings(several.len()).into()),
+            [only] if self.raw && value.conflicting_deletes.is_empty() => output::print_bytes(&only.value)?,
+            values if self.raw => {
+                return Err(
+                    GetCommandError::RawSiblings(values.len() + value.conflicting_deletes.len()).into()
+                );
+            }
             _ => output::print(&render(&value))?,
         }
         Ok(if value.exists() { Exit::Success } else { Exit::NotFound })
@@ -190,6 +194,8 @@ fn render(value: &GetResult) -> String {
         [only] => vec![("value".to_owned(), text::readable(&only.value).into_owned())],
         siblings => numbered_siblings(siblings),
     };
+    let delete = || ("conflict".to_owned(), "another client has concurrently deleted the key".to_owned());
+    rows.extend((!value.conflicting_deletes.is_empty()).then(delete));
     rows.extend(value.collection.iter().flat_map(typed::value_rows));
     rows.extend(value.ttl.map(|ttl| ("ttl".to_owned(), typed::format_ttl(ttl))));
     if !value.context.is_empty() {
@@ -248,11 +254,13 @@ mod tests {
     fn value(values: &[&str]) -> GetResult {
         let sibling = |(seq, value): (u64, &&str)| Sibling {
             dot: (0xab, seq),
+            written_at_ms: 7,
             value: Bytes::copy_from_slice(value.as_bytes()),
         };
         GetResult {
             siblings: (1..).zip(values).map(sibling).collect(),
             context: "Y29udGV4dA".parse().unwrap(),
+            conflicting_deletes: Vec::new(),
             metadata: None,
             collection: None,
             ttl: None,
@@ -303,7 +311,7 @@ mod tests {
         let value = GetResult { metadata: Some(sample_metadata()), ..value(&["tea"]) };
         let expected = json!({
             "key": "cart",
-            "siblings": [{"value": "tea", "dot": "00000000000000ab:1"}],
+            "siblings": [{"value": "tea", "dot": "00000000000000ab:1", "written_at_ms": 7}],
             "context": "Y29udGV4dA",
             "metadata": {
                 "version_vector": ["00000000000000ab:3", "00000000000000cd:1"],

@@ -12,6 +12,7 @@ use serde::Serialize;
 
 use super::lock::LockCommand;
 use super::session::SessionArgs;
+use super::typed::format_ttl;
 use super::write::{print_write_result, value_of};
 use crate::cli::block_on;
 use crate::cli::connection::{BucketArgs, ConnectionArgs, OutputArgs};
@@ -270,11 +271,13 @@ pub(crate) fn describe_value(current: Option<&VersionedValue>) -> String {
 }
 
 fn print_value(key: &[u8], current: Option<&VersionedValue>) -> Result<(), CliError> {
-    let Some(VersionedValue { value, version }) = current else {
+    let Some(VersionedValue { value, version, ttl }) = current else {
         output::print_stderr(&format!("{} has no value", text::readable(key)));
         return Ok(());
     };
-    output::print(&fields(&[("value", text::readable(value).into_owned()), ("version", version.to_string())]))
+    let mut rows = vec![("value", text::readable(value).into_owned()), ("version", version.to_string())];
+    rows.extend(ttl.map(|ttl| ("ttl", format_ttl(ttl))));
+    output::print(&fields(&rows))
 }
 
 /// The JSON output of a register change.

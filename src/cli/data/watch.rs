@@ -17,7 +17,8 @@ use crate::cli::signals::shutdown_signal;
 ///
 /// Each line contains a key and its values, separated by tabs; a deleted key has no values. For a set, the
 /// line lists the members. For a hash, the line lists the fields as FIELD=VALUE. With --json, each line is an
-/// object with the fields `reset`, `listing`, `entries` and `cursor`.
+/// object with the fields `reset`, `listing`, `entries` and `cursor`. Only JSON shows a delete that conflicts with
+/// the values.
 ///
 /// The watch continues across node restarts and reports every key that changes. If a key is written several
 /// times in quick succession, the watch may report only the last value. The watch may also report a value
@@ -108,8 +109,11 @@ async fn print_all(
     }
 }
 
-fn render_entry(KeyEntry { key, values, collection, .. }: &KeyEntry) -> String {
-    let elements = collection.iter().flat_map(typed::value_rows).map(|(_label, element)| element.into());
-    Vec::from_iter([key].into_iter().chain(values).map(|it| text::readable(it)).chain(elements)).join("\t")
-        + "\n"
+fn render_entry(entry: &KeyEntry) -> String {
+    let mut columns = Vec::from_iter(
+        [&entry.key].into_iter().chain(&entry.values()).map(|it| text::readable(it).into_owned()),
+    );
+    columns
+        .extend(entry.collection().into_iter().flat_map(typed::value_rows).map(|(_label, element)| element));
+    columns.join("\t") + "\n"
 }

@@ -115,7 +115,7 @@ struct WriteArgs {
 
 /// A write was not sent, or its result could not be printed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum WriteCommandError {
+enum WriteCommandError {
     /// A delete was given no context. Nothing was changed.
     #[error("deleting a key in a siblings bucket requires a causal context")]
     ContextMissing {
@@ -125,9 +125,6 @@ pub(super) enum WriteCommandError {
     /// A context was given in an `lww` or `register` bucket. Nothing was changed.
     #[error("the bucket does not keep siblings, so it accepts no causal context")]
     ContextUnsupported,
-    /// A time to live was given in a `register` bucket. Nothing was changed.
-    #[error("registers cannot expire")]
-    RegisterExpiry,
     /// The value could not be read. Nothing was sent.
     #[error("cannot read the value from standard input: {0}")]
     Input(#[source] io::Error),
@@ -150,7 +147,6 @@ impl Diagnostic for WriteCommandError {
                 "run `chinwag get {key}` in the same bucket, and pass the printed context with --context"
             )),
             Self::ContextUnsupported => Some("omit --context".to_owned()),
-            Self::RegisterExpiry => Some("omit --ttl, or use another kind of bucket".to_owned()),
             Self::Input(_) | Self::InputTooLong(_) | Self::PrintFailed(_) => None,
         }
     }
@@ -181,7 +177,7 @@ impl WriteArgs {
         let (mut requester, session_file) =
             self.session.open(self.bucket.apply_to(self.connection.client()?))?;
         if self.operation.is_some() {
-            return self.write_register(requester, session_file, key, value).await;
+            return self.write_register(requester, session_file, key, value, expiry).await;
         }
         let has_context = context.is_some();
         let put = requester.put_or_delete(key.clone(), value.clone(), context);
@@ -191,10 +187,7 @@ impl WriteArgs {
             if has_context {
                 return Err(WriteCommandError::ContextUnsupported.into());
             }
-            if expiry.is_some() {
-                return Err(WriteCommandError::RegisterExpiry.into());
-            }
-            return self.write_register(requester, session_file, key, value).await;
+            return self.write_register(requester, session_file, key, value, expiry).await;
         }
         requester.client.close().await;
         let put_result = response.map_err(write_failed)?;
@@ -208,8 +201,10 @@ impl WriteArgs {
         session_file: SessionFile,
         key: Bytes,
         value: Option<Bytes>,
+        expiry: Option<Expiry>,
     ) -> Result<Exit, CliError> {
-        let mut change = requester.change_register(key.clone(), value);
+        let mut change =
+            requester.change_register(key.clone(), value).expiry(expiry.unwrap_or(Expiry::Never));
         if let Some(id) = self.operation {
             change = change.repeating(id);
         }

@@ -5,19 +5,19 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use chinwag_client::auth::Authorizer;
-use chinwag_gateway::{BindError, GatewayListener, GatewaySettings, PolicyFollower, Protocol};
+use chinwag_gateway::{BindError, GatewayListener, HostPort, Origin, PolicyFollower, Protocol};
 use chinwag_node::WallClock;
 use chinwag_node::runtime::SystemClock;
-use rustix::process::{Resource, getrlimit};
+use chinwag_server::GatewayOptions;
 
 use crate::cli::connection::ConnectionArgs;
 use crate::cli::failure::{CliError, Diagnostic, Exit, SignalError};
 use crate::cli::log::{LogFormat, Logger};
 use crate::cli::signals::{ServerAction, ServerSignals};
-use crate::cli::{output, unoptimized};
+use crate::cli::{open_files, output, unoptimized};
 
 /// The highest default of `--connections-max`. A container may have a practically unlimited number of files.
-const DEFAULT_CONNECTIONS_MAX: usize = 10_000;
+const DEFAULT_CONNECTIONS_MAX: usize = 20_000;
 
 /// Run a standalone gateway for HTTP and Redis clients
 ///
@@ -63,7 +63,24 @@ pub(crate) struct GatewayCommand {
     #[arg(hide_short_help = true)]
     http_allow_host: Vec<String>,
 
-    /// Maximum number of HTTP and Redis connections [default: half of the open-file limit, at most 10000]
+    /// Origin of web pages that may use the HTTP API (CORS), as SCHEME://HOST:PORT; may be repeated
+    ///
+    /// Without TLS, such a page can read and write all keys. With TLS, the page also needs a token.
+    #[arg(long, env = "CHINWAG_HTTP_ALLOW_ORIGIN", value_name = "ORIGIN", value_delimiter = ',')]
+    #[arg(hide_short_help = true)]
+    http_allow_origin: Vec<Origin>,
+
+    /// Address that Redis Sentinel clients are given, as HOST:PORT [default: the address that they connected to]
+    #[arg(
+        long,
+        env = "CHINWAG_RESP_ADVERTISE",
+        value_name = "ADDR",
+        requires = "resp",
+        hide_short_help = true
+    )]
+    resp_advertise: Option<HostPort>,
+
+    /// Maximum number of HTTP and Redis connections [default: half of the open-file limit, at most 20000]
     ///
     /// The value cannot exceed half of the open-file limit. One client address can use about half of the
     /// connections. Health checks and metrics are served even at the limit.
@@ -101,14 +118,17 @@ pub(crate) struct ConnectionLimitError {
 
 impl Diagnostic for ConnectionLimitError {
     fn hint(&self) -> Option<String> {
-        Some("lower the setting, or raise the limit with `ulimit -n` or systemd's LimitNOFILE".to_owned())
+        Some(
+            "lower the setting, or raise the hard limit with `ulimit -Hn` or systemd's LimitNOFILE"
+                .to_owned(),
+        )
     }
 }
 
-/// Returns the connection limit of this process, given the value of `--connections-max`.
+/// Raises the open-file limit, and returns the connection limit of this process, given the value of
+/// `--connections-max`.
 pub(crate) fn connection_limit(requested: Option<NonZeroUsize>) -> Result<usize, ConnectionLimitError> {
-    let open_files = getrlimit(Resource::Nofile).current.and_then(|limit| limit.try_into().ok());
-    connection_limit_within(open_files.unwrap_or(usize::MAX), requested.map(NonZeroUsize::get))
+    connection_limit_within(open_files::raise_limit(), requested.map(NonZeroUsize::get))
 }
 
 fn connection_limit_within(
@@ -146,14 +166,13 @@ impl GatewayCommand {
         let authorizer = Authorizer::new(|| SystemClock.now());
         let follower = PolicyFollower::start(self.connection.client()?, authorizer.clone()).await;
         let follower = tokio::spawn(follower.run());
-        let gateway = listener.serve(GatewaySettings {
-            client: client.clone(),
-            register_client: client.clone(),
+        let options = GatewayOptions {
             allowed_hosts: self.http_allow_host,
+            allowed_origins: self.http_allow_origin,
+            resp_address: self.resp_advertise,
             connections_max: connection_limit(self.connections_max)?,
-            is_embedded: false,
-            authorizer,
-        });
+        };
+        let gateway = listener.serve(options.into_settings(client.clone(), authorizer));
         output::print(&format!("gateway serves {urls}\n"))?;
         if let Err(error) = client.admin().ready().await {
             tracing::warn!(
@@ -188,7 +207,7 @@ mod tests {
     #[test]
     fn connection_limit_follows_the_open_file_limit() {
         assert_eq!(connection_limit_within(4096, None), Ok(2048));
-        assert_eq!(connection_limit_within(usize::MAX, None), Ok(10_000));
+        assert_eq!(connection_limit_within(usize::MAX, None), Ok(20_000));
         assert_eq!(connection_limit_within(65_536, Some(32_768)), Ok(32_768));
         connection_limit_within(1024, Some(513)).unwrap_err();
     }

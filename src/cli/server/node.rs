@@ -26,7 +26,6 @@ use chinwag_server::{
 use self::buckets::BucketTableError;
 use self::running::NodeProcess;
 use self::settings::NodeSettings;
-use super::gateway::connection_limit;
 use super::panics;
 use crate::allocator;
 use crate::cli::auth::secret;
@@ -240,8 +239,10 @@ impl NodeCommand {
         let pod = settings.apply_kubernetes(&mut config).await.map_err(NodeCommandError::from)?;
         // Validate before the data directory is created.
         config.validate().map_err(NodeCommandError::from)?;
-        let connections_max = connection_limit(settings.connections_max)?;
         let listener = settings.listener()?;
+        let gateway_options =
+            settings.gateway_options(listener.as_ref(), config.advertise.unwrap_or(config.listen).ip())?;
+        config.resp_address = gateway_options.resp_address.as_ref().map(ToString::to_string);
         let is_new = !directory.exists();
         let durability = settings.durability()?;
         let options = DiskOptions {
@@ -269,8 +270,7 @@ impl NodeCommand {
                 address,
                 &secret_file.secret,
                 startup_config.tls.as_ref(),
-                settings.http_allow_host,
-                connections_max,
+                gateway_options,
             )
         };
         let gateway = listener.map(serve).transpose().map_err(NodeCommandError::from)?;

@@ -10,7 +10,7 @@ pub(super) const WIDTH: usize = 100;
 
 const ABOUT: &str = "A Dynamo-style replicated key-value store that measures its own staleness";
 
-const FOOTER: &str = "Start with `chinwag demo`. For options and examples, run `chinwag COMMAND --help`.";
+const FIRST_STEP: &str = "Start with `chinwag demo`. For options and examples, run `chinwag COMMAND --help`.";
 
 const EXAMPLES: &str = "\
 Examples:
@@ -33,15 +33,16 @@ Environment:
 
 /// Adds the top-level help to `root`, and completes the help of its subcommands.
 pub(super) fn lay_out(root: Command) -> Command {
-    let template =
-        format!("{{about}}\n{{usage-heading}} {{usage}}{}{{after-help}}", commands_by_heading(&root));
+    let template = format!(
+        "{{about}}\n{{usage-heading}} {{usage}}\n{FIRST_STEP}{}{{after-help}}",
+        commands_by_heading(&root)
+    );
     let exit_codes =
         Exit::DOCUMENTED.map(|(exit, meaning)| format!("  {}  {meaning}", exit.code())).join("\n");
     root.about(ABOUT)
         .long_about(None)
         .help_template(template)
-        .after_help(FOOTER)
-        .after_long_help(format!("{EXAMPLES}\n\n{ENVIRONMENT}\n\nExit codes:\n{exit_codes}\n\n{FOOTER}"))
+        .after_long_help(format!("{EXAMPLES}\n\n{ENVIRONMENT}\n\nExit codes:\n{exit_codes}"))
         .max_term_width(WIDTH)
         .mut_subcommands(lay_out_subcommand)
 }

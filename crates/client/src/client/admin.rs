@@ -1,5 +1,6 @@
 //! Administrative requests. All are idempotent, so they can be retried after any error.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -102,6 +103,26 @@ impl AdminClient<'_> {
             Response::Salvage(partitions) => Ok(partitions),
             other => Err(unexpected_response(other)),
         }
+    }
+
+    /// Returns the addresses at which the reachable members serve the Redis protocol, each as `HOST:PORT`.
+    ///
+    /// # Errors
+    /// [`RequestError`] if no node serves the request within the client's timeout (5 s by default).
+    pub async fn resp_addresses(self) -> Result<Vec<String>, RequestError> {
+        match self.client.send(Request::RespAddresses, self.client.timeout).await? {
+            Response::RespAddresses(addresses) => Ok(addresses),
+            other => Err(unexpected_response(other)),
+        }
+    }
+
+    /// Reports how often a gateway has refused each Redis command since its previous report. The cluster's
+    /// [status](Self::status) then warns about those commands.
+    ///
+    /// # Errors
+    /// [`RequestError`] if no node serves the request within the client's timeout (5 s by default).
+    pub async fn report_refusals(self, refusals: BTreeMap<String, u64>) -> Result<(), RequestError> {
+        self.client.send(Request::ReportRefusals(refusals), self.client.timeout).await.map(drop)
     }
 
     /// Returns the settings of all buckets, sorted by name.

@@ -12,12 +12,12 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_protocol::register::{Expectation, RegisterVersion, VersionedValue};
+use chinwag_protocol::register::{Expectation, RegisterVersion};
 use chinwag_protocol::wire::ErrorCode;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use super::{Client, RegisterError, RequestError};
+use super::{Client, RegisterError, RequestError, VersionedValue};
 use crate::system;
 
 /// The default duration of a lease: 10 s. Override it with [`LockRequest::lease`].
@@ -278,7 +278,7 @@ impl Contender<'_> {
     async fn attempt(&mut self) -> Result<AttemptOutcome, LockError> {
         let expect = match self.client.read(self.key.clone()).await {
             Ok(None) => Expectation::Absent,
-            Ok(Some(VersionedValue { value, version })) => {
+            Ok(Some(VersionedValue { value, version, .. })) => {
                 let current: LockClaim =
                     serde_json::from_slice(&value).map_err(|_other| LockError::NotALock)?;
                 let lease = Duration::from_millis(current.lease_ms.into());

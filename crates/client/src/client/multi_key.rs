@@ -1,17 +1,18 @@
 //! Multi-key requests: batches and paginated listings. None of them is atomic.
 
+use std::collections::BTreeMap;
 use std::future::IntoFuture;
+use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_protocol::listing::{Coverage, ListRequest, ListResponse, PAGE_KEYS_MAX};
-use chinwag_protocol::register::RegisterVersion;
 use chinwag_protocol::staleness::MaxStaleness;
-use chinwag_protocol::typed::TypedValue;
+use chinwag_protocol::typed::{Ttl, TypedValue};
 use chinwag_protocol::wire::{Request, Response};
 use futures_util::{Stream, StreamExt, stream};
 
 use super::request::ResponseFuture;
-use super::{Client, GetResult, PutResult, RequestError, to_timeout_ms, unexpected_response};
+use super::{Client, GetResult, PutResult, RequestError, VersionedValue, to_timeout_ms, unexpected_response};
 use crate::Context;
 #[cfg(doc)]
 use crate::ErrorCode;
@@ -32,6 +33,8 @@ pub struct List<'a> {
 pub struct KeyPage {
     /// The keys. A short or empty page does not mean that the listing has ended.
     pub keys: Vec<Bytes>,
+    /// The remaining time to live of each of the keys that expires.
+    pub ttls: BTreeMap<Bytes, Duration>,
     /// The key to pass to [`List::after`] for the next page; `None` on the last page.
     pub next: Option<Bytes>,
     /// The reason why the page may lack keys or include deleted ones. `None` if enough replicas of every
@@ -44,14 +47,17 @@ pub struct KeyPage {
 pub struct KeyEntry {
     /// The key.
     pub key: Bytes,
-    /// The values: none if the key is absent or holds a collection, several if it has siblings.
-    pub values: Vec<Bytes>,
-    /// The set or hash, if the key is in a typed bucket and holds one.
-    pub collection: Option<TypedValue>,
-    /// The causal context, in a siblings bucket. A put with this context replaces the values.
-    pub context: Option<Context>,
-    /// The version, if the key is a register that has a value.
-    pub version: Option<RegisterVersion>,
+    /// The result of reading the key.
+    pub contents: KeyContents,
+}
+
+/// The result of reading a key, in the form that its bucket's kind has.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum KeyContents {
+    /// The result of a [get](Client::get).
+    Versions(Box<GetResult>),
+    /// The result of a [read](Client::read) of a register.
+    Register(Option<VersionedValue>),
 }
 
 impl Client {
@@ -139,21 +145,13 @@ impl Client {
         are_registers: bool,
     ) -> impl Stream<Item = Result<KeyEntry, RequestError>> + Send + Unpin {
         let read = move |key: Bytes| async move {
-            if are_registers {
-                let (value, version) =
-                    self.read(key.clone()).await?.map(|register| (register.value, register.version)).unzip();
-                return Ok(KeyEntry {
-                    key,
-                    values: Vec::from_iter(value),
-                    collection: None,
-                    context: None,
-                    version,
-                });
-            }
-            Ok(KeyEntry::from_get(
-                key.clone(),
-                self.get(key).strict(true).max_staleness(MaxStaleness::Off).await?,
-            ))
+            let contents = if are_registers {
+                KeyContents::Register(self.read(key.clone()).await?)
+            } else {
+                let get = self.get(key.clone()).strict(true).max_staleness(MaxStaleness::Off);
+                KeyContents::Versions(Box::new(get.await?))
+            };
+            Ok(KeyEntry { key, contents })
         };
         stream::iter(keys).map(read).buffered(BATCH_CONCURRENCY)
     }
@@ -162,28 +160,41 @@ impl Client {
 impl KeyEntry {
     /// Returns true if the key has a value of any type.
     pub fn exists(&self) -> bool {
-        !self.values.is_empty() || self.collection.is_some()
+        match &self.contents {
+            KeyContents::Versions(result) => result.exists(),
+            KeyContents::Register(current) => current.is_some(),
+        }
+    }
+
+    /// Returns the values: none if the key is absent or holds a collection, and several if it has siblings.
+    pub fn values(&self) -> Vec<Bytes> {
+        match &self.contents {
+            KeyContents::Versions(result) => result.siblings.iter().map(|it| it.value.clone()).collect(),
+            KeyContents::Register(current) => current.iter().map(|it| it.value.clone()).collect(),
+        }
+    }
+
+    /// Returns the set or hash, if the key is in a typed bucket and holds one.
+    pub fn collection(&self) -> Option<&TypedValue> {
+        match &self.contents {
+            KeyContents::Versions(result) => result.collection.as_ref(),
+            KeyContents::Register(_) => None,
+        }
+    }
+
+    /// Returns the key's time to live, or `None` if the key is absent or does not expire.
+    pub fn ttl(&self) -> Option<Ttl> {
+        match &self.contents {
+            KeyContents::Versions(result) => result.ttl,
+            KeyContents::Register(current) => current.as_ref()?.ttl,
+        }
     }
 
     /// Returns the total size of the key's values, members or fields, in bytes.
     pub fn value_bytes(&self) -> usize {
-        match &self.collection {
-            Some(TypedValue::Set(members)) => members.iter().map(Bytes::len).sum(),
-            Some(TypedValue::Hash(fields)) => {
-                fields.iter().map(|(name, value)| name.len() + value.len()).sum()
-            }
-            Some(TypedValue::String(_)) | None => self.values.iter().map(Bytes::len).sum(),
-        }
-    }
-
-    /// Creates an entry from the result of a get of `key`.
-    pub fn from_get(key: Bytes, GetResult { siblings, collection, context, .. }: GetResult) -> Self {
-        Self {
-            key,
-            values: siblings.into_iter().map(|it| it.value).collect(),
-            collection,
-            context: Some(context).filter(|it| !it.is_empty()),
-            version: None,
+        match &self.contents {
+            KeyContents::Versions(result) => result.value_bytes(),
+            KeyContents::Register(current) => current.as_ref().map_or(0, |it| it.value.len()),
         }
     }
 }
@@ -217,20 +228,27 @@ impl<'a> IntoFuture for List<'a> {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             let client = self.client;
-            let ListResponse { mut keys, next, mut incomplete, has_registers } = self.candidates().await?;
-            let disputed =
-                keys.iter().filter(|(_, is_unanimous)| !is_unanimous).map(|(key, _)| key.clone()).collect();
+            let ListResponse { keys, next, mut incomplete, has_registers } = self.candidates().await?;
+            let disputed = keys.iter().filter(|it| !it.is_unanimous).map(|it| it.key.clone()).collect();
+            let mut ttls =
+                BTreeMap::from_iter(keys.iter().filter_map(|it| it.ttl.map(|ttl| (it.key.clone(), ttl))));
+            let mut keys = Vec::from_iter(keys.into_iter().map(|it| it.key));
             let mut entries = client.read_entries(disputed, has_registers);
             while incomplete.is_none()
                 && let Some(entry) = entries.next().await
             {
                 match entry {
-                    Ok(entry) if !entry.exists() => keys.retain(|(key, _)| *key != entry.key),
-                    Ok(_) => {}
+                    Ok(entry) => {
+                        ttls.remove(&entry.key);
+                        ttls.extend(entry.ttl().map(|ttl| (entry.key.clone(), ttl.remaining)));
+                        if !entry.exists() {
+                            keys.retain(|key| *key != entry.key);
+                        }
+                    }
                     Err(error) => incomplete = Some(error.to_string()),
                 }
             }
-            Ok(KeyPage { keys: keys.into_iter().map(|(key, _)| key).collect(), next, incomplete })
+            Ok(KeyPage { keys, ttls, next, incomplete })
         })
     }
 }

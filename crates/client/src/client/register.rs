@@ -9,10 +9,11 @@ use bytes::Bytes;
 use chinwag_protocol::frame::CallError;
 use chinwag_protocol::register::{
     Expectation, OperationId, RegisterOperation, RegisterOutcome, RegisterRequest, RegisterResponse,
-    RegisterUpdate, RegisterVersion, VersionedValue,
+    RegisterUpdate, RegisterValue, RegisterVersion,
 };
 use chinwag_protocol::session::WireSessionToken;
 use chinwag_protocol::tls::{DialError, certificate_rejection};
+use chinwag_protocol::typed::{Expiry, Ttl};
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse, Request, Response};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -33,6 +34,17 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(1);
 const FORGOTTEN_MESSAGE: &str = "the operation is too old for the register to know whether it was applied; \
     it will not be applied in the future";
+
+/// A register's value, with its version.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VersionedValue {
+    /// The bytes that were written.
+    pub value: Bytes,
+    /// The version of the write that set the value.
+    pub version: RegisterVersion,
+    /// The value's time to live, or `None` if the value does not expire.
+    pub ttl: Option<Ttl>,
+}
 
 /// The error of a register write, compare-and-set or delete.
 #[derive(Debug, thiserror::Error)]
@@ -78,6 +90,7 @@ pub struct RegisterChange<'a> {
     client: &'a Client,
     key: Bytes,
     value: Option<Bytes>,
+    expiry: Expiry,
     expect: Option<Expectation>,
     identity: ChangeIdentity,
     session: Option<&'a mut WireSessionToken>,
@@ -99,7 +112,11 @@ struct RegisterAttempts<'a> {
     client: &'a Client,
     key: Bytes,
     session: Option<&'a mut WireSessionToken>,
+    /// The expiry of the value that a change writes.
+    expiry: Expiry,
     started_at: Instant,
+    /// The cluster time of the last response, in milliseconds since the Unix epoch.
+    responded_at_ms: u64,
     /// Whether a failed attempt may have changed the register.
     may_be_applied: bool,
 }
@@ -191,6 +208,7 @@ impl Client {
             client: self,
             key: key.into(),
             value: None,
+            expiry: Expiry::Never,
             expect: None,
             identity: ChangeIdentity::New,
             session: None,
@@ -223,8 +241,9 @@ impl Client {
         key: Bytes,
         session: Option<&mut WireSessionToken>,
     ) -> Result<Option<VersionedValue>, RequestError> {
-        match RegisterAttempts::new(self, key, session).execute(RegisterOperation::Read).await? {
-            RegisterOutcome::Found(found) => Ok(found),
+        let mut attempts = RegisterAttempts::new(self, key, session);
+        match attempts.execute(RegisterOperation::Read).await? {
+            RegisterOutcome::Found(found) => Ok(found.map(|found| attempts.with_ttl(found))),
             _ => Err(unexpected_outcome()),
         }
     }
@@ -235,6 +254,14 @@ impl<'a> RegisterChange<'a> {
     /// unconditional.
     pub fn expecting(self, expect: Expectation) -> Self {
         Self { expect: Some(expect), ..self }
+    }
+
+    /// Sets when the value expires. By default the value does not expire, even if the previous one did.
+    ///
+    /// A time to live starts when the coordinator receives the change. The value can end early by as much as the
+    /// cluster times of two nodes differ. Once any operation has found the value expired, no later one finds it.
+    pub fn expiry(self, expiry: Expiry) -> Self {
+        Self { expiry, ..self }
     }
 
     /// Makes this change a retry of the one that failed with [`RegisterError::Unknown`] and this `id`. If
@@ -263,7 +290,10 @@ impl<'a> RegisterChange<'a> {
     }
 
     async fn send(self) -> Result<RegisterVersion, RegisterError> {
-        let mut attempts = RegisterAttempts::new(self.client, self.key, self.session);
+        let mut attempts = RegisterAttempts {
+            expiry: self.expiry,
+            ..RegisterAttempts::new(self.client, self.key, self.session)
+        };
         let mut after_us = 0;
         loop {
             let (id, completed_before_us, issued) =
@@ -273,6 +303,7 @@ impl<'a> RegisterChange<'a> {
                 acked_before_us: completed_before_us,
                 expect: self.expect.clone(),
                 value: self.value.clone(),
+                expires_at_ms: None,
                 dependencies: Bytes::new(),
             };
             let reason = match (
@@ -281,7 +312,7 @@ impl<'a> RegisterChange<'a> {
             ) {
                 (Ok(RegisterOutcome::Applied(version)), _) => return Ok(version),
                 (Ok(RegisterOutcome::Mismatch(current)), _) => {
-                    return Err(RegisterError::Mismatch { current });
+                    return Err(RegisterError::Mismatch { current: current.map(|it| attempts.with_ttl(it)) });
                 }
                 (Err(error), false) => return Err(RegisterError::NotApplied(error)),
                 // This id can no longer be applied, and has had no effect.
@@ -327,7 +358,20 @@ impl<'a> IntoFuture for RegisterChange<'a> {
 
 impl<'a> RegisterAttempts<'a> {
     fn new(client: &'a Client, key: Bytes, session: Option<&'a mut WireSessionToken>) -> Self {
-        Self { client, key, session, started_at: Instant::now(), may_be_applied: false }
+        Self {
+            client,
+            key,
+            session,
+            expiry: Expiry::Never,
+            started_at: Instant::now(),
+            responded_at_ms: 0,
+            may_be_applied: false,
+        }
+    }
+
+    fn with_ttl(&self, RegisterValue { value, version, expires_at_ms }: RegisterValue) -> VersionedValue {
+        let ttl = expires_at_ms.map(|time_ms| Ttl::of_existing(self.responded_at_ms, time_ms));
+        VersionedValue { value, version, ttl }
     }
 
     fn time_left(&self) -> Duration {
@@ -388,15 +432,17 @@ impl<'a> RegisterAttempts<'a> {
         let bucket = &self.client.bucket;
         let key = self.key.clone();
         let session = self.session.as_deref().cloned();
+        let expiry = self.expiry;
         let request = |timeout_ms| {
             let bucket = bucket.clone();
             let key = key.clone();
             let operation = operation.clone();
             let session = session.clone();
-            Request::Register(RegisterRequest { bucket, key, operation, timeout_ms, session })
+            Request::Register(RegisterRequest { bucket, key, operation, expiry, timeout_ms, session })
         };
         match self.send_with_retries(request).await? {
-            Response::Register(RegisterResponse { outcome, session }) => {
+            Response::Register(RegisterResponse { outcome, now_ms, session }) => {
+                self.responded_at_ms = now_ms;
                 if let Some(token) = &mut self.session {
                     token.sealed = session;
                 }

@@ -10,7 +10,7 @@ use chinwag_protocol::staleness::{MaxStaleness, Staleness};
 use chinwag_protocol::typed::{Expiry, Ttl, TypedOp, TypedResult, TypedValue};
 use chinwag_protocol::wire::{
     CausalMetadata, Consistency, GetResponse, Mutation, PutRequest, PutResponse, Request, RequestOptions,
-    Response, WireDot,
+    Response, WireDot, WireSibling,
 };
 
 use super::{Client, RequestError, to_timeout_ms, unexpected_response};
@@ -44,6 +44,7 @@ pub struct Put<'a> {
     value: Option<Bytes>,
     context: Option<Context>,
     expiry: Option<Expiry>,
+    idempotency_key: Option<u64>,
     options: RequestOptions,
     session: Option<&'a mut WireSessionToken>,
 }
@@ -66,6 +67,10 @@ pub struct GetResult {
     /// several, the application should merge them. In a typed bucket, a string or a counter is the only
     /// sibling, and a set or a hash has none.
     pub siblings: Vec<Sibling>,
+    /// The deletes that are concurrent with the siblings. A put with the context resolves the conflict in favor of
+    /// a value, and a delete with the context resolves it in favor of the deletes. Empty unless the key has a value
+    /// in a bucket with siblings.
+    pub conflicting_deletes: Vec<ConflictingDelete>,
     /// The set or hash, if the key is in a typed bucket and holds one.
     pub collection: Option<TypedValue>,
     /// The key's time to live; with siblings, that of the last to expire. `None` if the key is absent or does
@@ -91,6 +96,17 @@ impl GetResult {
         !self.siblings.is_empty() || self.collection.is_some()
     }
 
+    /// Returns the total size of the key's values, members or fields, in bytes.
+    pub fn value_bytes(&self) -> usize {
+        match &self.collection {
+            Some(TypedValue::Set(members)) => members.iter().map(Bytes::len).sum(),
+            Some(TypedValue::Hash(fields)) => {
+                fields.iter().map(|(name, value)| name.len() + value.len()).sum()
+            }
+            Some(TypedValue::String(_)) | None => self.siblings.iter().map(|it| it.value.len()).sum(),
+        }
+    }
+
     /// Returns the value of a key in a typed or last-writer-wins bucket, or `None` if the key is absent. Do not
     /// use this method in a bucket with siblings, where it would discard all siblings but one.
     pub fn into_value(mut self) -> Option<TypedValue> {
@@ -103,8 +119,19 @@ impl GetResult {
 pub struct Sibling {
     /// The dot that identifies this version on every replica.
     pub dot: WireDot,
+    /// The cluster time at which the version was written, in milliseconds since the Unix epoch.
+    pub written_at_ms: u64,
     /// The value as it was written.
     pub value: Bytes,
+}
+
+/// A delete that is concurrent with a key's values: neither the deleter nor the writers had seen the other's write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ConflictingDelete {
+    /// The dot that identifies this version on every replica.
+    pub dot: WireDot,
+    /// The cluster time of the delete, in milliseconds since the Unix epoch.
+    pub written_at_ms: u64,
 }
 
 impl AsRef<[u8]> for Sibling {
@@ -257,7 +284,16 @@ impl<'a> Put<'a> {
         value: Option<Bytes>,
         context: Option<Context>,
     ) -> Self {
-        Self { client, key, value, context, expiry: None, options: client.options(), session: None }
+        Self {
+            client,
+            key,
+            value,
+            context,
+            expiry: None,
+            idempotency_key: None,
+            options: client.options(),
+            session: None,
+        }
     }
 
     /// Sets the causal context from an earlier get or put of this key. The write replaces the siblings that
@@ -276,6 +312,16 @@ impl<'a> Put<'a> {
     /// Sets the value's expiry. The default is the bucket's TTL, or no expiry if the bucket has none.
     pub fn expiry(mut self, expiry: Expiry) -> Self {
         self.expiry = Some(expiry);
+        self
+    }
+
+    /// Identifies the write by a key that the caller chose before its first attempt, so that a retry is safe. All
+    /// attempts with that key appear as one sibling, whichever nodes they reach. The key must be random, or a
+    /// hash, and must never be used for another write. By default, each attempt creates a sibling.
+    ///
+    /// A bucket without siblings rejects the write with [`ErrorCode::WrongKind`].
+    pub fn idempotency_key(mut self, key: u64) -> Self {
+        self.idempotency_key = Some(key);
         self
     }
 }
@@ -318,6 +364,7 @@ impl<'a> IntoFuture for Get<'a> {
             };
             let GetResponse {
                 siblings,
+                conflicting_deletes,
                 context,
                 metadata,
                 session,
@@ -330,10 +377,24 @@ impl<'a> IntoFuture for Get<'a> {
             update_session_token(self.session, session);
             let siblings = siblings
                 .into_iter()
-                .map(|sibling| Sibling { dot: sibling.dot, value: sibling.value })
+                .map(|WireSibling { dot, written_at_ms, value }| Sibling { dot, written_at_ms, value })
+                .collect();
+            let conflicting_deletes = conflicting_deletes
+                .into_iter()
+                .map(|(dot, written_at_ms)| ConflictingDelete { dot, written_at_ms })
                 .collect();
             let context = Context::from_sealed(context);
-            Ok(GetResult { siblings, collection, ttl, context, metadata, waited, staleness, staleness_bound })
+            Ok(GetResult {
+                siblings,
+                conflicting_deletes,
+                collection,
+                ttl,
+                context,
+                metadata,
+                waited,
+                staleness,
+                staleness_bound,
+            })
         })
     }
 }
@@ -351,7 +412,12 @@ impl<'a> IntoFuture for Put<'a> {
             let request = PutRequest {
                 bucket,
                 key: self.key,
-                mutation: Mutation::Put { value: self.value, context, expiry: self.expiry },
+                mutation: Mutation::Put {
+                    value: self.value,
+                    context,
+                    expiry: self.expiry,
+                    idempotency_key: self.idempotency_key,
+                },
                 options: self.options,
                 session: self.session.as_deref().cloned(),
             };

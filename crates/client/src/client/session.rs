@@ -7,11 +7,11 @@ use std::str::FromStr;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use chinwag_protocol::register::{Expectation, VersionedValue};
+use chinwag_protocol::register::Expectation;
 use chinwag_protocol::session::{Guarantees, WireSessionToken};
 use chinwag_protocol::typed::TypedOp;
 
-use super::{Apply, Client, Get, MergeError, Put, RegisterChange, RequestError, UpdateError};
+use super::{Apply, Client, Get, MergeError, Put, RegisterChange, RequestError, UpdateError, VersionedValue};
 #[cfg(doc)]
 use crate::ErrorCode;
 use crate::context::Context;

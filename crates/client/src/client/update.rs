@@ -7,10 +7,11 @@ use bytes::Bytes;
 use chinwag_protocol::register::Expectation;
 use chinwag_protocol::session::WireSessionToken;
 use chinwag_protocol::staleness::MaxStaleness;
+use chinwag_protocol::typed::Expiry;
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse};
 use tokio::time::{Instant, sleep};
 
-use super::{Client, KeyEntry, RegisterError, RequestError};
+use super::{Client, GetResult, RegisterError, RequestError};
 
 /// The initial delay between attempts. It doubles with each retry, up to `BACKOFF_MAX`.
 const BACKOFF_INITIAL: Duration = Duration::from_millis(10);
@@ -81,7 +82,7 @@ impl Client {
     /// updated by compare-and-set instead. Requests use the client's consistency level (by default a quorum),
     /// and transient failures are retried until the client's timeout (by default 5 s) expires. `merge` may be
     /// called more than once, but only one of its results is ever written. Retries may store that result as a
-    /// few equal siblings.
+    /// few equal siblings. A [conflicting delete](GetResult::conflicting_deletes) is not passed to `merge`, and loses.
     ///
     /// **The key's previous expiry is not kept.** As with a put, the result gets the bucket's TTL, or never
     /// expires if the bucket has none. Use [`Client::update_with_ttl`] for a key that must expire.
@@ -112,7 +113,7 @@ impl Client {
     /// Updates `key` as [`Client::update`] does, and makes the result expire after `ttl`.
     ///
     /// # Errors
-    /// The errors of [`Client::update`]. Registers cannot expire, and fail with [`ErrorCode::WrongKind`].
+    /// The errors of [`Client::update`].
     pub async fn update_with_ttl(
         &self,
         key: impl Into<Bytes>,
@@ -133,22 +134,18 @@ impl Client {
         let mut rejected = None;
         loop {
             let get = self.get(key.clone()).max_staleness(MaxStaleness::Off);
-            let KeyEntry { values, context, .. } = match get.in_session(session.as_deref_mut()).await {
-                Ok(value) => KeyEntry::from_get(key.clone(), value),
-                Err(error) if error.code() == ErrorCode::WrongKind && ttl.is_some() => {
-                    return Err(UpdateError::NotApplied(
-                        ErrorResponse::wrong_kind("registers cannot expire").into(),
-                    ));
-                }
+            let GetResult { siblings, context, .. } = match get.in_session(session.as_deref_mut()).await {
+                Ok(result) => result,
                 Err(error) if error.code() == ErrorCode::WrongKind => {
-                    return Box::pin(self.update_register(key, merge, session, backoff)).await;
+                    return Box::pin(self.update_register(key, merge, ttl, session, backoff)).await;
                 }
                 Err(error) => {
                     backoff.wait_after(error).await?;
                     continue;
                 }
             };
-            let context = context.ok_or_else(|| {
+            let values = Vec::from_iter(siblings.into_iter().map(|sibling| sibling.value));
+            let context = Some(context).filter(|context| !context.is_empty()).ok_or_else(|| {
                 let error = ErrorResponse::wrong_kind(
                     "a last-writer-wins or typed bucket does not support `update`, because concurrent \
                      updates would be lost",
@@ -190,6 +187,7 @@ impl Client {
         &self,
         key: Bytes,
         merge: &mut MergeFn<'_>,
+        ttl: Option<Duration>,
         mut session: Option<&mut WireSessionToken>,
         backoff: Backoff,
     ) -> Result<Bytes, UpdateError> {
@@ -199,7 +197,9 @@ impl Client {
                 (Some(register.value), Expectation::Version(register.version))
             });
             let value = merge(old.as_slice()).map_err(UpdateError::Merge)?;
-            match self.cas(key.clone(), expect, value.clone()).in_session(session.as_deref_mut()).await {
+            let change =
+                self.cas(key.clone(), expect, value.clone()).expiry(ttl.map_or(Expiry::Never, Expiry::After));
+            match change.in_session(session.as_deref_mut()).await {
                 Ok(_version) => return Ok(value),
                 Err(RegisterError::Mismatch { current }) => latest = current,
                 Err(RegisterError::NotApplied(error)) => return Err(error.into()),

@@ -50,7 +50,7 @@ const CURSOR_VERSION: u8 = 1;
 ///     if changes.is_reset {
 ///         mirror.clear();
 ///     }
-///     mirror.extend(changes.entries.into_iter().map(|entry| (entry.key, entry.values)));
+///     mirror.extend(changes.entries.iter().map(|entry| (entry.key.clone(), entry.values())));
 /// }
 /// # }
 /// ```
@@ -103,7 +103,7 @@ impl Client {
     /// let mut watch = client.watch(KeySelector::One("config".into()));
     /// loop {
     ///     for entry in watch.next().await?.entries {
-    ///         println!("{:?}", entry.values);
+    ///         println!("{:?}", entry.values());
     ///     }
     /// }
     /// # }
@@ -205,7 +205,7 @@ impl Watch {
             return Err(ErrorResponse::unavailable(reason).into());
         }
         let entries = self
-            .read_batch(listed.keys.iter().map(|(key, _)| key.clone()).collect(), listed.has_registers)
+            .read_batch(listed.keys.iter().map(|it| it.key.clone()).collect(), listed.has_registers)
             .await?;
         let listing = if entries.len() < listed.keys.len() {
             entries.last().map(|it| it.key.clone())

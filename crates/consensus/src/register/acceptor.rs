@@ -6,7 +6,7 @@ use std::sync::Arc;
 use chinwag_safety::without_rule;
 use serde::{Deserialize, Serialize};
 
-use super::{RegisterState, RegisterVersion, VersionedValue};
+use super::{RegisterState, RegisterValue, RegisterVersion};
 use crate::{AcceptorReply, AcceptorState, Ballot};
 
 /// An acceptor's persistent state for one register.
@@ -170,14 +170,8 @@ pub fn raise_version(
     Some(AcceptorState { promised: record.promised.max(ballot.next()), accepted })
 }
 
-/// Returns true if the record holds no value, so that it is a candidate for [garbage
-/// collection](super::RegisterOperation::GarbageCollect).
-pub fn is_absent(record: &RegisterRecord) -> bool {
-    record.accepted().is_none_or(|it| it.is_absent())
-}
-
 /// Returns the register value in the record's accepted state, if any. That state has not necessarily been
 /// chosen.
-pub fn accepted_value(record: &RegisterRecord) -> Option<VersionedValue> {
+pub fn accepted_value(record: &RegisterRecord) -> Option<RegisterValue> {
     record.accepted()?.current()
 }

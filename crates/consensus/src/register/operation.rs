@@ -10,13 +10,15 @@ use serde::{Deserialize, Serialize};
 /// Numbers may be skipped.
 pub type RegisterVersion = u64;
 
-/// A register's value, with its version.
+/// A register's value, with its version and its expiry time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VersionedValue {
+pub struct RegisterValue {
     /// The bytes that were written.
     pub value: Bytes,
     /// The version of the write that set the value.
     pub version: RegisterVersion,
+    /// The expiry time in milliseconds since the Unix epoch, or `None` if the value does not expire.
+    pub expires_at_ms: Option<u64>,
 }
 
 /// The condition that a register must satisfy for a change to be applied.
@@ -42,6 +44,9 @@ pub enum RegisterOperation {
     Resolve(OperationId),
     /// Garbage-collects the register's records on all acceptors, if the register has no value.
     GarbageCollect,
+    /// Deletes the value if its expiry time has passed. Unlike a read, this operation always runs a Paxos round,
+    /// which also updates an acceptor that has missed a later change.
+    Expire,
 }
 
 /// A write, compare-and-set or delete.
@@ -60,6 +65,8 @@ pub struct RegisterUpdate {
     pub expect: Option<Expectation>,
     /// The new value. `None` deletes the register's value.
     pub value: Option<Bytes>,
+    /// The new value's expiry time in milliseconds since the Unix epoch, or `None` if the value does not expire.
+    pub expires_at_ms: Option<u64>,
     /// The causal dependencies of the writer's session: the writes that a reader of this value must also see.
     /// They are stored with the value, and are opaque to this crate.
     pub dependencies: Bytes,
@@ -77,12 +84,12 @@ impl RegisterUpdate {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RegisterOutcome {
     /// The value that a read found, if any.
-    Found(Option<VersionedValue>),
+    Found(Option<RegisterValue>),
     /// The change was applied with this version, by this attempt or an earlier one.
     Applied(RegisterVersion),
     /// The condition did not hold, so the change was not applied and never will be. Holds the register's
     /// current value.
-    Mismatch(Option<VersionedValue>),
+    Mismatch(Option<RegisterValue>),
     /// The change was not applied and never will be: it was cancelled by a resolve operation, or its
     /// condition failed in an earlier attempt.
     Cancelled,

@@ -61,6 +61,9 @@ pub enum ProposerResult {
 pub trait ProposerDriver<K, A> {
     /// Returns the time on a monotonic clock.
     fn now(&self) -> Duration;
+    /// Returns the time by which values expire, in milliseconds since the Unix epoch, or `None` if that time is
+    /// not reliably known. Proposers need not agree on the time.
+    fn wall_time_ms(&self) -> Option<u64>;
     /// Returns a random duration of at most `max`.
     fn jitter(&mut self, max: Duration) -> Duration;
     /// Returns the current acceptors of a register.
@@ -286,7 +289,7 @@ impl<K: Ord + Clone + AsRef<[u8]>, A> Proposer<K, A> {
                 self.last_ballot.round = self.last_ballot.round.max(ballot.next().round);
                 let next_state = Arc::make_mut(&mut state);
                 next_state.start_above(driver.version_floor(&register.key));
-                register.apply(next_state);
+                register.apply(next_state, driver.wall_time_ms());
                 let mut proposal = Proposal::resume(acceptors, ballot);
                 let accept = proposal.propose(state);
                 (proposal, accept)
@@ -318,12 +321,19 @@ impl<K: Ord + Clone + AsRef<[u8]>, A> Proposer<K, A> {
             ballot.is_some_and(|accepted_ballot| accepted_ballot.epoch != register.acceptors.epoch);
         without_rule!(FastReadNeedsSameBallot, let differs = false);
         without_rule!(FastReadNeedsCurrentEpoch, let is_inherited = false);
-        if differs || is_inherited {
+        let has_expired = state.as_ref().is_some_and(|state| state.has_expired(driver.wall_time_ms()));
+        without_rule!(ExpiryIsChosen, let has_expired = false);
+        if differs || is_inherited || has_expired {
             return self.begin_ballot(register, driver);
         }
         (register.phase, register.responded) = (RoundPhase::Reading(ballot), register.responded | 1 << from);
         if 2 * register.responded.count_ones() > register.acceptors.count.into() {
             let state = state.unwrap_or_default();
+            without_rule!(ExpiryIsChosen, let state = {
+                let mut state = Arc::unwrap_or_clone(state);
+                state.expire(driver.wall_time_ms());
+                Arc::new(state)
+            });
             for read in register.waiting.extract_if(.., |it| it.arrived_during != register.call) {
                 driver.complete(
                     read.responder,
@@ -421,8 +431,9 @@ impl<K, A> ActiveRegister<K, A> {
     /// Applies the first `BATCH_MAX` waiting operations to `state`, and records their tentative results.
     /// Operations wait in order of arrival, so the batch includes every operation that a failed round has
     /// proposed, and no tentative result from such a round survives.
-    fn apply(&mut self, state: &mut RegisterState) {
+    fn apply(&mut self, state: &mut RegisterState, now_ms: Option<u64>) {
         for waiting in self.waiting.iter_mut().take(BATCH_MAX) {
+            state.expire(now_ms);
             let outcome = state.apply(&waiting.operation);
             let is_applied = matches!(outcome, RegisterOutcome::Applied(_));
             without_rule!(SentMayBeApplied, let is_applied = false);

@@ -6,8 +6,8 @@ use chinwag_safety::without_rule;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Expectation, GcWatermark, OperationId, RegisterOperation, RegisterOutcome, RegisterUpdate,
-    RegisterVersion, VersionedValue,
+    Expectation, GcWatermark, OperationId, RegisterOperation, RegisterOutcome, RegisterUpdate, RegisterValue,
+    RegisterVersion,
 };
 
 /// The number of most recent outcomes that a register keeps, however old they are. It is small in tests, so
@@ -23,6 +23,7 @@ const RETENTION_US: u64 = 10_000_000;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegisterState {
     value: Option<Bytes>,
+    expires_at_ms: Option<u64>,
     version: RegisterVersion,
     dependencies: Bytes,
     /// The outcomes of changes that a client may still retry, oldest first.
@@ -77,8 +78,24 @@ impl RegisterState {
     }
 
     /// Returns the register's value and version, or `None` if it has no value.
-    pub fn current(&self) -> Option<VersionedValue> {
-        self.value.clone().map(|value| VersionedValue { value, version: self.version })
+    pub fn current(&self) -> Option<RegisterValue> {
+        let value = self.value.clone()?;
+        Some(RegisterValue { value, version: self.version, expires_at_ms: self.expires_at_ms })
+    }
+
+    /// Returns true if the value's expiry time is not after `now_ms`. Nothing expires while the time is unknown.
+    pub(super) fn has_expired(&self, now_ms: Option<u64>) -> bool {
+        self.expires_at_ms.zip(now_ms).is_some_and(|(expires_at_ms, now_ms)| expires_at_ms <= now_ms)
+    }
+
+    /// Deletes the value if it has expired by `now_ms`. The dependencies remain, because a reader that finds
+    /// the value gone is causally after its writer.
+    pub(super) fn expire(&mut self, now_ms: Option<u64>) {
+        if self.has_expired(now_ms) {
+            self.version = self.version.saturating_add(1);
+            self.value = None;
+            self.expires_at_ms = None;
+        }
     }
 
     pub(super) fn dependencies(&self) -> Bytes {
@@ -95,7 +112,7 @@ impl RegisterState {
     /// resulting state, or a later state that builds on it.
     pub(super) fn apply(&mut self, operation: &RegisterOperation) -> RegisterOutcome {
         match operation {
-            RegisterOperation::Read | RegisterOperation::GarbageCollect => {
+            RegisterOperation::Read | RegisterOperation::GarbageCollect | RegisterOperation::Expire => {
                 RegisterOutcome::Found(self.current())
             }
             RegisterOperation::RegisterUpdate(change) => self.apply_change(change),
@@ -129,6 +146,7 @@ impl RegisterState {
         if condition_holds {
             self.version = self.version.saturating_add(1);
             (self.value, self.dependencies) = (apply_change.value.clone(), apply_change.dependencies.clone());
+            self.expires_at_ms = apply_change.expires_at_ms.filter(|_| self.value.is_some());
         }
         let id = apply_change.id;
         let applied = condition_holds.then_some(self.version);
@@ -193,6 +211,7 @@ mod tests {
             acked_before_us: RegisterUpdate::KEYED,
             expect: Some(expect),
             value: Some(Bytes::from_static(b"value")),
+            expires_at_ms: None,
             dependencies: Bytes::new(),
         })
     }

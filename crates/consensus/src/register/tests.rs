@@ -19,6 +19,15 @@ const CALLS_MAX: usize = 24;
 /// Runs a random schedule with message loss, duplication and delay, an unreachable node, crashes and acceptor
 /// changes. The rate of each fault is random too.
 fn random_schedule(seed: u64, fault: Option<Fault>) -> Simulation {
+    random_schedule_of(seed, fault, random_operation)
+}
+
+/// Like [`random_schedule`], with operations from `draw_operation`, which is given the rate of deletes.
+fn random_schedule_of(
+    seed: u64,
+    fault: Option<Fault>,
+    draw_operation: fn(&Simulation, f64, &mut StdRng) -> RegisterOperation,
+) -> Simulation {
     let mut sim = Simulation::new(fault);
     let rng = &mut StdRng::seed_from_u64(seed);
     let [loss, crashes, moves, deletes, delays] = [(); 5].map(|()| [0.0, 0.1, 0.5][rng.random_range(0..3)]);
@@ -29,7 +38,7 @@ fn random_schedule(seed: u64, fault: Option<Fault>) -> Simulation {
         let pending =
             (0..sim.history.calls.len()).rfind(|&number| sim.history.calls[number].outcome.is_none());
         match (rng.random_range(0..100), pending) {
-            (0..3, _) => drop(sim.begin(member, random_operation(&sim, deletes, rng))),
+            (0..3, _) => drop(sim.begin(member, draw_operation(&sim, deletes, rng))),
             (3, Some(number)) => sim.retry(member, number, rng.random_bool(0.2)),
             (4, _) if rng.random_bool(crashes) => sim.crash(member),
             (5, _) if rng.random_bool(moves) => sim.reconfigure(&random_acceptors(&sim, rng)),
@@ -70,6 +79,17 @@ fn random_operation(sim: &Simulation, deletes: f64, rng: &mut StdRng) -> Registe
         (_, Some(seen)) => Some(Expectation::Version(seen.version)),
     };
     sim.change(rng.random_range(0..4), expect, rng.random_bool(deletes))
+}
+
+fn random_expiring_operation(sim: &Simulation, deletes: f64, rng: &mut StdRng) -> RegisterOperation {
+    match random_operation(sim, deletes, rng) {
+        RegisterOperation::RegisterUpdate(change) if rng.random_bool(0.8) => {
+            let expires_at_ms = sim.wall_time_ms(0).map(|now_ms| now_ms + rng.random_range(0..4000));
+            RegisterOperation::RegisterUpdate(RegisterUpdate { expires_at_ms, ..change })
+        }
+        RegisterOperation::Read if rng.random_bool(0.1) => RegisterOperation::Expire,
+        operation => operation,
+    }
 }
 
 fn random_acceptors(sim: &Simulation, rng: &mut StdRng) -> Vec<(usize, Vec<usize>)> {
@@ -169,6 +189,17 @@ fn random_schedules_are_linearizable() {
             history.calls.iter().filter(|it| matches!(it.outcome, Some(RegisterOutcome::Applied(_)))).count();
     }
     assert!(applied as u64 > 2 * seeds, "{applied} writes prove little");
+}
+
+#[test]
+fn expiry_is_linearizable_with_skewed_clocks_only_if_it_is_chosen() {
+    let violation = |fault| {
+        (0..10_000).find(|&seed| {
+            !random_schedule_of(seed, fault, random_expiring_operation).history.is_linearizable()
+        })
+    };
+    assert_eq!(violation(None), None);
+    assert_ne!(violation(Some(Fault::Without(SafetyRule::ExpiryIsChosen))), None);
 }
 
 #[test]
@@ -350,7 +381,7 @@ fn disk_format_is_stable() {
     let accepted = [1, 1, 1, 3, 0];
     let created_at = [128, 142, 206, 28];
     let expected =
-        [&promised[..], &accepted, &[1, 1, b'1', 1, 0, 1], &created_at, &[3], &created_at, &[1, 1, 0]]
+        [&promised[..], &accepted, &[1, 1, b'1', 0, 1, 0, 1], &created_at, &[3], &created_at, &[1, 1, 0]]
             .concat();
     assert_eq!(postcard::to_stdvec(sim.members[0].written.record.as_ref().unwrap()).unwrap(), expected);
     assert_eq!(

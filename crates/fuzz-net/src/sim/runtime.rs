@@ -1,11 +1,11 @@
 //! The simulation's task runtime. It tracks each node's tasks, including QUIC's, so that a whole node can be
-//! killed between two packets, or paused. Real sockets are not supported.
+//! killed between two packets, or paused. A live testbed uses it too, so that a killed node releases its ports.
 
 mod gate;
 
 use gate::PauseGate;
 use parking_lot::Mutex;
-use quinn::{AsyncTimer, AsyncUdpSocket, Runtime};
+use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 use std::collections::BTreeMap;
 use std::io;
 use std::pin::Pin;
@@ -118,8 +118,8 @@ impl Runtime for NodeRuntime {
         tasks.push(task.abort_handle());
     }
 
-    fn wrap_udp_socket(&self, _: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        Err(io::Error::new(io::ErrorKind::Unsupported, "a simulation has no real sockets"))
+    fn wrap_udp_socket(&self, socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        TokioRuntime.wrap_udp_socket(socket)
     }
 
     fn now(&self) -> std::time::Instant {
@@ -209,12 +209,5 @@ mod tests {
         }
         assert!(runtime.0.lock()["a"].handles.len() <= PRUNE_MIN + 1);
         assert_eq!(runtime.tasks_alive()["a"], 1);
-    }
-
-    #[test]
-    fn real_sockets_are_rejected() {
-        let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-        let error = SimRuntime::new().for_node("a").wrap_udp_socket(socket).unwrap_err();
-        assert_eq!(error.kind(), io::ErrorKind::Unsupported);
     }
 }

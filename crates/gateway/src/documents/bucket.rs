@@ -59,6 +59,7 @@ impl BucketDocument {
     /// Returns the settings for the bucket `name`, or `None` if this document names another bucket.
     pub(crate) fn into_settings(self, name: String) -> Option<BucketSettings> {
         self.name.is_none_or(|own_name| own_name == name).then_some(BucketSettings {
+            moves_db: false,
             name,
             kind: self.kind,
             n: self.n,

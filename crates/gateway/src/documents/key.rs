@@ -2,7 +2,10 @@
 
 use bytes::Bytes;
 use chinwag_client::wire::CausalMetadata;
-use chinwag_client::{ChangeBatch, Context, GetResult, KeyEntry, PutResult, Sibling, VersionedValue};
+use chinwag_client::{
+    ChangeBatch, ConflictingDelete, Context, GetResult, KeyContents, KeyEntry, PutResult, Sibling,
+    VersionedValue,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -12,11 +15,12 @@ use super::value::{Collection, JsonBytes, format_dot, format_dots, remaining_ms}
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct KeyDocument {
     key: JsonBytes,
-    /// The values: none if the key is absent, a set or a hash, and several after concurrent writes.
+    /// The concurrent writes, which the application should merge if there are several. The list is empty if the
+    /// key is absent, a set or a hash.
     siblings: Vec<SiblingDocument>,
     #[serde(flatten)]
     collection: Collection,
-    /// The milliseconds until the key expires. A watch does not report this field.
+    /// The milliseconds until the key expires.
     #[serde(skip_serializing_if = "Option::is_none")]
     ttl_ms: Option<u64>,
     /// The causal context, if the bucket uses one. A put with this context replaces all the siblings.
@@ -37,13 +41,17 @@ pub struct KeyDocument {
     staleness_bound_ms: Option<u64>,
 }
 
-/// One value of a key.
+/// One of a key's concurrent writes.
 #[derive(Debug, Serialize, JsonSchema)]
 struct SiblingDocument {
-    /// The dot that identifies this version on every replica. Registers and watches have no dots.
+    /// The dot that identifies this version on every replica. A register has no dot.
     #[serde(skip_serializing_if = "Option::is_none")]
     dot: Option<String>,
-    value: JsonBytes,
+    /// The cluster time of the write, in milliseconds since the Unix epoch. A register has no write time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    written_at_ms: Option<u64>,
+    /// The value, or null for a delete that conflicts with the other siblings.
+    value: Option<JsonBytes>,
 }
 
 /// The causal metadata of a read. Each dot has the form `ACTOR:COUNTER`.
@@ -62,13 +70,20 @@ struct MetadataDocument {
 impl KeyDocument {
     /// Describes the result of a get of `key`.
     pub fn from_get(key: Bytes, result: GetResult) -> Self {
-        let sibling = |Sibling { dot, value }| SiblingDocument {
+        let sibling = |dot, written_at_ms, value| SiblingDocument {
             dot: Some(format_dot(dot).to_string()),
-            value: value.into(),
+            written_at_ms: Some(written_at_ms),
+            value,
         };
+        let values = result.siblings.into_iter();
+        let values = values
+            .map(|Sibling { dot, written_at_ms, value }| sibling(dot, written_at_ms, Some(value.into())));
+        let deletes = result.conflicting_deletes.into_iter();
+        let deletes =
+            deletes.map(|ConflictingDelete { dot, written_at_ms }| sibling(dot, written_at_ms, None));
         Self {
             key: key.into(),
-            siblings: result.siblings.into_iter().map(sibling).collect(),
+            siblings: values.chain(deletes).collect(),
             collection: result.collection.map(Collection::from).unwrap_or_default(),
             ttl_ms: result.ttl.map(remaining_ms),
             context: format_context(&result.context),
@@ -83,26 +98,30 @@ impl KeyDocument {
 
     /// Describes the register `key`. `current` is `None` if the register has no value.
     pub fn from_register(key: Bytes, current: Option<VersionedValue>) -> Self {
-        let (value, version) = current.map(|current| (current.value, current.version)).unzip();
-        KeyEntry { key, values: Vec::from_iter(value), version, context: None, collection: None }.into()
+        let sibling = |current: VersionedValue| SiblingDocument {
+            dot: None,
+            written_at_ms: None,
+            value: Some(current.value.into()),
+        };
+        Self {
+            key: key.into(),
+            collection: Collection::default(),
+            ttl_ms: current.as_ref().and_then(|it| it.ttl).map(remaining_ms),
+            context: None,
+            version: current.as_ref().map(|it| it.version),
+            siblings: Vec::from_iter(current.map(sibling)),
+            metadata: None,
+            staleness: None,
+            staleness_bound_ms: None,
+        }
     }
 }
 
 impl From<KeyEntry> for KeyDocument {
-    fn from(KeyEntry { key, values, context, version, collection }: KeyEntry) -> Self {
-        Self {
-            key: key.into(),
-            siblings: values
-                .into_iter()
-                .map(|value| SiblingDocument { dot: None, value: value.into() })
-                .collect(),
-            collection: collection.map(Collection::from).unwrap_or_default(),
-            ttl_ms: None,
-            context: context.as_ref().and_then(format_context),
-            version,
-            metadata: None,
-            staleness: None,
-            staleness_bound_ms: None,
+    fn from(KeyEntry { key, contents }: KeyEntry) -> Self {
+        match contents {
+            KeyContents::Versions(result) => Self::from_get(key, *result),
+            KeyContents::Register(current) => Self::from_register(key, current),
         }
     }
 }
@@ -185,7 +204,7 @@ mod tests {
 
     #[test]
     fn bytes_that_are_not_utf8_are_encoded_in_base64() {
-        let current = VersionedValue { value: Bytes::from_static(b"\xff\x00"), version: 3 };
+        let current = VersionedValue { value: Bytes::from_static(b"\xff\x00"), version: 3, ttl: None };
         assert_eq!(
             json!(KeyDocument::from_register("cart".into(), Some(current))),
             json!({"key": "cart", "siblings": [{"value": {"base64": "/wA="}}], "version": 3})

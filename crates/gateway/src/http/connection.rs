@@ -14,15 +14,16 @@ use http_body_util::BodyExt;
 use hyper::body::{Body as HttpBody, Incoming};
 use hyper::http::header::{CACHE_CONTROL, CONNECTION, CONTENT_LENGTH, X_CONTENT_TYPE_OPTIONS};
 use hyper::http::{HeaderValue, Method, Request, StatusCode, Version};
-use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
+use tower::ServiceBuilder;
 
 use super::call::HandlerFuture;
 use super::problem::{Code, Problem};
-use super::routes;
+use super::{cors, routes};
 use crate::shared::ByteStream;
 use crate::shared::limits::{
     CANCELLED_MAX, ClientIp, ConnectionClass, HEAD_BYTES_MAX, HEAD_TIMEOUT, QuotaPermit, RESERVED_PATHS,
@@ -78,7 +79,12 @@ pub(crate) async fn serve(
         .max_concurrent_streams(STREAMS_MAX)
         .max_header_list_size(HEAD_BYTES_MAX.try_into().expect("the header size limit fits in 32 bits"))
         .max_send_buf_size(UNCHARGED_RESPONSE_BYTES);
-    let service = service_fn(|request| this.begin_response().respond(request));
+    let service =
+        ServiceBuilder::new().option_layer(cors::layer(&this.gateway.settings.allowed_origins)).service_fn({
+            let this = this.clone();
+            move |request| this.begin_response().respond(request)
+        });
+    let service = TowerToHyperService::new(service);
     let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
     let stopped = async {
         this.gateway.stop.cancelled().await;

@@ -6,35 +6,30 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use axum_core::response::{IntoResponse, Response};
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use chinwag_client::admin::BucketKind;
-use chinwag_client::typed::{Expiry, TypedValue, ValueType};
+use chinwag_client::typed::{Expiry, Ttl};
 use chinwag_client::{
     Client, Context, Expectation, GetResult, MaxStaleness, OperationId, RegisterError, RegisterVersion,
-    Session, TIMEOUT_DEFAULT,
+    Session, TIMEOUT_DEFAULT, VersionedValue,
 };
-use hyper::http::header::{ACCEPT, CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
+use hyper::http::header::{CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
 use hyper::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
-use ring::digest;
 use serde::Deserialize;
 
 use super::call::{ApiCall, HandlerResult};
+use super::idempotency::IdempotencyKey;
 use super::problem::{Code, Problem};
 use super::response::json;
-use crate::documents::{Collection, KeyDocument, format_dot, remaining_ms};
+use crate::documents::{KeyDocument, remaining_ms};
 
 const CONTEXT: HeaderName = HeaderName::from_static("chinwag-context");
 pub(crate) const SESSION: HeaderName = HeaderName::from_static("chinwag-session");
 const OPERATION: HeaderName = HeaderName::from_static("chinwag-operation");
-const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 const RETRY_AGE: HeaderName = HeaderName::from_static("chinwag-retry-age");
 const STALENESS: HeaderName = HeaderName::from_static("chinwag-staleness");
 const STALENESS_BOUND_MS: HeaderName = HeaderName::from_static("chinwag-staleness-bound-ms");
-const DOT: HeaderName = HeaderName::from_static("chinwag-dot");
 const TTL_MS: HeaderName = HeaderName::from_static("chinwag-ttl-ms");
-const TYPE: HeaderName = HeaderName::from_static("chinwag-type");
 /// Longer timeouts are clamped to this value.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
@@ -175,52 +170,62 @@ impl BucketClient {
     }
 }
 
-pub(crate) async fn get(call: &ApiCall) -> HandlerResult {
+/// The body of the response to a get.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum ReadFormat {
+    /// A [`KeyDocument`].
+    Json,
+    /// The bytes of the only value.
+    Raw,
+}
+
+pub(crate) async fn get(call: &ApiCall, format: ReadFormat) -> HandlerResult {
     let local = call.flag("local")?;
     let staleness = call.flag("staleness")?;
     let max_staleness = max_staleness(call)?;
     let mut bucket_client = BucketClient::from_call(call).await?;
     // The node explains why a register has no maximum staleness.
     if bucket_client.kind.has_registers() && !matches!(max_staleness, MaxStaleness::Bound(_)) {
-        return Box::pin(read_register(call, bucket_client)).await;
+        return Box::pin(read_register(call, bucket_client, format)).await;
     }
     let get = match &mut bucket_client.session {
         Some(session) => session.get(call.key()?),
         None => bucket_client.client.get(call.key()?),
     };
     let get = get.local(local).staleness(staleness).max_staleness(max_staleness);
-    let mut result = get.await.map_err(Problem::from_read_error)?;
-    let value_type = (bucket_client.kind.is_typed() && result.exists())
-        .then(|| result.collection.as_ref().map_or(ValueType::String, TypedValue::value_type));
-    let mut response = match &mut result.siblings[..] {
-        [] => result.collection.take().map_or_else(no_value, |value| json(&Collection::from(value))),
-        [only] => {
-            let mut response = raw_response(std::mem::take(&mut only.value));
-            set_header(&mut response, DOT, format_dot(only.dot));
-            response
-        }
-        _ if prefers_multipart(call) => (StatusCode::MULTIPLE_CHOICES, multipart(&result)).into_response(),
-        _ => {
-            let document = KeyDocument::from_get(call.key()?, result.clone());
-            (StatusCode::MULTIPLE_CHOICES, json(&document)).into_response()
-        }
+    let result = get.await.map_err(Problem::from_read_error)?;
+    let GetResult { ttl, staleness, staleness_bound, .. } = result;
+    let context = result.context.clone();
+    let mut response = match format {
+        _ if !result.exists() => no_value(),
+        ReadFormat::Json => json(&KeyDocument::from_get(call.key()?, result)),
+        ReadFormat::Raw => only_value(result).map_or_else(Problem::into_response, raw_response),
     };
-    if let Some(value_type) = value_type {
-        set_header(&mut response, TYPE, value_type);
-    }
-    if let Some(ttl) = result.ttl {
-        set_header(&mut response, TTL_MS, remaining_ms(ttl));
-    }
-    if let Some(staleness) = result.staleness {
+    if let Some(staleness) = staleness {
         set_header(&mut response, STALENESS, staleness);
     }
-    if let Some(bound) = result.staleness_bound {
+    if let Some(bound) = staleness_bound {
         set_header(&mut response, STALENESS_BOUND_MS, bound.as_millis());
     }
-    Ok(bucket_client.with_session(with_context(response, &result.context)))
+    Ok(bucket_client.with_session(with_ttl(with_context(response, &context), ttl)))
 }
 
-async fn read_register(call: &ApiCall, mut bucket_client: BucketClient) -> HandlerResult {
+/// Returns the value of an existing key, unless that would hide a conflict.
+fn only_value(
+    GetResult { mut siblings, conflicting_deletes, collection, .. }: GetResult,
+) -> Result<Bytes, Problem> {
+    if let Some(collection) = collection {
+        let detail = format!("the key holds a {}, which has no raw form", collection.value_type());
+        return Err(Problem::new(Code::WrongType, detail)
+            .with_hint("read the key as JSON from `/v1/buckets/BUCKET/keys/KEY`"));
+    }
+    let count = siblings.len() + conflicting_deletes.len();
+    let only = siblings.pop().filter(|_| count == 1);
+    only.map(|it| it.value)
+        .ok_or_else(|| Problem::new(Code::Conflict, format!("the key has {count} siblings")))
+}
+
+async fn read_register(call: &ApiCall, mut bucket_client: BucketClient, format: ReadFormat) -> HandlerResult {
     let register = match &mut bucket_client.session {
         Some(session) => session.read(call.key()?).await,
         None => bucket_client.client.read(call.key()?).await,
@@ -230,12 +235,15 @@ async fn read_register(call: &ApiCall, mut bucket_client: BucketClient) -> Handl
     };
     let matches_version =
         |tag: &str| tag == "*" || tag.parse().is_ok_and(|EntityTag(version)| version == register.version);
-    let response = if call.header_items(IF_NONE_MATCH).any(matches_version) {
-        StatusCode::NOT_MODIFIED.into_response()
-    } else {
-        raw_response(register.value)
+    let VersionedValue { version, ttl, .. } = register;
+    let response = match format {
+        _ if call.header_items(IF_NONE_MATCH).any(matches_version) => {
+            StatusCode::NOT_MODIFIED.into_response()
+        }
+        ReadFormat::Json => json(&KeyDocument::from_register(call.key()?, Some(register))),
+        ReadFormat::Raw => raw_response(register.value),
     };
-    Ok(bucket_client.with_session(with_etag(response, Some(register.version))))
+    Ok(bucket_client.with_session(with_ttl(with_etag(response, Some(version)), ttl)))
 }
 
 /// Handles a put of the request's body, or a delete.
@@ -269,7 +277,13 @@ pub(crate) async fn write(call: ApiCall, is_delete: bool) -> HandlerResult {
     let response = if bucket_client.kind.has_registers() {
         write.change_register(&call, &mut bucket_client).await?
     } else {
-        let WriteRequest { key, value, .. } = write;
+        let WriteRequest { key, value, retry, .. } = write;
+        let fingerprint = match retry {
+            RetryIdentity::Keyed { key, .. } => {
+                Some(key.of_put(bucket_client.kind, context.as_ref(), value.as_deref())?)
+            }
+            RetryIdentity::None | RetryIdentity::Operation(_) => None,
+        };
         let put = match (&mut bucket_client.session, value) {
             (Some(session), Some(value)) => session.put(key, value),
             (Some(session), None) => session.delete(key, None),
@@ -278,6 +292,7 @@ pub(crate) async fn write(call: ApiCall, is_delete: bool) -> HandlerResult {
         };
         let put = if let Some(context) = context { put.context(context) } else { put };
         let put = if let Some(expiry) = expiry { put.expiry(expiry) } else { put };
+        let put = if let Some(fingerprint) = fingerprint { put.idempotency_key(fingerprint) } else { put };
         let result = put.await.map_err(Problem::from_write_error)?;
         with_context(StatusCode::NO_CONTENT.into_response(), &result.context)
     };
@@ -316,10 +331,6 @@ impl WriteRequest {
             let detail = format!("bucket {bucket:?} is of kind {kind}, which does not support {header}");
             return Err(Problem::new(Code::WrongKind, detail));
         }
-        if kind.has_registers() && self.expiry.is_some() {
-            let detail = format!("bucket {bucket:?} holds registers, which cannot expire");
-            return Err(Problem::new(Code::WrongKind, detail).with_hint("remove the parameter `ttl`"));
-        }
         if kind == BucketKind::Siblings && self.value.is_none() && !has_context {
             let detail = "a delete in a siblings bucket requires a causal context";
             return Err(Problem::new(Code::ContextRequired, detail));
@@ -341,7 +352,7 @@ impl WriteRequest {
             RetryIdentity::Keyed { key, age } => change.idempotency_key(self.fingerprint(key), *age),
         };
         let change = if let Some(expect) = self.expect.clone() { change.expecting(expect) } else { change };
-        match change.await {
+        match change.expiry(self.expiry.unwrap_or(Expiry::Never)).await {
             Ok(version) => {
                 Ok(with_etag(StatusCode::NO_CONTENT.into_response(), self.value.is_some().then_some(version)))
             }
@@ -379,25 +390,19 @@ impl WriteRequest {
         Problem::unknown_outcome(id, problem.detail)
     }
 
-    /// The hash by which a register recognises this change. A key that is reused for another change gives
-    /// another hash.
-    fn fingerprint(&self, idempotency_key: &str) -> u64 {
+    /// Returns the number by which a register recognizes this change.
+    fn fingerprint(&self, key: &IdempotencyKey) -> u64 {
         let condition = match &self.expect {
             None => Vec::new(),
             Some(Expectation::Absent) => b"absent".to_vec(),
             Some(Expectation::Version(version)) => format!("version {version}").into_bytes(),
             Some(Expectation::Value(value)) => [b"value ", &value[..]].concat(),
         };
-        let mut hash = digest::Context::new(&digest::SHA256);
-        for part in [idempotency_key.as_bytes(), &condition].into_iter().chain(self.value.as_deref()) {
-            hash.update(&(part.len() as u64).to_be_bytes());
-            hash.update(part);
-        }
-        u64::from_be_bytes(*hash.finish().as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
+        key.fingerprint(&condition, self.value.as_deref())
     }
 }
 
-/// How a write identifies its earlier attempts. Only registers recognise them.
+/// How a write identifies its earlier attempts.
 enum RetryIdentity {
     None,
     /// The `operation` of an earlier response.
@@ -405,7 +410,7 @@ enum RetryIdentity {
     /// An `Idempotency-Key`, and the time since the first attempt if the client knows of one. A proxy may
     /// have made attempts that the client does not know of.
     Keyed {
-        key: String,
+        key: IdempotencyKey,
         age: Option<Duration>,
     },
 }
@@ -413,8 +418,7 @@ enum RetryIdentity {
 impl RetryIdentity {
     fn from_call(call: &ApiCall) -> Result<Self, Problem> {
         let age = call.header::<u32>(&RETRY_AGE)?.map(|millis| Duration::from_millis(millis.into()));
-        let key = call.header::<String>(&IDEMPOTENCY_KEY)?.filter(|key| !key.is_empty());
-        Ok(match (key, opaque_header(call, &OPERATION)?) {
+        Ok(match (IdempotencyKey::of(call)?, opaque_header(call, &OPERATION)?) {
             (Some(key), _) => Self::Keyed { key, age },
             (None, Some(id)) => Self::Operation(id),
             (None, None) => Self::None,
@@ -431,39 +435,6 @@ fn opaque_header<T: FromStr>(call: &ApiCall, name: &HeaderName) -> Result<Option
             "send the value exactly as an earlier response returned it, including the quotes around an ETag",
         )
     })
-}
-
-/// Returns true if `Accept` lists `multipart/mixed`, and does not give JSON a greater weight.
-fn prefers_multipart(call: &ApiCall) -> bool {
-    let weight = |wanted: &str| {
-        call.header_items(ACCEPT).find_map(|item| {
-            let mut parts = item.split(';').map(str::trim);
-            let is_wanted = parts.next()?.eq_ignore_ascii_case(wanted);
-            is_wanted.then(|| {
-                parts.find_map(|parameter| parameter.strip_prefix("q=")?.parse().ok()).unwrap_or(1.0_f32)
-            })
-        })
-    };
-    weight("multipart/mixed")
-        .is_some_and(|quality| quality > 0.0 && Some(quality) >= weight("application/json"))
-}
-
-/// Returns the siblings as a multipart response. The boundary is a hash of the values, so that none of them
-/// can contain it.
-fn multipart(result: &GetResult) -> Response {
-    let mut hash = digest::Context::new(&digest::SHA256);
-    let mut body = Vec::new();
-    result.siblings.iter().for_each(|sibling| hash.update(&sibling.value));
-    let boundary = URL_SAFE_NO_PAD.encode(hash.finish());
-    for sibling in &result.siblings {
-        let head = format!(
-            "--{boundary}\r\nContent-Type: application/octet-stream\r\nChinwag-Dot: {}\r\n\r\n",
-            format_dot(sibling.dot)
-        );
-        body.extend([head.as_bytes(), &sibling.value, b"\r\n"].concat());
-    }
-    body.extend(format!("--{boundary}--\r\n").bytes());
-    ([(CONTENT_TYPE, format!("multipart/mixed; boundary={boundary}"))], body).into_response()
 }
 
 /// Returns a response with one value, and with capacity for the headers that are added later.
@@ -496,6 +467,13 @@ fn set_header(response: &mut Response, name: HeaderName, value: impl Display) {
 fn with_context(mut response: Response, context: &Context) -> Response {
     if !context.is_empty() {
         set_header(&mut response, CONTEXT, context);
+    }
+    response
+}
+
+fn with_ttl(mut response: Response, ttl: Option<Ttl>) -> Response {
+    if let Some(ttl) = ttl {
+        set_header(&mut response, TTL_MS, remaining_ms(ttl));
     }
     response
 }

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use axum_core::body::Body;
 use axum_core::response::IntoResponse;
+use chinwag_client::admin::BucketKind;
 use chinwag_client::auth::Permission;
-use chinwag_client::{Client, ContextError, CursorError, KeyEntry, KeySelector, PAGE_KEYS_MAX, Watch};
+use chinwag_client::{Client, ContextError, CursorError, KeySelector, PAGE_KEYS_MAX, Watch};
 use futures_util::{StreamExt, stream};
 use hyper::http::HeaderName;
 use hyper::http::header::{ACCEPT, CONTENT_TYPE};
@@ -14,6 +15,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::call::{ApiCall, HandlerResult};
+use super::idempotency::IdempotencyKey;
 use super::keys::{DurationParameter, SESSION, client_for, max_staleness};
 use super::problem::{Code, Problem};
 use super::response::json;
@@ -29,6 +31,8 @@ const WAIT_DEFAULT: Duration = Duration::from_secs(30);
 const BATCH_KEYS_MAX: usize = 1000;
 /// A batch get reads this many keys concurrently.
 const BATCH_GET_CONCURRENCY: usize = 16;
+/// A batch put writes this many keys concurrently.
+const BATCH_PUT_CONCURRENCY: usize = 32;
 /// A batch get reads no more keys once the values reach this size.
 const BATCH_GET_BYTES: usize = 4 << 20;
 
@@ -70,15 +74,14 @@ pub(crate) enum Item<T> {
     Failed { error: Problem },
 }
 
-/// Returns a client for the request's bucket. Fails if the bucket does not exist or the request has a
-/// session.
-async fn sessionless_client(call: &ApiCall) -> Result<Client, Problem> {
+/// Returns a client for the request's bucket, and the bucket's kind. Fails if the bucket does not exist
+/// or the request has a session.
+async fn sessionless_client(call: &ApiCall) -> Result<(Client, BucketKind), Problem> {
     if call.header::<String>(&SESSION)?.is_some() {
         return Err(Problem::new(Code::Refused, "listings, watches and batches do not support sessions")
             .with_hint("remove the Chinwag-Session header"));
     }
-    let (client, _kind) = client_for(call).await?;
-    Ok(client)
+    client_for(call).await
 }
 
 fn parse_batch<T: serde::de::DeserializeOwned>(call: &ApiCall) -> Result<Vec<T>, Problem> {
@@ -102,13 +105,8 @@ pub(crate) async fn list(call: ApiCall) -> HandlerResult {
             format!("invalid value for `limit`: expected 1 to {PAGE_KEYS_MAX}"),
         ));
     }
-    let page = sessionless_client(&call)
-        .await?
-        .list(prefix)
-        .after(after)
-        .limit(limit)
-        .await
-        .map_err(Problem::from_read_error)?;
+    let (client, _kind) = sessionless_client(&call).await?;
+    let page = client.list(prefix).after(after).limit(limit).await.map_err(Problem::from_read_error)?;
     Ok(json(&Page {
         keys: page.keys.into_iter().map(JsonBytes::from).collect(),
         next: page.next.map(JsonBytes::from),
@@ -119,7 +117,8 @@ pub(crate) async fn list(call: ApiCall) -> HandlerResult {
 
 pub(crate) async fn get(call: ApiCall) -> HandlerResult {
     let keys = parse_batch(&call)?;
-    let client = sessionless_client(&call).await?.max_staleness(max_staleness(&call)?);
+    let (client, _kind) = sessionless_client(&call).await?;
+    let client = client.max_staleness(max_staleness(&call)?);
     let keys = keys.into_iter().map(JsonBytes::into_bytes).collect::<Result<Vec<_>, _>>()?;
     let mut items = Vec::new();
     let mut bytes = 0;
@@ -129,7 +128,7 @@ pub(crate) async fn get(call: ApiCall) -> HandlerResult {
             items.push(match value {
                 _ if bytes >= BATCH_GET_BYTES => break,
                 Ok(value) => {
-                    bytes += KeyEntry::from_get(key.clone(), value.clone()).value_bytes();
+                    bytes += value.value_bytes();
                     Item::Done(KeyDocument::from_get(key.clone(), value))
                 }
                 Err(error) => Item::Failed { error: Problem::from_read_error(error) },
@@ -145,17 +144,25 @@ pub(crate) async fn get(call: ApiCall) -> HandlerResult {
 
 pub(crate) async fn put(call: ApiCall) -> HandlerResult {
     let puts = parse_batch(&call)?;
-    let client = sessionless_client(&call).await?;
-    let decode = |Put { key, value, context }| {
-        let context = context
-            .map(|it| it.parse())
-            .transpose()
-            .map_err(|error: ContextError| Problem::new(Code::Refused, error.to_string()))?;
-        Ok((key.into_bytes()?, value.into_bytes()?, context))
+    let (client, kind) = sessionless_client(&call).await?;
+    let idempotency_key = IdempotencyKey::of(&call)?;
+    let prepare = |Put { key, value, context }| {
+        let context = context.map(|it| it.parse()).transpose();
+        let context =
+            context.map_err(|error: ContextError| Problem::new(Code::Refused, error.to_string()))?;
+        let (key, value) = (key.into_bytes()?, value.into_bytes()?);
+        let mut put = client.put(key.clone(), value.clone());
+        if let Some(idempotency_key) = &idempotency_key {
+            put = put.idempotency_key(idempotency_key.of_put(kind, context.as_ref(), Some(&value))?);
+        }
+        if let Some(context) = context {
+            put = put.context(context);
+        }
+        Ok((key, put.into_future()))
     };
-    let puts = puts.into_iter().map(decode).collect::<Result<Vec<_>, Problem>>()?;
-    let keys: Vec<_> = puts.iter().map(|(key, _, _)| key.clone()).collect();
-    let items = keys.into_iter().zip(client.put_many(puts).await).map(|(key, result)| match result {
+    let (keys, puts): (Vec<_>, Vec<_>) = puts.into_iter().map(prepare).collect::<Result<_, Problem>>()?;
+    let results: Vec<_> = stream::iter(puts).buffered(BATCH_PUT_CONCURRENCY).collect().await;
+    let items = keys.into_iter().zip(results).map(|(key, result)| match result {
         Ok(written) => Item::Done(WriteDocument::new(key, written)),
         Err(error) => Item::Failed { error: Problem::from_write_error(error) },
     });
@@ -164,7 +171,7 @@ pub(crate) async fn put(call: ApiCall) -> HandlerResult {
 
 pub(crate) async fn watch(call: ApiCall) -> HandlerResult {
     let wait = call.query("wait")?.map_or(WAIT_DEFAULT, |DurationParameter(duration)| duration);
-    let client = sessionless_client(&call).await?;
+    let (client, _kind) = sessionless_client(&call).await?;
     let keys = match (call.query_bytes("key"), call.query_bytes("prefix")) {
         (Some(key), None) => KeySelector::One(key),
         (None, prefix) => KeySelector::Prefix(prefix.unwrap_or_default()),

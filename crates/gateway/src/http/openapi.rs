@@ -48,6 +48,9 @@ fn operation(route: &Route, schemas: &mut SchemaGenerator) -> Json {
     if problems.contains(&Code::Unavailable) {
         problems.push(Code::Overloaded);
     }
+    if route.is_administrative_change() {
+        problems.push(Code::NotIdempotent);
+    }
     if route.access != Access::Public {
         operation["security"] = if matches!(route.access, Access::BucketAdmin | Access::Admin) {
             json!([{ "token": [] }])

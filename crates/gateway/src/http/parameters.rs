@@ -92,6 +92,14 @@ pub(crate) const CONTEXT: Parameter = parameter(
     "The causal context of a read or write. A write with this context replaces only the versions that it \
      covers. Required for a delete in a siblings bucket.",
 );
+pub(crate) const IDEMPOTENCY_KEY: Parameter = parameter(
+    ParameterLocation::Header,
+    "Idempotency-Key",
+    r#"{"type": "string", "minLength": 1}"#,
+    "A unique string, such as a UUID, to send with every attempt of a write. In a siblings bucket, all attempts \
+     with the same value and context appear as one sibling. A register applies the write once, and returns the \
+     original result to retries. Other kinds of bucket reject the header.",
+);
 pub(crate) const ETAG: Parameter =
     parameter(ParameterLocation::Header, "ETag", ETAG_SCHEMA, "A register's version.");
 pub(crate) const STALENESS: Parameter = parameter(

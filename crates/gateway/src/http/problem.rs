@@ -96,6 +96,12 @@ define_codes! {
     WrongType("wrong-type", CONFLICT),
         "The operation does not apply to the type of the key's value.",
         "Use another key, or delete this key first.";
+    Conflict("conflict", CONFLICT),
+        "A raw value was requested, but the key has several siblings or a conflicting delete.",
+        "Read the siblings as JSON from `/v1/buckets/BUCKET/keys/KEY`, merge them, and write the result.";
+    NotIdempotent("not-idempotent", CONFLICT),
+        "The request has an Idempotency-Key, but a repetition of this request could not be recognized.",
+        "Remove the header, and check the result before you repeat the request after an unknown outcome.";
     ContextRequired("context-required", CONFLICT),
         "A delete in a siblings bucket has no causal context.",
         "GET the key first, and send the Chinwag-Context header of that response with the DELETE.";
@@ -135,8 +141,9 @@ define_codes! {
         "Retry the request with a longer timeout or on another node.";
     Unknown("unknown", GATEWAY_TIMEOUT),
         "The write timed out or was interrupted, so its outcome is unknown.",
-        "For a register, retry with the same Idempotency-Key, or send the `operation` field as the \
-         Chinwag-Operation header. For any other key, read the key before you repeat the write.";
+        "In a siblings or register bucket, retry with the same Idempotency-Key. For a register, you can instead \
+         send the `operation` field as the Chinwag-Operation header. Otherwise, read the key before you repeat \
+         the write.";
 }
 
 impl Code {

@@ -21,6 +21,13 @@ pub(crate) struct Route {
     pub(crate) handler: Handler,
 }
 
+impl Route {
+    /// Returns true if the route changes the cluster's configuration or access policy.
+    pub(crate) fn is_administrative_change(&self) -> bool {
+        matches!(self.access, Access::BucketAdmin | Access::Admin) && self.method != "GET"
+    }
+}
+
 pub(crate) type Handler = fn(ApiCall) -> HandlerFuture;
 
 /// A media type, with its schema if it is JSON.

@@ -12,13 +12,13 @@ use hyper::http::header::ALLOW;
 
 use super::call::{Access, ApiCall, HandlerFuture, HandlerResult};
 use super::parameters::{
-    BUCKET, CONSISTENCY, KEY_IN_QUERY, MAX_STALENESS, PREFIX, Parameter, ParameterLocation, STRICT,
-    TEXT_SCHEMA, TIMEOUT, parameter,
+    BUCKET, CONSISTENCY, IDEMPOTENCY_KEY, KEY_IN_QUERY, MAX_STALENESS, PREFIX, Parameter, ParameterLocation,
+    STRICT, TEXT_SCHEMA, TIMEOUT, parameter,
 };
 use super::problem::{Code, Problem};
 use super::response::json;
 use super::route::{Handler, MediaType, ResponseSpec, Route, json_of};
-use super::{admin, cluster, credentials, inspect, multi_key, openapi};
+use super::{admin, cluster, credentials, idempotency, inspect, multi_key, openapi};
 use crate::documents::{
     BucketList, ChangesDocument, JsonBytes, KeyDocument, MemberList, RingDocument, WriteDocument,
 };
@@ -132,7 +132,8 @@ const BATCH_PUT: Route = Route {
     id: "batch_put",
     summary: "Write several keys (not atomically)",
     path: "/v1/buckets/{bucket}/batch/put",
-    parameters: &[BUCKET, CONSISTENCY, TIMEOUT, STRICT],
+    parameters: &[BUCKET, CONSISTENCY, TIMEOUT, STRICT, IDEMPOTENCY_KEY],
+    problems: &[Code::NoBucket, Code::NotIdempotent, Code::Refused, Code::Unavailable],
     access: Access::Write,
     body: Some(json_of::<multi_key::Batch<multi_key::Put>>()),
     responses: &[ResponseSpec(
@@ -170,6 +171,7 @@ const fn simple_get(
 
 pub(crate) static ROUTES: &[Route] = &[
     single_key::GET,
+    single_key::GET_RAW,
     single_key::PUT,
     single_key::POST,
     single_key::DELETE,
@@ -307,6 +309,12 @@ pub(crate) fn dispatch(
     let route = &ROUTES[index];
     let (head, body) = request.into_parts();
     let admitted = ApiCall::admit(gateway.clone(), client_ip, head, route.id, route.access, route.parameters);
+    let admitted = admitted.and_then(|call| {
+        if route.is_administrative_change() {
+            idempotency::reject(&call, None)?;
+        }
+        Ok(call)
+    });
     let handler_future: HandlerFuture = match admitted {
         Err(problem) => Box::pin(ready(Err(problem))),
         Ok(call) if route.body.is_none() => (route.handler)(call),

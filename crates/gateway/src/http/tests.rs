@@ -47,7 +47,7 @@ impl RequestHandler for FakeNode {
             }
             Request::FirstId => Response::FirstId(OperationId { created_at_us: 1, client: 1 }),
             Request::Get { key, .. } if key == "large" => Response::Get(GetResponse {
-                siblings: vec![WireSibling { dot: (1, 1), value: vec![0; 1 << 20].into() }],
+                siblings: vec![WireSibling { dot: (1, 1), written_at_ms: 0, value: vec![0; 1 << 20].into() }],
                 ..GetResponse::default()
             }),
             Request::Get { key, .. } if key == "never" => {
@@ -71,12 +71,8 @@ fn gateway(needs_token: bool) -> Arc<GatewayState> {
     let client = Client::in_process(Arc::new(FakeNode));
     GatewayState::new(
         GatewaySettings {
-            register_client: client.clone(),
-            client,
             allowed_hosts: vec!["kv.example".to_owned(), "with-port.example:8080".to_owned()],
-            connections_max: 512,
-            is_embedded: false,
-            authorizer: Authorizer::new(|| Duration::from_secs(100)),
+            ..GatewaySettings::new(client, Authorizer::new(|| Duration::from_secs(100)))
         },
         GatewayMetrics::new(route_names()),
         needs_token,
@@ -150,7 +146,7 @@ async fn every_route_enforces_its_access_rule() {
         for route in ROUTES {
             let expected = match route.id.trim_end_matches("_by_query") {
                 "live" | "ready" | "openapi" => ALLOWED,
-                "get" | "list" | "watch" | "batch_get" | "replicas" => read,
+                "get" | "get_raw" | "list" | "watch" | "batch_get" | "replicas" => read,
                 "put" | "delete" | "batch_put" | "apply" => write,
                 _ if !route.path.starts_with("/v1/admin/") => cluster,
                 // Neither these grants nor a loopback port permit administration.
@@ -257,7 +253,7 @@ async fn connect_http2(gateway: &Arc<GatewayState>, host: u8) -> (SendRequest<By
 }
 
 fn get(requests: &mut SendRequest<Bytes>, key: &str) -> ResponseFuture {
-    let request = http::Request::get(format!("http://localhost/v1/buckets/b/keys/{key}"));
+    let request = http::Request::get(format!("http://localhost/v1/buckets/b/raw/{key}"));
     requests.send_request(request.body(()).unwrap(), true).unwrap().0
 }
 

@@ -8,10 +8,14 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Number, Value};
 
 use super::call::{ApiCall, HandlerResult};
+use super::idempotency;
 use super::keys::{BucketClient, TtlParameter};
 use super::problem::{Code, Problem};
 use super::response::json;
 use crate::documents::{HashFields, JsonBytes, OperationDocument};
+
+const IDEMPOTENT_ALTERNATIVE: &str = "remove the header. To count each event once, add its ID to a set and count \
+    the members, or keep the number in a register and write it with If-Match and Idempotency-Key";
 
 /// One operation, or a list of operations that are applied in order and as one write.
 #[derive(Debug, JsonSchema)]
@@ -132,6 +136,7 @@ impl From<Result<TypedReply, TypedError>> for ListedResult {
 
 /// Applies the operations in the request's body. They are never resent.
 pub(crate) async fn apply(call: ApiCall) -> HandlerResult {
+    idempotency::reject(&call, Some(IDEMPOTENT_ALTERNATIVE))?;
     let key = call.key()?;
     for (header, name) in [(IF_MATCH, "If-Match"), (IF_NONE_MATCH, "If-None-Match")] {
         if call.header_items(header).next().is_some() {

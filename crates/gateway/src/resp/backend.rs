@@ -3,20 +3,22 @@
 //! A write whose outcome is unknown is never sent again.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_client::admin::BucketKind;
-use chinwag_client::typed::{SetOptions, TypedOp, TypedReply};
+use chinwag_client::typed::{Expiry, SetOptions, Ttl, TypedOp, TypedReply};
 use chinwag_client::{
     Client, ErrorResponse, Expectation, GetResult, MaxStaleness, RegisterError, RequestError,
 };
 use tokio::time::{Instant, timeout_at};
 
 use super::databases::Database;
+use super::draft::Draft;
 use super::error::{CommandError, CommandResult, ErrorPrefix};
 use super::login::Login;
-use super::operation::{KeyOperation, RegisterDraft};
+use super::operation::KeyOperation;
 use super::state::RespState;
 use crate::shared::limits::COMMAND_TIMEOUT;
 use crate::shared::state::GatewayState;
@@ -56,6 +58,8 @@ pub(super) struct Backend {
     pub(super) state: Arc<RespState>,
     pub(super) login: Arc<Login>,
     pub(super) database: Arc<Database>,
+    /// The name of the command, in lower case.
+    pub(super) command: &'static str,
     pub(super) deadline: Instant,
 }
 
@@ -81,23 +85,36 @@ impl Backend {
     }
 
     pub(super) async fn apply(&self, key: Bytes, operation: KeyOperation) -> OperationResult {
-        if self.database.kind == BucketKind::Lww {
-            return self.apply_to_lww(key, operation).await;
-        }
         let mut results = self.apply_atomically(key, vec![operation]).await?;
         results.pop().ok_or_else(CommandError::unexpected_response)?
     }
 
-    /// Applies `operations` as one write to a typed key or a register, and returns the result of each.
+    /// Applies `operations` to one key with at most one write, and returns the result of each.
     pub(super) async fn apply_atomically(
         &self,
         key: Bytes,
         operations: Vec<KeyOperation>,
     ) -> CommandResult<Vec<OperationResult>> {
-        if self.database.kind == BucketKind::Register {
+        let results = match self.database.kind {
             // The future is large, and would otherwise be part of every command's future.
-            return Box::pin(self.apply_to_register(key, &operations)).await;
+            BucketKind::Register => Box::pin(self.apply_to_register(key, &operations)).await?,
+            BucketKind::Lww => self.apply_to_lww(key, &operations).await?,
+            BucketKind::Typed | BucketKind::Siblings => self.apply_to_typed(key, operations).await?,
+        };
+        for result in &results {
+            if let Ok(TypedReply::Value(value, _)) = result {
+                let counter = if value.is_some() { &self.state.hits } else { &self.state.misses };
+                counter.fetch_add(1, Relaxed);
+            }
         }
+        Ok(results)
+    }
+
+    async fn apply_to_typed(
+        &self,
+        key: Bytes,
+        operations: Vec<KeyOperation>,
+    ) -> CommandResult<Vec<OperationResult>> {
         let read_entries = match &operations[..] {
             [KeyOperation::Plain(TypedOp::Read)] => Some(&[][..]),
             [KeyOperation::ReadEntries(names)] => Some(&names[..]),
@@ -123,25 +140,42 @@ impl Backend {
             .map_err(CommandError::from_read_error)
     }
 
-    async fn apply_to_lww(&self, key: Bytes, operation: KeyOperation) -> OperationResult {
-        match operation {
-            KeyOperation::Plain(TypedOp::Read) => self.get(key, &[]).await.map(value_reply),
-            KeyOperation::Plain(TypedOp::Set(value, options)) => {
+    fn draft(&self, value: Option<Bytes>, ttl: Option<Ttl>) -> Draft {
+        Draft::new(value, ttl, self.database.default_expiry, self.gateway.settings.authorizer.now_ms())
+    }
+
+    /// Sends only the last write, which replaces the others. A read before it only determines the replies, so a
+    /// delete is sent even if that read has found nothing: another replica may have a value.
+    async fn apply_to_lww(
+        &self,
+        key: Bytes,
+        operations: &[KeyOperation],
+    ) -> CommandResult<Vec<OperationResult>> {
+        let last_write = operations.iter().rfind(|operation| !operation.is_read());
+        let mut draft = if let [KeyOperation::Plain(TypedOp::Set(..)), ..] = operations {
+            self.draft(None, None)
+        } else {
+            let max_staleness =
+                if last_write.is_some() { MaxStaleness::Off } else { MaxStaleness::default() };
+            let read = send!(self, |sender| sender.get(key.clone()).max_staleness(max_staleness));
+            let mut found = read.flatten().map_err(CommandError::from_read_error)?;
+            self.draft(found.siblings.pop().map(|sibling| sibling.value), found.ttl)
+        };
+        let results = operations.iter().map(|operation| draft.apply(operation)).collect();
+        match last_write {
+            None => {}
+            Some(KeyOperation::Plain(TypedOp::Set(value, options))) => {
                 send!(self, |sender| match options.expiry {
-                    Some(expiry) => sender.put(key, value).expiry(expiry),
-                    None => sender.put(key, value),
+                    Some(expiry) => sender.put(key, value.clone()).expiry(expiry),
+                    None => sender.put(key, value.clone()),
                 })??;
-                Ok(TypedReply::Integer(1))
             }
-            KeyOperation::Plain(TypedOp::Delete) => {
-                // The read only determines the reply. A replica that the read missed may have a value.
-                let read = send!(self, |sender| sender.get(key.clone()).max_staleness(MaxStaleness::Off));
-                let existed = read.flatten().map_err(CommandError::from_read_error)?.exists();
-                send!(self, |sender| sender.delete(key, None))??;
-                Ok(TypedReply::Integer(existed.into()))
+            Some(KeyOperation::Plain(TypedOp::Delete)) => {
+                drop(send!(self, |sender| sender.delete(key, None))??)
             }
-            _ => Err(KeyOperation::unsupported()),
+            Some(_) => return Err(KeyOperation::unsupported()),
         }
+        Ok(results)
     }
 
     /// Repeats a compare-and-set until no other write intervenes, or until the deadline.
@@ -151,9 +185,11 @@ impl Backend {
         operations: &[KeyOperation],
     ) -> CommandResult<Vec<OperationResult>> {
         if let [KeyOperation::Plain(TypedOp::Set(value, options))] = operations
-            && *options == SetOptions::default()
+            && *options == (SetOptions { expiry: options.expiry, ..SetOptions::default() })
         {
-            send!(self, |sender| sender.write(key, value.clone()))??;
+            send!(self, |sender| sender
+                .write(key, value.clone())
+                .expiry(options.expiry.unwrap_or(Expiry::Never)))??;
             return Ok(vec![Ok(TypedReply::Integer(1))]);
         }
         let mut latest = send!(self, |sender| sender.read(key.clone()))
@@ -161,13 +197,14 @@ impl Backend {
             .map_err(CommandError::from_read_error)?;
         loop {
             let expected = latest.as_ref().map_or(Expectation::Absent, |it| Expectation::Version(it.version));
-            let mut draft = RegisterDraft::new(latest.map(|it| it.value));
+            let (value, ttl) = latest.map(|it| (it.value, it.ttl)).unzip();
+            let mut draft = self.draft(value, ttl.flatten());
             let results = operations.iter().map(|operation| draft.apply(operation)).collect();
             if !draft.is_written {
                 return Ok(results);
             }
             let outcome = send!(self, |sender| match draft.value {
-                Some(value) => sender.cas(key.clone(), expected, value),
+                Some(value) => sender.cas(key.clone(), expected, value).expiry(draft.expiry),
                 None => sender.delete_register(key.clone()).expecting(expected),
             })?;
             match outcome {

@@ -18,7 +18,7 @@ pub(super) use arguments::{Arguments, ScanOptions};
 use bytes::Bytes;
 use chinwag_client::typed::{TypedOp, TypedReply, TypedValue};
 pub(super) use keys::{type_name, value_size};
-pub(super) use server::{ConnectionCommand, hello_reply, info_reply, time_reply};
+pub(super) use server::{ConnectionCommand, REDIS_VERSION, SentinelQuery, hello_reply, time_reply};
 pub(super) use table::{CommandSpec, Translator};
 
 use super::backend::OperationResult;
@@ -40,8 +40,10 @@ pub(super) enum DataCommand {
     /// Independent operations, which are either all reads or all writes of different keys.
     Keys(Vec<(Bytes, KeyOperation)>, FormatMany),
     Keyspace(KeyspaceCommand),
-    /// A transaction whose commands use only the given key.
-    Atomic(Bytes, Vec<Self>),
+    /// A whole transaction on one key. It succeeds or fails as one request.
+    Transaction(Vec<Self>),
+    /// Consecutive commands of a transaction, whose other commands use other keys. Each has its own reply.
+    TransactionPart(Vec<Self>),
 }
 
 /// A command that lists a database's keys.
@@ -60,7 +62,9 @@ impl DataCommand {
         let (one, many) = match self {
             Self::Key(key, operation, _) => (Some((key, operation)), &[][..]),
             Self::Keys(operations, _) => (None, &operations[..]),
-            Self::Constant(_) | Self::Keyspace(_) | Self::Atomic(..) => (None, &[][..]),
+            Self::Constant(_) | Self::Keyspace(_) | Self::Transaction(_) | Self::TransactionPart(_) => {
+                (None, &[][..])
+            }
         };
         one.into_iter().chain(many.iter().map(|(key, operation)| (key, operation)))
     }
@@ -68,7 +72,10 @@ impl DataCommand {
     /// Returns the keys that the command names, without duplicates.
     pub(super) fn keys(&self) -> Vec<Bytes> {
         match self {
-            Self::Key(key, ..) | Self::Atomic(key, _) => vec![key.clone()],
+            Self::Key(key, ..) => vec![key.clone()],
+            Self::Transaction(commands) | Self::TransactionPart(commands) => {
+                Vec::from_iter(BTreeSet::from_iter(commands.iter().flat_map(Self::keys)))
+            }
             _ => Vec::from_iter(BTreeSet::from_iter(self.operations().map(|(key, _)| key.clone()))),
         }
     }
@@ -76,7 +83,9 @@ impl DataCommand {
     /// Returns true if the command may change a key that it names.
     pub(super) fn writes_keys(&self) -> bool {
         match self {
-            Self::Atomic(_, commands) => commands.iter().any(Self::writes_keys),
+            Self::Transaction(commands) | Self::TransactionPart(commands) => {
+                commands.iter().any(Self::writes_keys)
+            }
             _ => self.operations().any(|(_, operation)| !operation.is_read()),
         }
     }

@@ -1,6 +1,5 @@
 //! The state of one RESP connection, and the dispatch of its commands.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -13,23 +12,24 @@ use tokio::time::sleep;
 
 use super::backend::Backend;
 use super::commands::{self, Arguments, CommandSpec, ConnectionCommand, DataCommand, Translator};
-use super::databases::Database;
+use super::databases::{AUTOMATIC_DATABASES, Database};
 use super::error::{CommandError, CommandResult, ErrorPrefix};
+use super::info::ServerView;
 use super::login::Login;
 use super::parser::RawCommand;
 use super::reply::{Reply, RespVersion};
+use super::sentinel;
 use super::state::RespState;
 use super::transaction::{Transaction, TransactionPlan};
 use super::transport::RespTransport;
-use crate::shared::ByteStream;
 use crate::shared::limits::{COMMAND_BYTES_MAX, HEAD_TIMEOUT, UNAUTHENTICATED_BYTES_MAX};
-use crate::shared::settings::Protocol;
 use crate::shared::state::GatewayState;
+use crate::shared::{ByteStream, Endpoints};
 
 struct RespConnection {
     gateway: Arc<GatewayState>,
     state: Arc<RespState>,
-    remote: IpAddr,
+    endpoints: Endpoints,
     transport: RespTransport,
     id: u64,
     name: Option<Bytes>,
@@ -39,6 +39,8 @@ struct RespConnection {
     transaction: Option<Transaction>,
     /// Resolves when the server should close the connection.
     closing: BoxFuture<'static, ()>,
+    /// The name of the latest command, as refusals are counted.
+    command: &'static str,
     has_quit: bool,
     rng: Xoshiro256PlusPlus,
 }
@@ -47,23 +49,24 @@ struct RespConnection {
 pub(crate) async fn serve(
     gateway: Arc<GatewayState>,
     state: Arc<RespState>,
-    remote: IpAddr,
+    endpoints: Endpoints,
     stream: Box<dyn ByteStream>,
 ) {
     let id = state.accepted.fetch_add(1, Relaxed) + 1;
-    let login = Login::anonymous(&gateway, remote).map(Arc::new);
+    let login = Login::anonymous(&gateway, endpoints.remote).map(Arc::new);
     let seed = id.rotate_right(16) ^ gateway.settings.authorizer.now_ms();
     let connection = RespConnection {
-        transport: RespTransport::new(gateway.clone(), remote.into(), stream),
+        transport: RespTransport::new(gateway.clone(), endpoints.remote.into(), stream),
         closing: closing(gateway.clone(), login.clone()),
         gateway,
         state,
-        remote,
+        endpoints,
         id,
         name: None,
         login,
         database_number: 0,
         transaction: None,
+        command: CommandSpec::label(b""),
         has_quit: false,
         rng: Xoshiro256PlusPlus::seed_from_u64(seed),
     };
@@ -89,6 +92,7 @@ impl RespConnection {
                 Ok(Some(command)) => self.dispatch(command).await,
                 Ok(None) => break,
                 Err(error) => {
+                    self.command = CommandSpec::label(b"");
                     self.has_quit = true;
                     Err(error)
                 }
@@ -97,7 +101,7 @@ impl RespConnection {
                 if let Some(transaction) = &mut self.transaction {
                     transaction.is_aborted = true;
                 }
-                self.transport.reply(Reply::Error(error)).await;
+                self.reply(Reply::Error(error)).await;
             }
             if self.login.is_none() {
                 // An unknown client must not occupy memory with unread replies.
@@ -107,8 +111,17 @@ impl RespConnection {
         self.transport.close().await;
     }
 
+    /// Sends a reply that needs no request to the cluster. A client that has not authenticated cannot raise a warning.
+    async fn reply(&mut self, reply: Reply) {
+        if self.login.is_some() {
+            self.state.refusals.record(&self.gateway.metrics, self.command, &reply);
+        }
+        self.transport.reply(reply).await;
+    }
+
     /// Starts, queues or replies to a command. The caller replies if the command is rejected.
     async fn dispatch(&mut self, RawCommand { words, size }: RawCommand) -> CommandResult<()> {
+        self.command = CommandSpec::label(words.first().map_or(b"", |name| name));
         let (spec, mut arguments) = Arguments::look_up(words, self.rng.next_u64())?;
         self.gateway.metrics.resp_commands.increment(spec.name);
         match spec.translator {
@@ -132,7 +145,7 @@ impl RespConnection {
     ) -> CommandResult<()> {
         let command = match command {
             DataCommand::Constant(reply) if self.transaction.is_none() => {
-                self.transport.reply(reply).await;
+                self.reply(reply).await;
                 return Ok(());
             }
             command => command,
@@ -172,24 +185,28 @@ impl RespConnection {
         command: ConnectionCommand,
     ) -> CommandResult<()> {
         use ConnectionCommand::{
-            Auth, Discard, Exec, GetName, Hello, Id, Info, Multi, Quit, Reset, Select, SetInfo, SetName, Time,
+            Auth, Discard, Exec, GetConfig, GetName, Hello, Id, Ignored, Info, Multi, Quit, Reset, Select,
+            Sentinel, SetName, Time,
         };
         if !matches!(command, Auth(_) | Hello { credentials: Some(_), .. } | Quit) {
             self.login()?;
         }
         if self.transaction.is_some() && !matches!(command, Exec | Discard | Reset | Quit) {
+            let prefix = if matches!(command, Multi) { ErrorPrefix::Err } else { ErrorPrefix::Refused };
             let name = spec.name.to_ascii_uppercase();
-            return Err(CommandError::invalid(format!("{name} is not allowed inside a transaction")));
+            return Err(CommandError::new(prefix, format!("{name} is not allowed inside a transaction")));
         }
-        if matches!(command, Auth(_) | Hello { .. } | Select(_) | Reset) {
+        if matches!(command, Auth(_) | Hello { .. } | Select(_) | Info(_) | Sentinel(_) | Reset) {
             self.transport.drain().await;
         }
         let mut reply = Reply::OK;
         match command {
-            Auth(credentials) => self.set_login(Some(Login::new(&self.gateway, self.remote, &credentials)?)),
+            Auth(credentials) => {
+                self.set_login(Some(Login::new(&self.gateway, self.endpoints.remote, &credentials)?))
+            }
             Hello { version, credentials, name } => {
                 if let Some(credentials) = credentials {
-                    self.set_login(Some(Login::new(&self.gateway, self.remote, &credentials)?));
+                    self.set_login(Some(Login::new(&self.gateway, self.endpoints.remote, &credentials)?));
                 }
                 self.name = name.or_else(|| self.name.take());
                 self.transport.version = version.unwrap_or(self.transport.version);
@@ -198,7 +215,9 @@ impl RespConnection {
             Select(number) => {
                 // A client that ignores a failed SELECT must not write to the previous database.
                 self.database_number = number;
-                self.database().await?;
+                if number >= AUTOMATIC_DATABASES {
+                    self.database().await?;
+                }
             }
             Multi => self.transaction = Some(Transaction::new(self.transport.charge(0))),
             Exec => return self.execute_transaction().await,
@@ -208,16 +227,20 @@ impl RespConnection {
             Id => reply = Reply::unsigned(self.id),
             GetName => reply = self.name.clone().filter(|name| !name.is_empty()).into(),
             SetName(name) => self.name = Some(name),
-            SetInfo => {}
+            Ignored => {}
             Time => reply = commands::time_reply(self.gateway.settings.authorizer.now_ms()),
             Info(sections) => {
-                reply = commands::info_reply(
-                    &sections,
-                    self.gateway.metrics.connections(Protocol::Resp).open.load(Relaxed),
-                );
+                let server = self.server_view()?;
+                reply = Box::pin(server.info(&sections)).await;
+            }
+            GetConfig(patterns) => reply = self.server_view()?.config(&patterns),
+            Sentinel(query) => {
+                let settings = &self.gateway.settings;
+                let own = settings.resp_address.clone().unwrap_or_else(|| self.endpoints.local.into());
+                reply = Box::pin(sentinel::answer(query, &own, &settings.client)).await?;
             }
             Reset => {
-                self.set_login(Login::anonymous(&self.gateway, self.remote));
+                self.set_login(Login::anonymous(&self.gateway, self.endpoints.remote));
                 self.transport.version = RespVersion::Two;
                 self.database_number = 0;
                 self.transaction = None;
@@ -238,15 +261,25 @@ impl RespConnection {
             TransactionPlan::Atomic(command) => {
                 self.start(command, backend, transaction.memory.release()).await
             }
-            TransactionPlan::Batch(commands) => {
-                // Each reply is sent when it is ready, so that a long batch does not exceed a client's read timeout.
-                self.transport.reply(Reply::ArrayHeader(commands.len())).await;
-                for command in commands {
-                    self.run_alone(command, backend.clone(), 0).await;
+            TransactionPlan::Parts(count, parts) => {
+                // Each reply is sent when it is ready, so that a long transaction does not exceed a read timeout.
+                self.transport.reply(Reply::ArrayHeader(count)).await;
+                for part in parts {
+                    self.run_alone(part, backend.clone(), 0).await;
                 }
             }
         }
         Ok(())
+    }
+
+    fn server_view(&self) -> CommandResult<ServerView<'_>> {
+        let principal = &self.login()?.principal;
+        Ok(ServerView {
+            gateway: &self.gateway,
+            state: &self.state,
+            principal,
+            port: self.endpoints.local.port(),
+        })
     }
 
     fn login(&self) -> CommandResult<&Arc<Login>> {
@@ -269,6 +302,7 @@ impl RespConnection {
             state: self.state.clone(),
             login,
             database,
+            command: self.command,
             deadline: self.transport.deadline(),
         })
     }

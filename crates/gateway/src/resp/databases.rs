@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_client::admin::{BucketKind, BucketSettings};
+use chinwag_client::typed::Expiry;
 use chinwag_client::{Client, RequestError};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
@@ -12,8 +13,8 @@ use tokio::time::{Instant, timeout_at};
 use super::error::{CommandError, CommandResult, ErrorPrefix};
 use crate::shared::limits::COMMAND_TIMEOUT;
 
-/// The bucket that is created when database 0 is used and no bucket has that number.
-const DEFAULT_BUCKET: &str = "redis";
+/// A database with a lower number gets a typed bucket when it is first used. Redis has as many databases.
+pub(super) const AUTOMATIC_DATABASES: u32 = 16;
 /// How long the mapping is used before it is fetched again. Buckets can be renumbered or deleted.
 const CACHE_LIFETIME: Duration = Duration::from_secs(1);
 /// How long a command waits for a new mapping before it uses the old one.
@@ -21,8 +22,12 @@ const REFRESH_TIMEOUT: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub(super) struct Database {
+    pub(super) number: u32,
     pub(super) bucket: String,
     pub(super) kind: BucketKind,
+    pub(super) has_loose_conditions: bool,
+    /// The expiry of a write that sets none.
+    pub(super) default_expiry: Expiry,
 }
 
 #[derive(Debug, Default)]
@@ -42,7 +47,7 @@ impl DatabaseCache {
         (Instant::now() < cached.expires_at).then(|| cached.database.clone())
     }
 
-    /// Asks the cluster for the database `number`, and creates database 0 if necessary.
+    /// Asks the cluster for the database `number`, and creates an automatic database if necessary.
     pub(super) async fn fetch(
         &self,
         client: &Client,
@@ -55,17 +60,17 @@ impl DatabaseCache {
             // The key's replicas may be reachable although the contact node is not.
             self.0.lock().get_mut(&number).ok_or(error)?.expires_at = Instant::now() + CACHE_LIFETIME;
         }
-        if number == 0 && self.get(0).is_none() {
+        if number < AUTOMATIC_DATABASES && self.get(number).is_none() {
+            let name = if number == 0 { "redis".to_owned() } else { format!("redis-{number}") };
+            let context = format!("cannot create bucket `{name}` for database {number}");
             let bucket = BucketSettings {
-                name: DEFAULT_BUCKET.to_owned(),
+                name,
                 kind: Some(BucketKind::Typed),
-                db: Some(0),
+                db: Some(number),
                 ..BucketSettings::default()
             };
             let created = self.update(client.admin().create_bucket(bucket), deadline).await;
-            created.map_err(|error| {
-                error.context(format!("cannot create bucket `{DEFAULT_BUCKET}` for database 0"))
-            })?;
+            created.map_err(|error| error.context(context))?;
         }
         self.get(number).ok_or_else(|| {
             let hint = format!("run `chinwag bucket create NAME --kind typed --db {number}`");
@@ -91,8 +96,14 @@ impl DatabaseCache {
         })?;
         let expires_at = Instant::now() + CACHE_LIFETIME;
         let databases = response.map_err(CommandError::from_read_error)?.into_iter().filter_map(|bucket| {
-            let database = Arc::new(Database { bucket: bucket.name, kind: bucket.kind? });
-            Some((bucket.db?, CachedDatabase { database, expires_at }))
+            let database = Arc::new(Database {
+                number: bucket.db?,
+                bucket: bucket.name,
+                kind: bucket.kind?,
+                has_loose_conditions: bucket.loose_conditions == Some(true),
+                default_expiry: bucket.ttl.filter(|ttl| !ttl.is_zero()).map_or(Expiry::Never, Expiry::After),
+            });
+            Some((database.number, CachedDatabase { database, expires_at }))
         });
         *self.0.lock() = databases.collect();
         Ok(())

@@ -12,8 +12,11 @@ pub(super) type CommandResult<T> = Result<T, CommandError>;
 /// `LOADING` and `CLUSTERDOWN` must never be added: some clients silently repeat a command after those errors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ErrorPrefix {
+    /// Redis would reject the command too. phpredis returns `false` for such an error, instead of throwing.
     Err,
     WrongType,
+    /// Redis would run the command, but chinwag does not support it, or it exceeds a limit.
+    Refused,
     /// The bucket's kind does not support the command.
     WrongKind,
     /// Nothing was changed, and a retry may succeed.
@@ -26,7 +29,6 @@ pub(super) enum ErrorPrefix {
     NoProto,
     /// A disk is full.
     Oom,
-    CrossSlot,
     ExecAbort,
 }
 
@@ -35,6 +37,7 @@ impl ErrorPrefix {
         match self {
             Self::Err => "ERR",
             Self::WrongType => "WRONGTYPE",
+            Self::Refused => "REFUSED",
             Self::WrongKind => "WRONGKIND",
             Self::TryAgain => "TRYAGAIN",
             Self::Unknown => "UNKNOWN",
@@ -43,7 +46,6 @@ impl ErrorPrefix {
             Self::NoPerm => "NOPERM",
             Self::NoProto => "NOPROTO",
             Self::Oom => "OOM",
-            Self::CrossSlot => "CROSSSLOT",
             Self::ExecAbort => "EXECABORT",
         }
     }
@@ -64,6 +66,20 @@ impl CommandError {
 
     pub(super) fn invalid(message: impl Display) -> Self {
         Self::new(ErrorPrefix::Err, message)
+    }
+
+    pub(super) fn refused(message: impl Display) -> Self {
+        Self::new(ErrorPrefix::Refused, message)
+    }
+
+    /// Returns true if Redis would have run the command, and chinwag never will.
+    pub(super) fn is_refusal(&self) -> bool {
+        matches!(self.prefix, ErrorPrefix::Refused | ErrorPrefix::WrongKind)
+    }
+
+    /// Returns true if the cluster did not complete the command in time.
+    pub(super) fn is_outage(&self) -> bool {
+        matches!(self.prefix, ErrorPrefix::TryAgain | ErrorPrefix::Unknown)
     }
 
     pub(super) fn syntax() -> Self {
@@ -128,7 +144,7 @@ impl From<RequestError> for CommandError {
             | ErrorCode::Overloaded
             | ErrorCode::DependencyNotMet
             | ErrorCode::TokenTooLarge => ErrorPrefix::TryAgain,
-            ErrorCode::Invalid | ErrorCode::DependencyLost | ErrorCode::DataAtRisk => ErrorPrefix::Err,
+            ErrorCode::Invalid | ErrorCode::DependencyLost | ErrorCode::DataAtRisk => ErrorPrefix::Refused,
             ErrorCode::WrongKind => ErrorPrefix::WrongKind,
             ErrorCode::Unauthenticated => ErrorPrefix::NoAuth,
             ErrorCode::Forbidden => ErrorPrefix::NoPerm,
@@ -156,7 +172,7 @@ impl From<TypedError> for CommandError {
             TypedError::NotAnInteger => Self::invalid("value is not an integer or out of range"),
             TypedError::Overflow => Self::invalid("increment or decrement would overflow"),
             TypedError::TooManyElements { .. } | TypedError::TooMuchExpired | TypedError::TooLarge { .. } => {
-                Self::invalid(error).with_hint(error.hint())
+                Self::refused(error).with_hint(error.hint())
             }
         }
     }

@@ -1,15 +1,22 @@
-//! Executes one command, or one transaction on a single key, within the client's memory quota.
+//! Executes one command, or one part of a transaction, within the client's memory quota.
+
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use chinwag_client::typed::TypedOp;
+use futures_util::future::join_all;
+use tokio::time::Instant;
 
-use super::backend::Backend;
+use super::backend::{Backend, OperationResult};
 use super::commands::DataCommand;
 use super::error::{CommandError, CommandResult};
-use super::multi_key::{apply_each, charge};
+use super::multi_key::{apply_each, charge, combine, concurrency};
 use super::operation::KeyOperation;
 use super::reply::Reply;
-use crate::shared::limits::MemoryCharge;
+use crate::shared::limits::{COMMAND_TIMEOUT, MemoryCharge};
+
+/// For each key, the results of its operations in order, or the error of its request.
+type KeyResults = BTreeMap<Bytes, CommandResult<VecDeque<OperationResult>>>;
 
 /// Executes `command`. `memory` covers the command at first, and the reply afterwards.
 pub(super) async fn execute(
@@ -26,50 +33,92 @@ pub(super) async fn execute(
         DataCommand::Key(key, operation, format) => format(backend.apply(key, operation).await)?,
         DataCommand::Keys(operations, format) => format(apply_each(backend, operations, memory).await?)?,
         DataCommand::Keyspace(command) => Box::pin(command.execute(backend.clone(), memory)).await?,
-        DataCommand::Atomic(key, commands) => {
-            Box::pin(execute_atomically(backend, key, commands, memory)).await?
+        DataCommand::Transaction(commands) => {
+            let results = Box::pin(apply_by_key(backend.clone(), group_by_key(&commands), memory)).await;
+            if let Some(Err(error)) = results.values().next() {
+                return Err(error.clone());
+            }
+            return Ok(Reply::Array(format_replies(commands, results, memory)));
+        }
+        DataCommand::TransactionPart(commands) => {
+            let results = Box::pin(apply_by_key(backend.clone(), group_by_key(&commands), memory)).await;
+            return Ok(Reply::Sequence(format_replies(commands, results, memory)));
         }
     };
     if memory.try_set(reply.size()) { Ok(reply) } else { Err(quota_error(is_write)) }
 }
 
-/// Sends the operations of all `commands` in one request, and divides the results among the commands.
-async fn execute_atomically(
-    backend: &Backend,
-    key: Bytes,
-    commands: Vec<DataCommand>,
-    memory: &mut MemoryCharge,
-) -> CommandResult<Reply> {
-    let operations = commands.iter().flat_map(DataCommand::operations);
-    let operations: Vec<_> = operations.map(|(_, operation)| operation.clone()).collect();
-    let is_write = !operations.iter().all(KeyOperation::is_read);
-    let results = if is_write {
-        backend.apply_atomically(key, operations).await?
-    } else {
-        let value = backend.apply(key, TypedOp::Read.into()).await?;
-        operations.iter().map(|_| charge(value.clone(), memory)).collect()
-    };
-    let mut results = results.into_iter();
-    let mut next = || results.next().ok_or_else(CommandError::unexpected_response)?;
-    let mut replies = Vec::new();
-    for command in commands {
-        let reply = match command {
-            DataCommand::Constant(reply) => Ok(reply),
-            DataCommand::Key(_, _, format) => format(next()),
-            DataCommand::Keys(operations, format) => {
-                // Take all of this command's results, even if one of them is an error.
-                let results = Vec::from_iter(operations.iter().map(|_| next()));
-                results.into_iter().collect::<CommandResult<_>>().and_then(format)
-            }
-            DataCommand::Keyspace(_) | DataCommand::Atomic(..) => Err(KeyOperation::unsupported()),
-        };
-        let reply = reply.unwrap_or_else(Reply::Error);
-        if !memory.try_add(reply.size()) {
-            return Err(quota_error(is_write));
-        }
-        replies.push(reply);
+fn group_by_key(commands: &[DataCommand]) -> Vec<(Bytes, Vec<KeyOperation>)> {
+    let mut by_key = BTreeMap::<_, Vec<_>>::new();
+    for (key, operation) in commands.iter().flat_map(DataCommand::operations) {
+        by_key.entry(key.clone()).or_default().push(operation.clone());
     }
-    Ok(Reply::Array(replies))
+    by_key.into_iter().collect()
+}
+
+/// Applies the operations of each key with one atomic request. The duration depends on the number of keys, so
+/// progress renews the deadline.
+async fn apply_by_key(
+    mut backend: Backend,
+    by_key: Vec<(Bytes, Vec<KeyOperation>)>,
+    memory: &mut MemoryCharge,
+) -> KeyResults {
+    let mut all_results = KeyResults::new();
+    for chunk in by_key.chunks(concurrency(&backend)) {
+        let results =
+            join_all(chunk.iter().map(|(key, operations)| apply_to_key(&backend, key, operations))).await;
+        if !results.iter().any(|result| result.as_ref().is_err_and(CommandError::is_outage)) {
+            backend.deadline = Instant::now() + COMMAND_TIMEOUT;
+        }
+        for ((key, operations), results) in chunk.iter().zip(results) {
+            // The only result of a key that is not written serves all of its reads.
+            let results = results.map(|results| {
+                let results = results.into_iter().cycle().take(operations.len());
+                results.map(|result| charge(result?, memory)).collect()
+            });
+            all_results.insert(key.clone(), results);
+        }
+    }
+    all_results
+}
+
+async fn apply_to_key(
+    backend: &Backend,
+    key: &Bytes,
+    operations: &[KeyOperation],
+) -> CommandResult<Vec<OperationResult>> {
+    if operations.len() > 1 && operations.iter().all(KeyOperation::is_read) {
+        return backend.apply_atomically(key.clone(), vec![TypedOp::Read.into()]).await;
+    }
+    backend.apply_atomically(key.clone(), operations.to_vec()).await
+}
+
+/// Divides the results among the commands, and returns the reply to each.
+fn format_replies(
+    commands: Vec<DataCommand>,
+    mut results: KeyResults,
+    memory: &mut MemoryCharge,
+) -> Vec<Reply> {
+    let mut next_result = |key: &Bytes| match results.get_mut(key) {
+        Some(Err(error)) => Err(error.clone()),
+        Some(Ok(results)) => results.pop_front().ok_or_else(CommandError::unexpected_response)?,
+        None => Err(CommandError::unexpected_response()),
+    };
+    let format = |command: DataCommand| {
+        let is_write = command.writes_keys();
+        let reply = match command {
+            DataCommand::Constant(reply) => reply,
+            DataCommand::Key(key, _, format) => format(next_result(&key))?,
+            DataCommand::Keys(operations, format) => {
+                format(combine(operations.iter().map(|(key, _)| next_result(key)).collect(), is_write)?)?
+            }
+            DataCommand::Keyspace(_) | DataCommand::Transaction(_) | DataCommand::TransactionPart(_) => {
+                return Err(KeyOperation::unsupported());
+            }
+        };
+        if memory.try_add(reply.size()) { Ok(reply) } else { Err(quota_error(is_write)) }
+    };
+    commands.into_iter().map(format).map(|reply| reply.unwrap_or_else(Reply::Error)).collect()
 }
 
 /// Returns the error for a reply that exceeds the memory quota.

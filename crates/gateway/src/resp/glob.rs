@@ -66,7 +66,7 @@ impl Glob {
         }
         self.accepting = self.accepting.checked_mul(2).ok_or_else(|| {
             let limit = States::BITS - 1;
-            CommandError::invalid(format!(
+            CommandError::refused(format!(
                 "the pattern has more than {limit} characters after its literal prefix"
             ))
         })?;

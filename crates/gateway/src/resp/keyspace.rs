@@ -115,7 +115,7 @@ async fn scan(backend: &Backend, options: ScanOptions, memory: &mut MemoryCharge
     let cursors = &backend.state.cursors;
     let scope = format!("{}\0{}\0", backend.login.principal.name(), backend.database.bucket);
     let after = cursors.lock().get(&scope, options.cursor).ok_or_else(|| {
-        CommandError::invalid(
+        CommandError::refused(
             "invalid cursor: it has expired, or belongs to another server, database or credential",
         )
         .with_hint("start again with the cursor 0, and send the whole scan to one server")

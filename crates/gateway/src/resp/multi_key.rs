@@ -20,26 +20,33 @@ pub(super) async fn apply_each(
     memory: &mut MemoryCharge,
 ) -> CommandResult<Vec<TypedReply>> {
     let is_write = operations.iter().any(|(_, operation)| !operation.is_read());
-    let concurrency = if backend.login.is_ordered { 1 } else { KEY_CONCURRENCY };
-    let mut results =
-        stream::iter(operations).map(|(key, operation)| backend.apply(key, operation)).buffered(concurrency);
-    let mut replies = Vec::new();
-    let mut first_error = None;
-    let mut may_be_applied = false;
+    let mut results = stream::iter(operations)
+        .map(|(key, operation)| backend.apply(key, operation))
+        .buffered(concurrency(backend));
+    let mut charged = Vec::new();
     while let Some(result) = results.next().await {
-        may_be_applied |= result.as_ref().err().is_none_or(|error| error.prefix == ErrorPrefix::Unknown);
         match result.and_then(|reply| charge(reply, memory)) {
-            Ok(reply) => replies.push(reply),
             // The other writes must finish before a later command on their keys starts.
-            Err(error) if is_write => first_error = first_error.or(Some(error)),
-            Err(error) => return Err(error),
+            Err(error) if !is_write => return Err(error),
+            result => charged.push(result),
         }
     }
-    match first_error {
-        None => Ok(replies),
-        Some(error) if may_be_applied => Err(error.after_write()),
-        Some(error) => Err(error),
-    }
+    combine(charged, is_write)
+}
+
+/// Returns the maximum number of keys that one command uses at a time.
+pub(super) fn concurrency(backend: &Backend) -> usize {
+    if backend.login.is_ordered { 1 } else { KEY_CONCURRENCY }
+}
+
+/// Returns the replies of a command's operations, or its first error.
+pub(super) fn combine(results: Vec<OperationResult>, is_write: bool) -> CommandResult<Vec<TypedReply>> {
+    let may_be_applied = is_write
+        && results
+            .iter()
+            .any(|result| result.as_ref().err().is_none_or(|error| error.prefix == ErrorPrefix::Unknown));
+    let replies: CommandResult<_> = results.into_iter().collect();
+    replies.map_err(|error| if may_be_applied { error.after_write() } else { error })
 }
 
 pub(super) fn charge(reply: TypedReply, memory: &mut MemoryCharge) -> OperationResult {

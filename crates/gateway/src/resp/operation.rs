@@ -1,49 +1,55 @@
-//! Operations on a single key, the bucket kinds that support them, and their effect on a register's value.
+//! Operations on a single key, and the buckets that support them.
 
 use bytes::Bytes;
-use chinwag_client::admin::BucketKind::{self, Lww, Register, Typed};
-use chinwag_client::typed::{SetOptions, TypedError, TypedOp, TypedReply, TypedValue};
+use chinwag_client::admin::BucketKind::{self, Register, Typed};
+use chinwag_client::typed::{SetOptions, TypedOp};
 
+use super::databases::Database;
 use super::error::{CommandError, CommandResult, ErrorPrefix};
-use super::parser::parse_integer;
-
-/// The total size of the values that the `APPEND` commands of one transaction may create. A reply may keep each
-/// of these values in memory.
-const APPENDED_BYTES_MAX: usize = 16 << 20;
 
 /// A feature that only some kinds of bucket can provide correctly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Capability {
     Collections,
     Counters,
-    ExpiringWrites,
     ExpiryChanges,
     Conditions,
     CompareAndSet,
-    MultiKeyWrites,
 }
 
 impl Capability {
-    /// Returns `WRONGKIND`, with the reason, unless a bucket of `kind` has this capability.
-    pub(super) fn check(self, command: &str, bucket: &str, kind: BucketKind) -> CommandResult<()> {
+    /// Returns `WRONGKIND`, with the reason and the remedy, unless `database` has this capability.
+    pub(super) fn check(self, command: &str, database: &Database) -> CommandResult<()> {
+        let Database { number, bucket, kind, .. } = database;
         let (kinds, purpose): (&[_], _) = match self {
             Self::Collections => (&[Typed], "store sets and hashes"),
             Self::Counters => (&[Typed, Register], "count concurrent increments"),
-            Self::ExpiringWrites => (&[Typed, Lww], "expire a key"),
-            Self::ExpiryChanges => (&[Typed], "keep a key's expiry separate from its value"),
-            Self::Conditions => (&[Register, Typed], "read and write a key in one step"),
+            Self::ExpiryChanges => (&[Typed, Register], "keep a key's expiry separate from its value"),
+            Self::Conditions if database.has_loose_conditions => return Ok(()),
+            Self::Conditions => (&[Register], "let only one of several concurrent clients succeed"),
             Self::CompareAndSet => (&[Register], "exclude concurrent writes"),
-            Self::MultiKeyWrites => (&[Typed, Lww], "write several keys without atomicity"),
         };
-        if kinds.contains(&kind) {
+        if kinds.contains(kind) {
             return Ok(());
         }
-        let kinds = Vec::from_iter(kinds.iter().map(BucketKind::to_string)).join(" or ");
         let message = format!(
-            "{} needs a bucket of kind {kinds} to {purpose}, but bucket `{bucket}` has kind {kind}",
-            command.to_ascii_uppercase()
+            "{} needs a bucket of kind {} to {purpose}, but bucket `{bucket}` has kind {kind}",
+            command.to_ascii_uppercase(),
+            Vec::from_iter(kinds.iter().map(BucketKind::to_string)).join(" or ")
         );
-        Err(CommandError::new(ErrorPrefix::WrongKind, message))
+        let needed = kinds[0];
+        // A typed bucket in place of a register bucket would only reject other commands.
+        let hint = if *kind == Register {
+            "keep sets and hashes in another database; an unused number up to 15 gets a typed bucket"
+                .to_owned()
+        } else {
+            format!(
+                "run `chinwag bucket create redis-{number}-{needed} --kind {needed} --db {number} --move-db`. \
+                 Database {number} is then empty{}, and its present keys remain in bucket `{bucket}`",
+                if *kind == Typed { " and has no sets or hashes" } else { "" }
+            )
+        };
+        Err(CommandError::new(ErrorPrefix::WrongKind, message).with_hint(&*hint))
     }
 }
 
@@ -85,7 +91,6 @@ impl KeyOperation {
         let needs = [
             matches!(self, Self::If(..)).then_some(Capability::CompareAndSet),
             (options.get || options.if_exists.is_some()).then_some(Capability::Conditions),
-            options.expiry.map(|_| Capability::ExpiringWrites),
             options.keep_ttl.then_some(Capability::ExpiryChanges),
         ];
         needs.into_iter().flatten()
@@ -94,77 +99,5 @@ impl KeyOperation {
     /// Returns the error for an operation that reached a bucket without the necessary capability.
     pub(super) fn unsupported() -> CommandError {
         CommandError::new(ErrorPrefix::WrongKind, "the bucket's kind does not support this command")
-    }
-}
-
-/// A local copy of a register's value, to which operations are applied before a compare-and-set.
-#[derive(Debug)]
-pub(super) struct RegisterDraft {
-    pub(super) value: Option<Bytes>,
-    pub(super) is_written: bool,
-    appended_bytes: usize,
-}
-
-impl RegisterDraft {
-    pub(super) fn new(value: Option<Bytes>) -> Self {
-        Self { value, is_written: false, appended_bytes: 0 }
-    }
-
-    pub(super) fn apply(&mut self, operation: &KeyOperation) -> CommandResult<TypedReply> {
-        match operation {
-            KeyOperation::Plain(operation) => self.apply_if(true, operation),
-            KeyOperation::ReadEntries(_) => self.apply_if(true, &TypedOp::Read),
-            KeyOperation::If(Comparison::Equal(other), operation) => {
-                self.apply_if(self.value.as_ref() == Some(other), operation)
-            }
-            KeyOperation::If(Comparison::NotEqual(other), operation) => {
-                self.apply_if(self.value.as_ref() != Some(other), operation)
-            }
-            KeyOperation::Append(suffix) => {
-                let current = self.value.as_deref().unwrap_or_default();
-                let bytes = current.len() + suffix.len();
-                self.appended_bytes += bytes;
-                if self.appended_bytes > APPENDED_BYTES_MAX {
-                    return Err(TypedError::TooLarge {
-                        bytes: self.appended_bytes,
-                        limit: APPENDED_BYTES_MAX,
-                    }
-                    .into());
-                }
-                self.write(Some([current, suffix].concat().into()));
-                Ok(TypedReply::Integer(bytes as i64))
-            }
-        }
-    }
-
-    fn apply_if(&mut self, holds: bool, operation: &TypedOp) -> CommandResult<TypedReply> {
-        let previous = self.value.clone();
-        let exists = previous.is_some();
-        let (value, holds, returns_previous) = match operation {
-            TypedOp::Read => return Ok(TypedReply::Value(previous.map(TypedValue::String), None)),
-            TypedOp::Increment { field: None, by } => return self.increment(*by),
-            TypedOp::Set(value, options) => {
-                (Some(value.clone()), holds && options.if_exists != Some(!exists), options.get)
-            }
-            TypedOp::Delete => (None, holds && exists, false),
-            TypedOp::GetDelete => (None, holds && exists, true),
-            _ => return Err(KeyOperation::unsupported()),
-        };
-        if holds {
-            self.write(value);
-        }
-        Ok(if returns_previous { TypedReply::Previous(previous) } else { TypedReply::Integer(holds.into()) })
-    }
-
-    fn increment(&mut self, by: i64) -> CommandResult<TypedReply> {
-        let current = self.value.as_deref().map_or(Some(0), parse_integer).ok_or(TypedError::NotAnInteger)?;
-        let sum = current.checked_add(by).ok_or(TypedError::Overflow)?;
-        self.write(Some(sum.to_string().into()));
-        Ok(TypedReply::Integer(sum))
-    }
-
-    fn write(&mut self, value: Option<Bytes>) {
-        self.value = value;
-        self.is_written = true;
     }
 }

@@ -15,7 +15,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::backend::Backend;
 use super::commands::DataCommand;
-use super::error::ErrorPrefix;
 use super::execute::execute;
 use super::reply::Reply;
 use crate::shared::limits::{COMMAND_TIMEOUT, MemoryCharge};
@@ -85,13 +84,12 @@ impl Pipeline {
             finished.cancel();
             let now = Instant::now();
             backend.gateway.metrics.resp_duration.observe(now - queued_at);
-            if !result
-                .as_ref()
-                .is_err_and(|error| matches!(error.prefix, ErrorPrefix::TryAgain | ErrorPrefix::Unknown))
-            {
+            let reply = result.unwrap_or_else(Reply::Error);
+            if !reply.reports_outage() {
                 *progress_at.lock() = now;
             }
-            FinishedCommand { reply: result.unwrap_or_else(Reply::Error), keys, _memory: memory }
+            backend.state.refusals.record(&backend.gateway.metrics, backend.command, &reply);
+            FinishedCommand { reply, keys, _memory: memory }
         }));
     }
 

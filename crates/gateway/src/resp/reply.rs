@@ -25,6 +25,8 @@ pub(super) enum Reply {
     Array(Vec<Self>),
     /// The start of an array whose elements follow as separate replies.
     ArrayHeader(usize),
+    /// Several of those separate replies.
+    Sequence(Vec<Self>),
     Set(Vec<Self>),
     Map(Vec<[Self; 2]>),
     /// An array of pairs in RESP3, and a flat array in RESP2.
@@ -51,12 +53,23 @@ impl Reply {
         Self::Integer(number.try_into().unwrap_or(i64::MAX))
     }
 
+    /// Returns true if the reply says that the cluster did not complete a command in time.
+    pub(super) fn reports_outage(&self) -> bool {
+        match self {
+            Self::Error(error) => error.is_outage(),
+            Self::Sequence(replies) => replies.iter().any(Self::reports_outage),
+            _ => false,
+        }
+    }
+
     /// Returns the approximate memory that the reply occupies, in bytes.
     pub(super) fn size(&self) -> usize {
         let contents = match self {
             Self::Bulk(bytes) => bytes.len(),
             Self::Text(text) => text.len(),
-            Self::Array(items) | Self::Set(items) => items.iter().map(Self::size).sum(),
+            Self::Array(items) | Self::Sequence(items) | Self::Set(items) => {
+                items.iter().map(Self::size).sum()
+            }
             Self::Map(pairs) | Self::Pairs(pairs) => pairs.iter().flatten().map(Self::size).sum(),
             Self::Status(_) | Self::Error(_) | Self::Integer(_) | Self::Null | Self::ArrayHeader(_) => 0,
         };
@@ -79,6 +92,7 @@ impl Reply {
             (Self::Null, Two) => put_line(output, '$', -1),
             (Self::Null, Three) => put_line(output, '_', ""),
             (Self::ArrayHeader(length), _) => put_line(output, '*', length),
+            (Self::Sequence(items), _) => items.iter().for_each(|item| item.encode(version, output)),
             (Self::Array(items), _) | (Self::Set(items), Two) => aggregate(output, '*', items.len(), items),
             (Self::Set(items), Three) => aggregate(output, '~', items.len(), items),
             (Self::Map(pairs) | Self::Pairs(pairs), Two) => {

@@ -16,6 +16,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, DuplexStream, duplex}
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
+use crate::shared::Endpoints;
 use crate::shared::limits::{
     BODIES_BYTES_MAX, COMMAND_TIMEOUT, HEAD_TIMEOUT, PIPELINE_MAX, TRANSFER_TIMEOUT,
 };
@@ -45,6 +46,10 @@ impl RequestHandler for FakeNode {
                     .unwrap();
                 return receiver;
             }
+            Request::ReportRefusals(_) => {
+                sender.send(Response::RefusalsReported).unwrap();
+                return receiver;
+            }
             Request::Put(PutRequest { key, mutation: Mutation::Put { .. }, .. }) if key == "down" => {
                 Some(Response::Error(ErrorResponse::unavailable("down")))
             }
@@ -58,7 +63,11 @@ impl RequestHandler for FakeNode {
                 }))
             }
             Request::Get { key, .. } if key != "never" => Some(Response::Get(GetResponse {
-                siblings: vec![WireSibling { dot: (1, 1), value: Bytes::from_static(&[0; 1 << 20]) }],
+                siblings: vec![WireSibling {
+                    dot: (1, 1),
+                    written_at_ms: 0,
+                    value: Bytes::from_static(&[0; 1 << 20]),
+                }],
                 ..GetResponse::default()
             })),
             _ => None,
@@ -83,17 +92,18 @@ impl TestConnection {
     fn open(needs_token: bool) -> Self {
         let node = Arc::new(FakeNode::default());
         let started_at = Instant::now();
-        let settings = GatewaySettings {
-            client: Client::in_process(node.clone()),
-            register_client: Client::in_process(node.clone()),
-            allowed_hosts: Vec::new(),
-            connections_max: 512,
-            is_embedded: false,
-            authorizer: Authorizer::new(move || started_at.elapsed()),
-        };
+        let settings = GatewaySettings::new(
+            Client::in_process(node.clone()),
+            Authorizer::new(move || started_at.elapsed()),
+        );
         let gateway = GatewayState::new(settings, GatewayMetrics::default(), needs_token);
         let (client, server) = duplex(8192);
-        tokio::spawn(super::serve(gateway.clone(), Arc::default(), [127, 0, 0, 1].into(), Box::new(server)));
+        tokio::spawn(super::serve(
+            gateway.clone(),
+            super::RespState::start(&gateway),
+            Endpoints::IN_MEMORY,
+            Box::new(server),
+        ));
         Self { node, gateway, stream: BufReader::new(client) }
     }
 
@@ -123,6 +133,16 @@ async fn commands_overlap_unless_they_share_a_key() {
         ("SET a 1; SET a 2; SET b 1; SET b 2;", "+OK +OK +OK +OK", 2),
         ("SET a 1; MSET a 2 b 2 a 3; SET b 3;", "+OK +OK +OK", 3),
         ("SET a 1; MULTI; SET b 1; SET c 1; EXEC;", "+OK +OK +QUEUED +QUEUED *2 +OK +OK", 3),
+        (
+            "MULTI; SET a 1; SET b 1; SET a 2; SET c 1; EXEC;",
+            "+OK +QUEUED +QUEUED +QUEUED +QUEUED *4 +OK +OK +OK +OK",
+            2,
+        ),
+        (
+            "MULTI; SET down 1; MSET down 2 a 1; SET a 2; EXEC;",
+            "+OK +QUEUED +QUEUED +QUEUED *3 -TRYAGAIN -UNKNOWN +OK",
+            1,
+        ),
         ("AUTH quorum+ordered x; SET a 1; MSET b 1 c 1;", "+OK +OK +OK", 3),
     ] {
         assert_eq!(connection.expect(commands, replies).await, rounds * LATENCY, "{commands}");
@@ -154,7 +174,7 @@ async fn transaction_on_one_typed_key_is_one_request() {
     let mut connection = TestConnection::open(false);
     connection.expect("SELECT 1; MULTI; INCR a; EXPIRE a 9; EXEC;", "+OK +OK +QUEUED +QUEUED -UNKNOWN").await;
     connection.expect("MULTI; INCR a; APPEND a b; EXEC;", "+OK +QUEUED -WRONGKIND -EXECABORT").await;
-    connection.expect("SELECT 7; INCR a;", "-ERR -ERR").await;
+    connection.expect("SELECT 17; INCR a;", "-ERR -ERR").await;
     assert_eq!(connection.node.requests.lock().len(), 1);
 }
 
@@ -190,7 +210,7 @@ async fn client_without_a_token_gets_little_time_and_memory() {
     let mut connection = TestConnection::open(true);
     connection.expect("GET a; PING; INFO; HELLO 3; SELECT 0; MULTI; RESET;", &"-NOAUTH ".repeat(7)).await;
     assert_eq!(connection.expect("AUTH x; GET a;", "-WRONGPASS -NOAUTH closed").await, HEAD_TIMEOUT);
-    assert!(TestConnection::open(true).expect("*1;$5000;", "-ERR closed").await.is_zero());
+    assert!(TestConnection::open(true).expect("*1;$5000;", "-REFUSED closed").await.is_zero());
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,6 +1,7 @@
 //! The commands between `MULTI` and `EXEC`, and the choice of how to execute them.
 
-use chinwag_client::admin::BucketKind;
+use std::collections::BTreeMap;
+
 use chinwag_client::typed::OPERATIONS_MAX;
 
 use super::commands::{CommandSpec, DataCommand};
@@ -18,8 +19,9 @@ pub(super) struct Transaction {
 pub(super) enum TransactionPlan {
     /// One request for a single key.
     Atomic(DataCommand),
-    /// One command after another. Other clients can see the intermediate states.
-    Batch(Vec<DataCommand>),
+    /// The number of commands, and the parts to run one after another. Each key changes atomically, but other
+    /// clients can see some keys changed before others.
+    Parts(usize, Vec<DataCommand>),
 }
 
 impl Transaction {
@@ -53,24 +55,46 @@ impl Transaction {
         let commands =
             self.commands.drain(..).map(|(spec, command)| spec.check(&command, database).map(|()| command));
         let commands: Vec<_> = commands.collect::<CommandResult<_>>()?;
-        let keys = Vec::from_iter(commands.iter().flat_map(DataCommand::operations).map(|(key, _)| key));
-        let has_several_keys = keys.windows(2).any(|pair| pair[0] != pair[1])
-            || commands.iter().any(|command| matches!(command, DataCommand::Keyspace(_)));
-        match (database.kind, has_several_keys, keys.first()) {
-            (BucketKind::Register, true, _) => Err(CommandError::new(
-                ErrorPrefix::CrossSlot,
-                "a transaction on registers can use only one key",
-            )
-            .with_hint("send the commands as a pipeline without MULTI")),
-            (BucketKind::Lww, ..) | (_, true, _) | (.., None) => Ok(TransactionPlan::Batch(commands)),
-            _ if keys.len() > OPERATIONS_MAX => {
-                let message = format!(
-                    "the transaction has {} operations on one key, and the limit is {OPERATIONS_MAX}",
-                    keys.len()
-                );
-                Err(CommandError::invalid(message).with_hint("send the commands as a pipeline without MULTI"))
-            }
-            (_, false, Some(&key)) => Ok(TransactionPlan::Atomic(DataCommand::Atomic(key.clone(), commands))),
+        let mut counts = BTreeMap::<_, usize>::new();
+        for (key, _) in commands.iter().flat_map(DataCommand::operations) {
+            *counts.entry(key).or_default() += 1;
         }
+        if let Some(count) = counts.values().find(|&&count| count > OPERATIONS_MAX) {
+            let message = format!(
+                "the transaction has {count} operations on one key, and the limit is {OPERATIONS_MAX}"
+            );
+            return Err(
+                CommandError::refused(message).with_hint("send the commands as a pipeline without MULTI")
+            );
+        }
+        if counts.len() == 1 && !commands.iter().any(is_listing) {
+            return Ok(TransactionPlan::Atomic(DataCommand::Transaction(commands)));
+        }
+        Ok(TransactionPlan::Parts(commands.len(), split(commands)))
     }
+}
+
+fn is_listing(command: &DataCommand) -> bool {
+    matches!(command, DataCommand::Keyspace(_))
+}
+
+/// Splits a transaction into the shortest parts that have no key in common, so that the order of its keys is kept
+/// wherever atomicity allows. A listing or a flush concerns all keys, and ends the part before it.
+fn split(commands: Vec<DataCommand>) -> Vec<DataCommand> {
+    let mut last_uses = BTreeMap::new();
+    for (index, command) in commands.iter().enumerate() {
+        last_uses.extend(command.keys().into_iter().map(|key| (key, index)));
+    }
+    let mut parts = Vec::new();
+    let mut part = Vec::new();
+    let mut part_end = 0;
+    for (index, command) in commands.into_iter().enumerate() {
+        if !part.is_empty() && (index > part_end || is_listing(&command)) {
+            parts.push(DataCommand::TransactionPart(std::mem::take(&mut part)));
+        }
+        part_end = command.keys().iter().map(|key| last_uses[key]).fold(part_end, usize::max);
+        if is_listing(&command) { parts.push(command) } else { part.push(command) }
+    }
+    parts.extend((!part.is_empty()).then_some(DataCommand::TransactionPart(part)));
+    parts
 }

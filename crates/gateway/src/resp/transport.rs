@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::backend::Backend;
 use super::commands::DataCommand;
 use super::error::CommandError;
-use super::parser::{CommandParser, RawCommand};
+use super::parser::{CommandParser, ProtocolError, RawCommand};
 use super::pipeline::Pipeline;
 use super::reply::{Reply, RespVersion};
 use crate::shared::ByteStream;
@@ -85,7 +85,10 @@ impl RespTransport {
         limit: usize,
         closing: &mut BoxFuture<'static, ()>,
     ) -> Result<Option<RawCommand>, CommandError> {
-        let protocol_error = |error| CommandError::invalid(error).context("Protocol error");
+        let protocol_error = |error| match error {
+            ProtocolError::TooLarge(_) => CommandError::refused(error),
+            _ => CommandError::invalid(error).context("Protocol error"),
+        };
         let mut deadline = None;
         while !self.output.is_broken {
             if let Some(command) =
@@ -206,8 +209,10 @@ impl RespTransport {
     }
 
     fn encode(&mut self, reply: &Reply) {
-        if let Reply::Error(error) = reply {
-            self.gateway.metrics.resp_errors.increment(error.prefix.name());
+        match reply {
+            Reply::Sequence(replies) => return replies.iter().for_each(|reply| self.encode(reply)),
+            Reply::Error(error) => self.gateway.metrics.resp_errors.increment(error.prefix.name()),
+            _ => {}
         }
         if !self.output.is_broken {
             reply.encode(self.version, &mut self.output.buffer);

@@ -27,6 +27,9 @@ chinwag_protocol::describe_metrics! {
         "Supported Redis commands received, by name.";
     RESP_ERRORS = Counter("chinwag_resp_errors_total", ["code"]),
         "Error replies to Redis commands, by their first word, such as TRYAGAIN or UNKNOWN.";
+    RESP_REFUSED = Counter("chinwag_resp_refused_commands_total", ["command"]),
+        "Redis commands that Redis would run but chinwag refused, by name. Some libraries hide a refusal, and \
+         continue with wrong results.";
     RESP_COMMAND_DURATION = Histogram("chinwag_resp_command_duration_seconds", []),
         "Latency of the Redis commands that use keys, from entering the pipeline to producing the reply.";
     RESP_CONNECTIONS = Gauge("chinwag_resp_connections", []),
@@ -50,6 +53,10 @@ impl LabeledCounter {
         *self.0.lock().entry(value).or_default() += 1;
     }
 
+    pub(crate) fn counts(&self) -> BTreeMap<&'static str, u64> {
+        self.0.lock().clone()
+    }
+
     fn samples(&self, label: &str) -> Vec<MetricSample> {
         self.0.lock().iter().map(|(value, count)| sample(&[(label, value)], *count)).collect()
     }
@@ -64,6 +71,7 @@ pub(crate) struct GatewayMetrics {
     resp_connections: ConnectionCounts,
     pub(crate) resp_commands: LabeledCounter,
     pub(crate) resp_errors: LabeledCounter,
+    pub(crate) resp_refused: LabeledCounter,
     pub(crate) resp_duration: Histogram,
 }
 
@@ -106,6 +114,7 @@ impl GatewayMetrics {
                 .with_samples(Vec::from_iter(certificate_expires.map(|expires| sample(&[], expires)))),
             RESP_COMMANDS.with_samples(self.resp_commands.samples("command")),
             RESP_ERRORS.with_samples(self.resp_errors.samples("code")),
+            RESP_REFUSED.with_samples(self.resp_refused.samples("command")),
             RESP_COMMAND_DURATION.with_samples(Vec::from_iter(self.resp_duration.samples(&[]))),
             RESP_CONNECTIONS.with_value(self.resp_connections.open.load(Relaxed)),
             RESP_CONNECTIONS_REJECTED.with_value(self.resp_connections.rejected.load(Relaxed)),

@@ -36,7 +36,10 @@ pub(crate) struct GatewayState {
     pub(crate) metrics: GatewayMetrics,
     /// A cache of bucket kinds, each with the time at which it was fetched.
     kinds: Mutex<BTreeMap<String, (BucketKind, Instant)>>,
+    /// Canceled when the gateway begins to shut down.
     pub(crate) stop: CancellationToken,
+    /// Canceled when all connections must close at once.
+    pub(crate) abort: CancellationToken,
     pub(crate) tasks: TaskTracker,
 }
 
@@ -51,8 +54,14 @@ impl GatewayState {
             metrics,
             kinds: Mutex::default(),
             stop: CancellationToken::new(),
+            abort: CancellationToken::new(),
             tasks: TaskTracker::new(),
         })
+    }
+
+    /// Runs `work` in a task of its own, until it ends or the gateway stops.
+    pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(self.stop.clone().run_until_cancelled_owned(work));
     }
 
     /// Returns the principal of the client at `remote`, which has sent `token`. Logs a denial.

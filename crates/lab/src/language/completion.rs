@@ -14,7 +14,9 @@ impl Parser {
         let partial = &line[before.len()..];
         let words = shlex::split(before).unwrap_or_default();
         let names = |follows_client| {
-            owned(table::commands().filter(|it| it.follows_client() == follows_client).map(|it| it.name))
+            owned(
+                self.dialect.commands().filter(|it| it.follows_client() == follows_client).map(|it| it.name),
+            )
         };
         let has_client = words.first().is_some_and(|first| self.clients.contains(first));
         let mut candidates = match words.get(usize::from(has_client)) {

@@ -3,7 +3,7 @@
 use super::SyntaxError;
 use super::arguments::Parsed;
 use super::options::{OptionHelp, REQUEST_OPTIONS};
-use super::table::{self, CONDITIONS, CommandHelp, GROUPS};
+use super::table::{self, CONDITIONS, CommandHelp, Dialect, GROUPS};
 use crate::failure::FailureCode;
 use crate::text::{join, wrap};
 
@@ -44,9 +44,9 @@ pub(super) fn topics() -> impl Iterator<Item = &'static str> {
 }
 
 /// Returns the help on `topic`, or the overview.
-pub(super) fn help(topic: Option<&str>) -> Parsed<String> {
+pub(super) fn help(topic: Option<&str>, dialect: Dialect) -> Parsed<String> {
     match topic {
-        None => Ok(overview()),
+        None => Ok(overview(dialect)),
         Some("syntax") => Ok(join(SYNTAX.iter().map(|paragraph| wrap(paragraph, "")), "\n")),
         Some("terms") => Ok(TERMS.iter().map(|(term, meaning)| definition(term, meaning)).collect()),
         Some("errors") => Ok(FailureCode::ALL.map(|code| definition(code.name(), code.meaning())).concat()),
@@ -62,11 +62,18 @@ pub(super) fn help(topic: Option<&str>) -> Parsed<String> {
     }
 }
 
-fn overview() -> String {
+fn overview(dialect: Dialect) -> String {
     let mut text = String::new();
-    for (heading, commands) in GROUPS {
+    for (heading, commands) in GROUPS.iter().filter(|(_, commands)| commands.iter().any(|it| dialect.has(it)))
+    {
         text += &format!("{heading}:\n");
-        text.extend(commands.iter().map(|command| format!("  {:<29}{}\n", command.usage, command.summary)));
+        let commands = commands.iter().filter(|command| dialect.has(command));
+        text.extend(commands.map(|command| format!("  {:<29}{}\n", command.usage, command.summary)));
+    }
+    if dialect == Dialect::Dev {
+        return text
+            + "\nThe nodes are a, b and c.\nA LINK is `a b` for both directions, or `a -> b` for one.\n\
+            `help COMMAND` shows a command's options.";
     }
     format!(
         "{text}\nExample:\n{}\nA LINK is `a b` for both directions, or `a -> b` for one.\n\

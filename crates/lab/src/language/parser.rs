@@ -18,7 +18,7 @@ use super::command::{
     MessageFilter, NetworkCommand, NodeSpec, OperatorCommand, ProcessCommand, RequestSettings, Statement,
     TimeCommand,
 };
-use super::table::{self, CommandHelp};
+use super::table::{self, CommandHelp, Dialect};
 use super::{SyntaxError, help};
 use crate::failure::FailureCode;
 use crate::messages::MessageTopic;
@@ -38,6 +38,7 @@ pub(super) const MEMBER_STATES: [MemberState; 4] =
 /// Parses the lines of one script or prompt, in order.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Parser {
+    pub(super) dialect: Dialect,
     pub(super) nodes: BTreeSet<String>,
     pub(super) clients: BTreeSet<String>,
     /// The keys that were written, for completion.
@@ -45,6 +46,15 @@ pub(crate) struct Parser {
 }
 
 impl Parser {
+    /// Parses a valid `cluster` command. Returns a parser that accepts only the commands of `chinwag dev`.
+    pub(crate) fn for_dev_cluster(line: &str) -> (Self, ClusterSpec) {
+        let mut parser = Self::default();
+        let Ok(Some(Statement::Cluster(spec))) = parser.parse(line) else {
+            unreachable!("`{line}` is valid")
+        };
+        (Self { dialect: Dialect::Dev, ..parser }, spec)
+    }
+
     /// Parses a line. Returns `None` for a blank line, a comment or recorded output. After an error, the
     /// parser is unchanged.
     pub(crate) fn parse(&mut self, line: &str) -> Parsed<Option<Statement>> {
@@ -80,6 +90,10 @@ impl Parser {
                 .ok_or_else(|| SyntaxError::unknown("client command", &word, names()).or_hint(hint));
         }
         match table::find(first) {
+            Some(command) if !self.dialect.has(command) => Err(SyntaxError::new(format!(
+                "`{first}` works only in `chinwag lab`"
+            ))
+            .or_hint("`help` lists the commands; read and write keys over HTTP or the Redis protocol")),
             Some(command) if command.follows_client() => {
                 Err(SyntaxError::new(format!("`{first}` must follow a client's name")).or_hint(format!(
                     "create a client with `client x at NODE`, then write `{}`",
@@ -87,7 +101,9 @@ impl Parser {
                 )))
             }
             Some(command) => Ok(command),
-            None if rest.front().is_some_and(|word| client_command(word).is_some()) => {
+            None if self.dialect == Dialect::Lab
+                && rest.front().is_some_and(|word| client_command(word).is_some()) =>
+            {
                 Err(if self.nodes.contains(first) {
                     SyntaxError::new(format!("`{first}` is a node, and only clients send requests"))
                         .or_hint(format!("create a client with `client x at {first}`"))
@@ -96,18 +112,21 @@ impl Parser {
                         .or_hint(format!("create the client with `client {first} at NODE`"))
                 })
             }
-            None => Err(SyntaxError::unknown("command", first, table::commands().map(|it| it.name))
+            None => Err(SyntaxError::unknown("command", first, self.dialect.commands().map(|it| it.name))
                 .or_hint("`help` lists the commands")),
         }
     }
 
     fn statement(&mut self, first: String, arguments: &mut Arguments) -> Parsed<Statement> {
         match arguments.command.name {
-            "help" => help::help(arguments.optional().as_deref()).map(Statement::Help),
-            name @ ("lesson" | "save" | "quit") => {
-                Err(SyntaxError::new(format!("`{name}` works only at the prompt"))
-                    .or_hint("run `chinwag lab` in a terminal"))
-            }
+            "help" => help::help(arguments.optional().as_deref(), self.dialect).map(Statement::Help),
+            name @ ("lesson" | "save" | "quit") => Err(SyntaxError::new(format!(
+                "`{name}` works only at the prompt"
+            ))
+            .or_hint(match self.dialect {
+                Dialect::Lab => "run `chinwag lab` in a terminal",
+                Dialect::Dev => "send SIGTERM to stop the cluster",
+            })),
             "cluster" => self.cluster(arguments).map(Statement::Cluster),
             _ if self.nodes.is_empty() => Err(SyntaxError::new("there is no cluster yet")
                 .or_hint("create one first, for example with `cluster a b c`")),

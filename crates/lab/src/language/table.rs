@@ -35,6 +35,45 @@ pub(super) fn commands() -> impl Iterator<Item = &'static CommandHelp> {
     GROUPS.iter().flat_map(|(_, commands)| *commands)
 }
 
+/// The commands that work on the live cluster of `chinwag dev`, whose clients are applications.
+const DEV_COMMANDS: [&str; 17] = [
+    "kill",
+    "restart",
+    "bucket",
+    "partition",
+    "heal",
+    "cut",
+    "restore",
+    "latency",
+    "loss",
+    "settle",
+    "status",
+    "store",
+    "versions",
+    "members",
+    "hints",
+    "help",
+    "quit",
+];
+
+/// The set of commands that a parser accepts.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Dialect {
+    #[default]
+    Lab,
+    Dev,
+}
+
+impl Dialect {
+    pub(super) fn has(self, command: &CommandHelp) -> bool {
+        self == Self::Lab || DEV_COMMANDS.contains(&command.name)
+    }
+
+    pub(super) fn commands(self) -> impl Iterator<Item = &'static CommandHelp> {
+        commands().filter(move |command| self.has(command))
+    }
+}
+
 pub(super) fn find(name: &str) -> Option<&'static CommandHelp> {
     commands().find(|command| command.name == name)
 }
@@ -371,9 +410,10 @@ const TIME: &[CommandHelp] = &[
         details: "Lets time pass until the replicas have the same values and all deliverable hints are \
                   delivered. If the network is split, the replicas need to agree only within each group of \
                   connected nodes. Nodes count as connected even if they reach each other only through other \
-                  nodes. If all links within a group work, the command also waits for failure detection and \
-                  ring changes to finish. The command does not restore any links, and treats a link under \
-                  `hold` as cut. If the time limit expires, the command reports what still differs.",
+                  nodes. If all links within a group work, the command also waits for ring changes and, \
+                  except in `chinwag dev`, for failure detection. The command does not restore any \
+                  links, and treats a link under `hold` as cut. If the time limit expires, the command reports \
+                  what still differs.",
         option_sets: &[LIMIT],
         example: "settle",
     },
@@ -554,7 +594,7 @@ const AT_THE_PROMPT: &[CommandHelp] = &[
     CommandHelp {
         name: "quit",
         usage: "quit",
-        summary: "Leave the lab",
+        summary: "End the session",
         details: "You can also press Ctrl-D.",
         option_sets: &[],
         example: "quit",

@@ -1,6 +1,7 @@
 //! Tests of the parser, the help and completion.
 
 use super::help::{FIRST_SCRIPT, help, topics};
+use super::table::Dialect;
 use super::{Parser, table};
 
 fn parser() -> Parser {
@@ -81,8 +82,9 @@ fn completion_follows_the_usage() {
 
 #[test]
 fn help_fits_in_80_columns() {
-    for topic in topics().map(Some).chain([None]) {
-        for line in help(topic).unwrap().lines() {
+    let lab = topics().map(|topic| (Some(topic), Dialect::Lab));
+    for (topic, dialect) in lab.chain([(None, Dialect::Lab), (None, Dialect::Dev)]) {
+        for line in help(topic, dialect).unwrap().lines() {
             assert!(line.len() <= 80, "{line}");
         }
     }

@@ -121,6 +121,7 @@ fn peer_request(request: PeerRequest, names: &Names) -> (MessageTopic, String) {
         PeerRequest::CheckWritable
         | PeerRequest::StorageUsage
         | PeerRequest::Staleness
+        | PeerRequest::RespReport
         | PeerRequest::Settings => (Cluster, "request the node's status".to_owned()),
         PeerRequest::AccessPolicy { .. } => (Cluster, "exchange roles and credentials".to_owned()),
     }
@@ -185,6 +186,7 @@ fn peer_response(response: PeerResponse, names: &Names) -> String {
         PeerResponse::StorageUsage(_)
         | PeerResponse::Staleness(_)
         | PeerResponse::Settings(_)
+        | PeerResponse::RespReport(_)
         | PeerResponse::AccessPolicy(_) => "report the node's status".to_owned(),
     }
 }

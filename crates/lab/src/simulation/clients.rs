@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use chinwag_client::typed::Expiry;
 use chinwag_client::typed::TypedOp;
 use chinwag_client::{
     Client, Consistency, Context, Expectation, Guarantees, Session, SessionToken, TIMEOUT_DEFAULT,
@@ -228,18 +229,17 @@ impl KeyRequest {
             (KeyOperation::Put { value, is_blind, ttl }, false) => {
                 self.write(Some(value), self.context.clone().filter(|_| !is_blind), ttl).await
             }
-            (KeyOperation::Put { ttl: Some(_), .. }, true) => {
-                Err(FailureCode::Invalid.because("registers cannot expire"))
+            (KeyOperation::Put { value, ttl, .. }, true) => {
+                self.change_register(Some(value), None, ttl).await
             }
-            (KeyOperation::Put { value, .. }, true) => self.change_register(Some(value), None).await,
             (KeyOperation::Delete, false) => self.write(None, self.context.clone(), None).await,
-            (KeyOperation::Delete, true) => self.change_register(None, None).await,
+            (KeyOperation::Delete, true) => self.change_register(None, None, None).await,
             (KeyOperation::Cas { .. }, false) => Err(FailureCode::Invalid
                 .because(format!("`cas` needs a register, but the bucket's kind is {}", self.kind))
                 .with_hint("create the cluster or a bucket with `kind=register`")),
             (KeyOperation::Cas { expected, value }, true) => {
                 let expectation = expected.map_or(Expectation::Absent, |old| Expectation::Value(old.into()));
-                self.change_register(Some(value), Some(expectation)).await
+                self.change_register(Some(value), Some(expectation), None).await
             }
             (KeyOperation::Typed(operation), _) => self.apply(operation).await,
             (KeyOperation::List, _) => self.list().await,
@@ -334,6 +334,7 @@ impl KeyRequest {
         &mut self,
         value: Option<String>,
         expectation: Option<Expectation>,
+        ttl: Option<Duration>,
     ) -> Result<Reply, Failure> {
         let key = self.key.clone();
         let mut change = match (&mut self.session, value) {
@@ -345,6 +346,7 @@ impl KeyRequest {
         if let Some(expectation) = expectation {
             change = change.expecting(expectation);
         }
+        let change = change.expiry(ttl.map_or(Expiry::Never, Expiry::After));
         change.await.map_err(|error| Failure::of_register(&self.name, error))?;
         Ok(Reply::Done("ok".to_owned()))
     }

@@ -51,10 +51,12 @@ impl Simulation {
     fn stores(&self, nodes: &[String]) -> Result<String, Failure> {
         let mut text = String::new();
         for name in nodes {
-            let keys = self.contents(name)?.keys.into_iter().map(|(key, stored)| (key, stored.values()));
-            let lines = keys
-                .filter(|(_, values)| !values.is_empty())
-                .map(|(key, values)| key_values(&key, &values) + "\n");
+            let keys =
+                self.contents(name)?.keys.into_iter().filter(|(_, stored)| !stored.values().is_empty());
+            let lines = keys.map(|(key, stored)| {
+                let note = if stored.conflicting_deletes.is_empty() { "" } else { " (concurrently deleted)" };
+                format!("{}{note}\n", key_values(&key, &stored.values()))
+            });
             text +=
                 &textwrap::indent(&or_else(lines.collect(), "no keys\n"), &format!("{}: ", self.label(name)));
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use chinwag_fuzz_net::ClockOffset;
 use chinwag_node::membership::{N_MAX, ReplicationFactor, Tokens};
-use chinwag_node::{Bucket, Buckets, Config, Node, ReadPolicy, buckets};
+use chinwag_node::{Bucket, Buckets, Config, Environment, Node, ReadPolicy, buckets};
 use futures_util::FutureExt as _;
 use serde::Serialize;
 
@@ -131,7 +131,10 @@ impl Simulation {
         self.nodes.get_mut(name).expect("the parser has checked the name")
     }
 
-    pub(super) async fn start_initial_nodes(&mut self) -> Result<(), Failure> {
+    pub(super) async fn start_initial_nodes(
+        &mut self,
+        configure: impl Fn(&mut Config),
+    ) -> Result<(), Failure> {
         let specs = self.spec.nodes.clone();
         let preset = self.spec.preset;
         for spec in &specs {
@@ -142,6 +145,7 @@ impl Simulation {
             };
             config.initial_zones =
                 specs.iter().filter_map(|it| Some((it.name.clone(), it.zone.clone()?))).collect();
+            configure(config);
         }
         for spec in &specs {
             self.start_process(spec.name.as_str()).await?;
@@ -184,10 +188,20 @@ impl Simulation {
         }
         let seeds =
             self.present_nodes().filter(|peer| *peer != name).map(|peer| self.nodes[peer].config.listen);
-        let config = Config { seeds: seeds.collect(), ..self.nodes[name].config.clone() };
-        let tap = Arc::new(NodeTap { node: name.to_owned(), traffic: self.traffic.clone() });
-        let node = self.cluster.start_with(config, |environment| environment.message_tap = Some(tap)).await?;
-        let process = Process::new(name, node);
+        // A live node has no port before its first start.
+        let seeds = seeds.filter(|address| address.port() != 0).collect();
+        let config = Config { seeds, ..self.nodes[name].config.clone() };
+        // The log of a live cluster's messages would grow for as long as an application uses the cluster.
+        let tap = self
+            .cluster
+            .testbed()
+            .is_simulated()
+            .then(|| NodeTap { node: name.to_owned(), traffic: self.traffic.clone() });
+        let customize =
+            |environment: &mut Environment| environment.message_tap = tap.map(|tap| Arc::new(tap) as _);
+        let node = self.cluster.start_with(config, customize).await?;
+        let (process, address) = (Process::new(name, node), node.address());
+        self.node_mut(name).config.listen = address;
         self.node_mut(name).lifecycle = Lifecycle::Started(Arc::new(process));
         Ok(())
     }
@@ -211,6 +225,15 @@ impl Simulation {
         peers.all(|(peer_name, peer)| {
             node.knows_cluster_time() && self.has_contact(node, peer_name) && self.has_contact(peer, name)
         })
+    }
+
+    pub(crate) async fn kill_all(mut self) {
+        // The records of the running nodes refer to their sockets.
+        let names = Vec::from_iter(std::mem::take(&mut self.nodes).into_keys());
+        for name in names {
+            // A node that is not running needs no kill.
+            self.cluster.kill(&name).await.ok();
+        }
     }
 
     /// Kills the node `name` if it is running.

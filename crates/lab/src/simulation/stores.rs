@@ -31,6 +31,9 @@ pub struct KeySnapshot {
     /// The value that the versions of a typed key add up to.
     #[serde(skip)]
     typed_value: Option<String>,
+    /// The dots of the tombstones that are siblings of a value.
+    #[serde(skip)]
+    pub(super) conflicting_deletes: Vec<String>,
     #[serde(skip)]
     pub(super) is_register: bool,
     #[serde(skip)]
@@ -50,6 +53,13 @@ pub struct VersionSnapshot {
 }
 
 impl KeySnapshot {
+    /// Returns the values, and the deletes that conflict with them.
+    fn visible_versions(&self) -> Vec<&VersionSnapshot> {
+        let is_visible =
+            |it: &&VersionSnapshot| it.value.is_some() || self.conflicting_deletes.contains(&it.version);
+        self.versions.iter().filter(is_visible).collect()
+    }
+
     pub(super) fn values(&self) -> Vec<String> {
         match &self.typed_value {
             Some(value) => vec![value.clone()],
@@ -115,7 +125,7 @@ impl StoreReader<'_> {
 
     fn key(&self, key: &StoreKey, state: &KeyState) -> KeySnapshot {
         let is_live = state.dead_since_ms().is_none_or(|since_ms| self.now_ms < since_ms);
-        let mut versions = Vec::from_iter(state.siblings().iter().map(|sibling| VersionSnapshot {
+        let mut versions = Vec::from_iter(state.distinct_siblings().map(|sibling| VersionSnapshot {
             value: stored_value(&sibling.content, self.now_ms).filter(|_| is_live),
             version: self.names.dot(sibling.dot),
         }));
@@ -127,6 +137,10 @@ impl StoreReader<'_> {
             versions,
             version_vector: self.names.version_vector(state.context()),
             typed_value: typed_key_value(&TypedKey::at(state, self.now_ms)).as_ref().map(typed_value),
+            conflicting_deletes: state
+                .conflicting_deletes(self.now_ms)
+                .map(|it| self.names.dot(it.dot))
+                .collect(),
             is_register: false,
             group,
             hash: Some(self.store.entry_hash(key, state).0),
@@ -149,6 +163,7 @@ impl StoreReader<'_> {
                     }],
                     version_vector: String::new(),
                     typed_value: None,
+                    conflicting_deletes: Vec::new(),
                     is_register: true,
                     group,
                     hash: None,
@@ -193,7 +208,7 @@ impl Simulation {
     }
 
     /// Describes the first selected key whose replicas among `nodes` have different values. A tombstone equals
-    /// an absent key, because replicas purge tombstones at different times.
+    /// an absent key, because replicas purge tombstones at different times. It counts if it conflicts with a value.
     pub(super) fn difference(
         &self,
         nodes: &BTreeSet<&String>,
@@ -207,8 +222,7 @@ impl Simulation {
         for (key, group) in BTreeMap::from_iter(selected.map(|it| (&it.key, it.group))) {
             let replicas =
                 stores.iter().filter(|(name, _)| self.replicates(name, group)).map(|(name, keys)| {
-                    let versions = keys.get(key).into_iter().flat_map(|stored| &stored.versions);
-                    (name, Vec::from_iter(versions.filter(|version| version.value.is_some())))
+                    (name, keys.get(key).map(KeySnapshot::visible_versions).unwrap_or_default())
                 });
             let replicas = Vec::from_iter(replicas);
             if replicas.iter().any(|(_, versions)| *versions != replicas[0].1) {

@@ -1,32 +1,19 @@
 //! The HTTP server of the live page. A lab cannot run within another runtime, so a second thread serves the
 //! connections and passes each request to the thread that owns the lab.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::time::Duration;
 
-use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use hyper::body::Incoming;
-use hyper::http::uri::Authority;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper::{Method, Request, Response, StatusCode, header};
-use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::net::{TcpListener, TcpStream};
+use hyper::{Method, Request, StatusCode, header};
+use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{sleep, timeout};
 
 use super::api::{PageBackend, PageRequest};
 use super::page;
 use super::recording::LabRecording;
-
-const BODY_BYTES_MAX: usize = 64 << 10;
-/// How long a client may take to send the head of a request, and again to send the body.
-const READ_TIMEOUT: Duration = Duration::from_secs(30);
-/// The delay after `accept` fails, for example for lack of file descriptors.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+use crate::http::{self, HttpError, HttpResult, header_text, read_body, response};
 
 /// The channel to the lab's thread, for requests and the senders of their responses.
 type BackendSender = mpsc::Sender<(PageRequest, oneshot::Sender<String>)>;
@@ -44,37 +31,6 @@ pub struct LabServer {
     listener: TcpListener,
     address: SocketAddr,
     runtime: Runtime,
-}
-
-#[derive(Debug, thiserror::Error)]
-enum HttpError {
-    #[error("the Host header must name 127.0.0.1 or localhost")]
-    ForeignHost,
-    #[error("the Origin header must name the lab's own page")]
-    ForeignOrigin,
-    #[error("the lab serves only GET / and POST /api")]
-    NotFound,
-    #[error("the request is larger than {BODY_BYTES_MAX} bytes")]
-    TooLarge,
-    #[error("the request's body did not arrive completely")]
-    IncompleteBody,
-    #[error("invalid request: {0}")]
-    InvalidBody(#[from] serde_json::Error),
-    #[error("the lab has stopped")]
-    Stopped,
-}
-
-impl HttpError {
-    fn into_response(self) -> Response<String> {
-        let status = match self {
-            Self::ForeignHost | Self::ForeignOrigin => StatusCode::FORBIDDEN,
-            Self::NotFound => StatusCode::NOT_FOUND,
-            Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-            Self::IncompleteBody | Self::InvalidBody(_) => StatusCode::BAD_REQUEST,
-            Self::Stopped => StatusCode::SERVICE_UNAVAILABLE,
-        };
-        response(status, "text/plain; charset=utf-8", self.to_string())
-    }
 }
 
 impl LabServer {
@@ -102,7 +58,8 @@ impl LabServer {
     /// Panics if called within a tokio runtime.
     pub fn serve(self, recording: LabRecording) {
         let (sender, mut requests) = mpsc::channel(1);
-        std::thread::spawn(move || self.runtime.block_on(accept(self.listener, sender)));
+        let serving = http::serve(self.listener, move |request| route(request, sender.clone()));
+        std::thread::spawn(move || self.runtime.block_on(serving));
         let mut backend = PageBackend::new(recording);
         while let Some((request, responder)) = requests.blocking_recv() {
             // The tab may have been closed meanwhile.
@@ -111,41 +68,19 @@ impl LabServer {
     }
 }
 
-async fn accept(listener: TcpListener, backend: BackendSender) {
-    loop {
-        match listener.accept().await {
-            Ok((stream, _)) => drop(tokio::spawn(serve_connection(stream, backend.clone()))),
-            Err(_) => sleep(ACCEPT_RETRY_DELAY).await,
-        }
-    }
-}
-
-async fn serve_connection(stream: TcpStream, backend: BackendSender) -> hyper::Result<()> {
-    let service = service_fn(|request| async {
-        Ok::<_, Infallible>(route(request, &backend).await.unwrap_or_else(HttpError::into_response))
-    });
-    http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(READ_TIMEOUT)
-        .serve_connection(TokioIo::new(stream), service)
-        .await
-}
-
-/// Responds to one request. Other websites cannot use the lab: the check of `Host` prevents DNS rebinding, and
-/// the check of `Origin` prevents cross-site requests.
-async fn route(request: Request<Incoming>, backend: &BackendSender) -> Result<Response<String>, HttpError> {
-    let (head, body) = request.into_parts();
-    let header_text = |name| head.headers.get(name)?.to_str().ok();
-    let host = header_text(header::HOST).filter(|host| is_loopback(host)).ok_or(HttpError::ForeignHost)?;
-    match (&head.method, head.uri.path()) {
+/// Responds to one request. The check of `Origin` prevents cross-site requests.
+async fn route(request: Request<Incoming>, backend: BackendSender) -> HttpResult {
+    match (request.method(), request.uri().path()) {
         (&Method::GET | &Method::HEAD, "/") => {
             Ok(response(StatusCode::OK, "text/html; charset=utf-8", page::live()))
         }
         (&Method::POST, "/api") => {
-            if header_text(header::ORIGIN).and_then(|origin| origin.strip_prefix("http://")) != Some(host) {
+            let origin =
+                header_text(&request, header::ORIGIN).and_then(|origin| origin.strip_prefix("http://"));
+            if origin != header_text(&request, header::HOST) {
                 return Err(HttpError::ForeignOrigin);
             }
-            let request = read_request(body).await?;
+            let request = serde_json::from_slice(&read_body(request).await?)?;
             let (responder, json) = oneshot::channel();
             backend.send((request, responder)).await.map_err(|_closed| HttpError::Stopped)?;
             Ok(response(
@@ -154,30 +89,6 @@ async fn route(request: Request<Incoming>, backend: &BackendSender) -> Result<Re
                 json.await.map_err(|_closed| HttpError::Stopped)?,
             ))
         }
-        _ => Err(HttpError::NotFound),
+        _ => Err(HttpError::NotFound("GET / and POST /api")),
     }
-}
-
-/// Returns true if `host` names this machine. Any port is accepted, because an SSH tunnel may change the port.
-fn is_loopback(host: &str) -> bool {
-    host.parse::<Authority>().is_ok_and(|authority| matches!(authority.host(), "127.0.0.1" | "localhost"))
-}
-
-async fn read_request(body: Incoming) -> Result<PageRequest, HttpError> {
-    match timeout(READ_TIMEOUT, Limited::new(body, BODY_BYTES_MAX).collect()).await {
-        Ok(Ok(collected)) => Ok(serde_json::from_slice(&collected.to_bytes())?),
-        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(HttpError::TooLarge),
-        Ok(Err(_)) | Err(_) => Err(HttpError::IncompleteBody),
-    }
-}
-
-fn response(status: StatusCode, content_type: &'static str, body: String) -> Response<String> {
-    Response::builder()
-        .status(status)
-        .header(header::CONTENT_TYPE, content_type)
-        .header(header::CACHE_CONTROL, "no-store")
-        .header(header::X_CONTENT_TYPE_OPTIONS, "nosniff")
-        .header(header::X_FRAME_OPTIONS, "DENY")
-        .body(body)
-        .expect("the headers are valid constants")
 }

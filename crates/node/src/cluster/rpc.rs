@@ -17,7 +17,8 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Peers;
 use super::wire::{
-    AcknowledgementReport, ClockReading, MissedWrites, NodeSettings, PeerRequest, PeerResponse, StorageUsage,
+    AcknowledgementReport, ClockReading, MissedWrites, NodeSettings, PeerRequest, PeerResponse, RespReport,
+    StorageUsage,
 };
 use crate::cluster_time::TimeResponse;
 use crate::transport::data::{CONNECT_TIMEOUT, PeerConnectionError, RawResponseHandler};
@@ -66,6 +67,7 @@ impl RpcError {
             | PeerResponse::StorageUsage(_)
             | PeerResponse::NeedFullState
             | PeerResponse::Settings(_)
+            | PeerResponse::RespReport(_)
             | PeerResponse::Same
             | PeerResponse::AccessPolicy(_)
             | PeerResponse::StateWithClock(..)
@@ -177,6 +179,14 @@ impl Peers {
         )
         .await
         .ok();
+    }
+
+    /// Fetches the state of a peer's Redis front end.
+    pub(crate) async fn resp_report(&self, node: NodeId) -> Result<RespReport, RpcError> {
+        match self.send_and_wait(node, &PeerRequest::RespReport).await? {
+            PeerResponse::RespReport(report) => Ok(report),
+            other => Err(RpcError::from_response(other)),
+        }
     }
 
     /// Fetches a peer's settings.

@@ -97,6 +97,8 @@ pub enum PeerRequest {
     WriteDelta { key: StoreKey, epoch_tag: EpochTag, delta: Box<StateDelta>, trace: Option<u64> },
     /// Requests the node's [settings](NodeSettings).
     Settings,
+    /// Requests the state of the node's Redis front end.
+    RespReport,
     /// Exchanges access policies. The receiver checks that it is `member`.
     AccessPolicy { member: NodeId, message: Box<PolicyExchange> },
     /// Asks a primary of `group` what the sender must know before it reclaims space. The receiver checks that it
@@ -337,6 +339,8 @@ pub enum PeerResponse {
     NeedFullState,
     /// The node's settings.
     Settings(NodeSettings),
+    /// The state of the node's Redis front end.
+    RespReport(RespReport),
     /// The node's access policy, after it has merged the sender's.
     AccessPolicy(Box<PolicyExchange>),
     /// For each key of the request, whether the replica confirms the expiry.
@@ -404,6 +408,15 @@ pub struct NodeSettings {
     /// The fingerprints of the cluster secrets that the node accepts, starting with the one that it presents.
     /// Empty if the node presents a certificate from the operator's authority.
     pub(crate) secrets: Vec<u32>,
+}
+
+/// The state of a node's Redis front end, and of the standalone gateways that report to the node.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct RespReport {
+    /// See [`Config::resp_address`](crate::Config::resp_address).
+    pub(crate) address: Option<String>,
+    /// The number of recent refusals of each Redis command.
+    pub(crate) refusals: BTreeMap<String, u64>,
 }
 
 impl PeerResponse {

@@ -296,11 +296,12 @@ impl Coordinator {
         replicas: Option<Vec<String>>,
         entries: &[Bytes],
     ) -> GetResponse {
-        let VisibleVersions { siblings, tombstones, collection, ttl } = if location.bucket.kind.is_typed() {
-            VisibleVersions::of_typed(state, now_ms, entries)
-        } else {
-            VisibleVersions::of(state, now_ms)
-        };
+        let VisibleVersions { siblings, conflicting_deletes, tombstones, collection, ttl } =
+            if location.bucket.kind.is_typed() {
+                VisibleVersions::of_typed(state, now_ms, entries)
+            } else {
+                VisibleVersions::of(state, now_ms)
+            };
         let context = self.seal_read_context(location, state, now_ms);
         let metadata = replicas.map(|replicas| {
             let beyond = seen.runs().filter(|(first, _)| first.seq > 1);
@@ -313,7 +314,15 @@ impl Coordinator {
                 replicas,
             }
         });
-        GetResponse { siblings, context, metadata, collection, ttl, ..GetResponse::default() }
+        GetResponse {
+            siblings,
+            conflicting_deletes,
+            context,
+            metadata,
+            collection,
+            ttl,
+            ..GetResponse::default()
+        }
     }
 }
 
@@ -321,6 +330,7 @@ impl Coordinator {
 #[derive(Default)]
 struct VisibleVersions {
     siblings: Vec<WireSibling>,
+    conflicting_deletes: Vec<(WireDot, u64)>,
     tombstones: Vec<WireDot>,
     collection: Option<TypedValue>,
     ttl: Option<Ttl>,
@@ -329,13 +339,14 @@ struct VisibleVersions {
 impl VisibleVersions {
     fn of(state: &KeyState, now_ms: u64) -> Self {
         let mut visible = Self::default();
-        for sibling in state.siblings() {
-            let dot = wire_dot(sibling);
+        for sibling in state.distinct_siblings() {
             match sibling.content.value_at(now_ms) {
-                Some(value) => visible.siblings.push(WireSibling { dot, value: value.clone() }),
-                None => visible.tombstones.push(dot),
+                Some(value) => visible.siblings.push(wire_sibling(sibling, value.clone())),
+                None => visible.tombstones.push(wire_dot(sibling)),
             }
         }
+        let deletes = state.conflicting_deletes(now_ms);
+        visible.conflicting_deletes = deletes.map(|it| (wire_dot(it), it.written.millis())).collect();
         visible.ttl = state.dead_since_ms().and_then(|time_ms| Ttl::at(now_ms, time_ms));
         visible
     }
@@ -352,7 +363,7 @@ impl VisibleVersions {
                 let elements =
                     state.siblings().iter().filter(|sibling| sibling.content != Content::Tombstone);
                 let latest = elements.max_by_key(|sibling| sibling.written);
-                visible.siblings.extend(latest.map(|latest| WireSibling { dot: wire_dot(latest), value }));
+                visible.siblings.extend(latest.map(|latest| wire_sibling(latest, value)));
             }
             Some(TypedValue::Set(mut members)) => {
                 members.retain(is_selected);
@@ -366,6 +377,10 @@ impl VisibleVersions {
         visible.ttl = typed::ttl(&key).filter(|_| entries.is_empty() || visible.collection.is_none());
         visible
     }
+}
+
+const fn wire_sibling(sibling: &StoredSibling, value: Bytes) -> WireSibling {
+    WireSibling { dot: wire_dot(sibling), written_at_ms: sibling.written.millis(), value }
 }
 
 const fn wire_dot(sibling: &StoredSibling) -> WireDot {

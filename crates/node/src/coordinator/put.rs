@@ -41,8 +41,6 @@ const SIBLING_ERROR_DELAY: Duration = Duration::from_millis(200);
 const TOKEN_GROWTH_MAX: usize = 128;
 const CLUSTER_TIME_UNKNOWN: &str = "this node cannot timestamp the write, because it has not yet \
     synchronized its time with the cluster";
-const CLUSTER_TIME_UNRELIABLE: &str = "this node cannot set or change a TTL, because no majority of the nodes \
-    has agreed with it on the time";
 
 /// A write that the coordinator has applied to its own replica.
 pub(super) struct LocalWrite {
@@ -125,6 +123,13 @@ impl Coordinator {
         let location = view.locate(put.bucket.as_deref(), &put.key)?.reject_register()?;
         self.quorum_rule(view, &location, put.options)?;
         let context = match &put.mutation {
+            Mutation::Put { idempotency_key: Some(_), .. } if !location.bucket.kind.has_siblings() => {
+                return Err(ErrorResponse::wrong_kind(format!(
+                    "bucket {:?} is of kind {}, which cannot recognize a repeated write",
+                    location.bucket.name, location.bucket.kind
+                ))
+                .with_hint("send the write without an idempotency key"));
+            }
             Mutation::Put { value, context, .. } => {
                 location.check_value(value.as_ref(), self.config.limits.value_bytes)?;
                 self.open_context(&location, context.as_ref(), value.is_none())?
@@ -297,11 +302,8 @@ impl Coordinator {
             return Err(ErrorResponse::unavailable(CLUSTER_TIME_UNKNOWN)
                 .with_hint("retry in a few seconds, or connect to another node"));
         }
-        if may_set_expiry(&location.bucket, &put.mutation) && cluster_time.reliable_ms().is_none() {
-            return Err(ErrorResponse::unavailable(CLUSTER_TIME_UNRELIABLE).with_hint(
-                "connect to another node, or run `chinwag cluster status` to find unreachable nodes and \
-                 wrong clocks",
-            ));
+        if may_set_expiry(&location.bucket, &put.mutation) {
+            cluster_time.time_for_expiry_ms()?;
         }
         Ok(())
     }
@@ -397,20 +399,26 @@ impl Coordinator {
     ) -> Result<(LocalWrite, Bytes), ErrorResponse> {
         let mut session = self.open_session(put.session.as_ref())?;
         let written = match put.mutation {
-            Mutation::Put { value, expiry, .. } if !location.bucket.kind.is_typed() => {
+            Mutation::Put { value, expiry, idempotency_key, .. } if !location.bucket.kind.is_typed() => {
                 let content = content(&location.bucket, value, expiry, self.context.cluster_time.now_ms());
                 let dependencies = match &mut session {
                     Some(session) => self.prepare_session_put(location, session)?,
                     None => Bytes::new(),
                 };
-                let stored = self.replica.put(location, context, NewVersion { content, dependencies })?;
+                let stored = self.replica.put(
+                    location,
+                    context,
+                    NewVersion { content, dependencies, idempotency_key },
+                )?;
                 LocalWrite { stored, replies: Vec::new() }
             }
             mutation => self.write_typed(location, mutation, session.as_mut())?,
         };
         let Some(mut session) = session else { return Ok((written, Bytes::new())) };
-        let StorePutResult { state, context, .. } = &written.stored;
-        for version in state.siblings().iter().filter(|sibling| context.contains(sibling.dot)) {
+        let StorePutResult { dot, state, context, .. } = &written.stored;
+        for version in
+            state.siblings().iter().filter(|sibling| sibling.dot == *dot || context.contains(sibling.dot))
+        {
             session.record_write(location.group, version, self.replica.max_timestamp());
         }
         Ok((written, self.session_tokens.seal(&mut session)))

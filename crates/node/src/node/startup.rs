@@ -127,7 +127,7 @@ async fn load(
         n: config.parameters.n.get(),
 
         hlc: Some(hlc.clone()),
-        register_has_value: registers::has_value,
+        register_presence: registers::encoded_presence,
         cache_bytes: budget.key_cache,
         history_bytes: budget.merkle_history,
         ..StoreOptions::new(tree_key(secret), rng.random(), now_ms)

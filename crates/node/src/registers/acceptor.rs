@@ -6,11 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use chinwag_consensus::register::{
-    self, AcceptorRequest, AcceptorResponse, GcWatermark, RegisterRecord, RegisterVersion, is_absent,
+    self, AcceptorRequest, AcceptorResponse, GcWatermark, RegisterRecord, RegisterValue, RegisterVersion,
 };
 use chinwag_merkle::ReplicaGroup;
 use chinwag_storage::{
-    Commit, ReadError, RegisterBatch, RegisterKey, RegisterPage, RegisterStore, VoteIntegrity, WriteError,
+    Commit, ReadError, RegisterBatch, RegisterKey, RegisterPage, RegisterPresence, RegisterStore,
+    VoteIntegrity, WriteError,
 };
 use parking_lot::Mutex;
 
@@ -24,7 +25,7 @@ pub(crate) struct RegisterAcceptor {
     pub(crate) collected: Counter,
     /// A cache of the stored GC watermarks.
     gc_watermarks: Mutex<BTreeMap<ReplicaGroup, GcWatermark>>,
-    /// The replica groups that may have records without a value. `None` means all groups.
+    /// The replica groups that may have records without a value, or values that expire. `None` means all groups.
     gc_candidates: Mutex<Option<BTreeSet<ReplicaGroup>>>,
 }
 
@@ -154,7 +155,7 @@ impl RegisterAcceptor {
         self.tables.commit(batch).map(drop)
     }
 
-    /// Returns and clears the set of replica groups that may have gained records without a value.
+    /// Returns and clears the set of replica groups that may have gained records that need garbage collection.
     pub(crate) fn take_gc_candidates(&self) -> Vec<ReplicaGroup> {
         let mut gc_candidates = self.gc_candidates.lock();
         let groups = gc_candidates.take().map(Vec::from_iter).or_else(|| self.tables.groups().ok());
@@ -179,13 +180,14 @@ impl RegisterAcceptor {
         batch.set(key, record);
         let [old_value, new_value] = [before, record].map(|it| register::accepted_value(it?));
         if old_value != new_value {
-            batch.record_change(key, old_value.is_some(), new_value.is_some());
+            batch.record_change(key, presence(old_value.as_ref()), presence(new_value.as_ref()));
         }
-        if record.is_some_and(is_absent) {
-            batch.set_tombstone(key, Some(now_ms));
+        let absence = |record: Option<_>, value| record.and_then(|_| presence(value).absence(now_ms));
+        if let Some(absence) = absence(record, new_value.as_ref()) {
+            batch.set_absence(key, Some(absence));
             self.add_gc_candidate(key.group());
-        } else if before.is_some_and(is_absent) {
-            batch.set_tombstone(key, None);
+        } else if absence(before, old_value.as_ref()).is_some() {
+            batch.set_absence(key, None);
         }
     }
 
@@ -210,9 +212,13 @@ impl RegisterAcceptor {
     }
 }
 
-/// True if the encoded record of a register holds a value.
-pub(crate) fn has_value(record: &[u8]) -> bool {
-    postcard::from_bytes::<RegisterRecord>(record).is_ok_and(|record| !is_absent(&record))
+fn presence(value: Option<&RegisterValue>) -> RegisterPresence {
+    value.map_or(RegisterPresence::Absent, |value| RegisterPresence::Present(value.expires_at_ms))
+}
+
+/// Returns whether the encoded record of a register holds a value.
+pub(crate) fn encoded_presence(record: &[u8]) -> RegisterPresence {
+    presence(postcard::from_bytes(record).ok().and_then(|record| register::accepted_value(&record)).as_ref())
 }
 
 /// Replaces a corrupt record with the default. The store has already marked its replica group as corrupt.

@@ -4,11 +4,11 @@
 use bytes::Bytes;
 use chinwag_consensus::register::{
     Expectation, OperationId, ProposerResult, RegisterOperation, RegisterOutcome, RegisterRecord,
-    RegisterUpdate, VersionedValue,
+    RegisterUpdate, RegisterValue, accepted_value,
 };
 use chinwag_merkle::ReplicaGroup;
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse};
-use chinwag_storage::{BucketId, ColumnFamily, IndexPage, ReadError, RegisterKey};
+use chinwag_storage::{BucketId, ColumnFamily, IndexPage, IndexedKey, ReadError, RegisterKey};
 use rand::RngExt;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -33,10 +33,14 @@ impl RegisterService {
             return Err(ReadError::Corrupt { family: ColumnFamily::Registers, reason });
         }
         let in_bucket = page.records.iter().filter(|(key, _)| key.bucket() == bucket);
-        let keys: Vec<_> =
-            in_bucket.map(|(key, _)| (Bytes::copy_from_slice(key.key()), group.partition)).collect();
+        let indexed = |(key, record): &(RegisterKey, _)| IndexedKey {
+            key: Bytes::copy_from_slice(key.key()),
+            partition: group.partition,
+            expires_at_ms: accepted_value(record).and_then(|value| value.expires_at_ms),
+        };
+        let keys: Vec<_> = in_bucket.map(indexed).collect();
         let has_more = page.next.is_some() && keys.len() == page.records.len();
-        let next = keys.last().filter(|_| has_more).map(|(key, _)| key.clone());
+        let next = keys.last().filter(|_| has_more).map(|last| last.key.clone());
         Ok(IndexPage { keys, next })
     }
 
@@ -45,7 +49,7 @@ impl RegisterService {
         &self,
         key: RegisterKey,
         deadline: Instant,
-    ) -> Result<Option<VersionedValue>, ErrorResponse> {
+    ) -> Result<Option<RegisterValue>, ErrorResponse> {
         match self.decide(key, RegisterOperation::Read, deadline).await {
             Some(RegisterOutcome::Found(found)) => Ok(found),
             Some(_) | None => Err(no_majority(ErrorCode::Unavailable)),
@@ -57,7 +61,7 @@ impl RegisterService {
     pub(crate) async fn import(
         &self,
         location: &KeyLocation,
-        VersionedValue { value, version }: VersionedValue,
+        RegisterValue { value, version, expires_at_ms }: RegisterValue,
         deadline: Instant,
     ) -> Result<(), ErrorResponse> {
         let floor = location.bucket.lifecycle.version_floor;
@@ -77,6 +81,7 @@ impl RegisterService {
             acked_before_us: 0,
             expect: Some(Expectation::Absent),
             value: Some(value),
+            expires_at_ms,
             dependencies: Bytes::new(),
         });
         match self.decide(RegisterKey::new(location.group, &location.key), operation, deadline).await {

@@ -1,14 +1,14 @@
-//! Garbage collection of registers: removes the records of registers that have had no value for a while, and
-//! reclaims their disk space. Each acceptor scans its own records, so a register that one acceptor misses is
-//! collected by another. The deletion procedure follows Rystsov, "CASPaxos: Replicated State Machines without
-//! logs" (2018).
+//! Garbage collection of registers: deletes expired values, removes the records of registers that have had no
+//! value for a while, and reclaims their disk space. Each acceptor scans its own records, so a register that one
+//! acceptor misses is collected by another. The deletion procedure follows Rystsov, "CASPaxos: Replicated State
+//! Machines without logs" (2018).
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_consensus::register::{ProposerResult, RegisterOperation};
 use chinwag_merkle::ReplicaGroup;
-use chinwag_storage::{ReadError, RegisterKey};
+use chinwag_storage::{ReadError, RegisterAbsence, RegisterKey};
 use futures_util::future::join_all;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
@@ -16,8 +16,13 @@ use tokio::time::{Instant, sleep};
 use super::RegisterService;
 use crate::cluster::PEER_TIMEOUT;
 
-/// The pause between two passes.
+/// The shortest pause between two passes.
 const PAUSE: Duration = Duration::from_secs(10);
+/// Each register that a pass has examined lengthens the next pause by this time. A pass examines all values that
+/// will expire, so millions of them would otherwise keep the node busy.
+const PAUSE_PER_REGISTER: Duration = Duration::from_micros(50);
+/// How long the second acceptor leaves an expired value to the first. The third waits twice as long, and so on.
+const EXPIRY_STAGGER_MS: u64 = 15_000;
 /// How long a deleted register remembers its last operations before its first acceptor collects it. The
 /// second acceptor waits twice as long, and so on.
 const GRACE_MS: u64 = 30_000;
@@ -32,11 +37,12 @@ pub(crate) async fn run(registers: Arc<RegisterService>) {
     let acceptor = &registers.acceptor;
     let collecting = async {
         let mut reclaimed = 0;
+        let mut examined = 0;
         loop {
             let collected = acceptor.collected.value();
-            sleep(PAUSE).await;
+            sleep(PAUSE + PAUSE_PER_REGISTER * std::mem::take(&mut examined)).await;
             for group in acceptor.take_gc_candidates() {
-                if collect_group(&registers, group).await != Ok(true) {
+                if collect_group(&registers, group, &mut examined).await != Ok(true) {
                     acceptor.add_gc_candidate(group);
                 }
                 tokio::task::yield_now().await;
@@ -53,9 +59,13 @@ pub(crate) async fn run(registers: Arc<RegisterService>) {
     registers.context.run_until_cancelled(collecting).await;
 }
 
-/// Collects the registers of `group` whose grace period has passed. Returns true if the group has nothing to
-/// collect, now or later.
-async fn collect_group(registers: &RegisterService, group: ReplicaGroup) -> Result<bool, ReadError> {
+/// Visits the registers of `group` that have expired or whose grace period has passed, and adds the number of
+/// candidates to `examined`. Returns true if the group has nothing to collect, now or later.
+async fn collect_group(
+    registers: &RegisterService,
+    group: ReplicaGroup,
+    examined: &mut u32,
+) -> Result<bool, ReadError> {
     let mut after = None;
     let mut is_clean = true;
     loop {
@@ -64,16 +74,28 @@ async fn collect_group(registers: &RegisterService, group: ReplicaGroup) -> Resu
         let Some(rank) = acceptors.iter().position(|&node| node == registers.peers.me) else {
             return Ok(true);
         };
-        // Collect nothing while an acceptor is unreachable, because it could resurrect the register.
-        if !acceptors.iter().all(|&it| view.is_reachable(it)) {
+        let reachable = acceptors.iter().filter(|&&it| view.is_reachable(it)).count();
+        if 2 * reachable <= acceptors.len() {
             return Ok(false);
         }
-        let mut page = registers.acceptor.tables.tombstones(group, after)?;
+        let page = registers.acceptor.tables.absences(group, after)?;
         is_clean &= page.records.is_empty();
+        *examined = examined.saturating_add(page.records.len().try_into().unwrap_or(u32::MAX));
         let now_ms = registers.context.cluster_time.now_ms();
-        page.records.retain(|(_, since_ms)| now_ms.abs_diff(*since_ms) >= GRACE_MS * (rank as u64 + 1));
-        for batch in page.records.chunks(CONCURRENT_MAX) {
-            join_all(batch.iter().map(|(key, _)| start_collection(registers, key))).await;
+        let due_operation = |absence| match absence {
+            RegisterAbsence::ExpiresAt(time_ms) => {
+                let is_due = now_ms >= time_ms.saturating_add(EXPIRY_STAGGER_MS * rank as u64);
+                is_due.then_some(RegisterOperation::Expire)
+            }
+            RegisterAbsence::Since(time_ms) => {
+                let is_due = now_ms.abs_diff(time_ms) >= GRACE_MS * (rank as u64 + 1);
+                // An acceptor that is unreachable could resurrect the register.
+                (is_due && reachable == acceptors.len()).then_some(RegisterOperation::GarbageCollect)
+            }
+        };
+        let due = page.records.iter().filter_map(|(key, absence)| Some((key, due_operation(*absence)?)));
+        for batch in Vec::from_iter(due).chunks(CONCURRENT_MAX) {
+            join_all(batch.iter().map(|(key, operation)| start(registers, key, operation.clone()))).await;
         }
         after = page.next;
         if after.is_none() {
@@ -83,13 +105,13 @@ async fn collect_group(registers: &RegisterService, group: ReplicaGroup) -> Resu
     }
 }
 
-fn start_collection(registers: &RegisterService, key: &RegisterKey) -> oneshot::Receiver<ProposerResult> {
+fn start(
+    registers: &RegisterService,
+    key: &RegisterKey,
+    operation: RegisterOperation,
+) -> oneshot::Receiver<ProposerResult> {
     let (sender, receiver) = oneshot::channel();
-    registers.paxos.propose(
-        key.clone(),
-        RegisterOperation::GarbageCollect,
-        Instant::now() + PEER_TIMEOUT,
-        |result| drop(sender.send(result)),
-    );
+    let deadline = Instant::now() + PEER_TIMEOUT;
+    registers.paxos.propose(key.clone(), operation, deadline, |result| drop(sender.send(result)));
     receiver
 }

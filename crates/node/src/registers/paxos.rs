@@ -77,6 +77,10 @@ impl ProposerDriver<RegisterKey, Completion> for ProposerContext<'_> {
         self.now
     }
 
+    fn wall_time_ms(&self) -> Option<u64> {
+        self.context.cluster_time.reliable_ms()
+    }
+
     fn jitter(&mut self, longest: Duration) -> Duration {
         self.context.with_rng(|rng| longest.mul_f64(rng.random()))
     }

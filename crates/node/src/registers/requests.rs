@@ -8,6 +8,7 @@ use chinwag_consensus::register::ProposerResult;
 use chinwag_protocol::register::{
     RegisterOperation, RegisterOutcome, RegisterRequest, RegisterResponse, RegisterUpdate,
 };
+use chinwag_protocol::typed::Expiry;
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse, Response};
 use chinwag_storage::RegisterKey;
 
@@ -49,7 +50,7 @@ impl RegisterService {
         }
     }
 
-    /// Validates a request before anything is sent, and attaches the session's dependencies to a change.
+    /// Validates a request before anything is sent, and attaches the dependencies and the expiry time to a change.
     fn validate(
         &self,
         request: &mut RegisterRequest,
@@ -81,9 +82,14 @@ impl RegisterService {
             }
             RegisterOperation::RegisterUpdate(change) => {
                 location.check_value(change.value.as_ref(), self.config.limits.value_bytes)?;
+                let cluster_time = &self.context.cluster_time;
+                change.expires_at_ms = request.expiry.time_ms(match request.expiry {
+                    Expiry::After(_) => cluster_time.time_for_expiry_ms()?,
+                    Expiry::Never | Expiry::AtMs(_) => cluster_time.now_ms(),
+                });
                 change.dependencies = session.as_ref().map_or_else(Bytes::new, |it| it.dependencies());
             }
-            RegisterOperation::GarbageCollect => {
+            RegisterOperation::GarbageCollect | RegisterOperation::Expire => {
                 return Err(ErrorResponse::invalid("clients cannot request garbage collection of registers"));
             }
             RegisterOperation::Read | RegisterOperation::Resolve(_) => {}
@@ -127,11 +133,12 @@ impl RegisterService {
         result: ProposerResult,
         session: Option<Box<ActiveSession>>,
     ) -> Result<RegisterResponse, ErrorResponse> {
+        let now_ms = self.context.cluster_time.now_ms();
         match (result, session) {
             (ProposerResult::NotApplied, _) => Err(no_majority(ErrorCode::Unavailable)),
             (ProposerResult::Unknown, _) => Err(no_majority(ErrorCode::Unknown)),
             (ProposerResult::Decided(outcome, _), None) => {
-                Ok(RegisterResponse { outcome, session: Bytes::new() })
+                Ok(RegisterResponse { outcome, now_ms, session: Bytes::new() })
             }
             (ProposerResult::Decided(outcome, dependencies), Some(mut session)) => {
                 let shows_value = matches!(outcome, RegisterOutcome::Found(_) | RegisterOutcome::Mismatch(_));
@@ -142,7 +149,7 @@ impl RegisterService {
                 if shows_value {
                     check_token_size(session.len())?;
                 }
-                Ok(RegisterResponse { outcome, session })
+                Ok(RegisterResponse { outcome, now_ms, session })
             }
         }
     }

@@ -40,6 +40,13 @@ trait MemoryControl {
     fn allow_huge_pages(&self, is_allowed: bool);
 }
 
+/// Returns the resident set size of this process in bytes, or `None` on systems other than Linux.
+pub fn resident_bytes() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next())?;
+    Some(kib.parse::<u64>().ok()? << 10)
+}
+
 /// This process, with the node that runs in it.
 struct CurrentProcess<'a> {
     node: &'a Node,
@@ -49,9 +56,7 @@ struct CurrentProcess<'a> {
 
 impl MemoryControl for CurrentProcess<'_> {
     fn resident_bytes(&self) -> Option<u64> {
-        let status = std::fs::read_to_string("/proc/self/status").ok()?;
-        let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next())?;
-        Some(kib.parse::<u64>().ok()? << 10)
+        resident_bytes()
     }
 
     fn release_memory(&self) {

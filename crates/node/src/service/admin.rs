@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::NodeService;
-use crate::buckets::{Bucket, Buckets, ReadPolicy, siblings_limit};
+use crate::buckets::{Bucket, Buckets, BucketsError, ReadPolicy, siblings_limit};
 use crate::cluster::PEER_TIMEOUT;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::StorageUsage;
@@ -96,6 +96,7 @@ impl NodeService {
             speculative_retry: policy(&bucket).map(|policy| policy.speculative_retry),
             read_repair: bucket.read_policy.repair,
             max_staleness: bucket.read_policy.max_staleness,
+            moves_db: false,
             name: bucket.name,
         };
         Ok(Response::Buckets(self.peers.view().buckets()?.to_vec().into_iter().map(settings).collect()))
@@ -103,8 +104,9 @@ impl NodeService {
 
     pub(super) async fn create_bucket(&self, settings: &BucketSettings) -> Result<(), ErrorResponse> {
         let bucket = with_settings(&Bucket::new(&settings.name), settings)?;
-        let mut proposal_fn =
-            |view: &ClusterView, reports: &NodeReports| match view.buckets()?.by_name(&bucket.name) {
+        let mut proposal_fn = |view: &ClusterView, reports: &NodeReports| {
+            let propose = |bucket| with_requested_bucket(view, reports, bucket, settings);
+            match view.buckets()?.by_name(&bucket.name) {
                 Some(known) if **known != (Bucket { lifecycle: known.lifecycle, ..bucket.clone() }) => {
                     Err(ErrorResponse::invalid(format!(
                         "bucket {:?} already exists with different settings",
@@ -115,19 +117,17 @@ impl NodeService {
                      bucket set`",
                     ))
                 }
-                Some(known) => with_bucket(view, reports, Bucket::clone(known)),
-                None => with_bucket(view, reports, self.new_incarnation(view, reports, bucket.clone())?),
-            };
+                Some(known) => propose(Bucket::clone(known)),
+                None => propose(self.new_incarnation(view, reports, bucket.clone())?),
+            }
+        };
         self.topology.decide(&mut proposal_fn).await
     }
 
     pub(super) async fn set_bucket(&self, settings: &BucketSettings) -> Result<(), ErrorResponse> {
         let mut proposal_fn = |view: &ClusterView, reports: &NodeReports| {
-            with_bucket(
-                view,
-                reports,
-                with_settings(view.buckets()?.bucket(Some(&settings.name))?, settings)?,
-            )
+            let bucket = with_settings(view.buckets()?.bucket(Some(&settings.name))?, settings)?;
+            with_requested_bucket(view, reports, bucket, settings)
         };
         // Writes that get an outdated TTL could expire early. The other settings only reject or route requests.
         if settings.ttl.is_some() {
@@ -246,9 +246,26 @@ pub(super) fn with_bucket(
     reports: &NodeReports,
     bucket: Bucket,
 ) -> Result<Option<ClusterConfiguration>, ErrorResponse> {
+    with_requested_bucket(view, reports, bucket, &BucketSettings::default())
+}
+
+/// Like [`with_bucket`], but `request` may move the database number from another bucket to `bucket`.
+fn with_requested_bucket(
+    view: &ClusterView,
+    reports: &NodeReports,
+    bucket: Bucket,
+    request: &BucketSettings,
+) -> Result<Option<ClusterConfiguration>, ErrorResponse> {
     let others = view.configuration.buckets().iter().filter(|it| it.name != bucket.name);
-    Buckets::new(others.chain([&bucket]).cloned())
-        .map_err(|error| invalid(&error).with_optional_hint(error.hint()))?;
+    let others = others.map(|other| {
+        let loses_db = request.moves_db && other.db == bucket.db;
+        Bucket { db: other.db.filter(|_| !loses_db), ..other.clone() }
+    });
+    Buckets::new(others.chain([bucket.clone()])).map_err(|error| match error {
+        BucketsError::DuplicateDb(..) if request.db.is_some() => invalid(error)
+            .with_hint("choose another number, or pass --move-db to take the number from the other bucket"),
+        _ => invalid(&error).with_optional_hint(error.hint()),
+    })?;
     view.configuration
         .next(&ConfigurationChange { bucket: Some(bucket), ..ConfigurationChange::default() }, reports)
         .map_err(ErrorResponse::from)

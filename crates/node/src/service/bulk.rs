@@ -129,7 +129,7 @@ impl NodeService {
         bucket: &Bucket,
         pages: &[&IndexPage],
     ) -> Result<ExportPage, ErrorResponse> {
-        let all_keys = pages.iter().flat_map(|page| &page.keys).map(|(key, _)| key);
+        let all_keys = pages.iter().flat_map(|page| &page.keys).map(|indexed| &indexed.key);
         let (keys, next) = common_range(all_keys, pages.iter().filter_map(|page| page.next.as_ref()));
         let reads = keys.iter().map(|key| {
             self.registers

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
-use chinwag_protocol::listing::{ListRequest, ListResponse, PAGE_KEYS_MAX};
+use chinwag_protocol::listing::{ListRequest, ListResponse, ListedKey, PAGE_KEYS_MAX};
+use chinwag_protocol::typed::Ttl;
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::IndexPage;
 
@@ -29,40 +30,54 @@ impl NodeService {
             Ok((ScanResponse::Index(page), _)) => Some((primary, page)),
             Ok(_) | Err(_) => None,
         });
-        let (keys, next) = merge(&Vec::from_iter(pages), &result.counted_replicas(), limit);
+        let (keys, next) = merge(
+            &Vec::from_iter(pages),
+            &result.counted_replicas(),
+            limit,
+            self.context.cluster_time.now_ms(),
+        );
         Ok(ListResponse {
             keys: keys
                 .into_iter()
-                .map(|(key, is_on_all_replicas)| (self.client_key(key), is_on_all_replicas))
+                .map(|listed| ListedKey { key: self.client_key(&listed.key), ..listed })
                 .collect(),
-            next: next.map(|key| self.client_key(key)),
+            next: next.map(|key| self.client_key(&key)),
             incomplete: result.shortfall(None),
             has_registers: result.bucket.kind.has_registers(),
         })
     }
 }
 
-/// Returns the first `limit` keys, each with whether all counted replicas of its partition have it, and the
-/// key after which the next page starts.
-fn merge<'a>(
-    pages: &[(NodeId, &'a IndexPage)],
+/// Returns the first `limit` keys, and the key after which the next page starts. Only the counted `replicas` of
+/// a key's partition are considered.
+fn merge(
+    pages: &[(NodeId, &IndexPage)],
     replicas: &[Vec<NodeId>],
     limit: usize,
-) -> (Vec<(&'a Bytes, bool)>, Option<&'a Bytes>) {
+    now_ms: u64,
+) -> (Vec<ListedKey>, Option<Bytes>) {
     // Beyond this key, some primary's page has ended and its keys are not known yet.
     let horizon = pages.iter().filter_map(|(_, page)| page.next.as_ref()).min();
     let mut entries = Vec::new();
     for (primary, page) in pages {
-        for (key, partition) in page.keys.iter().take_while(|(key, _)| horizon.is_none_or(|last| key <= last))
-        {
-            let replicas = replicas.get(usize::from(*partition)).filter(|it| it.contains(primary));
-            entries.extend(replicas.map(|it| (key, it.len())));
+        for indexed in page.keys.iter().take_while(|it| horizon.is_none_or(|last| it.key <= last)) {
+            let replicas = replicas.get(usize::from(indexed.partition)).filter(|it| it.contains(primary));
+            entries.extend(replicas.map(|it| (indexed, it.len())));
         }
     }
-    entries.sort_unstable();
-    let mut keys: Vec<_> =
-        entries.chunk_by(|a, b| a == b).map(|copies| (copies[0].0, copies.len() == copies[0].1)).collect();
-    let next = if keys.len() > limit { Some(keys[limit - 1].0) } else { horizon };
+    entries.sort_unstable_by_key(|&(indexed, _)| &indexed.key);
+    let mut keys = Vec::new();
+    for copies in entries.chunk_by(|a, b| a.0.key == b.0.key) {
+        let (first, replica_count) = copies[0];
+        let expiry_times_ms = copies.iter().filter_map(|(indexed, _)| indexed.expires_at_ms);
+        let agree_on_expiry = [0, copies.len()].contains(&expiry_times_ms.clone().count());
+        keys.push(ListedKey {
+            key: first.key.clone(),
+            is_unanimous: copies.len() == replica_count && agree_on_expiry,
+            ttl: expiry_times_ms.max().map(|time_ms| Ttl::of_existing(now_ms, time_ms).remaining),
+        });
+    }
+    let next = if keys.len() > limit { Some(&keys[limit - 1].key) } else { horizon }.cloned();
     keys.truncate(limit);
     (keys, next)
 }
@@ -74,12 +89,18 @@ mod tests {
     #[test]
     fn page_ends_with_the_shortest_replica_page_and_ignores_former_primaries() {
         let page = |keys: &[&'static str], next: Option<&'static str>| IndexPage {
-            keys: keys.iter().map(|&it| (it.into(), 0)).collect(),
+            keys: keys
+                .iter()
+                .map(|&it| chinwag_storage::IndexedKey { key: it.into(), partition: 0, expires_at_ms: None })
+                .collect(),
             next: next.map(Bytes::from),
         };
         let pages = [page(&["a", "c"], Some("d")), page(&["a", "e"], None), page(&["b"], None)];
         let pages = Vec::from_iter((0..).map(NodeId).zip(&pages));
-        let merged = |limit| format!("{:?}", merge(&pages, &[vec![NodeId(0), NodeId(1)]], limit));
+        let merged = |limit| {
+            let (keys, next) = merge(&pages, &[vec![NodeId(0), NodeId(1)]], limit, 0);
+            format!("{:?}", (Vec::from_iter(keys.into_iter().map(|it| (it.key, it.is_unanimous))), next))
+        };
         assert_eq!(merged(3), r#"([(b"a", true), (b"c", false)], Some(b"d"))"#);
         assert_eq!(merged(1), r#"([(b"a", true)], Some(b"a"))"#);
     }

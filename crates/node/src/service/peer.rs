@@ -124,6 +124,7 @@ impl NodeService {
             PeerRequest::Acknowledgements(reads) => self
                 .spawn_handler(reply(), async move |node| node.coordinator.report_acknowledgements(&reads)),
             PeerRequest::Settings => send(PeerResponse::Settings(self.settings())),
+            PeerRequest::RespReport => send(PeerResponse::RespReport(self.resp_report())),
             PeerRequest::StorageUsage => send(PeerResponse::StorageUsage(self.storage_usage())),
         }
     }

@@ -38,15 +38,24 @@ impl NodeService {
         let newest = &*view.configuration;
         let (diverged, reports) =
             reports.into_iter().partition(|(_, report)| has_diverged(newest.id(), &report.configuration_id));
-        let (staleness, settings, transfers) = tokio::join!(
+        let (staleness, settings, transfers, refusals) = tokio::join!(
             biased;
             self.staleness(&reports),
             self.settings_of(&reports),
             self.transfers(&view, &reports),
+            self.refusals_of(reports.keys().copied()),
         );
         let clock_offsets_ms = self.context.cluster_time.skewed_offsets_ms(self.peers.me);
-        let snapshot =
-            StatusSnapshot { view: &view, newest, reports, diverged, settings, transfers, clock_offsets_ms };
+        let snapshot = StatusSnapshot {
+            view: &view,
+            newest,
+            reports,
+            diverged,
+            settings,
+            transfers,
+            clock_offsets_ms,
+            refusals,
+        };
         Response::Status(Box::new(snapshot.status(self.peers.me, staleness)))
     }
 
@@ -145,6 +154,8 @@ struct StatusSnapshot<'a> {
     transfers: BTreeMap<NodeId, IncomingTransfer>,
     /// The nodes whose wall clocks are wrong, and how far each is ahead.
     clock_offsets_ms: BTreeMap<NodeId, i64>,
+    /// The number of recent refusals of each Redis command.
+    refusals: BTreeMap<String, u64>,
 }
 
 /// The reason why a zone cannot form a quorum without one of its nodes.

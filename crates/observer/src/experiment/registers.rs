@@ -88,7 +88,7 @@ impl StoreClient for RegisterClient {
 /// Records a read's result in `operation`, and returns the precondition for a write based on it: the version
 /// if that is even, and otherwise the value.
 fn record_read(operation: &mut Operation, found: Option<VersionedValue>) -> Expectation {
-    let Some(VersionedValue { value, version }) = found else {
+    let Some(VersionedValue { value, version, .. }) = found else {
         operation.outcome = OperationOutcome::NotFound;
         return Expectation::Absent;
     };

@@ -128,7 +128,8 @@ async fn run(cluster: &mut Cluster, state: &SwarmState, mut rng: StdRng) -> Resu
 /// Creates a bucket of each kind that the plan needs. Each bucket is named after its kind.
 async fn create_buckets(cluster: &mut Cluster, plan: &SwarmPlan) -> Result<(), SwarmViolation> {
     // A register bucket changes how nodes recover and hand off partitions, so some seeds must have none.
-    let register = plan.features.contains(&SwarmFeature::Registers).then_some(BucketKind::Register);
+    let needs_registers = |it| matches!(it, &SwarmFeature::Registers | &SwarmFeature::ExpiringRegisters);
+    let register = plan.features.iter().any(needs_registers).then_some(BucketKind::Register);
     for kind in features::MERGING_KINDS.into_iter().chain(register) {
         let policy = plan.cluster.read_policy.for_kind(kind);
         let settings = BucketSettings {

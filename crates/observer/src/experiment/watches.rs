@@ -229,8 +229,8 @@ async fn watch(clients: Vec<Client>, observed: Arc<Mutex<WatchObservations>>) {
             for entry in changes.entries {
                 mirror.remove(&entry.key);
                 if entry.exists() {
-                    let elements = entry.collection.into_iter().flat_map(flatten);
-                    mirror.insert(entry.key, entry.values.into_iter().chain(elements).collect());
+                    let elements = entry.collection().cloned().into_iter().flat_map(flatten);
+                    mirror.insert(entry.key.clone(), entry.values().into_iter().chain(elements).collect());
                 }
             }
             cursor = changes.cursor;

@@ -154,6 +154,11 @@ impl Principal {
         })
     }
 
+    /// Returns true if the principal has `permission`. Unlike [`require`](Self::require), logs nothing.
+    pub fn has(&self, permission: Permission<'_>) -> bool {
+        self.check(permission).is_ok()
+    }
+
     /// Waits until the principal is no longer accepted, and returns the reason. The caller then closes the client's
     /// connection or stream.
     pub async fn invalidated(&self) -> ErrorResponse {

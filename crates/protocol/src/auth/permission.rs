@@ -110,7 +110,8 @@ impl Request {
                     // Resolving a change cancels it if it was not applied.
                     RegisterOperation::RegisterUpdate(_)
                     | RegisterOperation::Resolve(_)
-                    | RegisterOperation::GarbageCollect => Write,
+                    | RegisterOperation::GarbageCollect
+                    | RegisterOperation::Expire => Write,
                 };
                 ("register", Permission::keys(level, &request.bucket, &request.key))
             }
@@ -122,6 +123,8 @@ impl Request {
             Self::Members => ("members", Authenticated),
             Self::Ring { .. } => ("ring", Authenticated),
             Self::Zones => ("zones", Authenticated),
+            Self::RespAddresses => ("resp-addresses", Authenticated),
+            Self::ReportRefusals(_) => ("report-refusals", Monitor),
             Self::Buckets => ("buckets", Authenticated),
             Self::Ready => ("ready", Authenticated),
             Self::FirstId => ("operation-id", Authenticated),

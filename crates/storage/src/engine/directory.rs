@@ -13,7 +13,7 @@ const MARKER_FILE: &str = "chinwag-store";
 /// The text of the marker file, which is followed by the layout number and a newline.
 const MARKER_PREFIX: &str = "chinwag store, layout ";
 /// The version of the files and records in a data directory. Other layouts are rejected.
-const LAYOUT: u32 = 8;
+const LAYOUT: u32 = 9;
 /// The name of the file with which an operator marks a data directory as a copy, which may lack votes and
 /// acknowledged writes. Opening such a directory drops the [metadata](crate::Store::put_metadata) that is valid
 /// only in the original, and then removes the file. The file's contents are ignored.

@@ -234,7 +234,7 @@ fn foreign_directory_is_rejected_unchanged() {
     assert!(matches!(error, EngineOpenError::NotAStore { .. }), "{error}");
     assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1, "nothing was added");
 
-    for layout in ["3", "7", "9"] {
+    for layout in ["3", "8", "10"] {
         let directory = TempDir::new().unwrap();
         let path = directory.path().join("chinwag-store");
         let marker = format!("chinwag store, layout {layout}\n");

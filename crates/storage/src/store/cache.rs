@@ -282,7 +282,8 @@ mod tests {
             let entry = cache.get(&key(1)).unwrap();
             assert_eq!((&entry.state(), entry.entry_hash), (&state, EntryHash(bytes as u128)));
             assert_eq!(value(&entry.state()) == value(&state), bytes >= SHARED_BYTES_MIN);
-            assert!((bytes..bytes + 512).contains(&usize::try_from(cache.bytes()).unwrap()));
+            let overhead_max = size_of::<crate::StoredSibling>() + 400;
+            assert!((bytes..bytes + overhead_max).contains(&usize::try_from(cache.bytes()).unwrap()));
         }
     }
 

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::identity::put_metadata;
 use super::replica::StoreState;
 use super::scan::{RecordCursor, read_state};
-use super::{Store, StoreOpenError, WriteError};
+use super::{RegisterAbsence, RegisterPresence, Store, StoreOpenError, WriteError};
 use crate::engine::{ColumnFamily, Commit, ReadError, WriteBatch};
 use crate::format::{self, IndexBody};
 use crate::key::{BucketId, GroupLayout, RegisterKey, StoreKey};
@@ -45,10 +45,21 @@ enum RebuildPhase {
 /// One page of the keys of a bucket that have a value on this node, in key order.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IndexPage {
-    /// The keys, each with its partition.
-    pub keys: Vec<(Bytes, u16)>,
+    /// The keys.
+    pub keys: Vec<IndexedKey>,
     /// The last key that was examined, if more keys follow.
     pub next: Option<Bytes>,
+}
+
+/// One key of an [`IndexPage`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IndexedKey {
+    /// The key.
+    pub key: Bytes,
+    /// The key's partition.
+    pub partition: u16,
+    /// The time at which the key's last value expires, in milliseconds since 1970.
+    pub expires_at_ms: Option<u64>,
 }
 
 impl Store {
@@ -75,8 +86,8 @@ impl Store {
             return Err(ReadError::Salvaging { family, reason: "the index is being rebuilt".to_owned() });
         }
         for (raw_key, record) in records.iter().take(limit) {
-            let IndexBody { partition, expires_at_ms: expires_at } =
-                format::decode_record(family, raw_key, record).map_err(|error| {
+            let IndexBody { partition, expires_at_ms } = format::decode_record(family, raw_key, record)
+                .map_err(|error| {
                     let mut inner = self.lock();
                     inner.count_corrupt(family, raw_key, &error);
                     inner.restart_index();
@@ -84,8 +95,9 @@ impl Store {
                 })?;
             let key = raw_key.slice(size_of::<BucketId>()..);
             page.next = (records.len() > limit).then(|| key.clone());
-            page.keys
-                .extend(expires_at.is_none_or(|expiry_ms| now_ms < expiry_ms).then_some((key, partition)));
+            if expires_at_ms.is_none_or(|expiry_ms| now_ms < expiry_ms) {
+                page.keys.push(IndexedKey { key, partition, expires_at_ms });
+            }
         }
         Ok(page)
     }
@@ -174,15 +186,18 @@ impl StoreState {
         let Ok(body) = format::checked_body(ColumnFamily::Registers, &raw_key, record) else { return Ok(()) };
         // The record of a replica group's garbage collection watermark has a shorter key.
         let Ok(key) = RegisterKey::try_from(raw_key) else { return Ok(()) };
-        let has_value = (self.register_has_value)(body);
-        set_register(batch, &key, has_value);
-        let absence = self.engine.get(ColumnFamily::RegisterTombstones, key.as_ref())?;
-        let is_listed_absent = absence.is_some_and(|tombstone| {
-            format::is_intact(ColumnFamily::RegisterTombstones, key.as_ref(), &tombstone)
-        });
-        if has_value == is_listed_absent {
-            let now_ms = self.forest.now_ms().unwrap_or(self.identity.generation);
-            format::set(batch, ColumnFamily::RegisterTombstones, &key, (!has_value).then_some(&now_ms));
+        let presence = (self.register_presence)(body);
+        set_register(batch, &key, presence);
+        let family = ColumnFamily::RegisterTombstones;
+        let record = self.engine.get(family, key.as_ref())?;
+        let listed = record.and_then(|record| format::decode_record(family, key.as_ref(), &record).ok());
+        let absent_since_ms = match listed {
+            Some(RegisterAbsence::Since(since_ms)) => since_ms,
+            _ => self.forest.now_ms().unwrap_or(self.identity.generation),
+        };
+        let absence = presence.absence(absent_since_ms);
+        if absence != listed {
+            format::set(batch, family, &key, absence.as_ref());
         }
         Ok(())
     }
@@ -215,13 +230,14 @@ fn entry(layout: &GroupLayout, key: &StoreKey, state: &KeyState) -> Option<Index
         .filter(|it| it.expires_at_ms != Some(0))
 }
 
-pub(super) fn set_register(batch: &mut WriteBatch, key: &RegisterKey, has_value: bool) {
-    set(
-        batch,
-        key.bucket(),
-        key.key(),
-        has_value.then(|| IndexBody { partition: key.group().partition, expires_at_ms: None }),
-    );
+pub(super) fn set_register(batch: &mut WriteBatch, key: &RegisterKey, presence: RegisterPresence) {
+    let entry = match presence {
+        RegisterPresence::Absent => None,
+        RegisterPresence::Present(expires_at_ms) => {
+            Some(IndexBody { partition: key.group().partition, expires_at_ms })
+        }
+    };
+    set(batch, key.bucket(), key.key(), entry);
 }
 
 fn set(batch: &mut WriteBatch, bucket: BucketId, key: &[u8], entry: Option<IndexBody>) {

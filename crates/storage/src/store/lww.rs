@@ -52,7 +52,7 @@ impl StoreState {
     ) -> Dot {
         let group = self.group_of(key);
         let dot = self.next_dot(key);
-        state.put_lww(dot, due, NewVersion { content: version.content, dependencies: version.dependencies });
+        state.put_lww(dot, due, NewVersion { dependencies: version.dependencies, ..version.content.into() });
         self.clocks.or_default(group).insert(dot);
         self.put_clock(batch, group, [dot.actor]);
         self.counters.lww_rewrites += 1;

@@ -11,6 +11,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use siphasher::sip::SipHasher24;
 
+use super::RegisterPresence;
 use super::StoreCounters;
 use super::cache::KeyCache;
 use super::change_log::ChangeLogs;
@@ -59,9 +60,9 @@ pub struct StoreOptions {
     /// The hybrid logical clock for last-writer-wins buckets. Without one, timestamps only count up from that
     /// of the stored version, and no timestamp is treated as too far in the future.
     pub hlc: Option<Arc<dyn HlcSource>>,
-    /// Tells from the encoded record of a register whether the register holds a value. The store needs that
-    /// to rebuild its index. Default: every register does.
-    pub register_has_value: fn(&[u8]) -> bool,
+    /// Tells from the encoded record of a register whether the register holds a value, and when it expires.
+    /// The store needs that to rebuild its index. Default: every register holds a value that does not expire.
+    pub register_presence: fn(&[u8]) -> RegisterPresence,
 }
 
 impl StoreOptions {
@@ -80,7 +81,7 @@ impl StoreOptions {
             history_bytes: 96 << 20,
             hint_bytes_max: 256 << 20,
             hlc: None,
-            register_has_value: |_| true,
+            register_presence: |_| RegisterPresence::Present(None),
         }
     }
 }
@@ -200,7 +201,7 @@ fn open_with(
         is_recovery_unfinished: false,
         vote_losses: Arc::new(VoteLosses::new(Arc::clone(engine))),
         index_rebuild: None,
-        register_has_value: options.register_has_value,
+        register_presence: options.register_presence,
         cache_hits: 0,
         cache_misses: 0,
         cache: KeyCache::new(options.cache_bytes, rng.next_u64()),

@@ -21,8 +21,8 @@ const PAGE_BYTES: usize = 256 << 10;
 const SCAN_RECORDS: usize = 16;
 
 /// The registers of a store: one record for each register, a garbage collection watermark for each replica
-/// group, and an index of the registers that hold no value. The caller must serialize its read-modify-write
-/// sequences.
+/// group, and an index of the registers that hold no value or will expire. The caller must serialize its
+/// read-modify-write sequences.
 ///
 /// # Errors
 /// For all methods, see [`ReadError`] and [`WriteError`]. A record that fails its checksum is
@@ -43,6 +43,35 @@ pub struct RegisterPage<T> {
     pub is_damaged: bool,
     /// The raw key after which the next page begins; `None` on the last page.
     pub next: Option<Bytes>,
+}
+
+/// Whether a register's record holds a value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RegisterPresence {
+    /// The record holds no value.
+    Absent,
+    /// The record holds a value, with its expiry time in milliseconds since 1970 if it has one.
+    Present(Option<u64>),
+}
+
+/// An entry in the index of the registers that need a later visit. Times are in milliseconds since 1970.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RegisterAbsence {
+    /// The register has held no value since this time.
+    Since(u64),
+    /// The register's value expires at this time.
+    ExpiresAt(u64),
+}
+
+impl RegisterPresence {
+    /// Returns the index entry of a record that is written at `now_ms`, if the record needs one.
+    #[must_use]
+    pub fn absence(self, now_ms: u64) -> Option<RegisterAbsence> {
+        match self {
+            Self::Absent => Some(RegisterAbsence::Since(now_ms)),
+            Self::Present(expires_at_ms) => expires_at_ms.map(RegisterAbsence::ExpiresAt),
+        }
+    }
 }
 
 /// A set of changes to registers that is applied atomically.
@@ -72,16 +101,15 @@ impl RegisterBatch {
         format::set(&mut self.batch, ColumnFamily::Registers, key.0.clone(), record);
     }
 
-    /// Records the time since which a register has held no value, in milliseconds since 1970. `None` removes
-    /// this register tombstone.
-    pub fn set_tombstone(&mut self, key: &RegisterKey, since_ms: Option<u64>) {
-        format::set(&mut self.batch, ColumnFamily::RegisterTombstones, key.0.clone(), since_ms.as_ref());
+    /// Writes a register's entry in the index of absences, or removes the entry.
+    pub fn set_absence(&mut self, key: &RegisterKey, absence: Option<RegisterAbsence>) {
+        format::set(&mut self.batch, ColumnFamily::RegisterTombstones, key.0.clone(), absence.as_ref());
     }
 
     /// Records that a register's value has changed, for listings and watches.
-    pub fn record_change(&mut self, key: &RegisterKey, had_value: bool, has_value: bool) {
-        if !(had_value && has_value) {
-            index::set_register(&mut self.batch, key, has_value);
+    pub fn record_change(&mut self, key: &RegisterKey, before: RegisterPresence, after: RegisterPresence) {
+        if before != after {
+            index::set_register(&mut self.batch, key, after);
         }
         self.changed.push(key.clone());
     }
@@ -172,13 +200,13 @@ impl RegisterStore {
         self.damage.clear(is_repaired);
     }
 
-    /// Returns a page of the registers that hold no value, each with the time since which it has held none,
-    /// in milliseconds since 1970. Paging works as in [`records`](Self::records).
-    pub fn tombstones(
+    /// Returns a page of the registers that hold no value, or a value that expires. Paging works as in
+    /// [`records`](Self::records).
+    pub fn absences(
         &self,
         group: ReplicaGroup,
         after: Option<Bytes>,
-    ) -> Result<RegisterPage<u64>, ReadError> {
+    ) -> Result<RegisterPage<RegisterAbsence>, ReadError> {
         self.page(ColumnFamily::RegisterTombstones, group, after)
     }
 
@@ -214,7 +242,7 @@ impl RegisterStore {
         for (raw_key, record) in page.into_iter().filter(|(raw_key, _)| is_within(raw_key)) {
             if !only_corrupt || !format::is_intact(ColumnFamily::Registers, &raw_key, &record) {
                 if let Ok(key) = raw_key.clone().try_into() {
-                    index::set_register(&mut batch, &key, false);
+                    index::set_register(&mut batch, &key, RegisterPresence::Absent);
                 }
                 batch.remove(ColumnFamily::RegisterTombstones, raw_key.clone());
                 batch.remove(ColumnFamily::Registers, raw_key);
@@ -312,7 +340,7 @@ mod tests {
         for group in GROUPS {
             batch.set_gc_watermark(group, Some(&"floor"));
             (0..300).for_each(|number| batch.set(&key(group, number), Some(&number)));
-            batch.set_tombstone(&key(group, 7), Some(1));
+            batch.set_absence(&key(group, 7), Some(RegisterAbsence::Since(1)));
         }
         registers.commit(batch).unwrap().wait().unwrap();
         registers
@@ -335,7 +363,7 @@ mod tests {
         assert_eq!(registers.drop_page(group, None, Some(&key(group, 99).0), false).unwrap().0, None);
         assert_eq!(registers.records::<u64>(group, None).unwrap().records[0].1, 100);
         assert_eq!(registers.groups().unwrap(), GROUPS);
-        assert_eq!(GROUPS.map(|group| registers.tombstones(group, None).unwrap().records.len()), [0, 1, 1]);
+        assert_eq!(GROUPS.map(|group| registers.absences(group, None).unwrap().records.len()), [0, 1, 1]);
     }
 
     #[test]

@@ -43,7 +43,10 @@ use super::scan::entry_hash_of;
 use super::scrub::ScrubCursor;
 use super::tombstone_gc::TombstoneIndex;
 use super::vote_losses::VoteLosses;
-use super::{KeyStateChange, StoreCounters, StoreIdentity, StoreMergeResult, StorePutResult, WriteError};
+use super::{
+    KeyStateChange, RegisterPresence, StoreCounters, StoreIdentity, StoreMergeResult, StorePutResult,
+    WriteError,
+};
 use crate::engine::{ColumnFamily, Commit, Engine, ReadError, WriteBatch};
 use crate::format;
 use crate::key::{BucketId, StoreKey};
@@ -90,8 +93,8 @@ pub(super) struct StoreState {
     pub(super) vote_losses: Arc<VoteLosses>,
     /// The progress of the index rebuild. `None` while the index is complete.
     pub(super) index_rebuild: Option<IndexRebuild>,
-    /// See [`StoreOptions::register_has_value`](super::StoreOptions::register_has_value).
-    pub(super) register_has_value: fn(&[u8]) -> bool,
+    /// See [`StoreOptions::register_presence`](super::StoreOptions::register_presence).
+    pub(super) register_presence: fn(&[u8]) -> RegisterPresence,
     pub(super) cache: KeyCache,
     /// The number of loads that have found their key in the cache.
     pub(super) cache_hits: u64,
@@ -127,12 +130,19 @@ impl StoreState {
         check: impl FnOnce(&KeyState) -> Result<(), E>,
     ) -> Result<Result<StorePutResult, E>, WriteError> {
         let old = self.load(key)?;
+        if let Some((state, idempotency_key)) = old.state.clone().zip(version.idempotency_key)
+            && let Some((earlier, mut context)) = state.earlier_attempts(idempotency_key)
+        {
+            context.union_with(seen);
+            // The earlier attempt may not be durable yet.
+            let commit = self.engine.commit(WriteBatch::default());
+            return Ok(Ok(StorePutResult { dot: earlier.dot, context, state, commit, is_repeated: true }));
+        }
         if let Some(Err(error)) = old.state.as_deref().map(check) {
             return Ok(Err(error));
         }
         self.renew_actor_if_behind(self.group_of(key), seen);
-        let mut state =
-            old.state.as_deref().unwrap_or(&NO_STATE).filtered(|sibling| !seen.contains(sibling.dot));
+        let mut state = old.state.as_deref().cloned().unwrap_or_default();
         let dot = self.next_dot(key);
         state.put(seen, dot, version, now_ms);
         let mut context = seen.clone();
@@ -178,7 +188,7 @@ impl StoreState {
         let (commit, entry_hash) = self.write(key, old, Some(&state), batch);
         let counts_from = self.forest.counts_from(key, entry_hash);
         self.record_recent_dots(group, counts_from, [(dot, last_seq)]);
-        StorePutResult { dot, context, state, commit }
+        StorePutResult { dot, context, state, commit, is_repeated: false }
     }
 
     /// Merges another replica's state of a key. `peer_clock` is that replica's clock at the start of the

@@ -19,6 +19,10 @@ impl KeyState {
             written: sibling.written,
             content: self.renumbered_content(&sibling.content, first),
             dependencies: Bytes::new(),
+            lineage: sibling
+                .lineage
+                .as_ref()
+                .and_then(|lineage| lineage.renumbered(|old| self.new_dot(old, first))),
         };
         (first.seq > 0).then(|| Self {
             siblings: self.siblings.iter().zip(dots.clone()).map(renumber).collect(),
@@ -32,13 +36,16 @@ impl KeyState {
         let Content::Typed(element) = content else { return content.clone() };
         match **element {
             Element::Entry { .. } | Element::Expiry(_) => content.clone(),
-            Element::Subtotal { base, sum } => match self.siblings.binary_search_by_key(&base, |it| it.dot) {
-                Ok(index) => {
-                    let base = Dot::new(first.actor, first.seq + index as u64);
-                    Content::Typed(Element::Subtotal { base, sum }.into())
-                }
-                Err(_absent) => Content::Tombstone,
+            Element::Subtotal { base, sum } => match self.new_dot(base, first) {
+                Some(base) => Content::Typed(Element::Subtotal { base, sum }.into()),
+                None => Content::Tombstone,
             },
         }
+    }
+
+    /// Returns the new dot of the sibling `old`, if the state has that sibling.
+    fn new_dot(&self, old: Dot, first: Dot) -> Option<Dot> {
+        let index = self.siblings.binary_search_by_key(&old, |sibling| sibling.dot).ok()?;
+        Some(Dot::new(first.actor, first.seq + index as u64))
     }
 }

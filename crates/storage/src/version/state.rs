@@ -5,7 +5,7 @@
 //! Gonçalves, *Dotted Version Vectors: Logical Clocks for Optimistic Replication*, 2010). The store issues
 //! the dots and keeps the replica clocks.
 
-use super::{Dot, DotSet, Element, HlcTimestamp, wire};
+use super::{Dot, DotSet, Element, HlcTimestamp, Lineage, wire};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::{SmallVec, smallvec};
@@ -73,11 +73,14 @@ pub struct NewVersion {
     pub content: Content,
     /// See [`StoredSibling::dependencies`].
     pub dependencies: Bytes,
+    /// A number that is the same in all attempts at this write, and in no other write of the key. A
+    /// last-writer-wins version ignores it.
+    pub idempotency_key: Option<u64>,
 }
 
 impl From<Content> for NewVersion {
     fn from(content: Content) -> Self {
-        Self { content, dependencies: Bytes::new() }
+        Self { content, dependencies: Bytes::new(), idempotency_key: None }
     }
 }
 
@@ -93,6 +96,8 @@ pub struct StoredSibling {
     /// The encoded [`Dependencies`](super::Dependencies) that the writer's session attached, or empty if
     /// there are none. Only sessions decode them.
     pub dependencies: Bytes,
+    /// The record by which readers recognize repeated writes and earlier deletes. Most versions have none.
+    pub lineage: Option<Arc<Lineage>>,
 }
 
 /// The siblings of a key, stored inline in the common case of one.
@@ -191,14 +196,18 @@ impl KeyState {
     /// # Panics
     /// If the state or `seen` already contains `dot`, because one dot would then identify two versions.
     pub fn put(&mut self, seen: &DotSet, dot: Dot, version: impl Into<NewVersion>, now_ms: u64) {
-        let NewVersion { content, dependencies } = version.into();
+        let version = version.into();
+        let lineage = self.lineage_of_successor(seen, &version);
+        let NewVersion { content, dependencies, .. } = version;
         assert!(!self.context.contains(dot) && !seen.contains(dot), "dot {dot:?} already names a version");
         self.siblings.retain(|sibling| !seen.contains(sibling.dot));
         self.context.union_with(seen);
         self.context.advance(dot);
         let index = self.siblings.partition_point(|sibling| sibling.dot < dot);
-        self.siblings
-            .insert(index, StoredSibling { dot, written: WrittenAt::Wall(now_ms), content, dependencies });
+        self.siblings.insert(
+            index,
+            StoredSibling { dot, written: WrittenAt::Wall(now_ms), content, dependencies, lineage },
+        );
     }
 
     /// Applies a write that this replica coordinates in a last-writer-wins bucket. The new version replaces
@@ -208,12 +217,17 @@ impl KeyState {
     /// If the state already contains `dot`, or if `timestamp` is not above the timestamp of the current
     /// version.
     pub fn put_lww(&mut self, dot: Dot, timestamp: HlcTimestamp, version: impl Into<NewVersion>) {
-        let NewVersion { content, dependencies } = version.into();
+        let NewVersion { content, dependencies, .. } = version.into();
         assert!(!self.context.contains(dot), "dot {dot:?} already names a version");
         let is_later = self.timestamp().is_none_or(|current| current < timestamp) || timestamp.is_max();
         assert!(is_later, "the key has a version later than {timestamp:?}");
-        self.siblings =
-            smallvec![StoredSibling { dot, written: WrittenAt::Hlc(timestamp), content, dependencies }];
+        self.siblings = smallvec![StoredSibling {
+            dot,
+            written: WrittenAt::Hlc(timestamp),
+            content,
+            dependencies,
+            lineage: None
+        }];
         self.context.advance(dot);
     }
 

@@ -42,6 +42,7 @@ fn all_dots() -> impl Iterator<Item = Dot> {
 /// Any state that satisfies the invariants, including states in which one dot has two contents.
 fn states() -> impl Strategy<Value = KeyState> {
     let sibling = (0u64..3, 1u64..6, 0u8..3).prop_map(|(actor, seq, content)| StoredSibling {
+        lineage: None,
         dependencies: Bytes::new(),
         dot: Dot::new(Actor(actor), seq),
         written: WrittenAt::Wall(0),
@@ -62,6 +63,7 @@ fn lww_states() -> impl Strategy<Value = KeyState> {
     ];
     let sibling =
         (0u64..3, 1u64..6, 0u64..3, content).prop_map(|(actor, seq, millis, content)| StoredSibling {
+            lineage: None,
             dependencies: Bytes::new(),
             dot: Dot::new(Actor(actor), seq),
             written: WrittenAt::Hlc(HlcTimestamp::at(millis)),
@@ -146,7 +148,8 @@ proptest! {
         // A state with only the new version and its writer's context.
         let mut context = seen.clone();
         context.insert(dot);
-        let write_alone = KeyState::checked(vec![StoredSibling { dependencies: Bytes::new(), dot, written: WrittenAt::Wall(1), content: value("new") }], context).unwrap();
+        let lineage = state.lineage_of_successor(&seen, &value("new").into());
+        let write_alone = KeyState::checked(vec![StoredSibling { lineage, dependencies: Bytes::new(), dot, written: WrittenAt::Wall(1), content: value("new") }], context).unwrap();
         let via_merge = merged(&state, &write_alone);
         prop_assert_eq!(put.siblings(), via_merge.siblings());
         // The new state includes the old one, and the order of merges with a third state does not matter.
@@ -275,6 +278,7 @@ fn lww_put_requires_a_higher_timestamp() {
 #[test]
 fn state_with_two_lww_versions_is_rejected() {
     let sibling = |seq| StoredSibling {
+        lineage: None,
         dependencies: Bytes::new(),
         dot: Dot::new(A, seq),
         written: WrittenAt::Hlc(HlcTimestamp::at(seq)),

@@ -10,18 +10,20 @@
 //! StoredSibling   actor: u64 | seq: u64 | written | content
 //! written   0, u64 (milliseconds)  or  1, u64 (HLC timestamp)
 //!           or  2 or 3: like 0 or 1, then n, n bytes (the version's dependencies)
+//!           or  4: like 2, where n may be 0, then the version's `Lineage`
 //! content   0, n, n bytes (a value)  or  1 (a tombstone)  or  2, n, n bytes, u64 (a value and its expiry)
 //!           or  3, an `Element` of a typed key
 //! KeyState  siblings: n, then n x StoredSibling, in strict order | context: DotSet
 //! ```
 
 use super::state::Siblings;
-use super::{Actor, Dot, DotSet, HlcTimestamp, KeyState, StoredSibling, WrittenAt};
+use super::{Actor, Dot, DotSet, HlcTimestamp, KeyState, Lineage, StoredSibling, WrittenAt};
 use bytes::Bytes;
 use serde::de::{Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use smallvec::{Array, SmallVec};
 use std::fmt;
+use std::sync::Arc;
 
 impl Serialize for DotSet {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -68,19 +70,23 @@ fn few<'de, D: Deserializer<'de>, A: Array<Item: Deserialize<'de>>>(
     deserializer.deserialize_seq(ShortSeqVisitor(SmallVec::new()))
 }
 
-/// The encoding of a version's write time and dependencies. A version without dependencies spends no byte on
-/// them.
+/// The encoding of a version's write time, dependencies and lineage. A version spends no byte on the
+/// parts that it lacks.
 #[derive(Serialize, Deserialize)]
 enum EncodedWriteTime {
     Wall(u64),
     Hlc(HlcTimestamp),
     WallWithDependencies(u64, Bytes),
     HlcWithDependencies(HlcTimestamp, Bytes),
+    WallWithLineage(u64, Bytes, Arc<Lineage>),
 }
 
 impl Serialize for StoredSibling {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let written = match (self.written, self.dependencies.is_empty()) {
+            (WrittenAt::Wall(at), _) if let Some(lineage) = &self.lineage => {
+                EncodedWriteTime::WallWithLineage(at, self.dependencies.clone(), lineage.clone())
+            }
             (WrittenAt::Wall(at), true) => EncodedWriteTime::Wall(at),
             (WrittenAt::Hlc(at), true) => EncodedWriteTime::Hlc(at),
             (WrittenAt::Wall(at), false) => {
@@ -97,19 +103,25 @@ impl Serialize for StoredSibling {
 impl<'de> Deserialize<'de> for StoredSibling {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let (dot, written, content) = Deserialize::deserialize(deserializer)?;
-        let (written, dependencies) = match written {
-            EncodedWriteTime::Wall(at) => (WrittenAt::Wall(at), Bytes::new()),
-            EncodedWriteTime::Hlc(at) => (WrittenAt::Hlc(at), Bytes::new()),
+        let (written, dependencies, lineage) = match written {
+            EncodedWriteTime::Wall(at) => (WrittenAt::Wall(at), Bytes::new(), None),
+            EncodedWriteTime::Hlc(at) => (WrittenAt::Hlc(at), Bytes::new(), None),
             EncodedWriteTime::WallWithDependencies(_, after)
             | EncodedWriteTime::HlcWithDependencies(_, after)
                 if after.is_empty() =>
             {
                 return Err(D::Error::custom("a version's dependencies are empty"));
             }
-            EncodedWriteTime::WallWithDependencies(at, after) => (WrittenAt::Wall(at), after),
-            EncodedWriteTime::HlcWithDependencies(at, after) => (WrittenAt::Hlc(at), after),
+            EncodedWriteTime::WallWithDependencies(at, after) => (WrittenAt::Wall(at), after, None),
+            EncodedWriteTime::HlcWithDependencies(at, after) => (WrittenAt::Hlc(at), after, None),
+            EncodedWriteTime::WallWithLineage(_, _, lineage) if !lineage.is_valid() => {
+                return Err(D::Error::custom("a version's lineage is empty or too long"));
+            }
+            EncodedWriteTime::WallWithLineage(at, after, lineage) => {
+                (WrittenAt::Wall(at), after, Some(lineage))
+            }
         };
-        Ok(Self { dot, written, content, dependencies })
+        Ok(Self { dot, written, content, dependencies, lineage })
     }
 }
 

@@ -80,8 +80,9 @@ mod tests {
     use super::*;
 
     fn get_result(context: &str) -> GetResult {
-        let siblings = vec![Sibling { dot: (1, 1), value: "tea".into() }];
+        let siblings = vec![Sibling { dot: (1, 1), written_at_ms: 0, value: "tea".into() }];
         GetResult {
+            conflicting_deletes: Vec::new(),
             siblings,
             context: context.parse().unwrap(),
             metadata: None,

@@ -16,7 +16,6 @@ use crate::cli::data::get::numbered_siblings;
 use crate::cli::data::register;
 use crate::cli::data::session::Requester;
 use crate::cli::data::typed::{TypedRequestError, format_ttl, value_rows};
-use crate::cli::data::write::WriteCommandError;
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output::table::{Align, fields, table};
 use crate::cli::output::text::{self, readable};
@@ -115,11 +114,8 @@ impl ConsoleSession {
     pub(super) async fn run(&mut self, command: PromptCommand) -> Result<String, ConsoleError> {
         match command {
             PromptCommand::Get { key, local: false } if self.has_registers => self.read_register(key).await,
-            PromptCommand::Put { expiry: Some(_), .. } if self.has_registers => {
-                Err(CliError::from(WriteCommandError::RegisterExpiry).into())
-            }
-            PromptCommand::Put { key, value, .. } if self.has_registers => {
-                self.write_register(key, None, Some(value)).await
+            PromptCommand::Put { key, value, expiry, .. } if self.has_registers => {
+                self.write_register(key, None, Some(value), expiry).await
             }
             PromptCommand::Get { key, local } => {
                 let value = self.read(&key, local).await?;
@@ -143,9 +139,11 @@ impl ConsoleSession {
             }
             PromptCommand::Read { key } => self.read_register(key).await,
             PromptCommand::Write { key, expect, value } => {
-                self.write_register(key, expect, Some(value)).await
+                self.write_register(key, expect, Some(value), None).await
             }
-            PromptCommand::Delete { key } if self.has_registers => self.write_register(key, None, None).await,
+            PromptCommand::Delete { key } if self.has_registers => {
+                self.write_register(key, None, None, None).await
+            }
             PromptCommand::Delete { key } => self.delete(key).await,
             PromptCommand::Consistency(level) => {
                 self.consistency = level.unwrap_or(self.consistency);
@@ -251,8 +249,9 @@ impl ConsoleSession {
         key: Bytes,
         expect: Option<Expectation>,
         value: Option<Bytes>,
+        expiry: Option<Expiry>,
     ) -> Result<String, ConsoleError> {
-        let change = self.requester.change_register(key, value);
+        let change = self.requester.change_register(key, value).expiry(expiry.unwrap_or(Expiry::Never));
         let change = if let Some(expect) = expect { change.expecting(expect) } else { change };
         Ok(format!("ok: version {}\n", change.await.map_err(CliError::from)?))
     }
@@ -308,7 +307,8 @@ fn render_value(key: &[u8], value: &GetResult) -> String {
             fields(&numbered_siblings(several))
         ),
     };
-    contents + &ttl.unwrap_or_default()
+    let conflict = "another client has concurrently deleted the key\n";
+    contents + if value.conflicting_deletes.is_empty() { "" } else { conflict } + &ttl.unwrap_or_default()
 }
 
 fn render_siblings(key: &[u8], value: &GetResult) -> String {
@@ -352,9 +352,10 @@ mod tests {
     fn value(values: &[&'static str]) -> GetResult {
         let siblings = (1..)
             .zip(values)
-            .map(|(seq, &value)| Sibling { dot: (0xab, seq), value: value.into() })
+            .map(|(seq, &value)| Sibling { dot: (0xab, seq), written_at_ms: 0, value: value.into() })
             .collect();
         GetResult {
+            conflicting_deletes: Vec::new(),
             siblings,
             context: "YQ".parse().unwrap(),
             metadata: None,

@@ -8,22 +8,24 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytesize::ByteSize;
-use chinwag_gateway::GatewayListener;
+use chinwag_gateway::{GatewayListener, HostPort, Origin, Protocol};
 use chinwag_node::Config;
 use chinwag_node::membership::{
     Name, Partitioner, Partitions, Preset, ReplicaEntry, ReplicationFactor, Tokens, parse_replicas,
 };
 use chinwag_node::storage::Durability;
 use chinwag_protocol::tls::{TlsFiles, TlsMode};
+use chinwag_server::GatewayOptions;
 use chinwag_server::kubernetes::{self, KubernetesError, StatefulPod};
 use chinwag_server::{AddressResolver, PersistedAddresses, ReloadableTls};
 use serde::Deserialize;
+use std::net::IpAddr;
 
 use super::{NodeCommandError, buckets};
 use crate::cli::connection::{DEFAULT_PORT, with_port, with_port_or};
 use crate::cli::failure::CliError;
 use crate::cli::log::LogFormat;
-use crate::cli::server::gateway;
+use crate::cli::server::gateway::{self, ConnectionLimitError};
 
 /// The settings of a node, from flags, environment variables or the configuration file.
 #[derive(Debug, Clone, Default, PartialEq, clap::Args, Deserialize)]
@@ -86,6 +88,12 @@ pub(super) struct NodeSettings {
     /// docs/how-to/redis.md.
     #[arg(long, env = "CHINWAG_RESP", value_name = "ADDR", value_parser = parse_listen_address)]
     resp: Option<SocketAddr>,
+    /// Address that Redis Sentinel clients are given for this node, as HOST:PORT [default: the --resp address]
+    ///
+    /// If --resp is a wildcard address, the default has the IP address that the node advertises to its peers.
+    #[arg(long, env = "CHINWAG_RESP_ADVERTISE", value_name = "ADDR")]
+    #[arg(help_heading = "Network", hide_short_help = true)]
+    resp_advertise: Option<HostPort>,
     /// PEM file with the TLS certificate chain. With TLS, every request needs a bearer token from
     /// `chinwag auth credential create`
     #[arg(long, env = "CHINWAG_HTTP_CERT", value_name = "FILE")]
@@ -101,14 +109,20 @@ pub(super) struct NodeSettings {
     /// Use this flag if the node serves HTTP without TLS behind a reverse proxy.
     #[arg(long, env = "CHINWAG_HTTP_ALLOW_HOST", value_name = "NAME", value_delimiter = ',')]
     #[arg(help_heading = "Network", hide_short_help = true)]
-    pub(super) http_allow_host: Vec<String>,
-    /// Maximum number of HTTP and Redis connections [default: half of the open-file limit, at most 10000]
+    http_allow_host: Vec<String>,
+    /// Origin of web pages that may use the HTTP API (CORS), as SCHEME://HOST:PORT; may be repeated
+    ///
+    /// Without TLS, such a page can read and write all keys. With TLS, the page also needs a token.
+    #[arg(long, env = "CHINWAG_HTTP_ALLOW_ORIGIN", value_name = "ORIGIN", value_delimiter = ',')]
+    #[arg(help_heading = "Network", hide_short_help = true)]
+    http_allow_origin: Vec<Origin>,
+    /// Maximum number of HTTP and Redis connections [default: half of the open-file limit, at most 20000]
     ///
     /// The value cannot exceed half of the open-file limit. One client address can use about half of the
     /// connections. Health checks and metrics are served even at the limit.
     #[arg(long, env = "CHINWAG_CONNECTIONS_MAX", value_name = "COUNT")]
     #[arg(help_heading = "Network", hide_short_help = true)]
-    pub(super) connections_max: Option<NonZeroUsize>,
+    connections_max: Option<NonZeroUsize>,
     /// Address of a node through which to join the cluster, as HOST or HOST:PORT; may be repeated
     #[arg(long, value_name = "ADDR", value_delimiter = ',')]
     #[arg(env = "CHINWAG_SEED_NODE")]
@@ -295,6 +309,12 @@ impl NodeSettings {
             gossip_listen: self.gossip_listen.or(file.gossip_listen),
             http: self.http.or(file.http),
             resp: self.resp.or(file.resp),
+            resp_advertise: self.resp_advertise.or(file.resp_advertise),
+            http_allow_origin: if self.http_allow_origin.is_empty() {
+                file.http_allow_origin
+            } else {
+                self.http_allow_origin
+            },
             http_cert: self.http_cert.or(file.http_cert),
             http_key: self.http_key.or(file.http_key),
             http_allow_host: if self.http_allow_host.is_empty() {
@@ -446,6 +466,29 @@ impl NodeSettings {
             Some(TlsModeArg::Require) | None => TlsMode::Require,
         };
         Ok(Some(ReloadableTls::read(files, mode)?))
+    }
+
+    /// Returns the options of the gateway that `listener` serves, on a node that peers reach at `node_ip`.
+    pub(super) fn gateway_options(
+        &self,
+        listener: Option<&GatewayListener>,
+        node_ip: IpAddr,
+    ) -> Result<GatewayOptions, ConnectionLimitError> {
+        let default_address = |bound: SocketAddr| match bound.ip() {
+            ip if ip.is_unspecified() => Some(SocketAddr::new(node_ip, bound.port())),
+            // The clients of other nodes run on other machines.
+            ip if ip.is_loopback() && !node_ip.is_loopback() => None,
+            _ => Some(bound),
+        };
+        let bound = listener.and_then(|listener| listener.address(Protocol::Resp));
+        Ok(GatewayOptions {
+            allowed_hosts: self.http_allow_host.clone(),
+            allowed_origins: self.http_allow_origin.clone(),
+            resp_address: bound.and_then(|bound| {
+                self.resp_advertise.clone().or_else(|| default_address(bound).map(HostPort::from))
+            }),
+            connections_max: gateway::connection_limit(self.connections_max)?,
+        })
     }
 
     pub(super) fn listener(&self) -> Result<Option<GatewayListener>, CliError> {

@@ -1,7 +1,7 @@
 //! The file format of cluster backups. A backup is written and read in one pass, so it can go through a pipe.
 //!
 //! ```text
-//! "chinwag cluster backup 5\n" | header | keys | keys | ... | end
+//! "chinwag cluster backup 6\n" | header | keys | keys | ... | end
 //!
 //! chunk    | length u32 BE | checksum u64 BE | body: `length` bytes, postcard of `BackupChunk` |
 //! checksum = XXH3-64 of the body, seeded with the checksum of the previous chunk, or with 0
@@ -22,7 +22,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::BackupFileError;
 
-const MAGIC: &[u8] = b"chinwag cluster backup 5\n";
+const MAGIC: &[u8] = b"chinwag cluster backup 6\n";
 /// The prefix that all versions of this format share.
 const MAGIC_PREFIX: &[u8] = b"chinwag cluster backup ";
 /// The prefix of the single-node backups that earlier versions wrote.

@@ -186,6 +186,7 @@ fn mutable_settings(bucket: &Bucket) -> BucketSettings {
         value_bytes_max: bucket.value_bytes_max,
         siblings_max: bucket.siblings_max,
         db: bucket.db,
+        moves_db: false,
         loose_conditions: Some(bucket.loose_conditions),
         read_fanout: Some(bucket.read_policy.fanout),
         speculative_retry: Some(bucket.read_policy.speculative_retry),

@@ -3,14 +3,16 @@
 use std::collections::BTreeSet;
 
 use crate::register::{
-    Expectation, ProposerResult, RegisterOperation, RegisterOutcome, RegisterVersion, VersionedValue,
+    Expectation, ProposerResult, RegisterOperation, RegisterOutcome, RegisterValue, RegisterVersion,
 };
 
 #[derive(Debug, Default)]
 pub(super) struct History {
     pub(super) calls: Vec<Call>,
     /// The last value that any client has seen.
-    pub(super) seen: Option<VersionedValue>,
+    pub(super) seen: Option<RegisterValue>,
+    /// The latest wall time that any proposer has read.
+    pub(super) latest_time_ms: Option<u64>,
     /// A bitmap of the calls that have an outcome.
     completed: u64,
 }
@@ -23,6 +25,8 @@ pub(super) struct Call {
     pub(super) in_doubt: usize,
     /// A bitmap of the calls that had completed when this call began.
     after: u64,
+    /// The history's `latest_time_ms` when the call completed.
+    completed_ms: Option<u64>,
 }
 
 /// The state of the search after it has put some calls in order: the bitmap of those calls, the call whose
@@ -31,7 +35,13 @@ type Prefix = (u64, Option<usize>, RegisterVersion);
 
 impl History {
     pub(super) fn begin(&mut self, operation: RegisterOperation) -> usize {
-        self.calls.push(Call { operation, outcome: None, in_doubt: 0, after: self.completed });
+        self.calls.push(Call {
+            operation,
+            outcome: None,
+            in_doubt: 0,
+            after: self.completed,
+            completed_ms: Some(u64::MAX),
+        });
         self.calls.len() - 1
     }
 
@@ -49,7 +59,10 @@ impl History {
         if let Some(RegisterOutcome::Found(seen) | RegisterOutcome::Mismatch(seen)) = &call.outcome {
             self.seen.clone_from(seen);
         }
-        self.completed |= u64::from(call.outcome.is_some()) << number;
+        if call.outcome.is_some() {
+            call.completed_ms = self.latest_time_ms;
+            self.completed |= 1 << number;
+        }
     }
 
     /// Returns the creation time of a client's oldest change that has no outcome.
@@ -84,16 +97,27 @@ impl History {
                 longer = vec![idle];
             }
             longer.sort_by_key(has_completed);
+            stack.extend(self.expire(prefix).filter(|it| tried.insert(*it)));
             stack.extend(longer.into_iter().filter(|it| tried.insert(*it)));
         }
         false
+    }
+
+    /// Lets the value expire, unless a call that would come later had completed before any clock reached the
+    /// expiry time.
+    fn expire(&self, (done, writer, highest): Prefix) -> Option<Prefix> {
+        let RegisterOperation::RegisterUpdate(change) = &self.calls[writer?].operation else { return None };
+        let expires_at_ms = change.expires_at_ms?;
+        let mut later = (0..self.calls.len()).filter(|number| done >> number & 1 == 0);
+        let is_due = later.all(|number| self.calls[number].completed_ms >= Some(expires_at_ms));
+        is_due.then_some((done, None, highest))
     }
 
     fn append(&self, (done, writer, highest): Prefix, number: usize) -> Option<Prefix> {
         let Call { operation, outcome, .. } = &self.calls[number];
         let done = done | 1 << number;
         let current = writer.and_then(|it| self.written_by(it));
-        let shows = |found: &Option<VersionedValue>| *found == current && found.is_some() == writer.is_some();
+        let shows = |found: &Option<RegisterValue>| *found == current && found.is_some() == writer.is_some();
         let condition_holds = |expect: &Option<Expectation>| match expect {
             None => true,
             Some(Expectation::Absent) => writer.is_none(),
@@ -119,14 +143,14 @@ impl History {
     }
 
     /// Returns the value that a call wrote, if any client has seen its version.
-    fn written_by(&self, number: usize) -> Option<VersionedValue> {
+    fn written_by(&self, number: usize) -> Option<RegisterValue> {
         let Call { operation: RegisterOperation::RegisterUpdate(change), outcome, .. } = &self.calls[number]
         else {
             return None;
         };
         let value = change.value.clone()?;
         if let Some(RegisterOutcome::Applied(version)) = *outcome {
-            return Some(VersionedValue { value, version });
+            return Some(RegisterValue { value, version, expires_at_ms: change.expires_at_ms });
         }
         self.calls.iter().find_map(|call| match &call.outcome {
             Some(RegisterOutcome::Found(Some(found)) | RegisterOutcome::Mismatch(Some(found)))

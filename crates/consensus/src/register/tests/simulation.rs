@@ -82,6 +82,7 @@ pub(super) struct Simulation {
 
 struct TestDriver {
     now: Duration,
+    wall_time_ms: Option<u64>,
     acceptors: AcceptorSet,
     requests: Vec<(u64, AcceptorRequest)>,
     completed: Vec<(usize, ProposerResult)>,
@@ -90,6 +91,10 @@ struct TestDriver {
 impl ProposerDriver<Key, usize> for TestDriver {
     fn now(&self) -> Duration {
         self.now
+    }
+
+    fn wall_time_ms(&self) -> Option<u64> {
+        self.wall_time_ms
     }
 
     fn jitter(&mut self, max: Duration) -> Duration {
@@ -158,8 +163,15 @@ impl Simulation {
             acked_before_us,
             expect,
             value,
+            expires_at_ms: None,
             dependencies: Bytes::new(),
         })
+    }
+
+    /// Returns the wall time of `member`. The clocks are up to 2 s apart, and one node does not know the time.
+    pub(super) fn wall_time_ms(&self, member: usize) -> Option<u64> {
+        let offset_ms = [Some(0), Some(2000), None, Some(100), Some(1000)][member]?;
+        Some(u64::try_from(self.now.as_millis()).unwrap() + offset_ms)
     }
 
     /// Starts an operation on `member`, and returns its index in the history.
@@ -194,9 +206,16 @@ impl Simulation {
         let epoch = self.epochs.len();
         let count = self.acceptors().len().try_into().unwrap();
         let acceptors = AcceptorSet { epoch: epoch as u64, count };
-        let mut driver = TestDriver { now: self.now, acceptors, requests: Vec::new(), completed: Vec::new() };
+        let mut driver = TestDriver {
+            now: self.now,
+            wall_time_ms: self.wall_time_ms(member),
+            acceptors,
+            requests: Vec::new(),
+            completed: Vec::new(),
+        };
         let SimNode { proposer, generation, .. } = &mut self.members[member];
         action(proposer, &mut driver);
+        self.history.latest_time_ms = self.history.latest_time_ms.max(driver.wall_time_ms);
         for (call, request) in driver.requests {
             self.rounds += 1;
             if let AcceptorRequest::Paxos(crate::PaxosRequest::Accept(ballot, state)) = request.clone() {

@@ -33,20 +33,18 @@ const handler = (action) => (event) => {
   action().catch((error) => $("found").replaceChildren(colored("bad", error.message)));
 };
 
-/** Returns the values in the response to a get, each with its bytes and a label for its dot or version. */
-async function valuesOf(response) {
+/** Returns the siblings in the response to a get, each with a label and its bytes, which are null for a delete. */
+async function siblingsOf(response) {
   if (response.status === 404) return [];
-  if (response.status === 300) {
-    const { siblings } = await response.json();
-    return siblings.map(({ dot, value }) => ({ label: `dot ${dot}`, bytes: bytesOf(value) }));
-  }
-  const dot = response.headers.get("Chinwag-Dot");
-  const version = response.headers.get("ETag")?.match(/\d+/);
-  const label = (dot && `dot ${dot}`) ?? (version && `version ${version}`) ?? "value";
-  return [{ label, bytes: new Uint8Array(await response.arrayBuffer()) }];
+  const { siblings, version, members, fields } = await response.json();
+  if (members ?? fields) return [{ label: members ? "set" : "hash", bytes: bytesOf(JSON.stringify(members ?? fields)) }];
+  return siblings.map(({ dot, written_at_ms, value }) => ({
+    label: dot ? `dot ${dot}, written at ${new Date(written_at_ms).toISOString()}` : `version ${version}`,
+    bytes: value === null ? null : bytesOf(value),
+  }));
 }
 
-/** Returns the headers that make a put replace only the values in `response`, and no later write. */
+/** Returns the headers that make a write replace only the values in `response`, and no later write. */
 function replacementHeaders({ headers }) {
   if (headers.get("ETag")) return { "If-Match": headers.get("ETag") };
   if (headers.get("Chinwag-Context")) return { "Chinwag-Context": headers.get("Chinwag-Context") };
@@ -80,26 +78,26 @@ async function inspect(bucket, key) {
 
   const path = `${bucketPath(bucket)}/key?key=${percentEncode(key)}`;
   const response = await request(`${path}&staleness`);
-  const values = await valuesOf(response);
-  const put = async (body) => {
-    await request(path, { method: "PUT", headers: replacementHeaders(response), body });
+  const siblings = await siblingsOf(response);
+  const write = async (body) => {
+    await request(path, { method: body === null ? "DELETE" : "PUT", headers: replacementHeaders(response), body });
     await inspect(bucket, key);
     $("found").focus();
   };
-  const contents = ["no value", "one value"][values.length] ?? `${values.length} siblings`;
+  const contents = ["no value", "one value"][siblings.length] ?? `${siblings.length} siblings`;
   const staleness = response.headers.get("Chinwag-Staleness");
   $("found").textContent = `${display(key)} has ${contents}${staleness ? ` (${staleness})` : ""}.`;
-  $("siblings").replaceChildren(...values.map(({ label, bytes }, index) => element(
+  $("siblings").replaceChildren(...siblings.map(({ label, bytes }, index) => element(
     "li",
     {},
-    element("small", {}, `${label}, ${bytes.length} bytes`),
-    element("pre", {}, display(bytes)),
-    values.length > 1 ? element("button", { onclick: handler(() => put(bytes)) }, `Keep only sibling ${index + 1}`) : "",
+    element("small", {}, bytes ? `${label}, ${bytes.length} bytes` : label),
+    bytes ? element("pre", {}, display(bytes)) : element("p", { className: "warning" }, "A concurrent write deleted the key."),
+    siblings.length > 1 ? element("button", { onclick: handler(() => write(bytes)) }, `Keep only sibling ${index + 1}`) : "",
   )));
-  $("merged").value = values.flatMap(({ bytes }) => textOf(bytes) ?? []).join("\n");
+  $("merged").value = siblings.flatMap(({ bytes }) => (bytes && textOf(bytes)) ?? []).join("\n");
   // A put would turn a set or a hash into a string.
   $("reconcile").hidden = bucketKinds.get(bucket) === "typed";
-  $("reconcile").onsubmit = handler(() => put($("merged").value));
+  $("reconcile").onsubmit = handler(() => write($("merged").value));
 }
 
 async function list(bucket, prefix, after) {

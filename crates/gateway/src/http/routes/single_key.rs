@@ -1,21 +1,22 @@
 //! The routes that read or change one key.
 
-use crate::documents::{Collection, KeyDocument};
+use crate::documents::KeyDocument;
 use crate::http::call::Access;
+use crate::http::keys::{self, ReadFormat};
 use crate::http::parameters::{
-    BUCKET, CONSISTENCY, CONTEXT, DURATION_OR_OFF_SCHEMA, ETAG, FLAG_SCHEMA, KEY, KEY_IN_QUERY,
-    MAX_STALENESS, Parameter, ParameterLocation, SESSION, STALENESS, STRICT, TEXT_SCHEMA, TIMEOUT, parameter,
+    BUCKET, CONSISTENCY, CONTEXT, DURATION_OR_OFF_SCHEMA, ETAG, FLAG_SCHEMA, IDEMPOTENCY_KEY, KEY,
+    KEY_IN_QUERY, MAX_STALENESS, Parameter, ParameterLocation, SESSION, STALENESS, STRICT, TEXT_SCHEMA,
+    TIMEOUT, parameter,
 };
 use crate::http::problem::Code;
-use crate::http::route::{MediaType, RAW, ResponseSpec, Route, json_of};
-use crate::http::{keys, typed};
+use crate::http::route::{RAW, ResponseSpec, Route, json_of};
+use crate::http::typed;
 
 const TTL: Parameter = parameter(
     ParameterLocation::Query,
     "ttl",
     DURATION_OR_OFF_SCHEMA,
-    "The value's time to live, such as `30m`, or `off` for no expiry. The default is the bucket's. Registers \
-     cannot expire.",
+    "The value's time to live, such as `30m`, or `off` for no expiry. The default is the bucket's.",
 );
 const TTL_MS: Parameter = parameter(
     ParameterLocation::Header,
@@ -30,18 +31,9 @@ const STALENESS_BOUND_MS: Parameter = parameter(
     "The staleness that the result is proven not to exceed, in milliseconds, if the read had a maximum staleness. \
      A response with status 404 has this header too.",
 );
-const TYPE: Parameter = parameter(
-    ParameterLocation::Header,
-    "Chinwag-Type",
-    r#"{"type": "string", "enum": ["string", "set", "hash"]}"#,
-    "The type of a key in a typed bucket. A counter is a string.",
-);
-const DOT: Parameter = parameter(
-    ParameterLocation::Header,
-    "Chinwag-Dot",
-    TEXT_SCHEMA,
-    "The dot (version identifier) of the value, which is the same on every replica.",
-);
+const READ_HEADERS: &[Parameter] = &[CONTEXT, SESSION, ETAG, STALENESS, STALENESS_BOUND_MS, TTL_MS];
+const NOT_MODIFIED: ResponseSpec =
+    ResponseSpec(304, "The register's version matches If-None-Match.", &[], &[SESSION, ETAG, TTL_MS]);
 
 const fn put_parameters(key: Parameter) -> [Parameter; 13] {
     [
@@ -71,14 +63,7 @@ const fn put_parameters(key: Parameter) -> [Parameter; 13] {
             "Retries a register write that failed with status 504. Send the `operation` field of that \
              error. The write is applied at most once.",
         ),
-        parameter(
-            ParameterLocation::Header,
-            "Idempotency-Key",
-            TEXT_SCHEMA,
-            "A unique string, such as a UUID, to send with every attempt of a write. A register applies \
-             the write once and returns the original result to retries. Other bucket kinds ignore this \
-             header.",
-        ),
+        IDEMPOTENCY_KEY,
         parameter(
             ParameterLocation::Header,
             "Chinwag-Retry-Age",
@@ -143,6 +128,7 @@ pub(super) const PUT: Route = Route {
     problems: &[
         Code::NoBucket,
         Code::WrongKind,
+        Code::NotIdempotent,
         Code::Refused,
         Code::Mismatch,
         Code::DependencyLost,
@@ -166,17 +152,11 @@ pub(super) const GET: Route = Route {
     responses: &[
         ResponseSpec(
             200,
-            "The key has exactly one value. A set or a hash is returned as JSON.",
-            &[RAW, json_of::<Collection>()],
-            &[CONTEXT, SESSION, ETAG, STALENESS, STALENESS_BOUND_MS, DOT, TYPE, TTL_MS],
+            "The key, with one or several siblings.",
+            &[json_of::<KeyDocument>()],
+            READ_HEADERS,
         ),
-        ResponseSpec(
-            300,
-            "The key has several concurrent values (siblings).",
-            &[json_of::<KeyDocument>(), MediaType("multipart/mixed", None)],
-            &[CONTEXT, SESSION, STALENESS, STALENESS_BOUND_MS, TTL_MS],
-        ),
-        ResponseSpec(304, "The register's version matches If-None-Match.", &[], &[SESSION, ETAG]),
+        NOT_MODIFIED,
     ],
     problems: &[
         Code::NoValue,
@@ -187,7 +167,27 @@ pub(super) const GET: Route = Route {
         Code::Unavailable,
         Code::DependencyNotMet,
     ],
-    handler: |call| Box::pin(async move { keys::get(&call).await }),
+    handler: |call| Box::pin(async move { keys::get(&call, ReadFormat::Json).await }),
+};
+
+pub(super) const GET_RAW: Route = Route {
+    id: "get_raw",
+    summary: "Read the bytes of a key that has exactly one value",
+    path: "/v1/buckets/{bucket}/raw/{*key}",
+    responses: &[ResponseSpec(200, "The value.", &[RAW], READ_HEADERS), NOT_MODIFIED],
+    problems: &[
+        Code::NoValue,
+        Code::NoBucket,
+        Code::Conflict,
+        Code::WrongType,
+        Code::Refused,
+        Code::DependencyLost,
+        Code::SessionTooLarge,
+        Code::Unavailable,
+        Code::DependencyNotMet,
+    ],
+    handler: |call| Box::pin(async move { keys::get(&call, ReadFormat::Raw).await }),
+    ..GET
 };
 
 pub(super) const POST: Route = Route {
@@ -205,6 +205,7 @@ pub(super) const POST: Route = Route {
     problems: &[
         Code::NoBucket,
         Code::WrongKind,
+        Code::NotIdempotent,
         Code::WrongType,
         Code::Refused,
         Code::DependencyLost,
@@ -227,6 +228,7 @@ pub(super) const DELETE: Route = Route {
     problems: &[
         Code::NoBucket,
         Code::WrongKind,
+        Code::NotIdempotent,
         Code::ContextRequired,
         Code::Refused,
         Code::Mismatch,

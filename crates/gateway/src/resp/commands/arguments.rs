@@ -64,8 +64,9 @@ impl Arguments {
         words: Vec<Bytes>,
         seed: u64,
     ) -> CommandResult<(&'static CommandSpec, Self)> {
+        let spec = CommandSpec::find(&words)?;
         let mut words = words.into_iter();
-        let spec = CommandSpec::find(&words.next().unwrap_or_default())?;
+        words.next();
         if !spec.arity.contains(&words.len()) {
             return Err(CommandError::arity(spec.name));
         }
@@ -165,7 +166,7 @@ impl Arguments {
         let count = self.optional().as_deref().map(integer).transpose()?;
         if count.is_some_and(|count| count < -REPEATED_SAMPLE_MAX) {
             let message = format!("value is out of range: the count must be at least -{REPEATED_SAMPLE_MAX}");
-            return Err(CommandError::invalid(message));
+            return Err(CommandError::refused(message));
         }
         Ok(RandomSample { count, seed: self.seed })
     }

@@ -5,17 +5,24 @@ use bytes::Bytes;
 use super::table::COMMANDS;
 use super::{Arguments, DataCommand};
 use crate::resp::error::{CommandError, CommandResult, ErrorPrefix, excerpt};
+use crate::resp::glob::Glob;
 use crate::resp::login::AuthArguments;
 use crate::resp::reply::{Reply, RespVersion};
 
 /// The version from which clients infer the available commands. Valkey reports the same version.
-const REDIS_VERSION: &str = "7.2.4";
+pub(in crate::resp) const REDIS_VERSION: &str = "7.2.4";
 const CLIENT_NAME_BYTES_MAX: usize = 1024;
+/// The most patterns in a `CONFIG GET`. Each occupies memory beyond its text.
+const CONFIG_PATTERNS_MAX: usize = 64;
 
 /// A command that depends on or changes the state of its connection.
 pub(in crate::resp) enum ConnectionCommand {
     Auth(AuthArguments),
-    Hello { version: Option<RespVersion>, credentials: Option<AuthArguments>, name: Option<Bytes> },
+    Hello {
+        version: Option<RespVersion>,
+        credentials: Option<AuthArguments>,
+        name: Option<Bytes>,
+    },
     Select(u32),
     Multi,
     Exec,
@@ -23,11 +30,24 @@ pub(in crate::resp) enum ConnectionCommand {
     Id,
     GetName,
     SetName(Bytes),
-    SetInfo,
+    /// A setting that has no effect in chinwag.
+    Ignored,
     Info(Vec<Bytes>),
+    GetConfig(Vec<Glob>),
+    Sentinel(SentinelQuery),
     Time,
     Reset,
     Quit,
+}
+
+/// A subcommand of `SENTINEL`.
+pub(in crate::resp) enum SentinelQuery {
+    MasterAddress,
+    /// Describes the master with this name.
+    Master(Bytes),
+    Masters,
+    Sentinels,
+    Replicas,
 }
 
 pub(super) fn auth(args: &mut Arguments) -> CommandResult<ConnectionCommand> {
@@ -81,7 +101,7 @@ pub(super) fn client(args: &mut Arguments) -> CommandResult<ConnectionCommand> {
         "ID" => ConnectionCommand::Id,
         "GETNAME" => ConnectionCommand::GetName,
         "SETNAME" => ConnectionCommand::SetName(client_name(args)?),
-        "SETINFO" => args.pairs().and(Ok(ConnectionCommand::SetInfo))?,
+        "SETINFO" => args.pairs().and(Ok(ConnectionCommand::Ignored))?,
         other => return Err(args.unknown_subcommand(other, "ID, GETNAME, SETNAME and SETINFO")),
     };
     args.finish().and(Ok(command))
@@ -110,22 +130,49 @@ pub(super) fn command(args: &mut Arguments) -> CommandResult<DataCommand> {
     }
 }
 
-/// Chinwag has none of Redis's settings. `CONFIG SET` accepts only the settings that select an encoding in memory,
-/// because ignoring them changes no result.
-pub(super) fn config(args: &mut Arguments) -> CommandResult<DataCommand> {
+/// `CONFIG SET` accepts only the settings that select an encoding in memory, because ignoring them changes no result.
+pub(super) fn config(args: &mut Arguments) -> CommandResult<ConnectionCommand> {
     let is_encoding = |name: &[u8]| {
         name.split(|&byte| byte == b'-').any(|part| matches!(part, b"ziplist" | b"listpack" | b"intset"))
     };
     match &*args.keyword().unwrap_or_default() {
-        "GET" => Ok(Reply::Map(Vec::new()).into()),
+        "GET" => match args.rest() {
+            names if (1..=CONFIG_PATTERNS_MAX).contains(&names.len()) => {
+                let patterns = names.iter().map(|name| Glob::new(&Bytes::from(name.to_ascii_lowercase())));
+                patterns.collect::<CommandResult<_>>().map(ConnectionCommand::GetConfig)
+            }
+            _ => Err(CommandError::arity("config|get")),
+        },
         "SET" => match args.pairs()?.iter().find(|(name, _)| !is_encoding(name)) {
             Some((name, _)) => {
-                Err(CommandError::invalid(format!("chinwag has no setting '{}'", excerpt(name))))
+                Err(CommandError::refused(format!("chinwag cannot change the setting '{}'", excerpt(name))))
             }
-            None => Ok(Reply::OK.into()),
+            None => Ok(ConnectionCommand::Ignored),
         },
         other => Err(args.unknown_subcommand(other, "GET and SET")),
     }
+}
+
+pub(super) fn sentinel(args: &mut Arguments) -> CommandResult<ConnectionCommand> {
+    let query = match &*args.keyword().unwrap_or_default() {
+        "GET-MASTER-ADDR-BY-NAME" => args.word().and(Ok(SentinelQuery::MasterAddress))?,
+        "MASTER" => SentinelQuery::Master(args.word()?),
+        "MASTERS" => SentinelQuery::Masters,
+        "SENTINELS" => args.word().and(Ok(SentinelQuery::Sentinels))?,
+        "REPLICAS" | "SLAVES" => args.word().and(Ok(SentinelQuery::Replicas))?,
+        other => {
+            return Err(args.unknown_subcommand(
+                other,
+                "GET-MASTER-ADDR-BY-NAME, MASTER, MASTERS, SENTINELS and REPLICAS",
+            ));
+        }
+    };
+    args.finish().and(Ok(ConnectionCommand::Sentinel(query)))
+}
+
+/// Returns the role of a master that has no replication offset and no replicas in Redis's sense.
+pub(super) fn role(_: &mut Arguments) -> CommandResult<DataCommand> {
+    Ok(Reply::Array(vec!["master".into(), Reply::Integer(0), Reply::Array(Vec::new())]).into())
 }
 
 /// No function can be loaded, so `FUNCTION FLUSH` always succeeds. Test harnesses send it.
@@ -139,24 +186,4 @@ pub(super) fn function(args: &mut Arguments) -> CommandResult<DataCommand> {
 /// Returns the seconds since the Unix epoch, and the microseconds within the current second.
 pub(in crate::resp) fn time_reply(now_ms: u64) -> Reply {
     Reply::array([now_ms / 1000, now_ms % 1000 * 1000].map(|number| Bytes::from(number.to_string())))
-}
-
-/// Returns the `requested` sections of `INFO`, with the fields that clients check when they connect.
-pub(in crate::resp) fn info_reply(requested: &[Bytes], connections: u64) -> Reply {
-    let version = env!("CARGO_PKG_VERSION");
-    let server =
-        format!("redis_version:{REDIS_VERSION}\r\nchinwag_version:{version}\r\nredis_mode:standalone");
-    let sections = [
-        ("Server", &*server),
-        ("Clients", &format!("connected_clients:{connections}")),
-        ("Persistence", "loading:0"),
-        ("Replication", "role:master"),
-        ("Cluster", "cluster_enabled:0"),
-    ];
-    let is_requested = |name: &str| requested.iter().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
-    let wants_all = requested.is_empty() || ["all", "default", "everything"].into_iter().any(is_requested);
-    let sections = sections.iter().filter(|(name, _)| wants_all || is_requested(name));
-    Reply::Text(
-        Vec::from_iter(sections.map(|(name, fields)| format!("# {name}\r\n{fields}\r\n"))).join("\r\n"),
-    )
 }

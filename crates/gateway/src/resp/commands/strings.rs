@@ -142,7 +142,8 @@ pub(super) fn delex(args: &mut Arguments) -> CommandResult<DataCommand> {
         None => return Ok(DataCommand::write(key, TypedOp::Delete)),
         Some("IFEQ") => Comparison::Equal(args.word()?),
         Some("IFNE") => Comparison::NotEqual(args.word()?),
-        Some(other) => return Err(args.unknown_subcommand(other, "IFEQ and IFNE")),
+        Some("IFDEQ" | "IFDNE") => return Err(CommandError::refused("DELEX supports only IFEQ and IFNE")),
+        Some(_) => return Err(CommandError::syntax()),
     };
     Ok(DataCommand::write(key, KeyOperation::If(comparison, TypedOp::Delete)))
 }

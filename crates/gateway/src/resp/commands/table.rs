@@ -2,6 +2,8 @@
 
 use std::ops::RangeInclusive;
 
+use bytes::Bytes;
+
 use super::arguments::TimeFormat::{Millis, Seconds, UnixMillis, UnixSeconds};
 use super::{
     Arguments, ConnectionCommand, DataCommand, KeyspaceCommand, hashes, keys, server, sets, strings,
@@ -9,7 +11,7 @@ use super::{
 use crate::resp::databases::Database;
 use crate::resp::error::{CommandError, CommandResult, excerpt};
 use crate::resp::operation::Capability::{
-    self, Collections, CompareAndSet, Conditions, Counters, ExpiringWrites, ExpiryChanges, MultiKeyWrites,
+    self, Collections, CompareAndSet, Conditions, Counters, ExpiryChanges,
 };
 
 const ANY: usize = usize::MAX;
@@ -20,7 +22,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     connection("auth", 1..=2, server::auth),
     connection("client", 1..=ANY, server::client),
     data("command", 0..=ANY, server::command),
-    data("config", 1..=ANY, server::config),
+    connection("config", 1..=ANY, server::config),
     data("dbsize", 0..=0, |_| Ok(KeyspaceCommand::Size.into())),
     data("decr", 1..=1, strings::decr).needs(Counters),
     data("decrby", 2..=2, strings::decrby).needs(Counters),
@@ -63,24 +65,26 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     data("keys", 1..=1, |args| Ok(KeyspaceCommand::Keys(args.pattern()?).into())),
     data("memory", 1..=ANY, keys::memory),
     data("mget", 1..=ANY, strings::mget),
-    data("mset", 2..=ANY, strings::mset).needs(MultiKeyWrites),
+    data("mset", 2..=ANY, strings::mset),
     connection("multi", 0..=0, |_| Ok(ConnectionCommand::Multi)),
     data("persist", 1..=1, keys::persist).needs(ExpiryChanges),
     data("pexpire", 2..=ANY, |args| keys::expire(args, Millis)).needs(ExpiryChanges),
     data("pexpireat", 2..=ANY, |args| keys::expire(args, UnixMillis)).needs(ExpiryChanges),
     data("pexpiretime", 1..=1, |args| keys::ttl(args, UnixMillis)),
     data("ping", 0..=1, server::ping),
-    data("psetex", 3..=3, |args| strings::setex(args, Millis)).needs(ExpiringWrites),
+    data("psetex", 3..=3, |args| strings::setex(args, Millis)),
     data("pttl", 1..=1, |args| keys::ttl(args, Millis)),
     connection("quit", 0..=ANY, |_| Ok(ConnectionCommand::Quit)),
     connection("reset", 0..=0, |_| Ok(ConnectionCommand::Reset)),
+    data("role", 0..=0, server::role),
     data("sadd", 2..=ANY, sets::sadd).needs(Collections),
     data("scan", 1..=ANY, |args| Ok(KeyspaceCommand::Scan(args.scan_options()?).into())),
     data("scard", 1..=1, sets::scard).needs(Collections),
     data("sdiff", 1..=ANY, sets::sdiff).needs(Collections),
     connection("select", 1..=1, server::select),
+    connection("sentinel", 1..=ANY, server::sentinel),
     data("set", 2..=ANY, strings::set),
-    data("setex", 3..=3, |args| strings::setex(args, Seconds)).needs(ExpiringWrites),
+    data("setex", 3..=3, |args| strings::setex(args, Seconds)),
     data("setnx", 2..=2, strings::setnx).needs(Conditions),
     data("sinter", 1..=ANY, sets::sinter).needs(Collections),
     data("sismember", 2..=2, sets::sismember).needs(Collections),
@@ -118,8 +122,7 @@ pub(super) const REJECTED: &[(&str, &str)] = &[
     ),
     (
         "eval eval_ro evalsha evalsha_ro fcall fcall_ro script unwatch watch",
-        "scripts and optimistic transactions must exclude concurrent writes, but other nodes may accept \
-         writes at any time",
+        "chinwag runs no scripts and no optimistic transactions",
     ),
     (
         "bitop copy move msetnx rename renamenx sdiffstore sinterstore smove sunionstore swapdb",
@@ -133,11 +136,23 @@ pub(super) const REJECTED: &[(&str, &str)] = &[
         "only whole keys can expire",
     ),
     ("wait waitaof", "each write already waits for the replicas of the connection's consistency level"),
+];
+
+/// Groups of commands with which clients and monitors probe a server, each with the reason why chinwag lacks them.
+/// Hosted Redis services lack many of them too, so clients expect `ERR`, and no data is at risk.
+pub(super) const PROBES: &[(&str, &str)] = &[
     (
-        "asking cluster failover psync readonly readwrite replicaof sentinel slaveof sync",
-        "every node serves all keys, so configure the client for a standalone server",
+        "asking cluster failover psync readonly readwrite replconf replicaof slaveof sync",
+        "every node serves all keys, so configure the client for a standalone server or for Sentinel",
+    ),
+    (
+        "acl bgrewriteaof bgsave commandlog debug lastsave latency lolwut module monitor save shutdown slowlog",
+        "operators manage chinwag with its own commands and metrics",
     ),
 ];
+
+/// The name under which commands that chinwag does not know are counted.
+const OTHER: &str = "other";
 
 type Translate<T> = fn(&mut Arguments) -> CommandResult<T>;
 
@@ -179,22 +194,54 @@ impl CommandSpec {
         Self { capability: Some(capability), ..self }
     }
 
-    /// Finds a command by its name in any case.
-    pub(super) fn find(name: &[u8]) -> CommandResult<&'static Self> {
-        let found =
-            COMMANDS.binary_search_by(|spec| spec.name.bytes().cmp(name.iter().map(u8::to_ascii_lowercase)));
-        found.map(|index| &COMMANDS[index]).map_err(|_position| {
-            let is_name = |candidate: &str| name.eq_ignore_ascii_case(candidate.as_bytes());
-            let group = REJECTED.iter().find(|(names, _)| names.split(' ').any(is_name));
-            let reason = group.map_or("chinwag does not implement this command", |(_, reason)| reason);
-            CommandError::invalid(format!("unknown command '{}': {reason}", excerpt(name)))
+    /// Finds the command that the first of `words` names, in any case.
+    pub(super) fn find(words: &[Bytes]) -> CommandResult<&'static Self> {
+        let (name, arguments) = words.split_first().map_or((&[][..], &[][..]), |(name, rest)| (name, rest));
+        Self::named(name).ok_or_else(|| {
+            let unknown = |reason| format!("unknown command '{}': {reason}", excerpt(name));
+            match (find_in(PROBES, name), find_in(REJECTED, name)) {
+                (Some((_, reason)), _) => CommandError::invalid(unknown(reason)),
+                (_, Some((name, reason)))
+                    if name.ends_with("subscribe") && arguments.iter().all(|it| is_sentinel_event(it)) =>
+                {
+                    CommandError::invalid(unknown(reason))
+                }
+                (_, Some((_, reason))) => CommandError::refused(unknown(reason)),
+                (None, None) => CommandError::refused(unknown("chinwag does not implement this command")),
+            }
         })
+    }
+
+    fn named(name: &[u8]) -> Option<&'static Self> {
+        let compare = |spec: &Self| spec.name.bytes().cmp(name.iter().map(u8::to_ascii_lowercase));
+        COMMANDS.binary_search_by(compare).ok().map(|index| &COMMANDS[index])
+    }
+
+    /// Returns the name under which refusals of the command `name` are counted.
+    pub(in crate::resp) fn label(name: &[u8]) -> &'static str {
+        let rejected = || find_in(REJECTED, name).map_or(OTHER, |(name, _)| name);
+        Self::named(name).map_or_else(rejected, |spec| spec.name)
     }
 
     /// Returns `WRONGKIND` unless `database` supports `command` with its options.
     pub(in crate::resp) fn check(&self, command: &DataCommand, database: &Database) -> CommandResult<()> {
         let of_options = command.operations().flat_map(|(_, operation)| operation.capabilities());
         let mut capabilities = self.capability.into_iter().chain(of_options);
-        capabilities.try_for_each(|capability| capability.check(self.name, &database.bucket, database.kind))
+        capabilities.try_for_each(|capability| capability.check(self.name, database))
     }
+}
+
+/// Returns the name in lower case, and the reason of its group.
+fn find_in(groups: &[(&'static str, &'static str)], name: &[u8]) -> Option<(&'static str, &'static str)> {
+    let mut commands =
+        groups.iter().flat_map(|&(names, reason)| names.split(' ').map(move |it| (it, reason)));
+    commands.find(|(candidate, _)| name.eq_ignore_ascii_case(candidate.as_bytes()))
+}
+
+/// Returns true for a channel or a pattern on which Sentinel announces events. Its clients fail over without them.
+fn is_sentinel_event(channel: &[u8]) -> bool {
+    channel.starts_with(b"+")
+        || channel.starts_with(b"-")
+        || channel.starts_with(b"[-+]")
+        || channel == b"switch-master"
 }

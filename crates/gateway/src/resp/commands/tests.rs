@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use chinwag_client::admin::BucketKind;
-use chinwag_client::typed::{TypedReply, TypedValue};
+use chinwag_client::typed::{Expiry, TypedReply, TypedValue};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 
-use super::table::{COMMANDS, REJECTED};
+use super::table::{COMMANDS, PROBES, REJECTED};
 use super::{Arguments, CommandSpec, DataCommand, Translator};
 use crate::resp::databases::Database;
-use crate::resp::operation::KeyOperation;
+use crate::resp::error::CommandResult;
 
 /// Returns the text under a second-level heading of the reference page.
 fn manual_section(heading: &str) -> String {
@@ -24,9 +24,13 @@ fn code_spans(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2)
 }
 
+fn find(name: &str) -> CommandResult<&'static CommandSpec> {
+    CommandSpec::find(&[name.to_owned().into()])
+}
+
 /// Translates an entry of the manual such as `GET` or `SET k v EX t`, with `0` or `1` for each argument.
 fn translate_entry(entry: &str) -> (&'static CommandSpec, DataCommand) {
-    let spec = CommandSpec::find(entry.split(' ').next().unwrap().as_bytes()).unwrap();
+    let spec = find(entry.split(' ').next().unwrap()).unwrap();
     let Translator::Data(translate) = spec.translator else { panic!("{entry} uses no keys") };
     let command = ["0", "1"].into_iter().find_map(|filler| {
         let mut words =
@@ -45,14 +49,24 @@ fn manual_lists_every_command_with_its_bucket_kinds() {
         let cells = Vec::from_iter(row.split('|').map(str::trim));
         for entry in code_spans(cells[1]) {
             let (spec, command) = translate_entry(entry);
-            let is_loose = command.operations().any(|(_, operation)| {
-                matches!(operation, KeyOperation::Plain(operation) if operation.needs_loose_conditions())
-            });
             let support = [BucketKind::Typed, BucketKind::Lww, BucketKind::Register].map(|kind| {
-                match spec.check(&command, &Database { bucket: String::new(), kind }) {
-                    Ok(()) if is_loose && kind == BucketKind::Typed => "loose",
-                    Ok(()) => "yes",
-                    Err(_) => "no",
+                let check = |has_loose_conditions| {
+                    let default_expiry = Expiry::Never;
+                    spec.check(
+                        &command,
+                        &Database {
+                            number: 0,
+                            bucket: String::new(),
+                            kind,
+                            has_loose_conditions,
+                            default_expiry,
+                        },
+                    )
+                };
+                match (check(false), check(kind.is_typed())) {
+                    (Ok(()), _) => "yes",
+                    (_, Ok(())) => "loose",
+                    (Err(_), Err(_)) => "no",
                 }
             });
             assert_eq!(cells[2..5], support, "{entry}");
@@ -61,7 +75,7 @@ fn manual_lists_every_command_with_its_bucket_kinds() {
     }
     for item in manual_section("Other commands").lines().filter(|line| line.starts_with("- `")) {
         let names = code_spans(item.split(':').next().unwrap());
-        documented.extend(names.map(|name| CommandSpec::find(name.as_bytes()).unwrap().name));
+        documented.extend(names.map(|name| find(name).unwrap().name));
     }
     // The comparison also shows that the table is sorted.
     assert_eq!(Vec::from_iter(documented), Vec::from_iter(COMMANDS.iter().map(|spec| spec.name)));
@@ -71,9 +85,8 @@ fn manual_lists_every_command_with_its_bucket_kinds() {
 fn manual_has_an_example_of_every_group_of_rejected_commands() {
     let section = manual_section("Rejected commands");
     let names = code_spans(&section).filter(|span| span.bytes().all(|byte| byte.is_ascii_uppercase()));
-    let errors =
-        Vec::from_iter(names.map(|name| CommandSpec::find(name.as_bytes()).unwrap_err().to_string()));
-    for (_, reason) in REJECTED {
+    let errors = Vec::from_iter(names.map(|name| find(name).unwrap_err().to_string()));
+    for (_, reason) in REJECTED.iter().chain(PROBES) {
         assert!(errors.iter().any(|error| error.ends_with(reason)), "{reason}");
     }
 }

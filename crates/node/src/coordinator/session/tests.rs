@@ -30,7 +30,7 @@ fn state(content: Content, depends_on: ReplicaGroup) -> KeyState {
     state.put(
         &DotSet::EMPTY,
         Dot::new(Actor(1), 1),
-        NewVersion { content, dependencies: dependencies.encode() },
+        NewVersion { content, dependencies: dependencies.encode(), idempotency_key: None },
         0,
     );
     state

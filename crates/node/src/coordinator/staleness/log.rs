@@ -35,6 +35,8 @@ pub(in crate::coordinator) struct LoggedWrite {
     pub(super) last_seq: u64,
     pub(super) timestamp: Option<HlcTimestamp>,
     pub(super) route: WriteRoute,
+    /// True if this node has issued the dot for this write. Only then does the log cover the actor's writes.
+    pub(super) is_own_dot: bool,
 }
 
 /// The path of a write from its client to its coordinator.
@@ -58,6 +60,7 @@ impl LoggedWrite {
             last_seq: stored.context.highest(stored.dot.actor).max(stored.dot.seq),
             timestamp: stored.state.timestamp(),
             route: WriteRoute::Direct,
+            is_own_dot: !stored.is_repeated,
         }
     }
 
@@ -70,6 +73,7 @@ impl LoggedWrite {
             last_seq: seq,
             timestamp: None,
             route: WriteRoute::Relayed,
+            is_own_dot: false,
         }
     }
 }
@@ -111,14 +115,15 @@ impl AcknowledgementLog {
         if self.entries.len() == ENTRIES_MAX {
             self.evict_oldest();
         }
-        if write.route != WriteRoute::Relayed {
+        if write.is_own_dot {
             self.coverage
                 .entry((write.group, write.dot.actor))
                 .and_modify(|coverage| coverage.first_seq = coverage.first_seq.min(write.dot.seq))
                 .or_insert_with(|| ActorCoverage { first_seq: write.dot.seq, ..ActorCoverage::default() });
         }
-        self.positions
-            .insert((write.key_hash, write.dot), self.evicted_count.wrapping_add(self.entries.len()));
+        // A repeated write is acknowledged again, but the first acknowledgement decides whether a read is stale.
+        let position = self.evicted_count.wrapping_add(self.entries.len());
+        self.positions.entry((write.key_hash, write.dot)).or_insert(position);
         self.entries.push_back(Acknowledgement { write, quorum: quorum.into(), sent_us, delivered_us });
     }
 

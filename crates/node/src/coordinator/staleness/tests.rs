@@ -20,6 +20,7 @@ fn acknowledge(log: &mut AcknowledgementLog, key_hash: u64, seq: u64, quorum: &[
         last_seq: seq,
         timestamp: None,
         route: WriteRoute::Direct,
+        is_own_dot: true,
     };
     log.record(write, quorum, sent_us, sent_us + 10);
 }

@@ -69,6 +69,7 @@ impl StatusSnapshot<'_> {
         warnings.extend(self.differing_secrets());
         warnings.extend(self.unknown_settings());
         warnings.extend(self.skewed_clocks());
+        warnings.extend(self.refused_commands());
         warnings
     }
 
@@ -283,6 +284,18 @@ impl StatusSnapshot<'_> {
             format!(
                 "the settings and the cluster secret of these nodes were not checked, because the nodes did \
                  not report them in time: {names}. Request the status again"
+            )
+        })
+    }
+
+    fn refused_commands(&self) -> Option<String> {
+        let commands = self.refusals.iter().map(|(name, count)| format!("{} ({count})", name.to_uppercase()));
+        (!self.refusals.is_empty()).then(|| {
+            format!(
+                "Redis commands were refused recently: {}. Some libraries hide a refusal and continue with \
+                 wrong results, such as lost increments or missing cache entries. The log of the node or \
+                 gateway that refused a command has the reason",
+                Vec::from_iter(commands).join(", ")
             )
         })
     }

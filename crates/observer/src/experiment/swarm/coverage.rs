@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use chinwag_protocol::staleness::MaxStaleness;
-use chinwag_protocol::typed::TypedOp;
+use chinwag_protocol::typed::{Expiry, TypedOp};
 use chinwag_protocol::wire::{Mutation, PutRequest, Request};
 use serde::{Deserialize, Serialize};
 use strum::VariantArray as _;
@@ -67,6 +67,10 @@ impl SwarmFeature {
     pub fn of_request(request: &Request) -> Result<Self, &'static str> {
         match request {
             Request::Get { max_staleness: MaxStaleness::Bound(_), .. } => Ok(Self::BoundedReads),
+            Request::Put(PutRequest { mutation: Mutation::Put { idempotency_key: Some(_), .. }, .. }) => {
+                Ok(Self::IdempotentPuts)
+            }
+            Request::Register(request) if request.expiry != Expiry::Never => Ok(Self::ExpiringRegisters),
             Request::Get { .. }
             | Request::Put(PutRequest { mutation: Mutation::Put { expiry: None, .. }, .. }) => {
                 Ok(Self::Siblings)
@@ -96,6 +100,9 @@ impl SwarmFeature {
             }
             Request::Recover { .. } | Request::Salvage { .. } => {
                 Err("a forced recovery gives up the guarantees that the cases check")
+            }
+            Request::RespAddresses | Request::ReportRefusals(_) => {
+                Err("the request concerns only Redis front ends")
             }
             Request::WatchMembers { .. } | Request::Zones => {
                 Err("the request only reads the state of one node")

@@ -44,6 +44,8 @@ pub(super) async fn run(feature: SwarmFeature, case: &mut Case<'_>) -> CaseResul
         SwarmFeature::Overwrites => values::overwrite(case).await,
         SwarmFeature::Ttls => values::expire(case).await,
         SwarmFeature::Registers => values::change_register(case).await,
+        SwarmFeature::ExpiringRegisters => values::lease_register(case).await,
+        SwarmFeature::IdempotentPuts => values::repeat_put(case).await,
         SwarmFeature::Sessions => values::read_own_write(case).await,
         SwarmFeature::BoundedReads => bounded::read_within_bound(case).await,
         SwarmFeature::Listings => values::list_and_watch(case).await,

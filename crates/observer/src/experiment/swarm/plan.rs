@@ -27,6 +27,8 @@ pub(super) const LONG_OUTAGE: Duration = Duration::from_mins(11);
 pub enum SwarmFeature {
     /// Puts without a context in a `siblings` bucket.
     Siblings,
+    /// Puts that are repeated with an idempotency key.
+    IdempotentPuts,
     /// Overwrites in `lww` and `typed` buckets.
     Overwrites,
     /// Increments of counters.
@@ -43,6 +45,8 @@ pub enum SwarmFeature {
     TtlChanges,
     /// Writes, deletes and reads of registers.
     Registers,
+    /// Leases: registers that expire.
+    ExpiringRegisters,
     /// Reads of a session's own writes on other nodes.
     Sessions,
     /// Reads with a maximum staleness.

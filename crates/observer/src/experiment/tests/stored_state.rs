@@ -150,7 +150,8 @@ impl Fixture {
         for kind in BucketKind::ALL {
             let mut watch = self.client(COORDINATOR, kind).watch(KeySelector::Prefix(Bytes::new()));
             let listed = watch.next().await.unwrap().entries;
-            self.watches.push((watch, listed.into_iter().map(|entry| (entry.key, entry.values)).collect()));
+            self.watches
+                .push((watch, listed.into_iter().map(|entry| (entry.key.clone(), entry.values())).collect()));
         }
         self.fault(DiskFault::Snapshot);
         self.stop(ABSENT).await;
@@ -384,7 +385,9 @@ impl Fixture {
                             "the watch ends with {mirror:?}"
                         );
                         mirror.retain(|_, _| !changes.is_reset);
-                        mirror.extend(changes.entries.into_iter().map(|entry| (entry.key, entry.values)));
+                        mirror.extend(
+                            changes.entries.into_iter().map(|entry| (entry.key.clone(), entry.values())),
+                        );
                     }
                 }
             }

@@ -16,14 +16,8 @@ use crate::support::{SmallCluster, values};
 async fn start() -> (SmallCluster, Gateway) {
     let cluster = start_cluster("abc").await;
     let client = cluster.application();
-    let gateway = GatewayListener::bind(&[], None).unwrap().serve(GatewaySettings {
-        client: client.clone(),
-        register_client: client,
-        allowed_hosts: Vec::new(),
-        connections_max: 100,
-        is_embedded: false,
-        authorizer: Authorizer::new(|| Duration::ZERO),
-    });
+    let settings = GatewaySettings::new(client, Authorizer::new(|| Duration::ZERO));
+    let gateway = GatewayListener::bind(&[], None).unwrap().serve(settings);
     (cluster, gateway)
 }
 
@@ -68,7 +62,7 @@ async fn http_get_fails_over_and_a_put_with_a_lost_response_is_not_repeated() {
     assert_eq!(http(&gateway, "PUT", "default/keys/old", &[], "value").await.0, 204);
     cluster.drop_responses("a");
     let (get, put) = tokio::join!(
-        http(&gateway, "GET", "default/keys/old?timeout=20s", &[], ""),
+        http(&gateway, "GET", "default/raw/old?timeout=20s", &[], ""),
         http(&gateway, "PUT", "default/keys/new?timeout=20s", &[], "value"),
     );
     assert_eq!(get, (200, "value".to_owned()));

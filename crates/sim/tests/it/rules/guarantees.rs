@@ -112,7 +112,7 @@ async fn time_when_values_are(watch: &mut Watch, count: usize) -> Instant {
     loop {
         let changes = watch.poll(Duration::from_secs(600)).await.unwrap();
         assert!(changes.is_reset || !changes.entries.is_empty(), "the watch is silent");
-        if changes.entries.iter().any(|entry| entry.values.len() == count) {
+        if changes.entries.iter().any(|entry| entry.values().len() == count) {
             return Instant::now();
         }
     }

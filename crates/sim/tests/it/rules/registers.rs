@@ -4,11 +4,15 @@
 use std::time::Duration;
 
 use chinwag_client::admin::{BucketKind, BucketSettings};
-use chinwag_client::{Client, Consistency, ErrorCode, Expectation, Guarantees, OperationId, RegisterError};
-use chinwag_node::storage::{ColumnFamily, Engine, WriteBatch};
+use chinwag_client::typed::Expiry;
+use chinwag_client::{
+    Client, Consistency, ErrorCode, Expectation, Guarantees, KeySelector, OperationId, RegisterError,
+};
+use chinwag_fuzz_net::{ClockOffset, NodeSelector};
+use chinwag_node::storage::{ColumnFamily, Engine, RegisterAbsence, WriteBatch};
 use chinwag_node::topology::{MovePhase, ReplicaGroup};
 use chinwag_safety::SafetyRule;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::test_cluster::{ALL, ScriptedCluster};
 use crate::support::DiskState;
@@ -437,5 +441,71 @@ fn operation_id_from_a_clock_far_ahead_blocks_no_writes() {
         assert_eq!(resolve(1 << 53).await.unwrap(), None);
         sleep(GC_TIME).await;
         assert_eq!(a.write("key", "value").await.unwrap(), 1);
+    });
+}
+
+const LEASE: Duration = Duration::from_secs(5);
+
+impl ScriptedCluster {
+    /// Returns a client for which `node` is the proposer.
+    fn proposer(&self, node: char) -> Client {
+        Client::in_process(self.node(node).in_process()).bucket("r")
+    }
+
+    /// Sets the clocks of `a` and `b` apart by as much as still counts as correct, and that of `c` an hour ahead.
+    async fn skew_clocks(&mut self) {
+        for (node, offset_ms) in [("a", -450), ("b", 450), ("c", 3_600_000)] {
+            self.nodes.set_clock(node, ClockOffset::from_nanos(offset_ms * 1_000_000));
+        }
+        self.partition_only("", "").await;
+    }
+}
+
+#[test]
+fn lease_ends_early_by_at_most_the_disagreement_of_cluster_times() {
+    play(async |cluster| {
+        cluster.skew_clocks().await;
+        // One slow direction makes each comparison of clocks wrong by 400 ms.
+        let [from, to] = [NodeSelector::nodes(["d"]), NodeSelector::All];
+        cluster.nodes.network().set_links(&from, &to, toml::from_str("latency = '800ms'").unwrap());
+        cluster.crash("d").await;
+        cluster.start("d").await;
+        let mut earliest = Duration::ZERO;
+        for (writer, reader) in
+            "abcd".chars().flat_map(|writer| "abcd".chars().map(move |reader| (writer, reader)))
+        {
+            let started = Instant::now();
+            cluster.proposer(writer).write("key", "value").expiry(Expiry::After(LEASE)).await.unwrap();
+            while cluster.proposer(reader).read("key").await.unwrap().is_some() {
+                assert!(started.elapsed() < 2 * LEASE);
+            }
+            earliest = earliest.max(LEASE.saturating_sub(started.elapsed()));
+            assert_eq!(cluster.proposer(writer).read("key").await.unwrap(), None, "{writer} after {reader}");
+        }
+        println!("a lease ended at most {earliest:?} early");
+        assert!(earliest <= Duration::from_secs(2));
+    });
+}
+
+#[test]
+fn expired_register_is_deleted_without_a_read_while_an_acceptor_is_down() {
+    play(async |cluster| {
+        let registers = cluster.registers('f');
+        registers.write("key", "value").expiry(Expiry::After(Duration::from_mins(1))).await.unwrap();
+        let mut watch = registers.watch(KeySelector::One("key".into()));
+        assert!(watch.next().await.unwrap().entries[0].ttl().is_some());
+        cluster.crash("a").await;
+        sleep(GC_TIME).await;
+        assert!(registers.list("").await.unwrap().keys.is_empty());
+        let records = |cluster: &ScriptedCluster| {
+            let group = ReplicaGroup { partition: 0, n: 3 };
+            cluster.node('b').store().registers().absences(group, None).unwrap().records
+        };
+        assert!(matches!(records(cluster)[..], [(_, RegisterAbsence::Since(_))]));
+        let changes = watch.next().await.unwrap().entries;
+        assert!(!changes.is_empty() && changes.iter().all(|entry| !entry.exists()));
+        cluster.start("a").await;
+        sleep(GC_TIME).await;
+        assert_eq!(records(cluster), []);
     });
 }

@@ -159,7 +159,11 @@ fn store_with_all_families(directory: &TempDir) -> SimulatedDisk {
         let written = store.put(&key, &DotSet::default(), Content::Value(vec![7; 200].into()), 0).unwrap();
         drop(store.store_hint(5, &key, &written.state, 0).unwrap());
         votes.set(&register(index), Some(&vec![7_u8; 300]));
-        votes.record_change(&register(index), false, true);
+        votes.record_change(
+            &register(index),
+            crate::RegisterPresence::Absent,
+            crate::RegisterPresence::Present(None),
+        );
     }
     drop(store.registers().commit(votes).unwrap());
     store.close().unwrap();

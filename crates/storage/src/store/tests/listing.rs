@@ -57,7 +57,7 @@ proptest! {
         let listed = |store: Store| {
             let page = |after: &[u8]| store.list(BUCKET, &prefix, after, limit, 1).unwrap();
             let pages = std::iter::successors(Some(page(b"")), |it| it.next.as_deref().map(page));
-            Vec::from_iter(pages.flat_map(|it| it.keys).map(|(key, _)| key))
+            Vec::from_iter(pages.flat_map(|it| it.keys).map(|it| it.key))
         };
         let expected = Vec::from_iter(has_value.into_keys());
         prop_assert_eq!(&listed(store), &expected);

@@ -57,6 +57,7 @@ impl TestSession {
             context.clone().runs().for_each(|(first, _)| context.advance(first));
         }
         let version = NewVersion {
+            idempotency_key: None,
             content: Content::Value(number.to_string().into()),
             dependencies: self.dependencies.encode(),
         };

@@ -311,7 +311,7 @@ impl TypedKey {
 
         let needs_tombstone = elements.is_empty() || !dependencies.is_empty();
         without_rule!(RemovalHasDot, let needs_tombstone = needs_tombstone && kept.is_empty());
-        let tombstone = needs_tombstone.then_some(NewVersion { content: Content::Tombstone, dependencies });
+        let tombstone = needs_tombstone.then_some(NewVersion { dependencies, ..Content::Tombstone.into() });
         let versions = elements.into_iter().map(|element| Content::Typed(element.into()).into());
         let mut dots = DotSet::default();
         for (seq, version) in (first.seq..).zip(versions.chain(tombstone)) {

@@ -133,7 +133,9 @@ impl KeyState {
             changes[first..].iter().take_while(move |change| change.lifetime == lifetime)
         };
         let mut versions = SmallVec::with_capacity(self.siblings.len());
-        for sibling in self.siblings.iter().filter(|sibling| !matches!(sibling.content, Content::Tombstone)) {
+        for sibling in
+            self.distinct_siblings().filter(|sibling| !matches!(sibling.content, Content::Tombstone))
+        {
             let changed_ms = match sibling.element() {
                 Some(&Element::Entry { lifetime, .. }) => changes_of(lifetime)
                     .filter(|change| change.applies_to(lifetime, sibling.written.millis()))

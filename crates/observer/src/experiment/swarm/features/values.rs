@@ -1,13 +1,14 @@
 //! The cases in which a key has a single value.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use chinwag_client::typed::Expiry;
 use chinwag_client::{
     ChangeCursor, Client, Consistency, Expectation, Guarantees, KeySelector, RegisterError, RequestError,
 };
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{LONG_TTL, MERGING_KINDS, PAUSE, SHORT_TTL};
 use crate::experiment::swarm::case::{Case, CaseResult, WriteEffect, check};
@@ -15,6 +16,10 @@ use crate::experiment::swarm::{SwarmFault, SwarmFeature};
 
 /// Writes that are this far apart are ordered by their timestamps.
 pub(super) const ORDERED_AFTER: Duration = Duration::from_secs(3);
+
+const LEASE: Duration = Duration::from_secs(5);
+/// The most by which the cluster times of two nodes differ, and thus by which a lease can end early.
+const CLUSTER_TIME_DISAGREEMENT: Duration = Duration::from_secs(2);
 
 /// The values that a key may have, where `None` means that the key does not exist.
 #[derive(Debug)]
@@ -115,6 +120,91 @@ pub(super) async fn change_register(case: &mut Case<'_>) -> CaseResult {
         }
     }
     possible.check(&case.finally("final read", read).await?)
+}
+
+/// Clients on random nodes contend for a lease. A lease is not lost or granted again before its time, and a lease
+/// that any node has reported as ended never returns.
+pub(super) async fn lease_register(case: &mut Case<'_>) -> CaseResult {
+    let key = case.name.clone();
+    let read = async |client: Client| client.bucket("register").read(key.clone()).await;
+    let mut observed = ObservedLeases::new(case.plan.has(SwarmFault::ClockCorrection));
+    for number in 0..40 {
+        let holder = Bytes::from(number.to_string());
+        if case.pick(&[true, false, false]) {
+            observed.requested.insert(holder.clone(), Instant::now());
+            let acquire = async |client: Client| {
+                let client = client.bucket("register");
+                client
+                    .cas(key.clone(), Expectation::Absent, holder.clone())
+                    .expiry(Expiry::After(LEASE))
+                    .await
+            };
+            match case.send(&format!("acquire as {number}"), acquire).await {
+                Ok(_version) => observed.see(Some(holder))?,
+                Err(RegisterError::Mismatch { current }) => observed.see(current.map(|it| it.value))?,
+                Err(RegisterError::Unknown { .. } | RegisterError::NotApplied(_)) => {}
+            }
+        } else if let Ok(found) = case.send("read", read).await {
+            observed.see(found.map(|it| it.value))?;
+        }
+        case.pause(Duration::from_secs(1)).await;
+    }
+    sleep(LEASE + ORDERED_AFTER).await;
+    let found = case.finally("final read", read).await?;
+    let has_ended = found.is_none() || case.plan.has(SwarmFault::ClockCorrection);
+    observed.see(found.map(|it| it.value))?;
+    check(has_ended, "the lease has outlived its TTL")
+}
+
+/// The holders of a lease, in the order in which sequential requests have found them.
+struct ObservedLeases {
+    /// When each holder sent its request.
+    requested: BTreeMap<Bytes, Instant>,
+    current: Option<Bytes>,
+    ended: BTreeSet<Bytes>,
+    /// True if all clocks jump, which ends leases early.
+    has_clock_correction: bool,
+}
+
+impl ObservedLeases {
+    const fn new(has_clock_correction: bool) -> Self {
+        Self { requested: BTreeMap::new(), current: None, ended: BTreeSet::new(), has_clock_correction }
+    }
+
+    fn see(&mut self, holder: Option<Bytes>) -> CaseResult {
+        check(
+            holder.as_ref().is_none_or(|it| !self.ended.contains(it)),
+            "a lease has returned after its end",
+        )?;
+        let Some(previous) =
+            std::mem::replace(&mut self.current, holder).filter(|it| Some(it) != self.current.as_ref())
+        else {
+            return Ok(());
+        };
+        let held_for = self.requested[&previous].elapsed();
+        self.ended.insert(previous);
+        check(
+            held_for + CLUSTER_TIME_DISAGREEMENT >= LEASE || self.has_clock_correction,
+            &format!("a lease of {LEASE:?} has ended after {held_for:?}"),
+        )
+    }
+}
+
+/// All attempts at a put with one idempotency key appear as one sibling, whichever nodes they reach.
+pub(super) async fn repeat_put(case: &mut Case<'_>) -> CaseResult {
+    let key = case.name.clone();
+    let mut is_durable = false;
+    for _ in 0..5 {
+        let put = async |client: Client| client.put(key.clone(), "value").idempotency_key(1).await;
+        is_durable |=
+            case.write("siblings", "put with an idempotency key", put).await >= WriteEffect::Durable;
+        if let Ok(found) = case.get("siblings").await {
+            check(found.siblings.len() <= 1, "a repeated put appears as several siblings")?;
+        }
+        case.pause(PAUSE).await;
+    }
+    let count = case.final_value("siblings").await?.siblings.len();
+    check((is_durable.into()..=1).contains(&count), &format!("a repeated put has left {count} siblings"))
 }
 
 /// A session reads its own write on every node, or gets an error.
