@@ -9,6 +9,7 @@ task, and the blocking client to plain `http.client`. It exits with 1 if a ratio
 import argparse
 import asyncio
 import http.client
+import json
 import re
 import statistics
 import sys
@@ -25,7 +26,7 @@ import chinwag
 TASKS = 64
 GETS_PER_TURN = 10 * TASKS
 KEY = "python-client-benchmark"
-VALUE = bytes(100)
+VALUE = b"v" * 100
 CONCURRENCY_RATIO_TARGET = 1
 BLOCKING_RATIO_TARGET = 2.5
 TOLERANCE = 1.2
@@ -68,7 +69,7 @@ def measure(address: str, turns: int = 7) -> GetCosts:
         def get_with_http_client() -> None:
             for _ in range(GETS_PER_TURN):
                 connection.request("GET", f"/v1/buckets/default/key?key={KEY}&consistency=quorum&timeout=5000ms")
-                check(connection.getresponse().read())
+                check(json.load(connection.getresponse())["siblings"][0]["value"].encode())
 
         def get_blocking() -> None:
             for _ in range(GETS_PER_TURN):

@@ -2,9 +2,12 @@
 
 import asyncio
 import doctest
-from collections.abc import Callable
+import uuid
+from collections.abc import Callable, Sequence
 from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from typing import Literal
 
 import nbclient
 import nbformat
@@ -16,6 +19,7 @@ from word_sets import add_unique_word, count_words
 from chinwag import (
     AsyncClient,
     Client,
+    Conflict,
     Entry,
     Mismatch,
     Receipt,
@@ -75,13 +79,63 @@ def test_no_update_is_lost(urls: list[str], bucket: str, writers: int) -> None:
     asyncio.run(count())
 
 
-def test_write_with_lost_response_is_retried_only_if_idempotent(client: Client) -> None:
-    drop_responses(client, "PUT", 2)
+@pytest.mark.parametrize(
+    ("method", "write"),
+    [
+        ("PUT", lambda client, key: client.put(key, "v")),
+        ("PUT", lambda client, key: client.update(key, lambda _: "v")),
+        ("POST", lambda client, key: client.put_many([(key, "v")])),
+    ],
+    ids=["put", "update", "put_many"],
+)
+def test_retried_write_is_one_sibling(
+    client: Client, method: str, write: Callable[[Client, str], object]
+) -> None:
+    key = f"lost/{uuid.uuid4()}"
+    dropped = drop_responses(client, method, 2)
+    write(client, key)
+    assert [response.status < 300 for response in dropped] == [True, True]
+    assert client.consistency("all").get(key).values == [b"v"]
+
+
+@pytest.mark.parametrize("bucket", ["lww", "typed"])
+def test_write_is_not_retried_in_a_bucket_that_rejects_idempotency_keys(client: Client, bucket: str) -> None:
+    assert [type(result) for result in client.bucket(bucket).put_many([("unrepeated", "1")])] == [Receipt]
+    dropped = drop_responses(client, "PUT", 1)
     with pytest.raises(UnknownOutcome):
-        client.put("lost/put", "v")
-    client.update("lost/update", add_unique_word)
-    siblings = client.get("lost/update").values
-    assert (client.get("lost/put").values, len(siblings), count_words(siblings)) == ([b"v"], 2, 1)
+        client.bucket(bucket).put("unrepeated", "2")
+    assert (dropped[0].status, client.bucket(bucket).get("unrepeated").value) == (204, b"2")
+
+
+@pytest.mark.parametrize(("policy", "result"), [("loses", b"edited!"), ("wins", b"!")])
+def test_conflicting_delete_needs_a_decision(
+    client: Client, policy: Literal["loses", "wins"], result: bytes
+) -> None:
+    def exclaim(values: Sequence[bytes]) -> bytes:
+        return b"".join(values) + b"!"
+
+    client, key = client.consistency("all"), f"note/{policy}"
+    context = client.put(key, "draft").context
+    client.delete(key, context)
+    client.put(key, "edited", context)
+    entry = client.get(key)
+    assert [entry] == client.get_many([key]) == client.poll(key).entries
+    assert ({it.value for it in entry.siblings}, entry.values) == ({b"edited", None}, [b"edited"])
+    assert all(
+        it.written_at and abs(datetime.now(UTC) - it.written_at) < timedelta(minutes=5)
+        for it in entry.siblings
+    )
+    with pytest.raises(Conflict, match="conflicting delete"):
+        _ = entry.value
+    with pytest.raises(Conflict, match="conflicting_delete"):
+        client.update(key, exclaim)
+    assert client.update(key, exclaim, conflicting_delete=policy) == result == client.get(key).value
+
+
+def test_update_after_a_delete_is_no_conflict(client: Client) -> None:
+    client.delete("recreated", client.put("recreated", "old").context)
+    client.update("recreated", lambda _: "new")
+    assert client.get("recreated").value == b"new"
 
 
 @pytest.mark.parametrize("bucket", ["default", "lww", "register"])

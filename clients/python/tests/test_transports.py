@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import gc
 import gzip
+import json
 import os
 import socket
 import socketserver
@@ -28,6 +29,7 @@ pytestmark = pytest.mark.filterwarnings(
 # A body that does not fit in the buffers of a socket.
 LARGE_BODY = bytes(32 << 20)
 DISCONNECT = b""
+KEY_DOCUMENT = b'{"key": "k", "siblings": [{"value": "value"}]}'
 # Calls an operation of a client, which is either blocking or asyncio, and returns the result.
 Call = Callable[..., Any]
 Connect = Callable[..., Call]
@@ -38,6 +40,11 @@ def response(status: int, *headers: str, body: bytes = b"") -> bytes:
     return "\r\n".join(lines).encode() + body
 
 
+def problem(status: int, code: str) -> bytes:
+    body = json.dumps({"status": status, "code": code, "detail": code, "hint": None})
+    return response(status, "Content-Type: application/problem+json", body=body.encode())
+
+
 @dataclass
 class ReceivedRequest:
     target: str
@@ -46,7 +53,7 @@ class ReceivedRequest:
 
 
 class ScriptedServer(socketserver.ThreadingTCPServer):
-    """Records each request, and sends the next of `responses`, or else a 204.
+    """Records each request, and sends the next of `responses`, or else a successful response.
 
     The server disconnects after a response without a complete head, or with `Connection: close`.
     """
@@ -73,7 +80,8 @@ class ScriptedServer(socketserver.ThreadingTCPServer):
                         stream.read(int(headers.get("Content-Length", 0)))
                     self.requests.append(ReceivedRequest(line.split()[1].decode(), headers, connection))
                     self.before_response()
-                    reply = self.responses.pop(0) if self.responses else response(204)
+                    success = response(200, body=KEY_DOCUMENT) if line.startswith(b"GET") else response(204)
+                    reply = self.responses.pop(0) if self.responses else success
                     connection.sendall(reply)
                     if b"\r\n\r\n" not in reply or b"Connection: close" in reply:
                         break
@@ -143,15 +151,38 @@ def connect(request: pytest.FixtureRequest) -> Iterator[Connect]:
 
 
 @pytest.mark.parametrize("write", [("put", "k", "v"), ("put", "k", ""), ("delete", "k"), ("increment", "k")])
-def test_write_is_not_resent_when_a_reused_connection_closes(
+def test_write_without_idempotency_key_is_not_resent_when_a_reused_connection_closes(
     connect: Connect, server: ScriptedServer, write: tuple[str, ...]
 ) -> None:
     call = connect(server.url)
-    call("get", "k")
-    server.responses = [DISCONNECT]
+    server.responses = [problem(409, "not-idempotent"), response(204), DISCONNECT]
+    call("put", "k", "v")
     with pytest.raises(UnknownOutcome):
         call(*write)
-    assert [request.connection for request in server.requests] == [server.requests[0].connection] * 2
+    assert [request.connection for request in server.requests] == [server.requests[0].connection] * 3
+    assert ["Idempotency-Key" in request.headers for request in server.requests] == [True, False, False]
+
+
+def test_only_the_attempts_at_one_write_share_an_idempotency_key(
+    connect: Connect, server: ScriptedServer
+) -> None:
+    call = connect(server.url)
+    server.responses = [DISCONNECT, response(503), problem(504, "unknown")]
+    call("put", "k", "v")
+    call("put", "k", "v")
+    *attempts, second_write = (request.headers["Idempotency-Key"] for request in server.requests)
+    assert attempts == [attempts[0]] * 4 and second_write not in attempts
+
+
+@pytest.mark.parametrize(
+    ("rejections", "error"), [(["refused"], UnknownOutcome), (["not-idempotent", "refused"], Refused)]
+)
+def test_only_a_rejected_idempotency_key_proves_that_a_lost_attempt_failed(
+    connect: Connect, server: ScriptedServer, rejections: list[str], error: type[Exception]
+) -> None:
+    server.responses = [DISCONNECT, *(problem(409, code) for code in rejections)]
+    with pytest.raises(error):
+        connect(server.url)("put", "k", "v")
 
 
 def test_connection_that_the_gateway_has_closed_is_not_reused(server: ScriptedServer) -> None:
@@ -173,12 +204,12 @@ def test_expired_connection_is_not_reused(
 
 
 @pytest.mark.parametrize(
-    "truncated", [b"HTTP/1.1 200 OK\r\nDate: x", response(200, "Connection: close", body=b"value")[:-1]]
+    "truncated", [b"HTTP/1.1 200 OK\r\nDate: x", response(200, "Connection: close", body=KEY_DOCUMENT)[:-1]]
 )
 def test_truncated_response_is_not_a_value(
     connect: Connect, server: ScriptedServer, truncated: bytes
 ) -> None:
-    server.responses = [truncated, response(200, body=b"value")]
+    server.responses = [truncated]
     assert connect(server.url)("get", "k").value == b"value"
 
 
@@ -186,10 +217,13 @@ def test_truncated_response_is_not_a_value(
 def test_redirect_or_retry_after_does_not_resend_a_write(
     connect: Connect, server: ScriptedServer, status: int, error: type[Exception]
 ) -> None:
-    server.responses = [response(status, "Location: /elsewhere", "Retry-After: 0")]
+    server.responses = [
+        problem(409, "not-idempotent"),
+        response(status, "Location: /elsewhere", "Retry-After: 0"),
+    ]
     with pytest.raises(error, match=f"HTTP {status}"):
         connect(server.url)("put", "k", "v")
-    assert len(server.requests) == 1
+    assert len(server.requests) == 2
 
 
 @pytest.mark.parametrize(
@@ -214,7 +248,7 @@ def test_request_has_the_token_and_no_automatic_headers(connect: Connect, server
     # aiohttp never stores the cookies of an IP address.
     call = connect(server.url.replace("127.0.0.1", "localhost"), token="secret\n")
     server.responses = [response(204, "Set-Cookie: a=b; Path=/")]
-    call("get", "k")
+    call("delete", "k")
     call("put", "k", bytes(2 << 20))
     headers = server.requests[1].headers
     assert (headers["Authorization"], headers["Content-Length"]) == ("Bearer secret", str(2 << 20))
@@ -223,7 +257,7 @@ def test_request_has_the_token_and_no_automatic_headers(connect: Connect, server
 
 
 def test_response_that_a_proxy_compressed_is_decoded(connect: Connect, server: ScriptedServer) -> None:
-    server.responses = [response(200, "Content-Encoding: gzip", body=gzip.compress(b"value"))]
+    server.responses = [response(200, "Content-Encoding: gzip", body=gzip.compress(KEY_DOCUMENT))]
     assert connect(server.url)("get", "k").value == b"value"
 
 
@@ -248,8 +282,8 @@ def test_each_connection_resolves_the_host_name(
     monkeypatch.setattr(socket, "getaddrinfo", record_host)
     call = connect(server.url.replace("127.0.0.1", "gateway"))
     server.responses = [response(204, "Connection: close")]
-    call("get", "k")
-    call("get", "k")
+    call("delete", "k")
+    call("delete", "k")
     assert hosts == ["gateway"] * 2
 
 

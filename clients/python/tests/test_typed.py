@@ -78,12 +78,19 @@ def test_expiry_can_be_changed(typed: Client) -> None:
             typed.expire("login", ttl)  # type: ignore[arg-type]
 
 
-def test_update_sets_a_time_to_live(client: Client) -> None:
-    for ttl in [3600, 86_400]:
-        client.update("renewed", lambda _: "v", ttl=ttl)
-        assert client.get("renewed").ttl == pytest.approx(ttl, rel=0.1)
-    with pytest.raises(Refused, match="siblings bucket"):
-        client.bucket("register").update("renewed", lambda _: "v", ttl=1)
+@pytest.mark.parametrize("bucket", ["default", "register"])
+def test_update_sets_or_removes_a_time_to_live(client: Client, bucket: str) -> None:
+    for ttl in [3600, 86_400, None]:
+        client.bucket(bucket).update("renewed", lambda _: "v", ttl=ttl)
+        assert client.bucket(bucket).get("renewed").ttl == (ttl and pytest.approx(ttl, rel=0.1))
+
+
+def test_expired_register_can_be_created_again(client: Client) -> None:
+    registers = client.bucket("register")
+    registers.put("lease", "alice", ttl=0.05)
+    assert any(not registers.get("lease").exists for _ in range(10_000))
+    registers.cas("lease", None, "bob", ttl=3600)
+    assert registers.get("lease").ttl == pytest.approx(3600, rel=0.1)
 
 
 def test_mismatched_operations_are_rejected(client: Client, typed: Client) -> None:
@@ -93,7 +100,6 @@ def test_mismatched_operations_are_rejected(client: Client, typed: Client) -> No
         ("wrong-type", lambda: typed.increment("word")),
         ("wrong-kind", lambda: typed.update("word", lambda _: "milk")),
         ("wrong-kind", lambda: client.increment("word")),
-        ("wrong-kind", lambda: client.bucket("register").put("word", "v", ttl=1)),
     ]
     for code, attempt in attempts:
         with pytest.raises(Refused) as rejected:

@@ -1,19 +1,31 @@
 """The Python client for chinwag. It talks to the cluster's HTTP gateways.
 
 `_operations` and `_typed` build requests and interpret responses, without doing any I/O. `_clients` runs
-these operations, blocking or with asyncio, on the connection pools in `_pools`.
+these operations, blocking or with asyncio, on the connection pools in `_pools`. `chinwag.testing` runs a
+cluster for the tests of an application.
 """
 
 from ._clients import AsyncClient, Client
-from ._errors import DiskFull, Error, Incomplete, Mismatch, Overloaded, Refused, Unavailable, UnknownOutcome
-from ._operations import Changes, Entry, Page, Receipt
+from ._errors import (
+    Conflict,
+    DiskFull,
+    Error,
+    Incomplete,
+    Mismatch,
+    Overloaded,
+    Refused,
+    Unavailable,
+    UnknownOutcome,
+)
+from ._operations import Changes, Entry, Page, Receipt, Sibling
 
 __all__ = [
     "AsyncClient",
     "Changes",
     "Client",
-    "Entry",
+    "Conflict",
     "DiskFull",
+    "Entry",
     "Error",
     "Incomplete",
     "Mismatch",
@@ -21,6 +33,7 @@ __all__ = [
     "Page",
     "Receipt",
     "Refused",
+    "Sibling",
     "Unavailable",
     "UnknownOutcome",
 ]

@@ -31,6 +31,10 @@ class Mismatch(Error):
     """A compare-and-set failed, because the register does not have the expected version."""
 
 
+class Conflict(Error, ValueError):
+    """The key has concurrent versions, and the caller has not said how to reconcile them."""
+
+
 class Unavailable(Error):
     """Too few nodes were reachable before the timeout. A retry is safe."""
 
@@ -61,7 +65,7 @@ _HINTS = {
     "unknown": "Read the key before you repeat the write.",
     "wrong-kind": (
         "Use `context` only in a siblings bucket, `cas` only in a register bucket, and counters, sets, "
-        "hashes and `expire` only in a typed bucket. Registers do not accept `ttl`."
+        "hashes and `expire` only in a typed bucket."
     ),
 }
 

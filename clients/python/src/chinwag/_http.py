@@ -42,5 +42,9 @@ class ConnectError(TransportError):
     """No connection was established, so the request was certainly not sent."""
 
 
+class PoolClosed(ConnectError):
+    """The request was not sent, because the client was closed during the operation."""
+
+
 class LongPollLimitReached(Exception):
     """A long poll was not sent, because too many are open."""

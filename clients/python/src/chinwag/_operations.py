@@ -12,15 +12,24 @@ import time
 import uuid
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Any, Literal, Self, TypeVar
 from urllib.parse import quote, urlencode
 
 from yarl import URL
 
 from ._encoding import Data, Ttl, decode, encode, format_limit, format_ttl, to_bytes
-from ._errors import Error, Incomplete, Mismatch, Refused, Unavailable, UnknownOutcome, error_from_problem
-from ._http import ConnectError, LongPollLimitReached, Request, Response, TransportError
+from ._errors import (
+    Conflict,
+    Error,
+    Incomplete,
+    Mismatch,
+    Refused,
+    Unavailable,
+    UnknownOutcome,
+    error_from_problem,
+)
+from ._http import ConnectError, LongPollLimitReached, PoolClosed, Request, Response, TransportError
 
 T = TypeVar("T")
 Consistency = Literal["one", "quorum", "all", "local_one", "local_quorum", "each_quorum"] | int
@@ -37,12 +46,22 @@ Operation = Generator[Request | float, Any, T]
 
 
 @dataclass(frozen=True)
+class Sibling:
+    """One of a key's concurrent versions."""
+
+    value: bytes | None
+    """The value, or None for a delete that conflicts with the other siblings."""
+    written_at: datetime | None
+    """The time of the write by its coordinator's clock, in UTC. None for a register."""
+
+
+@dataclass(frozen=True)
 class Entry:
     """A key and its values."""
 
     key: bytes
-    values: Sequence[bytes]
-    """The values: none if the key is absent, a set or a hash, and several if it has siblings."""
+    siblings: Sequence[Sibling]
+    """The versions: none if the key is absent, a set or a hash, and several after concurrent writes."""
     context: str | None = None
     """The causal context, in a siblings bucket. A put or delete with this context replaces the values."""
     version: int | None = None
@@ -52,24 +71,39 @@ class Entry:
     fields: Mapping[bytes, bytes] = field(default_factory=dict)
     """The fields and their values, if the key is a hash in a typed bucket."""
     ttl: float | None = None
-    """The seconds until the key expires. None if the key does not expire, and in the entries of a watch."""
+    """The seconds until the key expires. None if the key does not expire."""
     staleness_bound: float | None = None
     """The proven limit of the entry's staleness in seconds, if the read had a maximum staleness."""
 
     @property
+    def values(self) -> Sequence[bytes]:
+        """The values of the siblings, without any conflicting delete."""
+        return [sibling.value for sibling in self.siblings if sibling.value is not None]
+
+    @property
+    def has_conflicting_delete(self) -> bool:
+        """Whether the key was deleted concurrently with the writes of its values."""
+        return any(sibling.value is None for sibling in self.siblings)
+
+    @property
     def exists(self) -> bool:
         """Whether the key has a value of any type."""
-        return bool(self.values or self.members or self.fields)
+        return bool(self.siblings or self.members or self.fields)
 
     @property
     def value(self) -> bytes | None:
-        """The only value, or None if the key is absent. Raises ValueError for siblings, a set or a hash."""
+        """The only value, or None if the key is absent.
+
+        Raises `Conflict` if the key has several values or a conflicting delete, and ValueError for a set or a
+        hash.
+        """
         if self.members or self.fields:
             kind, attribute = ("set", "members") if self.members else ("hash", "fields")
             raise ValueError(f"the key is a {kind}; use `{attribute}` instead of `value`")
-        if len(self.values) > 1:
-            raise ValueError(f"the key has {len(self.values)} siblings; use `values` instead of `value`")
-        return next(iter(self.values), None)
+        if len(self.siblings) > 1:
+            cause = "a conflicting delete" if self.has_conflicting_delete else "several values"
+            raise Conflict(f"the key has {cause}", hint="Use `siblings` instead of `value`.")
+        return self.siblings[0].value if self.siblings else None
 
 
 @dataclass(frozen=True)
@@ -131,8 +165,8 @@ class BaseClient:
         self._consistency: Consistency = "quorum"
         self._strict = False
         self._session: _Session | None = None
-        # The buckets that are known to hold registers. A bucket never changes its kind.
-        self._register_buckets: set[str] = set()
+        # The buckets that have rejected an Idempotency-Key. A bucket never changes its kind.
+        self._non_idempotent_buckets: set[str] = set()
 
     def bucket(self, name: str) -> Self:
         """Returns a client for the bucket `name` that shares this client's connections and session."""
@@ -201,14 +235,14 @@ def send(
     query: Mapping[str, Data | int | None] = {},
     headers: Mapping[str, str | None] = {},
     body: bytes | None = None,
-    resends: int = 0,
+    idempotency_key: uuid.UUID | None = None,
     wait: float = 0,
     is_long_poll: bool = False,
 ) -> Operation[Response]:
     """Sends a request, and fails over from one gateway to the next.
 
-    A write that may have been applied is resent at most `resends` times. A register change is exempt from
-    that limit, because the register recognizes its Idempotency-Key.
+    A write that may have been applied is resent only if it carries an Idempotency-Key. That is safe in every
+    bucket, because a bucket either recognizes the retry, or rejects all attempts that carry the header.
     """
     query = {**query, "consistency": client._consistency, "timeout": _format_duration(client._timeout)}
     if client._strict and path not in ("keys", "watch"):
@@ -220,6 +254,8 @@ def send(
     )
     if client._session:
         request_headers["Chinwag-Session"] = client._session.token
+    if idempotency_key and client._bucket not in client._non_idempotent_buckets:
+        request_headers["Idempotency-Key"] = f'"{idempotency_key}"'
     timeout = wait + client._timeout + _GRACE_SECONDS
     gateways = client._gateways
     backoff = _Backoff(client)
@@ -236,34 +272,32 @@ def send(
         if isinstance(response, Response):
             if client._session:
                 client._session.token = response.headers.get("Chinwag-Session", client._session.token)
-            if "ETag" in response.headers:
-                client._register_buckets.add(client._bucket)
             if (error := _error_from_response(url, response)) is None:
                 return response
         else:
             error = _error_from_transport(url, response)
+        if error.code == "not-idempotent" and "Idempotency-Key" in request_headers:
+            del request_headers["Idempotency-Key"]
+            client._non_idempotent_buckets.add(client._bucket)
+            unknown_outcome = None
+            continue
         if isinstance(error, Mismatch):
             raise error
-        if isinstance(error, Refused):
+        if isinstance(error, Refused) or isinstance(response, PoolClosed):
             raise unknown_outcome or error
         gateways.current = (gateway_index + 1) % len(gateways.urls)
         if method == "GET" or path == "batch/get":
             error = error if isinstance(error, Unavailable) else Unavailable(*error.args)
         elif isinstance(error, UnknownOutcome):
-            resends -= 1
-            if resends < 0 and not _is_register_change(client, request_headers, error):
+            if "Idempotency-Key" not in request_headers:
                 raise error
             unknown_outcome = error
         yield backoff.next_delay(unknown_outcome or error)
 
 
-def _is_register_change(client: BaseClient, headers: Mapping[str, str], error: UnknownOutcome) -> bool:
-    is_conditional = "If-Match" in headers or "If-None-Match" in headers
-    is_register = is_conditional or error.operation is not None or client._bucket in client._register_buckets
-    return is_register and "Idempotency-Key" in headers
-
-
 def _error_from_transport(url: str, error: TransportError) -> Error:
+    if isinstance(error, PoolClosed):
+        return Unavailable(*error.args)
     if isinstance(error, ConnectError):
         hint = "Check that the node is running, and that the URL is its --http address, not its QUIC address."
         return Unavailable(f"cannot connect to {url}: {error}", hint=hint)
@@ -274,7 +308,7 @@ def _error_from_response(url: str, response: Response) -> Error | None:
     if response.headers.get("Content-Type") == "application/problem+json":
         error = error_from_problem(response.json())
         return None if error.code == "no-value" else error
-    if response.status in (200, 204, 300):
+    if response.status in (200, 204):
         return None
     # The response comes from a proxy, or the gateway could not parse the request.
     message = f"{URL(url).host} responded with HTTP {response.status} {response.reason}"
@@ -294,16 +328,10 @@ def get(self: BaseClient, key: Data, *, max_staleness: float | timedelta | None 
     """
     key = to_bytes(key, "key")
     response = yield from send(self, "GET", "key", query={"key": key, **_staleness_query(max_staleness)})
-    ttl = _parse_millis(response.headers.get("Chinwag-TTL-Ms"))
+    if response.status != 404:
+        return _parse_entry(response.json())
     bound = _parse_millis(response.headers.get("Chinwag-Staleness-Bound-Ms"))
-    if response.headers.get("Chinwag-Type") in ("set", "hash"):
-        members, fields = _parse_collection(response.json())
-        return Entry(key, [], members=members, fields=fields, ttl=ttl, staleness_bound=bound)
-    values = [response.body] if response.status == 200 else []
-    if response.status == 300:
-        values = [decode(sibling["value"]) for sibling in response.json()["siblings"]]
-    receipt = _parse_receipt(response)
-    return Entry(key, values, receipt.context, receipt.version, ttl=ttl, staleness_bound=bound)
+    return Entry(key, [], response.headers.get("Chinwag-Context"), staleness_bound=bound)
 
 
 def _staleness_query(max_staleness: float | timedelta | None) -> dict[str, str]:
@@ -321,7 +349,7 @@ def put(
     if the write may or may not have been applied, and TypeError unless `key` and `value` are bytes or str.
 
     The value expires after `ttl` seconds, or never if `ttl` is `math.inf`. The default is the bucket's time
-    to live. Registers do not expire.
+    to live, which a register bucket does not have.
     """
     return _write(self, key, to_bytes(value, "value"), {"Chinwag-Context": context}, ttl=ttl)
 
@@ -335,13 +363,17 @@ def delete(self: BaseClient, key: Data, context: str | None = None) -> Operation
     return _write(self, key, None, {"Chinwag-Context": context})
 
 
-def cas(self: BaseClient, key: Data, version: int | None, value: Data | None) -> Operation[Receipt]:
+def cas(
+    self: BaseClient, key: Data, version: int | None, value: Data | None, *, ttl: Ttl | None = None
+) -> Operation[Receipt]:
     """Compare-and-set: writes a register if it has `version`, or if it is absent and `version` is None.
 
     A `value` of None deletes the register. Raises `Mismatch` if the condition does not hold.
+
+    The value expires after `ttl` seconds. Without `ttl`, the value never expires, even if the old value did.
     """
     condition = {"If-None-Match": "*"} if version is None else {"If-Match": f'"{version}"'}
-    return _write(self, key, None if value is None else to_bytes(value, "value"), condition)
+    return _write(self, key, None if value is None else to_bytes(value, "value"), condition, ttl=ttl)
 
 
 def _write(
@@ -349,45 +381,45 @@ def _write(
     key: Data,
     value: bytes | None,
     headers: Mapping[str, str | None],
-    resends: int = 0,
     ttl: Ttl | None = None,
 ) -> Operation[Receipt]:
     query = {"key": to_bytes(key, "key"), "ttl": None if ttl is None else format_ttl(ttl)}
     method = "DELETE" if value is None else "PUT"
-    # Every write gets an idempotency key, even one that this client never retries, because a proxy may send
-    # the request twice.
-    headers = {**headers, "Idempotency-Key": f'"{uuid.uuid4()}"'}
     response = yield from send(
-        client, method, "key", query=query, headers=headers, body=value, resends=resends
+        client, method, "key", query=query, headers=headers, body=value, idempotency_key=uuid.uuid4()
     )
     return _parse_receipt(response)
 
 
 def update(
-    self: BaseClient, key: Data, merge: Callable[[Sequence[bytes]], Data], *, ttl: Ttl | None = None
+    self: BaseClient,
+    key: Data,
+    merge: Callable[[Sequence[bytes]], Data],
+    *,
+    ttl: Ttl | None = None,
+    conflicting_delete: Literal["raise", "loses", "wins"] = "raise",
 ) -> Operation[bytes]:
-    """Reads a key, passes its siblings to `merge`, writes the result in their place, and returns it.
+    """Reads a key, passes its values to `merge`, writes the result in their place, and returns it.
 
     No concurrent update is lost: it remains as a sibling, which the next update merges. `merge` may be called
-    more than once, but only one of its results is ever written. Retries may store that result as a few equal
-    siblings. A register is updated by compare-and-set. In other kinds of bucket, raises `Refused`.
+    more than once, but only one of its results is ever written. A register is updated by compare-and-set. In
+    other kinds of bucket, raises `Refused`.
+
+    If the key has a conflicting delete, raises `Conflict` by default. If `conflicting_delete` is "loses",
+    `merge` receives the values. If it is "wins", `merge` receives no values, as for an absent key.
 
     **The key's previous expiry is not kept.** As with `put`, the result expires after `ttl` seconds. Without
-    `ttl`, the result gets the bucket's time to live, or never expires if the bucket has none. Only a siblings
-    bucket accepts `ttl`.
+    `ttl`, the result gets the bucket's time to live, or never expires if the bucket has none.
     """
     backoff = _Backoff(self)
     current = yield from get(self, key, max_staleness=math.inf)
-    if ttl is not None and not current.context:
-        message = "`update` accepts `ttl` only in a siblings bucket"
-        raise Refused(message, code="wrong-kind", hint="Use a siblings bucket.")
     while True:
-        value = to_bytes(merge(current.values), "result of `merge`")
+        value = to_bytes(merge(_values_to_merge(current, conflicting_delete)), "result of `merge`")
         try:
             if current.context:
-                yield from _write(self, key, value, {"Chinwag-Context": current.context}, resends=2, ttl=ttl)
+                yield from put(self, key, value, current.context, ttl=ttl)
             else:
-                yield from cas(self, key, current.version, value)
+                yield from cas(self, key, current.version, value, ttl=ttl)
             return value
         except (Mismatch, Refused) as error:
             if error.code == "wrong-kind":
@@ -398,6 +430,15 @@ def update(
             # A put is rejected if it would leave too many siblings. Retry only if the key has changed.
             if isinstance(error, Refused) and (error.code != "refused" or current.values == previous.values):
                 raise
+
+
+def _values_to_merge(entry: Entry, conflicting_delete: str) -> Sequence[bytes]:
+    if not entry.has_conflicting_delete or conflicting_delete == "loses":
+        return entry.values
+    if conflicting_delete == "wins":
+        return []
+    hint = 'Pass `conflicting_delete="loses"` to keep the values, or "wins" to discard them.'
+    raise Conflict("the key has a conflicting delete", hint=hint)
 
 
 def get_many(
@@ -450,6 +491,7 @@ def _batch(
                 query=query,
                 headers={"Content-Type": "application/json"},
                 body=body,
+                idempotency_key=uuid.uuid4() if path == "batch/put" else None,
                 wait=client._timeout,
             )
             outcomes = [
@@ -556,23 +598,26 @@ def _path_segment(data: Data) -> str:
 
 
 def _parse_entry(item: dict[str, Any]) -> Entry:
+    fields = item.get("fields", {})
+    pairs = fields.items() if isinstance(fields, dict) else fields
     return Entry(
         decode(item["key"]),
-        [decode(sibling["value"]) for sibling in item["siblings"]],
+        [_parse_sibling(sibling) for sibling in item["siblings"]],
         item.get("context"),
         item.get("version"),
-        *_parse_collection(item),
+        frozenset(map(decode, item.get("members", []))),
+        {decode(name): decode(value) for name, value in pairs},
         _parse_millis(item.get("ttl_ms")),
         _parse_millis(item.get("staleness_bound_ms")),
     )
 
 
-def _parse_collection(item: dict[str, Any]) -> tuple[frozenset[bytes], dict[bytes, bytes]]:
-    """Returns the members of a set and the fields of a hash. At least one of the two is empty."""
-    fields = item.get("fields", {})
-    pairs = fields.items() if isinstance(fields, dict) else fields
-    members = frozenset(map(decode, item.get("members", [])))
-    return members, {decode(name): decode(value) for name, value in pairs}
+def _parse_sibling(item: dict[str, Any]) -> Sibling:
+    timestamp = _parse_millis(item.get("written_at_ms"))
+    return Sibling(
+        None if item["value"] is None else decode(item["value"]),
+        None if timestamp is None else datetime.fromtimestamp(timestamp, UTC),
+    )
 
 
 def _parse_millis(milliseconds: str | int | None) -> float | None:

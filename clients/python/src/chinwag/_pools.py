@@ -22,10 +22,10 @@ import urllib3
 from urllib3.connection import HTTPConnection, HTTPSConnection
 from yarl import URL
 
-from ._http import ConnectError, LongPollLimitReached, Request, Response, TransportError
+from ._http import ConnectError, LongPollLimitReached, PoolClosed, Request, Response, TransportError
 
-# A gateway accepts 256 connections from one address. Long polls have a limit of their own, so that they
-# never delay other requests.
+# A gateway limits the connections from one address. Long polls have a limit of their own, so that they never
+# delay other requests.
 _REQUESTS_MAX = 64
 _LONG_POLLS_MAX = 64
 _CONNECT_SECONDS = 1.0
@@ -154,6 +154,8 @@ class AsyncPool:
             return await self._send_admitted(request)
 
     async def _send_admitted(self, request: Request) -> Response:
+        if self._http.closed:
+            raise PoolClosed("the client was closed")
         try:
             # aiohttp's read timeout begins only after the upload.
             async with asyncio.timeout(_CONNECT_SECONDS + request.timeout):

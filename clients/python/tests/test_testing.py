@@ -1,0 +1,117 @@
+"""Tests of the pytest fixture and the cluster behind it."""
+
+import os
+import signal
+import socket
+import subprocess
+import sys
+import time
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import pytest
+
+from chinwag import Unavailable
+from chinwag.testing import Cluster, ClusterError
+
+EXAMPLE = Path(__file__).parents[3] / "examples/test_merge.py"
+PYTEST = [sys.executable, "-m", "pytest", "--quiet"]
+WAITING_TEST = """
+import signal
+def test_waits(chinwag_cluster):
+    print("started", flush=True)
+    signal.pause()
+"""
+
+
+def test_example_passes_with_its_merge_function_and_fails_with_a_wrong_one(tmp_path: Path) -> None:
+    example = EXAMPLE.read_text()
+    (tmp_path / "test_right.py").write_text(example)
+    (tmp_path / "test_wrong.py").write_text(f"{example}\nmerge = max\n")
+    output = subprocess.run(PYTEST, cwd=tmp_path, capture_output=True, text=True, timeout=120).stdout
+    assert "FAILED test_wrong.py" in output and "1 failed, 1 passed" in output, output
+    assert "assert b'tea' == b'eggs tea'" in output
+
+
+def test_manual_shows_the_example() -> None:
+    _docstring, code = EXAMPLE.read_text().split("\n\n\n", 1)
+    assert code in (EXAMPLE.parents[1] / "docs/how-to/test-conflicts.md").read_text()
+
+
+def test_faults_affect_requests(chinwag_cluster: Cluster) -> None:
+    client = chinwag_cluster.client("a", timeout=0.5)
+    chinwag_cluster.partition("a", "b c")
+    with pytest.raises(Unavailable):
+        client.get("k")
+    chinwag_cluster.heal()
+    chinwag_cluster.settle()
+    chinwag_cluster.client().consistency("all").put("k", "v")
+
+    chinwag_cluster.kill("a")
+    with pytest.raises(Unavailable, match="cannot connect"):
+        client.get("k")
+    chinwag_cluster.restart("a")
+    chinwag_cluster.settle()
+    client = chinwag_cluster.client("a").consistency("all")
+    assert client.get("k").value == b"v"
+
+    for seconds, between in [(0.05, None), (0.1, ("a", "b"))]:
+        chinwag_cluster.latency(seconds, between)
+        started_at = time.monotonic()
+        client.get("k")
+        assert time.monotonic() - started_at >= 2 * seconds
+
+    with pytest.raises(ClusterError, match="`kill z` failed"):
+        chinwag_cluster.kill("z")
+
+
+def test_other_programs_reach_the_cluster(chinwag_cluster: Cluster) -> None:
+    subprocess.run(["chinwag", "put", "k", "v"], env={**os.environ, **chinwag_cluster.env}, check=True)
+    assert chinwag_cluster.client().get("k").value == b"v"
+    url = urlsplit(chinwag_cluster.nodes["b"].redis)
+    with socket.create_connection((url.hostname, url.port or 0), timeout=60) as redis:
+        redis.sendall(b"*1\r\n$4\r\nPING\r\n")
+        assert redis.recv(7, socket.MSG_WAITALL) == b"+PONG\r\n"
+
+
+def test_close_deletes_the_data() -> None:
+    with Cluster() as cluster:
+        directory = Path(cluster.env["CHINWAG_SECRET"]).parent
+        assert directory.exists()
+    assert not directory.exists()
+
+
+def test_killed_pytest_leaves_no_process_and_no_data(tmp_path: Path) -> None:
+    (tmp_path / "test_waits.py").write_text(WAITING_TEST)
+    (data := tmp_path / "data").mkdir()
+    with subprocess.Popen(
+        [*PYTEST, "--capture=no"],
+        cwd=tmp_path,
+        env={**os.environ, "TMPDIR": str(data)},
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        start_new_session=True,
+    ) as process:
+        try:
+            assert process.stdout and process.stdout.readline() == b"started\n"
+            assert list(data.iterdir())
+        finally:
+            os.killpg(process.pid, signal.SIGKILL)
+        # The cluster shares pytest's standard error, so this call returns only after the cluster has exited.
+        process.communicate(timeout=60)
+    assert not list(data.iterdir())
+
+
+@pytest.mark.parametrize(
+    ("binary", "message"),
+    [("/missing", "cannot find the program `/missing`"), ("false", "exited with code 1")],
+)
+def test_unusable_binary_is_reported(monkeypatch: pytest.MonkeyPatch, binary: str, message: str) -> None:
+    monkeypatch.setenv("CHINWAG_BINARY", binary)
+    with pytest.raises(ClusterError, match=message):
+        Cluster()
+
+
+def test_package_does_not_import_pytest() -> None:
+    program = "import sys, chinwag.testing; sys.exit('pytest' in sys.modules)"
+    subprocess.run([sys.executable, "-c", program], check=True)

@@ -1,0 +1,35 @@
+// Runs `chinwag dev`: three real nodes whose network a test controls.
+
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { createInterface } from "node:readline";
+
+export class Cluster {
+  private constructor(
+    readonly nodes: Record<"a" | "b" | "c", { http: string }>,
+    private readonly control: string,
+    readonly stop: () => Promise<unknown>,
+  ) {}
+
+  static async start(): Promise<Cluster> {
+    const binary = process.env.CHINWAG_BINARY ?? "chinwag";
+    const child = spawn(binary, ["dev", "--port", "0", "--json"], { stdio: ["pipe", "pipe", "inherit"] });
+    await once(child, "spawn");
+    const exited = once(child, "exit");
+    for await (const line of createInterface(child.stdout)) {
+      const { nodes, control } = JSON.parse(line);
+      // The cluster stops at the end of its input, and therefore also when this process dies.
+      return new Cluster(nodes, control, () => (child.stdin.end(), exited));
+    }
+    throw new Error("`chinwag dev` did not start");
+  }
+
+  /** Runs commands of the `chinwag dev` prompt, such as `partition a | b c`. */
+  async run(...commands: string[]): Promise<void> {
+    for (const body of commands) {
+      const response = await fetch(`${this.control}/commands`, { method: "POST", body });
+      const output = await response.text();
+      if (!response.ok) throw new Error(`\`${body}\` failed: ${output}`);
+    }
+  }
+}
