@@ -7,7 +7,7 @@ async function checkCommonCommands(client) {
   assert.deepEqual(await Promise.all(counts.map(() => client.incr('visits'))), counts);
   assert.equal(await client.set('name', 'alice'), 'OK');
   assert.deepEqual([await client.get('name'), await client.get('missing')], ['alice', null]);
-  await assert.rejects(client.rename('name', 'other'), /several keys atomically/);
+  await assert.rejects(client.rename('name', 'other'), /REFUSED .*several keys atomically/);
 }
 
 const libraries = {

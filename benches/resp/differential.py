@@ -33,18 +33,19 @@ EXPIRING = """SET key value EX ttl, SET key value PXAT millis, SETEX key ttl val
     MSET key value key value?"""
 COUNTING = """INCR key, DECR key, INCRBY key number, DECRBY key number, SET key value if if?, SETNX key value,
     GETSET key value, GETDEL key"""
-TYPED = """EXPIRE key ttl, PEXPIRE key ttl NX?, EXPIREAT key seconds when? when?, PEXPIREAT key millis when?,
-    PERSIST key, GETEX key PERSIST?, GETEX key EXAT seconds, SET key value KEEPTTL if?,
-    SET key value if EXAT seconds, SADD key field, SADD key field field field?, SREM key field field?,
-    SMEMBERS key, SCARD key, SISMEMBER key field, SMISMEMBER key field field, SRANDMEMBER key count?,
-    SSCAN key 0 MATCH pattern, SUNION key key?, SINTER key key?, SDIFF key key?, HSET key field value,
-    HSET key field value field value?, HMSET key field value, HGET key field, HMGET key field field, HGETALL key,
-    HDEL key field field?, HEXISTS key field, HLEN key, HKEYS key, HVALS key, HSTRLEN key field,
-    HINCRBY key field number, HSCAN key 0 MATCH pattern, HRANDFIELD key count?, HRANDFIELD key count WITHVALUES"""
+CHANGING_EXPIRY = """EXPIRE key ttl, PEXPIRE key ttl NX?, EXPIREAT key seconds when? when?,
+    PEXPIREAT key millis when?, PERSIST key, GETEX key PERSIST?, GETEX key EXAT seconds,
+    SET key value KEEPTTL if?, SET key value if EXAT seconds"""
+COLLECTIONS = """SADD key field, SADD key field field field?, SREM key field field?, SMEMBERS key, SCARD key,
+    SISMEMBER key field, SMISMEMBER key field field, SRANDMEMBER key count?, SSCAN key 0 MATCH pattern,
+    SUNION key key?, SINTER key key?, SDIFF key key?, HSET key field value, HSET key field value field value?,
+    HMSET key field value, HGET key field, HMGET key field field, HGETALL key, HDEL key field field?,
+    HEXISTS key field, HLEN key, HKEYS key, HVALS key, HSTRLEN key field, HINCRBY key field number,
+    HSCAN key 0 MATCH pattern, HRANDFIELD key count?, HRANDFIELD key count WITHVALUES"""
 VALKEY_ONLY = "SET key value IFEQ value GET?, DELIFEQ key value"
 
 
-def random_commands(rng: random.Random, kind: str, templates: str) -> list[list[str]]:
+def random_commands(rng: random.Random, templates: str) -> list[list[str]]:
     """Returns a command on keys, a listing, or a transaction."""
 
     def command(templates: str, choices: dict[str, list[str]]) -> list[str]:
@@ -57,7 +58,7 @@ def random_commands(rng: random.Random, kind: str, templates: str) -> list[list[
         return [["EXISTS", *CHOICES["key"]], command(KEYSPACE, CHOICES)]
     if rng.random() < 0.9:
         return [command(templates, CHOICES)]
-    has_one_key = kind == "register" or rng.random() < 0.7
+    has_one_key = rng.random() < 0.5
     choices = CHOICES | {"key": [rng.choice(CHOICES["key"])]} if has_one_key else CHOICES
     queued = [command(templates, choices) for _ in range(rng.randrange(7))]
     return [["MULTI"], *queued, ["EXEC" if rng.random() < 0.9 else "DISCARD"]]
@@ -107,13 +108,15 @@ def compare(ports: list[int], kind: str, templates: str, seed: int, count: int) 
     history: list[str] = []
     queued: list[str] = []
     while len(history) < count:
-        commands = [command for _ in range(rng.randint(1, 12)) for command in random_commands(rng, kind, templates)]
+        commands = [command for _ in range(rng.randint(1, 12)) for command in random_commands(rng, templates)]
         replies = [connection.pipeline(commands) for connection in connections]
         for command, actual, expected in zip(commands, *replies, strict=True):
             history.append(f"{command} -> {expected}")
             name = command[0]
             if normalize(name, actual, queued) != normalize(name, expected, queued):
-                sys.exit("\n".join([*history[-30:], f"{kind}, seed {seed}: chinwag's last reply was {actual}"]))
+                sys.exit(
+                    "\n".join([*history[-30:], f"{kind}, seed {seed}: chinwag's last reply was {actual}"])
+                )
             queued = [*queued, name] if expected == ("+", "QUEUED") else []
     return len(history)
 
@@ -125,12 +128,20 @@ def main() -> None:
     parser.add_argument("--commands", type=int, default=2000, help="commands in each sequence")
     options = parser.parse_args()
     templates = {
-        "typed": [COMMON, EXPIRING, COUNTING, TYPED, TYPED],
+        "typed": [COMMON, EXPIRING, COUNTING, *[CHANGING_EXPIRY, COLLECTIONS] * 2],
         "lww": [COMMON, EXPIRING],
-        "register": [COMMON, COUNTING, "APPEND key value", *([VALKEY_ONLY] if "valkey" in options.server else [])],
+        "register": [
+            COMMON,
+            EXPIRING,
+            COUNTING,
+            CHANGING_EXPIRY,
+            "APPEND key value",
+            *([VALKEY_ONLY] if "valkey" in options.server else []),
+        ],
     }
     with ExitStack() as cleanup:
-        cluster = RespCluster(options.binary, cleanup, "--loose-conditions")
+        cluster = RespCluster(options.binary, cleanup)
+        cluster.create_databases("--loose-conditions")
         reference = start_reference(options.server, cleanup)
         for kind, groups in templates.items():
             total = sum(

@@ -16,13 +16,15 @@ from .servers import Connection, RespCluster, argument_parser, start_reference
 
 UNITS = ["type/incr", "type/string", "type/set", "type/hash", "expire", "keyspace", "scan"]
 TAGS = "-needs:debug -needs:repl -needs:config-maxmemory -needs:config-resetstat -needs:save -slow"
-REGISTER_COMMANDS = {"append", "delex", "delifeq"}
+# The commands that only a register bucket serves, and one that Valkey has only in Sentinel mode.
+EXCLUDED_COMMANDS = {"append", "delex", "delifeq", "sentinel"}
 PASSES_MIN = 230
 
 # The applicable tests that do not pass, each with the reason.
 EXPLAINED = {
     "Very big payload in GET/SET": "The value has 4 MB, and no bucket accepts more than 2 MiB.",
     "trim on SET with big value": "The suite runs this test only if the server uses jemalloc.",
+    "Non existing command": "chinwag answers REFUSED, because a Redis module may have the command.",
 }
 
 
@@ -32,7 +34,9 @@ def passing_tests(port: int, unit: str, server: str) -> Counter[str]:
     command = f"""tclsh tests/test_helper.tcl --host 127.0.0.1 --port {port} --single unit/{unit} --clients 1
         --singledb --durable --ignore-encoding --ignore-digest --tags""".split()
     environment = os.environ | {"TERM": "dumb"}
-    output = subprocess.run([*command, TAGS], cwd=suite, env=environment, stdout=subprocess.PIPE, check=False).stdout
+    output = subprocess.run(
+        [*command, TAGS], cwd=suite, env=environment, stdout=subprocess.PIPE, check=False
+    ).stdout
     (suite / f"{server}-{Path(unit).name}.log").write_bytes(output)
     return Counter(re.findall(r"^\[ok\]: (.*?)(?: \(\d+ ms\))?$", output.decode("latin-1"), re.MULTILINE))
 
@@ -42,8 +46,11 @@ def main() -> None:
     applicable: Counter[str] = Counter()
     failed: Counter[str] = Counter()
     with ExitStack() as cleanup:
-        cluster = RespCluster(options.binary, cleanup, "--loose-conditions --siblings-max 16384")
-        commands = {name for _, name in Connection(cluster.ports[0]).call("COMMAND", "LIST")} - REGISTER_COMMANDS
+        cluster = RespCluster(options.binary, cleanup)
+        cluster.create_databases("--loose-conditions --siblings-max 16384")
+        commands = {
+            name for _, name in Connection(cluster.ports[0]).call("COMMAND", "LIST")
+        } - EXCLUDED_COMMANDS
         reference = start_reference("valkey-server", cleanup)
         Connection(reference).call("ACL", "SETUSER", "default", "-@all", *(f"+{name}" for name in commands))
         for unit in UNITS:
