@@ -2,8 +2,8 @@
 
 Each case is a function in cases/ that returns its result, or raises an error. Every run has new servers.
 The script fails, and writes nothing, if a case does not work on Redis, if a case fails on chinwag although
-no command was refused, if `cluster status` omits a refused command, or if a case that EXPLAINED does not list
-is silently wrong.
+no command was refused, if `cluster status` omits a refused command, or if the cases that are silently wrong
+are not those in EXPLAINED.
 """
 
 import importlib.metadata
@@ -123,7 +123,7 @@ CASES = [
     ),
 ]
 
-# The cases that may be silently wrong, each with the reason.
+# The cases that are silently wrong, each with the reason.
 EXPLAINED = {
     "django_redis_incr": """If its script is refused, django-redis falls back to `GET` and `SET`, which
 loses concurrent increments. Django's own Redis backend needs no script.""",
@@ -224,7 +224,9 @@ def main() -> None:
                     cluster.replace_default_database(command)
                 cells.append(cell(case, cluster, kind, problems))
         rows.append(f"| {' | '.join(cells)} |\n")
-        if WRONG in rows[-1] and case.function in EXPLAINED:
+        if case.function in EXPLAINED:
+            if WRONG not in rows[-1]:
+                problems.append(f"{case.function} was correct; a busy machine may have hidden its race")
             explanation = EXPLAINED[case.function].replace("\n", "\n  ")
             notes.append(f"- **{case.application.name}.** {explanation}\n")
     if problems:
