@@ -17,6 +17,8 @@ use crate::cli::output::table::fields;
 use crate::cli::output::{self, text};
 use crate::cli::request::read_failed;
 
+pub(super) const CONFLICTING_DELETE: &str = "another client has concurrently deleted the key";
+
 /// Read a key
 ///
 /// Prints each concurrent value (sibling), followed by the causal context. Pass the context to `chinwag put`
@@ -194,7 +196,7 @@ fn render(value: &GetResult) -> String {
         [only] => vec![("value".to_owned(), text::readable(&only.value).into_owned())],
         siblings => numbered_siblings(siblings),
     };
-    let delete = || ("conflict".to_owned(), "another client has concurrently deleted the key".to_owned());
+    let delete = || ("conflict".to_owned(), CONFLICTING_DELETE.to_owned());
     rows.extend((!value.conflicting_deletes.is_empty()).then(delete));
     rows.extend(value.collection.iter().flat_map(typed::value_rows));
     rows.extend(value.ttl.map(|ttl| ("ttl".to_owned(), typed::format_ttl(ttl))));

@@ -99,10 +99,12 @@ impl KeyState {
     /// Returns the lineage of `version`, which replaces the siblings in `seen`.
     pub(super) fn lineage_of_successor(&self, seen: &DotSet, version: &NewVersion) -> Option<Arc<Lineage>> {
         let own = version.idempotency_key;
-        let predecessors = self.siblings.iter().filter(|sibling| seen.contains(sibling.dot));
-        let direct = predecessors.clone().filter_map(StoredSibling::idempotency_key);
+        // Most versions have no lineage, so this list is usually empty.
+        let predecessors =
+            Vec::from_iter(self.siblings.iter().filter(|it| it.lineage.is_some() && seen.contains(it.dot)));
+        let direct = predecessors.iter().filter_map(|sibling| sibling.idempotency_key());
         let indirect = (0..REPLACED_MAX).flat_map(|age| {
-            predecessors.clone().filter_map(move |sibling| sibling.replaced_keys().get(age).copied())
+            predecessors.iter().filter_map(move |sibling| sibling.replaced_keys().get(age).copied())
         });
         let mut replaced = Vec::new();
         for key in direct.chain(indirect) {
@@ -114,7 +116,7 @@ impl KeyState {
         let is_earlier_delete = |sibling: &&StoredSibling| {
             sibling.content == Content::Tombstone
                 && !seen.contains(sibling.dot)
-                && (is_creation || predecessors.clone().any(|predecessor| predecessor.follows(sibling)))
+                && (is_creation || predecessors.iter().any(|predecessor| predecessor.follows(sibling)))
         };
         let earlier_deletes =
             self.siblings.iter().filter(is_earlier_delete).map(|delete| delete.dot).collect();

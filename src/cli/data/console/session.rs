@@ -12,6 +12,7 @@ use chinwag_history::text::counted;
 use super::command::{self, CommandParseError, PromptCommand, Resolution};
 use super::context_cache::{CachedResponse, ContextCache, ResponseSource};
 use crate::cli::cluster::{members, ring};
+use crate::cli::data::get::CONFLICTING_DELETE;
 use crate::cli::data::get::numbered_siblings;
 use crate::cli::data::register;
 use crate::cli::data::session::Requester;
@@ -307,8 +308,8 @@ fn render_value(key: &[u8], value: &GetResult) -> String {
             fields(&numbered_siblings(several))
         ),
     };
-    let conflict = "another client has concurrently deleted the key\n";
-    contents + if value.conflicting_deletes.is_empty() { "" } else { conflict } + &ttl.unwrap_or_default()
+    let conflict = (!value.conflicting_deletes.is_empty()).then(|| format!("{CONFLICTING_DELETE}\n"));
+    contents + &conflict.unwrap_or_default() + &ttl.unwrap_or_default()
 }
 
 fn render_siblings(key: &[u8], value: &GetResult) -> String {
