@@ -6,7 +6,7 @@ directory, and both binaries get the same files and arguments. Both must be vers
 
 The exit status is 1 if a run fails, if the binaries did different amounts of work, if a node of the new
 binary exceeds its memory limit, or if the case `fidelity` finds a significant difference.
-See docs/reference/performance.md.
+CONTRIBUTING.md describes the cases.
 """
 
 import argparse

@@ -1,5 +1,5 @@
 # Runs a sweep as an Indexed Job, with one pod per shard. The ConfigMap `chinwag-sweep` must hold the experiment as
-# `sweep.toml`. Afterwards, sweep-merge.yaml writes the report. See docs/how-to/shards.md.
+# `sweep.toml`. Afterwards, sweep-merge.yaml writes the report. See docs/how-to/sweep.md.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata: { name: chinwag-sweep }
