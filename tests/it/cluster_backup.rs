@@ -107,7 +107,7 @@ async fn restore_rejects_a_conflicting_role_and_names_superseded_credentials() {
 #[tokio::test]
 async fn guide_to_another_replication_factor_runs_as_written() {
     let cluster = TestCluster::start(&["a", "b", "c"], &FEW_PARTITIONS).await;
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/how-to/replication-factor.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/how-to/buckets.md");
     let page = std::fs::read_to_string(page).unwrap();
     for step in page.split("\n$ chinwag ").skip(1) {
         let step = step.split("\n```").next().unwrap();

@@ -80,7 +80,7 @@ pub struct TlsEnvironment {
 /// Returns the crypto provider for all handshakes.
 #[expect(
     deprecated,
-    reason = "what knows post-quantum algorithms takes long to build: see docs/reference/decisions.md"
+    reason = "what knows post-quantum algorithms takes long to build: see DECISIONS.md"
 )]
 pub(crate) fn provider() -> CryptoProvider {
     // The library's default list starts with P-384, which is many times slower in ring.
