@@ -39,3 +39,10 @@ pub use secret::{ClusterSecret, SecretError};
 pub use session::{Guarantees, GuaranteesError};
 pub use tls::{DialError, EndpointKind, HandshakeMismatch, TlsEnvironment, TlsError, TlsIdentity};
 pub use wire::Consistency;
+
+/// The style sheet that the reports, the lab and the dashboard share: colors for light and dark pages, fonts,
+/// the header, cards, controls and tables. A page includes this text before its own style sheet.
+///
+/// The theme is not part of the protocol. It is defined here because the crates of all three pages depend on
+/// this crate, and a published crate can include only its own files.
+pub const THEME_CSS: &str = include_str!("theme.css");

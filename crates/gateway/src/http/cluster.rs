@@ -2,6 +2,7 @@
 
 use axum_core::response::{IntoResponse, Response};
 use chinwag_client::metrics::prometheus_text;
+use chinwag_protocol::THEME_CSS;
 use hyper::http::StatusCode;
 use hyper::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE};
 
@@ -54,7 +55,8 @@ pub(crate) async fn ready(call: ApiCall) -> HandlerResult {
 /// token if it needs one.
 pub(crate) const DASHBOARD: &[(&str, &str, &str)] = &[
     ("/", "text/html; charset=utf-8", include_str!("dashboard/index.html")),
-    ("/dashboard.css", "text/css; charset=utf-8", include_str!("dashboard/dashboard.css")),
+    ("/theme.css", CSS, THEME_CSS),
+    ("/dashboard.css", CSS, include_str!("dashboard/dashboard.css")),
     ("/dashboard.js", JAVASCRIPT, include_str!("dashboard/dashboard.js")),
     ("/activity.js", JAVASCRIPT, include_str!("dashboard/activity.js")),
     ("/chart.js", JAVASCRIPT, include_str!("dashboard/chart.js")),
@@ -62,6 +64,7 @@ pub(crate) const DASHBOARD: &[(&str, &str, &str)] = &[
     ("/health.js", JAVASCRIPT, include_str!("dashboard/health.js")),
     ("/keys.js", JAVASCRIPT, include_str!("dashboard/keys.js")),
 ];
+const CSS: &str = "text/css; charset=utf-8";
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
 
 pub(crate) fn dashboard_file(media_type: &'static str, text: &'static str) -> Response {

@@ -2,6 +2,7 @@
 //! data, and in whether they may connect to a server.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use chinwag_protocol::THEME_CSS;
 use ring::digest::{SHA256, digest};
 use serde::Serialize;
 
@@ -38,16 +39,17 @@ pub(super) fn to_json(value: &impl Serialize) -> String {
 }
 
 fn assemble(recording_json: &str, connect_source: &str) -> String {
+    let style = [THEME_CSS, STYLE].concat();
     let policy = format!(
         "default-src 'none'; script-src {}; style-src {}; img-src data:; connect-src {connect_source}; \
          base-uri 'none'; form-action 'none'",
         hash_source(SCRIPT),
-        hash_source(STYLE),
+        hash_source(&style),
     );
     // The recording comes last, so that a placeholder in a user's value is not replaced.
     TEMPLATE
         .replace("{{policy}}", &policy)
-        .replace("{{style}}", STYLE)
+        .replace("{{style}}", &style)
         .replace("{{script}}", SCRIPT)
         .replace("{{recording}}", recording_json)
 }

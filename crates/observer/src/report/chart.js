@@ -3,13 +3,15 @@
 
 // Text and axes use currentColor, so they follow the page's color scheme and are black in exported files.
 const ink = "currentColor";
+// The theme's colors have the form light-dark(LIGHT, DARK), so they also follow the color scheme.
+const theme = getComputedStyle(document.documentElement);
+const palette = Array.from({ length: 10 }, (_, index) => theme.getPropertyValue(`--series-${index}`));
 const labels = { labelColor: ink, labelFontSize: 12, titleColor: ink, titleFontSize: 12, titleFontWeight: 400 };
 const config = {
   background: null,
-  font: "Helvetica, Arial, sans-serif",
+  font: theme.fontFamily,
   view: { stroke: null },
-  // The first six are from the palette of Okabe and Ito, which color-blind readers can distinguish.
-  range: { category: ["#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9", "#8c6bd1", "#8a8f98", "#a0622d", "#9aa520"] },
+  range: { category: palette },
   axis: { ...labels, domainColor: "#888", tickColor: "#888", gridColor: "#888", gridOpacity: 0.2, titlePadding: 8, labelSeparation: 6 },
   axisQuantitative: { tickCount: 6 },
   axisY: { minExtent: 40 },
@@ -20,7 +22,7 @@ const config = {
   title: { color: ink },
   text: { color: ink },
   rule: { color: ink },
-  mark: { color: "#0072b2", tooltip: { content: "data" } },
+  mark: { color: palette[0], tooltip: { content: "data" } },
   line: { strokeWidth: 1.75, strokeJoin: "round" },
 };
 
@@ -48,11 +50,21 @@ function toCsv({ columns, rows }) {
   return [columns, ...rows].map(row => row.map(value => quote(String(value ?? ""))).join(",") + "\n").join("");
 }
 
-// Serializes a diagram that the page's style sheet colors, together with that style sheet.
+// Exported files have plain colors for a white background, because image editors do not support light-dark().
+function withLightColors(svg) {
+  return svg.replace(/light-dark\((#\w+), #\w+\)/g, "$1");
+}
+
+// Serializes a diagram that the page's style sheet colors. The copy has its styles as attributes.
 function diagramToSvg(plot) {
-  const svg = plot.querySelector("svg").cloneNode(true);
-  svg.removeAttribute("class");
-  svg.appendChild(document.createElementNS(svg.namespaceURI, "style")).textContent = document.querySelector("style").textContent;
+  const properties = ["fill", "stroke", "stroke-width", "stroke-dasharray", "opacity", "font-family", "font-size", "text-anchor"];
+  const svg = plot.appendChild(plot.querySelector("svg").cloneNode(true));
+  svg.style.colorScheme = "light";
+  for (const shape of svg.children) {
+    const style = getComputedStyle(shape);
+    for (const property of properties) shape.setAttribute(property, style.getPropertyValue(property));
+  }
+  svg.remove();
   return new XMLSerializer().serializeToString(svg);
 }
 
@@ -83,7 +95,7 @@ for (const element of document.querySelectorAll(".chart")) {
   new ResizeObserver(() => requestAnimationFrame(redraw)).observe(element);
 
   const name = element.getAttribute("aria-label");
-  const toSvg = async () => (chart.spec ? (await drawing).view.toSVG() : diagramToSvg(plot));
+  const toSvg = async () => (chart.spec ? withLightColors(await (await drawing).view.toSVG()) : diagramToSvg(plot));
   const buttons = element.appendChild(Object.assign(document.createElement("div"), { className: "export" }));
   buttons.append(exportButton(name, "svg", "image/svg+xml", toSvg), exportButton(name, "csv", "text/csv", () => toCsv(chart)));
 }

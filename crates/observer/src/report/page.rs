@@ -1,6 +1,7 @@
 //! HTML building blocks that all reports share: the document with its style sheet, sections, figures and
 //! tables. A `String` is always plain text, which `maud` escapes. Only [`Markup`] holds HTML.
 
+use chinwag_protocol::THEME_CSS;
 use maud::{DOCTYPE, Markup, PreEscaped, Render, html};
 
 use super::chart::scripts;
@@ -12,7 +13,7 @@ const POLICY: &str = "default-src 'none'; script-src 'unsafe-inline'; style-src 
 
 /// A self-contained page with a table of contents.
 pub(super) struct Page<'a> {
-    /// The kind of report, which is shown above the title.
+    /// The kind of report, which is shown in the header.
     pub(super) kind: &'a str,
     pub(super) title: &'a str,
     /// The line below the title.
@@ -33,13 +34,14 @@ impl Render for Page<'_> {
                 head {
                     meta charset="utf-8";
                     meta name="viewport" content="width=device-width, initial-scale=1";
-                    meta name="color-scheme" content="light dark";
                     meta http-equiv="Content-Security-Policy" content=(POLICY);
                     title { (self.title) ": " (self.kind.to_lowercase()) }
-                    style { (PreEscaped(STYLE)) }
+                    style { (PreEscaped(THEME_CSS)) (PreEscaped(STYLE)) }
                 }
                 body {
-                    header { p.kind { (self.kind) } h1 { (self.title) } p.facts { (self.facts) } }
+                    header { p.brand { "chinwag " span { (self.kind.to_lowercase()) } } }
+                    h1 { (self.title) }
+                    p.facts { (self.facts) }
                     nav aria-label="Contents" {
                         ul {
                             @for section in &self.sections {
@@ -49,7 +51,7 @@ impl Render for Page<'_> {
                     }
                     noscript { p { "The charts on this page need JavaScript." } }
                     main {
-                        @if let Some(headline) = &self.headline { section { (headline) } }
+                        @if let Some(headline) = &self.headline { section.card { (headline) } }
                         @for section in &self.sections { (section) }
                     }
                     footer { p { "Written by " (self.program) ". " (self.footer) } }
@@ -82,7 +84,7 @@ impl Section {
 impl Render for Section {
     fn render(&self) -> Markup {
         html! {
-            section class=[self.is_warning.then_some("broken")] {
+            section.card.broken[self.is_warning] {
                 h2 id=(self.id()) { (self.title) }
                 (self.body)
             }
@@ -108,7 +110,7 @@ pub(super) fn table(
 ) -> Markup {
     html! {
         div.scroll {
-            table.plain {
+            table {
                 thead {
                     tr {
                         th scope="col" { (first_header) }

@@ -7,6 +7,7 @@ use chinwag_history::history::{
 };
 use chinwag_history::invariants::{Invariant, InvariantViolation};
 use chinwag_history::metrics::{MetricsSettings, measure};
+use chinwag_protocol::THEME_CSS;
 use serde_json::{Value, json};
 
 use super::chart::{fitted, scripts};
@@ -39,9 +40,9 @@ fn tags(page: &str) -> Vec<String> {
     seen
 }
 
-/// Returns a page without its style sheet and its libraries.
+/// Returns a page without its style sheets and its libraries.
 fn markup(page: &str) -> String {
-    page.replace(include_str!("style.css"), "").replace(&scripts().into_string(), "")
+    page.replace(THEME_CSS, "").replace(include_str!("style.css"), "").replace(&scripts().into_string(), "")
 }
 
 /// Returns the JSON of the chart with the given name.

@@ -5,8 +5,10 @@ import { $, colored, count, duration, element, fillTable, percent, svgElement } 
 /** The cluster is degraded if more than this fraction of requests fail. The Prometheus alert has the same limit. */
 const FAILURES_MAX = 0.01;
 
-/** The colors of the ring identify nodes. They avoid red, yellow and green, which indicate health. */
-const ringColor = (index) => `hsl(${190 + (index * 68) % 110} 55% ${[42, 70, 56][index % 3]}%)`;
+/** The number of node colors in the theme. The colors repeat in a larger cluster. */
+const NODE_COLORS = 10;
+
+const colorClass = (index) => `color-${index % NODE_COLORS}`;
 
 /** Returns the names of each partition's owners, in ring order. */
 const preferenceLists = (ring) => ring.partitions.flatMap(({ first, last, owners }) => Array(last - first + 1).fill(owners));
@@ -54,7 +56,7 @@ function showRing(ring, states) {
   }));
   const paths = ring.members.map((name, index) => svgElement(
     "path",
-    { d: arcs[index], stroke: ringColor(index), "stroke-width": width - 1.5, opacity: states.get(name) === "alive" ? 1 : 0.15 },
+    { d: arcs[index], class: colorClass(index), "stroke-width": width - 1.5, opacity: states.get(name) === "alive" ? 1 : 0.15 },
     svgElement("title", {}, name),
   ));
   $("ring").replaceChildren(...paths, svgElement("text", { y: -2 }, `${partitions} partitions`), svgElement("text", { y: 13 }, `N = ${ring.n}`));
@@ -62,7 +64,7 @@ function showRing(ring, states) {
 
 function nodeRow({ name, zone, status, partitions, usage }, ring, states) {
   const swatch = element("span", { className: "swatch" });
-  if (ring.members.includes(name)) swatch.style.background = ringColor(ring.members.indexOf(name));
+  if (ring.members.includes(name)) swatch.classList.add(colorClass(ring.members.indexOf(name)));
   const state = states.get(name) === "alive" && !usage ? "not responding" : states.get(name) ?? "unknown";
   const severity = { alive: status === "member" ? "good" : "busy", suspect: "warning" }[state] ?? "bad";
   return [
