@@ -36,9 +36,9 @@ impl Browser {
         ];
         let options =
             json!({ "args": args, "mobileEmulation": { "deviceMetrics": { "width": 400, "height": 800 } } });
-        let created = browser
-            .post("", json!({ "capabilities": { "alwaysMatch": { "goog:chromeOptions": options } } }))
-            .await;
+        // The certificates of test servers are self-signed.
+        let capabilities = json!({ "goog:chromeOptions": options, "acceptInsecureCerts": true });
+        let created = browser.post("", json!({ "capabilities": { "alwaysMatch": capabilities } })).await;
         browser.session += &format!("/{}", created["sessionId"].as_str().unwrap());
         browser.post("/url", json!({ "url": url })).await;
         browser

@@ -5,8 +5,9 @@ use serde_json::json;
 
 use crate::browser::{Browser, ENTER, TAB};
 use crate::cluster::TestCluster;
-use crate::http::{HTTP, curl};
-use crate::process::is_installed;
+use crate::credentials::create_token;
+use crate::http::{HTTP, curl, single_node_with_http, write_certificate};
+use crate::process::{Process, chinwag, is_installed};
 
 #[tokio::test]
 async fn dashboard_resolves_siblings_and_shows_killed_node_as_down() {
@@ -60,6 +61,36 @@ async fn dashboard_resolves_siblings_and_shows_killed_node_as_down() {
     browser.wait_for_text("Critical").await;
     cluster.kill("a");
     browser.wait_for_text("Cannot refresh").await;
+}
+
+#[tokio::test]
+async fn sign_in_shows_an_error_only_for_a_rejected_token_and_messages_show_code() {
+    if !is_installed("chromedriver") {
+        return;
+    }
+    let cluster = single_node_with_http(&[]).await;
+    let token = create_token(&cluster, "viewer", "monitor").await;
+    let [certificate, key] = write_certificate(&cluster, 2099);
+    let mut command = chinwag();
+    command.arg("gateway").args(HTTP).args(["--http-cert", &certificate, "--http-key", &key]);
+    command.args(["--connect", &cluster.address("a").to_string(), "--secret"]).arg(cluster.secret_path());
+    let (_gateway, url) = Process::spawn_until_output(&mut command, "serves ").await;
+
+    let browser = Browser::open(&url).await;
+    browser.wait_for_text("Enter an access token").await;
+    let shows_error = "/rejected:|Cannot refresh/.test(document.body.innerText)";
+    assert_eq!(browser.evaluate(shows_error).await, false);
+    browser.press(&format!("nonsense{ENTER}")).await;
+    browser.wait_for_text("The token was rejected:").await;
+    browser.press(&format!("{token}{ENTER}")).await;
+    browser.wait_for_text("a\talive").await;
+    assert_eq!(browser.evaluate(shows_error).await, false);
+
+    let banner = "import('/health.js').then(health => {
+        health.showVerdict('warning', 'Degraded', ['Run `remove <b>`, not `<i>']);
+        return document.getElementById('details').innerHTML;
+    })";
+    assert_eq!(browser.evaluate(banner).await, "<li>Run <code>remove &lt;b&gt;</code>, not `&lt;i&gt;</li>");
 }
 
 async fn assert_rates_skip_restarted_nodes(browser: &Browser) {

@@ -22,8 +22,11 @@ export function fillTable(id, rows, placeholder) {
   $(id).replaceChildren(...(rows.length ? rows.map(row) : [empty]));
 }
 
-/** Returns `text` in the color of a severity: "good", "busy", "warning" or "bad". */
-export const colored = (severity, text) => element("span", { className: severity }, text);
+/** Converts a message in which pairs of backticks enclose code to a list of text and elements. */
+export const prose = (text) => text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? element("code", {}, part) : part));
+
+/** Returns the message `text` in the color of a severity: "good", "busy", "warning" or "bad". */
+export const colored = (severity, text) => element("span", { className: severity }, ...prose(text));
 
 export const sum = (numbers) => numbers.reduce((total, number) => total + number, 0);
 export const count = (number) => number?.toLocaleString("en") ?? "?";
@@ -31,15 +34,31 @@ export const rounded = new Intl.NumberFormat("en", { notation: "compact", maximu
 export const percent = (fraction) => `${rounded(100 * fraction)}%`;
 export const duration = (ms) => (ms < 1000 ? `${rounded(ms.toFixed(2))} ms` : `${rounded(ms / 1000)} s`);
 
+/** Returns true while the page waits for a token, without which the gateway serves no data. */
+export const isSignedOut = () => document.body.classList.contains("signed-out");
+
+/** Replaces the page with the sign-in form. `rejection` is the reason why a token was rejected, if one was sent. */
+function signOut(rejection) {
+  document.body.classList.add("signed-out");
+  $("rejection").replaceChildren(...prose(rejection ? `The token was rejected: ${rejection}.` : ""));
+  $("login").hidden = false;
+  $("token").focus();
+}
+
 /** Fetches `path` with the stored token. Throws on any error response except `no-value`. */
 export async function request(path, { headers = {}, ...options } = {}) {
-  if (sessionStorage.token) headers = { ...headers, Authorization: `Bearer ${sessionStorage.token}` };
+  const { token } = sessionStorage;
+  if (token) headers = { ...headers, Authorization: `Bearer ${token}` };
   const response = await fetch(path, { headers, signal: AbortSignal.timeout(10_000), ...options });
   if (response.status < 400) return response;
-  if ([401, 403].includes(response.status)) $("login").hidden = false;
   // The error page of a proxy is not JSON.
   const problem = await response.json().catch(() => ({ detail: `HTTP status ${response.status}` }));
   if (problem.code === "no-value") return response;
+  // A late response to an earlier token says nothing about the current token.
+  if (token === sessionStorage.token) {
+    if (response.status === 401) signOut(token && problem.detail);
+    if (response.status === 403) $("login").hidden = false;
+  }
   throw new Error(problem.hint ? `${problem.detail}. Hint: ${problem.hint}` : problem.detail);
 }
 

@@ -1,7 +1,7 @@
 // The dashboard's entry point. The page is an ordinary HTTP client of the gateway that served it.
 
 import { drawCharts, recordActivity } from "./activity.js";
-import { $, getJson } from "./common.js";
+import { $, getJson, isSignedOut } from "./common.js";
 import { assess, showCluster, showVerdict } from "./health.js";
 import { showBuckets } from "./keys.js";
 
@@ -17,23 +17,27 @@ async function refresh() {
     showVerdict(...assess(status, ring, recordActivity({ time, nodes }, status)));
     document.body.classList.remove("outdated");
   } catch (error) {
-    showVerdict("", "Unknown", [`Cannot refresh the dashboard: ${error.message}`]);
+    if (isSignedOut()) showVerdict("", "Not signed in", []);
+    else showVerdict("", "Unknown", [`Cannot refresh the dashboard: ${error.message}`]);
     document.body.classList.add("outdated");
   }
 }
 
-$("login").onsubmit = (event) => {
+$("credentials").onsubmit = (event) => {
   event.preventDefault();
   sessionStorage.token = $("token").value.trim();
-  $("login").reset();
+  $("credentials").reset();
+  $("rejection").replaceChildren();
   $("login").hidden = true;
+  document.body.classList.remove("signed-out");
+  showVerdict("", "Loading", []);
   refresh();
 };
 addEventListener("resize", drawCharts);
 drawCharts();
 
 for (;;) {
-  // A refresh queries every node, so it is skipped while the page is hidden.
-  if (!document.hidden) await refresh();
+  // A refresh queries every node, so it is skipped while the page is hidden or waits for a token.
+  if (!document.hidden && !isSignedOut()) await refresh();
   await new Promise((resolve) => setTimeout(resolve, REFRESH_MS));
 }

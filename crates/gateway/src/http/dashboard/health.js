@@ -1,6 +1,6 @@
 // The cluster's current state: the overall verdict, the nodes, the ring and the totals of stale reads.
 
-import { $, colored, count, duration, element, fillTable, percent, svgElement } from "./common.js";
+import { $, colored, count, duration, element, fillTable, percent, prose, svgElement } from "./common.js";
 
 /** The cluster is degraded if more than this fraction of requests fail. The Prometheus alert has the same limit. */
 const FAILURES_MAX = 0.01;
@@ -17,7 +17,7 @@ export function showVerdict(severity, title, details) {
   $("health").className = severity;
   // A screen reader announces every assignment.
   if ($("verdict").textContent !== title) $("verdict").textContent = title;
-  $("details").replaceChildren(...details.map((detail) => element("li", {}, detail)));
+  $("details").replaceChildren(...details.map((detail) => element("li", {}, ...prose(detail))));
   document.title = `${title} · chinwag`;
 }
 
