@@ -52,10 +52,7 @@ async fn demo_shows_the_trade_off_on_one_screen() {
     let output = run(&directory, "demo").await;
     let text = output.text();
     assert!(text.lines().count() <= 24 && text.lines().all(|line| line.len() <= 100), "{text}");
-    assert!(
-        text.contains("sloppy QUORUM") && text.contains("With strict QUORUM, no read was stale"),
-        "{text}"
-    );
+    assert!(text.contains("With `strict_quorum`, no read was stale"), "{text}");
 
     let summary = run(&directory, "experiment report --format json").await.json();
     let [one, sloppy, strict] = [0, 1, 2].map(|index| &summary["treatments"][index]["repetitions"]);
@@ -68,9 +65,19 @@ async fn demo_shows_the_trade_off_on_one_screen() {
     let bounded = &summary["treatments"][3]["repetitions"];
     let stalest_ms = |run: &Value| run["stalest_ms"].as_f64().unwrap();
     assert!(stalest_ms(bounded) <= 500.0 && stalest_ms(one) > 500.0, "{text}");
-    assert!(text.contains("bounded 500ms") && text.contains("stalest read"), "{text}");
+    assert!(text.contains("stalest read"), "{text}");
     assert!(text.contains("seeds 42 to 46") && text.contains("95 % interval"), "{text}");
     assert!(only_run(&directory, "chinwag-out").join("one/history-46.jsonl").exists());
+
+    // The terminal, the report and the summary use the names that --consistency accepts.
+    let levels = ["one", "quorum", "strict_quorum", "quorum_within_500ms"];
+    assert!(text.lines().any(|line| line.split_whitespace().eq(levels)), "{text}");
+    let page = std::fs::read_to_string(only_run(&directory, "chinwag-out").join("report.html")).unwrap();
+    for (index, level) in levels.into_iter().enumerate() {
+        assert_eq!(summary["treatments"][index]["treatment"], level);
+        assert!(page.contains(&format!("<code>{level}</code>")), "the conclusion names {level}");
+        assert!(page.contains(&format!(">{level}</a></th>")), "the table of results names {level}");
+    }
 
     let comparison = run(&directory, "experiment compare chinwag-out --json").await.json();
     let stale = &comparison["groups"][0]["differences"][6];

@@ -100,12 +100,17 @@ async fn assert_charts_work(page: &Path) {
         files.len()
     );
     assert!(files.iter().all(|(_, contents)| !contents.is_empty() && !contents.contains("NaN")));
+    assert!(
+        files.iter().all(|(_, contents)| !contents.contains("light-dark(") && !contents.contains("var("))
+    );
     let file = |name: &str| &files.iter().find(|file| file.0 == name).expect(name).1;
     let svg = file("stale-reads-over-time.svg");
     assert!(svg.starts_with("<svg xmlns=") && svg.contains("mark-line"), "{svg}");
     assert_eq!(svg.matches(">crash</text>").count(), 2, "the band and the legend are labelled");
     let csv = file("stale-reads-over-time.csv");
     assert!(csv.starts_with("series,time (s),stale reads (%),") && csv.lines().count() > 50, "{csv}");
+
+    assert_eq!(browser.evaluate("document.body.innerText.includes('`')").await, false);
 
     let point =
         "document.querySelector('[aria-label=\"stale reads over time\"] .role-mark.mark-symbol path')";

@@ -14,8 +14,8 @@ const BOUND: Duration = Duration::from_millis(500);
 
 /// Each row's name, and the guarantee of its gets.
 const GUARANTEES: [(&str, &str); 3] = [
-    ("bounded 500ms", "a get reflects every write that was acknowledged more than 500 ms earlier"),
-    ("strict QUORUM", "a get reflects every acknowledged write"),
+    ("quorum_within_500ms", "a get reflects every write that was acknowledged more than 500 ms earlier"),
+    ("strict_quorum", "a get reflects every acknowledged write"),
     ("Redis primary", "a get reflects every acknowledged write, unless the primary has changed"),
 ];
 

@@ -17,7 +17,7 @@ pub struct ComparisonTable {
 impl ComparisonTable {
     pub fn begin(rounds: usize, time: Duration) -> Self {
         println!("medians of {rounds} rounds of {time:?}; failures are totals");
-        println!("                   ops/s  get p50 / p99 ms  put p50 / p99 ms  server CPU us/op  failed");
+        println!("                        ops/s  get p50 / p99 ms  put p50 / p99 ms  server CPU us/op  failed");
         Self { rounds, time }
     }
 
@@ -47,7 +47,7 @@ pub fn print(names: &[&str], rows: &[Measurement]) {
     for (name, Measurement { rate, gets, puts, cpu, failed, .. }) in names.iter().zip(rows) {
         let [gets, puts] = [gets, puts]
             .map(|&[p50, p99]| if p99 > 0.0 { format!("{p50:.2} / {p99:.2}") } else { "-".to_owned() });
-        println!("  {name:<14} {rate:>7.0}  {gets:>16}  {puts:>16}  {cpu:>16.1}  {failed:>6.0}");
+        println!("  {name:<19} {rate:>7.0}  {gets:>16}  {puts:>16}  {cpu:>16.1}  {failed:>6.0}");
     }
     let ratios = names.iter().zip(rows).skip(1).map(|(name, row)| {
         format!("{:.2} x {name} at {:.2} x its CPU", rows[0].rate / row.rate, rows[0].cpu / row.cpu)

@@ -18,16 +18,16 @@ const COLUMN_MIN: u16 = 14;
 /// The number of spaces between two columns.
 const GAP: u16 = 2;
 
-/// Formats a table with a left-aligned first column, and right-aligned other columns of equal width.
+/// Formats a table with a left-aligned first column, and right-aligned other columns.
 pub fn aligned(lines: &[(String, Vec<String>)]) -> String {
     let mut table = Table::new();
     table.load_style(NOTHING).add_rows(lines.iter().map(|(name, cells)| once(name).chain(cells)));
-    let width = table.column_max_content_widths().into_iter().skip(1).fold(COLUMN_MIN, u16::max);
+    let widths = table.column_max_content_widths().into_iter().skip(1).map(|width| width.max(COLUMN_MIN));
     let mut columns = table.column_iter_mut();
     if let Some(names) = columns.next() {
         names.set_padding((0, 0));
     }
-    for column in columns {
+    for (column, width) in columns.zip(widths) {
         column
             .set_padding((GAP, 0))
             .set_constraint(ColumnConstraint::Absolute(Width::Fixed(width.saturating_add(GAP))))
@@ -155,11 +155,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn value_columns_share_one_width_and_rows_may_be_short() {
+    fn long_cell_widens_only_its_column_and_rows_may_be_short() {
         let line =
             |name: &str, cells: &[&str]| (name.to_owned(), cells.iter().map(ToString::to_string).collect());
         let text =
             aligned(&[line("", &["one", "fifteen letters"]), line("stale", &["1 %"]), line("end", &[])]);
-        assert_eq!(text, "                   one  fifteen letters\nstale              1 %\nend\n");
+        assert_eq!(text, "                  one  fifteen letters\nstale             1 %\nend\n");
     }
 }

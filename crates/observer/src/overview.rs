@@ -38,7 +38,7 @@ fn percentile_cell(percentile: Option<(f64, bool)>) -> String {
 /// Formats the summaries of an experiment's treatments. Every line ends with a newline.
 #[must_use]
 pub fn overview(runs: &[RunSummary]) -> String {
-    let mut lines = vec![(String::new(), runs.iter().map(|run| title(run, runs)).collect())];
+    let mut lines = vec![(String::new(), runs.iter().map(|run| run.treatment.clone()).collect())];
     let pooled: Vec<Repetitions> = runs.iter().map(RunSummary::over_seeds).collect();
     let has_intervals = pooled.iter().all(Repetitions::has_enough_seeds);
     let has_traffic = runs.iter().any(|run| run.traffic.is_some());
@@ -93,7 +93,7 @@ fn visibility_table(runs: &[RunSummary]) -> Option<String> {
         for level in &levels {
             let suffix = if levels.len() > 1 { format!(", at {}", level.level) } else { String::new() };
             let times = (0..shares.len()).map(|index| threshold_time(&level.visibility.uncontended, index));
-            lines.push((title(run, runs) + &suffix, times.collect()));
+            lines.push((format!("{}{suffix}", run.treatment), times.collect()));
         }
     }
     (lines.len() > 1).then(|| aligned(&lines))
@@ -127,26 +127,6 @@ fn heading(run: &RunSummary) -> String {
     format!("{}: {facts}\n{description}", run.scenario.as_deref().unwrap_or("Experiment"))
 }
 
-/// Returns a treatment's name as the literature writes it. A level is called sloppy if `all` has its strict form.
-fn title(run: &RunSummary, all: &[RunSummary]) -> String {
-    let strict_level = |run: &RunSummary| run.treatment.strip_prefix("strict_").map(str::to_uppercase);
-    if let Some((reads, rest)) = run.treatment.split_once("_within_").filter(|_| is_bounded(run)) {
-        let (bound, writes) = rest.split_at(rest.find('_').unwrap_or(rest.len()));
-        return match (reads.to_owned() + writes).to_uppercase().as_str() {
-            "QUORUM" => format!("bounded {bound}"),
-            levels => format!("bounded {bound} at {levels}"),
-        };
-    }
-    let level = run.treatment.to_uppercase();
-    match strict_level(run) {
-        Some(level) => format!("strict {level}"),
-        None if all.iter().filter_map(strict_level).any(|strict| strict == level) => {
-            format!("sloppy {level}")
-        }
-        None => level,
-    }
-}
-
 /// States what the freshest treatment costs, compared with the fastest one. Returns `None` unless there are
 /// several treatments, all with successful reads.
 pub(crate) fn trade_off(runs: &[RunSummary]) -> Option<String> {
@@ -169,19 +149,19 @@ pub(crate) fn trade_off(runs: &[RunSummary]) -> Option<String> {
     let is_staler = |run: &RunSummary| exceeds(run, freshest, |seed| seed.stale);
     if !is_staler(fastest) {
         let verdict =
-            format!("No level was faster than {}, and none was clearly fresher.\n", title(fastest, runs));
+            format!("No level was faster than `{}`, and none was clearly fresher.\n", fastest.treatment);
         return Some(verdict + &describe_bounds(runs));
     }
     let mut sentences = vec![format!(
-        "{} was the fastest, but {} of its reads were stale.",
-        title(fastest, runs),
+        "The level `{}` was the fastest, but {} of its reads were stale.",
+        fastest.treatment,
         percent(stale(fastest))
     )];
     let sloppy = runs.iter().find(|run| freshest.treatment.strip_prefix("strict_") == Some(&run.treatment));
     if let Some(sloppy) = sloppy.filter(|run| is_staler(run) && run.treatment != fastest.treatment) {
         sentences.push(format!(
-            "With {}, {} were still stale, because fallbacks replaced unreachable replicas.",
-            title(sloppy, runs),
+            "With `{}`, {} were still stale, because fallbacks replaced unreachable replicas.",
+            sloppy.treatment,
             percent(stale(sloppy)),
         ));
     }
@@ -194,7 +174,7 @@ pub(crate) fn trade_off(runs: &[RunSummary]) -> Option<String> {
     } else {
         format!("at a median latency of {}", milliseconds(median(freshest)))
     };
-    sentences.push(format!("With {}, {freshness}, {cost}.", title(freshest, runs)));
+    sentences.push(format!("With `{}`, {freshness}, {cost}.", freshest.treatment));
     Some(sentences.join("\n") + "\n" + &describe_bounds(runs))
 }
 
@@ -212,8 +192,8 @@ fn describe_bounds(runs: &[RunSummary]) -> String {
             ""
         };
         format!(
-            "With {}, {} of reads were local, and {freshness}.\n{remark}",
-            title(run, runs),
+            "With `{}`, {} of reads were local, and {freshness}.\n{remark}",
+            run.treatment,
             percent(seeds.local_reads.rate)
         )
     };
@@ -247,7 +227,7 @@ fn verdicts(runs: &[RunSummary]) -> String {
             }),
         ];
         let remarks = run.over_seeds().caveats().chain(remarks.into_iter().flatten());
-        lines.extend(remarks.map(|remark| format!("{}: {remark}", title(run, runs))));
+        lines.extend(remarks.map(|remark| format!("{}: {remark}", run.treatment)));
     }
     lines.extend(runs.first().and_then(|run| run.load.writes_stopped).map(|stop| format!("Note: {stop}")));
     if runs.iter().all(|run| run.violations.is_empty() && !run.failed_to_converge()) {

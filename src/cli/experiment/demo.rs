@@ -11,9 +11,9 @@ const SEEDS: u16 = 5;
 
 /// Compare four consistency levels under a crash and a network partition
 ///
-/// Simulates a four-node cluster with the same workload and faults at ONE, at sloppy QUORUM, at strict QUORUM
-/// and with a maximum staleness of 500 ms, each with five seeds. Prints the stale reads, failed requests and
-/// latency of the levels side by side. With --strict or --max-staleness, the demo runs only that kind of quorum.
+/// Simulates a four-node cluster with the same workload and faults at the levels `one`, `quorum`, `strict_quorum`
+/// and `quorum_within_500ms`, each with five seeds. Prints the stale reads, failed requests and latency of the
+/// levels side by side. With --strict or --max-staleness, the demo runs only that kind of quorum.
 /// Exits with 5 if an invariant was violated, for example if an acknowledged write was lost or the replicas
 /// did not converge.
 #[derive(Debug, clap::Args)]

@@ -92,7 +92,7 @@ fn conclusion(group @ ComparisonGroup { runs, .. }: &ComparisonGroup) -> Markup 
         runs.iter().map(|run| (run.label == run.summary.treatment).then(|| run.summary.clone())).collect();
     let text = treatments.and_then(|treatments| trade_off(&treatments));
     let paragraphs = text.map_or_else(|| group.findings().collect(), |text| vec![text]);
-    html! { @for text in paragraphs { p.conclusion { (text) } } }
+    html! { @for text in paragraphs { p.conclusion { (with_code_spans(&text)) } } }
 }
 
 fn results(ComparisonGroup { runs, warnings, .. }: &ComparisonGroup) -> Markup {
