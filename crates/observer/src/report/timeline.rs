@@ -14,6 +14,10 @@ use super::page::titled_figure;
 use super::{MAX_LISTED, Series};
 use crate::summary::{FaultKind, FaultPeriod, RunSummary};
 
+/// The colors of the lowest and the highest value in a heat map. They differ only in opacity, so that high values
+/// stand out on a light and on a dark page.
+const HEAT_COLORS: [&str; 2] = ["rgba(20, 125, 205, 0.14)", "rgba(20, 125, 205, 1)"];
+
 /// The column with the time. For a time bucket, the time is its middle.
 const TIME: &str = "time (s)";
 
@@ -147,7 +151,7 @@ impl Timeline {
                 "color": {
                     "field": column,
                     "type": "quantitative",
-                    "scale": { "type": "symlog", "domain": [0, ticks[3]], "clamp": true, "range": ["#e3eef8", "#08519c"] },
+                    "scale": { "type": "symlog", "domain": [0, ticks[3]], "clamp": true, "range": HEAT_COLORS },
                     "legend": { "title": column, "titleLimit": 260, "values": ticks, "format": "~r" },
                 },
             },

@@ -8,6 +8,7 @@ import { showBuckets } from "./keys.js";
 const REFRESH_MS = 2000;
 
 async function refresh() {
+  const { token } = sessionStorage;
   try {
     const time = Date.now();
     const [status, ring, { members }, { buckets }, { nodes }] =
@@ -17,6 +18,7 @@ async function refresh() {
     showVerdict(...assess(status, ring, recordActivity({ time, nodes }, status)));
     document.body.classList.remove("outdated");
   } catch (error) {
+    if (token !== sessionStorage.token) return;
     if (isSignedOut()) showVerdict("", "Not signed in", []);
     else showVerdict("", "Unknown", [`Cannot refresh the dashboard: ${error.message}`]);
     document.body.classList.add("outdated");

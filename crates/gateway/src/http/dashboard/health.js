@@ -14,7 +14,7 @@ const colorClass = (index) => `color-${index % NODE_COLORS}`;
 const preferenceLists = (ring) => ring.partitions.flatMap(({ first, last, owners }) => Array(last - first + 1).fill(owners));
 
 export function showVerdict(severity, title, details) {
-  $("health").className = severity;
+  $("health").className = `card ${severity}`;
   // A screen reader announces every assignment.
   if ($("verdict").textContent !== title) $("verdict").textContent = title;
   $("details").replaceChildren(...details.map((detail) => element("li", {}, ...prose(detail))));
