@@ -1,5 +1,5 @@
 //! Comparison of runs: each run's differences from the first, with confidence intervals, and the settings that
-//! differ. `docs/how-to/compare.md` describes the method and its limits.
+//! differ. `docs/concepts/confidence-intervals.md` describes the method and its limits.
 
 use std::collections::{BTreeMap, BTreeSet};
 
