@@ -101,13 +101,13 @@ fn headline(summary: &RunSummary) -> Markup {
     let at_level = summary.levels.iter().filter(|_| summary.levels.len() > 1).map(|level| {
         let stale = level.stale.widest();
         let label = html! {
-            "stale at " em { (level.level) } ": " (typeset(&interval(&stale)))
+            "stale at " code { (level.level) } ": " (typeset(&interval(&stale)))
             " of " (group_digits(stale.n)) " reads"
         };
         (typeset(&percent(stale.rate)), label)
     });
     let fresh_after = summary.levels.iter().map(|level| {
-        let label = html! { "time until 99 % of reads at " em { (level.level) } " were fresh" };
+        let label = html! { "time until 99 % of reads at " code { (level.level) } " were fresh" };
         (typeset(&threshold_time(&level.visibility.uncontended, FRESH_99)), label)
     });
     let p99 = (typeset(&quantile_cell(&summary.latency.all, 0.99)), "p99 of response time".render());

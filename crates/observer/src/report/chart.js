@@ -9,7 +9,8 @@ const palette = Array.from({ length: 10 }, (_, index) => theme.getPropertyValue(
 const labels = { labelColor: ink, labelFontSize: 12, titleColor: ink, titleFontSize: 12, titleFontWeight: 400 };
 const config = {
   background: null,
-  font: theme.fontFamily,
+  // The layout of labels assumes the widths of this font, and exported files must not depend on the system's font.
+  font: "Helvetica, Arial, sans-serif",
   view: { stroke: null },
   range: { category: palette },
   axis: { ...labels, domainColor: "#888", tickColor: "#888", gridColor: "#888", gridOpacity: 0.2, titlePadding: 8, labelSeparation: 6 },

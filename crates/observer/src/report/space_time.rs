@@ -66,7 +66,7 @@ fn spans(read: &StaleReadExplanation) -> Value {
 
 fn caption(read: &StaleReadExplanation) -> Markup {
     html! {
-        strong { "get " (read.read.id) } " of key " code { (read.key) } " at " em { (read.read.level) }
+        strong { "get " (read.read.id) } " of key " code { (read.key) } " at " code { (read.read.level) }
         " missed " (read.write.kind) " " (read.write.id)
         @if read.missed > 1 { " and " (read.missed - 1) " more" }
         ", because " (read.cause.description) ". "

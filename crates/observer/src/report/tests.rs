@@ -236,7 +236,9 @@ fn worst_read_diagram_shows_lost_messages() {
     let page = report(&summary);
     tags(&markup(&page));
     assert!(
-        page.contains("<strong>get 2</strong> of key <code>k</code> at <em>one</em> missed put 1, because")
+        page.contains(
+            "<strong>get 2</strong> of key <code>k</code> at <code>one</code> missed put 1, because"
+        )
     );
     assert!(page.contains("time since put 1 was sent (ms)") && page.contains("--read 2</code>"));
     // One lost write request and one lost read request, each a cross of two strokes, in two sizes.
