@@ -30,6 +30,7 @@ use crate::socket::JUMBO_BYTES;
 
 pub use call::{CallError, Caller, ResponseListener};
 pub use tap::StreamTap;
+use tap::{TappedInput, poll_input};
 
 const HEADER_BYTES: usize = 12;
 /// The maximum number of queued frames. Beyond it, senders that can wait are blocked.
@@ -101,13 +102,20 @@ impl FrameReader {
             yield_now().await;
         }
         loop {
-            if let Some(tap) = self.tap.as_ref().filter(|_| !self.buffer.is_empty()) {
-                poll_fn(|context| tap.poll_readable(context)).await;
-            }
             if let Some(frame) = self.next_buffered()? {
                 return Ok(Some(frame));
             }
-            match self.stream.read_chunk(next_read_size(&self.buffer), true).await? {
+            let size = next_read_size(&self.buffer);
+            let chunk = match &self.tap {
+                None => self.stream.read_chunk(size, true).await,
+                Some(tap) => {
+                    match poll_fn(|context| poll_input(&**tap, &mut self.stream, size, context)).await {
+                        TappedInput::Released(frame) => return Ok(Some(frame)),
+                        TappedInput::Read(chunk) => chunk,
+                    }
+                }
+            };
+            match chunk? {
                 Some(chunk) => append(&mut self.buffer, &chunk.bytes),
                 None => return Ok(None),
             }
@@ -122,13 +130,13 @@ impl FrameReader {
         while let Some(frame) = split_frame(&mut self.buffer)? {
             if frame.call != KEEPALIVE {
                 self.bytes_since_yield += frame.body.len();
-                if let Some(tap) = &self.tap {
-                    tap.on_receive(&frame);
+                let Some(tap) = &self.tap else { return Ok(Some(frame)) };
+                if let Some(frame) = tap.on_arrival(frame) {
+                    return Ok(Some(frame));
                 }
-                return Ok(Some(frame));
             }
         }
-        Ok(None)
+        Ok(self.tap.as_ref().and_then(|tap| tap.take_frame()))
     }
 }
 

@@ -6,7 +6,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use chinwag_client::{Client, Consistency};
@@ -61,12 +60,9 @@ impl StreamTap for StreamLog {
         self.0.lock().push((true, frame.body.len()));
     }
 
-    fn poll_readable(&self, _: &mut Context<'_>) -> Poll<()> {
-        Poll::Ready(())
-    }
-
-    fn on_receive(&self, frame: &Frame) {
+    fn on_arrival(&self, frame: Frame) -> Option<Frame> {
         self.0.lock().push((false, frame.body.len()));
+        Some(frame)
     }
 }
 
