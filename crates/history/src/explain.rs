@@ -138,15 +138,29 @@ pub fn explain(history: &History, read: u64) -> Result<StaleReadExplanation, Not
     if !operation.is_answered_read() {
         return Err(NotStaleError::Unanswered(read));
     }
-    let of_key = history.operations.iter().filter(|candidate| candidate.key == operation.key);
-    let order = WriteOrder::new(of_key.collect(), VisibilityEvidence::for_model(history.header.model));
-    let index = order.operations().iter().position(|candidate| candidate.id == read);
-    let mut missed = Vec::new();
-    for_each_read(&order, index.into_iter(), |_, missing| missed = missing);
+    let (order, missed) = find_missed_writes(history, operation);
     if missed.is_empty() {
         return Err(NotStaleError::Fresh(read, operation.key.clone()));
     }
     Ok(StaleReadExplanation::new(history, &order, operation, &missed))
+}
+
+/// Returns the acknowledged writes that `read`, an operation of `history`, missed, in order of acknowledgement.
+/// The result is empty unless `read` is a stale read. A counter's total does not identify the missed increments,
+/// so the latest ones are returned.
+#[must_use]
+pub fn missed_writes<'a>(history: &'a History, read: &Operation) -> Vec<&'a Operation> {
+    let (order, missed) = find_missed_writes(history, read);
+    missed.into_iter().map(|write_index| order.write(write_index)).collect()
+}
+
+fn find_missed_writes<'a>(history: &'a History, read: &Operation) -> (WriteOrder<'a>, Vec<WriteIndex>) {
+    let of_key = history.operations.iter().filter(|candidate| candidate.key == read.key);
+    let order = WriteOrder::new(of_key.collect(), VisibilityEvidence::for_model(history.header.model));
+    let index = order.operations().iter().position(|it| it.id == read.id && it.is_answered_read());
+    let mut missed = Vec::new();
+    for_each_read(&order, index.into_iter(), |_, missing| missed = missing);
+    (order, missed)
 }
 
 /// Explains the worst stale read of each key, for at most `count` keys. Reads are ranked by the number of
@@ -160,6 +174,13 @@ pub fn worst_stale_reads(history: &History, count: usize) -> Vec<StaleReadExplan
         reads.truncate(count);
     }
     reads.into_iter().filter_map(|(_, id)| explain(history, id).ok()).collect()
+}
+
+/// Returns the id of the read whose oldest missed write was acknowledged longest before the read. Reads sent
+/// before measuring began are ignored.
+#[must_use]
+pub fn stalest_read(history: &History) -> Option<u64> {
+    stale_reads(history).flatten().max_by_key(|(Reverse((_, age_ns)), _)| *age_ns).map(|(_, id)| id)
 }
 
 /// Explains one example of each cause that occurs among the worst stale reads, worst first.

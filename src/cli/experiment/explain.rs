@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use chinwag_history::explain::{
-    CauseKind, NotStaleError, StaleReadExplanation, explain, format_stale_reads, worst_stale_reads,
+    CauseKind, NotStaleError, StaleReadExplanation, explain, format_stale_reads, stalest_read,
+    worst_stale_reads,
 };
 use chinwag_history::history::{DataModel, History, Operation};
 use chinwag_observer::results::DEFAULT_RUNS_DIRECTORY;
@@ -57,7 +58,7 @@ impl ExplainCommand {
                 output::print_stderr("undecided: the history has no successful read");
                 Ok(Exit::Undecided)
             }
-            None => self.list(&worst_stale_reads(&history, self.limit)),
+            None => self.list(&history),
         }
     }
 
@@ -82,13 +83,23 @@ impl ExplainCommand {
         Ok(if explained.is_ok() { Exit::Success } else { Exit::NotFound })
     }
 
-    fn list(&self, reads: &[StaleReadExplanation]) -> Result<Exit, CliError> {
+    fn list(&self, history: &History) -> Result<Exit, CliError> {
+        let worst = worst_stale_reads(history, self.limit.saturating_add(1));
+        let (reads, omitted) = worst.split_at(worst.len().min(self.limit));
         if self.json {
             output::print_json(&json!(reads))?;
-        } else if reads.is_empty() {
+        } else if worst.is_empty() {
             output::print("no read was stale\n")?;
         } else {
             output::print(&format_stale_reads(reads))?;
+        }
+        if !omitted.is_empty() {
+            output::print_stderr("note: more keys had stale reads; raise --limit to list them");
+        }
+        if let Some(id) = stalest_read(history).filter(|&id| reads.iter().all(|it| it.read.id != id)) {
+            output::print_stderr(&format!(
+                "note: the stalest read is not listed; explain it with --read {id}"
+            ));
         }
         note_missing_traces(reads);
         Ok(Exit::Success)

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::text::format_duration;
-use super::{ReplicaTimeline, WriteDelivery};
+use super::{DeliveryMechanism, ReplicaTimeline, WriteDelivery};
 use crate::history::{History, Operation};
 
 /// Returns the changes, each phrased to complete "the read would have been fresh if". `deliveries` has the
@@ -74,10 +74,12 @@ fn if_other_replica(read: &Operation, replicas: &[ReplicaTimeline]) -> Option<St
 fn if_sent_later(read: &Operation, deliveries: &[BTreeMap<&str, WriteDelivery>]) -> Option<String> {
     let served = |name: &str| read.spans.iter().find(|replica_span| replica_span.replica == name)?.served;
     let wait_for = |delivered: &BTreeMap<&str, WriteDelivery>| {
-        let waits = read
-            .replicas
-            .iter()
-            .filter_map(|replica| Some(delivered.get(&**replica)?.at.saturating_sub(served(replica)?)));
+        let waits = read.replicas.iter().filter_map(|replica| {
+            // The read's own repair would also have come later.
+            let delivery =
+                delivered.get(&**replica).filter(|it| it.by != DeliveryMechanism::ReadRepair(read.id))?;
+            Some(delivery.at.saturating_sub(served(replica)?))
+        });
         waits.min()
     };
     let wait = deliveries.iter().map(wait_for).collect::<Option<Vec<u64>>>()?.into_iter().max()?;

@@ -3,7 +3,7 @@
 
 use super::{
     CauseKind, DeliveryMechanism, NotStaleError, StaleReadExplanation, WritePropagation, explain,
-    format_stale_reads, worst_by_cause, worst_stale_reads,
+    format_stale_reads, stalest_read, worst_by_cause, worst_stale_reads,
 };
 use crate::history::{
     ConsistencyLevel, History, LinkChange, Operation, OperationKind, OperationOutcome, RecordedLinkState,
@@ -199,6 +199,25 @@ fn link_cut_before_or_during_send_is_reported() {
 
 fn history_with(there: Option<SpanPacketStats>) -> History {
     history(Some(ReplicaSpan { request_packets: there, ..span("c", 100, None, None) }))
+}
+
+#[test]
+fn later_read_is_not_suggested_if_only_its_own_repair_delivered_the_write() {
+    let mut history = history(None);
+    history.repairs = vec![repaired(125, RepairMechanism::Operation(2))];
+    let explanation = explained(&history);
+    assert!(explanation.cause.arrival.ends_with("by read repair after get 2"), "{explanation}");
+    assert!(!explanation.fresh_if.iter().any(|it| it.ends_with("later")), "{explanation}");
+}
+
+#[test]
+fn stalest_read_need_not_have_missed_the_most_writes() {
+    let on_other_key = |operation| Operation { key: "l".to_owned(), ..operation };
+    let mut history = history(None);
+    let other = [put(3, 101, Vec::new()), put(4, 102, Vec::new()), get(5, 110, "c", Vec::new())];
+    history.operations.extend(other.map(on_other_key));
+    assert_eq!(worst_stale_reads(&history, 1)[0].read.id, 5);
+    assert_eq!(stalest_read(&history), Some(2));
 }
 
 #[test]
