@@ -1,5 +1,6 @@
-//! `chinwag lab`: runs a script, checks scripts (`check`), opens a prompt (`prompt`), or serves a page (`web`).
+//! `chinwag lab`: runs a script, checks scripts (`check`), grades a solution (`challenge`), opens a prompt (`prompt`), or serves a page (`web`).
 
+mod challenge;
 mod check;
 mod prompt;
 mod web;
@@ -7,7 +8,9 @@ mod web;
 use std::io::{self, IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
 
-use chinwag_lab::{CommandOutput, LESSONS, Lesson, Script, ScriptError, ScriptProblem};
+use chinwag_lab::{
+    Challenge, CommandOutput, LESSONS, LabGuide, Lesson, Script, ScriptError, ScriptLine, ScriptProblem,
+};
 
 use self::prompt::LabPrompt;
 use crate::cli::failure::{CliError, Diagnostic, Exit};
@@ -19,19 +22,25 @@ const STDIN: &str = "-";
 /// The maximum size of a script.
 const SCRIPT_BYTES_MAX: u64 = 64 << 20;
 
-/// Script, break and watch a simulated cluster, or take a lesson
+/// Script, break and watch a simulated cluster, or take a lesson or a challenge
 ///
 /// The lab runs real nodes on a simulated network. Simulated time advances only when a command has to wait
 /// for something. A script prints the same output every time that it runs. Without a script, the lab opens a
 /// prompt, where `help` lists the commands. If standard input is not a terminal, the lab reads a script from
 /// standard input.
 ///
-/// The exit code is 1 if an expectation failed, and 2 if a script is invalid. A failed request is ordinary
-/// output, and does not affect the exit code.
+/// The exit code is 1 if an expectation failed or a challenge is not solved, and 2 if a script is invalid. A
+/// failed request is ordinary output, and does not affect the exit code.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "Examples:
   # Take the first lesson
   chinwag lab --lesson 1
+
+  # Try the first challenge
+  chinwag lab --challenge 1
+
+  # Grade all solutions in a directory
+  chinwag lab --challenge stale-read --check homework
 
   # Run a script, and show each command above its output
   chinwag lab --echo cart.lab
@@ -50,7 +59,7 @@ pub(crate) struct LabCommand {
     script: Option<PathBuf>,
 
     /// Print each command of the script before its output
-    #[arg(long, conflicts_with_all = ["check", "lesson", "lessons"])]
+    #[arg(long, conflicts_with_all = ["check", "lesson", "lessons", "challenges"])]
     echo: bool,
 
     /// Take the lesson with this number or name
@@ -61,7 +70,15 @@ pub(crate) struct LabCommand {
     #[arg(long, group = "mode")]
     lessons: bool,
 
-    /// Serve the lab to a browser on 127.0.0.1, starting with the script or lesson if one is given
+    /// Begin the challenge with this number, name or path, or grade the given scripts as its solutions
+    #[arg(long, conflicts_with_all = ["lesson", "lessons", "challenges", "update"])]
+    challenge: Option<String>,
+
+    /// List the challenges
+    #[arg(long, group = "mode", conflicts_with_all = ["web", "port", "html", "update", "junit"])]
+    challenges: bool,
+
+    /// Serve the lab to a browser on 127.0.0.1, starting with the given script, lesson or challenge
     #[arg(long, conflicts_with_all = ["check", "update", "junit", "lessons", "echo"])]
     web: bool,
 
@@ -102,6 +119,10 @@ enum LabError {
     NoScripts(PathBuf),
     #[error("there is no lesson `{}`; the lessons are numbered from 1 to {}", .0, LESSONS.len())]
     UnknownLesson(String),
+    #[error("`{0}` is neither a built-in challenge nor a file")]
+    UnknownChallenge(String),
+    #[error("{} is not a challenge, because its last command is not `allow`", .0.display())]
+    NotAChallenge(PathBuf),
     #[error("cannot listen on 127.0.0.1:{0}: {1}")]
     Listen(u16, #[source] io::Error),
 }
@@ -114,6 +135,10 @@ impl Diagnostic for LabError {
                 let lesson = Lesson::find(path.to_str()?)?;
                 Some(format!("to take the lesson, run `chinwag lab --lesson {}`", lesson.name))
             }
+            Self::UnknownChallenge(_) => Some("`chinwag lab --challenges` lists the challenges".to_owned()),
+            Self::NotAChallenge(_) => {
+                Some("end the set-up with `goal` and `allow`; see `help allow`".to_owned())
+            }
             Self::Listen(port, _) => (*port != 0).then(|| "leave out --port to use a free port".to_owned()),
             Self::Write(..) | Self::NoScripts(_) | Self::UnknownLesson(_) => None,
         }
@@ -122,19 +147,33 @@ impl Diagnostic for LabError {
 
 impl LabCommand {
     pub(crate) fn run(self) -> Result<Exit, CliError> {
-        if self.lessons {
-            output::print(&lesson_list())?;
+        let (challenge, challenge_guide) =
+            self.challenge.as_deref().map(challenge::load).transpose()?.unzip();
+        let is_interactive = self.script.is_none() && io::stdin().is_terminal();
+        if self.lessons || self.challenges {
+            output::print(&if self.lessons { lesson_list() } else { challenge::list() })?;
             Ok(Exit::Success)
         } else if !self.check.is_empty() {
-            check::run(&self.check, self.update, self.junit.as_deref())
+            check::run(&self.check, challenge.as_ref(), self.update, self.junit.as_deref())
         } else if self.web {
-            web::serve(self.port.unwrap_or(0), self.lesson, self.script.as_deref())
-        } else if let Some(destination) = &self.html {
-            web::write_replay(&self, destination)
-        } else if self.lesson.is_some() || self.script.is_none() && io::stdin().is_terminal() {
-            LabPrompt::open(!self.no_history)?.run(self.lesson)
+            let guide = match &self.script {
+                Some(path) => Some(script_guide(&load_script(path, challenge.as_ref())?, path)),
+                None => challenge_guide.or_else(|| self.lesson.map(LabGuide::from_lesson)),
+            };
+            web::serve(self.port.unwrap_or(0), guide)
+        } else if let Some((lesson, destination)) = self.lesson.zip(self.html.as_ref()) {
+            web::write_replay(LabGuide::from_lesson(lesson), destination).map(|()| Exit::Success)
+        } else if self.lesson.is_some() || is_interactive {
+            LabPrompt::open(!self.no_history)?.run(self.lesson, challenge_guide.as_ref())
         } else {
-            run_script(&load_script(self.script_path())?, self.script_path(), self.echo)
+            let path = self.script_path();
+            let script = load_script(path, challenge.as_ref())?;
+            let run = if challenge.is_some() { challenge::grade } else { run_script };
+            let exit = run(&script, path, self.echo)?;
+            if let Some(destination) = &self.html {
+                web::write_replay(script_guide(&script, path), destination)?;
+            }
+            Ok(exit)
         }
     }
 
@@ -143,8 +182,11 @@ impl LabCommand {
     }
 }
 
-fn load_script(path: &Path) -> Result<Script, LabError> {
-    Script::parse(&read_script(path)?).map_err(|error| LabError::Script(path.to_owned(), Box::new(error)))
+/// Reads a script. A solution of `challenge` gets the challenge's set-up and a final `judge`.
+fn load_script(path: &Path, challenge: Option<&Challenge>) -> Result<Script, LabError> {
+    let source = read_script(path)?;
+    let script = challenge.map_or_else(|| Script::parse(&source), |challenge| challenge.solution(&source));
+    script.map_err(|error| LabError::Script(path.to_owned(), Box::new(error)))
 }
 
 fn run_script(script: &Script, path: &Path, echo: bool) -> Result<Exit, CliError> {
@@ -152,8 +194,8 @@ fn run_script(script: &Script, path: &Path, echo: bool) -> Result<Exit, CliError
     let mut exit = Exit::Success;
     for result in script.run() {
         let (line, printed) = result.map_err(invalid)?;
-        if echo && line.text.trim().starts_with(|first| first != '#') {
-            output::print(&format!("{}{}\n", prompt::PROMPT, line.text.trim()))?;
+        if echo {
+            echo_command(line)?;
         }
         emit(&printed)?;
         if let Some(found) = printed.unmet_expectation {
@@ -163,6 +205,20 @@ fn run_script(script: &Script, path: &Path, echo: bool) -> Result<Exit, CliError
         }
     }
     Ok(exit)
+}
+
+/// Prints `line` after the prompt if it is a command or a prediction.
+fn echo_command(line: &ScriptLine) -> Result<(), CliError> {
+    let text = line.text.trim();
+    if line.is_command() || text.starts_with("#! ") {
+        output::print(&format!("{}{text}\n", prompt::PROMPT))?;
+    }
+    Ok(())
+}
+
+/// Returns the script's guide. The default title omits the directory, because a replay may be published.
+fn script_guide(script: &Script, path: &Path) -> LabGuide {
+    LabGuide::from_script(script, &source_name(path.file_name().map_or(path, Path::new)))
 }
 
 /// Prints a command's text, and writes the file that it has produced.
@@ -204,6 +260,6 @@ fn find_lesson(number_or_name: &str) -> Result<&'static Lesson, LabError> {
 fn lesson_list() -> String {
     LESSONS
         .iter()
-        .map(|lesson| format!("{:>2}  {:<16}{}\n", lesson.number, lesson.name, lesson.title()))
+        .map(|lesson| format!("{:>2}  {:<19}{}\n", lesson.number, lesson.name, lesson.title()))
         .collect()
 }

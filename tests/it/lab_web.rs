@@ -1,7 +1,7 @@
 //! Tests the lab's server with curl, and its page and replay by clicking in a headless Chromium.
 
 use std::fs::{read_to_string, write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
@@ -48,6 +48,20 @@ async fn assert_fits_and_logs_nothing(browser: &Browser) {
     assert_eq!(browser.post("/se/log", json!({ "type": "browser" })).await, json!([]));
 }
 
+async fn export_script_and_replay(browser: &Browser, directory: &Path) -> [PathBuf; 2] {
+    let downloads = json!({ "behavior": "allow", "downloadPath": directory });
+    browser
+        .post("/goog/cdp/execute", json!({ "cmd": "Page.setDownloadBehavior", "params": downloads }))
+        .await;
+    click(browser, &["Export", "Script", "Export", "Replay"]).await;
+    let [script, replay] = ["session.lab", "session.html"].map(|name| directory.join(name));
+    for file in [&script, &replay] {
+        let has_content = || file.metadata().is_ok_and(|metadata| metadata.len() > 0);
+        wait_until("the download", async || satisfied(has_content(), file)).await;
+    }
+    [script, replay]
+}
+
 #[tokio::test]
 async fn clicks_create_siblings_and_both_exports_reproduce_them() {
     if !is_installed("chromedriver") {
@@ -74,16 +88,7 @@ async fn clicks_create_siblings_and_both_exports_reproduce_them() {
     assert_shows(&browser, "#transcript", &["(2 siblings)"]).await;
     assert_fits_and_logs_nothing(&browser).await;
 
-    let downloads = json!({ "behavior": "allow", "downloadPath": directory.path() });
-    browser
-        .post("/goog/cdp/execute", json!({ "cmd": "Page.setDownloadBehavior", "params": downloads }))
-        .await;
-    click(&browser, &["Export", "Script", "Export", "Replay"]).await;
-    let [script, replay] = ["session.lab", "session.html"].map(|name| directory.path().join(name));
-    for file in [&script, &replay] {
-        let has_content = || file.metadata().is_ok_and(|metadata| metadata.len() > 0);
-        wait_until("the download", async || satisfied(has_content(), file)).await;
-    }
+    let [script, replay] = export_script_and_replay(&browser, directory.path()).await;
     let shown = "[...document.querySelectorAll('#transcript pre')].map(it => it.textContent).join('')";
     let printed = CommandOutput::run(chinwag().arg("lab").arg(script), b"").await;
     assert_eq!(browser.evaluate(shown).await, printed.text());
@@ -119,7 +124,10 @@ async fn lesson_asks_before_it_shows_and_the_command_box_completes() {
     wait_until_idle(&browser).await;
     browser.post("/refresh", json!({})).await;
     wait_until_idle(&browser).await;
-    assert_shows(&browser, "#transcript", &["Predict", "run 30s"]).await;
+    assert_shows(&browser, "#transcript", &["Predict", "Your prediction: milk", "run 30s"]).await;
+    let [script, replay] = export_script_and_replay(&browser, directory.path()).await;
+    assert!(read_to_string(script).unwrap().contains("?\n#! milk\nrun 30s\n"));
+    assert!(read_to_string(replay).unwrap().contains(r#""prediction":"milk""#));
 
     click(&browser, &["Command"]).await;
     browser.press(&format!("ki{TAB}")).await;
@@ -136,6 +144,32 @@ async fn lesson_asks_before_it_shows_and_the_command_box_completes() {
     server.kill();
     click(&browser, &["Settle"]).await;
     browser.wait_for_text("cannot reach the lab").await;
+}
+
+#[tokio::test]
+async fn challenge_is_solved_by_dropping_one_message() {
+    if !is_installed("chromedriver") {
+        return;
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let (_server, url) = serve(directory.path()).await;
+    let browser = Browser::open(&url).await;
+    wait_until_idle(&browser).await;
+
+    click(&browser, &["Challenges", "1. A stale read with R + W = N", "Judge"]).await;
+    assert_shows(&browser, "#transcript", &["Your task", "not solved"]).await;
+    click(&browser, &["Link between a and c", "Hold a → c", "Put"]).await;
+    browser.click("//li[contains(., 'a → c')]//button").await;
+    click(&browser, &["Drop"]).await;
+    assert_shows(&browser, "[aria-label='Store of c']", &["missing", "differs from a, b"]).await;
+
+    browser.click("//option[.='y']").await;
+    click(&browser, &["Get"]).await;
+    assert_shows(&browser, "#messages .stale", &["c → y"]).await;
+    assert_shows(&browser, "#transcript > :last-child", &["missed `x put cart milk`", "was dropped"]).await;
+    click(&browser, &["Judge"]).await;
+    assert_shows(&browser, "#transcript .solved", &["solved"]).await;
+    assert_fits_and_logs_nothing(&browser).await;
 }
 
 #[tokio::test]

@@ -15,7 +15,7 @@ const CRATE_DEPENDENCIES: &[(&str, &[&str])] = &[
             "protocol", "fuzz-net",
         ],
     ),
-    ("lab", &["sim", "gateway", "node", "client", "protocol", "consensus", "fuzz-net"]),
+    ("lab", &["sim", "gateway", "history", "node", "client", "protocol", "consensus", "fuzz-net"]),
     ("observer", &["sim", "history", "node", "client", "protocol", "fuzz-net", "safety"]),
     // Only the tests of `sim` use `gateway`.
     ("sim", &["gateway", "node", "client", "protocol", "fuzz-net", "safety"]),

@@ -3,7 +3,9 @@
 use std::fmt;
 use std::time::Duration;
 
+use crate::challenge::Challenge;
 use crate::script::{Script, ScriptError, ScriptLine};
+use crate::session::CommandOutput;
 use crate::text::{escape_xml, join, or_else};
 
 /// The result of running a script as a test.
@@ -28,16 +30,31 @@ pub enum ScriptProblem {
     OutputDiffers(ScriptLine, String),
     /// The script has neither an `expect` nor recorded output, so it could never fail.
     NothingChecked,
+    /// The script does not solve its challenge. The text has the verdict on each goal.
+    NotSolved(String),
 }
 
 impl ScriptCheck {
     /// Runs the script `source`. If the script has any recorded output, the output of every command is
     /// compared.
     pub fn run(source: &str) -> Self {
-        Self::try_run(source).unwrap_or_else(|error| Self {
-            problems: vec![ScriptProblem::Invalid(error)],
-            updated_source: None,
+        Self::try_run(source).unwrap_or_else(Self::invalid)
+    }
+
+    /// Runs the script `source` as a solution of `challenge`. Only the challenge's goals are checked, and
+    /// `updated_source` is `source` itself.
+    pub fn grade(challenge: &Challenge, source: &str) -> Self {
+        let last_output = challenge
+            .solution(source)
+            .and_then(|script| script.run().try_fold(CommandOutput::default(), |_, result| Ok(result?.1)));
+        last_output.map_or_else(Self::invalid, |CommandOutput { is_solved, text, .. }| Self {
+            problems: if is_solved { Vec::new() } else { vec![ScriptProblem::NotSolved(text)] },
+            updated_source: Some(source.to_owned()),
         })
+    }
+
+    fn invalid(error: ScriptError) -> Self {
+        Self { problems: vec![ScriptProblem::Invalid(error)], updated_source: None }
     }
 
     fn try_run(source: &str) -> Result<Self, ScriptError> {
@@ -93,6 +110,7 @@ impl fmt::Display for ScriptProblem {
                 block(&line.recorded_output),
                 block(found)
             ),
+            Self::NotSolved(verdicts) => f.write_str(verdicts.trim_end()),
             Self::NothingChecked => f.write_str(
                 "the script checks nothing\nhint: add an `expect`, or record the output with --update",
             ),

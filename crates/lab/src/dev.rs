@@ -256,7 +256,9 @@ impl DevCluster {
             None => return Ok(String::new()),
             Some(Statement::Help(text)) => return Ok(format!("{}\n", text.trim_end())),
             Some(Statement::Command(command)) => command,
-            Some(Statement::Cluster(_) | Statement::Expect(_)) => unreachable!("the parser accepts neither"),
+            Some(Statement::Cluster(_) | Statement::Expect(_) | Statement::Allow) => {
+                unreachable!("the parser accepts none of these")
+            }
         };
         if let Command::Operator(OperatorCommand::Settle(limit)) = command {
             // This command only waits, so it can be canceled. It would otherwise delay all other commands.

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::language::command::MessageFilter;
-use crate::messages::{LabMessage, MessageLog, MessageState};
+use crate::messages::{DiagramNote, LabMessage, MessageLog, MessageState};
 use crate::text::{counted, escape_xml, row, table};
 
 /// The dimensions of an SVG diagram, in pixels.
@@ -23,7 +23,10 @@ text { font: 13px monospace; fill: #222; dominant-baseline: middle }
 .delivered { stroke: #1f5fa8; marker-end: url(#arrow) }
 .pending { stroke: #1f5fa8; stroke-dasharray: 4 3 }
 .lost { stroke: #c62828; marker-end: url(#cross) }
+.stale { stroke: #c62828; stroke-width: 2; marker-end: url(#stale-arrow) }
+.anomaly { fill: #c62828; font-weight: bold }
 </style>
+<marker id="stale-arrow" markerUnits="userSpaceOnUse" markerWidth="9" markerHeight="8" refX="9" refY="4" orient="auto"><path d="M0 0L9 4L0 8z" fill="#c62828"/></marker>
 <marker id="arrow" markerWidth="9" markerHeight="8" refX="9" refY="4" orient="auto"><path d="M0 0L9 4L0 8z" fill="#1f5fa8"/></marker>
 <marker id="cross" markerWidth="8" markerHeight="8" refX="4" refY="4"><path d="M0 0L8 8M8 0L0 8" stroke="#c62828"/></marker>
 <rect width="100%" height="100%" fill="#fff"/>"##;
@@ -39,7 +42,16 @@ pub(crate) struct Diagram<'a> {
 
 enum DiagramRow<'a> {
     Message(&'a LabMessage),
-    Note(&'a str),
+    Note(&'a DiagramNote),
+}
+
+impl DiagramNote {
+    fn label(&self) -> String {
+        match self {
+            Self::Command(line) => format!("[{line}]"),
+            Self::StaleRead(line) => line.clone(),
+        }
+    }
 }
 
 impl<'a> Diagram<'a> {
@@ -53,7 +65,7 @@ impl<'a> Diagram<'a> {
             Vec::from_iter(log.since_mark().filter(|message| filter.topics.contains(&message.topic)));
         let (omitted, messages) = selected.split_at(selected.len().saturating_sub(filter.last));
         let notes = log.notes().range(omitted.last().map_or(0, |it| it.id)..);
-        let mut rows = BTreeMap::from_iter(notes.map(|(&event, text)| (event, DiagramRow::Note(text))));
+        let mut rows = BTreeMap::from_iter(notes.map(|(&event, note)| (event, DiagramRow::Note(note))));
         rows.extend(
             messages
                 .iter()
@@ -79,7 +91,7 @@ impl<'a> Diagram<'a> {
             let head = match message.state {
                 MessageState::Delivered if from < to => '>',
                 MessageState::Delivered => '<',
-                MessageState::Lost => 'x',
+                MessageState::Lost | MessageState::Dropped => 'x',
                 MessageState::InFlight | MessageState::Held | MessageState::Blocked => '?',
             };
             let draw = |(column, background): (usize, char)| match column {
@@ -100,10 +112,10 @@ impl<'a> Diagram<'a> {
         let time = |ms: u64| (ms - self.zero_ms).to_string();
         let mut rows = vec![row(["sent", "arrived", heading, "message"])];
         rows.extend(self.rows.values().map(|entry| match entry {
-            DiagramRow::Note(text) => row(["", "", note_cell, &format!("[{text}]")]),
+            DiagramRow::Note(note) => row(["", "", note_cell, &note.label()]),
             DiagramRow::Message(message) => {
                 let arrived = message.arrived_ms.map_or_else(|| message.state.name().to_owned(), time);
-                vec![time(message.sent_ms), arrived, draw(message), message.text.clone()]
+                vec![time(message.sent_ms), arrived, draw(message), message_text(message)]
             }
         }));
         self.omission().unwrap_or_default() + &table(rows)
@@ -149,25 +161,35 @@ impl<'a> Diagram<'a> {
         }
         for (&event, entry) in &self.rows {
             let y = y_of(event);
-            let (line, label) = match entry {
-                DiagramRow::Note(text) => {
-                    (svg_line("note", (MARGIN_LEFT, y), (label_x, y)), format!("[{text}]"))
+            let (line, label, class) = match entry {
+                DiagramRow::Note(note @ DiagramNote::Command(_)) => {
+                    (svg_line("note", (MARGIN_LEFT, y), (label_x, y)), note.label(), "label")
                 }
-                DiagramRow::Message(LabMessage { id, from, to, text, state, .. }) => {
+                DiagramRow::Note(note @ DiagramNote::StaleRead(_)) => {
+                    (String::new(), note.label(), "anomaly")
+                }
+                DiagramRow::Message(message @ LabMessage { id, from, to, state, .. }) => {
                     let start = (x_of(self.lane(from)), y_of(*id));
                     let end_x = x_of(self.lane(to));
-                    let label = format!("{from} → {to}: {text}");
-                    if *state == MessageState::Delivered {
-                        (svg_line("delivered", start, (end_x, y)), label)
-                    } else {
-                        let class = if *state == MessageState::Lost { "lost" } else { "pending" };
+                    let label = format!("{from} → {to}: {}", message_text(message));
+                    let unfinished = |class| {
                         let end = ((start.0 + 5 * end_x) / 6, y + ROW_HEIGHT / 3);
-                        (svg_line(class, start, end), format!("{label} ({})", state.name()))
+                        (svg_line(class, start, end), format!("{label} ({})", state.name()), "label")
+                    };
+                    match state {
+                        MessageState::Delivered if message.is_stale => {
+                            (svg_line("stale", start, (end_x, y)), label, "anomaly")
+                        }
+                        MessageState::Delivered => (svg_line("delivered", start, (end_x, y)), label, "label"),
+                        MessageState::Lost | MessageState::Dropped => unfinished("lost"),
+                        MessageState::InFlight | MessageState::Held | MessageState::Blocked => {
+                            unfinished("pending")
+                        }
                     }
                 }
             };
             width = width.max(label_x + (label.chars().count() + 2) * CHARACTER_WIDTH);
-            body.extend([line, svg_text("label", (label_x, y), &label)]);
+            body.extend([line, svg_text(class, (label_x, y), &label)]);
         }
         format!(
             "<svg xmlns=\"http://www.w3.org/2000/svg\" role=\"img\" width=\"{width}\" height=\"{height}\" \
@@ -182,6 +204,10 @@ impl<'a> Diagram<'a> {
     fn lane_characters(&self) -> usize {
         self.lanes.iter().map(|name| name.len() + 1).fold(4, usize::max)
     }
+}
+
+fn message_text(message: &LabMessage) -> String {
+    format!("{}{}", message.text, if message.is_stale { " (stale)" } else { "" })
 }
 
 fn svg_line(class: &str, (x1, y1): (usize, usize), (x2, y2): (usize, usize)) -> String {

@@ -55,7 +55,7 @@ impl FailureCode {
             Self::DependencyNotMet => "The session needs earlier writes that no reachable replica has.",
             Self::DependencyLost => "The session needs earlier writes that all nodes have lost.",
             Self::Mismatch => "The register does not have the value that `cas` expected.",
-            Self::Incomplete => "A ring change, a repair, a listing or `settle` did not finish.",
+            Self::Incomplete => "A ring change, a repair, a listing, `deliver` or `settle` did not finish.",
             Self::Invalid => "The cluster's state or the bucket's kind does not allow the command.",
             Self::Internal => "A node had an internal error.",
         }

@@ -7,6 +7,7 @@ mod completion;
 mod help;
 mod options;
 mod parser;
+mod permissions;
 mod table;
 #[cfg(test)]
 mod tests;

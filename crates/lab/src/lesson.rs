@@ -30,6 +30,8 @@ pub enum LessonStep {
     Prose(String),
     /// A question that the reader should answer before the following commands run.
     Predict(String),
+    /// The answer that a reader has given to the preceding question.
+    Prediction(String),
     /// A line for [`Lab::execute`].
     Command(String),
 }
@@ -49,6 +51,8 @@ impl LessonStep {
             };
             if line.starts_with("#? ") {
                 steps.push(Self::Predict(paragraph("#? ")));
+            } else if line.starts_with("#! ") {
+                steps.push(Self::Prediction(paragraph("#! ")));
             } else if line.starts_with("# ") {
                 steps.push(Self::Prose(paragraph("# ")));
             } else if !line.is_empty() && !line.starts_with('#') {
@@ -139,7 +143,7 @@ impl Lesson {
                     );
                     is_in_answer = true;
                 }
-                LessonStep::Prose(text) => {
+                LessonStep::Prose(text) | LessonStep::Prediction(text) => {
                     page += &format!("{text}\n\n");
                     if std::mem::take(&mut is_in_answer) {
                         page += "</details>\n\n";

@@ -7,19 +7,23 @@
 //!     lab.execute(line)?;
 //! }
 //! assert_eq!(lab.execute("x put cart milk")?.text, "ok\n");
-//! assert_eq!(lab.execute("y get cart")?.text, "cart has no value\n");
+//! assert!(lab.execute("y get cart")?.text.starts_with("cart has no value\nstale: missed `x put cart milk`"));
+//! assert_eq!(lab.execute("expect not linearizable")?.unmet_expectation, None);
 //! # Ok::<_, chinwag_lab::SyntaxError>(())
 //! ```
 //!
 //! In reading order: `language` parses a line into a command, `session` passes the command to `simulation`,
 //! and `simulation` executes it on a [`SimCluster`](chinwag_sim::SimCluster). `messages` records
-//! and holds the nodes' messages, which `diagram` draws. `script`, `check` and `lesson` handle whole files.
+//! and holds the nodes' messages, which `diagram` draws. `history` records the clients' requests for the
+//! consistency checker. `script`, `check`, `lesson` and `challenge` handle whole files.
 //! `web` shows a lab in a browser, and `dev` runs the same commands on a live cluster for applications.
 
+mod challenge;
 mod check;
 mod dev;
 mod diagram;
 mod failure;
+mod history;
 mod http;
 mod language;
 mod lesson;
@@ -31,6 +35,7 @@ mod simulation;
 mod text;
 mod web;
 
+pub use challenge::{BuiltInChallenge, CHALLENGES, Challenge, ChallengeError};
 pub use check::{ScriptCheck, ScriptProblem, junit_report};
 pub use dev::{DevCluster, DevController, DevDescription, DevError, DevNodeUrls, DevSettings};
 pub use language::{SyntaxError, reference_page};

@@ -12,7 +12,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::names::Names;
-use crate::text::millis;
+use crate::text::{NANOS_PER_MILLI, millis};
 pub(crate) use tap::{NodeTap, Transit};
 
 /// The number of messages that the log retains.
@@ -37,9 +37,21 @@ pub struct LabMessage {
     pub sent_ms: u64,
     /// The simulated time of the arrival, in milliseconds.
     pub arrived_ms: Option<u64>,
+    /// Whether the message is the response to a stale read.
+    pub is_stale: bool,
+    /// The number of the client's write that the message carries to a replica.
+    #[serde(skip)]
+    pub(crate) write: Option<u64>,
     /// The position of the arrival among all events of the cluster.
     #[serde(skip)]
     pub(crate) arrival: Option<u64>,
+}
+
+impl LabMessage {
+    /// Describes the message with its link, such as `a -> b  read cart`.
+    pub(crate) fn summary(&self) -> String {
+        format!("{} -> {}  {}", self.from, self.to, self.text)
+    }
 }
 
 /// The protocol to which a message belongs.
@@ -75,7 +87,7 @@ impl MessageTopic {
 pub enum MessageState {
     /// The message is on its way.
     InFlight,
-    /// The message waits for `release`.
+    /// The message waits for `release` or `deliver`.
     Held,
     /// The link is cut or the receiver is down, but QUIC is still resending the message.
     Blocked,
@@ -83,6 +95,8 @@ pub enum MessageState {
     Delivered,
     /// The message has not arrived, and is no longer being resent.
     Lost,
+    /// The `drop` command has discarded the message.
+    Dropped,
 }
 
 impl MessageState {
@@ -93,6 +107,7 @@ impl MessageState {
             Self::Blocked => "blocked",
             Self::Delivered => "delivered",
             Self::Lost => "lost",
+            Self::Dropped => "dropped",
         }
     }
 }
@@ -113,7 +128,7 @@ pub(crate) struct MessageLog {
     zero: Instant,
     last_event: u64,
     messages: BTreeMap<u64, LabMessage>,
-    /// The messages that are neither delivered nor lost.
+    /// The messages that are not delivered, lost or dropped.
     pending: BTreeSet<u64>,
     /// The messages that have changed during the current command.
     changed: BTreeSet<u64>,
@@ -121,8 +136,18 @@ pub(crate) struct MessageLog {
     last_arrivals: [u64; MessageTopic::ALL.len()],
     /// The last event before the latest `mark`, and the time of that mark.
     mark: (u64, u64),
-    /// The commands since the mark that changed nodes or links, by event.
-    notes: BTreeMap<u64, String>,
+    /// The notes since the mark, by event.
+    notes: BTreeMap<u64, DiagramNote>,
+    last_timestamp_ns: u64,
+}
+
+/// A row of a diagram that is not a message.
+#[derive(Debug)]
+pub(crate) enum DiagramNote {
+    /// A command that changed nodes, links or messages.
+    Command(String),
+    /// One line of the explanation of a stale read.
+    StaleRead(String),
 }
 
 impl MessageLog {
@@ -136,6 +161,7 @@ impl MessageLog {
             last_arrivals: Default::default(),
             mark: (0, 0),
             notes: BTreeMap::new(),
+            last_timestamp_ns: 0,
         }
     }
 
@@ -146,6 +172,13 @@ impl MessageLog {
 
     pub(crate) fn now_ms(&self) -> u64 {
         millis(self.zero.elapsed())
+    }
+
+    /// Returns the time in nanoseconds. Each call gives a later time, so that a history preserves the order of the
+    /// events within one millisecond.
+    pub(crate) fn next_timestamp_ns(&mut self) -> u64 {
+        self.last_timestamp_ns = (self.last_timestamp_ns + 1).max(self.now_ms() * NANOS_PER_MILLI);
+        self.last_timestamp_ns
     }
 
     pub(crate) const fn next_event(&mut self) -> u64 {
@@ -165,6 +198,8 @@ impl MessageLog {
             state: MessageState::InFlight,
             sent_ms: self.now_ms(),
             arrived_ms: None,
+            is_stale: false,
+            write: None,
             arrival: None,
         };
         self.messages.insert(id, message);
@@ -189,10 +224,27 @@ impl MessageLog {
             message.arrival = Some(event);
             self.last_arrivals[message.topic as usize] = event;
         }
-        if matches!(state, MessageState::Delivered | MessageState::Lost) {
+        if matches!(state, MessageState::Delivered | MessageState::Lost | MessageState::Dropped) {
             self.pending.remove(&id);
             self.changed.insert(id);
         }
+    }
+
+    pub(crate) fn get(&self, id: u64) -> Option<&LabMessage> {
+        self.messages.get(&id)
+    }
+
+    /// Returns the latest message that carries the client's write with the number `write` to `replica`.
+    pub(crate) fn find_write(&self, write: u64, replica: &str) -> Option<&LabMessage> {
+        self.messages.values().rfind(|message| message.write == Some(write) && message.to == replica)
+    }
+
+    /// Marks the latest response to `client` as stale, and adds the lines of `explanation` as notes.
+    pub(crate) fn mark_stale(&mut self, client: &str, explanation: &str) {
+        if let Some(response) = self.messages.values_mut().rfind(|message| message.to == client) {
+            response.is_stale = true;
+        }
+        explanation.lines().for_each(|line| self.add_note(DiagramNote::StaleRead(line.to_owned())));
     }
 
     pub(crate) fn pending(&self) -> impl Iterator<Item = &LabMessage> {
@@ -214,9 +266,9 @@ impl MessageLog {
         std::mem::take(&mut self.changed).iter().map(|id| self.messages[id].clone()).collect()
     }
 
-    pub(crate) fn add_note(&mut self, text: &str) {
+    pub(crate) fn add_note(&mut self, note: DiagramNote) {
         let event = self.next_event();
-        self.notes.insert(event, text.to_owned());
+        self.notes.insert(event, note);
     }
 
     pub(crate) fn set_mark(&mut self) {
@@ -232,7 +284,7 @@ impl MessageLog {
         self.messages.range(self.mark.0..).map(|(_, message)| message)
     }
 
-    pub(crate) const fn notes(&self) -> &BTreeMap<u64, String> {
+    pub(crate) const fn notes(&self) -> &BTreeMap<u64, DiagramNote> {
         &self.notes
     }
 }

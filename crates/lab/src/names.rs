@@ -65,6 +65,11 @@ impl Names {
         }
     }
 
+    /// Returns the node to which `actor` belongs.
+    pub(crate) fn owner(&self, actor: Actor) -> Option<&String> {
+        self.actors.get(&actor).map(|(node, _)| node)
+    }
+
     fn actor(&self, actor: Actor) -> String {
         match self.actors.get(&actor) {
             Some((node, 1)) => node.clone(),

@@ -32,25 +32,52 @@ pub struct ScriptError {
     pub error: SyntaxError,
 }
 
+impl ScriptLine {
+    pub(crate) fn split(source: &str) -> Vec<Self> {
+        let mut lines: Vec<Self> = Vec::new();
+        for (number, text) in (1..).zip(source.trim_start_matches('\u{feff}').lines()) {
+            match text.trim().strip_prefix('>').zip(lines.last_mut()) {
+                Some((output, command)) => {
+                    command.recorded_output.extend([output.strip_prefix(' ').unwrap_or(output), "\n"])
+                }
+                None => lines.push(Self { number, text: text.to_owned(), recorded_output: String::new() }),
+            }
+        }
+        lines
+    }
+
+    /// Returns true unless the line is blank, is a comment, or has an unclosed quotation.
+    pub fn is_command(&self) -> bool {
+        !self.words().is_empty()
+    }
+
+    pub(crate) fn words(&self) -> Vec<String> {
+        shlex::split(self.text.trim()).unwrap_or_default()
+    }
+}
+
 impl Script {
     /// Parses a script without running any of it.
     ///
     /// # Errors
     /// Returns the first line that is not a valid command, or that names an unknown node or client.
     pub fn parse(source: &str) -> Result<Self, ScriptError> {
+        Self::from_lines(ScriptLine::split(source))
+    }
+
+    pub(crate) fn from_lines(lines: Vec<ScriptLine>) -> Result<Self, ScriptError> {
         let mut parser = Parser::default();
-        let mut script = Self { lines: Vec::new(), expectations: 0 };
-        for (number, text) in (1..).zip(source.trim_start_matches('\u{feff}').lines()) {
-            if let Some((output, command)) = text.trim().strip_prefix('>').zip(script.lines.last_mut()) {
-                command.recorded_output.extend([output.strip_prefix(' ').unwrap_or(output), "\n"]);
-                continue;
-            }
-            let line = ScriptLine { number, text: text.to_owned(), recorded_output: String::new() };
-            let statement = parser.parse(text).map_err(|error| ScriptError { line: line.clone(), error })?;
-            script.expectations += usize::from(matches!(statement, Some(Statement::Expect(_))));
-            script.lines.push(line);
+        let mut expectations = 0;
+        for line in &lines {
+            let statement =
+                parser.parse(&line.text).map_err(|error| ScriptError { line: line.clone(), error })?;
+            expectations += usize::from(matches!(statement, Some(Statement::Expect(_))));
         }
-        Ok(script)
+        Ok(Self { lines, expectations })
+    }
+
+    pub(crate) fn commands(&self) -> impl Iterator<Item = &ScriptLine> {
+        self.lines.iter().filter(|line| line.is_command())
     }
 
     /// Returns all lines except those of recorded output.

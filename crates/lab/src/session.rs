@@ -29,6 +29,8 @@ pub struct CommandOutput {
     pub text: String,
     /// The description of what was found, if the line is an `expect` whose condition does not hold.
     pub unmet_expectation: Option<String>,
+    /// Whether the line is a `judge` that has found all goals of the challenge to hold.
+    pub is_solved: bool,
     /// The messages that were sent, delivered or lost during the command, in the order of sending.
     pub messages: Vec<LabMessage>,
     /// The file that the command asks the caller to write.
@@ -69,6 +71,7 @@ impl Lab {
         let mut parser = self.parser.clone();
         let mut output = CommandOutput::default();
         match (parser.parse(line)?, &mut self.running) {
+            (None, _) if line.trim_start().starts_with('#') => {}
             (None, _) => return Ok(output),
             (Some(Statement::Help(text)), _) => {
                 output.print(&text);
@@ -82,6 +85,7 @@ impl Lab {
                 let _context = runtime.enter();
                 output.unmet_expectation = simulation.counterexample(&assertion);
             }
+            (Some(Statement::Allow), _) => {}
             (Some(_), None) => unreachable!("the parser accepts other commands only after `cluster`"),
         }
         self.parser = parser;
@@ -94,8 +98,10 @@ impl Lab {
         let simulation = runtime
             .block_on(Simulation::start(spec))
             .map_err(|failure| SyntaxError { message: failure.message, hint: failure.hint })?;
-        self.running = Some((simulation, runtime));
-        self.script.clear();
+        // Comments before the first cluster belong to its script.
+        if self.running.replace((simulation, runtime)).is_some() {
+            self.script.clear();
+        }
         Ok(())
     }
 
@@ -106,7 +112,7 @@ impl Lab {
         Some(simulation.snapshot())
     }
 
-    /// Returns the commands since the latest `cluster`, as a script that reproduces the current state.
+    /// Returns the commands and comments since the latest `cluster`, as a script that reproduces the current state.
     pub fn script(&self) -> &str {
         &self.script
     }

@@ -1,7 +1,7 @@
 //! The interpreter: executes commands on one cluster, which is simulated except in `chinwag dev`.
 //!
-//! `nodes`, `operator`, `network`, `clients` and `settle` change the cluster or let time pass. `inspect`,
-//! `expect` and `snapshot` only read, through `stores`, so they cannot affect a run.
+//! `nodes`, `operator`, `network`, `single_messages`, `clients` and `settle` change the cluster or let time pass.
+//! `inspect`, `expect`, `staleness` and `snapshot` only read, so they cannot affect a run.
 
 mod clients;
 mod connection;
@@ -10,8 +10,11 @@ mod inspect;
 mod network;
 mod nodes;
 mod operator;
+mod request;
 mod settle;
+mod single_messages;
 mod snapshot;
+mod staleness;
 mod stores;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,8 +37,9 @@ use tokio::time::{Instant, sleep};
 
 use crate::diagram::Diagram;
 use crate::failure::{Failure, FailureCode};
+use crate::history::{HistoryCondition, LabHistory};
 use crate::language::command::{ClusterSpec, Command, TimeCommand};
-use crate::messages::{MessageLog, MessageTopic, SharedTraffic, Traffic, Transit};
+use crate::messages::{DiagramNote, MessageLog, MessageTopic, SharedTraffic, Traffic, Transit};
 use crate::names::Names;
 use crate::session::{CommandOutput, OutputFile};
 use crate::text::{join, key_values, millis, seconds};
@@ -46,7 +50,7 @@ const TICK: Duration = Duration::from_millis(1);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 /// How long a new cluster may take to form.
 const FORMATION_LIMIT: Duration = Duration::from_mins(1);
-/// How long `step` waits for a message.
+/// How long `step` and `deliver` wait for a message.
 const STEP_LIMIT: Duration = Duration::from_secs(10);
 
 /// One cluster with its clients, from a `cluster` command to the next.
@@ -59,6 +63,11 @@ pub(crate) struct Simulation {
     traffic: SharedTraffic,
     /// The data directories that were lost, and with which a node can therefore never vote again.
     lost_disks: BTreeSet<(NodeId, StorageId)>,
+    /// The time in the history at which each node's disk was last erased.
+    erasures_ns: BTreeMap<String, u64>,
+    history: LabHistory,
+    /// The goals of the challenge, if the cluster belongs to one.
+    goals: Vec<HistoryCondition>,
     /// The output of the current command.
     output: CommandOutput,
     last_text: String,
@@ -99,6 +108,9 @@ impl Simulation {
             network: Network::new(spec.latency),
             traffic: Arc::new(Mutex::new(traffic)),
             lost_disks: BTreeSet::new(),
+            erasures_ns: BTreeMap::new(),
+            history: LabHistory::default(),
+            goals: Vec::new(),
             output: CommandOutput::default(),
             last_text: String::new(),
             last_result: None,
@@ -143,8 +155,8 @@ impl Simulation {
     }
 
     async fn dispatch(&mut self, command: Command, line: &str) -> Result<(), Failure> {
-        if matches!(command, Command::Process(_) | Command::Network(_)) {
-            self.traffic.lock().log.add_note(line);
+        if matches!(command, Command::Process(_) | Command::Network(_) | Command::Message(..)) {
+            self.traffic.lock().log.add_note(DiagramNote::Command(line.to_owned()));
         }
         match command {
             Command::Process(command) => self.control_process(command).await?,
@@ -152,9 +164,10 @@ impl Simulation {
                 let result = self.operate(command).await;
                 self.report("", result.map(Reply::Done));
             }
-            Command::Network(command) => {
-                self.network.change(command);
-                self.apply_network();
+            Command::Network(command) => self.change_network(command),
+            Command::Message(selector, action) => {
+                let text = self.control_message(selector, action).await?;
+                self.output.print(&text);
             }
             Command::Client(name, command) => self.control_client(name, command).await?,
             Command::Time(TimeCommand::Run(duration)) => {
@@ -170,6 +183,13 @@ impl Simulation {
                 self.output.print(&diagram.omission().unwrap_or_default());
                 self.output.file = Some(OutputFile { path, contents: diagram.svg() });
             }
+            Command::ExportHistory(model, path) => {
+                let (contents, remark) = self.history.export(model)?;
+                self.output.print(&remark);
+                self.output.file = Some(OutputFile { path, contents });
+            }
+            Command::Goal(goal) => self.goals.push(goal),
+            Command::Judge => self.judge(),
         }
         Ok(())
     }
@@ -220,6 +240,12 @@ impl Simulation {
                 traffic.names.add_bucket(&bucket.name);
             }
         }
+        drop(traffic);
+        self.update_message_states();
+    }
+
+    fn update_message_states(&self) {
+        let mut traffic = self.traffic.lock();
         let now_ms = traffic.log.now_ms();
         traffic.update_states(|message| {
             let link = self.network.link(&message.from, &message.to);
@@ -251,7 +277,7 @@ impl Simulation {
             }
             for message in self.traffic.lock().log.arrived_after(start, topics) {
                 let time = seconds(message.arrived_ms.unwrap_or_default());
-                self.output.print(&format!("{time}  {} -> {}  {}", message.from, message.to, message.text));
+                self.output.print(&format!("{time}  {}", message.summary()));
             }
             self.observe().await;
         }

@@ -11,6 +11,8 @@ use comfy_table::presets::NOTHING;
 /// The width to which prose is wrapped, in columns.
 const PROSE_WIDTH: usize = 80;
 
+pub(crate) const NANOS_PER_MILLI: u64 = 1_000_000;
+
 /// Returns `word` as it is written in a command: in double quotes if it has spaces or special characters.
 pub fn quote(word: &str) -> String {
     if !word.is_empty() && word.chars().all(|c| c.is_alphanumeric() || "-_.,:/+@%!?{}".contains(c)) {

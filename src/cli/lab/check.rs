@@ -4,19 +4,24 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use chinwag_lab::{ScriptCheck, ScriptProblem, junit_report};
+use chinwag_lab::{Challenge, ScriptCheck, ScriptProblem, junit_report};
 
 use super::{LabError, STDIN, read_script, source_name, write_file};
 use crate::cli::failure::{CliError, Exit};
 use crate::cli::output;
 
-/// Checks the scripts at `paths`, and prints a line for each and a summary.
-pub(super) fn run(paths: &[PathBuf], update: bool, junit: Option<&Path>) -> Result<Exit, CliError> {
+/// Checks the scripts at `paths`, or grades them as solutions of `challenge`. Prints a line for each and a summary.
+pub(super) fn run(
+    paths: &[PathBuf],
+    challenge: Option<&Challenge>,
+    update: bool,
+    junit: Option<&Path>,
+) -> Result<Exit, CliError> {
     let mut cases = Vec::new();
     let mut worst = Exit::Success;
     for path in find_scripts(paths)? {
         let started = Instant::now();
-        let (check, is_updated) = check_script(&path, update)?;
+        let (check, is_updated) = check_script(&path, challenge, update)?;
         let (verdict, exit) = match check.problems[..] {
             [] => ("ok", Exit::Success),
             _ if check.has_run() => ("FAILED", Exit::ExpectationFailed),
@@ -40,7 +45,11 @@ pub(super) fn run(paths: &[PathBuf], update: bool, junit: Option<&Path>) -> Resu
 }
 
 /// Returns the result of one script, and whether its file was rewritten.
-fn check_script(path: &Path, update: bool) -> Result<(ScriptCheck, bool), LabError> {
+fn check_script(
+    path: &Path,
+    challenge: Option<&Challenge>,
+    update: bool,
+) -> Result<(ScriptCheck, bool), LabError> {
     let source = match read_script(path) {
         Ok(source) => source,
         Err(error) => {
@@ -48,7 +57,8 @@ fn check_script(path: &Path, update: bool) -> Result<(ScriptCheck, bool), LabErr
             return Ok((ScriptCheck { problems, updated_source: None }, false));
         }
     };
-    let check = ScriptCheck::run(&source);
+    let check = challenge
+        .map_or_else(|| ScriptCheck::run(&source), |challenge| ScriptCheck::grade(challenge, &source));
     match &check.updated_source {
         Some(updated) if update && path != STDIN && *updated != source => {
             write_file(path, updated)?;

@@ -1,12 +1,12 @@
-//! The lab's interactive prompt, and lessons in the terminal.
+//! The lab's interactive prompt, and lessons and challenges in the terminal.
 
 use std::fs::File;
 use std::io::Write as _;
 
-use chinwag_lab::{LESSONS, Lab, Lesson, LessonStep, SyntaxError, wrap};
+use chinwag_lab::{LESSONS, Lab, LabGuide, Lesson, LessonStep, SyntaxError, wrap};
 use console::style;
 
-use super::{LabError, emit, find_lesson, lesson_list};
+use super::{LabError, challenge, emit, find_lesson, lesson_list};
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::input::{InputLine, PromptInput};
 use crate::cli::output;
@@ -15,8 +15,8 @@ pub(super) const PROMPT: &str = "lab> ";
 
 const GREETING: &str = "\
 This is the chinwag lab: real nodes on a simulated network.
-Type `lesson 1` to learn, `cluster a b c` to experiment, or `help` for all
-commands. Tab completes a word, and Ctrl-D leaves.
+Type `lesson 1` to learn, `challenge 1` to practice, `cluster a b c` to
+experiment, or `help` for all commands. Tab completes a word, and Ctrl-D leaves.
 ";
 
 impl Diagnostic for SyntaxError {
@@ -36,11 +36,17 @@ impl LabPrompt {
         Ok(Self { lab: Lab::new(), input: PromptInput::open(with_history.then_some("lab-history"))? })
     }
 
-    /// Runs `lesson`, if given, and then reads commands. Outside a terminal, a lesson is only printed.
-    pub(super) fn run(mut self, lesson: Option<&Lesson>) -> Result<Exit, CliError> {
-        match lesson {
-            Some(lesson) => self.teach(lesson)?,
-            None => output::print_stderr(GREETING),
+    /// Runs `lesson` or begins `challenge`, if given, and then reads commands. Outside a terminal, a lesson is only
+    /// printed.
+    pub(super) fn run(
+        mut self,
+        lesson: Option<&Lesson>,
+        challenge: Option<&LabGuide>,
+    ) -> Result<Exit, CliError> {
+        match (lesson, challenge) {
+            (Some(lesson), _) => self.teach(lesson)?,
+            (None, Some(challenge)) => self.begin_challenge(challenge)?,
+            (None, None) => output::print_stderr(GREETING),
         }
         if lesson.is_none() || self.input.is_terminal() {
             self.read_commands()?;
@@ -66,6 +72,10 @@ impl LabPrompt {
                     ("lesson", name) => {
                         find_lesson(name).map_err(CliError::from).and_then(|lesson| self.teach(lesson))
                     }
+                    ("challenge" | "challenges", "") => output::print(&challenge::list()),
+                    ("challenge", name) => challenge::load(name)
+                        .map_err(CliError::from)
+                        .and_then(|(_, guide)| self.begin_challenge(&guide)),
                     ("save", "") => self.execute("help save"),
                     ("save", path) => self.save(path.trim_matches(['"', '\''])),
                     _ => self.execute(line),
@@ -93,27 +103,8 @@ impl LabPrompt {
     }
 
     fn teach(&mut self, lesson: &Lesson) -> Result<(), CliError> {
-        output::print(&format!(
-            "{}\n",
-            style(format!("Lesson {}: {}", lesson.number, lesson.title())).bold()
-        ))?;
-        let mut follows_command = false;
-        for step in lesson.steps() {
-            match &step {
-                LessonStep::Prose(text) => output::print(&format!("\n{}", wrap(text, "")))?,
-                LessonStep::Predict(question) => {
-                    output::print(&format!("\n{}", style(wrap(&format!("Predict: {question}"), "")).bold()))?;
-                    if !self.await_prediction()? {
-                        return output::print("You have left the lesson. Its cluster is still running.\n");
-                    }
-                }
-                LessonStep::Command(line) => {
-                    let gap = if follows_command { "" } else { "\n" };
-                    output::print(&format!("{gap}{PROMPT}{}\n", style(line).cyan()))?;
-                    self.execute(line)?;
-                }
-            }
-            follows_command = matches!(step, LessonStep::Command(_));
+        if !self.present(&format!("Lesson {}: {}", lesson.number, lesson.title()), &lesson.steps())? {
+            return output::print("You have left the lesson. Its cluster is still running.\n");
         }
         if self.input.is_terminal() {
             let next = LESSONS.get(lesson.number).map(|next| format!(" `lesson {}` continues.", next.number));
@@ -125,12 +116,51 @@ impl LabPrompt {
         Ok(())
     }
 
-    /// Waits for the user's answer, which is not graded. Returns false if the user wants to leave the lesson.
-    fn await_prediction(&mut self) -> Result<bool, CliError> {
+    fn begin_challenge(&mut self, guide: &LabGuide) -> Result<(), CliError> {
+        self.present(&format!("Challenge: {}", guide.title().unwrap_or_default()), &guide.parts())?;
+        output::print("\n`judge` checks the goals, and `save FILE` writes your solution.\n")
+    }
+
+    /// Prints the prose of `steps`, and executes their commands. Returns false if the user has stopped early.
+    fn present(&mut self, title: &str, steps: &[LessonStep]) -> Result<bool, CliError> {
+        output::print(&format!("{}\n", style(title).bold()))?;
+        let mut follows_command = false;
+        for step in steps {
+            match step {
+                LessonStep::Prose(text) | LessonStep::Prediction(text) => {
+                    output::print(&format!("\n{}", wrap(text, "")))?
+                }
+                LessonStep::Predict(question) => {
+                    output::print(&format!("\n{}", style(wrap(&format!("Predict: {question}"), "")).bold()))?;
+                    if !self.await_prediction(question)? {
+                        return Ok(false);
+                    }
+                }
+                LessonStep::Command(line) => {
+                    let gap = if follows_command { "" } else { "\n" };
+                    output::print(&format!("{gap}{PROMPT}{}\n", style(line).cyan()))?;
+                    self.execute(line)?;
+                }
+            }
+            follows_command = matches!(step, LessonStep::Command(_));
+        }
+        Ok(true)
+    }
+
+    /// Waits for the user's answer, which is not graded, and keeps it for `save`. Returns false if the user wants to
+    /// leave the lesson.
+    fn await_prediction(&mut self, question: &str) -> Result<bool, CliError> {
         if !self.input.is_terminal() {
             return Ok(true);
         }
-        let answer = self.input.read_line("Your answer (Enter continues, Ctrl-C stops): ")?;
-        Ok(matches!(answer, InputLine::Text(text) if text.trim() != "quit"))
+        let answer = match self.input.read_line("Your answer (Enter continues, Ctrl-C stops): ")? {
+            InputLine::Text(text) if text.trim() != "quit" => text,
+            _ => return Ok(false),
+        };
+        self.lab.execute(&format!("#? {question}"))?;
+        for line in answer.trim().lines() {
+            self.lab.execute(&format!("#! {line}"))?;
+        }
+        Ok(true)
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use chinwag_fuzz_net::ClockOffset;
 
 use super::SyntaxError;
+use super::permissions::Permissions;
 use super::table::CommandHelp;
 use crate::text::join;
 
@@ -19,6 +20,8 @@ pub(super) type Parsed<T> = Result<T, SyntaxError>;
 pub(super) struct Arguments {
     pub(super) words: VecDeque<String>,
     pub(super) command: &'static CommandHelp,
+    /// The restrictions of the current challenge.
+    pub(super) permissions: Option<Permissions>,
 }
 
 impl Arguments {
@@ -65,6 +68,7 @@ impl Arguments {
         let prefix = format!("{name}=");
         let index = self.words.iter().position(|word| word.starts_with(&prefix));
         let Some(word) = index.and_then(|index| self.words.remove(index)) else { return Ok(None) };
+        self.permissions.iter().try_for_each(|permissions| permissions.check_option(self.command, name))?;
         let invalid = || {
             SyntaxError::new(format!("invalid option `{word}`")).or_hint(format!(
                 "{}: {}",

@@ -1,5 +1,7 @@
 //! The parsed form of a command. The parser has checked that every named node and client exists.
 
+use std::fmt;
+use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use chinwag_client::admin::BucketSettings;
@@ -7,10 +9,12 @@ use chinwag_client::typed::TypedOp;
 use chinwag_client::wire::MemberState;
 use chinwag_client::{Consistency, Guarantees, MaxStaleness};
 use chinwag_fuzz_net::ClockOffset;
+use chinwag_history::history::DataModel;
 use chinwag_node::membership::{Name, Partitions, Preset, ReplicationFactor};
 use chinwag_node::{BucketKind, ReadRepair, RepairConfig};
 
 use crate::failure::FailureCode;
+use crate::history::HistoryCondition;
 use crate::messages::MessageTopic;
 
 /// One line of a script.
@@ -21,6 +25,8 @@ pub(crate) enum Statement {
     Cluster(ClusterSpec),
     Command(Command),
     Expect(Assertion),
+    /// Ends the set-up of a challenge. The parser enforces the allowed commands.
+    Allow,
 }
 
 /// A command that needs a cluster.
@@ -29,12 +35,17 @@ pub(crate) enum Command {
     Process(ProcessCommand),
     Operator(OperatorCommand),
     Network(NetworkCommand),
+    Message(MessageSelector, MessageAction),
     Client(String, ClientCommand),
     Time(TimeCommand),
     Inspect(InspectCommand),
     Mark,
     /// Draws a space-time diagram for the SVG file with this path.
     Svg(MessageFilter, String),
+    /// Exports the operations on the keys of one data model to the file with this path.
+    ExportHistory(Option<DataModel>, String),
+    Goal(HistoryCondition),
+    Judge,
 }
 
 #[derive(Debug)]
@@ -101,6 +112,32 @@ pub(crate) enum LinkChange {
     Hold(bool),
     Latency(Duration),
     LossPercent(f64),
+}
+
+/// Identifies one data message between two nodes.
+#[derive(Debug)]
+pub(crate) struct MessageSelector {
+    pub(crate) link: Direction,
+    /// A part of the message's text.
+    pub(crate) text: String,
+    /// The message's position among the pending messages that match, from 1.
+    pub(crate) position: Option<NonZeroUsize>,
+}
+
+impl fmt::Display for MessageSelector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { link: (from, to), text, position } = self;
+        let number = position.map(|position| format!(" number {position}")).unwrap_or_default();
+        let containing = if text.is_empty() { String::new() } else { format!(" that contains `{text}`") };
+        write!(f, "data message{number} from {from} to {to}{containing}")
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MessageAction {
+    Hold,
+    Drop,
+    Deliver,
 }
 
 #[derive(Debug)]
@@ -171,6 +208,7 @@ pub(crate) enum InspectCommand {
     Hints(Vec<String>),
     Merkle(Vec<String>),
     Status,
+    History,
     Messages(MessageFilter),
     Diagram(MessageFilter),
 }
@@ -196,4 +234,5 @@ pub(crate) enum Assertion {
     Tombstones { node: String, count: usize },
     Member { node: String, peer: String, state: MemberState },
     Output(String),
+    History(HistoryCondition),
 }

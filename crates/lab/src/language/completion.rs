@@ -1,9 +1,12 @@
 //! Tab completion, derived from the usage lines of the command table.
 
 use super::parser::MEMBER_STATES;
+use super::permissions::allowable_commands;
 use super::table::{self, CONDITIONS, CommandHelp};
 use super::{Parser, help};
+use crate::challenge::CHALLENGES;
 use crate::failure::FailureCode;
+use crate::history::HistoryProperty;
 use crate::lesson::LESSONS;
 use crate::text::quote;
 
@@ -45,7 +48,8 @@ impl Parser {
                 let index = table::condition_names().position(|name| name == condition);
                 format!("expect {}", index.map_or("", |index| CONDITIONS[index].0))
             }
-            _ => command.usage.replace("LINK", "NODE NODE").replace(" | NODE...", ""),
+            [first, ..] if first == "goal" => "goal PROPERTY...".to_owned(),
+            _ => command.usage.replace("LINK", "NODE NODE").replace(" -> ", " ").replace(" | NODE...", ""),
         };
         let position = words.iter().filter(|word| *word != "->").count();
         let next = usage.split(' ').nth(position);
@@ -58,6 +62,9 @@ impl Parser {
             "STATE" => owned(MEMBER_STATES),
             "TOPIC" => owned(help::topics()),
             "LESSON" => owned(LESSONS.iter().map(|it| it.name)),
+            "CHALLENGE" => owned(CHALLENGES.iter().map(|it| it.name)),
+            "PROPERTY" => owned(HistoryProperty::ALL.map(HistoryProperty::name)),
+            "COMMAND" => owned(allowable_commands()),
             "at" => owned(["at"]),
             _ => Vec::new(),
         };

@@ -18,6 +18,8 @@ const SYNTAX: &[&str] = &[
     "Simulated time passes only while a command waits for something. A request waits for its response, \
      unless the line ends with `&`. Inspection commands, such as `store`, take no simulated time and send no \
      messages.",
+    "A comment that begins with `#?` is a question, and one that begins with `#!` is your prediction. Exported \
+     scripts and replays keep both.",
     "In a script, lines that begin with `>` are the expected output of the command above them. `chinwag lab \
      --check FILE` compares these lines with the actual output, and `--update` rewrites them to match it.",
 ];
@@ -31,6 +33,7 @@ const TERMS: &[(&str, &str)] = &[
         "A primary is one of a key's N replicas. A fallback is used in place of an unreachable primary.",
     ),
     ("stale read", "A get that misses a write which was acknowledged before the get began."),
+    ("history", "All reads and writes of the clients, with their times and results."),
     ("siblings", "Concurrent values of one key: each was written without knowledge of the others."),
     ("causal context", "The versions that a client has seen. The client's next put replaces them."),
     ("hint", "A write that a node stores for an unreachable primary, and delivers later."),
@@ -68,7 +71,7 @@ fn overview(dialect: Dialect) -> String {
     {
         text += &format!("{heading}:\n");
         let commands = commands.iter().filter(|command| dialect.has(command));
-        text.extend(commands.map(|command| format!("  {:<29}{}\n", command.usage, command.summary)));
+        text.extend(commands.map(|command| format!("  {:<28} {}\n", command.usage, command.summary)));
     }
     if dialect == Dialect::Dev {
         return text

@@ -193,3 +193,23 @@ pub(super) const SVG: &[OptionHelp] = &[OptionHelp {
     values: "FILE",
     meaning: "Writes the diagram to a file, whose name must end in `.svg`.",
 }];
+
+pub(super) const NTH: &[OptionHelp] = &[OptionHelp {
+    name: "nth",
+    values: "NUMBER",
+    meaning: "Selects among several messages that match and have not arrived. With 1, the oldest is selected.",
+}];
+
+pub(super) const EXPORT: &[OptionHelp] = &[
+    OptionHelp {
+        name: "jsonl",
+        values: "FILE",
+        meaning: "Writes the history to a file for `chinwag experiment check`. The name must end in `.jsonl`.",
+    },
+    OptionHelp {
+        name: "model",
+        values: "siblings|register|counter|set",
+        meaning: "The keys to write to the file. A file has one data model, so this option is required if the \
+                  clients have used several. The keys of an `lww` bucket have the model `register`.",
+    },
+];

@@ -15,12 +15,14 @@ use chinwag_node::{BucketKind, ReadRepair, RepairConfig};
 use super::arguments::{Arguments, Parsed, duration, either, from_str, invalid, unless};
 use super::command::{
     Assertion, ClientCommand, ClusterSpec, Command, Direction, InspectCommand, KeyOperation, LinkChange,
-    MessageFilter, NetworkCommand, NodeSpec, OperatorCommand, ProcessCommand, RequestSettings, Statement,
-    TimeCommand,
+    MessageAction, MessageFilter, MessageSelector, NetworkCommand, NodeSpec, OperatorCommand, ProcessCommand,
+    RequestSettings, Statement, TimeCommand,
 };
+use super::permissions::Permissions;
 use super::table::{self, CommandHelp, Dialect};
 use super::{SyntaxError, help};
 use crate::failure::FailureCode;
+use crate::history::{HistoryCondition, HistoryProperty, MODELS};
 use crate::messages::MessageTopic;
 use crate::text::join;
 
@@ -43,6 +45,9 @@ pub(crate) struct Parser {
     pub(super) clients: BTreeSet<String>,
     /// The keys that were written, for completion.
     pub(super) keys: BTreeSet<String>,
+    has_goal: bool,
+    /// The allowed commands, once the set-up of a challenge has ended.
+    permissions: Option<Permissions>,
 }
 
 impl Parser {
@@ -65,7 +70,8 @@ impl Parser {
         let mut words = VecDeque::from(shlex::split(line.trim()).ok_or_else(unclosed)?);
         let Some(first) = words.pop_front() else { return Ok(None) };
         let command = self.find_command(&first, &mut words)?;
-        let mut arguments = Arguments { words, command };
+        self.permissions.iter().try_for_each(|permissions| permissions.check_command(command))?;
+        let mut arguments = Arguments { words, command, permissions: self.permissions.clone() };
         let mut next = self.clone();
         let statement = next
             .statement(first, &mut arguments)
@@ -120,7 +126,7 @@ impl Parser {
     fn statement(&mut self, first: String, arguments: &mut Arguments) -> Parsed<Statement> {
         match arguments.command.name {
             "help" => help::help(arguments.optional().as_deref(), self.dialect).map(Statement::Help),
-            name @ ("lesson" | "save" | "quit") => Err(SyntaxError::new(format!(
+            name @ ("lesson" | "challenge" | "save" | "quit") => Err(SyntaxError::new(format!(
                 "`{name}` works only at the prompt"
             ))
             .or_hint(match self.dialect {
@@ -131,6 +137,14 @@ impl Parser {
             _ if self.nodes.is_empty() => Err(SyntaxError::new("there is no cluster yet")
                 .or_hint("create one first, for example with `cluster a b c`")),
             "expect" => self.assertion(arguments).map(Statement::Expect),
+            "allow" if !self.has_goal => Err(SyntaxError::new("the challenge has no goal")
+                .or_hint("add a `goal`, such as `goal stale`, before `allow`")),
+            "allow" => {
+                self.permissions = Some(Permissions::parse(arguments)?);
+                Ok(Statement::Allow)
+            }
+            "judge" if self.permissions.is_none() => Err(SyntaxError::new("there is no challenge to judge")
+                .or_hint("`challenge` lists the challenges, and `history` checks any history")),
             _ if arguments.command.follows_client() => {
                 Ok(Statement::Command(Command::Client(first, self.client_command(arguments)?)))
             }
@@ -170,7 +184,9 @@ impl Parser {
             "restore" => self.cut(arguments, false)?,
             "partition" => Network(NetworkCommand::Partition(self.groups(arguments)?)),
             "heal" => Network(NetworkCommand::AllLinks(LinkChange::Cut(false))),
-            "hold" => self.link_change(arguments, |_| Ok(LinkChange::Hold(true)))?,
+            "hold" => self.hold(arguments)?,
+            "drop" => self.message_action(arguments, MessageAction::Drop)?,
+            "deliver" => self.message_action(arguments, MessageAction::Deliver)?,
             "release" => self.link_change(arguments, |_| Ok(LinkChange::Hold(false)))?,
             "latency" => self.link_change(arguments, |rest| rest.duration().map(LinkChange::Latency))?,
             "loss" => self.link_change(arguments, |rest| rest.percentage().map(LinkChange::LossPercent))?,
@@ -190,6 +206,12 @@ impl Parser {
             "hints" => Inspect(InspectCommand::Hints(self.any_nodes(arguments)?)),
             "merkle" => Inspect(InspectCommand::Merkle(self.any_nodes(arguments)?)),
             "status" => Inspect(InspectCommand::Status),
+            "history" => history(arguments)?,
+            "goal" => {
+                self.has_goal = true;
+                Command::Goal(history_condition(arguments)?)
+            }
+            "judge" => Command::Judge,
             "mark" => Command::Mark,
             "messages" => Inspect(InspectCommand::Messages(message_filter(arguments)?)),
             "diagram" => {
@@ -323,6 +345,10 @@ impl Parser {
     }
 
     fn assertion(&self, arguments: &mut Arguments) -> Parsed<Assertion> {
+        let is_about_history = |word: &String| word == "not" || HistoryProperty::find(word).is_some();
+        if arguments.words.front().is_some_and(is_about_history) {
+            return history_condition(arguments).map(Assertion::History);
+        }
         Ok(match arguments.required("a condition")?.as_str() {
             "value" => Assertion::Values(vec![arguments.required("a value")?]),
             "siblings" => Assertion::Values(arguments.values(1)?),
@@ -387,6 +413,26 @@ impl Parser {
         } else {
             NetworkCommand::AllLinks(change(arguments)?)
         }))
+    }
+
+    /// Parses `hold`, which applies to a single message if any word follows the two nodes of its link.
+    fn hold(&self, arguments: &mut Arguments) -> Parsed<Command> {
+        arguments.separate("->");
+        if arguments.words.iter().filter(|word| *word != "->").count() > 2 {
+            return self.message_action(arguments, MessageAction::Hold);
+        }
+        self.link_change(arguments, |_| Ok(LinkChange::Hold(true)))
+    }
+
+    fn message_action(&self, arguments: &mut Arguments, action: MessageAction) -> Parsed<Command> {
+        arguments.separate("->");
+        let position = arguments.option("nth", from_str)?;
+        let Ok([link]) = <[Direction; 1]>::try_from(self.link(arguments)?) else {
+            return Err(SyntaxError::new("a single message has one direction")
+                .or_hint("write `->` between the sender and the receiver"));
+        };
+        let text = join(arguments.words.drain(..), " ");
+        Ok(Command::Message(MessageSelector { link, text, position }, action))
     }
 
     fn link(&self, arguments: &mut Arguments) -> Parsed<Vec<Direction>> {
@@ -465,6 +511,25 @@ impl Parser {
 fn choice<T, const N: usize>(what: &str, word: &str, all: [T; N], name: fn(&T) -> String) -> Parsed<T> {
     let hint = format!("choose one of {}", join(all.iter().map(name), ", "));
     all.into_iter().find(|candidate| name(candidate) == word).ok_or_else(|| invalid(what, word, &hint))
+}
+
+fn history(arguments: &mut Arguments) -> Parsed<Command> {
+    let path = arguments.option("jsonl", |path| path.ends_with(".jsonl").then(|| path.to_owned()))?;
+    let model = arguments.option("model", |word| Some(MODELS.iter().find(|(name, _)| *name == word)?.1))?;
+    match (path, model) {
+        (Some(path), _) => Ok(Command::ExportHistory(model, path)),
+        (None, Some(_)) => {
+            Err(SyntaxError::new("`model=` applies only to an export").or_hint("add `jsonl=FILE`"))
+        }
+        (None, None) => Ok(Command::Inspect(InspectCommand::History)),
+    }
+}
+
+fn history_condition(arguments: &mut Arguments) -> Parsed<HistoryCondition> {
+    let is_negated = arguments.keyword("not");
+    let word = arguments.required("a property of the history")?;
+    let property = choice("property", &word, HistoryProperty::ALL, |it| it.name().to_owned())?;
+    Ok(HistoryCondition { property, is_negated })
 }
 
 fn put(arguments: &mut Arguments) -> Parsed<KeyOperation> {

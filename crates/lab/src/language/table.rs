@@ -1,8 +1,8 @@
 //! The table of all commands, with their documentation.
 
 use super::options::{
-    BUCKET, BY, CLUSTER, CONTEXT, DISK, FIELD, KIND, LAST, LIMIT, OptionHelp, REQUEST_OPTIONS, SESSION, SHOW,
-    SVG, TTL, ZONE,
+    BUCKET, BY, CLUSTER, CONTEXT, DISK, EXPORT, FIELD, KIND, LAST, LIMIT, NTH, OptionHelp, REQUEST_OPTIONS,
+    SESSION, SHOW, SVG, TTL, ZONE,
 };
 
 /// The documentation of one command.
@@ -74,6 +74,12 @@ impl Dialect {
     }
 }
 
+/// Returns true for the commands that change the cluster or a challenge, which a challenge must allow by name.
+pub(super) fn needs_permission(command: &CommandHelp) -> bool {
+    let mut restricted = [NODES, NETWORK, CLIENTS, CHALLENGES].into_iter().flatten();
+    !["cluster", "judge"].contains(&command.name) && restricted.any(|it| it.name == command.name)
+}
+
 pub(super) fn find(name: &str) -> Option<&'static CommandHelp> {
     commands().find(|command| command.name == name)
 }
@@ -90,6 +96,7 @@ pub(super) const GROUPS: &[(&str, &[CommandHelp])] = &[
     ("Time", TIME),
     ("Inspection", INSPECTION),
     ("Checks and help", CHECKS_AND_HELP),
+    ("Challenges", CHALLENGES),
     ("At the prompt", AT_THE_PROMPT),
 ];
 
@@ -244,22 +251,42 @@ const NETWORK: &[CommandHelp] = &[
     },
     CommandHelp {
         name: "hold",
-        usage: "hold [LINK]",
+        usage: "hold [LINK [TEXT]]",
         summary: "Delay messages until `release`",
-        details: "Applies to all links if none is given. The failure detector's pings are not held, so the \
-                  nodes still consider each other alive. A request that waits for a held message can time \
-                  out.",
-        option_sets: &[],
-        example: "hold a -> c\nx put cart tea\nstore c",
+        details: "Applies to all links if none is given. With TEXT, the command holds only one message, which \
+                  it selects as `drop` does. The failure detector's pings are not held, so the nodes still \
+                  consider each other alive. A request that waits for a held message can time out.",
+        option_sets: &[NTH],
+        example: "hold a -> c write\nx put cart tea\nstore c",
     },
     CommandHelp {
         name: "release",
         usage: "release [LINK]",
         summary: "Let held messages through",
-        details: "Applies to all links if none is given. The messages arrive as soon as a later command, \
-                  such as `step`, advances the simulated time.",
+        details: "Applies to all links if none is given, and includes single messages. The messages arrive as \
+                  soon as a later command, such as `step`, advances the simulated time.",
         option_sets: &[],
         example: "hold a -> c\nx put cart tea\nrelease\nstep",
+    },
+    CommandHelp {
+        name: "drop",
+        usage: "drop NODE -> NODE [TEXT]",
+        summary: "Discard one message",
+        details: "Selects the oldest data message on the link that has not arrived and contains TEXT, as \
+                  `messages` prints it. If there is none, the command applies to the next such message that \
+                  is sent. The sender is not notified, and QUIC does not resend the message.",
+        option_sets: &[NTH],
+        example: "drop a -> c write cart = tea\nx put cart tea\nstore c",
+    },
+    CommandHelp {
+        name: "deliver",
+        usage: "deliver NODE -> NODE [TEXT]",
+        summary: "Let one held message through",
+        details: "Selects the oldest data message on the link that has not arrived and contains TEXT, and runs \
+                  until that message arrives, but for at most 10s. The other held messages stay held, so you \
+                  can deliver messages in any order.",
+        option_sets: &[NTH],
+        example: "hold a -> c\nx put cart tea\ndeliver a -> c tea",
     },
     CommandHelp {
         name: "latency",
@@ -296,7 +323,8 @@ const CLIENTS: &[CommandHelp] = &[
         usage: "CLIENT get KEY",
         summary: "Read a key",
         details: "Prints the value. If the key has several concurrent values (siblings), prints them all in \
-                  alphabetical order. A set is printed as `{a,b}`, and a hash as `{a:1,b:2}`.",
+                  alphabetical order. A set is printed as `{a,b}`, and a hash as `{a:1,b:2}`. If the read is \
+                  stale, two further lines name the write that it missed and the cause.",
         option_sets: &[REQUEST_OPTIONS],
         example: "x get cart r=all",
     },
@@ -522,6 +550,17 @@ const INSPECTION: &[CommandHelp] = &[
         example: "status",
     },
     CommandHelp {
+        name: "history",
+        usage: "history",
+        summary: "List all requests, and check them",
+        details: "Lists the clients' gets and writes, followed by the checker's verdict on each property of \
+                  the history. The checker does not judge hashes, keys that expire, or typed keys that were \
+                  used as several types or deleted as a whole. A `cas` counts as a write, or as a read if its \
+                  comparison fails.",
+        option_sets: &[EXPORT],
+        example: "history",
+    },
+    CommandHelp {
         name: "messages",
         usage: "messages",
         summary: "List the messages since `mark`",
@@ -534,8 +573,8 @@ const INSPECTION: &[CommandHelp] = &[
         usage: "diagram",
         summary: "Draw a space-time diagram",
         details: "Draws the messages since `mark`, in the order of their arrival. Times are in \
-                  milliseconds since the mark. An arrow ends in `x` if the message was lost, and in `?` \
-                  if it has not arrived yet.",
+                  milliseconds since the mark. An arrow ends in `x` if the message was lost or dropped, and \
+                  in `?` if it has not arrived yet. Stale reads are marked.",
         option_sets: &[SHOW, LAST, SVG],
         example: "mark\nx get cart\ndiagram",
     },
@@ -558,7 +597,9 @@ const CHECKS_AND_HELP: &[CommandHelp] = &[
                   it found instead. A script continues after a failed check, but ends with exit code 1. \
                   Several conditions test the last result. This is normally the result of the most recent \
                   request, `settle`, `repair`, `bucket` or ring change. If any other command has failed \
-                  since then, that command's error is the last result.",
+                  since then, that command's error is the last result. The conditions from `stale` on \
+                  apply to the whole history. If the checker cannot decide such a condition, both the \
+                  condition and its negation fail.",
         option_sets: &[],
         example: "x get cart\nexpect value milk",
     },
@@ -569,6 +610,37 @@ const CHECKS_AND_HELP: &[CommandHelp] = &[
         details: "The topics are the commands, `syntax`, `terms` and `errors`.",
         option_sets: &[],
         example: "help put",
+    },
+];
+
+const CHALLENGES: &[CommandHelp] = &[
+    CommandHelp {
+        name: "goal",
+        usage: "goal [not] PROPERTY",
+        summary: "Add a goal to a challenge",
+        details: "PROPERTY is one of the conditions of `expect` that apply to the history, such as `stale` or \
+                  `linearizable`. A challenge is solved if all of its goals hold.",
+        option_sets: &[],
+        example: "goal not linearizable",
+    },
+    CommandHelp {
+        name: "allow",
+        usage: "allow COMMAND...",
+        summary: "End a challenge's set-up",
+        details: "From here on, only the listed commands are accepted, and only the options that are listed \
+                  with their `=`. The commands that let time pass, inspect the cluster or check it are \
+                  always accepted. Each put to a key needs a new value. `cluster` leaves the challenge.",
+        option_sets: &[],
+        example: "goal stale\nallow put get move hold r=",
+    },
+    CommandHelp {
+        name: "judge",
+        usage: "judge",
+        summary: "Check the goals of a challenge",
+        details: "Prints the checker's verdict on each goal, and whether the challenge is solved. A write that \
+                  is still running counts as one that may take effect at any time.",
+        option_sets: &[],
+        example: "goal stale\nallow put get\njudge",
     },
 ];
 
@@ -583,11 +655,19 @@ const AT_THE_PROMPT: &[CommandHelp] = &[
         example: "lesson 1",
     },
     CommandHelp {
+        name: "challenge",
+        usage: "challenge [CHALLENGE]",
+        summary: "List the challenges, or begin one",
+        details: "Give the challenge's number or name. The challenge replaces your cluster with its own cluster.",
+        option_sets: &[],
+        example: "challenge 1",
+    },
+    CommandHelp {
         name: "save",
         usage: "save FILE",
         summary: "Save your commands as a script",
         details: "Creates a new file with the commands that you have entered since the most recent `cluster` \
-                  command.",
+                  command. The file includes a lesson's questions and your predictions.",
         option_sets: &[],
         example: "save stale.lab",
     },
@@ -625,4 +705,15 @@ pub(super) const CONDITIONS: &[(&str, &str)] = &[
         "output TEXT",
         "The output of the most recent command contains this text. `expect` commands are skipped.",
     ),
+    ("stale", "Some get has missed a write that was acknowledged before the get began."),
+    (
+        "linearizable",
+        "Each key has behaved like a single copy, on which each request took effect between its start and its end.",
+    ),
+    ("read-your-writes", "No client has missed one of its own earlier writes."),
+    ("monotonic-reads", "No client has missed a write that it had read before."),
+    ("monotonic-writes", "No client has read a write, and then missed an earlier write of the same writer."),
+    ("writes-follow-reads", "No client has read a write, and then missed a write that the writer had read."),
+    ("causal", "No client has missed a write in its causal past."),
+    ("not PROPERTY", "PROPERTY, which is one of the conditions from `stale` to `causal`, does not hold."),
 ];

@@ -30,6 +30,11 @@ fn mistakes_are_reported_with_a_remedy() {
         ("loss NaN%", "invalid percentage", "100%"),
         ("partition a b|a", "listed twice", "help partition"),
         ("client a at b", "already in use", "different names"),
+        ("drop a c", "one direction", "`->`"),
+        ("expect not missing", "invalid property", "linearizable"),
+        ("history model=set", "only to an export", "jsonl="),
+        ("allow put", "no goal", "goal stale"),
+        ("judge", "no challenge", "`challenge`"),
         ("expect error timeout", "invalid error code", "unavailable"),
     ] {
         let error = parser().parse(line).unwrap_err();
@@ -74,6 +79,10 @@ fn completion_follows_the_usage() {
         ("kill a ", "a b c disk="),
         ("client y ", "at"),
         ("expect member a b s", "suspect"),
+        ("drop a -> ", "a b c"),
+        ("expect not li", "linearizable"),
+        ("goal not st", "stale"),
+        ("challenge sl", "sloppy-quorum"),
         ("lesson st", "stale-read"),
     ] {
         assert_eq!(parser().complete(line).1.join(" "), expected, "{line}");

@@ -19,10 +19,9 @@ use super::MessageTopic::{self, AntiEntropy, Cluster, Data, Gossip};
 use crate::names::{Names, qualified};
 use crate::text::{join, or_else, quote, stored_value, typed_value, utf8};
 
-/// The trace id of all gets. A replica write that carries this id is a read repair.
-pub(crate) const GET_TRACE: u64 = 1;
-/// The trace id of all puts and deletes. A replica write without a trace id delivers a hint.
-pub(crate) const PUT_TRACE: u64 = 2;
+/// The trace id of all gets. A replica write that carries this id is a read repair. The trace id of a client's
+/// write is its number in the history, from 1.
+pub(crate) const GET_TRACE: u64 = 0;
 
 /// Decodes the frames of one stream between two nodes.
 #[derive(Debug, Default)]
@@ -33,20 +32,38 @@ pub(super) struct StreamDecoder {
 }
 
 impl StreamDecoder {
-    pub(super) fn describe(&mut self, frame: &Frame, sender: Side, names: &Names) -> (MessageTopic, String) {
+    /// Returns the topic and the text of a message, and the number of the client's write that it replicates.
+    pub(super) fn describe(
+        &mut self,
+        frame: &Frame,
+        sender: Side,
+        names: &Names,
+    ) -> (MessageTopic, String, Option<u64>) {
         // An anti-entropy exchange begins with call 0, and requests are numbered from 1.
         self.is_exchange |= frame.call == 0;
         let described = if self.is_exchange {
-            decode(&frame.body).map(|frame| (AntiEntropy, exchange_frame(frame, names)))
+            decode(&frame.body).map(|frame| (AntiEntropy, exchange_frame(frame, names), None))
         } else if sender.is_client() {
-            decode(&frame.body).map(|request| peer_request(request, names)).inspect(|(topic, _)| {
-                self.calls.insert(frame.call, *topic);
+            decode(&frame.body).map(|request| {
+                let write = replicated_write(&request);
+                let (topic, text) = peer_request(request, names);
+                self.calls.insert(frame.call, topic);
+                (topic, text, write)
             })
         } else {
             let topic = self.calls.remove(&frame.call).unwrap_or(Cluster);
-            decode(&frame.body).map(|response| (topic, peer_response(response, names)))
+            decode(&frame.body).map(|response| (topic, peer_response(response, names), None))
         };
-        described.unwrap_or_else(|_not_a_message| (Cluster, "control frame".to_owned()))
+        described.unwrap_or_else(|_not_a_message| (Cluster, "control frame".to_owned(), None))
+    }
+}
+
+fn replicated_write(request: &PeerRequest) -> Option<u64> {
+    match request {
+        PeerRequest::Write { trace, .. } | PeerRequest::WriteDelta { trace, .. } => {
+            trace.filter(|trace| *trace != GET_TRACE)
+        }
+        _ => None,
     }
 }
 

@@ -1,27 +1,20 @@
-//! The lab's clients: their links, causal contexts and sessions, and their requests.
+//! The lab's clients: their links, causal contexts and sessions.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU8;
 use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::Bytes;
-use chinwag_client::typed::Expiry;
-use chinwag_client::typed::TypedOp;
-use chinwag_client::{
-    Client, Consistency, Context, Expectation, Guarantees, Session, SessionToken, TIMEOUT_DEFAULT,
-};
-use chinwag_node::{BucketKind, buckets};
+use chinwag_client::{Client, Consistency, Context, Guarantees, SessionToken, TIMEOUT_DEFAULT};
+use chinwag_node::buckets;
 use futures_util::FutureExt as _;
 use tokio::task::{JoinHandle, unconstrained, yield_now};
 use tokio::time::sleep;
 
 use super::connection::ClientConnection;
-use super::{Reply, Simulation, TICK};
+use super::request::{FinishedRequest, KeyRequest, describe_request, new_record};
+use super::{Simulation, TICK};
 use crate::failure::{Failure, FailureCode};
 use crate::language::command::{ClientCommand, KeyOperation, RequestSettings};
-use crate::messages::describe::{GET_TRACE, PUT_TRACE, typed_request};
-use crate::text::{join, or_else, quote, typed_value, utf8};
 
 /// A named client.
 #[derive(Debug)]
@@ -33,31 +26,8 @@ pub(super) struct LabClient {
     pub(super) pending: Option<(String, JoinHandle<FinishedRequest>)>,
     settings: RequestSettings,
     token: Option<SessionToken>,
-    /// The causal context of the latest read or write of each key.
-    contexts: BTreeMap<String, Context>,
-}
-
-/// One request with the client state that it may change.
-#[derive(Debug)]
-pub(super) struct KeyRequest {
-    client: Client,
-    level: Consistency,
-    session: Option<Session>,
-    context: Option<Context>,
-    kind: BucketKind,
-    /// The key as the script wrote it, with its bucket.
-    name: String,
-    key: Bytes,
-}
-
-type FinishedRequest = (KeyRequest, Result<Reply, Failure>);
-
-impl LabClient {
-    fn finish(&mut self, (request, result): FinishedRequest) -> Result<Reply, Failure> {
-        self.token = request.session.map(|session| session.token());
-        self.contexts.extend(request.context.map(|context| (request.name, context)));
-        result
-    }
+    /// The causal context of the latest read or write of each key, with the number of that request.
+    contexts: BTreeMap<String, (u64, Context)>,
 }
 
 impl Simulation {
@@ -93,7 +63,11 @@ impl Simulation {
             }
             ClientCommand::Request { key, operation, settings, in_background } => {
                 let description = describe_request(&key, &operation);
-                let request = self.prepare(&name, key, &operation, settings)?.send(operation);
+                let mut request = self.prepare(&name, key, &operation, settings)?;
+                if !matches!(operation, KeyOperation::List) {
+                    self.history.begin(&mut request.record);
+                }
+                let request = request.send(operation, self.traffic.clone());
                 if in_background {
                     self.client_mut(&name).pending = Some((description, tokio::spawn(request)));
                     self.last_result = None;
@@ -101,9 +75,8 @@ impl Simulation {
                     yield_now().await;
                 } else {
                     let finished = request.await;
-                    let result = self.client_mut(&name).finish(finished);
                     self.observe().await;
-                    self.report("", result);
+                    self.finish_requests(vec![(String::new(), finished)]);
                 }
             }
         }
@@ -126,6 +99,13 @@ impl Simulation {
             let failure =
                 FailureCode::Invalid.because(format!("client {name} is still waiting for `{description}`"));
             return Err(failure.with_hint("use `wait`, or another client"));
+        }
+        if let KeyOperation::Put { value, .. } = operation
+            && !self.goals.is_empty()
+            && self.history.has_put(&key, value)
+        {
+            let failure = FailureCode::Invalid.because("in a challenge, each put to a key needs a new value");
+            return Err(failure.with_hint("use another value, so that each get shows which put it has read"));
         }
         let Some(node) = state.links.iter().find(|node| self.cluster.node(node).is_some()) else {
             let failure =
@@ -162,14 +142,19 @@ impl Simulation {
             Some(token) => Some(client.resume(token.clone())),
             None => state.guarantees.map(|guarantees| client.session(guarantees)),
         };
+        let kind = bucket.map_or(self.spec.kind, |bucket| bucket.kind);
+        let mut record = new_record(name, node, level, &key, operation, kind);
+        record.model = record.model.filter(|_| bucket.is_none_or(|bucket| bucket.ttl.is_none()));
+        record.operation.sent = self.traffic.lock().log.next_timestamp_ns();
+        record.operation.intended = record.operation.sent;
         Ok(KeyRequest {
             client,
             level,
             session,
             context: state.contexts.get(&key).cloned(),
-            kind: bucket.map_or(self.spec.kind, |bucket| bucket.kind),
+            kind,
             key: bare_key.to_owned().into(),
-            name: key,
+            record,
         })
     }
 
@@ -188,11 +173,36 @@ impl Simulation {
             {
                 let prefix = format!("[{name} {description}] ");
                 client.pending = None;
-                results.push((prefix, client.finish(finished.expect("a request does not panic"))));
+                results.push((prefix, finished.expect("a request does not panic")));
             }
         }
-        for (prefix, result) in results {
+        self.finish_requests(results);
+    }
+
+    /// Records the results of requests, and prints each after its prefix. All requests are recorded first, because
+    /// a read may have missed one of the others.
+    fn finish_requests(&mut self, requests: Vec<(String, FinishedRequest)>) {
+        for (_, (request, result)) in &requests {
+            let client = self.client_mut(&request.record.client);
+            client.token = request.session.as_ref().map(|session| session.token());
+            client
+                .contexts
+                .extend(request.context.clone().map(|it| (request.record.operation.key.clone(), it)));
+            if request.is_recorded() {
+                let mut record = request.record.clone();
+                record.result = result.as_ref().map_or_else(
+                    |failure| format!("error ({})", failure.code.name()),
+                    |_| self.describe(result),
+                );
+                record.unreachable = self.unreachable_nodes(&record.operation);
+                self.history.finish(record);
+            }
+        }
+        for (prefix, (KeyRequest { record, kind, .. }, result)) in requests {
             self.report(&prefix, result);
+            if record.operation.is_answered_read() {
+                self.report_staleness(&record, kind);
+            }
         }
     }
 }
@@ -204,165 +214,5 @@ fn level_among(level: Consistency, members: usize) -> Consistency {
     match (level, needed) {
         (Consistency::Quorum | Consistency::All, Some(needed)) => Consistency::Count(needed),
         _ => level,
-    }
-}
-
-fn describe_request(key: &str, operation: &KeyOperation) -> String {
-    let key = quote(key);
-    match operation {
-        KeyOperation::Get => format!("get {key}"),
-        KeyOperation::Put { value, .. } => format!("put {key} {}", quote(value)),
-        KeyOperation::Delete => format!("delete {key}"),
-        KeyOperation::Cas { expected, value } => {
-            format!("cas {key} {} {}", quote(expected.as_deref().unwrap_or("-")), quote(value))
-        }
-        KeyOperation::Typed(operation) => typed_request(&key, operation),
-        KeyOperation::List => format!("list {key}"),
-    }
-}
-
-impl KeyRequest {
-    async fn send(mut self, operation: KeyOperation) -> FinishedRequest {
-        let result = match (operation, self.kind.has_registers()) {
-            (KeyOperation::Get, false) => self.get().await,
-            (KeyOperation::Get, true) => self.read_register().await,
-            (KeyOperation::Put { value, is_blind, ttl }, false) => {
-                self.write(Some(value), self.context.clone().filter(|_| !is_blind), ttl).await
-            }
-            (KeyOperation::Put { value, ttl, .. }, true) => {
-                self.change_register(Some(value), None, ttl).await
-            }
-            (KeyOperation::Delete, false) => self.write(None, self.context.clone(), None).await,
-            (KeyOperation::Delete, true) => self.change_register(None, None, None).await,
-            (KeyOperation::Cas { .. }, false) => Err(FailureCode::Invalid
-                .because(format!("`cas` needs a register, but the bucket's kind is {}", self.kind))
-                .with_hint("create the cluster or a bucket with `kind=register`")),
-            (KeyOperation::Cas { expected, value }, true) => {
-                let expectation = expected.map_or(Expectation::Absent, |old| Expectation::Value(old.into()));
-                self.change_register(Some(value), Some(expectation), None).await
-            }
-            (KeyOperation::Typed(operation), _) => self.apply(operation).await,
-            (KeyOperation::List, _) => self.list().await,
-        };
-        (self, result)
-    }
-
-    async fn get(&mut self) -> Result<Reply, Failure> {
-        let get = match &mut self.session {
-            Some(session) => session.get(self.key.clone()),
-            None => self.client.get(self.key.clone()),
-        };
-        let found = get.trace(GET_TRACE).await?;
-        self.context = self.kind.has_siblings().then_some(found.context);
-        let mut values = Vec::from_iter(found.siblings.iter().map(|sibling| utf8(&sibling.value)));
-        values.extend(found.collection.as_ref().map(typed_value));
-        values.sort();
-        let covered =
-            if self.level.needed(u8::MAX) == Some(1) { ", but only for writes at w=all" } else { "" };
-        let staleness =
-            found.staleness_bound.map(|bound| format!("at most {} ms stale{covered}", bound.as_millis()));
-        Ok(Reply::Values { key: self.name.clone(), values, staleness })
-    }
-
-    /// Puts `value`, or deletes the key if there is no value.
-    async fn write(
-        &mut self,
-        value: Option<String>,
-        context: Option<Context>,
-        ttl: Option<Duration>,
-    ) -> Result<Reply, Failure> {
-        if value.is_none() && context.is_none() && self.kind.has_siblings() {
-            let message =
-                format!("the client has seen no version of {} that it could delete", quote(&self.name));
-            return Err(FailureCode::Invalid.because(message).with_hint("get the key first"));
-        }
-        let key = self.key.clone();
-        let mut put = match (&mut self.session, value) {
-            (Some(session), Some(value)) => session.put(key, value),
-            (Some(session), None) => session.delete(key, None),
-            (None, Some(value)) => self.client.put(key, value),
-            (None, None) => self.client.delete(key, None),
-        };
-        if let Some(context) = context {
-            put = put.context(context);
-        }
-        if let Some(ttl) = ttl {
-            put = put.ttl(ttl);
-        }
-        let written = put.trace(PUT_TRACE).await?;
-        self.context = self.kind.has_siblings().then_some(written.context);
-        Ok(Reply::Done("ok".to_owned()))
-    }
-
-    async fn apply(&mut self, operation: TypedOp) -> Result<Reply, Failure> {
-        if !self.kind.is_typed() {
-            return Err(FailureCode::Invalid
-                .because(format!("this command needs a typed bucket, but the bucket's kind is {}", self.kind))
-                .with_hint("create the cluster or a bucket with `kind=typed`"));
-        }
-        let request = match &mut self.session {
-            Some(session) => session.apply(self.key.clone(), [operation.clone()]),
-            None => self.client.apply(self.key.clone(), [operation.clone()]),
-        };
-        Ok(match (operation, request.trace(PUT_TRACE).await?.integer()?) {
-            (TypedOp::Increment { field, .. }, value) => Reply::Values {
-                key: field
-                    .map_or_else(|| self.name.clone(), |field| format!("{}.{}", self.name, utf8(&field))),
-                values: vec![value.to_string()],
-                staleness: None,
-            },
-            (TypedOp::RemoveMembers(_) | TypedOp::RemoveFields(_) | TypedOp::Expire(..), 0) => {
-                Reply::Done("ok, but the coordinator found nothing to change".to_owned())
-            }
-            _ => Reply::Done("ok".to_owned()),
-        })
-    }
-
-    async fn read_register(&mut self) -> Result<Reply, Failure> {
-        let found = match &mut self.session {
-            Some(session) => session.read(self.key.clone()).await?,
-            None => self.client.read(self.key.clone()).await?,
-        };
-        Ok(Reply::Values {
-            key: self.name.clone(),
-            values: Vec::from_iter(found.map(|it| utf8(&it.value))),
-            staleness: None,
-        })
-    }
-
-    async fn change_register(
-        &mut self,
-        value: Option<String>,
-        expectation: Option<Expectation>,
-        ttl: Option<Duration>,
-    ) -> Result<Reply, Failure> {
-        let key = self.key.clone();
-        let mut change = match (&mut self.session, value) {
-            (Some(session), Some(value)) => session.write(key, value),
-            (Some(session), None) => session.delete_register(key),
-            (None, Some(value)) => self.client.write(key, value),
-            (None, None) => self.client.delete_register(key),
-        };
-        if let Some(expectation) = expectation {
-            change = change.expecting(expectation);
-        }
-        let change = change.expiry(ttl.map_or(Expiry::Never, Expiry::After));
-        change.await.map_err(|error| Failure::of_register(&self.name, error))?;
-        Ok(Reply::Done("ok".to_owned()))
-    }
-
-    async fn list(&self) -> Result<Reply, Failure> {
-        let bucket_prefix = &self.name[..self.name.len() - self.key.len()];
-        let mut keys = Vec::new();
-        let mut next = Some(Bytes::new());
-        while let Some(after) = next {
-            let page = self.client.list(self.key.clone()).after(after).await?;
-            if let Some(reason) = page.incomplete {
-                return Err(FailureCode::Incomplete.because(reason));
-            }
-            keys.extend(page.keys.iter().map(|key| quote(&format!("{bucket_prefix}{}", utf8(key)))));
-            next = page.next;
-        }
-        Ok(Reply::Done(or_else(join(keys, "\n"), "no keys")))
     }
 }

@@ -1,4 +1,4 @@
-//! Evaluates the conditions of `expect`.
+//! Evaluates the conditions of `expect`, and the goals of a challenge.
 
 use std::collections::BTreeSet;
 
@@ -19,6 +19,16 @@ impl Simulation {
             .evaluate(assertion)
             .unwrap_or_else(|failure| (false, format!("{}{}", failure.message, failure.hint_line())));
         (!holds).then_some(found)
+    }
+
+    pub(super) fn judge(&mut self) {
+        let findings = Vec::from_iter(self.goals.iter().map(|&goal| (goal, self.history.evaluate(goal))));
+        self.output.is_solved = findings.iter().all(|(_, (holds, _))| *holds);
+        self.output.print(if self.output.is_solved { "solved" } else { "not solved" });
+        for (goal, (holds, found)) in findings {
+            let verdict = if holds { "met" } else { "not met" };
+            self.output.print(&format!("goal `{goal}` is {verdict}\n{}", textwrap::indent(&found, "  ")));
+        }
     }
 
     fn evaluate(&self, assertion: &Assertion) -> Result<Finding, Failure> {
@@ -52,6 +62,7 @@ impl Simulation {
                 Some(found) => (found.state == *state, format!("{node} considers {peer} {}", found.state)),
                 None => (false, format!("{node} does not know {peer}")),
             },
+            Assertion::History(condition) => self.history.evaluate(*condition),
             Assertion::Output(text) => {
                 (self.last_text.contains(text), or_else(self.last_text.trim_end().to_owned(), "no output"))
             }

@@ -8,6 +8,7 @@ use chinwag_node::storage::ReplicaGroup;
 
 use super::network::LinkState;
 use super::settle::member;
+use super::single_messages::describe_scheduled;
 use super::stores::{StoredKeys, describe_versions};
 use super::{ProcessState, Simulation};
 use crate::diagram::Diagram;
@@ -31,6 +32,7 @@ impl Simulation {
             InspectCommand::Hints(nodes) => self.hints(&or_all(nodes))?,
             InspectCommand::Merkle(nodes) => self.merkle_trees(&or_all(nodes))?,
             InspectCommand::Status => self.status(),
+            InspectCommand::History => self.history.describe(),
             InspectCommand::Messages(filter) => {
                 Diagram::new(&self.traffic.lock().log, &filter, participants).list()
             }
@@ -73,7 +75,10 @@ impl Simulation {
                 None => row([&self.label(name), "no record"]),
             });
         }
-        Ok(table(rows))
+        let groups = self.agreeing_replicas()?.remove(key).unwrap_or_default();
+        let difference = join(groups.iter().map(|nodes| nodes.join(" ")), " | ");
+        Ok(table(rows)
+            + &if groups.is_empty() { String::new() } else { format!("\nthe replicas differ: {difference}") })
     }
 
     fn locate(&self, key: &str) -> Result<String, Failure> {
@@ -210,6 +215,9 @@ impl Simulation {
             } else if from < to {
                 rows.push(vec![format!("link {from} {to}"), describe_link(link)]);
             }
+        }
+        for (selector, action) in self.traffic.lock().transit.scheduled() {
+            rows.push(vec!["message".to_owned(), describe_scheduled(selector, *action)]);
         }
         table(rows)
     }

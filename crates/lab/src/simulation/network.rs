@@ -76,7 +76,7 @@ impl Network {
         }
     }
 
-    pub(super) fn change(&mut self, command: NetworkCommand) {
+    fn change(&mut self, command: NetworkCommand) {
         match command {
             NetworkCommand::Links(directions, change) => {
                 for direction in directions {
@@ -105,6 +105,18 @@ impl Simulation {
             .links
             .iter()
             .filter(|((from, to), _)| ![self.state(from), self.state(to)].contains(&ProcessState::Gone))
+    }
+
+    pub(super) fn change_network(&mut self, command: NetworkCommand) {
+        match &command {
+            NetworkCommand::AllLinks(LinkChange::Hold(false)) => self.traffic.lock().release(|_| true),
+            NetworkCommand::Links(links, LinkChange::Hold(false)) => {
+                self.traffic.lock().release(|link| links.contains(link))
+            }
+            _ => {}
+        }
+        self.network.change(command);
+        self.apply_network();
     }
 
     /// Makes the simulated network follow the links' states.

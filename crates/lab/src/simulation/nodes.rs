@@ -253,6 +253,7 @@ impl Simulation {
         let storage_id = self.configuration().ok().and_then(|newest| newest.members().get(&id)?.storage_id);
         self.lost_disks.extend(storage_id.map(|storage_id| (id, storage_id)));
         self.kill(name).await?;
+        self.erasures_ns.insert(name.to_owned(), self.traffic.lock().log.next_timestamp_ns());
         self.node_mut(name).lifecycle = Lifecycle::Stopped(StoreContents::default());
         Ok(self.cluster.wipe(name)?)
     }

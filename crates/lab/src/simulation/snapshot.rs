@@ -28,7 +28,9 @@ pub struct LabSnapshot {
     pub links: Vec<LinkSnapshot>,
     /// The clients, in the order of their names.
     pub clients: Vec<ClientSnapshot>,
-    /// The messages that are neither delivered nor lost.
+    /// The keys whose replicas differ, each with its replicas in groups that have the same values.
+    pub differences: BTreeMap<String, Vec<Vec<String>>>,
+    /// The messages that are not delivered, lost or dropped.
     pub in_flight: Vec<LabMessage>,
 }
 
@@ -101,6 +103,7 @@ impl Simulation {
         });
         let ring = self.ring().unwrap_or_default();
         let nodes = self.nodes.iter().map(|(name, node)| self.node_snapshot(name, node)).collect();
+        let differences = self.agreeing_replicas().expect("a store in memory can always be read");
         let log = &self.traffic.lock().log;
         LabSnapshot {
             time_ms: log.now_ms(),
@@ -110,6 +113,7 @@ impl Simulation {
             nodes,
             links: links.collect(),
             clients: clients.collect(),
+            differences,
             in_flight: log.pending().cloned().collect(),
         }
     }

@@ -54,10 +54,10 @@ pub struct VersionSnapshot {
 
 impl KeySnapshot {
     /// Returns the values, and the deletes that conflict with them.
-    fn visible_versions(&self) -> Vec<&VersionSnapshot> {
+    fn visible_versions(&self) -> Vec<VersionSnapshot> {
         let is_visible =
             |it: &&VersionSnapshot| it.value.is_some() || self.conflicting_deletes.contains(&it.version);
-        self.versions.iter().filter(is_visible).collect()
+        self.versions.iter().filter(is_visible).cloned().collect()
     }
 
     pub(super) fn values(&self) -> Vec<String> {
@@ -78,6 +78,9 @@ pub(super) fn describe_versions<'a>(versions: impl IntoIterator<Item = &'a Versi
 
 /// Stored keys, by their names in a script.
 pub(super) type StoredKeys = BTreeMap<String, KeySnapshot>;
+
+/// The replicas of one key, each with its versions.
+type ReplicaVersions = Vec<(String, Vec<VersionSnapshot>)>;
 
 /// Everything that one node stores.
 #[derive(Debug, Clone, Default)]
@@ -197,41 +200,65 @@ impl Simulation {
         }
     }
 
-    /// Returns true if the node `name` is running, and its own configuration makes it a replica of `group`.
+    /// Returns true if the node `name` is a replica of `group`: in its own configuration if it is running, and
+    /// otherwise in the newest configuration.
     pub(super) fn replicates(&self, name: &str, group: ReplicaGroup) -> bool {
         let id = self.nodes[name].config.name.id();
-        self.cluster.node(name).is_some_and(|node| {
+        self.running_node(name).or_else(|_| self.best_informed_node()).is_ok_and(|node| {
             node.configuration()
                 .placements()
                 .any(|(placed, placement)| placed == group && placement.contains(id))
         })
     }
 
-    /// Describes the first selected key whose replicas among `nodes` have different values. A tombstone equals
-    /// an absent key, because replicas purge tombstones at different times. It counts if it conflicts with a value.
+    /// Describes the first selected key whose replicas among `nodes` have different values.
     pub(super) fn difference(
         &self,
         nodes: &BTreeSet<&String>,
         is_selected: impl Fn(&KeySnapshot) -> bool,
     ) -> Result<Option<String>, Failure> {
+        Ok(self.differing_keys(nodes, is_selected)?.pop_first().map(|(key, replicas)| {
+            let each =
+                replicas.iter().map(|(name, versions)| format!("{name} has {}", describe_versions(versions)));
+            format!("the replicas of {} differ: {}", quote(&key), join(each, ", "))
+        }))
+    }
+
+    /// For each key whose replicas differ, returns the replicas in groups that have the same values.
+    pub(super) fn agreeing_replicas(&self) -> Result<BTreeMap<String, Vec<Vec<String>>>, Failure> {
+        let group = |replicas: ReplicaVersions| {
+            let mut by_versions: BTreeMap<_, Vec<String>> = BTreeMap::new();
+            for (name, versions) in replicas {
+                by_versions.entry(versions).or_default().push(name);
+            }
+            Vec::from_iter(BTreeSet::from_iter(by_versions.into_values()))
+        };
+        let keys = self.differing_keys(&self.present_nodes().collect(), |_| true)?;
+        Ok(keys.into_iter().map(|(key, replicas)| (key, group(replicas))).collect())
+    }
+
+    /// Returns the selected keys whose replicas among `nodes` have different values. A tombstone equals an absent
+    /// key, because replicas purge tombstones at different times. It counts if it conflicts with a value.
+    fn differing_keys(
+        &self,
+        nodes: &BTreeSet<&String>,
+        is_selected: impl Fn(&KeySnapshot) -> bool,
+    ) -> Result<BTreeMap<String, ReplicaVersions>, Failure> {
         let mut stores = BTreeMap::new();
         for name in nodes {
-            stores.insert(name, self.contents(name)?.keys);
+            stores.insert(*name, self.contents(name)?.keys);
         }
         let selected = stores.values().flat_map(StoredKeys::values).filter(|key| is_selected(key));
+        let mut differing = BTreeMap::new();
         for (key, group) in BTreeMap::from_iter(selected.map(|it| (&it.key, it.group))) {
-            let replicas =
-                stores.iter().filter(|(name, _)| self.replicates(name, group)).map(|(name, keys)| {
-                    (name, keys.get(key).map(KeySnapshot::visible_versions).unwrap_or_default())
-                });
-            let replicas = Vec::from_iter(replicas);
+            let replicas = stores.iter().filter(|(name, _)| self.replicates(name, group));
+            let replicas = Vec::from_iter(replicas.map(|(&name, keys)| {
+                (name.clone(), keys.get(key).map(KeySnapshot::visible_versions).unwrap_or_default())
+            }));
             if replicas.iter().any(|(_, versions)| *versions != replicas[0].1) {
-                let each = replicas
-                    .into_iter()
-                    .map(|(name, versions)| format!("{name} has {}", describe_versions(versions)));
-                return Ok(Some(format!("the replicas of {} differ: {}", quote(key), join(each, ", "))));
+                differing.insert(key.clone(), replicas);
             }
         }
-        Ok(None)
+        Ok(differing)
     }
 }

@@ -5,17 +5,20 @@ use serde_json::{Value, json};
 
 use super::guide::LabGuide;
 use super::recording::{LabRecording, RecordingError};
+use crate::challenge::{BuiltInChallenge, CHALLENGES};
 use crate::lesson::{LESSONS, Lesson};
 
 #[derive(Debug, Deserialize)]
 #[serde(tag = "type", rename_all = "kebab-case")]
 pub(super) enum PageRequest {
-    /// Returns the lessons and the whole recording.
+    /// Returns the lessons, the challenges and the whole recording.
     Load,
     /// Returns the candidates for the last word of `line`.
     Complete { line: String },
     /// Returns the recording as an HTML file.
     Replay,
+    /// Records the user's prediction after `after` commands, provided that the page shows the current revision.
+    Predict { revision: u64, after: usize, prediction: String },
     /// Changes the recording, provided that the page shows its current revision.
     Change { revision: u64, change: RecordingChange },
 }
@@ -27,6 +30,7 @@ pub(super) enum RecordingChange {
     Advance,
     Undo,
     Lesson(String),
+    Challenge(String),
     Sandbox,
 }
 
@@ -36,6 +40,8 @@ enum ChangeError {
     Recording(#[from] RecordingError),
     #[error("there is no lesson `{0}`")]
     UnknownLesson(String),
+    #[error("there is no challenge `{0}`")]
+    UnknownChallenge(String),
     #[error("the command was not run, because the lab has changed in another tab or has restarted")]
     OutdatedPage,
 }
@@ -45,6 +51,7 @@ impl ChangeError {
         match self {
             Self::Recording(error) => error.hint(),
             Self::UnknownLesson(_) => Some("choose one from the Lessons menu"),
+            Self::UnknownChallenge(_) => Some("choose one from the Challenges menu"),
             Self::OutdatedPage => Some("this page now shows the current state; try again"),
         }
     }
@@ -66,6 +73,7 @@ impl PageBackend {
         match request {
             PageRequest::Load => json!({
                 "lessons": Vec::from_iter(LESSONS.iter().map(Lesson::title)),
+                "challenges": Vec::from_iter(CHALLENGES.iter().map(BuiltInChallenge::title)),
                 "revision": self.revision,
                 "update": self.recording.update_after(0),
             }),
@@ -74,6 +82,12 @@ impl PageBackend {
                 json!({ "before": line[..offset], "candidates": candidates })
             }
             PageRequest::Replay => json!({ "html": self.recording.to_html() }),
+            PageRequest::Predict { revision, after, prediction } => {
+                if revision == self.revision {
+                    self.recording.predict(after, prediction);
+                }
+                Value::Null
+            }
             PageRequest::Change { revision, change } => {
                 let result = self.apply(revision, change);
                 let kept_frames = match result {
@@ -105,6 +119,12 @@ impl PageBackend {
             RecordingChange::Lesson(name) => {
                 let lesson = Lesson::find(&name).ok_or(ChangeError::UnknownLesson(name))?;
                 self.recording = LabRecording::start(LabGuide::from_lesson(lesson))?;
+                0
+            }
+            RecordingChange::Challenge(name) => {
+                let built_in = BuiltInChallenge::find(&name).ok_or(ChangeError::UnknownChallenge(name))?;
+                let guide = LabGuide::from_script(built_in.challenge().script(), built_in.name);
+                self.recording = LabRecording::start(guide)?;
                 0
             }
             RecordingChange::Sandbox => {

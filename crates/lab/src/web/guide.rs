@@ -15,6 +15,8 @@ pub struct LabGuide {
     /// The prose and questions before the first command.
     introduction: Vec<LessonStep>,
     pub(super) steps: Vec<GuideStep>,
+    /// The number of leading steps that are the set-up of a challenge, which the user cannot undo.
+    pub(super) setup_steps: usize,
 }
 
 #[derive(Debug, Clone, Serialize)]
@@ -41,6 +43,19 @@ impl LabGuide {
         Self::new(title, LessonStep::parse(body.iter().copied()))
     }
 
+    /// Returns the title, unless the guide is empty.
+    pub fn title(&self) -> Option<&str> {
+        self.title.as_deref()
+    }
+
+    /// Returns the prose, the questions and the commands, in order.
+    pub fn parts(&self) -> Vec<LessonStep> {
+        let steps = self.steps.iter().flat_map(|step| {
+            [LessonStep::Command(step.command.clone())].into_iter().chain(step.notes.clone())
+        });
+        self.introduction.iter().cloned().chain(steps).collect()
+    }
+
     fn new(title: &str, parts: Vec<LessonStep>) -> Self {
         let mut guide = Self { title: Some(title.to_owned()), ..Self::default() };
         for part in parts {
@@ -52,6 +67,9 @@ impl LabGuide {
                 (note, None) => guide.introduction.push(note),
             }
         }
+        let allow =
+            guide.steps.iter().position(|step| step.command.split_whitespace().next() == Some("allow"));
+        guide.setup_steps = allow.map_or(0, |index| index + 1);
         guide
     }
 }

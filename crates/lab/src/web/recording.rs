@@ -45,6 +45,8 @@ struct Frame {
     /// The topics of which `output` has only the first messages.
     truncated_topics: Vec<MessageTopic>,
     snapshot: Option<LabSnapshot>,
+    /// What the user has predicted about the following commands.
+    prediction: Option<String>,
     #[serde(skip)]
     json_bytes: usize,
 }
@@ -99,13 +101,15 @@ impl LabRecording {
         Ok(recording)
     }
 
-    /// Starts a recording, and executes the first command of `guide`.
+    /// Starts a recording, and executes the first command of `guide`, or the whole set-up of a challenge.
     ///
     /// # Errors
     /// Returns [`RecordingError::Syntax`] if the cluster cannot start.
     pub fn start(guide: LabGuide) -> Result<Self, RecordingError> {
         let mut recording = Self { guide, ..Self::default() };
-        recording.advance_guide()?;
+        for _ in 0..recording.guide.setup_steps.max(1) {
+            recording.advance_guide()?;
+        }
         Ok(recording)
     }
 
@@ -136,22 +140,29 @@ impl LabRecording {
         Ok(unchanged)
     }
 
-    /// Executes a command of the user in place of all but the first `count` commands. `cluster` starts a new
-    /// recording. Returns the number of unchanged frames.
+    /// Executes a command of the user in place of all but the first `count` commands. The set-up of a
+    /// challenge is kept. `cluster` starts a new recording. Returns the number of unchanged frames.
     pub(super) fn execute(&mut self, count: usize, command: &str) -> Result<usize, RecordingError> {
         if command.split_whitespace().next() != Some("cluster") {
-            return self.record(count, command);
+            return self.record(count.max(self.guide.setup_steps), command);
         }
         self.record(0, command)?;
         self.guide = LabGuide::default();
         Ok(0)
     }
 
-    /// Discards the last command. Returns the number of remaining frames.
+    /// Discards the last command, unless it belongs to the set-up of a challenge. Returns the number of remaining frames.
     pub(super) fn undo(&mut self) -> Result<usize, RecordingError> {
-        let count = self.frames.len().saturating_sub(1);
+        let count = self.frames.len().saturating_sub(1).max(self.guide.setup_steps);
         self.truncate(count, self.lab_after(count)?);
         Ok(count)
+    }
+
+    /// Records what the user predicts after the first `count` commands.
+    pub(super) fn predict(&mut self, count: usize, prediction: String) {
+        if let Some(frame) = count.checked_sub(1).and_then(|index| self.frames.get_mut(index)) {
+            frame.prediction = Some(prediction);
+        }
     }
 
     pub(super) const fn frame_count(&self) -> usize {
@@ -218,7 +229,7 @@ impl Frame {
         output.messages.shrink_to_fit();
         let is_truncated = |topic: &MessageTopic| counts[*topic as usize] > MESSAGES_PER_TOPIC_MAX;
         let truncated_topics = MessageTopic::ALL.into_iter().filter(is_truncated).collect();
-        let frame = Self { command, output, truncated_topics, snapshot, json_bytes: 0 };
+        let frame = Self { command, output, truncated_topics, snapshot, prediction: None, json_bytes: 0 };
         Self { json_bytes: page::to_json(&frame).len(), ..frame }
     }
 }

@@ -2,6 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "test helpers fail by panicking")]
 
+mod challenges;
+mod history;
 mod web;
 
 use std::path::Path;
@@ -53,7 +55,7 @@ fn every_example_runs_without_an_error() {
     let page = reference_page();
     let (introduction, commands) = page.split_once("\n### ").unwrap();
     for section in commands.split("\n### ") {
-        if ["lesson", "save", "quit"].contains(&section.lines().next().unwrap()) {
+        if ["lesson", "challenge", "save", "quit"].contains(&section.lines().next().unwrap()) {
             continue;
         }
         let mut lab = Lab::new();
@@ -79,6 +81,22 @@ fn generated_pages_are_current() {
         assert!(is_current, "docs/{name} is out of date; run `UPDATE_DOCS=1 cargo test -p chinwag-lab`");
         assert!(summary.contains(&name), "docs/SUMMARY.md does not list {name}");
     }
+}
+
+#[test]
+fn transcripts_of_the_guide_are_current() {
+    let guide = std::fs::read_to_string(Path::new(CRATE).join("../../docs/how-to/lab.md")).unwrap();
+    let transcripts = guide.split("```").filter_map(|block| block.strip_prefix("text\n"));
+    let shown = String::from_iter(transcripts.filter(|block| block.starts_with("lab> ")));
+    let mut lab = Lab::new();
+    let mut printed = String::new();
+    for line in shown.lines().filter_map(|line| line.strip_prefix("lab> ")) {
+        let output = lab.execute(line).unwrap();
+        assert_eq!(output.unmet_expectation, None, "{line}");
+        printed += &format!("lab> {line}\n{}", output.text);
+    }
+    assert!(shown.contains("expect not linearizable"));
+    assert_eq!(printed, shown);
 }
 
 /// The outputs include every message with its times, so any difference between the runs shows at once.
@@ -110,6 +128,9 @@ fn every_condition_can_fail() {
         ("hints a 1", "0 hints"),
         ("tombstones a 1", "0 tombstones"),
         ("member a b down", "a considers b alive"),
+        ("stale", "no read was stale"),
+        ("not linearizable", "the history is linearizable"),
+        ("not monotonic-writes", "monotonic-writes holds"),
     ] {
         assert_eq!(
             lab.execute(&format!("expect {condition}")).unwrap().unmet_expectation.as_deref(),

@@ -57,6 +57,7 @@ fn comments_of_a_script_become_title_prose_and_questions() {
     let expected = json!({
         "title": "Title",
         "lesson": null,
+        "setup_steps": 0,
         "introduction": [{ "kind": "prose", "text": "One paragraph." }],
         "steps": [
             { "command": "cluster a", "notes": [{ "kind": "predict", "text": "Why?" }] },
@@ -112,4 +113,12 @@ fn outdated_tab_changes_nothing_and_receives_all_frames() {
     assert_eq!(first["update"]["kept_frames"], 1);
     assert!(second["error"]["message"].as_str().unwrap().contains("another tab"));
     assert_eq!(second["update"]["frames"][1]["command"], "time");
+}
+
+#[test]
+fn setup_of_a_challenge_cannot_be_undone_or_replaced() {
+    let mut tab = Tab::open("cluster a\nclient x at a\ngoal stale\nallow get");
+    tab.change(json!("undo"));
+    assert!(tab.execute(1, "kill a")["error"]["message"].as_str().unwrap().contains("does not allow"));
+    assert_eq!(tab.execute(1, "x get k")["update"]["kept_frames"], 4);
 }

@@ -2,6 +2,7 @@
 
 class LivePlayer extends Player {
   lessons = [];
+  challenges = [];
   revision = 0;
   /** The latest task. Tasks run one at a time, in the order of the clicks. */
   lastTask = Promise.resolve();
@@ -41,6 +42,7 @@ class LivePlayer extends Player {
   async load() {
     const response = await this.request({ type: "load" });
     this.lessons = response.lessons;
+    this.challenges = response.challenges;
     this.receive(response);
   }
 
@@ -66,7 +68,11 @@ class LivePlayer extends Player {
   }
 
   undo() {
-    this.enqueue(() => this.frames.length > 1 && this.sendChange("undo"));
+    this.enqueue(() => this.canUndo && this.sendChange("undo"));
+  }
+
+  get canUndo() {
+    return this.frames.length > Math.max(1, this.guide.setup_steps);
   }
 
   get isAtEnd() {
@@ -77,8 +83,21 @@ class LivePlayer extends Player {
     return super.nextCommand ?? this.guide.steps[this.guidedFrames]?.command;
   }
 
-  forward() {
-    if (!this.isAtEnd) super.forward();
+  predict(prediction) {
+    super.predict(prediction);
+    const after = this.position;
+    this.enqueue(() => this.request({ type: "predict", revision: this.revision, after, prediction }));
+  }
+
+  messageButton(message) {
+    const items = messageItems(this.frame.snapshot, message);
+    const onclick = (event) => openMenu(event.target, items, (command) => this.execute(command));
+    const label = `Change message ${message.number}`;
+    return items && html("button", { onclick, "aria-label": label, title: label, "aria-haspopup": "menu" }, "⋯");
+  }
+
+  showNext() {
+    if (!this.isAtEnd) super.showNext();
     else if (this.nextCommand !== undefined) this.change("advance");
   }
 
@@ -91,7 +110,8 @@ class LivePlayer extends Player {
     const chosen = select.value;
     fill(select, this.frame.snapshot.clients.map(({ name }) => new Option(name, name, false, name === chosen)));
     select.setCustomValidity(select.length > 0 ? "" : "There is no client yet. Click a node to add one.");
-    $("undo").ariaDisabled = this.frames.length <= 1;
+    $("undo").ariaDisabled = !this.canUndo;
+    $("judge").hidden = !this.guide.setup_steps;
     fill($("notice"), this.notice());
   }
 
@@ -136,6 +156,11 @@ function connectMenus(player) {
         label: `${index + 1}. ${title}`,
         action: () => player.openLesson(index + 1),
       })),
+    challenges: () =>
+      player.challenges.map((title, index) => ({
+        label: `${index + 1}. ${title}`,
+        action: () => player.change({ challenge: String(index + 1) }),
+      })),
     new: () => [
       { label: "Three nodes and two clients", action: () => player.change("sandbox") },
       item("Five nodes", "cluster a b c d e"),
@@ -146,6 +171,7 @@ function connectMenus(player) {
     export: () => [
       { label: "Script", detail: "session.lab", action: () => player.downloadScript() },
       { label: "Replay", detail: "session.html", action: () => player.downloadReplay() },
+      item("History", "history jsonl=history.jsonl"),
     ],
     more: () => clusterItems(player.frame.snapshot),
   };

@@ -69,6 +69,16 @@ function clientItems(snapshot, name) {
   ];
 }
 
+/** Returns the items for a data message between two nodes that has not arrived, and nothing for any other. */
+function messageItems(snapshot, { id, from, to, topic, text, state }) {
+  const matches = (other) => other.from === from && other.to === to && other.topic === "data" && other.text.includes(text);
+  const position = snapshot.in_flight.filter(matches).findIndex((other) => other.id === id) + 1;
+  if (topic !== "data" || position === 0 || !findLink(snapshot, from, to)) return null;
+  const words = text.replace(/["\\]/g, "").split(" ").map((word) => (/['#]/.test(word) ? `"${word}"` : word));
+  const selector = `${from} -> ${to} ${words.join(" ")}${position > 1 ? ` nth=${position}` : ""}`;
+  return [item("Deliver", `deliver ${selector}`), state !== "held" && item("Hold", `hold ${selector}`), item("Drop", `drop ${selector}`)];
+}
+
 /** The items for each kind of subject in the drawing. */
 const SUBJECT_ITEMS = { node: nodeItems, link: linkItems, client: clientItems };
 
@@ -92,6 +102,7 @@ function clusterItems(snapshot) {
     item("Finish all requests", "wait"),
     item("Release held messages", "release"),
     key && item("Show the preference list", `locate ${quote(key)}`),
+    item("Check the history", "history"),
     item("Show membership views", "members"),
     item("Compare Merkle trees", "merkle"),
     item("Begin a new diagram", "mark"),

@@ -10,7 +10,11 @@ function selectedTopics() {
 }
 
 function isPending(message) {
-  return message.state !== "delivered" && message.state !== "lost";
+  return !["delivered", "lost", "dropped"].includes(message.state);
+}
+
+function messageClass(message) {
+  return message.is_stale ? "stale" : message.state;
 }
 
 /** Returns the messages that changed during the frame's command or are still pending, numbered from 1. */
@@ -23,17 +27,18 @@ function visibleMessages(frame) {
     .map((message, index) => ({ ...message, number: index + 1 }));
 }
 
-function listMessages(frame, messages) {
+/** Lists `messages`. `control` may return a button for a message. */
+function listMessages(frame, messages, control) {
   const truncated = selectedTopics().filter((topic) => frame.truncated_topics.includes(topic));
   const status = ({ state, arrived_ms }) => (state === "delivered" ? seconds(arrived_ms) : state.replace("-", " "));
   const otherTopics = [...new Set(frame.output.messages.map((message) => message.topic))].sort().join(", ");
   const absence = otherTopics ? `Only other kinds were sent: ${otherTopics}.` : "No messages were sent.";
   fill($("messages"),
     messages.map((message) =>
-      html("li", { class: `message ${message.state}` },
+      html("li", { class: `message ${messageClass(message)}` },
         html("span", { class: "number" }, message.number),
         html("b", {}, `${message.from} → ${message.to}`),
-        html("span", {}, status(message)),
+        html("span", {}, message.is_stale && html("b", {}, "stale "), status(message), control(message)),
         html("code", {}, message.text))),
     messages.length === 0 && html("li", { class: "soft" }, absence),
     truncated.length > 0 && html("li", { class: "soft" }, `Later ${truncated.join(" and ")} messages are omitted.`));
@@ -71,7 +76,7 @@ function drawPackets(messages, positions, previous) {
     for (const message of previous ? onLane : queue) {
       const waitingShare = WAITING_SHARE * (1 - Math.max(0, queue.indexOf(message)) / Math.max(3, queue.length));
       const end = message.state === "delivered" ? 1 : waitingShare;
-      const packet = svg("g", { class: `packet ${message.state}`, transform: translate(at(end)) },
+      const packet = svg("g", { class: `packet ${messageClass(message)}`, transform: translate(at(end)) },
         svg("circle", { r: 11 }),
         svg("text", {}, message.number));
       $("packets").append(packet);

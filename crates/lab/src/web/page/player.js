@@ -1,7 +1,7 @@
 // The player, which shows one frame of a recording at a time, and the controls of a replay.
 
 const PLAY_INTERVAL_MS = ANIMATION_DURATION_MAX_MS + 200;
-const NO_CLUSTER = { time_ms: 0, ring: [], nodes: [], links: [], clients: [], in_flight: [] };
+const NO_CLUSTER = { time_ms: 0, ring: [], nodes: [], links: [], clients: [], differences: {}, in_flight: [] };
 const NO_FRAME = { output: { messages: [] }, truncated_topics: [], snapshot: NO_CLUSTER, notes: [] };
 
 /** Shows a finished recording. `LivePlayer` adds the connection to a running lab. */
@@ -57,19 +57,30 @@ class Player {
         notes: index < guided_frames ? guide.steps[index].notes : [],
       });
     }
-    const title = guide.lesson ? `Lesson ${guide.lesson}: ${guide.title}` : (guide.title ?? "Commands");
+    const prefix = guide.lesson ? `Lesson ${guide.lesson}: ` : guide.setup_steps > 0 ? "Challenge: " : "";
+    const title = prefix + (guide.title ?? "Commands");
     fill($("title"), title);
     document.title = guide.title ? `${title} · chinwag lab` : "chinwag lab";
   }
 
+  /** Keeps the prediction that the user has typed, and shows the next command. */
   forward() {
+    const prediction = $("prediction").value.trim();
+    if (prediction && this.isAsking) this.predict(prediction);
+    this.showNext();
+  }
+
+  predict(prediction) {
+    this.frames[this.position - 1] = { ...this.frame, prediction };
+  }
+
+  showNext() {
     if (this.position < this.frames.length) this.show(this.position + 1, { animate: true });
   }
 
   show(position, { animate = false } = {}) {
     const earlierPosition = this.position;
     this.position = Math.min(Math.max(position, 1), this.frames.length);
-    if (this.position === earlierPosition + 1) this.frame.prediction = $("prediction").value || this.frame.prediction;
     if (this.position !== earlierPosition) $("prediction").value = "";
 
     const focusedId = document.activeElement.id;
@@ -78,6 +89,9 @@ class Player {
     drawTranscript(this.frames.slice(0, this.position));
     if (focusedId) $(focusedId)?.focus({ preventScroll: true });
   }
+
+  /** Returns the control that changes a message. A replay has none. */
+  messageButton() {}
 
   drawCluster(animate) {
     const { snapshot } = this.frame;
@@ -88,7 +102,7 @@ class Player {
     fill($("settings"), snapshot === NO_CLUSTER ? "no cluster" : `N = ${snapshot.n ?? "all"}, ${snapshot.kind}`);
     drawNetwork(snapshot, positions);
     drawPackets(messages, positions, animate ? previous : undefined);
-    listMessages(this.frame, messages);
+    listMessages(this.frame, messages, (message) => this.messageButton(message));
     drawStores(snapshot, previous);
   }
 
@@ -105,8 +119,12 @@ class Player {
     fill($("upcoming"), this.nextCommand);
   }
 
+  /** Downloads the commands, with the questions and the predictions as comments. */
   downloadScript(name = "session.lab") {
-    download(name, this.frames.map((frame) => `${frame.command}\n`).join(""));
+    const prefixes = { predict: "#?", prediction: "#!" };
+    const comments = (notes) => notes.filter(({ kind }) => kind in prefixes).map((it) => `${prefixes[it.kind]} ${it.text}`);
+    const lines = this.frames.flatMap((it) => [...comments(it.introduction), it.command, ...comments(notesOf(it))]);
+    download(name, lines.map((line) => `${line}\n`).join(""));
   }
 }
 

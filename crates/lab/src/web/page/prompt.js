@@ -32,7 +32,7 @@ class CommandPrompt {
   async submit(text) {
     this.input.value = this.completedText = "";
     fill($("candidates"));
-    for (const line of text.split("\n").map((it) => it.trim()).filter((it) => /^[^#>]/.test(it))) {
+    for (const line of text.split("\n").map((it) => it.trim()).filter((it) => /^([^#>]|#! )/.test(it))) {
       this.historyIndex = this.history.push(line);
       if (!(await this.run(line))) {
         this.input.value ||= line;
@@ -44,12 +44,19 @@ class CommandPrompt {
   /** Runs a line, which may be one of the commands that exist only at a prompt. Returns whether it succeeded. */
   run(line) {
     const [name, argument] = line.split(/\s+/);
-    if (name === "lesson" && argument) return this.player.change({ lesson: argument });
-    if (name === "lesson") $("lessons").click();
+    const opensGuide = name === "lesson" || name === "challenge";
+    if (opensGuide && argument) return this.player.change({ [name]: argument });
+    if (opensGuide) $(`${name}s`).click();
+    else if (name === "#!") this.recordPrediction(line.slice(2).trim());
     else if (name === "save") this.player.downloadScript(argument);
     else if (name === "quit") fill($("notice"), "To stop the lab, press Ctrl-C in its terminal.");
     else return this.player.execute(line);
     return true;
+  }
+
+  recordPrediction(prediction) {
+    this.player.predict(prediction);
+    this.player.show(this.player.position);
   }
 
   handleKey(event) {

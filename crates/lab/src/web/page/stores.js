@@ -3,6 +3,8 @@
 const RING_OUTER_RADIUS = 86;
 const RING_THICKNESS = 42;
 const RING_KEYS_MAX = 4;
+/** The number of styles that tell the values of differing replicas apart. */
+const VARIANT_COUNT = 3;
 
 /** Draws a partition as a sector with one band for each primary. The first primary is outermost. */
 function drawPartition(snapshot, partition, hasKeys) {
@@ -40,17 +42,33 @@ function ringCard(snapshot) {
     count > 0 ? contents : html("p", { class: "soft" }, "No node is running."));
 }
 
-/** Shows a key. The key is highlighted if it differs from its entry in `before`. */
-function keyEntry(entry, before) {
-  const isChanged = JSON.stringify(entry) !== JSON.stringify(before?.find((old) => old.key === entry.key));
-  return html("div", { class: isChanged ? "entry changed" : "entry" },
+/**
+ * Shows a key. The key is highlighted if it differs from its entry in `before`. `groups` holds the key's replicas,
+ * grouped by their values, if those differ. `node` is the node whose store has the entry.
+ */
+function keyEntry(entry, before, groups = [], node) {
+  const old = before?.find((candidate) => candidate.key === entry.key);
+  const isChanged = entry.versions.length > 0 && JSON.stringify(entry) !== JSON.stringify(old);
+  const group = groups.findIndex((replicas) => replicas.includes(node));
+  const others = groups.filter((_, index) => index !== group).flat().sort();
+  const classes = ["entry", isChanged && "changed", group >= 0 && `differs variant-${group % VARIANT_COUNT}`];
+  return html("div", { class: classes.filter(Boolean).join(" ") },
     html("p", { class: "row" },
       html("b", { class: "grow" }, entry.key),
       entry.version_vector && html("code", { title: "Version vector" }, `[${entry.version_vector}]`)),
+    entry.versions.length === 0 && html("p", { class: "version" }, html("i", {}, "missing")),
     entry.versions.map(({ value, version }) =>
       html("p", { class: "row version" },
         value === null ? html("i", { class: "grow" }, "tombstone") : html("span", { class: "grow" }, value || '""'),
-        html("code", { title: "Version" }, version))));
+        html("code", { title: "Version" }, version))),
+    group >= 0 && html("p", { class: "difference" }, `differs from ${others.join(", ")}`));
+}
+
+/** Returns the node's keys, and an entry without versions for each key that only other replicas have. */
+function storeEntries(snapshot, node) {
+  const isMissing = ([key, groups]) => groups.flat().includes(node.name) && !node.store.some((it) => it.key === key);
+  const missing = Object.entries(snapshot.differences).filter(isMissing).map(([key]) => ({ key, versions: [] }));
+  return [...node.store, ...missing].sort((a, b) => (a.key < b.key ? -1 : 1));
 }
 
 function storeCard(snapshot, node, before) {
@@ -59,15 +77,17 @@ function storeCard(snapshot, node, before) {
     class: `card store ${colorClass(snapshot, node.name)} ${node.state}`,
     "aria-label": `Store of ${node.name}`,
   };
+  const entries = storeEntries(snapshot, node);
+  const differences = new Map(Object.entries(snapshot.differences));
   return html("article", attributes,
     html("h2", {}, `Node ${node.name} `, html("small", {}, nodeRemarks(node))),
     unreachable.length > 0 &&
       html("p", { class: "suspicion" }, `considers ${unreachable.map((member) => member.join(" ")).join(", ")}`),
-    node.store.length === 0 && html("p", { class: "soft" }, "The store is empty."),
-    node.store.map((entry) => keyEntry(entry, before?.store)),
-    Object.entries(node.hints).map(([target, entries]) => [
+    entries.length === 0 && html("p", { class: "soft" }, "The store is empty."),
+    entries.map((entry) => keyEntry(entry, before?.store, differences.get(entry.key), node.name)),
+    Object.entries(node.hints).map(([target, hints]) => [
       html("h3", {}, `Hints for ${target}`),
-      entries.map((entry) => keyEntry(entry, before?.hints[target])),
+      hints.map((entry) => keyEntry(entry, before?.hints[target])),
     ]));
 }
 

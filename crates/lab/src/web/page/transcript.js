@@ -7,7 +7,8 @@ const TRANSCRIPT_COLUMNS = 54;
 let transcribedFrames = [];
 
 function noteParagraph({ kind, text }) {
-  return html("p", { class: kind }, kind === "predict" && html("b", {}, "Predict: "), prose(text));
+  const label = { predict: "Predict: ", prediction: "Your prediction: " }[kind];
+  return html("p", { class: kind }, label && html("b", {}, label), prose(text));
 }
 
 /** Returns a button that shows a copy of `element` above the page. */
@@ -19,20 +20,34 @@ function enlargeButton(element) {
   return html("button", { onclick }, "Enlarge");
 }
 
+/** Highlights the lines that report a stale read or the verdict on a challenge. */
+function outputLine(line) {
+  if (line === "solved\n") return html("b", { class: "solved" }, line);
+  return /^(stale: missed|cause: [^=]|not solved$)|\(stale\)$| {2}(stale|cause): /m.test(line) ? html("mark", {}, line) : line;
+}
+
 /** Shows a command's text. Tables and diagrams are not wrapped, because their columns must stay aligned. */
 function outputText(text) {
   if (text.startsWith("error (")) return html("pre", { class: "wrapped failure" }, text);
   const lines = text.trimEnd().split("\n");
-  if (lines.length < 3) return html("pre", { class: "wrapped" }, text);
-  const block = html("pre", {}, text);
+  const isProse = lines.length < 3 || !/\S {2}/.test(text) || /^(not )?solved$/.test(lines[0]);
+  const block = html("pre", { class: isProse ? "wrapped" : "" }, text.split(/(?<=\n)/).map(outputLine));
+  if (isProse) return block;
   return [lines.some((line) => line.length > TRANSCRIPT_COLUMNS) && enlargeButton(block), block];
 }
 
-/** Shows the SVG file of `diagram`. An image element never runs a script. */
-function diagramFile({ path, contents }) {
+/** Offers a command's file, and shows it if it is a diagram. An image element never runs a script. */
+function outputFile({ path, contents }) {
+  const button = html("button", { onclick: () => download(path, contents) }, `Download ${path}`);
+  if (!path.endsWith(".svg")) return button;
   const image = html("img", { src: `data:image/svg+xml,${encodeURIComponent(contents)}`, alt: "Space-time diagram" });
   image.onload = scrollToLastEntry;
-  return [enlargeButton(image), html("button", { onclick: () => download(path, contents) }, `Download ${path}`), image];
+  return [enlargeButton(image), button, image];
+}
+
+/** Returns the notes that follow a frame's command, with the user's prediction. */
+function notesOf({ notes, prediction }) {
+  return prediction ? [...notes, { kind: "prediction", text: prediction }] : notes;
 }
 
 /** Scrolls to the start of the last entry, or to its question if it has one. */
@@ -41,22 +56,22 @@ function scrollToLastEntry() {
   $("transcript").scrollTop = (entry?.querySelector(".predict") ?? entry)?.offsetTop ?? 0;
 }
 
-function transcriptEntry({ command, output, introduction, notes, prediction }) {
+function transcriptEntry(frame) {
+  const { command, output, introduction } = frame;
   const unmet = output.unmet_expectation;
   return html("div", {},
     introduction.map(noteParagraph),
-    prediction && html("p", { class: "prose" }, html("b", {}, "Your prediction: "), prediction),
     html("p", { class: "command" }, command),
     output.text && outputText(output.text),
     unmet !== null && html("p", { class: "failure" }, `expectation failed; found: ${unmet}`),
-    output.file && diagramFile(output.file),
-    notes.map(noteParagraph));
+    output.file && outputFile(output.file),
+    notesOf(frame).map(noteParagraph));
 }
 
 /** Shows `frames`. Unchanged entries stay in place, so that a screen reader announces only the new entries. */
 function drawTranscript(frames) {
   const transcript = $("transcript");
-  const unchanged = frames.findLastIndex((frame, index) => frame === transcribedFrames[index]) + 1;
+  const unchanged = [...frames, null].findIndex((frame, index) => frame !== transcribedFrames[index]);
   [...transcript.children].slice(unchanged).forEach((entry) => entry.remove());
   transcript.append(...frames.slice(unchanged).map(transcriptEntry));
   transcribedFrames = frames;

@@ -1,0 +1,277 @@
+//! The history of the clients' requests, and its translation for the consistency checker of `chinwag-history`.
+//!
+//! The checker takes one data model at a time, and needs every put to have its own value. A script may mix
+//! buckets of all kinds and repeat values, so the keys are divided by model, and each value is recorded with the
+//! number of its put, as in `milk#3`.
+
+mod verdict;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chinwag_history::explain::missed_writes;
+use chinwag_history::history::{DataModel, History, HistoryHeader, Operation, OperationOutcome, RecordedDot};
+use serde_json::json;
+
+pub(crate) use self::verdict::{HistoryCondition, HistoryProperty};
+use crate::failure::{Failure, FailureCode};
+use crate::text::{NANOS_PER_MILLI, join, quote, row, seconds, table, utf8};
+
+/// The data models that a lab's keys can have, by name.
+pub(crate) const MODELS: [(&str, DataModel); 4] = [
+    ("siblings", DataModel::Siblings),
+    ("register", DataModel::Register),
+    ("counter", DataModel::Counter),
+    ("set", DataModel::Set),
+];
+
+/// The reads and writes of one cluster's clients, in the order of their start.
+#[derive(Debug, Default)]
+pub(crate) struct LabHistory {
+    requests: Vec<RecordedRequest>,
+}
+
+/// One request of a client.
+#[derive(Debug, Clone)]
+pub(crate) struct RecordedRequest {
+    pub(crate) client: String,
+    /// The request in words, such as `put cart milk`.
+    pub(crate) description: String,
+    /// The result in words. It is empty while the request runs.
+    pub(crate) result: String,
+    /// The data model that the request implies for its key. `None` if the checker has no such model.
+    pub(crate) model: Option<DataModel>,
+    /// The members that the request adds to a set or discards. Each is an operation of its own.
+    pub(crate) members: Vec<String>,
+    /// The request with the values that the script used. Its id is the request's number.
+    pub(crate) operation: Operation,
+    /// For an acknowledged write, the nodes that its coordinator could not reach, each with the reason.
+    pub(crate) unreachable: BTreeMap<String, String>,
+}
+
+impl RecordedRequest {
+    /// Returns the request as a line of a script, in backticks.
+    pub(crate) fn command(&self) -> String {
+        format!("`{} {}`", self.client, self.description)
+    }
+
+    fn is_rejected(&self) -> bool {
+        matches!(self.operation.outcome, OperationOutcome::Rejected { .. })
+    }
+
+    fn operations(&self) -> Vec<Operation> {
+        if self.members.is_empty() {
+            return vec![self.operation.clone()];
+        }
+        let for_member = |(id, member): (u64, &String)| Operation {
+            id,
+            value: Some(member.clone()),
+            ..self.operation.clone()
+        };
+        (self.operation.id..).zip(&self.members).map(for_member).collect()
+    }
+
+    fn row(&self) -> Vec<String> {
+        let time = |ns: u64| seconds(ns / NANOS_PER_MILLI);
+        let Operation { id, sent, done, .. } = self.operation;
+        let request = format!("{} {}", self.client, self.description);
+        let end = done.map_or_else(|| "running".to_owned(), time);
+        vec![id.to_string(), time(sent), end, request, self.result.clone()]
+    }
+}
+
+impl LabHistory {
+    /// Adds a request that has begun, and assigns its number and its session.
+    pub(crate) fn begin(&mut self, request: &mut RecordedRequest) {
+        request.operation.id =
+            self.requests.last().map_or(1, |last| last.operation.id + last.members.len().max(1) as u64);
+        let earlier_clients = self.clients().into_iter().take_while(|client| *client != request.client);
+        request.operation.session = earlier_clients.map(|_| 1).sum();
+        self.requests.push(request.clone());
+    }
+
+    /// Replaces the record of a request that has ended.
+    pub(crate) fn finish(&mut self, request: RecordedRequest) {
+        let index = self.index_of(request.operation.id);
+        self.requests[index] = request;
+    }
+
+    pub(crate) fn mark_stale(&mut self, read: u64) {
+        let index = self.index_of(read);
+        self.requests[index].result += " (stale)";
+    }
+
+    /// Returns true if some request may have written `value` to `key`.
+    pub(crate) fn has_put(&self, key: &str, value: &str) -> bool {
+        let mut puts = self.requests.iter().filter(|request| !request.is_rejected()).map(|it| &it.operation);
+        puts.any(|put| put.key == key && put.value.as_deref() == Some(value))
+    }
+
+    /// Returns the request to which the operation `id` belongs.
+    pub(crate) fn request(&self, id: u64) -> &RecordedRequest {
+        &self.requests[self.index_of(id)]
+    }
+
+    fn index_of(&self, id: u64) -> usize {
+        self.requests.partition_point(|request| request.operation.id <= id) - 1
+    }
+
+    /// Returns the clients in the order of their first requests.
+    fn clients(&self) -> Vec<&str> {
+        let mut seen = BTreeSet::new();
+        self.requests.iter().map(|request| request.client.as_str()).filter(|it| seen.insert(*it)).collect()
+    }
+
+    /// Returns the data model of each key. A key has none if its writes imply none, or several.
+    fn models(&self) -> BTreeMap<&str, Option<DataModel>> {
+        let (writes, others): (Vec<_>, Vec<_>) =
+            self.requests.iter().partition(|request| request.operation.is_write() && !request.is_rejected());
+        let mut models = BTreeMap::new();
+        for write in writes {
+            let model = models.entry(write.operation.key.as_str()).or_insert(write.model);
+            *model = model.filter(|_| *model == write.model);
+        }
+        for read in others.into_iter().filter(|request| !request.operation.is_write()) {
+            models.entry(read.operation.key.as_str()).or_insert(read.model);
+        }
+        models
+    }
+
+    /// Returns the checker's history of the selected keys that have `model`.
+    fn of_model(&self, model: DataModel, is_selected: impl Fn(&str) -> bool) -> History {
+        let models = self.models();
+        let belongs = |request: &&RecordedRequest| {
+            let key = request.operation.key.as_str();
+            let fits = request.model == Some(model) || !request.operation.is_write();
+            fits && models.get(key) == Some(&Some(model)) && is_selected(key)
+        };
+        let mut operations =
+            Vec::from_iter(self.requests.iter().filter(belongs).flat_map(|it| it.operations()));
+        if !model.is_mergeable() {
+            number_values(&mut operations);
+        }
+        let configuration = json!({ "clients": self.clients() });
+        let header = HistoryHeader { model, configuration, ..HistoryHeader::default() };
+        History { header, operations, ..History::default() }
+    }
+
+    /// Returns the history of each data model that the clients have used, with the model's name.
+    fn by_model(&self) -> Vec<(&'static str, History)> {
+        let histories = MODELS.into_iter().map(|(name, model)| (name, self.of_model(model, |_| true)));
+        histories.filter(|(_, history)| !history.operations.is_empty()).collect()
+    }
+
+    /// Returns the keys that were read, but that the checker cannot judge.
+    fn unjudged_keys(&self) -> Option<String> {
+        let models = self.models();
+        let reads = self.requests.iter().map(|request| &request.operation).filter(|it| it.is_answered_read());
+        let keys = BTreeSet::from_iter(reads.map(|read| &*read.key).filter(|key| models[key].is_none()));
+        (!keys.is_empty()).then(|| join(keys.into_iter().map(quote), ", "))
+    }
+
+    /// Returns the acknowledged writes that `read` has missed, in the order of their acknowledgement.
+    pub(crate) fn missed_by(&self, read: &Operation) -> Vec<&RecordedRequest> {
+        let Some(&Some(model)) = self.models().get(read.key.as_str()) else { return Vec::new() };
+        let history = self.of_model(model, |key| key == read.key);
+        let mut missed = missed_writes(&history, read);
+        if model == DataModel::Counter && !missed.is_empty() {
+            // The total shows only that increments are missing. The read's causal context shows which.
+            let is_unseen = |write: &&Operation| {
+                let is_covered = write.dot.zip(read.seen.as_ref()).is_none_or(|(dot, seen)| seen.covers(dot));
+                write.is_acknowledged_write() && write.done < Some(read.sent) && !is_covered
+            };
+            missed = history.operations.iter().filter(is_unseen).collect();
+        }
+        let mut requests = Vec::from_iter(missed.into_iter().map(|write| self.request(write.id)));
+        requests.dedup_by_key(|request| request.operation.id);
+        requests
+    }
+
+    /// Lists all requests, and the verdict on each property.
+    pub(crate) fn describe(&self) -> String {
+        if self.requests.is_empty() {
+            return "no requests".to_owned();
+        }
+        let rows = self.requests.iter().map(RecordedRequest::row);
+        let verdicts = HistoryProperty::ALL.map(|property| self.verdict(property).summary(property));
+        let heading = row(["number", "start", "end", "request", "result"]);
+        format!(
+            "{}\n\n{}{}",
+            table([heading].into_iter().chain(rows)),
+            verdicts.join("\n"),
+            self.repetition_note()
+        )
+    }
+
+    /// Returns a further line of output if two puts wrote the same value to a key, and otherwise an empty string.
+    fn repetition_note(&self) -> &'static str {
+        let has_versions =
+            |request: &&RecordedRequest| request.model.is_some_and(|model| !model.is_mergeable());
+        let puts = self.requests.iter().filter(has_versions).map(|request| &request.operation);
+        let mut written = BTreeSet::new();
+        if puts.filter(|put| put.value.is_some()).all(|put| written.insert((&put.key, &put.value))) {
+            return "";
+        }
+        "\nnote: some puts wrote equal values, which the checker treats as different versions"
+    }
+
+    /// Returns the contents of a history file, and a remark on the keys that it omits. `model` selects the keys,
+    /// and may be `None` if all keys have one model.
+    pub(crate) fn export(&self, model: Option<DataModel>) -> Result<(String, String), Failure> {
+        let mut histories = self.by_model();
+        histories.retain(|(_, history)| model.is_none_or(|model| model == history.header.model));
+        let history = match &histories[..] {
+            [(_, history)] => history,
+            [] => return Err(FailureCode::Invalid.because("there are no requests that the file could hold")),
+            _ => {
+                let options = join(histories.iter().map(|(name, _)| format!("`model={name}`")), " or ");
+                let failure = FailureCode::Invalid.because("the keys have several data models");
+                return Err(failure.with_hint(&format!("add {options}")));
+            }
+        };
+        let file = history.write(Vec::new()).expect("writing to memory does not fail");
+        // The format cannot express a member that was added to sets twice.
+        History::read(&file[..])
+            .map_err(|error| FailureCode::Invalid.because(format!("the file would be invalid: {error}")))?;
+        let omitted = self.unjudged_keys().map(|keys| format!("the file omits {keys}; see `help history`"));
+        Ok((utf8(&file), omitted.unwrap_or_default()))
+    }
+}
+
+/// Appends the number of its put to each written and each returned value.
+fn number_values(operations: &mut [Operation]) {
+    let mut puts: BTreeMap<(String, String), Vec<&mut Operation>> = BTreeMap::new();
+    let mut reads = Vec::new();
+    for operation in operations {
+        let Some(value) = operation.value.take() else {
+            reads.push(operation);
+            continue;
+        };
+        operation.value = Some(format!("{value}#{}", operation.id));
+        if !matches!(operation.outcome, OperationOutcome::Rejected { .. }) {
+            puts.entry((operation.key.clone(), value)).or_default().push(operation);
+        }
+    }
+    for read in reads {
+        for version in &mut read.returned {
+            let equal = version.value.clone().and_then(|value| puts.get_mut(&(read.key.clone(), value)));
+            if let Some(put) = equal.and_then(|equal| find_writer(equal, version.dot, read.done)) {
+                put.dot.get_or_insert(version.dot);
+                version.value.clone_from(&put.value);
+            }
+        }
+    }
+}
+
+/// Returns the put that created the version `dot`, which a read returned at `done_ns`. `puts` are the puts of that
+/// version's value, in the order of their start. A put without a response has no dot, so the earliest is chosen.
+fn find_writer<'a>(
+    puts: &'a mut [&mut Operation],
+    dot: RecordedDot,
+    done_ns: Option<u64>,
+) -> Option<&'a mut Operation> {
+    let begun = &puts[..puts.partition_point(|put| Some(put.sent) < done_ns)];
+    let with_dot = |dot| begun.iter().position(|put| put.dot == dot);
+    // A put that was forwarded twice has a second dot.
+    let index = with_dot(Some(dot)).or_else(|| with_dot(None)).or_else(|| begun.len().checked_sub(1))?;
+    Some(puts[index])
+}

@@ -1,0 +1,166 @@
+//! The properties of a history that `expect`, `goal` and `history` name, and the checker's verdict on each.
+
+use std::fmt;
+
+use chinwag_history::check::{Anomaly, CheckMetric, CheckSettings, UndecidedReason, check};
+use chinwag_history::compact::CompactHistory;
+use chinwag_history::history::{DataModel, History, Operation, OperationKind};
+
+use super::{LabHistory, RecordedRequest};
+use crate::text::{quote, table};
+
+/// A property of a whole history. `Stale` holds if the checker finds an anomaly, and the others if it finds none.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct HistoryProperty(CheckMetric);
+
+/// A property or its negation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct HistoryCondition {
+    pub(crate) property: HistoryProperty,
+    pub(crate) is_negated: bool,
+}
+
+/// The result of looking for one kind of anomaly.
+pub(super) enum Verdict {
+    /// The first anomaly.
+    Anomaly(Anomaly),
+    NoAnomaly,
+    /// The checker has found no anomaly, but could not check everything, for this reason.
+    Undecided(String),
+}
+
+impl HistoryProperty {
+    pub(crate) const ALL: [Self; 7] = [
+        Self(CheckMetric::Stale),
+        Self(CheckMetric::Linearizability),
+        Self(CheckMetric::ReadYourWrites),
+        Self(CheckMetric::MonotonicReads),
+        Self(CheckMetric::MonotonicWrites),
+        Self(CheckMetric::WritesFollowReads),
+        Self(CheckMetric::Causal),
+    ];
+
+    pub(crate) fn name(self) -> &'static str {
+        if self.0 == CheckMetric::Linearizability { "linearizable" } else { self.0.name() }
+    }
+
+    pub(crate) fn find(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|property| property.name() == name)
+    }
+
+    /// Returns true if a violation can involve several keys.
+    fn spans_keys(self) -> bool {
+        matches!(self.0, CheckMetric::MonotonicWrites | CheckMetric::WritesFollowReads | CheckMetric::Causal)
+    }
+}
+
+impl fmt::Display for HistoryCondition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", if self.is_negated { "not " } else { "" }, self.property.name())
+    }
+}
+
+impl Verdict {
+    /// Describes the verdict in one line.
+    pub(super) fn summary(&self, property: HistoryProperty) -> String {
+        let name = property.name();
+        let (violated, satisfied) = match property.0 {
+            CheckMetric::Stale => ("a read was stale".to_owned(), "no read was stale".to_owned()),
+            CheckMetric::Linearizability | CheckMetric::Causal => {
+                (format!("the history is not {name}"), format!("the history is {name}"))
+            }
+            _ => (format!("{name} is violated"), format!("{name} holds")),
+        };
+        match self {
+            Self::Anomaly(anomaly) => format!("{violated}: {}", anomaly.description),
+            Self::NoAnomaly => satisfied,
+            Self::Undecided(reason) => format!("`{name}` is undecided: {reason}"),
+        }
+    }
+}
+
+impl LabHistory {
+    /// Returns whether `condition` is known to hold, and the verdict with the requests that prove it.
+    pub(crate) fn evaluate(
+        &self,
+        HistoryCondition { property, is_negated }: HistoryCondition,
+    ) -> (bool, String) {
+        let wants_anomaly = (property.0 == CheckMetric::Stale) != is_negated;
+        let verdict = self.verdict(property);
+        let summary = verdict.summary(property);
+        match verdict {
+            Verdict::Anomaly(mut anomaly) => {
+                anomaly.operations.sort_unstable();
+                let rows = anomaly.operations.iter().map(|&id| self.request(id)).map(RecordedRequest::row);
+                (
+                    wants_anomaly,
+                    format!("{summary}\n{}{}", textwrap::indent(&table(rows), "  "), self.repetition_note()),
+                )
+            }
+            Verdict::NoAnomaly => (!wants_anomaly, summary),
+            Verdict::Undecided(_) => (false, summary),
+        }
+    }
+
+    pub(super) fn verdict(&self, property: HistoryProperty) -> Verdict {
+        let mut histories = self.by_model();
+        histories.retain(|(_, history)| history.operations.iter().any(Operation::is_answered_read));
+        let written =
+            histories.iter().filter(|(_, history)| history.operations.iter().any(Operation::is_write));
+        let mut undecided = match written.count() {
+            _ if histories.is_empty() => Some("no get has succeeded".to_owned()),
+            2.. if property.spans_keys() => Some("the keys have several data models".to_owned()),
+            _ => None,
+        };
+        if let Some(keys) = self.unjudged_keys() {
+            undecided = Some(format!("the checker cannot judge {keys}; see `help history`"));
+        }
+        for (_, history) in &histories {
+            match find_anomaly(history, property.0) {
+                anomaly @ Verdict::Anomaly(_) => return anomaly,
+                Verdict::NoAnomaly => undecided = undecided.or_else(|| find_ambiguity(history)),
+                Verdict::Undecided(reason) => undecided = Some(reason),
+            }
+        }
+        undecided.map_or(Verdict::NoAnomaly, Verdict::Undecided)
+    }
+}
+
+/// Describes why the reads of a counter or a set could have missed a write without showing it.
+fn find_ambiguity(history: &History) -> Option<String> {
+    let is_answered = |operations: &[&Operation]| operations.iter().any(|it| it.is_answered_read());
+    history.by_key().into_iter().filter(|(_, operations)| is_answered(operations)).find_map(
+        |(key, operations)| {
+            let puts = || operations.iter().filter(|it| it.kind == OperationKind::Put);
+            let is_added_twice =
+                |member: &Option<String>| puts().filter(|put| put.value == *member).count() > 1;
+            let (is_ambiguous, reason) = match history.header.model {
+                DataModel::Counter => {
+                    (puts().any(|put| put.counter_value() <= Some(0)), "its increments can cancel each other")
+                }
+                DataModel::Set => (
+                    puts().any(|put| is_added_twice(&put.value)),
+                    "one of its members was added more than once",
+                ),
+                _ => return None,
+            };
+            is_ambiguous.then(|| format!("a get of {} may hide a missed write, because {reason}", quote(key)))
+        },
+    )
+}
+
+fn find_anomaly(history: &History, metric: CheckMetric) -> Verdict {
+    let mut settings = CheckSettings::new(history.header.model);
+    settings.only = Some([metric].into());
+    // The descriptions would otherwise have fractions of a millisecond, which only encode the order of events.
+    settings.missing.times = true;
+    let report = check(&CompactHistory::from_history(history), &settings);
+    match (report.anomalies.listed.into_iter().next(), report.undecided.first()) {
+        (Some(anomaly), _) => Verdict::Anomaly(anomaly),
+        (None, Some(UndecidedReason::MissingInformation(_))) => {
+            Verdict::Undecided("a counter's total does not show which increments a get has read".to_owned())
+        }
+        (None, Some(reason)) => Verdict::Undecided(reason.to_string()),
+        (None, None) => Verdict::NoAnomaly,
+    }
+}

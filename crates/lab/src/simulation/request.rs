@@ -1,0 +1,325 @@
+//! One request of a client: sends it with the client library, and records it for the history.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use chinwag_client::typed::{Expiry, TypedOp, TypedValue};
+use chinwag_client::{
+    Client, Consistency, Context, Expectation, GetResult, RegisterError, Session, VersionedValue,
+};
+use chinwag_history::history::{
+    ConsistencyLevel, DataModel, Operation, OperationKind, OperationOutcome, RecordedContext, RecordedDot,
+    RecordedVersion,
+};
+use chinwag_node::BucketKind;
+
+use super::Reply;
+use crate::failure::{Failure, FailureCode};
+use crate::history::RecordedRequest;
+use crate::language::command::KeyOperation;
+use crate::messages::SharedTraffic;
+use crate::messages::describe::{GET_TRACE, typed_request};
+use crate::text::{join, or_else, quote, typed_value, utf8};
+
+/// One request with the client state that it may change.
+#[derive(Debug)]
+pub(super) struct KeyRequest {
+    pub(super) client: Client,
+    pub(super) level: Consistency,
+    pub(super) session: Option<Session>,
+    /// The client's causal context for the key, with the number of the request that returned it.
+    pub(super) context: Option<(u64, Context)>,
+    pub(super) kind: BucketKind,
+    /// The key without its bucket. The record has the key as the script wrote it.
+    pub(super) key: Bytes,
+    pub(super) record: RecordedRequest,
+}
+
+pub(super) type FinishedRequest = (KeyRequest, Result<Reply, Failure>);
+
+pub(super) fn describe_request(key: &str, operation: &KeyOperation) -> String {
+    let key = quote(key);
+    match operation {
+        KeyOperation::Get => format!("get {key}"),
+        KeyOperation::Put { value, .. } => format!("put {key} {}", quote(value)),
+        KeyOperation::Delete => format!("delete {key}"),
+        KeyOperation::Cas { expected, value } => {
+            format!("cas {key} {} {}", quote(expected.as_deref().unwrap_or("-")), quote(value))
+        }
+        KeyOperation::Typed(operation) => typed_request(&key, operation),
+        KeyOperation::List => format!("list {key}"),
+    }
+}
+
+/// Returns the record of a request that `client` is about to send to `node`, for a bucket of `kind`.
+pub(super) fn new_record(
+    client: &str,
+    node: &str,
+    level: Consistency,
+    key: &str,
+    operation: &KeyOperation,
+    kind: BucketKind,
+) -> RecordedRequest {
+    use OperationKind::{Delete, Get, Put};
+    let of_bucket = Some(if kind.has_siblings() { DataModel::Siblings } else { DataModel::Register });
+    let (operation_kind, model, value, members) = match operation {
+        KeyOperation::Get | KeyOperation::List => (Get, of_bucket, None, &[][..]),
+        KeyOperation::Put { value, ttl, .. } => {
+            (Put, of_bucket.filter(|_| ttl.is_none()), Some(value.clone()), &[][..])
+        }
+        KeyOperation::Cas { value, .. } => (Put, of_bucket, Some(value.clone()), &[][..]),
+        // A typed delete removes only what its coordinator has seen, which none of the checker's models allows.
+        KeyOperation::Delete => (Delete, of_bucket.filter(|_| !kind.is_typed()), None, &[][..]),
+        KeyOperation::Typed(TypedOp::Increment { field: None, by }) => {
+            (Put, Some(DataModel::Counter), Some(by.to_string()), &[][..])
+        }
+        KeyOperation::Typed(TypedOp::AddMembers(members)) => (Put, Some(DataModel::Set), None, &members[..]),
+        KeyOperation::Typed(TypedOp::RemoveMembers(members)) => {
+            (Delete, Some(DataModel::Set), None, &members[..])
+        }
+        KeyOperation::Typed(_) => (Put, None, None, &[][..]),
+    };
+    let level = level.to_string().parse::<ConsistencyLevel>().expect("a history can express every level");
+    RecordedRequest {
+        client: client.to_owned(),
+        description: describe_request(key, operation),
+        result: String::new(),
+        model,
+        members: members.iter().map(|member| utf8(member)).collect(),
+        operation: Operation { value, ..Operation::new(0, 0, node, operation_kind, level, key) },
+        unreachable: BTreeMap::new(),
+    }
+}
+
+impl KeyRequest {
+    /// Returns false for a listing, which the history omits.
+    pub(super) const fn is_recorded(&self) -> bool {
+        self.record.operation.id != 0
+    }
+
+    /// Sends the request. `traffic` provides the time of the response.
+    pub(super) async fn send(mut self, operation: KeyOperation, traffic: SharedTraffic) -> FinishedRequest {
+        let result = match (operation, self.kind.has_registers()) {
+            (KeyOperation::Get, false) => self.get().await,
+            (KeyOperation::Get, true) => self.read_register().await,
+            (KeyOperation::Put { value, is_blind, ttl }, false) => {
+                self.write(Some(value), self.context.clone().filter(|_| !is_blind), ttl).await
+            }
+            (KeyOperation::Put { value, ttl, .. }, true) => {
+                self.change_register(Some(value), None, ttl).await
+            }
+            (KeyOperation::Delete, false) => self.write(None, self.context.clone(), None).await,
+            (KeyOperation::Delete, true) => self.change_register(None, None, None).await,
+            (KeyOperation::Cas { .. }, false) => Err(FailureCode::Invalid
+                .because(format!("`cas` needs a register, but the bucket's kind is {}", self.kind))
+                .with_hint("create the cluster or a bucket with `kind=register`")),
+            (KeyOperation::Cas { expected, value }, true) => {
+                let expectation = expected.map_or(Expectation::Absent, |old| Expectation::Value(old.into()));
+                self.change_register(Some(value), Some(expectation), None).await
+            }
+            (KeyOperation::Typed(operation), _) => self.apply(operation).await,
+            (KeyOperation::List, _) => self.list().await,
+        };
+        self.record.operation.done = Some(traffic.lock().log.next_timestamp_ns());
+        match &result {
+            Ok(_) | Err(Failure { code: FailureCode::Mismatch, .. }) => {}
+            Err(Failure { code: FailureCode::Unknown | FailureCode::Internal, message, .. }) => {
+                self.record.operation.outcome = OperationOutcome::Unknown { reason: message.clone() }
+            }
+            Err(Failure { message, .. }) => {
+                self.record.operation.outcome = OperationOutcome::Rejected { reason: message.clone() }
+            }
+        }
+        (self, result)
+    }
+
+    /// Returns the key as the script wrote it, with its bucket.
+    fn name(&self) -> &str {
+        &self.record.operation.key
+    }
+
+    fn keep_context(&mut self, context: Context) {
+        self.context = self.kind.has_siblings().then_some((self.record.operation.id, context));
+    }
+
+    fn record_read(&mut self, returned: Vec<RecordedVersion>) {
+        let has_value = returned.iter().any(|version| version.value.is_some());
+        self.record.operation.outcome =
+            if has_value { OperationOutcome::Ok } else { OperationOutcome::NotFound };
+        self.record.operation.returned = returned;
+    }
+
+    fn record_write(&mut self, dot: (u64, u64), replicas: Vec<String>) {
+        self.record.operation.outcome = OperationOutcome::Ok;
+        self.record.operation.dot = Some(dot.into());
+        self.record.operation.replicas = replicas;
+    }
+
+    /// Records a register's value. Its version takes the place of a dot.
+    fn record_register(&mut self, found: Option<&VersionedValue>) {
+        let version = |it: &VersionedValue| RecordedVersion {
+            value: Some(utf8(&it.value)),
+            dot: (0, it.version).into(),
+        };
+        self.record_read(found.map(version).into_iter().collect());
+    }
+
+    async fn get(&mut self) -> Result<Reply, Failure> {
+        let get = match &mut self.session {
+            Some(session) => session.get(self.key.clone()),
+            None => self.client.get(self.key.clone()),
+        };
+        let found = get.include_metadata(true).trace(GET_TRACE).await?;
+        self.record_read(returned_versions(&found));
+        if let Some(metadata) = found.metadata {
+            let dots = metadata.dots.into_iter().map(RecordedDot::from).collect();
+            self.record.operation.seen = Some(RecordedContext { vv: metadata.vv, dots });
+            self.record.operation.replicas = metadata.replicas;
+        }
+        self.keep_context(found.context);
+        let mut values = Vec::from_iter(found.siblings.iter().map(|sibling| utf8(&sibling.value)));
+        values.extend(found.collection.as_ref().map(typed_value));
+        values.sort();
+        let covered =
+            if self.level.needed(u8::MAX) == Some(1) { ", but only for writes at w=all" } else { "" };
+        let staleness =
+            found.staleness_bound.map(|bound| format!("at most {} ms stale{covered}", bound.as_millis()));
+        Ok(Reply::Values { key: self.name().to_owned(), values, staleness })
+    }
+
+    /// Puts `value`, or deletes the key if there is no value.
+    async fn write(
+        &mut self,
+        value: Option<String>,
+        context: Option<(u64, Context)>,
+        ttl: Option<Duration>,
+    ) -> Result<Reply, Failure> {
+        if value.is_none() && context.is_none() && self.kind.has_siblings() {
+            let message =
+                format!("the client has seen no version of {} that it could delete", quote(self.name()));
+            return Err(FailureCode::Invalid.because(message).with_hint("get the key first"));
+        }
+        let key = self.key.clone();
+        let mut put = match (&mut self.session, value) {
+            (Some(session), Some(value)) => session.put(key, value),
+            (Some(session), None) => session.delete(key, None),
+            (None, Some(value)) => self.client.put(key, value),
+            (None, None) => self.client.delete(key, None),
+        };
+        if let Some((basis, context)) = context {
+            self.record.operation.basis = Some(basis);
+            put = put.context(context);
+        }
+        if let Some(ttl) = ttl {
+            put = put.ttl(ttl);
+        }
+        let written = put.trace(self.record.operation.id).await?;
+        self.record_write(written.dot, written.replicas);
+        self.keep_context(written.context);
+        Ok(Reply::Done("ok".to_owned()))
+    }
+
+    async fn apply(&mut self, operation: TypedOp) -> Result<Reply, Failure> {
+        if !self.kind.is_typed() {
+            return Err(FailureCode::Invalid
+                .because(format!("this command needs a typed bucket, but the bucket's kind is {}", self.kind))
+                .with_hint("create the cluster or a bucket with `kind=typed`"));
+        }
+        let request = match &mut self.session {
+            Some(session) => session.apply(self.key.clone(), [operation.clone()]),
+            None => self.client.apply(self.key.clone(), [operation.clone()]),
+        };
+        let applied = request.trace(self.record.operation.id).await?;
+        let count = applied.integer()?;
+        self.record_write(applied.dot, applied.replicas);
+        if let TypedOp::RemoveMembers(members) = &operation {
+            self.record.operation.outcome = match usize::try_from(count) {
+                Ok(0) => OperationOutcome::NotFound,
+                Ok(count) if count == members.len() => OperationOutcome::Ok,
+                _ => OperationOutcome::Unknown { reason: "only some members were found".to_owned() },
+            };
+        }
+        Ok(match (operation, count) {
+            (TypedOp::Increment { field, .. }, value) => Reply::Values {
+                key: field.map_or_else(
+                    || self.name().to_owned(),
+                    |field| format!("{}.{}", self.name(), utf8(&field)),
+                ),
+                values: vec![value.to_string()],
+                staleness: None,
+            },
+            (TypedOp::RemoveMembers(_) | TypedOp::RemoveFields(_) | TypedOp::Expire(..), 0) => {
+                Reply::Done("ok, but the coordinator found nothing to change".to_owned())
+            }
+            _ => Reply::Done("ok".to_owned()),
+        })
+    }
+
+    async fn read_register(&mut self) -> Result<Reply, Failure> {
+        let found = match &mut self.session {
+            Some(session) => session.read(self.key.clone()).await?,
+            None => self.client.read(self.key.clone()).await?,
+        };
+        self.record_register(found.as_ref());
+        Ok(Reply::Values {
+            key: self.name().to_owned(),
+            values: Vec::from_iter(found.map(|it| utf8(&it.value))),
+            staleness: None,
+        })
+    }
+
+    async fn change_register(
+        &mut self,
+        value: Option<String>,
+        expectation: Option<Expectation>,
+        ttl: Option<Duration>,
+    ) -> Result<Reply, Failure> {
+        let key = self.key.clone();
+        let mut change = match (&mut self.session, value) {
+            (Some(session), Some(value)) => session.write(key, value),
+            (Some(session), None) => session.delete_register(key),
+            (None, Some(value)) => self.client.write(key, value),
+            (None, None) => self.client.delete_register(key),
+        };
+        if let Some(expectation) = expectation {
+            change = change.expecting(expectation);
+        }
+        let change = change.expiry(ttl.map_or(Expiry::Never, Expiry::After));
+        let result = change.await;
+        if let Err(RegisterError::Mismatch { current }) = &result {
+            self.record.operation.kind = OperationKind::Get;
+            self.record.operation.value = None;
+            self.record_register(current.as_ref());
+        }
+        let version = result.map_err(|error| Failure::of_register(self.name(), error))?;
+        self.record_write((0, version), Vec::new());
+        Ok(Reply::Done("ok".to_owned()))
+    }
+
+    async fn list(&self) -> Result<Reply, Failure> {
+        let bucket_prefix = &self.name()[..self.name().len() - self.key.len()];
+        let mut keys = Vec::new();
+        let mut next = Some(Bytes::new());
+        while let Some(after) = next {
+            let page = self.client.list(self.key.clone()).after(after).await?;
+            if let Some(reason) = page.incomplete {
+                return Err(FailureCode::Incomplete.because(reason));
+            }
+            keys.extend(page.keys.iter().map(|key| quote(&format!("{bucket_prefix}{}", utf8(key)))));
+            next = page.next;
+        }
+        Ok(Reply::Done(or_else(join(keys, "\n"), "no keys")))
+    }
+}
+
+/// Returns the versions that a get has returned. Each member of a set counts as a version.
+fn returned_versions(found: &GetResult) -> Vec<RecordedVersion> {
+    let version = |value: Option<&Bytes>, dot| RecordedVersion { value: value.map(|it| utf8(it)), dot };
+    if let Some(TypedValue::Set(members)) = &found.collection {
+        return members.iter().map(|member| version(Some(member), RecordedDot::NONE)).collect();
+    }
+    let values = found.siblings.iter().map(|sibling| version(Some(&sibling.value), sibling.dot.into()));
+    let tombstones = found.metadata.iter().flat_map(|metadata| &metadata.tombstones);
+    values.chain(tombstones.map(|&dot| version(None, dot.into()))).collect()
+}
