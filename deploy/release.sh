@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Builds all release files in target/dist/: an archive with the static binary, the Debian package, the Helm chart, the
-# Python wheel, and SHA256SUMS. The script publishes nothing.
+# Python wheel with only the client, the platform wheel that also contains the binary, and SHA256SUMS. The script
+# publishes nothing.
 #
 # Usage: deploy/release.sh [BINARY]
 #
@@ -22,17 +23,22 @@ expect_version() {
 }
 expect_version "the chart" "$(sed -n 's/^version: //p' deploy/helm/chinwag/Chart.yaml)"
 expect_version "the Python client" "$(sed -n 's/^version = "\(.*\)"/\1/p' clients/python/pyproject.toml)"
+build_wheel() { python3 -m pip wheel --quiet --disable-pip-version-check --no-deps --wheel-dir "$dist" ./clients/python; }
 
 # The quick steps come first, so that they cannot fail after the long build.
 helm package deploy/helm/chinwag --destination "$dist" >/dev/null
-python3 -m pip wheel --quiet --disable-pip-version-check --no-deps --wheel-dir "$dist" ./clients/python
+build_wheel
 
 [ -n "$binary" ] || binary=$(deploy/build.sh -C target-feature=+crt-static -C strip=symbols)
 expect_version "$binary" "$("$binary" --version | cut -d' ' -f2)"
-name=chinwag-$version-$(uname -m)-linux
+machine=$(uname -m)
+name=chinwag-$version-$machine-linux
+# A static binary needs no C library, so its wheel suits distributions with glibc and with musl.
+platform=manylinux_2_17_$machine.musllinux_1_1_$machine
 if [[ $(readelf --dynamic "$binary") == *NEEDED* ]]; then
   echo "warning: $binary is not statically linked" >&2
   name+=-dynamic
+  platform=linux_$machine
 fi
 
 root=$work/$name
@@ -44,6 +50,8 @@ mkdir "$root/completions"
 for shell in bash zsh fish; do "$binary" generate completions "$shell" >"$root/completions/chinwag.$shell"; done
 tar --create --gzip --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" \
   --file "$dist/$name.tar.gz" --directory "$work" "$name"
+
+CHINWAG_WHEEL_BINARY=$root/chinwag CHINWAG_WHEEL_PLATFORM=$platform build_wheel
 
 package=$(deploy/debian/build.sh "$binary")
 mv "$package" "$dist"

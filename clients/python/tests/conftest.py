@@ -5,6 +5,7 @@ The binary comes from `cargo build`, or else from the PATH.
 
 import os
 import re
+import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -16,6 +17,8 @@ from proxies import proxy
 import chinwag
 
 os.environ["PATH"] = f"{Path(__file__).parents[3] / 'target/debug'}:{os.environ['PATH']}"
+# The package would prefer the program of an installed platform wheel.
+os.environ["CHINWAG_BINARY"] = shutil.which("chinwag") or "chinwag"
 
 
 @pytest.fixture(scope="session", params=["direct", "nginx", "haproxy"])

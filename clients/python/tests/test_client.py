@@ -9,8 +9,6 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Literal
 
-import nbclient
-import nbformat
 import pytest
 import urllib3
 from interception import drop_responses, intercept
@@ -34,7 +32,9 @@ PROJECT_ROOT = Path(__file__).parents[1]
 
 def test_readme_examples_run(urls: list[str]) -> None:
     results = doctest.testfile(
-        str(PROJECT_ROOT / "README.md"), module_relative=False, globs={"URLS": ",".join(urls)}
+        str(PROJECT_ROOT / "../../docs/how-to/python.md"),
+        module_relative=False,
+        globs={"URLS": ",".join(urls)},
     )
     assert results.attempted and not results.failed
 
@@ -232,13 +232,6 @@ def test_read_with_a_maximum_staleness_states_its_bound(nodes: list[str]) -> Non
 def test_wrong_type_is_rejected_before_sending(method: str, arguments: tuple[object], message: str) -> None:
     with pytest.raises(TypeError, match=message), Client("http://127.0.0.1:1") as client:
         getattr(client, method)(*arguments)
-
-
-def test_notebook_runs_and_draws_its_plots(tmp_path: Path) -> None:
-    notebook = nbformat.read(PROJECT_ROOT / "staleness.ipynb", as_version=4)  # type: ignore[no-untyped-call]
-    nbclient.execute(notebook, cwd=str(tmp_path))
-    outputs = [output for cell in notebook.cells for output in cell.get("outputs", [])]
-    assert sum("image/png" in output.get("data", {}) for output in outputs) == 2
 
 
 def test_each_quorum_write_is_read_locally_in_every_zone(client: Client, urls: list[str]) -> None:

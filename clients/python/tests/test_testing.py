@@ -102,16 +102,12 @@ def test_killed_pytest_leaves_no_process_and_no_data(tmp_path: Path) -> None:
     assert not list(data.iterdir())
 
 
-@pytest.mark.parametrize(
-    ("binary", "message"),
-    [("/missing", "cannot find the program `/missing`"), ("false", "exited with code 1")],
-)
-def test_unusable_binary_is_reported(monkeypatch: pytest.MonkeyPatch, binary: str, message: str) -> None:
-    monkeypatch.setenv("CHINWAG_BINARY", binary)
-    with pytest.raises(ClusterError, match=message):
+def test_failed_start_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("TMPDIR", "/dev/null")
+    with pytest.raises(ClusterError, match="exited with code 2"):
         Cluster()
 
 
-def test_package_does_not_import_pytest() -> None:
-    program = "import sys, chinwag.testing; sys.exit('pytest' in sys.modules)"
+def test_package_imports_neither_pytest_nor_pandas() -> None:
+    program = "import sys, chinwag.testing; sys.exit('pytest' in sys.modules or 'pandas' in sys.modules)"
     subprocess.run([sys.executable, "-c", program], check=True)

@@ -8,10 +8,10 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::cli::output;
 
-/// Without a terminal, the first progress line is printed after this delay, and later lines every
-/// `LINE_INTERVAL`.
+/// Without a terminal, the first progress line is printed after this delay, and the intervals between the
+/// lines then double up to `LINE_INTERVAL_MAX`.
 const FIRST_LINE_DELAY: Duration = Duration::from_secs(2);
-const LINE_INTERVAL: Duration = Duration::from_secs(30);
+const LINE_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// How often the bar redraws its elapsed time.
 const TICK: Duration = Duration::from_secs(1);
 
@@ -36,7 +36,7 @@ impl ProgressReporter {
         self.bar.set_position(done);
         self.bar.set_message(text.to_owned());
         if self.bar.is_hidden() && Instant::now() >= self.next_line.get() {
-            self.next_line.set(Instant::now() + LINE_INTERVAL);
+            self.next_line.set(Instant::now() + self.bar.elapsed().min(LINE_INTERVAL_MAX));
             output::print_stderr(text);
         }
     }

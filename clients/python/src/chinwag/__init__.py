@@ -2,11 +2,12 @@
 
 `_operations` and `_typed` build requests and interpret responses, without doing any I/O. `_clients` runs
 these operations, blocking or with asyncio, on the connection pools in `_pools`. `chinwag.testing` runs a
-cluster for the tests of an application.
+cluster for the tests of an application, and `chinwag.experiments` runs experiments and sweeps.
 """
 
 from ._clients import AsyncClient, Client
 from ._errors import (
+    BinaryError,
     Conflict,
     DiskFull,
     Error,
@@ -21,6 +22,7 @@ from ._operations import Changes, Entry, Page, Receipt, Sibling
 
 __all__ = [
     "AsyncClient",
+    "BinaryError",
     "Changes",
     "Client",
     "Conflict",

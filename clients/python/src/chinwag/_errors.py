@@ -4,7 +4,7 @@ from typing import Any
 
 
 class Error(Exception):
-    """The base class of all request errors."""
+    """The base class of the errors of requests and of experiments."""
 
     code: str | None = None
     """The gateway's error code, such as `no-bucket`; None if the error did not come from a gateway."""
@@ -58,10 +58,19 @@ class UnknownOutcome(Error):
     """The operation id of a register change, for `chinwag register resolve`."""
 
 
+class BinaryError(Error):
+    """The program `chinwag` is missing, or its major or minor version differs from that of this package.
+
+    `chinwag.testing` and `chinwag.experiments` run the program that the environment variable CHINWAG_BINARY
+    names. Without that variable, they look in the Python environment's scripts directory, and then on the
+    PATH.
+    """
+
+
 # The gateway's hints for these codes refer to HTTP headers, which users of this client never see.
 _HINTS = {
     "context-required": "Call `get` first, and pass the `context` of its result to `delete`.",
-    "mismatch": "Call `get` again, and retry with the `version` of its result.",
+    "mismatch": "Another write came first. Call `get`, and decide whether to retry with its `version`.",
     "unknown": "Read the key before you repeat the write.",
     "wrong-kind": (
         "Use `context` only in a siblings bucket, `cas` only in a register bucket, and counters, sets, "

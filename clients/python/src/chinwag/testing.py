@@ -4,9 +4,7 @@ With pytest, request the fixture `chinwag_cluster`. With any other test framewor
 """
 
 import json
-import os
 import select
-import shutil
 import subprocess
 from collections.abc import Mapping
 from contextlib import ExitStack
@@ -15,12 +13,12 @@ from typing import Self
 
 import urllib3
 
+from ._binary import find_binary, stop
 from ._clients import Client
 
 __all__ = ["Cluster", "ClusterError", "Node"]
 
 _START_SECONDS_MAX = 60
-_STOP_SECONDS_MAX = 30
 
 
 class ClusterError(Exception):
@@ -38,9 +36,12 @@ class Node:
 class Cluster:
     """Starts the nodes `a`, `b` and `c` on free loopback ports, and returns when they are ready.
 
-    The program is the one that the environment variable CHINWAG_BINARY names, or else `chinwag` on the PATH.
-    Its log goes to standard error. The nodes stop and delete their data at `close`, or when this process ends
-    in any way.
+    The program's log goes to standard error. The nodes stop and delete their data at `close`, or when this
+    process ends in any way.
+
+    Raises:
+        chinwag.BinaryError: The program `chinwag` is missing or is another version.
+        ClusterError: The cluster did not start.
 
     Example:
         with Cluster() as cluster:
@@ -58,12 +59,13 @@ class Cluster:
             # The program stops at the end of its input. In a session of its own, it outlives a SIGKILL of
             # this process's group, and can still delete its data.
             process = subprocess.Popen(
-                [_find_binary(), "dev", "--port", "0", "--json"],
+                [find_binary(), "dev", "--port", "0", "--json"],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 start_new_session=True,
             )
-            cleanup.callback(_stop, process)
+            # Closing the input is not enough, because a forked child of this process may keep the pipe open.
+            cleanup.callback(stop, process)
             announcement = json.loads(_read_first_line(process))
             self.nodes = {name: Node(it["http"], it["redis"]) for name, it in announcement["nodes"].items()}
             self.env = announcement["env"]
@@ -76,6 +78,8 @@ class Cluster:
         A client reaches its nodes even during a network partition. On the minority side, only the consistency
         level "one" succeeds.
         """
+        if unknown := set(nodes) - set(self.nodes):
+            raise ValueError(f"there is no node {unknown.pop()!r}; pass each of {list(self.nodes)} by itself")
         urls = [self.nodes[name].http for name in nodes or self.nodes]
         return self._cleanup.enter_context(Client(urls, timeout=timeout))
 
@@ -122,15 +126,6 @@ class Cluster:
         self.close()
 
 
-def _find_binary() -> str:
-    name = os.environ.get("CHINWAG_BINARY") or "chinwag"
-    if binary := shutil.which(name):
-        return binary
-    error = ClusterError(f"cannot find the program `{name}`")
-    error.add_note("hint: Put `chinwag` on the PATH, or set CHINWAG_BINARY to the program's path.")
-    raise error
-
-
 def _read_first_line(process: subprocess.Popen[bytes]) -> bytes:
     assert process.stdout
     if not select.select([process.stdout], [], [], _START_SECONDS_MAX)[0]:
@@ -138,13 +133,3 @@ def _read_first_line(process: subprocess.Popen[bytes]) -> bytes:
     if line := process.stdout.readline():
         return line
     raise ClusterError(f"`chinwag dev` exited with code {process.wait()}; see its log on standard error")
-
-
-def _stop(process: subprocess.Popen[bytes]) -> None:
-    # Closing the input is not enough, because a forked child of this process may keep the pipe open.
-    process.terminate()
-    with process:
-        try:
-            process.wait(_STOP_SECONDS_MAX)
-        finally:
-            process.kill()

@@ -78,6 +78,7 @@ impl PointResult {
         line["per_request"] = json!(self.measured.per_request());
         line["low"] = json!(self.stale.low);
         line["high"] = json!(self.stale.high);
+        line["unreliable"] = json!(!self.measured.served_workload());
         line["precision_reached"] = json!(self.precision_reached);
         format!("{line}\n")
     }
@@ -121,6 +122,7 @@ impl PointResult {
             ("local_read_rate", json!(measured.local_reads().rate)),
             ("messages_per_request", json!(measured.per_request().messages)),
             ("bytes_per_request", json!(measured.per_request().bytes)),
+            ("unreliable", json!(!measured.served_workload())),
         ];
         let cell = |(name, value): (&'a str, Value)| match value {
             _ if name == "latency" => (name, self.latency.clone()),
