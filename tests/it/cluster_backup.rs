@@ -55,6 +55,9 @@ async fn backup_streams_into_another_cluster_and_names_missing_partitions() {
     assert_eq!(shop.get("cart").await.unwrap().siblings[0].value, "tea");
     assert!(matches!(shop.put("cart", "milk").await, Err(error) if error.code() == ErrorCode::Forbidden));
     target.run("x", &["cluster", "restore", path]).await.assert_failed(2, &["is not empty", "--into"]);
+    let invalid =
+        target.run("x", &["cluster", "restore", path, "--bucket", "default", "--into", "a b"]).await;
+    invalid.assert_failed(2, &["the name must consist of"]);
     let restore =
         target.run("x", &["cluster", "restore", path, "--bucket", "default", "--into", "old"]).await;
     assert_eq!(restore.code, Some(0), "{}", restore.stderr);

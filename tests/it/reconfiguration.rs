@@ -46,6 +46,9 @@ async fn waiting_node_owns_nothing_until_it_replaces_a_member() {
         .add("d", &["--seed-node", &cluster.address("a").to_string(), "--join", "manual", "--zone", "east"])
         .await;
     cluster.wait_until_all_alive().await;
+    for new in ["a", "b"] {
+        cluster.run("a", &["cluster", "replace", "a", new]).await.assert_failed(2, &["is already a member"]);
+    }
     let plan = cluster.run("b", &["cluster", "replace", "a", "d", "--dry-run", "--json"]).await.json();
     assert_eq!(
         plan["moves"][1],

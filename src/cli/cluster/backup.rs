@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use chinwag_client::Consistency;
 use chinwag_client::backup::{BackupManifest, ClusterBackupReader, RestoreId, RestoreOptions};
+use chinwag_node::buckets::{Bucket, Buckets, BucketsError};
 pub(crate) use error::TransferFailure;
 use error::{BackupIoError, ensure_complete};
 use report::{describe, warn_of_gaps, warn_of_superseded_credentials};
@@ -91,7 +92,7 @@ pub(crate) struct ClusterRestoreCommand {
     #[arg(long, value_name = "NAME")]
     bucket: Option<String>,
     /// Name under which the bucket is restored [default: its name in the backup]
-    #[arg(long, value_name = "NAME", requires = "bucket")]
+    #[arg(long, value_name = "NAME", requires = "bucket", value_parser = bucket_name)]
     into: Option<String>,
     /// Repeat an interrupted restore, with the id that it printed
     #[arg(long, value_name = "ID")]
@@ -217,6 +218,11 @@ impl ClusterRestoreCommand {
     fn check(&self, manifest: &BackupManifest, hint: &'static str) -> Result<(), CliError> {
         if self.allow_incomplete { Ok(()) } else { ensure_complete(manifest, hint) }
     }
+}
+
+/// Checks the name of a bucket that a restore may have to create.
+fn bucket_name(name: &str) -> Result<String, BucketsError> {
+    Buckets::new([Bucket::new(name)]).map(|_| name.to_owned())
 }
 
 /// Opens a backup file or standard input, and reads the header.

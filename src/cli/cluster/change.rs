@@ -3,7 +3,7 @@
 
 use bytesize::ByteSize;
 use chinwag_client::Client;
-use chinwag_client::admin::{ClusterStatus, MemberMove, RebalancePlan, RingChange};
+use chinwag_client::admin::{ClusterStatus, MemberMove, NodeStatus, RebalancePlan, RingChange};
 use chinwag_client::wire::MemberState;
 
 use super::status;
@@ -123,6 +123,24 @@ impl Diagnostic for AmbiguousNodeError {
     }
 }
 
+/// `replace` was given a member as the new node, so the old node would leave without a replacement.
+#[derive(Debug, thiserror::Error)]
+#[error("{new} cannot replace {old}, because {new} is already a member of the cluster")]
+struct ReplacementIsMemberError {
+    old: String,
+    new: String,
+}
+
+impl Diagnostic for ReplacementIsMemberError {
+    fn hint(&self) -> Option<String> {
+        let Self { old, new } = self;
+        Some(format!(
+            "start a new node with `--join manual`, and name that node. If {new} is the new node and has already \
+             joined, run `chinwag cluster decommission {old}`, or `chinwag cluster remove {old}` if {old} is lost"
+        ))
+    }
+}
+
 impl JoinCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
         let client = self.how.connection.client()?;
@@ -158,6 +176,13 @@ impl ReplaceCommand {
         let client = self.how.connection.client()?;
         let data_is_lost = self.consent.data_is_lost;
         let ClusterStatus { members, .. } = client.admin().status().await.map_err(read_failed)?;
+        let status_of = |name: &str| members.iter().find(|it| it.name == name).map(|it| it.status);
+        let is_active = |name| matches!(status_of(name), Some(NodeStatus::Joining | NodeStatus::Member));
+        // The old node is no longer active if the command repeats a replacement that was committed.
+        if is_active(&self.old) && (is_active(&self.new) || status_of(&self.new) == Some(NodeStatus::Leaving))
+        {
+            return Err(ReplacementIsMemberError { old: self.old, new: self.new }.into());
+        }
         let is_running = members.iter().any(|member| member.name == self.old && member.usage.is_some());
         let mut change = RingChange { join: vec![self.new], data_is_lost, ..RingChange::default() };
         if is_running { &mut change.leave } else { &mut change.remove }.push(self.old);

@@ -128,7 +128,9 @@ impl<A> PendingPut<A> {
         let QuorumShortfall { counted, needed } = self.write_quorum.shortfall().unwrap_or_default();
         let replicas: PerReplica<_> = self.write_quorum.acknowledged().map(|it| view.name(it)).collect();
         let replicas = replicas.join(", ");
-        let errors: String = self.write_quorum.errors.iter().map(|error| format!("; {error}")).collect();
+        let mut errors = Vec::from_iter(self.write_quorum.errors.iter().map(|error| format!("; {error}")));
+        errors.dedup();
+        let errors = errors.concat();
         ErrorResponse::unknown(format!(
             "write quorum not reached: {counted} of {needed} required replicas acknowledged in time \
              ({replicas}){errors}"

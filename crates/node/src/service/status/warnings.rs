@@ -90,7 +90,8 @@ impl StatusSnapshot<'_> {
         let warning = |name| {
             let remedy = match endangered {
                 0 => format!(
-                    "Start the node or, if it is permanently lost, run `chinwag cluster remove {name}`"
+                    "Start the node or, if it is permanently lost, run `chinwag cluster remove {name}` or \
+                     `chinwag cluster replace {name} NEW`"
                 ),
                 _ => format!(
                     "Start the node, and keep its data directory: acknowledged writes to {endangered} \
