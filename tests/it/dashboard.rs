@@ -86,11 +86,20 @@ async fn sign_in_shows_an_error_only_for_a_rejected_token_and_messages_show_code
     browser.wait_for_text("a\talive").await;
     assert_eq!(browser.evaluate(shows_error).await, false);
 
+    // A request that the role forbids does not end the session.
+    let forbidden =
+        "import('/common.js').then(it => it.request('v1/buckets/default/keys')).catch(() => 'denied')";
+    assert_eq!(browser.evaluate(forbidden).await, "denied");
+    assert_eq!(browser.evaluate("document.getElementById('login').hidden").await, true);
+
     let banner = "import('/health.js').then(health => {
         health.showVerdict('warning', 'Degraded', ['Run `remove <b>`, not `<i>']);
         return document.getElementById('details').innerHTML;
     })";
     assert_eq!(browser.evaluate(banner).await, "<li>Run <code>remove &lt;b&gt;</code>, not `&lt;i&gt;</li>");
+
+    browser.click("//button[.='Sign out']").await;
+    browser.wait_for_text("Enter an access token").await;
 }
 
 async fn assert_rates_skip_restarted_nodes(browser: &Browser) {

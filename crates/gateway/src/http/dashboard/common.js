@@ -39,6 +39,7 @@ export const isSignedOut = () => document.body.classList.contains("signed-out");
 
 /** Replaces the page with the sign-in form. `rejection` is the reason why a token was rejected, if one was sent. */
 function signOut(rejection) {
+  $("sign-out").hidden = true;
   document.body.classList.add("signed-out");
   $("rejection").replaceChildren(...prose(rejection ? `The token was rejected: ${rejection}.` : ""));
   $("login").hidden = false;
@@ -55,10 +56,7 @@ export async function request(path, { headers = {}, ...options } = {}) {
   const problem = await response.json().catch(() => ({ detail: `HTTP status ${response.status}` }));
   if (problem.code === "no-value") return response;
   // A late response to an earlier token says nothing about the current token.
-  if (token === sessionStorage.token) {
-    if (response.status === 401) signOut(token && problem.detail);
-    if (response.status === 403) $("login").hidden = false;
-  }
+  if (response.status === 401 && token === sessionStorage.token) signOut(token && problem.detail);
   throw new Error(problem.hint ? `${problem.detail}. Hint: ${problem.hint}` : problem.detail);
 }
 

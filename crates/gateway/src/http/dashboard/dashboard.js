@@ -31,9 +31,15 @@ $("credentials").onsubmit = (event) => {
   $("credentials").reset();
   $("rejection").replaceChildren();
   $("login").hidden = true;
+  $("sign-out").hidden = false;
   document.body.classList.remove("signed-out");
   showVerdict("", "Loading", []);
   refresh();
+};
+$("sign-out").hidden = !sessionStorage.token;
+$("sign-out").onclick = () => {
+  sessionStorage.removeItem("token");
+  location.reload();
 };
 addEventListener("resize", drawCharts);
 drawCharts();

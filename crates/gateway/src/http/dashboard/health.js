@@ -27,9 +27,10 @@ export function assess(status, ring, { failed }) {
   const responding = new Set(status.members.filter(({ usage }) => usage).map(({ name }) => name));
   const lacksQuorum = (owners) => owners.filter((owner) => responding.has(owner)).length <= ring.n / 2;
   const withoutQuorum = preferenceLists(ring).filter(lacksQuorum).length;
+  const unresponsive = status.members.filter(({ usage }) => !usage).map(({ name }) => `${name} is not responding`);
   const problems = [
     withoutQuorum > 0 && `${withoutQuorum} partitions have no quorum of primary replicas`,
-    ...status.members.map(({ name, usage }) => !usage && `${name} is not responding`),
+    ...unresponsive.filter((problem) => !status.warnings.some((warning) => warning.startsWith(problem))),
     status.under_replicated > 0 && `${status.under_replicated} partitions are under-replicated`,
     failed > FAILURES_MAX && `${percent(failed)} of the requests are failing`,
     ...status.warnings,
