@@ -162,7 +162,10 @@ async fn chinwag_cluster_is_measured_on_the_owners_of_the_key() {
 
     let (code, report) = lag.stop().await;
     assert_eq!((code, &report["leaderless"]), (Some(4), &json!(true)), "{report}");
-    let stored = cluster.dump("b").await;
+    // A hint for the killed node may still hold a version that the delete has superseded.
+    let mut stored = [cluster.dump("b").await, cluster.dump("c").await].concat();
+    stored.retain(|entry| entry.hint_for.is_none());
+    assert_eq!(stored.len(), 2, "{stored:?}");
     assert!(stored.iter().flat_map(|entry| &entry.versions).all(|(_, value)| value.is_none()), "{stored:?}");
 }
 
