@@ -78,10 +78,7 @@ pub struct TlsEnvironment {
 }
 
 /// Returns the crypto provider for all handshakes.
-#[expect(
-    deprecated,
-    reason = "what knows post-quantum algorithms takes long to build: see DECISIONS.md"
-)]
+#[expect(deprecated, reason = "what knows post-quantum algorithms takes long to build: see DECISIONS.md")]
 pub(crate) fn provider() -> CryptoProvider {
     // The library's default list starts with P-384, which is many times slower in ring.
     let kx_groups = vec![rustls::crypto::ring::kx_group::X25519];
