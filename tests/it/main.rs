@@ -13,6 +13,7 @@ mod checking;
 mod closed_output;
 mod cluster;
 mod cluster_backup;
+mod compatibility;
 mod console;
 mod corruption;
 mod credentials;

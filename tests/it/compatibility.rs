@@ -1,0 +1,98 @@
+//! Tests that this build reads the data directories, backups and histories of all releases since 0.2.0.
+//! `tests/fixtures/create.sh` has created the files of each release, and shows what was written.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+use crate::cluster::TestCluster;
+use crate::process::{CommandOutput, chinwag};
+
+/// Returns the directory of each release's fixtures.
+fn releases() -> Vec<PathBuf> {
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
+    let entries = std::fs::read_dir(&fixtures).unwrap().map(|entry| entry.unwrap().path());
+    let releases = Vec::from_iter(entries.filter(|path| path.is_dir()));
+    assert!(releases.contains(&fixtures.join("0.2.0")));
+    releases
+}
+
+async fn assert_has_the_written_data(cluster: &TestCluster) {
+    let run = async |line: &str| cluster.run("a", &Vec::from_iter(line.split(' '))).await;
+    let values = async |line: &str| {
+        let siblings = run(&format!("get --json {line}")).await.json()["siblings"].take();
+        let mut values = Vec::from_iter(siblings.as_array().unwrap().iter().map(|it| it["value"].clone()));
+        values.sort_by_key(Value::to_string);
+        values
+    };
+    assert_eq!(values("cart").await, ["milk", "tea"]);
+    assert_eq!(values("latest --bucket lww").await, ["new"]);
+    run("get deleted --bucket lww").await.assert_failed(1, &[]);
+    assert_eq!(values("leader --bucket register").await, ["b"]);
+    assert_eq!(run("get set --bucket typed --json").await.json()["members"], json!(["green", "loose"]));
+    assert_eq!(run("get hash --bucket typed --json").await.json()["fields"], json!({ "color": "green" }));
+    assert_eq!(run("typed increment counter 1 --bucket typed").await.text(), "6\n");
+    assert!(run("auth credential list").await.text().contains("viewer"));
+}
+
+#[tokio::test]
+async fn node_starts_on_the_data_directory_of_each_release() {
+    for release in releases() {
+        let mut cluster = TestCluster::empty().await;
+        let data = cluster.data_dir("a");
+        std::fs::create_dir(&data).unwrap();
+        let mut tar = Command::new("tar");
+        tar.arg("-xzf").arg(release.join("data.tar.gz")).arg("--strip-components=1").current_dir(data);
+        CommandOutput::run(&mut tar, b"").await.text();
+        cluster.add("a", &["--n", "1"]).await;
+        cluster.wait_until_stable().await;
+        assert_has_the_written_data(&cluster).await;
+    }
+}
+
+#[tokio::test]
+async fn backup_of_each_release_is_restored() {
+    for release in releases() {
+        let cluster = TestCluster::start(&["a"], &["--n", "1"]).await;
+        let backup = release.join("cluster.backup");
+        cluster.run("a", &["cluster", "restore", backup.to_str().unwrap()]).await.text();
+        assert_has_the_written_data(&cluster).await;
+    }
+}
+
+#[tokio::test]
+async fn history_of_each_release_has_the_same_stale_reads() {
+    for release in releases() {
+        let mut command = chinwag();
+        command
+            .args(["experiment", "check", "--metrics", "stale", "--json"])
+            .arg(release.join("history.jsonl"));
+        let found: Value =
+            serde_json::from_slice(&CommandOutput::run(&mut command, b"").await.stdout).unwrap();
+        let expected: Value =
+            serde_json::from_slice(&std::fs::read(release.join("check.json")).unwrap()).unwrap();
+        assert!(expected["anomalies"]["counts"]["stale"].as_u64() > Some(0));
+        assert_eq!(found["anomalies"]["counts"], expected["anomalies"]["counts"]);
+        assert_eq!(found["operations"], expected["operations"]);
+    }
+}
+
+#[tokio::test]
+async fn upgrade_guide_lists_the_formats_of_this_build() {
+    let cluster = TestCluster::start(&["a"], &["--n", "1"]).await;
+    let backup = cluster.path("cluster.backup");
+    cluster.run("a", &["cluster", "backup", backup.to_str().unwrap()]).await.text();
+    // Each of the two files begins with a line that ends in its version.
+    let [layout, backup_format] = [cluster.data_dir("a").join("chinwag-store"), backup].map(|path| {
+        let text = String::from_utf8_lossy(&std::fs::read(path).unwrap()).into_owned();
+        text.lines().next().unwrap().rsplit(' ').next().unwrap().to_owned()
+    });
+    let row = format!(
+        "| {} | {} | {layout} | {backup_format} | {} |",
+        env!("CARGO_PKG_VERSION"),
+        chinwag_protocol::codec::PROTOCOL_VERSION,
+        chinwag_history::history::FORMAT_VERSION,
+    );
+    assert!(include_str!("../../docs/how-to/upgrade.md").contains(&row), "the guide lacks `{row}`");
+}
