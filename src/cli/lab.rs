@@ -1,4 +1,5 @@
-//! `chinwag lab`: runs a script, checks scripts (`check`), grades a solution (`challenge`), opens a prompt (`prompt`), or serves a page (`web`).
+//! `chinwag lab`: runs a script, checks scripts (`check`), grades a solution (`challenge`), opens a
+//! prompt (`prompt`), or serves a page (`web`).
 
 mod challenge;
 mod check;

@@ -54,10 +54,6 @@ impl RecordedRequest {
         format!("`{} {}`", self.client, self.description)
     }
 
-    fn is_rejected(&self) -> bool {
-        matches!(self.operation.outcome, OperationOutcome::Rejected { .. })
-    }
-
     fn operations(&self) -> Vec<Operation> {
         if self.members.is_empty() {
             return vec![self.operation.clone()];
@@ -102,7 +98,8 @@ impl LabHistory {
 
     /// Returns true if some request may have written `value` to `key`.
     pub(crate) fn has_put(&self, key: &str, value: &str) -> bool {
-        let mut puts = self.requests.iter().filter(|request| !request.is_rejected()).map(|it| &it.operation);
+        let mut puts =
+            self.requests.iter().filter(|request| !is_rejected(&request.operation)).map(|it| &it.operation);
         puts.any(|put| put.key == key && put.value.as_deref() == Some(value))
     }
 
@@ -123,8 +120,10 @@ impl LabHistory {
 
     /// Returns the data model of each key. A key has none if its writes imply none, or several.
     fn models(&self) -> BTreeMap<&str, Option<DataModel>> {
-        let (writes, others): (Vec<_>, Vec<_>) =
-            self.requests.iter().partition(|request| request.operation.is_write() && !request.is_rejected());
+        let (writes, others): (Vec<_>, Vec<_>) = self
+            .requests
+            .iter()
+            .partition(|request| request.operation.is_write() && !is_rejected(&request.operation));
         let mut models = BTreeMap::new();
         for write in writes {
             let model = models.entry(write.operation.key.as_str()).or_insert(write.model);
@@ -136,13 +135,11 @@ impl LabHistory {
         models
     }
 
-    /// Returns the checker's history of the selected keys that have `model`.
+    /// Returns the checker's history of the selected keys, all of which must have `model`.
     fn of_model(&self, model: DataModel, is_selected: impl Fn(&str) -> bool) -> History {
-        let models = self.models();
         let belongs = |request: &&RecordedRequest| {
-            let key = request.operation.key.as_str();
             let fits = request.model == Some(model) || !request.operation.is_write();
-            fits && models.get(key) == Some(&Some(model)) && is_selected(key)
+            fits && is_selected(&request.operation.key)
         };
         let mut operations =
             Vec::from_iter(self.requests.iter().filter(belongs).flat_map(|it| it.operations()));
@@ -156,7 +153,9 @@ impl LabHistory {
 
     /// Returns the history of each data model that the clients have used, with the model's name.
     fn by_model(&self) -> Vec<(&'static str, History)> {
-        let histories = MODELS.into_iter().map(|(name, model)| (name, self.of_model(model, |_| true)));
+        let models = self.models();
+        let history_of = |model| self.of_model(model, |key| models.get(key) == Some(&Some(model)));
+        let histories = MODELS.into_iter().map(|(name, model)| (name, history_of(model)));
         histories.filter(|(_, history)| !history.operations.is_empty()).collect()
     }
 
@@ -237,6 +236,10 @@ impl LabHistory {
     }
 }
 
+fn is_rejected(operation: &Operation) -> bool {
+    matches!(operation.outcome, OperationOutcome::Rejected { .. })
+}
+
 /// Appends the number of its put to each written and each returned value.
 fn number_values(operations: &mut [Operation]) {
     let mut puts: BTreeMap<(String, String), Vec<&mut Operation>> = BTreeMap::new();
@@ -247,7 +250,7 @@ fn number_values(operations: &mut [Operation]) {
             continue;
         };
         operation.value = Some(format!("{value}#{}", operation.id));
-        if !matches!(operation.outcome, OperationOutcome::Rejected { .. }) {
+        if !is_rejected(operation) {
             puts.entry((operation.key.clone(), value)).or_default().push(operation);
         }
     }

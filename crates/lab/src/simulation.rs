@@ -1,7 +1,8 @@
 //! The interpreter: executes commands on one cluster, which is simulated except in `chinwag dev`.
 //!
 //! `nodes`, `operator`, `network`, `single_messages`, `clients` and `settle` change the cluster or let time pass.
-//! `inspect`, `expect`, `staleness` and `snapshot` only read, so they cannot affect a run.
+//! `inspect`, `expect`, `staleness` and `snapshot` send no messages and change no node, so they cannot
+//! affect a run.
 
 mod clients;
 mod connection;

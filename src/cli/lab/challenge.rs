@@ -23,8 +23,8 @@ pub(super) fn load(name: &str) -> Result<(Challenge, LabGuide), LabError> {
     Ok((challenge, guide))
 }
 
-/// Runs `solution`, which was read from `path`, and prints its output and the verdict. The solution's own expectations do not
-/// count, and it writes no files.
+/// Runs `solution`, which was read from `path`, and prints its output and the verdict. The solution's own
+/// expectations do not count, and it writes no files.
 pub(super) fn grade(solution: &Script, path: &Path, echo: bool) -> Result<Exit, CliError> {
     let invalid = |error| LabError::Script(path.to_owned(), Box::new(error));
     let mut is_solved = false;

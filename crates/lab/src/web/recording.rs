@@ -45,7 +45,7 @@ struct Frame {
     /// The topics of which `output` has only the first messages.
     truncated_topics: Vec<MessageTopic>,
     snapshot: Option<LabSnapshot>,
-    /// What the user has predicted about the following commands.
+    /// The user's prediction of the results of the following commands.
     prediction: Option<String>,
     #[serde(skip)]
     json_bytes: usize,
@@ -158,7 +158,7 @@ impl LabRecording {
         Ok(count)
     }
 
-    /// Records what the user predicts after the first `count` commands.
+    /// Records the user's prediction after the first `count` commands.
     pub(super) fn predict(&mut self, count: usize, prediction: String) {
         if let Some(frame) = count.checked_sub(1).and_then(|index| self.frames.get_mut(index)) {
             frame.prediction = Some(prediction);
