@@ -119,6 +119,14 @@ impl Replicas {
         store.purge(group(0), &tombstone_gc::PEERS, self.now_ms, |_| true).unwrap();
     }
 
+    /// Runs two rounds of exchanges and purges, because the first purge may only write a tombstone.
+    fn converge_and_purge(&self) {
+        for _ in 0..2 {
+            self.converge();
+            [A, B, C].into_iter().for_each(|replica| self.purge(replica));
+        }
+    }
+
     fn copy_disk(&self, replica: usize) -> Arc<MemoryEngine> {
         let mut batch = WriteBatch::default();
         for family in ColumnFamily::ALL {

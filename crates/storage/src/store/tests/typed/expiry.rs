@@ -36,6 +36,23 @@ fn a_purge_does_not_revive_expired_members() {
 }
 
 #[test]
+fn a_record_is_kept_until_a_superseded_write_that_a_restore_lost_arrives() {
+    let mut replicas = Replicas::after(&[]);
+    let backup = replicas.copy_disk(A);
+    let lost = replicas.run(A, Set("7", None)).state;
+    replicas.deliver(&replicas.run(A, Set("8", Some(10))).state, B);
+    replicas.restart(A, backup);
+    replicas.now_ms = 20;
+    replicas.converge_and_purge();
+    assert!(!replicas.stores.iter().any(Store::is_empty));
+
+    replicas.deliver(&lost, C);
+    assert_eq!(replicas.value(C), [""; 0]);
+    replicas.converge_and_purge();
+    assert!(replicas.stores.iter().all(Store::is_empty));
+}
+
+#[test]
 fn a_change_of_expiry_does_not_affect_a_concurrent_assignment() {
     assert_needs(SafetyRule::ExpiryNamesLifetime, &["8"], || {
         merged(&[Add("x")], &[(5, A, Expire(Some(10))), (6, B, Set("8", Some(90)))])

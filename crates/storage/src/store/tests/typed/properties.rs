@@ -75,7 +75,9 @@ fn any_command() -> impl Strategy<Value = Command> {
 }
 
 /// Plays a schedule until the replicas have converged. Returns the replicas, the commands, and the
-/// state that each command wrote.
+/// state that each write produced.
+///
+/// Every write reaches another replica in the end, even if a restore has removed it from its coordinator.
 fn play(schedule: Vec<(usize, Step)>) -> (Replicas, Vec<LoggedCommand>, Vec<Arc<KeyState>>) {
     let mut replicas = Replicas::after(&[]);
     let mut log = Vec::new();
@@ -108,7 +110,15 @@ fn play(schedule: Vec<(usize, Step)>) -> (Replicas, Vec<LoggedCommand>, Vec<Arc<
                     sets[other] = sets[replica];
                 }
             }
-            Step::Purge => replicas.purge(replica),
+            Step::Purge => {
+                let before = replicas.state(replica);
+                replicas.purge(replica);
+                // A purge can write a tombstone, which is replicated like every other write.
+                let after = replicas.state(replica);
+                if !before.context().includes(after.context()) {
+                    messages.push((after, recorded[replica]));
+                }
+            }
             Step::Restart => replicas.restart(replica, replicas.copy_disk(replica)),
             Step::CleanRestart { takes_backup } => {
                 let disk = replicas.restart_cleanly(A);
@@ -207,10 +217,7 @@ proptest! {
         let (mut replicas, ..) = play(schedule);
         replicas.run(A, Expire(Some(100)));
         replicas.now_ms = 100;
-        for _ in 0..2 {
-            replicas.converge();
-            [A, B, C].into_iter().for_each(|replica| replicas.purge(replica));
-        }
+        replicas.converge_and_purge();
         prop_assert!(replicas.stores.iter().all(Store::is_empty));
     }
 }
