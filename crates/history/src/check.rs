@@ -162,6 +162,9 @@ pub struct CheckReport {
     pub writes: u64,
     /// The acknowledged writes to counters and sets that no final read followed. Their loss cannot be detected.
     pub unread_writes: u64,
+    /// The lost updates of keys that have no read which the history marks as final. If the history ended before
+    /// the replicas converged, these writes may only have been delayed.
+    pub unconfirmed_losses: u64,
     /// The number of operations with an unknown outcome. Such reads are not part of any metric.
     pub unknown: u64,
     /// The number of rejected operations.
@@ -212,6 +215,7 @@ impl CheckReport {
             operations: history.len() as u64,
             reads: count(|entry| entry.is_answered_read()),
             unread_writes: 0,
+            unconfirmed_losses: 0,
             writes: count(|entry| entry.is_write() && !entry.is_rejected()),
             unknown: count(|entry| entry.is_unknown()),
             rejected: count(|entry| entry.is_rejected()),

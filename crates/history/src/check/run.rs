@@ -115,7 +115,7 @@ impl<'a> CheckRun<'a> {
             );
             self.keys_without_final_read.extend(undecided.lacks_final_read.then_some(number));
             self.counters_without_exact_total += u64::from(undecided.lacks_exact_total);
-            self.check_convergence(&key, &final_reads, self.lost_update_count() > lost_before);
+            self.check_final_state(&key, &final_reads, self.lost_update_count() - lost_before);
             return;
         }
         self.report_stale_reads(&key, &stale_reads);
@@ -134,7 +134,7 @@ impl<'a> CheckRun<'a> {
         }
         let lost_before = self.lost_update_count();
         self.check_lost_updates(&key);
-        self.check_convergence(&key, &final_reads, self.lost_update_count() > lost_before);
+        self.check_final_state(&key, &final_reads, self.lost_update_count() - lost_before);
         self.check_unwritten_values(&key);
         if self.settings.model == DataModel::Siblings {
             self.check_siblings(number, &operations);
@@ -165,15 +165,18 @@ impl<'a> CheckRun<'a> {
         }
     }
 
-    /// Checks that the final reads agree. If `is_explained`, a lost update was reported for the key, and a
-    /// disagreement is not reported again.
-    fn check_convergence(&mut self, key: &KeyCheck<'_>, final_reads: &FinalReads, is_explained: bool) {
+    /// Checks that the final reads agree, and counts the key's `lost_updates` as unconfirmed if no read is marked
+    /// as final. A lost update explains a disagreement, which is then not reported again.
+    fn check_final_state(&mut self, key: &KeyCheck<'_>, final_reads: &FinalReads, lost_updates: u64) {
+        if !final_reads.is_marked {
+            self.report.unconfirmed_losses += lost_updates;
+        }
         let reads = after_all_writes(key.order, &final_reads.reads);
         self.has_compared_final_reads |= reads.len() > 1;
         let mut pairs = reads.array_windows().map(|pair| pair.map(|read| key.order.operations()[read]));
         if let Some([one, other]) = pairs.find(|&pair| !agree(self.settings.model, pair))
             && self.settings.reports(CheckMetric::NotConverged)
-            && !is_explained
+            && lost_updates == 0
         {
             self.report.anomalies.add(CheckMetric::NotConverged, || Anomaly {
                 name: CheckMetric::NotConverged,

@@ -310,6 +310,12 @@ fn render_verdict(out: &mut String, report: &CheckReport) {
         CheckVerdict::Undecided => writeln!(out, "\nundecided: no anomaly was found, but {reasons}"),
     }
     .ok();
+    if report.unconfirmed_losses > 0 {
+        let losses = counted(report.unconfirmed_losses, "lost update");
+        writeln!(out, "\nnot confirmed: {losses}; a delayed write looks lost until the replicas converge")
+            .ok();
+        out.push_str("hint: check that the store had converged before the last read of each key\n");
+    }
     if report.unread_writes > 0 && report.verdict != CheckVerdict::NotChecked {
         let writes = counted(report.unread_writes, "acknowledged write");
         writeln!(out, "\nnot checked: the loss of {writes} that no final read followed").ok();

@@ -97,6 +97,16 @@ fn writes_after_the_last_read_are_reported_as_not_checked() {
 }
 
 #[test]
+fn loss_is_reported_as_not_confirmed_unless_the_read_is_marked_as_final() {
+    for script in ["add 2, read 0", "add 1, read #{}", "write 1, read nil, read nil"] {
+        let text = render(&check_script(script, false));
+        assert!(text.contains("not confirmed: 1 lost update;"), "{script}: {text}");
+        let marked = check_script(&script.replace("read", "read:final"), false);
+        assert_eq!((marked.anomalies.counts[&LostUpdate], marked.unconfirmed_losses), (1, 0), "{script}");
+    }
+}
+
+#[test]
 fn lost_element_is_named() {
     assert!(render(&check_script("add 77, read #{}", false)).contains("the element 77,"));
 }
