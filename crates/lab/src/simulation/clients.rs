@@ -147,15 +147,12 @@ impl Simulation {
         record.model = record.model.filter(|_| bucket.is_none_or(|bucket| bucket.ttl.is_none()));
         record.operation.sent = self.traffic.lock().log.next_timestamp_ns();
         record.operation.intended = record.operation.sent;
-        Ok(KeyRequest {
-            client,
-            level,
-            session,
-            context: state.contexts.get(&key).cloned(),
-            kind,
-            key: bare_key.to_owned().into(),
-            record,
-        })
+        let context = state.contexts.get(&key).cloned();
+        // The history needs the basis from the start, because a get can see a write that is still running.
+        if matches!(operation, KeyOperation::Put { is_blind: false, .. } | KeyOperation::Delete) {
+            record.operation.basis = context.as_ref().map(|(request, _)| *request);
+        }
+        Ok(KeyRequest { client, level, session, context, kind, key: bare_key.to_owned().into(), record })
     }
 
     pub(super) async fn wait_for_requests(&mut self) {

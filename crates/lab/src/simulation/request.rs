@@ -103,13 +103,11 @@ impl KeyRequest {
         let result = match (operation, self.kind.has_registers()) {
             (KeyOperation::Get, false) => self.get().await,
             (KeyOperation::Get, true) => self.read_register().await,
-            (KeyOperation::Put { value, is_blind, ttl }, false) => {
-                self.write(Some(value), self.context.clone().filter(|_| !is_blind), ttl).await
-            }
+            (KeyOperation::Put { value, ttl, .. }, false) => self.write(Some(value), ttl).await,
             (KeyOperation::Put { value, ttl, .. }, true) => {
                 self.change_register(Some(value), None, ttl).await
             }
-            (KeyOperation::Delete, false) => self.write(None, self.context.clone(), None).await,
+            (KeyOperation::Delete, false) => self.write(None, None).await,
             (KeyOperation::Delete, true) => self.change_register(None, None, None).await,
             (KeyOperation::Cas { .. }, false) => Err(FailureCode::Invalid
                 .because(format!("`cas` needs a register, but the bucket's kind is {}", self.kind))
@@ -188,13 +186,9 @@ impl KeyRequest {
         Ok(Reply::Values { key: self.name().to_owned(), values, staleness })
     }
 
-    /// Puts `value`, or deletes the key if there is no value.
-    async fn write(
-        &mut self,
-        value: Option<String>,
-        context: Option<(u64, Context)>,
-        ttl: Option<Duration>,
-    ) -> Result<Reply, Failure> {
+    /// Puts `value`, or deletes the key if there is no value. Supplies the context if the record has a basis.
+    async fn write(&mut self, value: Option<String>, ttl: Option<Duration>) -> Result<Reply, Failure> {
+        let context = self.context.clone().filter(|_| self.record.operation.basis.is_some());
         if value.is_none() && context.is_none() && self.kind.has_siblings() {
             let message =
                 format!("the client has seen no version of {} that it could delete", quote(self.name()));
@@ -207,8 +201,7 @@ impl KeyRequest {
             (None, Some(value)) => self.client.put(key, value),
             (None, None) => self.client.delete(key, None),
         };
-        if let Some((basis, context)) = context {
-            self.record.operation.basis = Some(basis);
+        if let Some((_, context)) = context {
             put = put.context(context);
         }
         if let Some(ttl) = ttl {

@@ -103,6 +103,24 @@ fn exported_history_has_the_stale_reads_that_the_transcript_marks() {
 }
 
 #[test]
+fn exported_history_shows_what_a_running_write_supersedes() {
+    for write in ["put k 2", "delete k"] {
+        let mut lab = lab_after(&format!(
+            "cluster a b c\nclient x at a\nclient y at a\nx put k 1 w=3\nhold a -> b\nhold a -> c\n\
+             x {write} &\nstep\ny get k r=1"
+        ));
+        let file = lab.execute("history jsonl=h.jsonl").unwrap().file.unwrap().contents;
+        let history = History::read(file.as_bytes()).unwrap();
+        let [first, running, read] = &history.operations[..] else { panic!("{file}") };
+        assert_eq!((running.done, running.basis), (None, Some(first.id)), "{file}");
+        assert!(read.is_answered_read() && read.returned.iter().all(|it| it.value != first.value), "{file}");
+        let settings = CheckSettings::new(history.header.model);
+        let counts = check(&CompactHistory::from_history(&history), &settings).anomalies.counts;
+        assert!(counts.is_empty(), "{counts:?}\n{file}");
+    }
+}
+
+#[test]
 fn undecided_property_fails_with_and_without_negation() {
     for (script, property, reason) in [
         ("x put k v", "stale", "no get has succeeded"),
