@@ -40,14 +40,14 @@ async fn waiting_node_owns_nothing_until_it_replaces_a_member() {
     cluster
         .run("a", &["cluster", "replace", "a", "d"])
         .await
-        .assert_failed(2, &["no node named d is waiting"]);
+        .assert_failed(2, &["no node named d is waiting", "--join manual"]);
 
     cluster
         .add("d", &["--seed-node", &cluster.address("a").to_string(), "--join", "manual", "--zone", "east"])
         .await;
     cluster.wait_until_all_alive().await;
-    for new in ["a", "b"] {
-        cluster.run("a", &["cluster", "replace", "a", new]).await.assert_failed(2, &["is already a member"]);
+    for (new, reason) in [("a", "cannot replace itself"), ("b", "is already a member")] {
+        cluster.run("a", &["cluster", "replace", "a", new]).await.assert_failed(2, &[reason]);
     }
     let plan = cluster.run("b", &["cluster", "replace", "a", "d", "--dry-run", "--json"]).await.json();
     assert_eq!(
@@ -61,12 +61,16 @@ async fn waiting_node_owns_nothing_until_it_replaces_a_member() {
     let (exit_status, log) = cluster.wait_for_exit("a").await;
     assert!(exit_status.success() && log.contains("keys=1 bytes=2"), "{log}");
     assert_eq!(cluster.run("d", &["get", "k", "--local", "--raw"]).await.text(), "v");
-    assert_output(
-        &cluster.run("b", &["cluster", "replace", "a", "d"]).await,
-        0,
-        "no partitions need to move",
-    );
+    let repeated = cluster.run("b", &["cluster", "replace", "a", "d"]).await;
+    assert_output(&repeated, 0, "no partitions need to move");
+    assert!(repeated.stderr.contains("adds no node"), "{}", repeated.stderr);
     assert_eq!(status_column(&cluster, "b", "zone").await, [Value::Null, Value::Null, "east".into()]);
+
+    cluster.add("e", &["--seed-node", &cluster.address("b").to_string(), "--join", "manual"]).await;
+    cluster
+        .run("b", &["cluster", "replace", "a", "e"])
+        .await
+        .assert_failed(2, &["a is not a member", "chinwag cluster join e"]);
 }
 
 #[tokio::test]

@@ -111,7 +111,7 @@ impl ChangeError {
         let hint = match self {
             Self::UnknownMember(_) => "list the members with `chinwag cluster status`",
             Self::NotWaiting(_) => {
-                "start the node with `--seed-node ADDRESS`, using the address of any member"
+                "start the node with `--join manual --seed-node ADDRESS`, using the address of any member"
             }
             Self::Retired(_) => {
                 "wait until the node has handed off its data and exited, and then start it with a new data \

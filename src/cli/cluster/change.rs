@@ -123,21 +123,28 @@ impl Diagnostic for AmbiguousNodeError {
     }
 }
 
-/// `replace` was given a member as the new node, so the old node would leave without a replacement.
+/// `replace` would change the number of members.
 #[derive(Debug, thiserror::Error)]
-#[error("{new} cannot replace {old}, because {new} is already a member of the cluster")]
-struct ReplacementIsMemberError {
-    old: String,
-    new: String,
+enum ReplacementError {
+    #[error("{new} cannot replace {old}, because {new} is already a member of the cluster")]
+    NewIsMember { old: String, new: String },
+    #[error("{new} cannot replace {old}, because {old} is not a member of the cluster")]
+    OldIsNotMember { old: String, new: String },
 }
 
-impl Diagnostic for ReplacementIsMemberError {
+impl Diagnostic for ReplacementError {
     fn hint(&self) -> Option<String> {
-        let Self { old, new } = self;
-        Some(format!(
-            "start a new node with `--join manual`, and name that node. If {new} is the new node and has already \
-             joined, run `chinwag cluster decommission {old}`, or `chinwag cluster remove {old}` if {old} is lost"
-        ))
+        Some(match self {
+            Self::NewIsMember { old, new } => format!(
+                "start a new node with `--join manual`, and name that node. If {new} is the new node and has \
+                 already joined, run `chinwag cluster decommission {old}`, or `chinwag cluster remove {old}` if \
+                 {old} is lost"
+            ),
+            Self::OldIsNotMember { new, .. } => format!(
+                "`chinwag cluster status` lists the members. To add {new} without replacing a node, run \
+                 `chinwag cluster join {new}`"
+            ),
+        })
     }
 }
 
@@ -173,19 +180,28 @@ impl RemoveCommand {
 
 impl ReplaceCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        use NodeStatus::{Joining, Leaving, Member};
         let client = self.how.connection.client()?;
         let data_is_lost = self.consent.data_is_lost;
         let ClusterStatus { members, .. } = client.admin().status().await.map_err(read_failed)?;
         let status_of = |name: &str| members.iter().find(|it| it.name == name).map(|it| it.status);
-        let is_active = |name| matches!(status_of(name), Some(NodeStatus::Joining | NodeStatus::Member));
-        // The old node is no longer active if the command repeats a replacement that was committed.
-        if is_active(&self.old) && (is_active(&self.new) || status_of(&self.new) == Some(NodeStatus::Leaving))
-        {
-            return Err(ReplacementIsMemberError { old: self.old, new: self.new }.into());
+        let (old, new) = (self.old, self.new);
+        match (status_of(&old), status_of(&new)) {
+            // The cluster rejects this request, and explains how to replace a disk.
+            _ if old == new => {}
+            (Some(Joining | Member), Some(Joining | Member)) | (_, Some(Leaving)) => {
+                return Err(ReplacementError::NewIsMember { old, new }.into());
+            }
+            // The command may be repeating a replacement that was committed.
+            (_, Some(Joining | Member)) => output::print_stderr(&format!(
+                "{new} is already a member, so this command adds no node and only waits until {old} has left"
+            )),
+            (Some(Joining | Member | Leaving), _) => {}
+            _ => return Err(ReplacementError::OldIsNotMember { old, new }.into()),
         }
-        let is_running = members.iter().any(|member| member.name == self.old && member.usage.is_some());
-        let mut change = RingChange { join: vec![self.new], data_is_lost, ..RingChange::default() };
-        if is_running { &mut change.leave } else { &mut change.remove }.push(self.old);
+        let is_running = members.iter().any(|member| member.name == old && member.usage.is_some());
+        let mut change = RingChange { join: vec![new], data_is_lost, ..RingChange::default() };
+        if is_running { &mut change.leave } else { &mut change.remove }.push(old);
         self.how.run(client, change).await
     }
 }
