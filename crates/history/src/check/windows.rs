@@ -3,6 +3,9 @@
 //! Is Eventual?", 2011). A window is right-censored if the write is overwritten, or the key is no longer
 //! read, before a read shows that the window has closed. Quantiles use the Kaplan-Meier estimator.
 //!
+//! The quantiles ignore all reads after the overwrite. Keeping only the stale ones would make the time of censoring
+//! depend on the window's length, which the estimator does not allow. The longest window counts every read.
+//!
 //! A write becomes visible at some time between two reads, so a window is a lower bound on that time.
 
 use std::collections::BTreeSet;
@@ -18,10 +21,13 @@ const QUANTILES: [f64; 4] = [0.5, 0.9, 0.99, 0.999];
 /// The inconsistency window of one write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct WriteWindow {
-    /// Nanoseconds from the acknowledgement to the last read that missed the write; 0 if no read missed it.
+    /// Nanoseconds from the acknowledgement to the last read that missed the write before it was overwritten;
+    /// 0 if there is no such read.
     pub(crate) length_ns: u64,
     /// Whether the window may be longer: no later read saw the write before it was overwritten.
     pub(crate) censored: bool,
+    /// Like `length_ns`, but including the reads after the overwrite.
+    pub(crate) missed_for_ns: u64,
 }
 
 /// The distribution of the inconsistency windows of a history.
@@ -31,7 +37,7 @@ pub struct InconsistencyWindows {
     pub writes: u64,
     /// The number of writes whose window was not observed to close.
     pub censored: u64,
-    /// The longest observed window, in milliseconds.
+    /// The longest time from a write's acknowledgement to a read that missed the write, in milliseconds.
     pub longest_ms: f64,
     /// The 50th, 90th, 99th and 99.9th percentiles of the window length.
     pub closed: Vec<WindowQuantile>,
@@ -72,7 +78,7 @@ impl InconsistencyWindows {
         Self {
             writes: windows.len() as u64,
             censored: windows.len() as u64 - observed,
-            longest_ms: windows.last().map_or(0.0, |window| millis(window.length_ns)),
+            longest_ms: windows.iter().map(|window| window.missed_for_ns).max().map_or(0.0, millis),
             closed: closed.to_vec(),
         }
     }
@@ -85,23 +91,27 @@ pub(crate) fn write_windows(
     checker: &StalenessChecker<'_>,
 ) -> Vec<(WriteIndex, WriteWindow)> {
     let overwritten = overwritten_at(order);
-    let mut last_stale_ns: Vec<Option<u64>> = vec![None; overwritten.len()];
+    let mut last_before_overwrite_ns: Vec<Option<u64>> = vec![None; overwritten.len()];
+    let mut last_missed_ns = last_before_overwrite_ns.clone();
     let sent = |index: usize| order.operations()[index].sent;
     let reads = checker.reads.iter().map(|&index| (sent(index), index));
     for_each_missed_set(order, reads, &checker.acknowledged, |index, missing, _| {
-        for &write_index in
-            missing.iter().filter(|write_index| sent(index) < overwritten[**write_index as usize])
-        {
-            last_stale_ns[write_index as usize] = Some(sent(index));
+        for write in missing.iter().map(|&write_index| write_index as usize) {
+            last_missed_ns[write] = Some(sent(index));
+            if sent(index) < overwritten[write] {
+                last_before_overwrite_ns[write] = Some(sent(index));
+            }
         }
     });
     let times: Vec<u64> = checker.reads.iter().map(|&index| sent(index)).collect();
     let window = |&(end, write_index): &(u64, WriteIndex)| {
-        let last = last_stale_ns[write_index as usize];
+        let last = last_before_overwrite_ns[write_index as usize];
         // Any read after the last stale one saw the write, so it shows that the window closed.
         let after = times.partition_point(|&time| time <= last.unwrap_or(end));
         let is_closed = times.get(after).is_some_and(|&time| time < overwritten[write_index as usize]);
-        (write_index, WriteWindow { length_ns: last.map_or(0, |last| last - end), censored: !is_closed })
+        let [length_ns, missed_for_ns] =
+            [last, last_missed_ns[write_index as usize]].map(|time| time.map_or(0, |time| time - end));
+        (write_index, WriteWindow { length_ns, censored: !is_closed, missed_for_ns })
     };
     checker.acknowledged.iter().map(window).collect()
 }
@@ -139,8 +149,9 @@ fn overwritten_at(order: &WriteOrder<'_>) -> Vec<u64> {
 mod tests {
     use super::{InconsistencyWindows, WriteWindow};
 
-    fn window(length_ns: u64, censored: bool) -> WriteWindow {
-        WriteWindow { length_ns: length_ns * 1_000_000, censored }
+    fn window(length_ms: u64, censored: bool) -> WriteWindow {
+        let length_ns = length_ms * 1_000_000;
+        WriteWindow { length_ns, censored, missed_for_ns: length_ns }
     }
 
     #[test]

@@ -150,11 +150,11 @@ fn kt_agrees(report: &CheckReport, reference: &ReferenceChecker<'_>, reads: &[&O
 
 fn windows_agree(report: &CheckReport, reference: &ReferenceChecker<'_>, operations: &[Operation]) -> bool {
     let writes = operations.iter().filter(|op| reference.is_acknowledged(op));
-    let mut windows: Vec<(u64, bool)> = writes.map(|write| reference.window(write)).collect();
+    let mut windows: Vec<(u64, bool)> = writes.clone().map(|write| reference.window(write)).collect();
     windows.sort_unstable();
     let Some(found) = &report.windows else { return false };
     let censored = windows.iter().filter(|(_, censored)| *censored).count() as u64;
-    let longest = windows.last().map_or(0.0, |(length, _)| millis(*length));
+    let longest = writes.map(|write| reference.missed_for_ns(write)).max().map_or(0.0, millis);
     // The Kaplan-Meier product over the writes at risk at each length.
     let closed_by = |share: f64| {
         let survival = |until: u64| -> f64 {

@@ -267,6 +267,13 @@ impl<'a> ReferenceChecker<'a> {
         (old.map_or(0, |old| old - end), !closed)
     }
 
+    /// Returns the time from a write's acknowledgement to the last read that missed it, or 0 if no read did.
+    pub(crate) fn missed_for_ns(&self, write: Op<'a>) -> u64 {
+        let end = write.done.unwrap_or(0);
+        let later = self.reads().filter(|read| read.key == write.key && end < read.sent);
+        later.filter(|read| !self.sees(read, write)).map(|read| read.sent - end).max().unwrap_or(0)
+    }
+
     /// Returns the number of acknowledged writes to a key, and the ids of the lost ones. Returns `None`
     /// unless the last two reads were sent after all writes had ended and returned the same versions.
     pub(crate) fn lost(&self, key: &'a str) -> Option<(usize, BTreeSet<u64>)> {

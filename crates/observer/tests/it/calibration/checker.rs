@@ -178,7 +178,7 @@ fn check_matches_counts_by_hand() {
         ("levels.0.kt_observed/0.missed.rate", "k = 1, t = 0: gets 6, 8 and 9", Exactly(0.5)),
         ("windows.writes", "Puts 1 to 3", Exactly(300.0)),
         ("windows.censored", "Put 1", Exactly(100.0)),
-        ("windows.longest_ms", "From put 3 to get 8", Exactly(9.0)),
+        ("windows.longest_ms", "From put 1 to get 7", Exactly(11.0)),
         ("anomalies.counts/stale", "Gets 6 to 8", Exactly(300.0)),
     ];
     let report = check_history(&scripted_history());
