@@ -3,6 +3,7 @@
 use super::*;
 use crate::version::{
     Actor, Content, Dot, DotSet, Element, EntryName, ExpiryChange, HlcTimestamp, KeyState, LifetimeId,
+    NewVersion,
 };
 use proptest::prelude::*;
 
@@ -66,6 +67,33 @@ fn timestamp_and_expiry_encoding_is_stable() {
     state.put_lww(Dot::new(Actor(5), 3), HlcTimestamp::at(1), content);
     // 1 sibling: 5:3, HLC timestamp 65536, expiring value "v" at 300 | 1 run: 5 1 +2
     assert_eq!(hex(&postcard::to_stdvec(&state).unwrap()), "01050301808004020176ac0201050102");
+}
+
+#[test]
+fn record_with_idempotency_keys_is_stable() {
+    let version = |idempotency_key, value: &'static str| NewVersion {
+        idempotency_key: Some(idempotency_key),
+        ..Content::Value(value.into()).into()
+    };
+    let mut state = KeyState::default();
+    state.put(&DotSet::EMPTY, Dot::new(Actor(6), 1), Content::Tombstone, 1);
+    let first = Dot::new(Actor(5), 1);
+    state.put(&DotSet::EMPTY, first, version(7, "u"), 2);
+    state.put(&DotSet::from_iter([first]), Dot::new(Actor(5), 2), version(8, "v"), 3);
+    let body_hex = concat!(
+        "02",         // 2 siblings
+        "0502040300", // 5:2, written at 3, without dependencies
+        "0108",
+        "0107",
+        "010601",         // its key is 8, it has replaced the key 7, and it follows the delete 6:1
+        "000176",         // the value "v"
+        "0601000101",     // 6:1, written at 1, a tombstone
+        "02050101060100", // 2 runs: 5 1 +1, 6 1 +0
+    );
+    let raw_key = state_key(&key());
+    let record = encode_record(ColumnFamily::Keys, &raw_key, &state);
+    assert_eq!(hex(&record), "03d5d58ccd62e95ac3".to_owned() + body_hex);
+    assert_eq!(decode_record(ColumnFamily::Keys, &raw_key, &record), Ok(state));
 }
 
 #[test]
