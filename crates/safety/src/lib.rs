@@ -15,28 +15,17 @@
 //! assert!(!may_promise(7, 7));
 //! ```
 //!
-//! Rules can be disabled only with the Cargo feature `switches`, which only dev-dependencies enable. Without
-//! that feature, the statements compile to nothing.
+//! Rules can be disabled only in builds with debug assertions. In a release build, the statements compile to
+//! nothing. A Cargo feature would make `cargo test` compile every crate again after `cargo build`.
 //!
 //! A rule is disabled for one thread, so parallel tests do not affect each other. A simulated cluster runs
 //! all its nodes on the test's thread.
 
 mod rules;
-#[cfg(any(test, feature = "switches"))]
 mod switch;
 
 pub use rules::SafetyRule;
-#[cfg(any(test, feature = "switches"))]
 pub use switch::DisabledRule;
-
-#[cfg(not(any(test, feature = "switches")))]
-impl SafetyRule {
-    /// Returns false: this build cannot disable rules.
-    #[inline]
-    pub const fn is_disabled(self) -> bool {
-        false
-    }
-}
 
 /// States what the code does instead when a test has disabled a [`SafetyRule`].
 ///

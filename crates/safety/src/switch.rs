@@ -1,4 +1,4 @@
-//! The per-thread switch that disables a safety rule. Only test builds contain it.
+//! The per-thread switch that disables a safety rule.
 
 use std::cell::Cell;
 use std::marker::PhantomData;
@@ -21,26 +21,28 @@ impl Drop for DisabledRule {
 }
 
 impl SafetyRule {
-    /// Returns true if a test has disabled the rule on this thread.
+    /// Returns true if a test has disabled the rule on this thread. Without debug assertions, the result is the
+    /// constant `false`.
     #[inline]
     pub fn is_disabled(self) -> bool {
-        DISABLED.get() == Some(self)
+        cfg!(debug_assertions) && DISABLED.get() == Some(self)
     }
 
     /// Disables the rule on this thread until the guard is dropped.
     ///
     /// # Panics
-    /// Panics if a rule is already disabled on this thread.
+    /// Panics if a rule is already disabled on this thread, or if the build has no debug assertions.
     pub fn disable(self) -> DisabledRule {
         assert_eq!(DISABLED.get(), None, "only one rule can be disabled at a time");
         DISABLED.set(Some(self));
+        assert!(self.is_disabled(), "a release build cannot disable safety rules; use `--profile long`");
         DisabledRule { not_send: PhantomData }
     }
 
     /// Runs `test` with the rule disabled on this thread.
     ///
     /// # Panics
-    /// Panics if a rule is already disabled on this thread.
+    /// Panics if a rule is already disabled on this thread, or if the build has no debug assertions.
     pub fn with_disabled<T>(self, test: impl FnOnce() -> T) -> T {
         let _disabled = self.disable();
         test()
