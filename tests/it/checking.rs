@@ -76,8 +76,6 @@ async fn every_third_party_history_format_is_checked() {
     let expected = [
         ("elle-cli-register.json", 0, "no anomaly"),
         ("elle-cli-set.jsonl", 0, "elements                           1 attempted; 1 stable"),
-        ("elle-list-append.edn", 5, "\nG1c: 1\n"),
-        ("elle-rw-register.jsonl", 5, "\nG1c: 1\n"),
         ("etcd-robustness.json", 5, "not checked                        1 operation such as leases"),
         ("jepsen-0.1.log", 0, "no anomaly"),
         ("jepsen-0.2.log", 5, "key 0: get 7 missed put 2, which was acknowledged earlier"),
@@ -103,6 +101,13 @@ async fn every_third_party_history_format_is_checked() {
         let lines = format!("\n{}", stdout_text(&output));
         assert!(lines.contains(expected_text), "{name}: {lines}");
     }
+}
+
+#[tokio::test]
+async fn history_of_transactions_is_rejected() {
+    let edn = b"{:process 0 :type :ok :f :txn :value [[:append 1 1] [:r 1 [1 99]]]}";
+    let output = CommandOutput::run(chinwag().args(["experiment", "check", "-"]), edn).await;
+    output.assert_failed(2, &["contains transactions", "with Elle"]);
 }
 
 #[tokio::test]

@@ -32,7 +32,6 @@ mod run;
 mod session_order;
 mod sessions;
 mod text;
-mod transactions;
 mod verdict;
 mod windows;
 
@@ -47,7 +46,6 @@ pub(crate) use register::NoAppends;
 pub use register::{AtomicityDistances, LinearizabilityCounts, RegisterReport};
 pub use sessions::SESSIONS_MAX;
 pub use text::render;
-pub use transactions::{IsolationAnomaly, IsolationReport, check_transactions};
 pub use verdict::{CheckVerdict, UndecidedReason};
 pub use windows::{InconsistencyWindows, WindowQuantile};
 

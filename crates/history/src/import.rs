@@ -1,4 +1,4 @@
-//! Import of other tools' histories: the output of Jepsen, Knossos, Elle, elle-cli and Maelstrom, Porcupine's
+//! Import of other tools' histories: the output of Jepsen, Knossos, elle-cli and Maelstrom, Porcupine's
 //! logs, the reports of etcd's robustness tests, and CSV files. `docs/how-to/check.md` lists the formats.
 //!
 //! Operations are converted to a chinwag history, so that every metric for which they have enough information
@@ -23,13 +23,11 @@ mod events;
 mod file_format;
 mod initial;
 mod json;
-mod transactions;
 
 use edn::Edn;
 use events::{EventPairer, JepsenEvent};
 use file_format::FileFormat;
 use serde::{Deserialize, Serialize};
-pub use transactions::ImportedTransactions;
 
 /// The maximum size of an imported file, in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 30;
@@ -58,7 +56,8 @@ pub enum ImportError {
         /// The unsupported workload or operation.
         what: String,
     },
-    /// The file is not in a supported format, is too large, or does not fit the given initial value.
+    /// The file is not in a supported format, is too large, contains transactions, or does not fit the given
+    /// initial value.
     #[error("{message}")]
     Format {
         /// A description of the problem.
@@ -93,8 +92,7 @@ impl ImportError {
             Self::Malformed { hint, .. } => return hint.map(str::to_owned),
             Self::Unsupported { .. } => {
                 "chinwag checks registers (read, write, cas), mutexes (acquire, release), sets (add, \
-                 broadcast, remove), counters (add, increment, decrement), lists (append) and transactions \
-                 (read, write, append)"
+                 broadcast, remove), counters (add, increment, decrement) and lists (append)"
             }
             Self::Format { hint, .. } => return hint.map(str::to_owned),
             Self::Io(_) => return None,
@@ -108,15 +106,6 @@ pub type EdnText = String;
 
 /// A register's value; `None` for nil and for a key that was never written.
 pub type RegisterValue = Option<EdnText>;
-
-/// The contents of an imported file.
-#[derive(Debug, Clone)]
-pub enum ImportedFile {
-    /// Single-key operations.
-    Operations(ImportedHistory),
-    /// Transactions made of micro-operations.
-    Transactions(ImportedTransactions),
-}
 
 /// How an imported file was interpreted. Other tools' histories do not describe themselves, so this is
 /// inferred from their contents.
@@ -229,7 +218,7 @@ pub enum CallAction {
 ///
 /// # Errors
 /// Returns the first [`ImportError`] encountered.
-pub fn read(source: impl BufRead) -> Result<ImportedFile, ImportError> {
+pub fn read(source: impl BufRead) -> Result<ImportedHistory, ImportError> {
     read_with_initial(source, None)
 }
 
@@ -239,7 +228,7 @@ pub fn read(source: impl BufRead) -> Result<ImportedFile, ImportError> {
 /// # Errors
 /// Returns the first [`ImportError`] encountered. This is [`ImportError::Format`] if `initial` is not valid
 /// EDN, or if it is given for a history without registers.
-pub fn read_with_initial(source: impl BufRead, initial: Option<&str>) -> Result<ImportedFile, ImportError> {
+pub fn read_with_initial(source: impl BufRead, initial: Option<&str>) -> Result<ImportedHistory, ImportError> {
     let mut bytes = Vec::new();
     source.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     let initial = initial.map(initial::parse).transpose()?.flatten();
@@ -261,29 +250,28 @@ pub fn read_with_initial(source: impl BufRead, initial: Option<&str>) -> Result<
             // CSV values have no types, so `"a"` and `a` are the same initial value.
             let initial =
                 initial.map(|value| if let Edn::Text(text) = value { Edn::Symbol(text) } else { value });
-            return initial::apply(csv::read(&bytes)?, initial.as_ref()).map(ImportedFile::Operations);
+            return initial::apply(csv::read(&bytes)?, initial.as_ref());
         }
         FileFormat::Etcd => {
             let mut reports = etcd::EtcdImporter::default();
             json::read(text()?, |line, object| reports.push(line, object))?;
-            return initial::apply(reports.finish(), initial.as_ref()).map(ImportedFile::Operations);
+            return initial::apply(reports.finish(), initial.as_ref());
         }
     }
     let paired = events.finish();
     if paired.event_count == 0 {
         return Err(ImportError::format(file_format::UNKNOWN));
     }
+    if calls::are_transactions(&paired.pairs) {
+        return Err(ImportError::format("the history contains transactions, which chinwag cannot check")
+            .with_hint("check the history with Elle (https://github.com/jepsen-io/elle)"));
+    }
     let interpretation = FileInterpretation {
         read_as: vec![format.description().to_owned()],
         not_checked: paired.describe_unchecked(),
         ..FileInterpretation::default()
     };
-    if calls::are_transactions(&paired.pairs) {
-        return transactions::import_transactions(paired, initial.as_ref(), interpretation)
-            .map(ImportedFile::Transactions);
-    }
     initial::apply(calls::import_calls(paired, interpretation)?, initial.as_ref())
-        .map(ImportedFile::Operations)
 }
 
 impl ImportedHistory {

@@ -6,15 +6,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use chinwag_history::check::{
-    ANOMALIES_LISTED_MAX, CheckMetric, CheckReport, CheckSettings, CheckVerdict, IsolationReport, ReadTable,
-    check, check_imported, check_transactions, render,
+    ANOMALIES_LISTED_MAX, CheckMetric, CheckReport, CheckSettings, CheckVerdict, ReadTable,
+    check, check_imported, render,
 };
 use chinwag_history::compact::CompactHistory;
 use chinwag_history::history::{DataModel, History, HistoryReadError};
-use chinwag_history::import::{self, FileInterpretation, ImportError, ImportedFile};
+use chinwag_history::import::{self, FileInterpretation, ImportError};
 use chinwag_observer::results::{DEFAULT_RUNS_DIRECTORY, LocateRunError, RunFile, temp_file_beside};
 use clap::{Args, ValueEnum};
-use serde::Serialize;
 
 use super::runs::{OTHER_VERSION_HINT, locate};
 use super::source;
@@ -27,9 +26,9 @@ use crate::cli::output;
 /// Prints all metrics, and lists each anomaly with the operations that demonstrate it.
 ///
 /// HISTORY may come from a chinwag run or from another tool: Jepsen (history.edn, history.txt or jepsen.log),
-/// Knossos, Elle, elle-cli (EDN or JSON), Maelstrom, Porcupine, or etcd's robustness tests (operations.json).
+/// Knossos, elle-cli (EDN or JSON), Maelstrom, Porcupine, or etcd's robustness tests (operations.json).
 /// HISTORY may also be a CSV file with the header start,end,client,operation,key,value. The format is
-/// detected from the file's contents.
+/// detected from the file's contents. Histories of transactions are rejected; check them with Elle.
 ///
 /// Exits with 0 if all checks completed without finding an anomaly, 5 if an anomaly was found, and 2 if the
 /// file is unreadable or malformed. Exits with 4 if no anomaly was found but a check was inconclusive; the
@@ -128,15 +127,6 @@ pub(crate) enum CheckError {
     /// `--initial` was given for a chinwag history.
     #[error("{0}: --initial does not apply to chinwag histories, whose keys start without a value")]
     Initial(String),
-    /// `--metrics` or `--reads-out` was given for a history of transactions, to which they do not apply.
-    #[error("{0}: --metrics and --reads-out do not apply to a history of transactions")]
-    Transactions(String),
-}
-
-/// The result of a check: of single-key operations, or of transactions.
-enum CheckOutcome {
-    Report(Box<CheckReport>),
-    Isolation(Box<IsolationReport>),
 }
 
 impl Diagnostic for CheckError {
@@ -149,7 +139,6 @@ impl Diagnostic for CheckError {
             Self::Import { source, .. } => return source.hint(),
             Self::History { source: HistoryReadError::Version { .. }, .. } => OTHER_VERSION_HINT,
             Self::Initial(_) => "remove --initial",
-            Self::Transactions(_) => "remove these flags to check for isolation anomalies",
             _ => return None,
         };
         Some(hint.to_owned())
@@ -165,35 +154,23 @@ pub(crate) fn read_history(location: &Path) -> Result<History, CheckError> {
 
 impl CheckCommand {
     pub(crate) fn run(self) -> Result<Exit, CliError> {
-        let (verdict, interpretation) = match self.check_history()? {
-            CheckOutcome::Report(report) => {
-                self.print(&*report, render)?;
-                (report.verdict, report.interpretation)
-            }
-            CheckOutcome::Isolation(isolation) => {
-                self.print(&*isolation, IsolationReport::render)?;
-                (isolation.verdict, Some(isolation.interpretation))
-            }
-        };
-        if let Some(hint) = interpretation.as_ref().and_then(FileInterpretation::hint) {
+        let report = self.check_history()?;
+        if self.json {
+            output::print_json(&serde_json::to_value(&report).expect("every map of a report has string keys"))?;
+        } else {
+            output::print(&render(&report))?;
+        }
+        if let Some(hint) = report.interpretation.as_ref().and_then(FileInterpretation::hint) {
             output::print_stderr(&format!("hint: {hint}"));
         }
-        Ok(match verdict {
+        Ok(match report.verdict {
             CheckVerdict::NotChecked | CheckVerdict::NoAnomaly => Exit::Success,
             CheckVerdict::Anomalies => Exit::Violation,
             CheckVerdict::Undecided => Exit::Undecided,
         })
     }
 
-    fn print<T: Serialize>(&self, report: &T, render: impl Fn(&T) -> String) -> Result<(), CliError> {
-        if self.json {
-            output::print_json(&serde_json::to_value(report).expect("every map of a report has string keys"))
-        } else {
-            output::print(&render(report))
-        }
-    }
-
-    fn check_history(&self) -> Result<CheckOutcome, CheckError> {
+    fn check_history(&self) -> Result<CheckReport, CheckError> {
         let path = locate(&self.history, RunFile::History)?;
         let name = path.display().to_string();
         let mut source = source::open(&path)?;
@@ -208,22 +185,14 @@ impl CheckCommand {
             history.widen(clock_bound_ns);
             let settings = self.settings(history.model());
             self.write_reads(&history, &settings)?;
-            return Ok(CheckOutcome::Report(Box::new(check(&history, &settings))));
+            return Ok(check(&history, &settings));
         }
         let imported = import::read_with_initial(source, self.initial.as_deref());
-        let log = match imported.map_err(|source| CheckError::Import { path: name.clone(), source })? {
-            ImportedFile::Operations(log) => log.widened(clock_bound_ns),
-            ImportedFile::Transactions(_) if self.reads_out.is_some() || !self.metrics.is_empty() => {
-                return Err(CheckError::Transactions(name));
-            }
-            ImportedFile::Transactions(log) => {
-                return Ok(CheckOutcome::Isolation(Box::new(check_transactions(&log))));
-            }
-        };
+        let log = imported.map_err(|source| CheckError::Import { path: name, source })?.widened(clock_bound_ns);
         let history = CompactHistory::from_history(&log.history());
         let settings = log.settings(&self.settings(log.model));
         self.write_reads(&history, &settings)?;
-        Ok(CheckOutcome::Report(Box::new(check_imported(&log, &history, &settings))))
+        Ok(check_imported(&log, &history, &settings))
     }
 
     /// Writes the table of reads if `--reads-out` was given. Writes to a temporary file and renames it when

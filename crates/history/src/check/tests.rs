@@ -13,7 +13,7 @@ use crate::compact::CompactHistory;
 use crate::history::{
     ConsistencyLevel, History, Operation, OperationKind, OperationOutcome, RecordedDot, RecordedVersion,
 };
-use crate::import::{ImportedFile, read};
+use crate::import::read;
 
 mod data_types;
 
@@ -116,7 +116,7 @@ fn stale_read_is_an_anomaly_only_beyond_the_maximum_staleness() {
 
 /// Imports and checks another tool's history through the public API.
 fn check_log(text: &str, settings: &CheckSettings) -> CheckReport {
-    let ImportedFile::Operations(log) = read(text.as_bytes()).unwrap() else { panic!("{text}") };
+    let log = read(text.as_bytes()).unwrap();
     check_imported(&log, &CompactHistory::from_history(&log.history()), &log.settings(settings))
 }
 
@@ -311,7 +311,7 @@ fn double_mutex_acquisition_is_found_with_any_time_origin() {
 fn clock_bound_is_not_applied_without_timestamps() {
     let text = register_log(&["0 write 1", "0 write 2", "1 read 1"]);
     let bounded = |text: &str| {
-        let ImportedFile::Operations(log) = read(text.as_bytes()).unwrap() else { panic!("{text}") };
+        let log = read(text.as_bytes()).unwrap();
         let log = log.widened(2_000_000);
         check_imported(
             &log,
@@ -361,7 +361,7 @@ fn requested_metric_that_cannot_be_computed_is_reported() {
 #[test]
 fn reads_with_ambiguous_writes_have_no_verdict() {
     let text = register_log(&["0 append \"x\"", "0 append \"x\"", "0 get \"xx\""]);
-    let ImportedFile::Operations(log) = read(text.as_bytes()).unwrap() else { panic!("{text}") };
+    let log = read(text.as_bytes()).unwrap();
     let compact = CompactHistory::from_history(&log.history());
     let mut table = Vec::new();
     ReadTable::new(&compact, &log.settings(&CheckSettings::new(DataModel::Register)))

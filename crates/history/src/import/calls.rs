@@ -201,7 +201,7 @@ fn extract_key(pair: &mut EventPair) -> Result<(), ImportError> {
         _ => None,
     };
     pair.key = split_key(&mut pair.input);
-    let Some(completion) = pair.completion.filter(|_| pair.outcome == CallOutcome::Answered) else {
+    let (CallOutcome::Answered, Some(completion_line)) = (pair.outcome, pair.completion_line) else {
         return Ok(());
     };
     let what = match split_key(&mut pair.output) {
@@ -210,7 +210,7 @@ fn extract_key(pair: &mut EventPair) -> Result<(), ImportError> {
         None => "has no [key value] pair as :value",
     };
     Err(ImportError::new(
-        completion.line,
+        completion_line,
         format!("this response to the invocation on line {} {what}", pair.line),
     ))
 }

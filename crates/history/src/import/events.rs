@@ -50,21 +50,11 @@ pub(super) struct EventPair {
     pub(super) output: Edn,
     pub(super) start: u64,
     pub(super) end: Option<u64>,
-    /// The completion event, of any type.
-    pub(super) completion: Option<CompletionEvent>,
+    /// The line of the completion event, of any type.
+    pub(super) completion_line: Option<usize>,
     pub(super) outcome: CallOutcome,
     /// Whether either event has `:final? true`.
     pub(super) is_final: bool,
-}
-
-/// The event that completed an operation.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct CompletionEvent {
-    pub(super) line: usize,
-    /// The event's line, or its index if events share lines.
-    pub(super) id: u64,
-    /// The event's normalized time, in nanoseconds.
-    pub(super) time: u64,
 }
 
 /// Pairs up the events of one file.
@@ -235,7 +225,7 @@ impl EventPairer {
         }
         pair.outcome = outcome;
         pair.is_final |= event.is_final;
-        pair.completion = Some(CompletionEvent { line: event.line, id, time });
+        pair.completion_line = Some(event.line);
         if outcome != CallOutcome::Unknown {
             pair.end = Some(time);
             pair.output = event.value;
@@ -282,7 +272,7 @@ impl EventPairer {
             output: Edn::Nil,
             start,
             end: None,
-            completion: None,
+            completion_line: None,
             outcome: CallOutcome::Unknown,
             is_final: event.is_final,
         });
@@ -312,7 +302,7 @@ impl EventPairer {
             input: event.value,
             start,
             end: is_known.then_some(start + 1),
-            completion: Some(CompletionEvent { line: event.line, id, time: start + 1 }),
+            completion_line: Some(event.line),
             outcome,
             is_final: event.is_final,
         });
@@ -326,9 +316,6 @@ impl EventPairer {
         if !self.shares_lines {
             for pair in &mut self.pairs {
                 pair.id = pair.line as u64;
-                pair.completion = pair
-                    .completion
-                    .map(|completion| CompletionEvent { id: completion.line as u64, ..completion });
             }
         }
         let is_timed = has_invocations && self.timed_events > 0 && self.timed_events == self.client_events;

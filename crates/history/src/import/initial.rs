@@ -15,13 +15,13 @@ pub(super) fn parse(text: &str) -> Result<Option<Edn>, ImportError> {
 }
 
 /// Returns the error for an initial value given for a history without registers.
-pub(super) fn without_registers() -> ImportError {
+fn without_registers() -> ImportError {
     ImportError::format("--initial does not apply to sets or lists, which always start empty")
         .with_hint("remove --initial")
 }
 
 /// Describes the initial value for the report.
-pub(super) fn describe(initial: Option<&Edn>) -> String {
+fn describe(initial: Option<&Edn>) -> String {
     initial.map_or_else(
         || "registers start without a value".to_owned(),
         |value| format!("registers start with {value}"),
@@ -29,7 +29,7 @@ pub(super) fn describe(initial: Option<&Edn>) -> String {
 }
 
 /// Returns the single distinct value in `values`, if there is exactly one.
-pub(super) fn only_value(values: impl Iterator<Item = EdnText>) -> Option<EdnText> {
+fn only_value(values: impl Iterator<Item = EdnText>) -> Option<EdnText> {
     let mut distinct: BTreeSet<EdnText> = values.collect();
     distinct.pop_first().filter(|_| distinct.is_empty())
 }

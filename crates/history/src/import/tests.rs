@@ -2,16 +2,13 @@
 
 use proptest::prelude::proptest;
 
-use super::{CallAction, CallOutcome, ImportError, ImportedFile, ImportedHistory, read, read_with_initial};
-use crate::check::{CheckReport, CheckSettings, CheckVerdict, check_imported, check_transactions};
+use super::{CallAction, CallOutcome, ImportError, ImportedHistory, read, read_with_initial};
+use crate::check::{CheckReport, CheckSettings, CheckVerdict, check_imported};
 use crate::compact::CompactHistory;
 use crate::history::DataModel;
 
 fn import_operations(text: &str) -> ImportedHistory {
-    match read(text.as_bytes()).unwrap() {
-        ImportedFile::Operations(log) => log,
-        ImportedFile::Transactions(log) => panic!("{log:?}"),
-    }
+    read(text.as_bytes()).unwrap()
 }
 
 fn import_error(text: &str) -> String {
@@ -289,9 +286,7 @@ fn sequence(operations: &[(&str, &str, &str)]) -> String {
 }
 
 fn import_and_check(text: &str, initial: Option<&str>) -> CheckReport {
-    let ImportedFile::Operations(log) = read_with_initial(text.as_bytes(), initial).unwrap() else {
-        panic!("{text}")
-    };
+    let log = read_with_initial(text.as_bytes(), initial).unwrap();
     check_imported(
         &log,
         &CompactHistory::from_history(&log.history()),
@@ -353,17 +348,15 @@ fn an_initial_value_explains_early_reads_and_no_others() {
 }
 
 #[test]
-fn initial_value_applies_to_transactions() {
-    let text = sequence(&[
-        ("txn", "[[:r x nil] [:w x 1]]", "[[:r x 0] [:w x 1]]"),
-        ("txn", "[[:r x nil]]", "[[:r x 1]]"),
-    ]);
-    let check = |initial| match read_with_initial(text.as_bytes(), initial).unwrap() {
-        ImportedFile::Transactions(log) => check_transactions(&log),
-        ImportedFile::Operations(log) => panic!("{log:?}"),
-    };
-    assert_eq!(check(None).interpretation.suspected_initial, some("0"));
-    assert_eq!(check(Some("0")).verdict, CheckVerdict::NoAnomaly);
+fn transactions_are_rejected_with_a_hint_to_use_elle() {
+    for text in [
+        &sequence(&[("txn", "[[:r x nil] [:w x 1]]", "[[:r x 0] [:w x 1]]")]),
+        "{:type :ok :value [[:append 1 1] [:r 1 [1 99]]]}",
+        r#"{"type":"ok","f":"txn","process":0,"value":[["w","x",1],["r","y",2]]}"#,
+    ] {
+        let error = import_error(text);
+        assert!(error.contains("contains transactions") && error.contains("with Elle"), "{error}");
+    }
 }
 
 #[test]

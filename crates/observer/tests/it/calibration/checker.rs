@@ -1,9 +1,9 @@
 //! Calibrates the history checker: its figures against counts by hand, and its verdicts near unknown outcomes.
 
-use chinwag_history::check::{CheckSettings, check, check_imported, check_transactions};
+use chinwag_history::check::{CheckSettings, check, check_imported};
 use chinwag_history::compact::CompactHistory;
 use chinwag_history::history::{DataModel, History, Operation, OperationOutcome};
-use chinwag_history::import::{self, ImportedFile};
+use chinwag_history::import;
 use chinwag_history::invariants::check_data_type_invariants;
 use chinwag_observer::experiment::ExperimentResults;
 use serde_json::{Value, json};
@@ -20,14 +20,10 @@ fn check_history(history: &History) -> Value {
 }
 
 fn check_text(text: &str, metric: Option<&str>) -> Value {
-    match import::read(text.as_bytes()).unwrap() {
-        ImportedFile::Transactions(imported) => json!(check_transactions(&imported)),
-        ImportedFile::Operations(imported) => {
+    let imported = import::read(text.as_bytes()).unwrap();
             let only = metric.map(|name| [name.parse().unwrap()].into());
             let settings = imported.settings(&CheckSettings { only, ..CheckSettings::new(imported.model) });
             json!(check_imported(&imported, &CompactHistory::from_history(&imported.history()), &settings))
-        }
-    }
 }
 
 /// Converts sequential operations of the form `PROCESS F[!][:TYPE] VALUE` to Jepsen's events. `!` marks a final
@@ -212,7 +208,6 @@ fn check_counts_planted_anomalies() {
         ("lost/rate", "0 write 1, 0 write 2, 1 read 1, 2 read 1", 0.5),
         ("elements.lost", elements, 1.0),
         ("unread_writes", "0 add 1, 1 read [1], 0 add 2", 1.0),
-        ("transactions", "0 txn [[:w x 1]], 1 txn [[:r x 1]]", 2.0),
     ] {
         let report = check_text(&jepsen_events(script, true), None);
         add_rows(&mut table, COMMAND, &report, &[(path, &format!("`{script}`"), Exactly(known))]);
