@@ -10,7 +10,6 @@ pub(crate) mod compare;
 pub(crate) mod demo;
 mod display;
 pub(crate) mod explain;
-pub(crate) mod export;
 pub(crate) mod external_target;
 mod file;
 mod format;

@@ -11,8 +11,6 @@ use serde::{Deserialize, Serialize};
 mod context;
 mod file;
 mod level_name;
-#[cfg(feature = "parquet")]
-mod parquet;
 mod region;
 
 pub use context::{RecordedContext, RecordedDot};
@@ -20,8 +18,6 @@ pub use file::{
     FORMAT_VERSION, HistoryReadError, HistoryReader, HistoryRecord, HistoryWriter, LINE_BYTES_MAX,
 };
 pub use level_name::LevelName;
-#[cfg(feature = "parquet")]
-pub use parquet::{ParquetExportError, export};
 pub use region::Region;
 
 /// The operations and scenario events of one run.

@@ -1,6 +1,5 @@
 //! `chinwag experiment check`: checks a history, from chinwag or another tool, for anomalies and staleness.
 
-use std::fs::File;
 use std::io::{self, BufRead as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -68,11 +67,8 @@ pub(crate) struct CheckCommand {
     /// Maximum number of linearizability search steps per key; if it is exceeded, the result is "unknown"
     #[arg(long, value_name = "STEPS", default_value_t = 10_000_000, hide_short_help = true)]
     budget: u64,
-    /// Write one row per read to this file, with its ID, time, consistency level, key, staleness verdict,
-    /// missed writes and age
-    ///
-    /// The format is CSV, or Parquet if the name ends in .parquet and chinwag was built with the `parquet`
-    /// feature.
+    /// Write one row per read to this CSV file, with its ID, time, consistency level, key, staleness
+    /// verdict, missed writes and age
     #[arg(long, value_name = "FILE")]
     reads_out: Option<PathBuf>,
     /// Print the report as JSON, including all anomalies
@@ -132,9 +128,6 @@ pub(crate) enum CheckError {
 impl Diagnostic for CheckError {
     fn hint(&self) -> Option<String> {
         let hint = match self {
-            Self::Reads { source, .. } if source.kind() == io::ErrorKind::Unsupported => {
-                "use a .csv file, or build with --features parquet"
-            }
             Self::Run(error) => return error.hint(),
             Self::Import { source, .. } => return source.hint(),
             Self::History { source: HistoryReadError::Version { .. }, .. } => OTHER_VERSION_HINT,
@@ -200,15 +193,10 @@ impl CheckCommand {
     fn write_reads(&self, history: &CompactHistory, settings: &CheckSettings) -> Result<(), CheckError> {
         let Some(path) = &self.reads_out else { return Ok(()) };
         let name = path.display().to_string();
-        let is_parquet = path.extension().is_some_and(|extension| extension == "parquet");
         let reads = ReadTable::new(history, settings);
         let write = || {
             let mut file = temp_file_beside(path)?;
-            if is_parquet {
-                write_parquet(&reads, file.as_file_mut())?;
-            } else {
-                reads.write_csv(file.as_file_mut())?;
-            }
+            reads.write_csv(file.as_file_mut())?;
             file.persist(path).map(drop).map_err(|error| error.error)
         };
         write().map_err(|source| CheckError::Reads { path: name, source })
@@ -230,16 +218,6 @@ impl CheckCommand {
             ..CheckSettings::new(model)
         }
     }
-}
-
-#[cfg(feature = "parquet")]
-fn write_parquet(reads: &ReadTable<'_>, file: &mut File) -> io::Result<()> {
-    reads.write_parquet(file).map_err(io::Error::other)
-}
-
-#[cfg(not(feature = "parquet"))]
-fn write_parquet(_: &ReadTable<'_>, _: &mut File) -> io::Result<()> {
-    Err(io::Error::new(io::ErrorKind::Unsupported, "this build of chinwag does not support Parquet"))
 }
 
 /// Whether `head` is the start of a chinwag history, whose lines are JSON objects with one field that names

@@ -1,6 +1,6 @@
 //! `chinwag experiment`: the list of subcommands.
 
-use super::{advise, check, compare, explain, export, merge, predict, report, run, soak, sweep};
+use super::{advise, check, compare, explain, merge, predict, report, run, soak, sweep};
 use crate::cli::block_on;
 use crate::cli::failure::{CliError, Exit};
 
@@ -17,7 +17,6 @@ pub(crate) enum ExperimentCommand {
     Explain(explain::ExplainCommand),
     Check(check::CheckCommand),
     Predict(predict::PredictCommand),
-    Export(export::ExportCommand),
 }
 
 impl ExperimentCommand {
@@ -33,7 +32,6 @@ impl ExperimentCommand {
             Self::Explain(command) => command.run(),
             Self::Check(command) => command.run(),
             Self::Predict(command) => command.run(),
-            Self::Export(command) => command.run(),
         }
     }
 }

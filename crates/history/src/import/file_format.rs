@@ -26,7 +26,7 @@ pub(super) enum FileFormat {
 }
 
 /// The magic bytes of unsupported formats, each with its error message and hint.
-const UNSUPPORTED_FORMATS: [(&[u8], &str, &str); 7] = [
+const UNSUPPORTED_FORMATS: [(&[u8], &str, &str); 6] = [
     (
         b"JEPSEN",
         "Jepsen's binary format (test.jepsen) is not supported",
@@ -39,7 +39,6 @@ const UNSUPPORTED_FORMATS: [(&[u8], &str, &str); 7] = [
         "run `zstd -dc FILE | chinwag experiment check -`",
     ),
     (b"PK\x03\x04", "the file is a zip archive", "extract the history first"),
-    (b"PAR1", "Parquet files cannot be checked", "check the history from which the file was exported"),
     (b"<", "the file is an HTML or SVG document", "check the history from which the file was generated"),
     (
         b"id,sent_ms,",
