@@ -9,8 +9,7 @@ failed=0
 
 run() { # SCENARIO FIRST LAST FLAGS...
   echo "== $1, seeds $2..$3, ${*:4}"
-  "$binary" experiment run "$1" --seeds "$2..$3" --records 100 --deletes 0.2 --no-shrink --out "$work/out" "${@:4}" |
-    grep --line-buffered -Ev '^(Repairs|Failure detector):' || failed=1
+  "$binary" experiment soak "$1" --seeds "$2..$3" --records 100 --deletes 0.2 --no-shrink --out "$work" "${@:4}" || failed=1
 }
 
 run_all_kinds() { # SCENARIO SEEDS FLAGS...

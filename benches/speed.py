@@ -13,6 +13,7 @@ import argparse
 import itertools
 import json
 import os
+import re
 import statistics
 import subprocess
 import sys
@@ -111,8 +112,8 @@ def all_operations(run: Run) -> int:
     return run.output()["operations"]
 
 
-def answered_reads(run: Run) -> int:
-    return run.output()["stale"]["n"]
+def soak_operations(run: Run) -> int:
+    return int(re.findall(r"(\d+) operations", (run.directory / "stdout").read_text())[0])
 
 
 def probe_reads(run: Run) -> int:
@@ -128,7 +129,9 @@ def scenario(name: str) -> str:
     return (SCENARIOS / f"{name}.toml").read_text()
 
 
-RUN = "experiment run input.toml --json --consistency one --clients 64 --routing pinned --arrivals fixed"
+WORKLOAD = "--consistency one --clients 64 --routing pinned --arrivals fixed"
+RUN = f"experiment run input.toml --json {WORKLOAD}"
+STORM = f"experiment soak input.toml {WORKLOAD} --nodes 4 --rate 500 --seeds 1..1"
 STALENESS = "experiment sweep input.toml --out out --routing pinned --n 3 --r 1"
 # One of the twelve choices of N, R and W in scenarios/sweeps/staleness.toml.
 SWEEP = f"{STALENESS} --w 2"
@@ -150,7 +153,7 @@ def on_real_nodes(measure: Callable[[Path], real_nodes.Usage]) -> Case:
 
 CASES = {
     "sweep": Case(simulation(SWEEP, scenario("sweeps/staleness"), sweep_reads)),
-    "storm": Case(simulation(f"{RUN} --rate 500 --seeds 1..1", scenario("storm"), answered_reads)),
+    "storm": Case(simulation(STORM, scenario("storm"), soak_operations)),
     "quickstart": Case(simulation(f"{RUN} --rate 500", scenario("quickstart"), all_operations)),
     "advise": Case(simulation(ADVISE, "", probe_reads), has_baseline=False),
     "100-idle": Case(cluster(100, rate=1)),

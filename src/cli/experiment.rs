@@ -188,7 +188,7 @@ pub(crate) fn describe_details(results: &ExperimentResults, summary: &RunSummary
 }
 
 /// Formats the number of repairs by each mechanism, without a trailing newline.
-pub(crate) fn describe_repairs(repairs: RepairTotals) -> String {
+fn describe_repairs(repairs: RepairTotals) -> String {
     let RepairTotals { read_repairs, hints_delivered, keys_by_anti_entropy, rounds } = repairs;
     format!(
         "Repairs: {read_repairs} read repairs, {hints_delivered} hints delivered, {keys_by_anti_entropy} keys \
@@ -197,14 +197,14 @@ pub(crate) fn describe_repairs(repairs: RepairTotals) -> String {
 }
 
 /// Formats the failure detector's statistics as one line.
-pub(crate) fn describe_failure_detection(stats: &FailureDetectorStats) -> String {
+fn describe_failure_detection(stats: &FailureDetectorStats) -> String {
     let false_positives = stats.false_positives.len();
     let mut text = format!("Failure detector: {false_positives} false positives");
     if let Some(after) = stats.converged_after_ms {
         text.push_str(&format!("; membership converged {after:.0} ms after the last heal"));
     }
-    if let runs @ 1.. = stats.unconverged_runs {
-        text.push_str(&format!("; runs in which membership never converged: {runs}"));
+    if stats.unconverged_runs > 0 {
+        text.push_str("; membership never converged");
     }
     if let restarts @ 1.. = stats.unnoticed_restarts {
         text.push_str(&format!("; restarts that a peer never detected: {restarts}"));

@@ -1,5 +1,5 @@
 //! Tests of failure detection in simulated clusters of twenty nodes, under network partitions and restarts.
-//! Each test runs one seed. Commands such as `chinwag experiment run scenarios/halves.toml --nodes 20 --rate 20
+//! Each test runs one seed. Commands such as `chinwag experiment soak scenarios/halves.toml --nodes 20 --rate 20
 //! --seeds 1..50` run more.
 
 use std::path::Path;

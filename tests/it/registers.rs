@@ -119,8 +119,11 @@ async fn command_is_killed_when_its_lease_cannot_be_renewed() {
 
 #[tokio::test]
 async fn linearizability_verdict_reports_its_coverage() {
-    let line = "experiment run registers --workload registers --rate 40 --clients 10 --records 16 --deletes 0.2 --seeds 1..4 --json";
-    let output = CommandOutput::run(chinwag().args(line.split(' ')), b"").await;
-    let verdict = &output.json_lines()[0]["linearizability"];
-    assert!(verdict["keys"] == 64 && verdict["compare_and_sets"].as_u64() > Some(200), "{verdict}");
+    let line = "experiment soak registers --workload registers --rate 40 --clients 10 --records 16 --deletes 0.2 --seeds 1..4";
+    let directory = tempfile::tempdir().unwrap();
+    let output = CommandOutput::run(chinwag().current_dir(&directory).args(line.split(' ')), b"").await;
+    let text = output.text();
+    assert!(text.contains("linearizable: all 64 registers"), "{text}");
+    let (before, _) = text.split_once(" compare-and-sets").unwrap();
+    assert!(before.rsplit(' ').next().unwrap().parse::<u64>().unwrap() > 200, "{text}");
 }

@@ -223,6 +223,4 @@ async fn every_output_format_can_be_regenerated_from_the_summary() {
         CommandOutput::run(chinwag().args(["experiment", "report"]).arg(results.join("history.jsonl")), &[])
             .await;
     history.assert_failed(2, &["history.jsonl is not the summary.json of an experiment"]);
-    let seeds = ["experiment", "run", "x.toml", "--seeds", "1..2", "--format", "csv"];
-    CommandOutput::run(chinwag().args(seeds), &[]).await.assert_failed(2, &["--seeds", "--format"]);
 }

@@ -1,5 +1,8 @@
 //! Simulations under hostile network conditions: no invariant is violated, and every run is reproducible.
 
+use chinwag_observer::spec::{ExperimentFile, Override};
+use chinwag_observer::summary::RepairTotals;
+
 use crate::process::chinwag;
 
 /// A scenario with every kind of fault, for eight nodes and two minutes of virtual time.
@@ -11,13 +14,15 @@ const STORM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios/storm.toml")
 
 /// Simulates `seeds`, and panics with the command's output if any of them violates an invariant.
 fn search_scenario(scenario: &str, seeds: &str, flags: &[&str]) {
+    let directory = tempfile::tempdir().expect("a temporary directory can be made");
     let mut command = chinwag();
-    command.args(["experiment", "run", scenario, "--sim", "--seeds", seeds]).args(flags);
+    command.current_dir(&directory);
+    command.args(["experiment", "soak", scenario, "--no-shrink", "--seeds", seeds]).args(flags);
     command.args(["--consistency", "mixed", "--routing", "pinned"]);
     let output = command.output().expect("the binary under test can be started");
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{stdout}{}", String::from_utf8_lossy(&output.stderr));
-    assert!(stdout.contains(" 0 violated an invariant"), "{stdout}");
+    assert!(stdout.contains("; no invariant violations"), "{stdout}");
 }
 
 #[test]
@@ -43,37 +48,27 @@ fn storm_violates_no_invariant_of_an_lww_bucket() {
     search_scenario(STORM, "1..2", &flags);
 }
 
-#[test]
-fn multi_seed_results_are_reported_as_json() {
-    let mut command = chinwag();
-    command.args(["experiment", "run", STORM, "--seeds", "1..1", "--nodes", "3", "--rate", "5", "--json"]);
-    let output = command.output().expect("the binary under test can be started");
-    let report: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one JSON document");
-    assert_eq!((&report["runs"], &report["failures"]), (&2.into(), &serde_json::json!([])), "{report}");
-    assert!(report["stale"]["n"].as_u64() > Some(0), "{report}");
-}
-
 /// No packet is lost, but some are very late. A write that is merely in flight must never be repaired.
 #[test]
 fn two_calm_minutes_leave_anti_entropy_nothing_to_repair() {
-    let scenario =
-        include_str!("../../scenarios/calm.toml").replace("duration = \"10m\"", "duration = \"2m\"");
-    assert!(scenario.contains("2m"));
-    let directory = tempfile::tempdir().expect("a temporary directory can be made");
-    let path = directory.path().join("calm.toml");
-    std::fs::write(&path, scenario).expect("a temporary file can be written");
-    let mut command = chinwag();
-    command.args(["experiment", "run"]).arg(&path).args(["--seeds", "1..3", "--rate", "200", "--json"]);
-    command.args(["--read-repair", "off", "--hinted-handoff", "off", "--consistency", "mixed"]);
-    let output = command.output().expect("the binary under test can be started");
-    let report: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one JSON document");
-    assert_eq!(report["failures"], serde_json::json!([]), "{report}");
-    let repairs = &report["repairs"];
-    for mechanism in ["read_repairs", "hints_delivered", "keys_by_anti_entropy"] {
-        assert_eq!(repairs[mechanism], 0, "{mechanism}: {repairs}");
+    let settings = [
+        Override::new("test", "duration", "2m"),
+        Override::new("test", "rate", 200),
+        Override::new("test", "read_repair", "off"),
+        Override::new("test", "hinted_handoff", false),
+        Override::new("test", "consistency", "mixed"),
+    ];
+    let file = ExperimentFile::parse("calm.toml", include_str!("../../scenarios/calm.toml")).unwrap();
+    let spec = file.resolve(&settings).unwrap();
+    let mut repairs = RepairTotals::default();
+    for seed in 1..=3 {
+        let results = spec.experiment(seed).unwrap().verify().unwrap();
+        assert_eq!(results.describe_violation(), None, "seed {seed}");
+        repairs += RepairTotals::of(results.activity.values());
     }
+    assert_eq!(repairs, RepairTotals { rounds: repairs.rounds, ..RepairTotals::default() });
     // Four nodes each run one round per second.
-    assert!(repairs["rounds"].as_u64() > Some(3 * 400), "{repairs}");
+    assert!(repairs.rounds > 3 * 400, "{repairs:?}");
 }
 
 #[test]

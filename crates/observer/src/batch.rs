@@ -1,5 +1,5 @@
-//! Runs many simulations in parallel: the treatments of an experiment, a range of seeds, a soak run, a sweep,
-//! or the advisor's search. Each of these is a method of [`BatchRunner`].
+//! Runs many simulations in parallel: the treatments of an experiment, a soak run, a sweep, or the advisor's
+//! search. Each of these is a method of [`BatchRunner`].
 //!
 //! ```
 //! use chinwag_observer::batch::BatchRunner;

@@ -51,7 +51,7 @@ pub struct FailureDetectorStats {
     /// Milliseconds from the last heal until every node first considered every other node alive. `None` if
     /// that never happened, or if nothing was healed.
     pub converged_after_ms: Option<f64>,
-    /// The number of experiment runs whose nodes never all considered each other alive after the last heal.
+    /// 1 if the nodes never all considered each other alive after the last heal, and otherwise 0.
     pub unconverged_runs: u64,
     /// Milliseconds from a node's restart until each of its peers had seen it come back or had crashed; the
     /// maximum over all restarts. `None` if no node restarted, or if a restart went unnoticed.
@@ -80,19 +80,6 @@ impl FailureDetectorStats {
             restart_known_after_ms: slowest_restart.map(milliseconds),
             unnoticed_restarts,
         }
-    }
-
-    /// Adds the results of another experiment run: appends its false positives and keeps the maximum of each
-    /// time. An event that never happened in one run has no maximum time.
-    pub fn add(&mut self, other: Self) {
-        self.false_positives.extend(other.false_positives);
-        self.unconverged_runs += other.unconverged_runs;
-        self.unnoticed_restarts += other.unnoticed_restarts;
-        let longer = |one: Option<f64>, other: Option<f64>| one.into_iter().chain(other).reduce(f64::max);
-        self.converged_after_ms =
-            longer(self.converged_after_ms, other.converged_after_ms).filter(|_| self.unconverged_runs == 0);
-        self.restart_known_after_ms = longer(self.restart_known_after_ms, other.restart_known_after_ms)
-            .filter(|_| self.unnoticed_restarts == 0);
     }
 }
 

@@ -1,5 +1,5 @@
-//! Results and their files: the directory of a run, the reports of sweeps and of searches over seeds, shard
-//! files, and conditions on a summary. This module runs no simulations; [`batch`](crate::batch) does.
+//! Results and their files: the directory of a run, the reports of sweeps and of soak runs, shard files,
+//! and conditions on a summary. This module runs no simulations; [`batch`](crate::batch) does.
 //!
 //! ```no_run
 //! use chinwag_observer::results::{RunFile, Threshold, locate, read_summaries};
@@ -17,7 +17,6 @@ pub(crate) mod files;
 mod merge;
 mod run_directory;
 mod runs;
-mod seeds;
 mod shard;
 mod single_run;
 mod soak;
@@ -31,8 +30,6 @@ pub use runs::{
     DEFAULT_RUNS_DIRECTORY, LocateRunError, LocatedFile, ReadSummaryError, RunFile, locate, parse_summaries,
     read_summaries,
 };
-pub(crate) use seeds::SeedOutcome;
-pub use seeds::{MultiSeedSummary, TreatmentStaleness};
 pub use shard::{ParseShardError, Shard, ShardResults, ShardWriter};
 pub use single_run::FailingSeed;
 pub(crate) use soak::SeedRecord;

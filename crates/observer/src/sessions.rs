@@ -2,7 +2,6 @@
 //! Replicated Data", 1994) in a run. Whether the guarantees held is checked from the history alone, as
 //! `chinwag experiment check` does.
 
-use std::ops::AddAssign;
 use std::time::Duration;
 
 use chinwag_client::Guarantees;
@@ -15,7 +14,7 @@ use chinwag_history::statistics::nearest_rank;
 use chinwag_history::text::{aligned, milliseconds, percent};
 use serde::{Deserialize, Serialize};
 
-/// Counters of the outcomes of reads in sessions with guarantees, for one run or summed over several.
+/// Counters of the outcomes of reads in sessions with guarantees.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct SessionCounters {
     /// The number of successful reads.
@@ -73,33 +72,6 @@ impl SessionCounters {
         let mut waits = self.waits.clone();
         waits.sort_unstable();
         [500, 990].map(|rank| nearest_rank(&waits, rank).map(|wait| wait.as_secs_f64() * 1000.0))
-    }
-
-    /// Describes the counters in one line.
-    #[must_use]
-    pub fn describe(&self) -> String {
-        self.describe_with_waits(self.waits_ms())
-    }
-
-    fn describe_with_waits(&self, waits_ms: [Option<f64>; 2]) -> String {
-        let Self { reads, waited, timed_out, lost, .. } = *self;
-        let [p50, p99] = waits_ms.map(milliseconds);
-        let share = percent((reads > 0).then(|| waited as f64 / reads as f64));
-        let how_long = if waited > 0 { format!(" ({share}; p50 {p50}, p99 {p99})") } else { String::new() };
-        format!(
-            "{waited} of {reads} successful reads waited for dependencies{how_long}; {timed_out} reads timed \
-             out waiting, and {lost} depended on a lost write"
-        )
-    }
-}
-
-impl AddAssign for SessionCounters {
-    fn add_assign(&mut self, other: Self) {
-        self.reads += other.reads;
-        self.waited += other.waited;
-        self.timed_out += other.timed_out;
-        self.lost += other.lost;
-        self.waits.extend(other.waits);
     }
 }
 
@@ -170,7 +142,14 @@ impl SessionResults {
 
     /// Describes the outcomes of the sessions' reads in one line.
     pub(crate) fn describe(&self) -> String {
-        self.counters.describe_with_waits([self.wait_p50_ms, self.wait_p99_ms])
+        let SessionCounters { reads, waited, timed_out, lost, .. } = self.counters;
+        let [p50, p99] = [self.wait_p50_ms, self.wait_p99_ms].map(milliseconds);
+        let share = percent((reads > 0).then(|| waited as f64 / reads as f64));
+        let how_long = if waited > 0 { format!(" ({share}; p50 {p50}, p99 {p99})") } else { String::new() };
+        format!(
+            "{waited} of {reads} successful reads waited for dependencies{how_long}; {timed_out} reads timed \
+             out waiting, and {lost} depended on a lost write"
+        )
     }
 
     /// Formats the comparison table and the description for a terminal.

@@ -1,16 +1,12 @@
-//! `chinwag experiment run`: runs an experiment, simulated or on real sockets, for one seed or many.
+//! `chinwag experiment run`: runs an experiment, simulated or on real sockets.
 
 use std::path::PathBuf;
 
-use chinwag_history::invariants::bounds_only_note;
-use chinwag_observer::results::{MultiSeedSummary, TreatmentStaleness};
-use chinwag_observer::spec::{ExperimentFile, ExperimentSpec, Override, SeedRange};
+use chinwag_observer::spec::{ExperimentFile, ExperimentSpec, Override};
 
-use super::batch::with_progress;
 use super::external_target::{ExternalTarget, LoadedStore, TargetParser};
 use super::treatments::{RunArgs, RunMode};
-use super::violation::replay_command;
-use super::{ExperimentCommandError, describe_failure_detection, describe_repairs, file};
+use super::{ExperimentCommandError, file};
 use crate::cli::auth::identity::StoreAccessArgs;
 use crate::cli::failure::{CliError, Exit};
 use crate::cli::output;
@@ -25,7 +21,8 @@ use crate::cli::output;
 /// trace hash that --verbose prints. With --guarantee, each run is repeated without session guarantees, so
 /// that you can compare the results.
 ///
-/// Exits with 5 if an invariant was violated.
+/// Exits with 5 if an invariant was violated. To search many seeds for a violation, use
+/// `chinwag experiment soak`.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "Examples:
   # Compare two consistency levels under a network partition
@@ -49,7 +46,7 @@ pub(crate) struct RunCommand {
     sim: bool,
 
     /// Run in real time, on this machine's sockets and disks
-    #[arg(long, conflicts_with = "seeds")]
+    #[arg(long)]
     live: bool,
 
     /// Run the scenario in real time against another store
@@ -62,17 +59,11 @@ pub(crate) struct RunCommand {
     /// `chinwag://HOST:PORT`, `redis://HOST:PORT,HOST:PORT` and
     /// `postgres://USER:PASSWORD@HOST:PORT,HOST:PORT/DATABASE`.
     #[arg(long, value_name = "STORE", value_parser = TargetParser(str::parse))]
-    #[arg(conflicts_with_all = ["sim", "live", "seeds", "live_view"], hide_short_help = true)]
+    #[arg(conflicts_with_all = ["sim", "live", "live_view"], hide_short_help = true)]
     store: Option<ExternalTarget>,
 
     #[command(flatten)]
     access: StoreAccessArgs,
-
-    /// Simulate a count or an inclusive range of seeds, e.g. 200 or 101..200, and report the seeds that violate an
-    /// invariant
-    #[arg(long, value_name = "SEEDS", conflicts_with_all = ["seed", "repeat", "verbose", "fail_if", "format", "live_view"])]
-    #[arg(hide_short_help = true)]
-    seeds: Option<SeedRange>,
 
     #[command(flatten)]
     run: RunArgs,
@@ -92,9 +83,6 @@ impl RunCommand {
             output::print_stderr(
                 "note: the [sweep] table is ignored; `chinwag experiment sweep` runs its combinations",
             );
-        }
-        if let Some(seeds) = self.seeds {
-            return self.run_many(&spec, seeds);
         }
         if let Some(target) = &self.store {
             return target
@@ -124,57 +112,5 @@ impl RunCommand {
         }
         overrides.extend(store.node_count().map(|nodes| Override::new("--store", "nodes", u32::from(nodes))));
         Ok(file.resolve_for_external_store(&overrides)?)
-    }
-
-    /// Simulates every treatment with every seed.
-    fn run_many(&self, spec: &ExperimentSpec, seeds: SeedRange) -> Result<Exit, CliError> {
-        let runner = self.run.workers.runner()?;
-        let replay = |treatment: &ExperimentSpec, seed| {
-            replay_command(RunMode::Simulated, &self.file, seed, &self.run.settings, treatment)
-        };
-        let totals = match self.run.output.format() {
-            Some(_) => runner.verify_seeds(spec, seeds, &replay, &mut |_| {}),
-            None => with_progress(|on_event| runner.verify_seeds(spec, seeds, &replay, on_event)),
-        };
-        self.report_seeds(&totals?)
-    }
-
-    /// Prints the combined results of all seeds: as JSON, or as a report for each failing seed followed by
-    /// totals.
-    fn report_seeds(&self, totals: &MultiSeedSummary) -> Result<Exit, CliError> {
-        let MultiSeedSummary {
-            runs,
-            failures,
-            treatments,
-            repairs,
-            failure_detector,
-            sessions,
-            linearizability,
-            ..
-        } = totals;
-        let mut text: String = failures.iter().map(ToString::to_string).collect();
-        text.push_str(&format!("{runs} runs, {} violated an invariant", failures.len()));
-        for TreatmentStaleness { treatment, stale } in treatments {
-            let prefix = if treatments.len() == 1 { ";".to_owned() } else { format!("\n{treatment}:") };
-            text.push_str(&format!("{prefix} {} of {} reads stale: {stale}", stale.count, stale.n));
-        }
-        text.push('\n');
-        text.extend(linearizability.map(|verdict| format!("{verdict}\n")));
-        text.extend(bounds_only_note(totals.bounds_only_counters).map(|note| format!("Note: {note}\n")));
-        text.extend(
-            sessions.as_ref().map(|counters| format!("Session guarantees: {}\n", counters.describe())),
-        );
-        text.push_str(&format!("{}\n", describe_repairs(*repairs)));
-        text.push_str(&describe_failure_detection(failure_detector));
-        if self.run.output.format().is_some() {
-            output::print_json(
-                &serde_json::to_value(totals).expect("every map of the totals has string keys"),
-            )?;
-        } else {
-            output::print(&text)?;
-        }
-        let exit_if_passed =
-            if linearizability.is_none_or(|it| it.is_decided()) { Exit::Success } else { Exit::Undecided };
-        Ok(if totals.failures.is_empty() { exit_if_passed } else { Exit::Violation })
     }
 }

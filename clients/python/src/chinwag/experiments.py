@@ -227,7 +227,7 @@ def _to_error(exit_code: int, stderr: str, stdout: str) -> ExperimentError:
     if found := re.search(rf"^{prefix}(.*?)(?:\nhint: (.*))?\Z", stderr.rstrip(), re.MULTILINE | re.DOTALL):
         error = ExperimentError(found[1], hint=found[2])
     elif exit_code == 0:
-        hint = "Remove flags that change the output, such as --json, --shard, or --seeds in `run`."
+        hint = "Remove flags that change the output, such as --json or --shard."
         error = ExperimentError("the command did not name a report", hint=hint)
     else:
         meanings = {_UNDECIDED: "the result is undecided", _VIOLATION: "an invariant or a condition failed"}

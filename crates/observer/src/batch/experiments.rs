@@ -1,16 +1,13 @@
-//! Batches of complete experiments, whose invariants are checked: a list of runs, a range of seeds, and the
-//! runs that shrink a failure.
+//! Batches of complete experiments, whose invariants are checked: a list of runs, and the runs that
+//! shrink a failure.
 
 use std::fmt;
 
-use super::progress::{BatchEvent, BatchTimer};
 use super::runner::{BatchError, BatchRunner};
 use super::workers::Job;
 use crate::experiment::{
     Experiment, ExperimentProgress, ExperimentResults, HistoryStorage, RunOptions, ShrunkExperiment,
 };
-use crate::results::{MultiSeedSummary, SeedOutcome};
-use crate::spec::{ExperimentSpec, SeedRange};
 
 /// One run for [`BatchRunner::simulate`].
 pub struct PlannedSimulation {
@@ -52,39 +49,6 @@ impl BatchRunner {
         runs: impl IntoIterator<Item = PlannedSimulation>,
     ) -> impl Iterator<Item = Result<ExperimentResults, BatchError>> {
         self.run_in_order(runs.into_iter().map(PlannedSimulation::into_job))
-    }
-
-    /// Simulates every treatment of `spec` with every seed, and combines the results. Unlike
-    /// [`soak`](Self::soak), this method continues after a violation. `replay` returns the command line that
-    /// repeats a treatment with a seed.
-    ///
-    /// # Errors
-    /// [`BatchError`] if a simulation did not complete, or the runner was interrupted.
-    pub fn verify_seeds(
-        &self,
-        spec: &ExperimentSpec,
-        seeds: SeedRange,
-        replay: &dyn Fn(&ExperimentSpec, u64) -> String,
-        on_event: &mut dyn FnMut(BatchEvent),
-    ) -> Result<MultiSeedSummary, BatchError> {
-        let treatments = spec.treatments();
-        let total = seeds.count().saturating_mul(treatments.len() as u64);
-        let runs =
-            treatments.iter().flat_map(|treatment| seeds.range().map(|seed| (treatment.clone(), seed)));
-        let jobs = runs.map(|(treatment, seed)| {
-            let replay = replay(&treatment, seed);
-            Job::new(treatment.treatment_name(), seed, move || {
-                Ok(SeedOutcome::new(&treatment, seed, replay, treatment.experiment(seed)?.verify()?))
-            })
-        });
-        let timer = BatchTimer::start();
-        let mut outcomes = Vec::new();
-        for outcome in self.run_in_order(jobs) {
-            outcomes.push(outcome?);
-            let done = outcomes.len();
-            on_event(timer.progress(format!("{done} of {total} runs"), done as f64 / total as f64));
-        }
-        Ok(MultiSeedSummary::new(outcomes))
     }
 
     /// Searches for a smaller `experiment` that violates the same invariant as its `results`. Returns `None`

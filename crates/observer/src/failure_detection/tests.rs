@@ -148,14 +148,6 @@ fn peer_that_misses_a_restart_is_not_ignored() {
     };
     assert_eq!(missed, expected);
 
-    let mut total = FailureDetectorStats {
-        converged_after_ms: Some(1.0),
-        restart_known_after_ms: Some(1.0),
-        ..FailureDetectorStats::default()
-    };
-    total.add(missed);
-    assert_eq!(total, expected);
-
     c.until = Some(seconds(30));
     assert_eq!(FailureDetectorStats::new(&[a, b, c, restarted], &steps).restart_known_after_ms, Some(9000.0));
 }
