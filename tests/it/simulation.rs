@@ -86,7 +86,6 @@ fn same_seed_gives_the_same_run_in_two_processes() {
             command.args([
                 "experiment",
                 "run",
-                "--sim",
                 "--seed",
                 &seed.to_string(),
                 "--rate",

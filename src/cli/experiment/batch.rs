@@ -16,7 +16,7 @@ use crate::cli::{output, unoptimized};
 const PROGRESS_STEPS: u32 = 1000;
 
 // The flag that limits parallelism.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub(crate) struct WorkerArgs {
     /// Number of simulations to run at once [default: the number of available CPU cores]
     #[arg(long, short, value_name = "COUNT", hide_short_help = true, value_parser = positive_count)]

@@ -53,7 +53,7 @@ impl ResultsFormat {
 }
 
 /// The flags that control an experiment's output.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub(crate) struct ResultsOutputArgs {
     /// Print the results in a machine-readable format instead of a table
     #[arg(long, value_enum, hide_short_help = true)]
@@ -72,6 +72,11 @@ pub(crate) struct ResultsOutputArgs {
 }
 
 impl ResultsOutputArgs {
+    /// Selects the human-readable table, with or without the live view.
+    pub(crate) fn table(live_view: bool) -> Self {
+        Self { live_view, ..Self::default() }
+    }
+
     /// Returns the chosen machine-readable format, or `None` for the human-readable table.
     pub(crate) fn format(&self) -> Option<ResultsFormat> {
         if self.json { Some(ResultsFormat::Json) } else { self.format }

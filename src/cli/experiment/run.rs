@@ -41,10 +41,6 @@ pub(crate) struct RunCommand {
     ))]
     file: PathBuf,
 
-    /// Run a deterministic simulation (the default)
-    #[arg(long, conflicts_with = "live", hide_short_help = true)]
-    sim: bool,
-
     /// Run in real time, on this machine's sockets and disks
     #[arg(long)]
     live: bool,
@@ -59,7 +55,7 @@ pub(crate) struct RunCommand {
     /// `chinwag://HOST:PORT`, `redis://HOST:PORT,HOST:PORT` and
     /// `postgres://USER:PASSWORD@HOST:PORT,HOST:PORT/DATABASE`.
     #[arg(long, value_name = "STORE", value_parser = TargetParser(str::parse))]
-    #[arg(conflicts_with_all = ["sim", "live", "live_view"], hide_short_help = true)]
+    #[arg(conflicts_with_all = ["live", "live_view"], hide_short_help = true)]
     store: Option<ExternalTarget>,
 
     #[command(flatten)]

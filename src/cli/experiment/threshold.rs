@@ -7,7 +7,7 @@ use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output;
 
 /// The flag that sets failure conditions on an experiment's results.
-#[derive(Debug, Clone, clap::Args)]
+#[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct ThresholdArgs {
     /// Exit with 5 if this condition on summary.json is true, e.g. 'stale.rate > 0.1%'; may be repeated
     ///

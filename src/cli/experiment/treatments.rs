@@ -4,7 +4,6 @@
 //! Each treatment has a new cluster with new clients. Simulated treatments run in parallel. In real time,
 //! treatments run one after another, so that they do not compete for the CPU.
 
-use std::fmt;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -23,7 +22,7 @@ use super::batch::WorkerArgs;
 use super::display::{ProgressMode, RunDisplays};
 use super::external_target::{ExternalTarget, LoadedStore};
 use super::format::ResultsOutputArgs;
-use super::settings::{SettingsArgs, quote};
+use super::settings::SettingsArgs;
 use super::threshold::ThresholdArgs;
 use super::violation::{replay_command, shrink_into};
 use super::{ExperimentCommandError, data_directory, describe_details, exit_for_summaries, run_live};
@@ -40,19 +39,8 @@ pub(crate) enum RunMode<'a> {
     External(&'a LoadedStore<'a>),
 }
 
-/// Formats the flag of `experiment run` that selects the mode.
-impl fmt::Display for RunMode<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Simulated => f.write_str("--sim"),
-            Self::Live => f.write_str("--live"),
-            Self::External(loaded) => write!(f, "--store {}", quote(&loaded.target.to_string())),
-        }
-    }
-}
-
-/// The flags that `demo` and `experiment run` share.
-#[derive(Debug, clap::Args)]
+/// The flags of `experiment run` that apply in every mode. `demo` has only a few of them.
+#[derive(Debug, Default, clap::Args)]
 pub(crate) struct RunArgs {
     /// Random seed for the workload, the faults and the nodes [default: the file's seed]
     #[arg(long)]
@@ -60,10 +48,9 @@ pub(crate) struct RunArgs {
 
     /// Run with COUNT consecutive seeds; 5 or more give confidence intervals
     ///
-    /// `chinwag experiment compare` also needs at least 5 seeds to test a difference. The default is 1, or 5 for
-    /// the simulated demo.
+    /// `chinwag experiment compare` also needs at least 5 seeds to test a difference. The default is 1.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=1000))]
-    pub(crate) repeat: Option<u16>,
+    repeat: Option<u16>,
 
     /// Do not search for a smaller experiment that violates the same invariant
     #[arg(long, hide_short_help = true)]
@@ -73,7 +60,7 @@ pub(crate) struct RunArgs {
     pub(crate) settings: SettingsArgs,
 
     #[command(flatten)]
-    pub(crate) output: ResultsOutputArgs,
+    output: ResultsOutputArgs,
 
     /// Also print all statistics of each level's first seed
     #[arg(short, long, hide_short_help = true)]
@@ -87,7 +74,7 @@ pub(crate) struct RunArgs {
     thresholds: ThresholdArgs,
 
     #[command(flatten)]
-    pub(crate) workers: WorkerArgs,
+    workers: WorkerArgs,
 }
 
 /// A treatment with one seed, or its baseline without session guarantees.
@@ -117,6 +104,11 @@ enum PendingRuns<'a> {
 }
 
 impl RunArgs {
+    /// Returns the arguments for the given values of `--repeat`, `--live-view` and `--out`, and no other flag.
+    pub(crate) fn for_demo(repeat: Option<u16>, live_view: bool, out: PathBuf) -> Self {
+        Self { repeat, output: ResultsOutputArgs::table(live_view), out, ..Self::default() }
+    }
+
     /// Runs the treatments of `spec`, which was read from `file`.
     pub(crate) async fn run(
         &self,

@@ -33,7 +33,12 @@ pub(crate) fn replay_command(
 }
 
 fn run_command(mode: RunMode<'_>, file: &Path, seed: u64) -> String {
-    format!("chinwag experiment run {} {mode} --seed {seed}", quote(&file.to_string_lossy()))
+    let mode_flag = match mode {
+        RunMode::Simulated => String::new(),
+        RunMode::Live => " --live".to_owned(),
+        RunMode::External(loaded) => format!(" --store {}", quote(&loaded.target.to_string())),
+    };
+    format!("chinwag experiment run {}{mode_flag} --seed {seed}", quote(&file.to_string_lossy()))
 }
 
 /// Shrinks a failing run: simulates `treatment` with ever fewer faults and less load, and writes the smallest
@@ -170,7 +175,7 @@ mod tests {
         assert_eq!(
             results.failure(7, command).unwrap().to_string(),
             format!(
-                "seed 7 failed: {violation}\n  replay: chinwag experiment run a.toml --sim --seed 7 --nodes 8 --consistency one\n"
+                "seed 7 failed: {violation}\n  replay: chinwag experiment run a.toml --seed 7 --nodes 8 --consistency one\n"
             )
         );
 
