@@ -5,7 +5,6 @@ mod levels;
 mod load;
 mod moves;
 mod registers;
-mod repair;
 
 #[path = "../../tests/it"]
 #[expect(
@@ -48,8 +47,6 @@ enum Benchmark {
     /// Measure registers under faults, deletes and contention
     #[command(subcommand)]
     Registers(registers::Arguments),
-    /// Measure request latency while a node is rebuilt
-    Repair(repair::Arguments),
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -59,6 +56,5 @@ async fn main() -> Result<(), BenchError> {
         Benchmark::Levels(arguments) => levels::run(arguments).await,
         Benchmark::Moves(arguments) => moves::run(arguments).await,
         Benchmark::Registers(arguments) => registers::run(arguments).await,
-        Benchmark::Repair(arguments) => repair::run(arguments).await,
     }
 }

@@ -12,9 +12,8 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, Result, ensure};
 use bytes::BytesMut;
 use chinwag_client::admin::{BucketKind, BucketSettings};
-use chinwag_client::auth::AccessToken;
 use chinwag_client::wire::MemberState;
-use chinwag_client::{Client, ClientIdentity, ClusterSecret, EndpointKind, TlsIdentity};
+use chinwag_client::{Client, ClusterSecret, EndpointKind, TlsIdentity};
 use chinwag_load::LoadSession;
 use tempfile::TempDir;
 use tokio::net::TcpStream;
@@ -311,17 +310,6 @@ impl Cluster {
         let secret: ClusterSecret = std::fs::read_to_string(self.secret())?.trim().parse()?;
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
         Ok(Client::new(&[address], &TlsIdentity::mint(&secret, EndpointKind::Client, [7; 32], now)?)?)
-    }
-
-    /// Writes the files with which a client uses the credential `name`, and returns their paths.
-    pub fn token_identity(&self, name: &str, token: &AccessToken) -> Result<ClientIdentity> {
-        let token_file = self.directory.path().join(format!("{name}.token"));
-        std::fs::write(&token_file, token.expose())?;
-        let ca = self.directory.path().join("ca.pem");
-        let mut command = Command::new(chinwag_program());
-        command.args(["auth", "secret", "ca", "--secret"]).arg(self.secret()).stdout(File::create(&ca)?);
-        ensure!(command.status()?.success(), "failed to create the CA file");
-        Ok(ClientIdentity::Token { token: token_file, ca })
     }
 
     fn start(&mut self, command: &mut Command) -> Result<()> {

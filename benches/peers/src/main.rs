@@ -14,14 +14,11 @@
 //!
 //! `-- --registers` compares linearizable registers with etcd; both fsync every write on a majority. `--
 //! --http` compares the HTTP gateway with QUIC at the same number of connections, and with etcd's gateway.
-//! `-- --authorization` compares clients that have a credential with clients that have the cluster secret.
 //! `-- --bounded` compares gets that have a maximum staleness with strict quorum reads and with Redis.
 //! The environment variable CHINWAG selects another binary to measure.
 
-mod authorization;
 mod bounded;
 mod clusters;
-mod listing;
 mod load;
 mod stores;
 mod stress;
@@ -48,7 +45,7 @@ struct Arguments {
     /// Duration of each measurement, in seconds
     #[arg(long, default_value_t = 2)]
     seconds: u64,
-    /// Number of keys [default: 4000; 10000 with --registers; 1000000 with --listing or --strain keys]
+    /// Number of keys [default: 4000; 10000 with --registers; 1000000 with --strain keys]
     #[arg(long)]
     keys: Option<usize>,
     /// Compare chinwag's linearizable registers with etcd
@@ -57,36 +54,23 @@ struct Arguments {
     /// Compare the HTTP gateway with QUIC and with etcd's gateway
     #[arg(long, conflicts_with = "registers")]
     http: bool,
-    /// Compare the cost of listing one page of keys among 10,000 keys and among --keys keys
-    #[arg(long, conflicts_with_all = ["registers", "http"])]
-    listing: bool,
-    /// Compare clients that have a credential with clients that have the cluster secret
-    #[arg(long, conflicts_with_all = ["registers", "http", "listing", "strain"])]
-    authorization: bool,
     /// Compare gets that have a maximum staleness with strict quorum reads and with Redis
-    #[arg(long, conflicts_with_all = ["registers", "http", "listing", "authorization", "strain"])]
+    #[arg(long, conflicts_with_all = ["registers", "http", "strain"])]
     bounded: bool,
     /// Run these stress tests, which compare chinwag under overload or a fault with normal operation
-    #[arg(long, value_delimiter = ',', conflicts_with_all = ["registers", "http", "listing"])]
+    #[arg(long, value_delimiter = ',', conflicts_with_all = ["registers", "http"])]
     strain: Vec<stress::StressTest>,
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
-    let Arguments { rounds, seconds, keys, registers, http, listing, authorization, bounded, strain } =
-        Arguments::parse();
-    if listing {
-        return listing::run(keys.unwrap_or(1_000_000), rounds, Duration::from_secs(seconds)).await;
-    }
+    let Arguments { rounds, seconds, keys, registers, http, bounded, strain } = Arguments::parse();
     let table = ComparisonTable::begin(rounds, Duration::from_secs(seconds));
     if !strain.is_empty() {
         for strain in strain {
             strain.run(table, keys.unwrap_or(1_000_000)).await?;
         }
         return Ok(());
-    }
-    if authorization {
-        return authorization::run(table, keys.unwrap_or(4_000)).await;
     }
     if bounded {
         return bounded::run(table, keys.unwrap_or(4_000)).await;

@@ -19,7 +19,7 @@ use tonic::transport::Channel;
 use tonic_prost::ProstCodec;
 
 /// The prefix of all keys of the workloads.
-pub const KEY_PREFIX: &str = "key";
+const KEY_PREFIX: &str = "key";
 
 /// Connections to one of the clusters.
 pub enum Connections {

@@ -41,17 +41,6 @@ pub trait LoadSession: Send + 'static {
     }
 }
 
-/// An operation that has just completed.
-#[derive(Debug)]
-pub struct Completion<'a, E> {
-    /// The operation's position in the schedule, from 0. In an open loop, due times grow with this number.
-    pub number: u64,
-    /// When the operation was due. In a closed loop, an operation is due when it is sent.
-    pub due: Instant,
-    /// The error, if the operation failed.
-    pub error: Option<&'a E>,
-}
-
 /// Sends a [`Load`] through sessions. Clones share their progress counters and their stop signal.
 #[derive(Debug, Clone)]
 pub struct LoadGenerator {
@@ -125,23 +114,10 @@ impl LoadGenerator {
     /// # Panics
     /// If a field of the [`Load`] is outside its documented range.
     pub async fn run<S: LoadSession + Clone>(&self, sessions: Vec<S>, duration: Duration) -> LoadStats {
-        self.run_observed(sessions, duration, |_| {}).await
-    }
-
-    /// Like [`run`](Self::run), but also passes each operation to `observe` as soon as it completes.
-    ///
-    /// # Panics
-    /// See [`run`](Self::run).
-    pub async fn run_observed<S: LoadSession + Clone>(
-        &self,
-        sessions: Vec<S>,
-        duration: Duration,
-        observe: impl Fn(Completion<'_, S::Error>) + Clone + Send + 'static,
-    ) -> LoadStats {
         let run = Run::start(self, sessions.len(), duration);
         match self.load.arrivals {
-            Arrivals::Closed => run.closed_loop(sessions, observe).await,
-            Arrivals::Periodic { .. } | Arrivals::Poisson { .. } => run.open_loop(sessions, observe).await,
+            Arrivals::Closed => run.closed_loop(sessions).await,
+            Arrivals::Periodic { .. } => run.open_loop(sessions).await,
         }
         run.finish()
     }
@@ -153,7 +129,7 @@ impl LoadGenerator {
     /// See [`run`](Self::run).
     pub async fn run_closed<S: LoadSession>(&self, sessions: Vec<S>, duration: Duration) -> LoadStats {
         let run = Run::start(self, sessions.len(), duration);
-        run.closed_loop(sessions, |_| {}).await;
+        run.closed_loop(sessions).await;
         run.finish()
     }
 }
@@ -185,22 +161,18 @@ impl Run {
     async fn closed_loop<S: LoadSession>(
         self: &Arc<Self>,
         sessions: Vec<S>,
-        observe: impl Fn(Completion<'_, S::Error>) + Clone + Send + 'static,
     ) {
         let mut tasks = JoinSet::new();
         for (index, mut session) in sessions.into_iter().enumerate() {
             let run = self.clone();
-            let observe = observe.clone();
             tasks.spawn(async move {
                 for turn in 0.. {
                     let operation = run.next_operation(index, turn);
-                    let number = operation.number;
                     let due = Instant::now();
                     if due - run.start >= run.duration || run.generator.stop.is_cancelled() {
                         break;
                     }
-                    let error = run.send(&mut session, operation, due).await.err();
-                    observe(Completion { number, due, error: error.as_ref() });
+                    run.send(&mut session, operation, due).await;
                 }
             });
         }
@@ -210,14 +182,12 @@ impl Run {
     async fn open_loop<S: LoadSession + Clone>(
         self: &Arc<Self>,
         sessions: Vec<S>,
-        observe: impl Fn(Completion<'_, S::Error>) + Clone + Send + 'static,
     ) {
         let stop = &self.generator.stop;
         let mut tasks = JoinSet::new();
         let mut woke_at = self.start;
         for (position, index) in (0..sessions.len()).cycle().enumerate() {
             let operation = self.next_operation(index, position / sessions.len());
-            let number = operation.number;
             let Some(offset) = operation.due.filter(|offset| *offset < self.duration) else { break };
             let due = self.start + offset;
             if Instant::now() < due {
@@ -238,12 +208,10 @@ impl Run {
                 break;
             }
             let run = self.clone();
-            let observe = observe.clone();
             let mut session = sessions[index].clone();
             tasks.spawn(async move {
                 // The lateness of the timer does not count as latency, but any other delay does.
-                let error = run.send(&mut session, operation, due.max(woke_at)).await.err();
-                observe(Completion { number, due, error: error.as_ref() });
+                run.send(&mut session, operation, due.max(woke_at)).await;
             });
         }
         tasks.join_all().await;
@@ -266,7 +234,7 @@ impl Run {
         session: &mut S,
         ScheduledOperation { key, value, .. }: ScheduledOperation,
         measured_from: Instant,
-    ) -> Result<(), S::Error> {
+    ) {
         let is_get = value.is_none();
         let result = match value {
             None => session.get(key).await,
@@ -275,9 +243,8 @@ impl Run {
         let latency = measured_from.elapsed();
         let LoadStats { gets, puts, .. } = &mut *self.stats.lock();
         let stats = if is_get { gets } else { puts };
-        stats.record(latency, result.as_ref().err());
+        stats.record(latency, result.err());
         self.generator.progress.completed.fetch_add(1, Relaxed);
-        result
     }
 
     fn finish(&self) -> LoadStats {

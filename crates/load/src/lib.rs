@@ -11,6 +11,6 @@ mod generator;
 mod schedule;
 mod stats;
 
-pub use generator::{Completion, LoadGenerator, LoadSession};
+pub use generator::{LoadGenerator, LoadSession};
 pub use schedule::{Arrivals, KeyChoice, Load, ValueContents};
 pub use stats::{LoadStats, OperationStats};

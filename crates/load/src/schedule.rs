@@ -38,11 +38,6 @@ pub enum Arrivals {
         /// The positive number of operations per second, over all sessions.
         rate: f64,
     },
-    /// An open loop with exponentially distributed intervals.
-    Poisson {
-        /// The positive mean number of operations per second, over all sessions.
-        rate: f64,
-    },
 }
 
 /// How the key of an operation is chosen.
@@ -69,8 +64,6 @@ pub enum ValueContents {
 /// One operation of a schedule.
 #[derive(Debug)]
 pub(crate) struct ScheduledOperation {
-    /// The position in the schedule, from 0.
-    pub(crate) number: u64,
     /// The time since the start at which the operation is due; `None` in a closed loop.
     pub(crate) due: Option<Duration>,
     /// A uniformly chosen key.
@@ -87,14 +80,13 @@ pub(crate) struct Schedule {
     /// With `ValueContents::Overlapping`, every value is a slice of this buffer.
     buffer: Bytes,
     next_number: u64,
-    last_due: Duration,
 }
 
 impl Schedule {
     pub(crate) fn new(load: Load) -> Self {
         let mut rng = StdRng::seed_from_u64(load.seed);
         let buffer = random_bytes(&mut rng, 2 * load.value_bytes);
-        Self { load, rng, buffer, next_number: 0, last_due: Duration::ZERO }
+        Self { load, rng, buffer, next_number: 0 }
     }
 
     pub(crate) fn next_operation(&mut self) -> ScheduledOperation {
@@ -103,14 +95,10 @@ impl Schedule {
         let due = match self.load.arrivals {
             Arrivals::Closed => None,
             Arrivals::Periodic { rate } => Some(Duration::from_secs_f64(number as f64 / rate)),
-            Arrivals::Poisson { rate } => {
-                self.last_due += Duration::from_secs_f64(-(1.0 - self.rng.random::<f64>()).ln() / rate);
-                Some(self.last_due)
-            }
         };
         let key = self.rng.random_range(..self.load.keys);
         let is_get = self.rng.random_ratio(self.load.read_percent.into(), 100);
-        ScheduledOperation { number, due, key, value: (!is_get).then(|| self.next_value()) }
+        ScheduledOperation { due, key, value: (!is_get).then(|| self.next_value()) }
     }
 
     pub(crate) fn next_value(&mut self) -> Bytes {

@@ -79,13 +79,6 @@ async fn wait_at_the_limit_of_an_open_loop_is_reported_and_counts_as_latency() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn poisson_arrivals_have_the_mean_rate() {
-    let load = Load { arrivals: Arrivals::Poisson { rate: 100.0 }, ..LOAD };
-    let sent = run(load, 8, 10 * SECOND).await.total().succeeded();
-    assert!((850..1150).contains(&sent), "{sent}");
-}
-
-#[tokio::test(start_paused = true)]
 async fn each_session_cycles_through_its_own_keys() {
     let sessions = vec![FakeSession::default(), FakeSession::default()];
     let generator = LoadGenerator::new(Load { key_choice: KeyChoice::PerSession, ..LOAD });
