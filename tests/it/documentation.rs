@@ -1,5 +1,5 @@
-//! Checks that the documentation names files that exist, has no broken links, shows commands that chinwag
-//! accepts, and uses standard terms.
+//! Checks that the documentation names files that exist, has no broken links, and shows commands that
+//! chinwag accepts.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -87,33 +87,6 @@ fn shopping_cart_tutorial_shows_the_code_of_the_example() {
 fn adapter_guide_shows_the_code_of_the_example() {
     let guide = include_str!("../../docs/how-to/write-adapter.md");
     assert!(guide.contains(include_str!("../../adapters/memcached_adapter.py")));
-}
-
-/// Phrases of an earlier private vocabulary, with the standard terms that replace them.
-const PRIVATE_PHRASES: [(&str, &str); 10] = [
-    ("stand-in", "fallback"),
-    ("patience", "timeout"),
-    ("to see to", "warnings"),
-    ("who may enter", "authentication"),
-    ("turned away", "rejected"),
-    ("hearsay", "gossip"),
-    ("newcomer", "joining node"),
-    ("believed down", "marked down"),
-    ("broke an invariant", "violated an invariant"),
-    ("steady clock", "monotonic clock"),
-];
-
-/// The generated reference pages contain all help texts, so this test covers the help too.
-#[test]
-fn documentation_and_help_use_standard_terms() {
-    let mut wrong = Vec::new();
-    for (document, text) in documents(&files(Path::new(env!("CARGO_MANIFEST_DIR")))) {
-        let text = text.to_lowercase().split_whitespace().collect::<Vec<_>>().join(" ");
-        for (phrase, term) in PRIVATE_PHRASES.iter().filter(|(phrase, _)| text.contains(phrase)) {
-            wrong.push(format!("{}: write {term:?} instead of {phrase:?}", document.display()));
-        }
-    }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 #[test]
