@@ -97,9 +97,17 @@ def start(binary: Path, size: int) -> Iterator[Cluster]:
         yield Cluster(binary, size, cleanup)
 
 
-def under_load(binary: Path, flags: str, keys: int, seconds: int) -> Usage:
+def reads_flag(cluster: Cluster, reads: float) -> str:
+    """Returns the flag that sets the fraction of gets. The baseline may be 0.2.0, which takes a percentage."""
+    if "--read-percent" in cluster.run("cluster bench --help"):
+        return f"--read-percent {round(reads * 100)}"
+    return f"--reads {reads}"
+
+
+def under_load(binary: Path, flags: str, reads: float, keys: int, seconds: int) -> Usage:
     """Measures three nodes once the keys are written, and scales their CPU time to a million operations."""
     with start(binary, size=3) as cluster:
+        flags += f" {reads_flag(cluster, reads)}"
         command = f"cluster bench --connect {cluster.addresses[0]} --json --duration 1h --timeout 30s --records {keys} {flags}"
         # With huge pages, the receive buffers of 1,000 clients would take 2.2 GiB.
         bench = cluster.spawn(command, MIMALLOC_ALLOW_THP="0")
@@ -128,16 +136,16 @@ def idle(binary: Path) -> Usage:
 
 
 def loaded(binary: Path) -> Usage:
-    return under_load(binary, "--clients 64 --read-percent 50", keys=4000, seconds=5)
+    return under_load(binary, "--clients 64", reads=0.5, keys=4000, seconds=5)
 
 
 def connections(binary: Path) -> Usage:
     # Each client has its own socket.
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-    return under_load(binary, "--connections 334 --clients 1000 --read-percent 100", keys=4000, seconds=5)
+    return under_load(binary, "--connections 334 --clients 1000", reads=1, keys=4000, seconds=5)
 
 
 def million_keys(binary: Path) -> Usage:
     # The Merkle trees remember 25 seconds of writes.
-    return under_load(binary, "--clients 256 --read-percent 0", keys=MILLION, seconds=30)
+    return under_load(binary, "--clients 256", reads=0, keys=MILLION, seconds=30)

@@ -45,7 +45,7 @@ train() {
   "$chinwag" cluster bench --duration 12s
   "$chinwag" cluster bench --duration 4s --clients 1
   "$chinwag" cluster bench --duration 2s --clients 16 --records 100 --value-bytes 65536
-  "$chinwag" cluster bench --duration 8s --records 200000 --read-percent 20
+  "$chinwag" cluster bench --duration 8s --records 200000 --reads 0.2
   "$chinwag" bucket create registers --kind register
   token=$("$chinwag" auth credential create training --role read-write)
   for version in --http1.1 --http2; do

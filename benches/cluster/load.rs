@@ -19,7 +19,7 @@ pub(crate) async fn preload(client: &Client, keys: usize) -> Result<(), RequestE
         arrivals: Arrivals::Closed,
         keys,
         key_choice: KeyChoice::Uniform,
-        read_percent: 0,
+        reads: 0.0,
         value_bytes: VALUE_BYTES,
         value_contents: ValueContents::Independent,
         seed: 0,

@@ -35,9 +35,9 @@ def redis_benchmark(port: int, database: int, test: str, requests: int) -> float
 
 
 def native(cluster: RespCluster, test: str, seconds: int) -> float:
-    operation, read_percent = ("get", 100) if test == "get" else ("put", 0)
+    operation, reads = ("get", 1) if test == "get" else ("put", 0)
     command = f"""cluster bench --connect {cluster.addresses[0]} --bucket lww --json --duration {seconds}s
-        --clients {CLIENTS} --records {KEYS} --value-bytes {VALUE_BYTES} --read-percent {read_percent}"""
+        --clients {CLIENTS} --records {KEYS} --value-bytes {VALUE_BYTES} --reads {reads}"""
     result = json.loads(cluster.run(command))[operation]
     if result["failed"]:
         cluster.fail(f"{result['failed']} operations failed")

@@ -144,7 +144,7 @@ async fn bench_measures_gets_and_puts_and_stops_on_time_or_on_sigint() {
                 && of_kind["max_ms"].as_f64() >= of_kind["p99_ms"].as_f64()
         );
     }
-    let few = [&all[..], &["--rate", "20", "--read-percent", "100"]].concat();
+    let few = [&all[..], &["--rate", "20", "--reads", "1"]].concat();
     let report = cluster.run("b", &few).await.json();
     // The count is the number of requests that were scheduled within the duration, however long they took.
     assert_eq!(
@@ -156,7 +156,7 @@ async fn bench_measures_gets_and_puts_and_stops_on_time_or_on_sigint() {
     assert!(report["get"]["p99_ms"].is_null() && report["put"]["max_ms"].is_null(), "{report}");
     // More concurrent puts than a key may have siblings, and no get that would merge them.
     let crowded =
-        "cluster bench --json --records 1 --read-percent 0 --clients 150 --rate 150000 --duration 1ms";
+        "cluster bench --json --records 1 --reads 0 --clients 150 --rate 150000 --duration 1ms";
     let report = cluster.run("b", &Vec::from_iter(crowded.split(' '))).await.json();
     assert_eq!((&report["put"]["succeeded"], &report["put"]["failed"]), (&150.into(), &0.into()), "{report}");
     wait_until("all keys are there, and no others", async || {

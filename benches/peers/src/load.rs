@@ -34,7 +34,7 @@ impl LoadCase {
             arrivals: Arrivals::Closed,
             keys: self.keys,
             key_choice,
-            read_percent: self.reads,
+            reads: f64::from(self.reads) / 100.0,
             value_bytes: self.value_bytes,
             value_contents: ValueContents::Overlapping,
             seed: RandomState::new().hash_one(()),

@@ -15,8 +15,8 @@ pub struct Load {
     pub keys: usize,
     /// How an operation's key is chosen.
     pub key_choice: KeyChoice,
-    /// The percentage of operations that are gets, from 0 to 100. The others are puts.
-    pub read_percent: u8,
+    /// The fraction of operations that are gets, from 0 to 1. The others are puts.
+    pub reads: f64,
     /// The size of each written value.
     pub value_bytes: usize,
     /// How the written values are made.
@@ -97,7 +97,7 @@ impl Schedule {
             Arrivals::Periodic { rate } => Some(Duration::from_secs_f64(number as f64 / rate)),
         };
         let key = self.rng.random_range(..self.load.keys);
-        let is_get = self.rng.random_ratio(self.load.read_percent.into(), 100);
+        let is_get = self.rng.random_bool(self.load.reads);
         ScheduledOperation { due, key, value: (!is_get).then(|| self.next_value()) }
     }
 

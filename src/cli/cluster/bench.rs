@@ -22,6 +22,7 @@ use crate::cli::output::progress::ProgressReporter;
 use crate::cli::output::table::{Align, table};
 use crate::cli::request::{read_failed, write_failed};
 use crate::cli::signals::shutdown_signal;
+use crate::cli::values::fraction;
 use crate::cli::{output, unoptimized};
 
 /// Measure a cluster's throughput and latency
@@ -40,7 +41,7 @@ use crate::cli::{output, unoptimized};
   chinwag cluster bench
 
   # Measure latency at a fixed rate, with 90% reads
-  chinwag cluster bench --rate 5000 --read-percent 90")]
+  chinwag cluster bench --rate 5000 --reads 0.9")]
 pub(crate) struct BenchCommand {
     /// Duration of the measurement; Ctrl-C stops early and prints the results so far
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, default_value = "10s")]
@@ -84,9 +85,9 @@ struct BenchLoad {
     #[arg(long, value_name = "COUNT", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     clients: u32,
 
-    /// Percentage of operations that are gets; the rest are puts
-    #[arg(long, value_name = "PERCENT", default_value_t = 50, value_parser = clap::value_parser!(u8).range(..=100))]
-    read_percent: u8,
+    /// Fraction of operations that are gets, from 0 to 1; the rest are puts
+    #[arg(long, value_name = "FRACTION", default_value_t = 0.5, value_parser = fraction)]
+    reads: f64,
 
     /// Number of keys; each operation chooses one uniformly at random
     #[arg(long, value_name = "COUNT", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
@@ -105,7 +106,7 @@ impl BenchLoad {
             arrivals: self.rate.map_or(Arrivals::Closed, |rate| Arrivals::Periodic { rate: rate.into() }),
             keys: self.records as usize,
             key_choice: KeyChoice::Uniform,
-            read_percent: self.read_percent,
+            reads: self.reads,
             value_bytes: self.value_bytes as usize,
             value_contents: ValueContents::Overlapping,
             seed,

@@ -89,6 +89,16 @@ fn aliases_parse_like_the_current_names() {
 }
 
 #[test]
+fn bench_takes_the_share_of_reads_as_a_fraction() {
+    for value in ["0", ".9", "1"] {
+        assert!(parse(words(&format!("cluster bench --reads {value}"))).is_ok(), "{value}");
+    }
+    for value in ["90", "90%", "nan"] {
+        assert!(error(&format!("cluster bench --reads {value}")).to_string().contains("from 0 to 1"));
+    }
+}
+
+#[test]
 fn suggestions_use_current_names() {
     for (line, suggestion) in [
         ("staus", "'chinwag cluster status'"),

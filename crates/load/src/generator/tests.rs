@@ -13,7 +13,7 @@ const LOAD: Load = Load {
     arrivals: Arrivals::Closed,
     keys: 6,
     key_choice: KeyChoice::Uniform,
-    read_percent: 50,
+    reads: 0.5,
     value_bytes: 8,
     value_contents: ValueContents::Overlapping,
     seed: 1,
@@ -60,7 +60,7 @@ async fn closed_loop_sends_as_fast_as_the_store_responds() {
 
 #[tokio::test(start_paused = true)]
 async fn blocked_session_keeps_its_share_of_an_open_loop_and_delays_no_other() {
-    let load = Load { arrivals: Arrivals::Periodic { rate: 500.0 }, read_percent: 0, ..LOAD };
+    let load = Load { arrivals: Arrivals::Periodic { rate: 500.0 }, reads: 0.0, ..LOAD };
     let blocked = FakeSession { puts_to_reject: 1, extra_delay: SECOND / 10, ..FakeSession::default() };
     let stats = LoadGenerator::new(load).run(vec![FakeSession::default(), blocked], SECOND).await;
     assert_eq!((stats.puts.succeeded(), stats.puts.failed(), stats.stalls), (250, 250, 0));
