@@ -3,7 +3,6 @@
 //! Each command has its own module with its flags, help, logic and output, in the folder of its group.
 //! [`syntax`] parses the arguments, and the remaining modules are shared by all groups.
 
-mod adapter;
 mod auth;
 mod bucket;
 mod cluster;
@@ -36,7 +35,7 @@ use self::log::{LogFormat, Logger};
 const HEADINGS: [(&str, &[&str]); 3] = [
     ("Read and write data", &["get", "put", "delete", "list", "watch", "typed", "register", "console"]),
     ("Set up and operate", &["dev", "node", "gateway", "cluster", "bucket", "auth", "store", "generate"]),
-    ("Study consistency", &["demo", "lab", "experiment", "lag", "adapter"]),
+    ("Study consistency", &["demo", "lab", "experiment", "lag"]),
 ];
 
 /// A parsed command line. Only the documented commands appear in help, completions and man pages.
@@ -78,8 +77,6 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Experiment(ExperimentCommand),
     Lag(lag::LagCommand),
-    #[command(subcommand)]
-    Adapter(adapter::AdapterCommand),
 }
 
 impl Invocation {
@@ -137,7 +134,6 @@ impl Command {
             Self::Lab(command) => command.run(),
             Self::Experiment(command) => command.run(),
             Self::Lag(command) => block_on(command.run()),
-            Self::Adapter(command) => command.run(),
             Self::Generate(command) => command.run(),
         }
     }

@@ -31,7 +31,6 @@ pub(crate) enum ClusterCommand {
     Restore(backup::ClusterRestoreCommand),
     Recover(recover::RecoverCommand),
     Repair(repair::RepairCommand),
-    #[command(subcommand)]
     AntiEntropy(anti_entropy::AntiEntropyCommand),
     Metrics(metrics::MetricsCommand),
     Dump(dump::DumpCommand),

@@ -1,9 +1,10 @@
 //! The commands that run experiments and analyse their results. This file has the code that they share:
 //! errors, real-time runs and summaries.
 
+mod adapter;
 pub(crate) mod advise;
 mod batch;
-pub(crate) mod bundled_adapters;
+mod bundled_adapters;
 pub(crate) mod check;
 pub(crate) mod command;
 pub(crate) mod compare;

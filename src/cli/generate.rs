@@ -10,7 +10,7 @@ use chinwag_observer::spec::json_schema;
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::{output, syntax};
 
-/// Generate shell completions, man pages, schemas and reference pages
+/// Generate shell completions, man pages and schemas
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum GenerateCommand {
     /// Print a shell completion script
@@ -36,9 +36,7 @@ pub(crate) enum GenerateCommand {
   chinwag generate schema > experiment.schema.json")]
     Schema,
     /// Write the manual's pages on commands, settings, metrics and errors, in Markdown
-    #[command(after_long_help = "Examples:
-  # Update the pages in a checkout of the repository
-  chinwag generate reference")]
+    #[command(hide = true)]
     Reference {
         /// Output directory, created if missing
         #[arg(long, value_name = "DIR", default_value = "docs/reference")]

@@ -50,11 +50,11 @@ fn definition<S: Subcommand>() -> clap::Command {
     help::lay_out(root)
 }
 
-/// Returns all commands below `parent`, each group before its subcommands. Each command comes with its path
-/// from `parent`, such as `cluster status`.
+/// Returns the visible commands below `parent`, each group before its subcommands. Each command comes with its
+/// path from `parent`, such as `cluster status`.
 pub(crate) fn descendants(parent: &clap::Command) -> Vec<(String, &clap::Command)> {
     let mut commands = Vec::new();
-    for child in parent.get_subcommands().filter(|child| child.get_name() != "help") {
+    for child in parent.get_subcommands().filter(|child| child.get_name() != "help" && !child.is_hide_set()) {
         let name = child.get_name();
         commands.push((name.to_owned(), child));
         commands.extend(

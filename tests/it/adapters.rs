@@ -104,7 +104,7 @@ async fn conformance_test_finds_each_mistake_and_no_other() {
     }
     let check = async |(options, level, expected): (&str, &str, &[(&str, &str)])| {
         let (output, _directory) =
-            run_toy(&format!("adapter test --json --consistency {level}"), options).await;
+            run_toy(&format!("experiment adapter test --json --consistency {level}"), options).await;
         assert_eq!(output.code, Some(if expected.is_empty() { 0 } else { 5 }), "{options}: {output:?}");
         let report = output.json();
         let found: Vec<_> =

@@ -1,5 +1,5 @@
-//! `chinwag cluster anti-entropy status`: shows when a node's partitions were last in sync with each peer,
-//! and the cost of the exchanges.
+//! `chinwag cluster anti-entropy`: shows when a node's partitions were last in sync with each peer, and the
+//! cost of the exchanges.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,24 +12,18 @@ use crate::cli::output;
 use crate::cli::output::table::{Align, table};
 use crate::cli::request::read_failed;
 
-/// Inspect a node's anti-entropy (background repair)
-#[derive(Debug, clap::Subcommand)]
-pub(crate) enum AntiEntropyCommand {
-    /// Show when a node's partitions were last in sync with each peer
-    ///
-    /// Prints one line for each peer that shares partitions with the node, or that the node has compared data
-    /// with since it started. Each line shows the number of shared partitions, the time since they were last
-    /// in sync, and the cost of the exchanges that repaired differences. The time is that of the partition
-    /// that has gone longest without being found in sync. It is "never" if any shared partition has not yet
-    /// been found in sync.
-    #[command(after_long_help = "Examples:
-  # Show when a node was last in sync with each peer
-  chinwag cluster anti-entropy status --connect 10.0.0.2")]
-    Status(AntiEntropyStatusCommand),
-}
-
+/// Show when a node's partitions were last in sync with each peer
+///
+/// Prints one line for each peer that shares partitions with the node, or that the node has compared data
+/// with since it started. Each line shows the number of shared partitions, the time since they were last
+/// in sync, and the cost of the exchanges that repaired differences. The time is that of the partition
+/// that has gone longest without being found in sync. It is "never" if any shared partition has not yet
+/// been found in sync.
 #[derive(Debug, clap::Args)]
-pub(crate) struct AntiEntropyStatusCommand {
+#[command(after_long_help = "Examples:
+  # Show when a node was last in sync with each peer
+  chinwag cluster anti-entropy --connect 10.0.0.2")]
+pub(crate) struct AntiEntropyCommand {
     /// Show only this partition, with one line per peer
     #[arg(long, value_name = "NUMBER", conflicts_with = "all")]
     partition: Option<u16>,
@@ -47,14 +41,13 @@ pub(crate) struct AntiEntropyStatusCommand {
 
 impl AntiEntropyCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
-        let Self::Status(command) = self;
-        let client = command.connection.first_node_client()?;
-        let response = client.admin().anti_entropy(command.partition).await;
+        let client = self.connection.first_node_client()?;
+        let response = client.admin().anti_entropy(self.partition).await;
         client.close().await;
         let pairs = response.map_err(read_failed)?;
-        if command.output.json {
+        if self.output.json {
             output::print_json(&pairs)?;
-        } else if command.all || command.partition.is_some() {
+        } else if self.all || self.partition.is_some() {
             output::print(&render_pairs(&pairs))?;
         } else {
             output::print(&render_summary(&pairs))?;

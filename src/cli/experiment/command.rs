@@ -1,6 +1,6 @@
 //! `chinwag experiment`: the list of subcommands.
 
-use super::{advise, check, compare, explain, merge, predict, report, run, soak, sweep};
+use super::{adapter, advise, check, compare, explain, merge, predict, report, run, soak, sweep};
 use crate::cli::block_on;
 use crate::cli::failure::{CliError, Exit};
 
@@ -17,6 +17,8 @@ pub(crate) enum ExperimentCommand {
     Explain(explain::ExplainCommand),
     Check(check::CheckCommand),
     Predict(predict::PredictCommand),
+    #[command(subcommand)]
+    Adapter(adapter::AdapterCommand),
 }
 
 impl ExperimentCommand {
@@ -32,6 +34,7 @@ impl ExperimentCommand {
             Self::Explain(command) => command.run(),
             Self::Check(command) => command.run(),
             Self::Predict(command) => command.run(),
+            Self::Adapter(command) => command.run(),
         }
     }
 }

@@ -89,6 +89,13 @@ fn aliases_parse_like_the_current_names() {
 }
 
 #[test]
+fn generate_reference_is_accepted_but_not_documented() {
+    assert!(parse(words("generate reference")).is_ok());
+    assert!(!help_text("generate --help").contains("reference"));
+    assert!(!paths().contains(&"generate reference".to_owned()));
+}
+
+#[test]
 fn bench_takes_the_share_of_reads_as_a_fraction() {
     for value in ["0", ".9", "1"] {
         assert!(parse(words(&format!("cluster bench --reads {value}"))).is_ok(), "{value}");

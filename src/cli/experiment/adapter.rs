@@ -1,13 +1,13 @@
-//! `chinwag adapter`: tools for the authors of store adapters.
+//! `chinwag experiment adapter`: tools for the authors of store adapters.
 
 use chinwag_adapters::{ConformanceResult, ConformanceVerdict, ExternalStoreError};
 use chinwag_history::history::ConsistencyLevel;
 use serde_json::json;
 
-use super::experiment::external_target::{ExternalTarget, LoadedStore, ParseTargetError, TargetParser};
-use super::experiment::{ExperimentCommandError, bundled_adapters};
-use super::failure::{CliError, Diagnostic, Exit};
-use super::{block_on, output};
+use super::external_target::{ExternalTarget, LoadedStore, ParseTargetError, TargetParser};
+use super::{ExperimentCommandError, bundled_adapters};
+use crate::cli::failure::{CliError, Diagnostic, Exit};
+use crate::cli::{block_on, output};
 
 /// Write and test an adapter, which lets experiments measure another store
 #[derive(Debug, clap::Subcommand)]
@@ -16,7 +16,7 @@ pub(crate) enum AdapterCommand {
     /// Print the Python module that implements the adapter protocol
     #[command(after_long_help = "Examples:
   # Save the module beside your adapter
-  chinwag adapter helper > chinwag_adapter.py")]
+  chinwag experiment adapter helper > chinwag_adapter.py")]
     Helper,
 }
 
@@ -43,10 +43,10 @@ impl AdapterCommand {
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "Examples:
   # Test an adapter that can start its own cluster
-  chinwag adapter test ./mystore.py
+  chinwag experiment adapter test ./mystore.py
 
   # Test an adapter against a running store
-  chinwag adapter test './mystore.py mystore://127.0.0.1:4000'")]
+  chinwag experiment adapter test './mystore.py mystore://127.0.0.1:4000'")]
 pub(crate) struct TestCommand {
     /// Adapter's command line, optionally ending in a URL, or the name or URL of a bundled adapter
     #[arg(value_parser = TargetParser(parse_program))]
