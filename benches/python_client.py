@@ -19,7 +19,9 @@ from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from pathlib import Path
 
-from real_nodes import Cluster
+sys.path.append(str(Path(__file__).resolve().parents[1] / "tests/scripts"))
+
+from local_cluster import Cluster
 
 import chinwag
 

@@ -24,6 +24,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+sys.path.append(str(Path(__file__).resolve().parents[1] / "tests/scripts"))
+
+import local_cluster
 import real_nodes
 
 SCENARIOS = Path(__file__).resolve().parent.parent / "scenarios"
@@ -148,7 +151,7 @@ def cluster(nodes: int, rate: int) -> Callable[[Path], Cost]:
 
 
 def on_real_nodes(measure: Callable[[Path], real_nodes.Usage]) -> Case:
-    return Case(lambda binary: Cost(*measure(binary)), limit_mib=real_nodes.MEMORY_LIMIT_MIB)
+    return Case(lambda binary: Cost(*measure(binary)), limit_mib=local_cluster.MEMORY_LIMIT_MIB)
 
 
 CASES = {

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from multiprocessing.sharedctypes import Synchronized
 from pathlib import Path
 
-import real_nodes
+import local_cluster
 from relay import start_relay
 from resp.servers import Connection
 
@@ -87,7 +87,7 @@ class Node:
         return int(re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{self.process.pid}/status").read_text())[0]) / 1024
 
 
-class ScaleCluster(real_nodes.Cluster):
+class ScaleCluster(local_cluster.Cluster):
     """Nodes with the buckets `lww` and `typed`. With `round_trip`, peers reach each other through delaying relays."""
 
     def __init__(
@@ -95,7 +95,7 @@ class ScaleCluster(real_nodes.Cluster):
         binary: Path,
         cleanup: ExitStack,
         size: int = 3,
-        memory_mib: int = real_nodes.MEMORY_LIMIT_MIB,
+        memory_mib: int = local_cluster.MEMORY_LIMIT_MIB,
         round_trip: Synchronized | None = None,
     ) -> None:
         super().__init__(binary, 0, cleanup)

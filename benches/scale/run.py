@@ -21,7 +21,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).parent.parent))
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/scripts"))
 
 from nodes import LWW, ScaleCluster, key_of, load, verify, wait_until
 from resp.servers import Connection, start_reference

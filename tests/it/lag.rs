@@ -1,4 +1,4 @@
-//! Tests `chinwag lag` on real servers. `benches/lag` has the larger deployments, and the checks that depend on
+//! Tests `chinwag lag` on real servers. `tests/scripts/lag` has the larger deployments, and the checks that depend on
 //! the speed of the machine.
 
 use std::fs::{self, File};

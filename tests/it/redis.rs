@@ -1,4 +1,4 @@
-//! Tests of the Redis-protocol front end with redis-cli and redis-rs. `benches/resp/` covers the other clients.
+//! Tests of the Redis-protocol front end with redis-cli and redis-rs. `tests/scripts/resp/` covers the other clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpStream;

@@ -1,5 +1,5 @@
 //! Tests with random disk faults under the real storage engine: a few seeds of the runs that
-//! `benches/disk-faults.sh` makes.
+//! `tests/scripts/disk-faults.sh` makes.
 
 use chinwag_observer::spec::{ExperimentFile, Override};
 use chinwag_safety::SafetyRule;

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the disk fault scenarios on every bucket kind: benches/disk-faults.sh BINARY [FAULT_SEEDS [OUTAGE_SEEDS]].
+# Runs the disk fault scenarios on every bucket kind: tests/scripts/disk-faults.sh BINARY [FAULT_SEEDS [OUTAGE_SEEDS]].
 # The seeds are divided among the kinds: half for registers, and a quarter each for siblings and last-writer-wins.
 set -euo pipefail
 binary=$(realpath "${1:?missing path of the chinwag binary}")

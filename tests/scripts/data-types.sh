@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks the invariants of typed buckets under network partitions, crashes, lost disks and rebalancing:
-# benches/data-types.sh BINARY [SEEDS]. Counters and sets each get half of the seeds, which default to 1000.
+# tests/scripts/data-types.sh BINARY [SEEDS]. Counters and sets each get half of the seeds, which default to 1000.
 set -euo pipefail
 binary=${1:?missing path of the chinwag binary}
 seeds=${2:-1000}

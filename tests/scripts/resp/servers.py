@@ -14,7 +14,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-import real_nodes
+import local_cluster
 
 # The database number of each bucket. The buckets are named after their kinds.
 DATABASES = {"typed": 0, "lww": 1, "register": 2}
@@ -31,7 +31,7 @@ def argument_parser(description: str | None) -> argparse.ArgumentParser:
     return parser
 
 
-class RespCluster(real_nodes.Cluster):
+class RespCluster(local_cluster.Cluster):
     """Three nodes that serve the Redis protocol, and their metrics over HTTP."""
 
     def __init__(self, binary: Path, cleanup: ExitStack) -> None:

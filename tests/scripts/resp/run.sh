@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
 # Checks the Redis-protocol front end with outside software.
 #
-# Usage: benches/resp/run.sh applications|clients|cluster_checks|differential|tcl_suite|throughput BINARY [OPTIONS]
+# Usage: tests/scripts/resp/run.sh applications|clients|cluster_checks|differential|tcl_suite|throughput BINARY [OPTIONS]
 #
 # The first run installs pinned tools into $RESP_TOOLS (default: target/resp-tools). It needs micromamba and
 # Python 3.11. `applications`, `clients` and `cluster_checks` also need npm. `applications` needs Debian 12 and
 # redis-server. `tcl_suite` needs tclsh and the package sources of Debian 12.
 set -euo pipefail
 [ $# -ge 2 ] || { sed -n '2,8s/^# \?//p' "$0" >&2; exit 2; }
-benches=$(realpath "$(dirname "$0")/..")
-RESP_TOOLS=$(realpath -m "${RESP_TOOLS:-$benches/../target/resp-tools}")
+scripts=$(realpath "$(dirname "$0")/..")
+RESP_TOOLS=$(realpath -m "${RESP_TOOLS:-$scripts/../../target/resp-tools}")
 
 install_valkey() { micromamba create --yes --quiet --prefix "$PWD/env" --channel conda-forge valkey-server=9.1.0; }
 
@@ -59,5 +59,5 @@ case $1 in
 esac
 # Valkey comes last, so that redis-cli and redis-benchmark are those of Redis if Redis is installed.
 export PATH="$packages/bin:$packages/usr/bin:$PATH:$RESP_TOOLS/valkey/env/bin"
-export RESP_TOOLS NODE_PATH="$packages/node_modules" PYTHONPATH="$benches"
+export RESP_TOOLS NODE_PATH="$packages/node_modules" PYTHONPATH="$scripts"
 exec python3 -m "resp.$1" "${@:2}"
