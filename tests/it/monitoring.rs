@@ -155,8 +155,7 @@ async fn bench_measures_gets_and_puts_and_stops_on_time_or_on_sigint() {
     assert!(report["get"]["p50_ms"].as_f64() > Some(0.0), "{report}");
     assert!(report["get"]["p99_ms"].is_null() && report["put"]["max_ms"].is_null(), "{report}");
     // More concurrent puts than a key may have siblings, and no get that would merge them.
-    let crowded =
-        "cluster bench --json --records 1 --reads 0 --clients 150 --rate 150000 --duration 1ms";
+    let crowded = "cluster bench --json --records 1 --reads 0 --clients 150 --rate 150000 --duration 1ms";
     let report = cluster.run("b", &Vec::from_iter(crowded.split(' '))).await.json();
     assert_eq!((&report["put"]["succeeded"], &report["put"]["failed"]), (&150.into(), &0.into()), "{report}");
     wait_until("all keys are there, and no others", async || {

@@ -156,7 +156,8 @@ async fn invalid_url_is_not_quoted() {
         "redis://app:s3cret",
         "no://:s3cret@a",
     ] {
-        for arguments in [&["experiment", "run", "--store"][..], &["lag"], &["experiment", "adapter", "test"]] {
+        for arguments in [&["experiment", "run", "--store"][..], &["lag"], &["experiment", "adapter", "test"]]
+        {
             let mut command = chinwag();
             let output =
                 CommandOutput::run(command.args(arguments).arg(url).current_dir(directory.path()), &[]).await;

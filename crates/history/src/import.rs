@@ -228,7 +228,10 @@ pub fn read(source: impl BufRead) -> Result<ImportedHistory, ImportError> {
 /// # Errors
 /// Returns the first [`ImportError`] encountered. This is [`ImportError::Format`] if `initial` is not valid
 /// EDN, or if it is given for a history without registers.
-pub fn read_with_initial(source: impl BufRead, initial: Option<&str>) -> Result<ImportedHistory, ImportError> {
+pub fn read_with_initial(
+    source: impl BufRead,
+    initial: Option<&str>,
+) -> Result<ImportedHistory, ImportError> {
     let mut bytes = Vec::new();
     source.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     let initial = initial.map(initial::parse).transpose()?.flatten();

@@ -158,10 +158,7 @@ impl Run {
         })
     }
 
-    async fn closed_loop<S: LoadSession>(
-        self: &Arc<Self>,
-        sessions: Vec<S>,
-    ) {
+    async fn closed_loop<S: LoadSession>(self: &Arc<Self>, sessions: Vec<S>) {
         let mut tasks = JoinSet::new();
         for (index, mut session) in sessions.into_iter().enumerate() {
             let run = self.clone();
@@ -179,10 +176,7 @@ impl Run {
         tasks.join_all().await;
     }
 
-    async fn open_loop<S: LoadSession + Clone>(
-        self: &Arc<Self>,
-        sessions: Vec<S>,
-    ) {
+    async fn open_loop<S: LoadSession + Clone>(self: &Arc<Self>, sessions: Vec<S>) {
         let stop = &self.generator.stop;
         let mut tasks = JoinSet::new();
         let mut woke_at = self.start;

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use chinwag_history::check::{
-    ANOMALIES_LISTED_MAX, CheckMetric, CheckReport, CheckSettings, CheckVerdict, ReadTable,
-    check, check_imported, render,
+    ANOMALIES_LISTED_MAX, CheckMetric, CheckReport, CheckSettings, CheckVerdict, ReadTable, check,
+    check_imported, render,
 };
 use chinwag_history::compact::CompactHistory;
 use chinwag_history::history::{DataModel, History, HistoryReadError};
@@ -149,7 +149,9 @@ impl CheckCommand {
     pub(crate) fn run(self) -> Result<Exit, CliError> {
         let report = self.check_history()?;
         if self.json {
-            output::print_json(&serde_json::to_value(&report).expect("every map of a report has string keys"))?;
+            output::print_json(
+                &serde_json::to_value(&report).expect("every map of a report has string keys"),
+            )?;
         } else {
             output::print(&render(&report))?;
         }
@@ -181,7 +183,8 @@ impl CheckCommand {
             return Ok(check(&history, &settings));
         }
         let imported = import::read_with_initial(source, self.initial.as_deref());
-        let log = imported.map_err(|source| CheckError::Import { path: name, source })?.widened(clock_bound_ns);
+        let log =
+            imported.map_err(|source| CheckError::Import { path: name, source })?.widened(clock_bound_ns);
         let history = CompactHistory::from_history(&log.history());
         let settings = log.settings(&self.settings(log.model));
         self.write_reads(&history, &settings)?;

@@ -45,7 +45,8 @@ impl DemoCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
         let name = Path::new("demo");
         let spec = file::load(name)?.with_default("consistency", LEVELS).resolve(&[])?;
-        let (mode, repeat) = if self.live { (RunMode::Live, None) } else { (RunMode::Simulated, Some(SEEDS)) };
+        let (mode, repeat) =
+            if self.live { (RunMode::Live, None) } else { (RunMode::Simulated, Some(SEEDS)) };
         RunArgs::for_demo(repeat, self.live_view, self.out).run(name, &spec, mode).await
     }
 }

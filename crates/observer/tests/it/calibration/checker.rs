@@ -21,9 +21,9 @@ fn check_history(history: &History) -> Value {
 
 fn check_text(text: &str, metric: Option<&str>) -> Value {
     let imported = import::read(text.as_bytes()).unwrap();
-            let only = metric.map(|name| [name.parse().unwrap()].into());
-            let settings = imported.settings(&CheckSettings { only, ..CheckSettings::new(imported.model) });
-            json!(check_imported(&imported, &CompactHistory::from_history(&imported.history()), &settings))
+    let only = metric.map(|name| [name.parse().unwrap()].into());
+    let settings = imported.settings(&CheckSettings { only, ..CheckSettings::new(imported.model) });
+    json!(check_imported(&imported, &CompactHistory::from_history(&imported.history()), &settings))
 }
 
 /// Converts sequential operations of the form `PROCESS F[!][:TYPE] VALUE` to Jepsen's events. `!` marks a final
