@@ -6,6 +6,7 @@
 mod auth;
 mod bucket;
 mod cluster;
+mod compat;
 mod connection;
 mod data;
 mod dev;

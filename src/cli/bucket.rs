@@ -7,14 +7,15 @@ use std::time::Duration;
 use chinwag_client::admin::{BucketKind, BucketSettings, ReadFanout, ReadRepair};
 use chinwag_client::{Client, RequestError};
 use chinwag_gateway::documents::BucketList;
-use clap::builder::{PossibleValuesParser, TypedValueParser};
 use humantime::format_duration;
+use serde::{Deserialize, Deserializer, de};
 
 use crate::cli::connection::{ConnectionArgs, OutputArgs};
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output;
 use crate::cli::output::table::{Align, table};
 use crate::cli::request::admin_failed;
+use crate::cli::values::one_of;
 
 /// Create, configure, copy and delete buckets
 ///
@@ -40,7 +41,7 @@ pub(crate) enum BucketCommand {
         #[arg(long)]
         n: Option<u8>,
         #[command(flatten)]
-        limits: BucketLimitArgs,
+        options: BucketOptions,
         #[command(flatten)]
         request: BucketRequestArgs,
     },
@@ -55,7 +56,7 @@ pub(crate) enum BucketCommand {
   chinwag bucket set cache --read-fanout nearest --read-repair blocking")]
     Set {
         #[command(flatten)]
-        limits: BucketLimitArgs,
+        options: BucketOptions,
         #[command(flatten)]
         request: BucketRequestArgs,
     },
@@ -94,13 +95,22 @@ impl Diagnostic for UnconfirmedDeleteError {
     }
 }
 
-#[derive(Debug, clap::Args)]
-pub(crate) struct BucketLimitArgs {
+/// A bucket's settings, as flags or as a `[buckets.NAME]` table of a node's configuration file.
+#[derive(Debug, Default, clap::Args, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct BucketOptions {
     /// Bucket name: 1 to 64 letters, digits, `.`, `_` or `-`
+    #[serde(skip)]
     name: String,
+    // These two settings cannot change, so only `bucket create` has their flags.
+    #[arg(skip)]
+    kind: Option<BucketKind>,
+    #[arg(skip)]
+    n: Option<u8>,
     /// Time after a write at which its value expires, e.g. 1h, or `off` for no expiry. A new bucket defaults
     /// to `off`
     #[arg(long, value_name = "TIME", value_parser = parse_duration_or_off)]
+    #[serde(deserialize_with = "deserialize_duration_or_off")]
     ttl: Option<Duration>,
     /// Maximum value size in bytes, up to 2097152 (2 MiB). A new bucket defaults to each node's
     /// --value-bytes-max
@@ -119,6 +129,7 @@ pub(crate) struct BucketLimitArgs {
     ///
     /// That bucket keeps its keys, but Redis clients no longer see them.
     #[arg(long, requires = "db", hide_short_help = true)]
+    #[serde(skip)]
     move_db: bool,
     /// Let a typed bucket accept conditional Redis commands such as SET NX
     ///
@@ -139,9 +150,10 @@ pub(crate) struct BucketLimitArgs {
     ///
     /// The delay applies to gets with `--read-fanout nearest`, and to blocking read repair.
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, hide_short_help = true)]
+    #[serde(with = "humantime_serde")]
     speculative_retry: Option<Duration>,
-    /// When a get updates the replicas that returned stale data. A new bucket defaults to `background`,
-    /// except on nodes that run with `--read-repair off`
+    /// When a get updates the replicas that returned stale data. A new bucket defaults to each node's
+    /// --read-repair
     ///
     /// With `blocking`, a get responds only once its result is stored on as many replicas as its consistency
     /// level needs. A strict quorum read then never returns less than an earlier one did.
@@ -154,6 +166,7 @@ pub(crate) struct BucketLimitArgs {
     /// including those of Redis clients. Such a get may miss the writes of this last period, even the client's
     /// own. `chinwag get --help` describes the guarantee.
     #[arg(long, value_name = "TIME", value_parser = parse_duration_or_off)]
+    #[serde(deserialize_with = "deserialize_duration_or_off")]
     max_staleness: Option<Duration>,
 }
 
@@ -177,12 +190,18 @@ fn parse_duration_or_off(text: &str) -> Result<Duration, ParseDurationError> {
     humantime::parse_duration(text).ok().filter(|it| !it.is_zero()).ok_or(ParseDurationError)
 }
 
-impl BucketLimitArgs {
-    fn settings(&self) -> BucketSettings {
+fn deserialize_duration_or_off<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<Duration>, D::Error> {
+    parse_duration_or_off(&String::deserialize(deserializer)?).map(Some).map_err(de::Error::custom)
+}
+
+impl BucketOptions {
+    pub(crate) fn settings(&self) -> BucketSettings {
         BucketSettings {
             name: self.name.clone(),
-            kind: None,
-            n: None,
+            kind: self.kind,
+            n: self.n,
             ttl: self.ttl,
             value_bytes_max: self.value_bytes_max,
             siblings_max: self.siblings_max,
@@ -197,24 +216,15 @@ impl BucketLimitArgs {
     }
 }
 
-/// Returns the parser of a flag that takes the `name` of one of `values`.
-fn one_of<T: Copy + Send + Sync + 'static, const COUNT: usize>(
-    values: [T; COUNT],
-    name: fn(T) -> &'static str,
-) -> impl TypedValueParser<Value = T> {
-    PossibleValuesParser::new(values.map(name))
-        .try_map(move |text| values.into_iter().find(|&value| name(value) == text).ok_or("unknown value"))
-}
-
 impl BucketCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
         match self {
-            Self::Create { kind, n, limits, request } => {
-                let settings = BucketSettings { kind, n, ..limits.settings() };
+            Self::Create { kind, n, options, request } => {
+                let settings = BucketSettings { kind, n, ..options.settings() };
                 request.send(async |client| client.admin().create_bucket(settings).await).await
             }
-            Self::Set { limits, request } => {
-                request.send(async |client| client.admin().set_bucket(limits.settings()).await).await
+            Self::Set { options, request } => {
+                request.send(async |client| client.admin().set_bucket(options.settings()).await).await
             }
             Self::List(request) => request.send(async |client| client.admin().buckets().await).await,
             Self::Copy(command) => command.run().await,

@@ -11,7 +11,7 @@ const BOUNDED_GET: [&str; 6] = ["get", "price", "--max-staleness", "1s", "--time
 
 /// Starts three last-writer-wins nodes with one key, and waits until `c` answers bounded reads alone.
 async fn warm_cluster() -> TestCluster {
-    let cluster = TestCluster::start(&["a", "b", "c"], &[&HTTP[..], &["--last-write-wins"]].concat()).await;
+    let cluster = TestCluster::start(&["a", "b", "c"], &[&HTTP[..], &["--kind", "lww"]].concat()).await;
     cluster.run("a", &["put", "price", "10", "--strict"]).await.text();
     let client = cluster.client(&["c"]).max_staleness(BOUND);
     wait_until("c answers alone", async || {

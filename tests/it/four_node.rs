@@ -78,7 +78,7 @@ async fn read_and_write_through_every_node(cluster: &TestCluster, key: &str) {
 
 #[tokio::test]
 async fn last_write_wins_keeps_only_the_latest_value() {
-    let cluster = start(&["--last-write-wins"]).await;
+    let cluster = start(&["--kind", "lww"]).await;
     for (writer, value) in NAMES.into_iter().zip(["1", "2", "3", "4"]) {
         let put = cluster.run(writer, &["put", "7", value, "--consistency", "all"]).await;
         assert!(!put.text().contains("context"), "{put:?}");

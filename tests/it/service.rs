@@ -28,7 +28,7 @@ async fn node_notifies_systemd_and_reloads_files_on_sighup() {
     let [chain, key] = write_certificate(&cluster, 2049);
     let systemd = UnixDatagram::bind(cluster.path("notify")).unwrap();
     let configure = |more| {
-        fs::write(cluster.path("a.toml"), format!("name = 'file'\nlog-file = 'a.log'\n{more}")).unwrap()
+        fs::write(cluster.path("a.toml"), format!("name = 'file'\nlog_file = 'a.log'\n{more}")).unwrap()
     };
     configure("log = 'error'");
     command.args(["node", "--listen", "127.0.0.1:0", "--http-cert", &chain, "--http-key", &key]).args(HTTP);
@@ -61,7 +61,7 @@ async fn node_notifies_systemd_and_reloads_files_on_sighup() {
     for (settings, expected_text) in [
         ("log = 'info'", r#""message":"reloaded the configuration""#),
         ("n = 2", "require a restart"),
-        ("repair-bandwidth = 0", "must be at least"),
+        ("repair_bandwidth = 0", "must be at least"),
     ] {
         fs::remove_file(cluster.path("a.log")).unwrap();
         configure(settings);

@@ -131,7 +131,7 @@ async fn node_adopts_cluster_buckets_unless_its_config_conflicts() {
     let seed = cluster.address("a").to_string();
     for (name, flags, ours, theirs) in [
         ("b", &["--config", &wider][..], "kind siblings and n 2", "`carts` has kind siblings and n 1"),
-        ("c", &["--last-write-wins"], "kind lww and n 3", "`default` has kind siblings and n 3"),
+        ("c", &["--kind", "lww"], "kind lww and n 3", "`default` has kind siblings and n 3"),
     ] {
         cluster.add(name, &[&["--seed-node", &seed], flags].concat()).await;
         let (status, log) = cluster.wait_for_exit(name).await;
@@ -267,7 +267,7 @@ async fn config_file_supplies_settings_and_flags_override_it() {
     let mut cluster = TestCluster::start(&["a"], &[]).await;
     let taken = UdpSocket::bind("127.0.0.1:0").unwrap();
     let settings = format!(
-        "name = \"not-this\"\nsecret = \"/absent\"\nlisten = \"{}\"\ndata = \"/proc/absent\"\nseed-node = [\"{}\"]\n",
+        "name = \"not-this\"\nsecret = \"/absent\"\nlisten = \"{}\"\ndata = \"/proc/absent\"\nseed_node = [\"{}\"]\n",
         taken.local_addr().unwrap(),
         cluster.address("a"),
     );
@@ -277,6 +277,7 @@ async fn config_file_supplies_settings_and_flags_override_it() {
     cluster.add("b", &["--config", file.to_str().unwrap()]).await;
     cluster.wait_until_all_alive().await;
 
+    // This file has the keys of version 0.2.0.
     let settings = format!(
         "name = \"c\"\nsecret = \"cluster.secret\"\nlisten = \"127.0.0.1:0\"\ndata = \"c.data\"\n\
          seed-node = [\"{}\"]\nread-repair = \"off\"\nanti-entropy = \"off\"\nn = 3\n",

@@ -15,6 +15,8 @@
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! This crate is internal to chinwag, and has no stable API.
 
 mod error;
 mod lag;

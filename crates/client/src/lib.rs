@@ -29,6 +29,12 @@
 //!
 //! Start reading at [`client`] (requests) and [`context`]. The types in responses are in [`wire`] and
 //! [`metrics`], which are re-exported from `chinwag-protocol`.
+//!
+//! # Stability
+//!
+//! This crate and the items that it re-exports follow semantic versioning. A compatible release may add fields or
+//! variants to the types that are marked `#[non_exhaustive]`. The other `chinwag-*` crates are internal, and any
+//! release may change them.
 
 pub mod client;
 mod connections;

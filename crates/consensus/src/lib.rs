@@ -19,6 +19,8 @@
 //! let AcceptorReply::AfterSync(accepted) = acceptor.handle_request(accept) else { unreachable!() };
 //! assert_eq!(proposal.handle(7, accepted), ProposalEvent::Chosen("mine"));
 //! ```
+//!
+//! This crate is internal to chinwag, and has no stable API.
 
 mod acceptor;
 mod proposer;

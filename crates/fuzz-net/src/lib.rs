@@ -41,6 +41,8 @@
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! This crate is internal to chinwag, and has no stable API.
 
 mod clock;
 mod faults;

@@ -4,6 +4,8 @@
 //! `server` accepts connections. `http` serves the HTTP API and the dashboard, and `resp` serves the Redis
 //! protocol. The two do not use each other. `shared` has their certificate, authentication, limits and
 //! metrics. [`documents`] defines the JSON that the HTTP API shares with the command line.
+//!
+//! This crate is internal to chinwag, and has no stable API.
 
 pub mod documents;
 mod http;

@@ -29,6 +29,8 @@
 //! let measured = metrics::measure(&CompactHistory::from_history(&history), &MetricsSettings::default());
 //! assert_eq!(measured.stale.rate.count, 1);
 //! ```
+//!
+//! This crate is internal to chinwag, and has no stable API.
 
 pub(crate) mod atomicity;
 pub mod check;

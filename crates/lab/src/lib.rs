@@ -17,6 +17,8 @@
 //! and holds the nodes' messages, which `diagram` draws. `history` records the clients' requests for the
 //! consistency checker. `script`, `check`, `lesson` and `challenge` handle whole files.
 //! `web` shows a lab in a browser, and `dev` runs the same commands on a live cluster for applications.
+//!
+//! This crate is internal to chinwag, and has no stable API.
 
 mod challenge;
 mod check;

@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use chinwag_client::typed::TypedValue;
+pub(crate) use chinwag_history::text::counted;
 use chinwag_node::storage::Content;
 use comfy_table::Table;
 use comfy_table::presets::NOTHING;
@@ -41,12 +42,6 @@ pub(crate) fn join(items: impl IntoIterator<Item: Display>, separator: &str) -> 
 /// Returns `text`, or `placeholder` if `text` is empty.
 pub(crate) fn or_else(text: String, placeholder: &str) -> String {
     if text.is_empty() { placeholder.to_owned() } else { text }
-}
-
-/// Returns a count with its noun, such as `1 key` or `2 keys`.
-pub(crate) fn counted(count: impl Display, noun: &str) -> String {
-    let count = count.to_string();
-    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
 }
 
 /// Describes the values of a key, as a get prints them.

@@ -6,6 +6,8 @@
 //!
 //! The generator does not look at responses, which keeps its cost per operation low. Experiments that check
 //! consistency use the workload driver of `chinwag-observer`, which records a history.
+//!
+//! This crate is internal to chinwag, and has no stable API.
 
 mod generator;
 mod schedule;

@@ -47,6 +47,8 @@
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! This crate is internal to chinwag, and has no stable API.
 
 mod identity;
 mod ring;

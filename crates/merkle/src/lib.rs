@@ -131,6 +131,8 @@
 //!   report a result.
 //! - Neither hostile messages nor keys with colliding positions can cause unbounded reads, memory use or
 //!   traffic.
+//!
+//! This crate is internal to chinwag, and has no stable API.
 
 mod cutoff;
 mod digest;

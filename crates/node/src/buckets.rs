@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use chinwag_membership::{ReplicationFactor, ReplicationFactorError};
+use chinwag_protocol::admin::BucketSettings;
 use chinwag_protocol::typed::{Expiry, TypedOp};
 use chinwag_protocol::wire::{Mutation, VALUE_BYTES_LIMIT};
 use chinwag_storage::{BucketId, Content};
@@ -27,7 +29,34 @@ pub const SIBLINGS_MAX: usize = 100;
 /// The maximum number of members of a set or fields of a hash, unless the bucket sets its own limit.
 pub const TYPED_ENTRIES_MAX: usize = 1024;
 
-/// Returns the `siblings-max` that is in effect, or `None` if the bucket's kind has no such limit.
+/// Returns `bucket` with the settings that `settings` specifies. The name stays the same.
+///
+/// # Errors
+/// Returns [`ReplicationFactorError`] if `n` is out of range. [`Buckets::new`] validates the other settings.
+pub fn with_settings(bucket: &Bucket, settings: &BucketSettings) -> Result<Bucket, ReplicationFactorError> {
+    Ok(Bucket {
+        name: bucket.name.clone(),
+        lifecycle: bucket.lifecycle,
+        kind: settings.kind.unwrap_or(bucket.kind),
+        n: settings.n.map(ReplicationFactor::new).transpose()?.or(bucket.n),
+        ttl: settings.ttl.or(bucket.ttl).filter(|it| !it.is_zero()),
+        value_bytes_max: settings.value_bytes_max.or(bucket.value_bytes_max),
+        siblings_max: settings.siblings_max.or(bucket.siblings_max),
+        db: settings.db.or(bucket.db),
+        loose_conditions: settings.loose_conditions.unwrap_or(bucket.loose_conditions),
+        read_policy: ReadPolicy {
+            fanout: settings.read_fanout.unwrap_or(bucket.read_policy.fanout),
+            speculative_retry: settings.speculative_retry.unwrap_or(bucket.read_policy.speculative_retry),
+            repair: settings.read_repair.or(bucket.read_policy.repair),
+            max_staleness: settings
+                .max_staleness
+                .or(bucket.read_policy.max_staleness)
+                .filter(|it| !it.is_zero()),
+        },
+    })
+}
+
+/// Returns the `siblings_max` that is in effect, or `None` if the bucket's kind has no such limit.
 pub(crate) fn siblings_limit(bucket: &Bucket) -> Option<usize> {
     match bucket.kind {
         BucketKind::Siblings => bucket.siblings_max.or(Some(SIBLINGS_MAX)),
@@ -165,10 +194,10 @@ pub enum InvalidBucketReason {
     #[error("ttl must be at least 1ms")]
     Ttl,
     /// The value size limit is zero or exceeds [`VALUE_BYTES_LIMIT`].
-    #[error("value-bytes-max must be from 1 to {VALUE_BYTES_LIMIT}, but is {0}")]
+    #[error("value_bytes_max must be from 1 to {VALUE_BYTES_LIMIT}, but is {0}")]
     ValueBytes(usize),
     /// The sibling limit is zero, so no put could succeed.
-    #[error("siblings-max must be at least 1")]
+    #[error("siblings_max must be at least 1")]
     ZeroSiblingLimit,
     /// A sibling limit is set for a bucket kind that has no siblings.
     #[error("a bucket of kind {0} has no siblings")]
@@ -179,17 +208,17 @@ pub enum InvalidBucketReason {
     /// A bucket with siblings has a database number.
     #[error("Redis clients cannot use a bucket of kind siblings")]
     DbWithSiblings,
-    /// `loose-conditions` is enabled for a bucket that is not typed.
-    #[error("loose-conditions requires a bucket of kind typed, but this bucket is of kind {0}")]
+    /// `loose_conditions` is enabled for a bucket that is not typed.
+    #[error("loose_conditions requires a bucket of kind typed, but this bucket is of kind {0}")]
     LooseConditionsUnsupported(BucketKind),
     /// A register bucket has a read policy.
     #[error("registers are read by consensus, to which no read policy applies")]
     RegisterWithReadPolicy,
     /// The delay of a speculative retry is out of range.
-    #[error("speculative-retry must be from 1ms to {:?}, but is {:?}", ReadPolicy::SPECULATIVE_RETRY_MAX, .0)]
+    #[error("speculative_retry must be from 1ms to {:?}, but is {:?}", ReadPolicy::SPECULATIVE_RETRY_MAX, .0)]
     SpeculativeRetry(Duration),
     /// The maximum staleness is shorter than 1 ms.
-    #[error("max-staleness must be at least 1ms, or `off`")]
+    #[error("max_staleness must be at least 1ms, or `off`")]
     MaxStaleness,
 }
 
@@ -198,10 +227,10 @@ impl InvalidBucketReason {
     pub fn hint(&self) -> Option<String> {
         let hint = match self {
             Self::DefaultN => "remove the setting `n`",
-            Self::SiblingLimitUnsupported(_) => "remove the setting `siblings-max`",
+            Self::SiblingLimitUnsupported(_) => "remove the setting `siblings_max`",
             Self::RegisterWithTtl => "remove the setting `ttl`, and give each write its own time to live",
             Self::RegisterWithReadPolicy => {
-                "remove the settings `read-fanout`, `speculative-retry`, `read-repair` and `max-staleness`"
+                "remove the settings `read_fanout`, `speculative_retry`, `read_repair` and `max_staleness`"
             }
             Self::DbWithSiblings => "remove the setting `db`, or use the kind typed",
             _ => return None,
@@ -321,7 +350,7 @@ mod tests {
                     read_policy: ReadPolicy { max_staleness: Some(Duration::ZERO), ..ReadPolicy::DEFAULT },
                     ..bucket()
                 },
-                "max-staleness must be at least 1ms",
+                "max_staleness must be at least 1ms",
             ),
             (Bucket { read_policy: retry_after(0), ..bucket() }, "must be from 1ms to 60s, but is 0ns"),
             (Bucket { read_policy: retry_after(61), ..bucket() }, "must be from 1ms to 60s, but is 61s"),

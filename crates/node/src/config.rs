@@ -16,7 +16,7 @@ use chinwag_protocol::wire::VALUE_BYTES_LIMIT;
 use chinwag_topology::{ClusterConfiguration, StorageId};
 pub use memory::MemoryBudget;
 
-use crate::buckets::Buckets;
+use crate::buckets::{Buckets, ReadRepair};
 
 /// The minimum repair bandwidth, in bytes per second.
 const REPAIR_BANDWIDTH_MIN: u64 = 1 << 10;
@@ -87,9 +87,9 @@ pub struct PlacementConfig {
 /// can be studied in isolation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RepairConfig {
-    /// Enables background read repair in the buckets that do not set their own: a get writes the merged state
-    /// back to stale replicas. On by default.
-    pub read_repair: bool,
+    /// When a get writes the merged state back to stale replicas, in the buckets that do not set their own
+    /// read repair. The default is [`ReadRepair::Background`].
+    pub read_repair: ReadRepair,
     /// Enables hinted handoff: writes for an unreachable primary are stored as hints and delivered later. On
     /// by default.
     pub hinted_handoff: bool,
@@ -99,7 +99,11 @@ pub struct RepairConfig {
 
 impl Default for RepairConfig {
     fn default() -> Self {
-        Self { read_repair: true, hinted_handoff: true, anti_entropy: Some(Duration::from_secs(10)) }
+        Self {
+            read_repair: ReadRepair::Background,
+            hinted_handoff: true,
+            anti_entropy: Some(Duration::from_secs(10)),
+        }
     }
 }
 
@@ -139,7 +143,7 @@ pub enum ConfigError {
     ValueLimit(usize),
     /// A bucket's value size limit exceeds the node's.
     #[error(
-        "value-bytes-max of bucket `{name}` is {bytes}, which exceeds this node's limit of {limit} bytes"
+        "value_bytes_max of bucket `{name}` is {bytes}, which exceeds this node's limit of {limit} bytes"
     )]
     BucketValueLimit {
         /// The bucket's name.

@@ -18,6 +18,8 @@
 //! `service` dispatches the requests that `transport` receives. The other modules are shared by all
 //! components: `context` (tasks, wall clock, randomness), `cluster_time`, `config`, `buckets`,
 //! `key_location`, `counters`, `foreground_load` and `background`.
+//!
+//! This crate is internal to chinwag, and has no stable API.
 
 mod background;
 pub mod buckets;

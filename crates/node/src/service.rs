@@ -8,6 +8,7 @@
 mod admin;
 mod bucket_lifecycle;
 mod bulk;
+mod compat;
 mod coverage;
 mod listing;
 pub(crate) mod metrics;

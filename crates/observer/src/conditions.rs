@@ -129,7 +129,7 @@ mod tests {
             ("replication.anti_entropy = '10s'\n[disk]", "a sync for every write, memtables of 32768 bytes"),
             (
                 "topology.preset = 'four-node'\n\
-                 replication = { anti_entropy = 'off', read_repair = 'off', hinted_handoff = false }",
+                 replication = { anti_entropy = 'off', read_repair = 'off', hinted_handoff = 'off' }",
                 "anti-entropy off (not every 10s), no read repair, no hinted handoff, the four-node preset, \
                  data in memory",
             ),

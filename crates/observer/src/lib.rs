@@ -9,6 +9,8 @@
 //! [`table`] and [`report`] render for people and [`formats`] exports to other programs. [`sweep`] and
 //! [`advise`] plan and evaluate many runs, [`batch`] simulates them in parallel, and [`results`] writes and
 //! reads their files. [`compare`] tests the differences between runs.
+//!
+//! This crate is internal to chinwag, and has no stable API.
 
 pub mod advise;
 pub mod batch;

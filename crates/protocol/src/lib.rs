@@ -10,6 +10,8 @@
 //!    [`metrics`].
 //! 3. Transport: [`codec`] (encoding), [`frame`] (multiplexing calls on one stream) and [`socket`] (UDP
 //!    sockets).
+//!
+//! Only the items that `chinwag-client` re-exports have a stable API.
 
 pub mod admin;
 pub mod auth;

@@ -42,6 +42,7 @@ pub enum RotationPhase {
 
 /// The text is not a valid cluster secret. `chinwag auth secret new` writes a valid one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum SecretError {
     /// The text does not look like a cluster secret at all.
     #[error("invalid cluster secret: expected text that begins with `{PREFIX}`")]

@@ -104,6 +104,7 @@ pub struct TlsIdentity {
 
 /// A certificate could not be issued or used.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum TlsError {
     /// The key seed is all zeros, so the private key would be guessable.
     #[error("the key seed is all zeros")]

@@ -113,7 +113,7 @@ pub enum TypedOp {
     /// Deletes the key (`DEL`). Returns 1, or 0 if the key did not exist.
     Delete,
     /// Deletes a string and returns it as [`TypedReply::Previous`] (`GETDEL`). Requires the bucket setting
-    /// `loose-conditions`.
+    /// `loose_conditions`.
     GetDelete,
     /// Adds to a counter (`INCRBY`, `HINCRBY`), which starts at 0. Returns the new value.
     Increment {
@@ -138,7 +138,7 @@ pub enum TypedOp {
 }
 
 impl TypedOp {
-    /// Returns true if the operation requires the bucket setting `loose-conditions`. Such an operation
+    /// Returns true if the operation requires the bucket setting `loose_conditions`. Such an operation
     /// suggests that only one of several concurrent clients succeeds, which a typed bucket cannot guarantee.
     pub const fn needs_loose_conditions(&self) -> bool {
         matches!(
@@ -157,10 +157,10 @@ pub struct SetOptions {
     /// If true, an existing key keeps its expiry, and `expiry` applies only to a new key (`KEEPTTL`).
     pub keep_ttl: bool,
     /// Writes only if the key exists (`Some(true)`, `XX`) or does not exist (`Some(false)`, `NX`). Requires
-    /// the bucket setting `loose-conditions`.
+    /// the bucket setting `loose_conditions`.
     pub if_exists: Option<bool>,
     /// If true, returns the previous string, and fails for another type (`GET`). Requires the bucket setting
-    /// `loose-conditions`.
+    /// `loose_conditions`.
     pub get: bool,
 }
 
@@ -205,7 +205,7 @@ pub enum TypedError {
     /// The result of an increment would not fit in an `i64`.
     #[error("the increment would overflow a 64-bit integer")]
     Overflow,
-    /// The set or hash would exceed the bucket's `siblings-max`.
+    /// The set or hash would exceed the bucket's `siblings_max`.
     #[error("the key would have {count} members or fields, which exceeds the limit of {limit}")]
     TooManyElements {
         /// The number of members or fields that the operation would leave.
@@ -232,7 +232,7 @@ impl TypedError {
         match self {
             Self::WrongType { .. } => Some("use another key, or delete this key first"),
             Self::TooManyElements { .. } => {
-                Some("store the elements as keys with a common prefix, or raise the bucket's `siblings-max`")
+                Some("store the elements as keys with a common prefix, or raise the bucket's `siblings_max`")
             }
             Self::TooMuchExpired => {
                 Some("delete the key, or run `chinwag cluster status` to find the replica")

@@ -2,6 +2,8 @@
 //! secrets and certificates that are reloaded from files, an embedded gateway, systemd and Kubernetes.
 //!
 //! Start at [`Server`]. The caller parses the settings and handles signals.
+//!
+//! This crate is internal to chinwag, and has no stable API.
 
 mod addresses;
 mod gateway;

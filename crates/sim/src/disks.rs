@@ -21,7 +21,7 @@ use syncs::SyncSchedule;
 use tempfile::TempDir;
 use tokio::time::Instant;
 
-use crate::engine::InterceptedEngine;
+use crate::InterceptedEngine;
 
 /// The disks of all nodes of a simulation.
 #[derive(Debug)]

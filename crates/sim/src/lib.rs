@@ -5,17 +5,18 @@
 //! Start at [`SimCluster`], which starts, kills and pauses nodes, and has an example. A [`Testbed`] builds
 //! the environment of each node, and [`Disks`] selects the storage engine. An [`InterceptedEngine`] lets a
 //! test make an engine misbehave.
+//!
+//! This crate is internal to chinwag, and has no stable API.
 
 mod cluster;
 mod disks;
-mod engine;
 mod error;
 mod processor;
 mod testbed;
 
 pub use chinwag_fuzz_net::virtual_time_runtime;
+pub use chinwag_node::storage::{EngineInterceptor, InterceptedEngine};
 pub use cluster::SimCluster;
 pub use disks::Disks;
-pub use engine::{EngineInterceptor, InterceptedEngine};
 pub use error::ClusterError;
 pub use testbed::Testbed;

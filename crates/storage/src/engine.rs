@@ -11,6 +11,7 @@ mod disk;
 #[cfg(test)]
 mod faulty_disk;
 mod files;
+mod intercepted;
 mod losses;
 mod memory;
 mod memtable;
@@ -33,6 +34,7 @@ pub use directory::{EngineOpenError, RESTORED_FILE};
 pub use disk::{DiskEngine, DiskOptions, Durability};
 #[cfg(test)]
 pub(crate) use faulty_disk::{FaultyDisk, InjectedFault};
+pub use intercepted::{EngineInterceptor, InterceptedEngine};
 pub use losses::{KeyRange, LossReport, LostRange};
 pub use memory::MemoryEngine;
 use serde::{Deserialize, Serialize};

@@ -40,6 +40,8 @@
 //!
 //! Reading order: `version` (key states and causality), `store::replica` (the write and merge rules),
 //! `engine` (the storage contract), `format` (the on-disk encoding).
+//!
+//! This crate is internal to chinwag, and has no stable API.
 
 mod version;
 
@@ -55,9 +57,9 @@ mod format;
 pub use chinwag_merkle::{ReplicaGroup, TreeKey};
 pub use engine::{
     AdmissionError, CloseError, ColumnFamily, Commit, CommitError, CorruptedRecords, CorruptionKind,
-    DiskEngine, DiskOptions, Durability, Engine, EngineHealth, EngineOpenError, EngineStatistics, FileKind,
-    IoFault, KeyRange, LossReport, LostRange, MemoryEngine, RESTORED_FILE, ReadError, RecordPage, ScanLimit,
-    SimulatedDisk, WalAppender, WriteBatch,
+    DiskEngine, DiskOptions, Durability, Engine, EngineHealth, EngineInterceptor, EngineOpenError,
+    EngineStatistics, FileKind, InterceptedEngine, IoFault, KeyRange, LossReport, LostRange, MemoryEngine,
+    RESTORED_FILE, ReadError, RecordPage, ScanLimit, SimulatedDisk, WalAppender, WriteBatch,
 };
 pub use format::RecordError;
 pub use key::{BucketId, RegisterKey, StoreKey};

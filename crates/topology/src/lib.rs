@@ -22,6 +22,8 @@
 //! - `paxos`: how a configuration is decided. `voters` chooses the members that decide.
 //! - `configuration_id` and `rumor`: how configurations are compared and disseminated.
 //! - `acceptors`: the members that act as Paxos acceptors for linearizable registers.
+//!
+//! This crate is internal to chinwag, and has no stable API.
 
 mod acceptors;
 mod balance;

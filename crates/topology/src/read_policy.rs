@@ -82,8 +82,7 @@ pub struct ReadPolicy {
     /// How long a get or its blocking read repair waits for a replica before it contacts another one, if any
     /// is left. The range is from 1 ms to [`Self::SPECULATIVE_RETRY_MAX`].
     pub speculative_retry: Duration,
-    /// When a get updates stale replicas. `None` leaves the choice to the coordinating node, which repairs in
-    /// the background unless its read repair is switched off.
+    /// When a get updates stale replicas. `None` leaves the choice to the coordinating node.
     pub repair: Option<ReadRepair>,
     /// The maximum staleness of the gets that are not strict and do not set their own.
     pub max_staleness: Option<Duration>,

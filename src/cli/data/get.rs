@@ -160,7 +160,7 @@ impl GetCommand {
         if let Some(collection) = value.collection.as_ref().filter(|_| self.raw) {
             return Err(GetCommandError::RawCollection(collection.value_type()).into());
         }
-        if value.staleness_bound.is_some() && self.level.consistency.needed(u8::MAX) == Some(1) {
+        if value.staleness_bound.is_some() && self.level.consistency.needs_one_replica() {
             output::print_stderr(
                 "note: at this consistency level, the staleness bound covers only writes at level `all`",
             );
@@ -259,17 +259,7 @@ mod tests {
             written_at_ms: 7,
             value: Bytes::copy_from_slice(value.as_bytes()),
         };
-        GetResult {
-            siblings: (1..).zip(values).map(sibling).collect(),
-            context: "Y29udGV4dA".parse().unwrap(),
-            conflicting_deletes: Vec::new(),
-            metadata: None,
-            collection: None,
-            ttl: None,
-            waited: None,
-            staleness: None,
-            staleness_bound: None,
-        }
+        GetResult::new((1..).zip(values).map(sibling).collect(), "Y29udGV4dA".parse().unwrap())
     }
 
     fn sample_metadata() -> CausalMetadata {
@@ -296,7 +286,8 @@ mod tests {
 
     #[test]
     fn causal_metadata_is_rendered() {
-        let value = GetResult { metadata: Some(sample_metadata()), ..value(&["tea"]) };
+        let mut value = value(&["tea"]);
+        value.metadata = Some(sample_metadata());
         assert_eq!(
             render(&value),
             "value       tea\n\
@@ -310,7 +301,8 @@ mod tests {
 
     #[test]
     fn json_includes_all_fields() {
-        let value = GetResult { metadata: Some(sample_metadata()), ..value(&["tea"]) };
+        let mut value = value(&["tea"]);
+        value.metadata = Some(sample_metadata());
         let expected = json!({
             "key": "cart",
             "siblings": [{"value": "tea", "dot": "00000000000000ab:1", "written_at_ms": 7}],

@@ -146,7 +146,7 @@ impl LockCommand {
         request.await.map_err(|error| match error {
             LockError::Request(error) => read_failed(error),
             LockError::TimedOut => LockCommandError::WaitTimedOut.into(),
-            LockError::NotALock | LockError::InvalidLease(_) => LockCommandError::Acquire(error).into(),
+            _ => LockCommandError::Acquire(error).into(),
         })
     }
 
@@ -176,7 +176,7 @@ fn describe(reason: &LockWaitReason) -> String {
     match reason {
         LockWaitReason::Held { holder } => format!("the lock is held by {}", readable(holder.as_bytes())),
         LockWaitReason::SlowWrite => "acquiring the lock took more than half of --lease".to_owned(),
-        LockWaitReason::Read(_) | LockWaitReason::Write(_) => reason.to_string(),
+        _ => reason.to_string(),
     }
 }
 

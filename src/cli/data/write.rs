@@ -272,11 +272,7 @@ mod tests {
     use super::*;
 
     fn put_result() -> PutResult {
-        PutResult {
-            context: "Y29udGV4dA".parse().unwrap(),
-            dot: (0xab, 7),
-            replicas: vec!["a".to_owned(), "c".to_owned()],
-        }
+        PutResult::new("Y29udGV4dA".parse().unwrap(), (0xab, 7), vec!["a".to_owned(), "c".to_owned()])
     }
 
     #[test]

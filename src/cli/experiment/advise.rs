@@ -315,7 +315,7 @@ fn results_table(tried: &[CandidateResult], target: f64) -> String {
     let row = |result: &CandidateResult| {
         let QuorumCandidate { n, r, w, max_staleness } = result.candidate;
         let decimals = if target > 0.9999 { 5 } else { 3 };
-        let digits = |fraction| percent_digits(fraction, decimals);
+        let digits = |fraction| percent_with_decimals(fraction, decimals);
         let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
         let percent =
             |fraction: Option<f64>| or_dash(fraction.map(|fraction| format!("{} %", digits(fraction))));
@@ -374,7 +374,7 @@ fn legend(tried: &[CandidateResult]) -> String {
 }
 
 /// Formats a fraction as a percentage without the sign. A fraction below 1 is never rounded up to 100.
-fn percent_digits(fraction: f64, decimals: u8) -> String {
+fn percent_with_decimals(fraction: f64, decimals: u8) -> String {
     let highest = if fraction < 1.0 { 100.0 - 1.0 / f64::from(10_u32.pow(decimals.into())) } else { 100.0 };
     format!("{:.*}", usize::from(decimals), highest.min(fraction * 100.0))
 }
@@ -418,6 +418,9 @@ mod tests {
 
     #[test]
     fn only_certainty_is_printed_as_100() {
-        assert_eq!([0.999_999_9, 1.0].map(|fraction| percent_digits(fraction, 3)), ["99.999", "100.000"]);
+        assert_eq!(
+            [0.999_999_9, 1.0].map(|fraction| percent_with_decimals(fraction, 3)),
+            ["99.999", "100.000"]
+        );
     }
 }

@@ -22,13 +22,11 @@ struct Flag {
 enum FlagValue {
     /// The flag takes a value, which has this name in the help.
     Named(&'static str),
-    /// The flag takes `on` or `off`.
-    Switch,
     /// The flag takes no value, and stands for this one.
     Implied(&'static str),
 }
 
-use FlagValue::{Implied, Named, Switch};
+use FlagValue::{Implied, Named};
 
 const fn flag(name: &'static str, key: &'static str, value: FlagValue) -> Flag {
     Flag { name, symbol: None, key, value, help: None }
@@ -58,7 +56,7 @@ const FLAGS: [(&str, &[Flag]); 3] = [
             flag("read-fanout", "read_fanout", Named("REPLICAS")),
             flag("speculative-retry", "speculative_retry", Named("TIME")),
             flag("read-repair", "read_repair", Named("WHEN")),
-            flag("hinted-handoff", "hinted_handoff", Switch),
+            flag("hinted-handoff", "hinted_handoff", Named("SWITCH")),
             flag("anti-entropy", "anti_entropy", Named("TIME")),
         ],
     ),
@@ -130,7 +128,6 @@ impl Flag {
             .long_help(paragraphs.join("\n\n"));
         match self.value {
             Named(name) => arg.value_name(name).allow_negative_numbers(true),
-            Switch => arg.value_name("SWITCH").value_parser(["on", "off"]),
             Implied(value) => arg.action(ArgAction::Set).num_args(0).default_missing_value(value),
         }
     }
@@ -151,13 +148,10 @@ impl SettingsArgs {
             .assignments
             .iter()
             .map(|(path, text)| Override::new(format!("--{SET} {path}"), path, parse_value(text)));
-        let given = self.given.iter().map(|(flag, text)| {
-            let value = match flag.value {
-                Switch => Value::Boolean(text == "on"),
-                Named(_) | Implied(_) => parse_value(text),
-            };
-            Override::new(format!("--{}", flag.name), flag.key, value)
-        });
+        let given = self
+            .given
+            .iter()
+            .map(|(flag, text)| Override::new(format!("--{}", flag.name), flag.key, parse_value(text)));
         assignments.chain(given).collect()
     }
 
@@ -185,7 +179,7 @@ impl SettingsArgs {
             .map(|(path, text)| format!(" --{SET} {}", quote(&format!("{path}={text}"))));
         let given = self.given.iter().map(|(flag, text)| match flag.value {
             Implied(_) => format!(" --{}", flag.name),
-            Named(_) | Switch => format!(" --{} {}", flag.name, quote(text)),
+            Named(_) => format!(" --{} {}", flag.name, quote(text)),
         });
         assignments.chain(given).collect()
     }
@@ -287,7 +281,7 @@ mod tests {
             ),
             (
                 "--hinted-handoff off --anti-entropy off",
-                "replication = { hinted_handoff = false, anti_entropy = 'off' }",
+                "replication = { hinted_handoff = 'off', anti_entropy = 'off' }",
             ),
             ("--workload a --reads .9 --rate 10", "workload = { workload = 'a', reads = 0.9, rate = 10 }"),
             ("--closed --think 5ms", "workload = { arrivals = 'closed', think = '5ms' }"),

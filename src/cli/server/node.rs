@@ -39,8 +39,8 @@ use crate::cli::unoptimized;
 /// Run a cluster node
 ///
 /// Flags take precedence over environment variables, which take precedence over the --config file. The file's
-/// keys are the flags' long names. SIGHUP reopens the log file, and reloads log, log-file, seed-node and
-/// repair-bandwidth from the --config file.
+/// keys are the flags' long names, with underscores in place of hyphens. SIGHUP reopens the log file, and
+/// reloads `log`, `log_file`, `seed_node` and `repair_bandwidth` from the --config file.
 ///
 /// A node with an empty data directory bootstraps a new cluster if it has no --seed-node. If it has seed
 /// nodes, it waits to join their cluster, with one exception. The node that is first in its own list of seeds
@@ -66,7 +66,7 @@ use crate::cli::unoptimized;
 pub(crate) struct NodeCommand {
     /// TOML configuration file
     ///
-    /// The file can hold any other flag, such as `name = "a"` or `seed-node = ["10.0.0.1:7001"]`.
+    /// The file can hold any other flag, such as `name = "a"` or `seed_node = ["10.0.0.1:7001"]`.
     #[arg(long, env = "CHINWAG_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
 
@@ -158,12 +158,11 @@ impl Diagnostic for NodeCommandError {
             Self::NotInReplicas { .. } => "set --name to a name from the file, or add a line for this node",
             Self::NodeTls => "pass all three of --tls-ca, --tls-cert and --tls-key",
             Self::HttpTls => "pass both --http-cert and --http-key, together with --http or --resp",
-            Self::FixedByPreset(_) | Self::Buckets(BucketTableError::LastWriteWins) => {
+            Self::FixedByPreset(_) | Self::Buckets(BucketTableError::DefaultKind { .. }) => {
                 "remove one of the two settings"
             }
             Self::Time { flag: "durability", .. } => "use buffered, fsync, or a sync interval, e.g. 5s",
             Self::Time { .. } => "use off, or a number and a unit, e.g. 5s",
-            Self::Buckets(BucketTableError::Duration { .. }) => "use a number and a unit, e.g. 1h",
             Self::Size { .. } => "use a number and a unit, e.g. 512MiB",
             Self::Replicas { source, .. } => return source.hint(),
             Self::Certificate(error) => return error.hint(),

@@ -127,7 +127,7 @@ CASES = [
 EXPLAINED = {
     "django_redis_incr": """If its script is refused, django-redis falls back to `GET` and `SET`, which
 loses concurrent increments. Django's own Redis backend needs no script.""",
-    "keyv_large_value": """The value exceeds `value-bytes-max`. By default, Keyv's `set` hides the error and
+    "keyv_large_value": """The value exceeds `value_bytes_max`. By default, Keyv's `set` hides the error and
 returns true, and the old value stays.""",
     "rails_unless_exist": """In a typed bucket, `write` turns the error into `false`, which also means that
 the key exists. No worker wins.""",

@@ -48,6 +48,7 @@ const CONCURRENT_PARTITIONS: usize = 8;
 
 /// The progress of a backup, restore or copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct TransferProgress<'a> {
     /// The bucket that is being read.
     pub bucket: &'a str,

@@ -10,6 +10,7 @@ use chinwag_protocol::{DialError, SecretError, TlsError};
 
 /// An error in creating a [`Client`](crate::Client). Nothing was sent.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum SetupError {
     /// No node address was given.
     #[error("no node address was given")]
@@ -74,6 +75,7 @@ impl SetupError {
 /// # }
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum RequestError {
     /// No node could be reached. Nothing was changed, so a retry is safe.
     Connect {

@@ -42,6 +42,7 @@ struct LockClaim {
 
 /// The reason why a lock was not acquired.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum LockError {
     /// The lease duration is outside [`LEASE_RANGE`]. Nothing was sent.
     #[error("invalid lease duration {0:?}: expected 1s to 24h")]
@@ -73,6 +74,7 @@ impl LockError {
 
 /// The reason why one attempt to acquire a lock failed. See [`LockRequest::on_wait`].
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum LockWaitReason {
     /// Another client holds the lock.
     #[error("the lock is held by {holder}")]

@@ -30,6 +30,7 @@ pub struct List<'a> {
 
 /// One page of a listing: keys that have a value, in byte order.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct KeyPage {
     /// The keys. A short or empty page does not mean that the listing has ended.
     pub keys: Vec<Bytes>,
@@ -44,6 +45,7 @@ pub struct KeyPage {
 
 /// A key and its values, in a bucket of any kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct KeyEntry {
     /// The key.
     pub key: Bytes,

@@ -62,6 +62,7 @@ pub struct Apply<'a> {
 
 /// The result of a get.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct GetResult {
     /// The concurrent values, in a stable order. Empty if the key is absent, deleted or expired. If there are
     /// several, the application should merge them. In a typed bucket, a string or a counter is the only
@@ -91,6 +92,21 @@ pub struct GetResult {
 }
 
 impl GetResult {
+    /// Returns a result whose other fields are empty, for example for an application's tests.
+    pub const fn new(siblings: Vec<Sibling>, context: Context) -> Self {
+        Self {
+            siblings,
+            conflicting_deletes: Vec::new(),
+            collection: None,
+            ttl: None,
+            context,
+            metadata: None,
+            waited: None,
+            staleness: None,
+            staleness_bound: None,
+        }
+    }
+
     /// Returns true if the key has a value of any type.
     pub fn exists(&self) -> bool {
         !self.siblings.is_empty() || self.collection.is_some()
@@ -127,6 +143,7 @@ pub struct Sibling {
 
 /// A delete that is concurrent with a key's values: neither the deleter nor the writers had seen the other's write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ConflictingDelete {
     /// The dot that identifies this version on every replica.
     pub dot: WireDot,
@@ -142,6 +159,7 @@ impl AsRef<[u8]> for Sibling {
 
 /// The result of a put or a delete.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct PutResult {
     /// A causal context that covers the request's context and this write, and nothing else. Empty in a
     /// last-writer-wins or typed bucket.
@@ -153,8 +171,16 @@ pub struct PutResult {
     pub replicas: Vec<String>,
 }
 
+impl PutResult {
+    /// Returns a result with the given fields, for example for an application's tests.
+    pub const fn new(context: Context, dot: WireDot, replicas: Vec<String>) -> Self {
+        Self { context, dot, replicas }
+    }
+}
+
 /// The result of [`Client::apply`].
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ApplyResult {
     /// The result of each operation, in the order of the request.
     pub replies: Vec<TypedResult>,

@@ -22,7 +22,7 @@ impl Client {
     /// - [`ErrorCode::Invalid`]: the bucket does not exist, the key is invalid, a value is too large, or the
     ///   number of operations is out of range. Nothing was changed.
     /// - [`ErrorCode::WrongKind`]: the bucket is not typed, or an operation requires the bucket setting
-    ///   `loose-conditions`. Nothing was changed.
+    ///   `loose_conditions`. Nothing was changed.
     /// - [`ErrorCode::Unknown`] or [`ErrorCode::Internal`]: the write may have been applied. A retry may
     ///   count an increment twice.
     ///

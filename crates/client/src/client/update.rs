@@ -26,6 +26,7 @@ pub type MergeError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The error of [`Client::update`].
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum UpdateError {
     /// The merge function failed. Nothing was changed.
     #[error("cannot merge the key's values: {0}")]

@@ -79,6 +79,7 @@ pub struct CursorError;
 
 /// A batch of changes that a [`Watch`] reports.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ChangeBatch {
     /// If true, discard all earlier state: every key that has a value is reported again. This happens at the
     /// start of a watch, and when a replica's change log is gone or no longer reaches back to the cursor.

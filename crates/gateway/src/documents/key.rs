@@ -80,7 +80,7 @@ impl KeyDocument {
             .map(|Sibling { dot, written_at_ms, value }| sibling(dot, written_at_ms, Some(value.into())));
         let deletes = result.conflicting_deletes.into_iter();
         let deletes =
-            deletes.map(|ConflictingDelete { dot, written_at_ms }| sibling(dot, written_at_ms, None));
+            deletes.map(|ConflictingDelete { dot, written_at_ms, .. }| sibling(dot, written_at_ms, None));
         Self {
             key: key.into(),
             siblings: values.chain(deletes).collect(),
@@ -118,7 +118,7 @@ impl KeyDocument {
 }
 
 impl From<KeyEntry> for KeyDocument {
-    fn from(KeyEntry { key, contents }: KeyEntry) -> Self {
+    fn from(KeyEntry { key, contents, .. }: KeyEntry) -> Self {
         match contents {
             KeyContents::Versions(result) => Self::from_get(key, *result),
             KeyContents::Register(current) => Self::from_register(key, current),
@@ -152,7 +152,7 @@ pub struct WriteDocument {
 
 impl WriteDocument {
     /// Describes the result of a write of `key`.
-    pub fn new(key: Bytes, PutResult { context, dot, replicas }: PutResult) -> Self {
+    pub fn new(key: Bytes, PutResult { context, dot, replicas, .. }: PutResult) -> Self {
         Self {
             key: key.into(),
             dot: format_dot(dot).to_string(),
@@ -182,7 +182,7 @@ pub struct ChangesDocument {
 }
 
 impl From<ChangeBatch> for ChangesDocument {
-    fn from(ChangeBatch { is_reset, entries, cursor }: ChangeBatch) -> Self {
+    fn from(ChangeBatch { is_reset, entries, cursor, .. }: ChangeBatch) -> Self {
         Self {
             reset: is_reset,
             listing: cursor.is_listing(),

@@ -81,7 +81,7 @@ pub(super) const CLUSTER: &[OptionHelp] = &[
     },
     OptionHelp {
         name: "anti-entropy",
-        values: "on|off|DURATION",
+        values: "DURATION|off",
         meaning: "The mean interval between a node's Merkle tree comparisons, at least 100ms. The \
                   default is 1s. These comparisons ignore the writes of the last 5 to 10 seconds.",
     },
@@ -123,7 +123,7 @@ pub(super) const BUCKET: &[OptionHelp] = &[
     },
     OptionHelp {
         name: "ttl",
-        values: "DURATION",
+        values: "DURATION|off",
         meaning: "The time after which a value expires. By default values do not expire.",
     },
 ];
@@ -141,7 +141,7 @@ pub(super) const DISK: &[OptionHelp] = &[OptionHelp {
 }];
 
 pub(super) const SESSION: &[OptionHelp] = &[OptionHelp {
-    name: "session",
+    name: "guarantee",
     values: "none|causal|read-your-writes|monotonic-reads|monotonic-writes|writes-follow-reads",
     meaning: "A comma-separated list of session guarantees. `causal` includes the other four guarantees. The \
               default is `none`.",

@@ -174,7 +174,7 @@ impl Parser {
                 name: arguments.required("a name")?,
                 kind: arguments.option("kind", bucket_kind)?,
                 n: arguments.option("n", replication_factor)?.map(ReplicationFactor::get),
-                ttl: arguments.option("ttl", duration)?,
+                ttl: arguments.option("ttl", unless("off", duration))?.flatten(),
                 ..BucketSettings::default()
             })),
             "settle" => Operator(OperatorCommand::Settle(
@@ -251,10 +251,7 @@ impl Parser {
             nodes.push(NodeSpec { name: self.new_name(&name)?, zone: zones.next() });
             self.nodes.insert(name);
         }
-        let interval = |text: &str| match text {
-            "on" => Some(ANTI_ENTROPY_DEFAULT),
-            _ => duration(text).filter(|interval| *interval >= ANTI_ENTROPY_MIN),
-        };
+        let interval = |text: &str| duration(text).filter(|interval| *interval >= ANTI_ENTROPY_MIN);
         let fewer_nodes =
             u8::try_from(nodes.len()).ok().filter(|count| *count < ReplicationFactor::default().get());
         let default_n = fewer_nodes.and_then(|count| ReplicationFactor::new(count).ok()).unwrap_or_default();
@@ -293,7 +290,7 @@ impl Parser {
         }
         let create = ClientCommand::Create {
             nodes: self.some_nodes(arguments)?,
-            session: arguments.option("session", unless("none", from_str))?.flatten(),
+            session: arguments.option("guarantee", unless("none", from_str))?.flatten(),
             settings: request_settings(arguments)?,
         };
         self.clients.insert(name.clone());

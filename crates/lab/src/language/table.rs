@@ -316,7 +316,7 @@ const CLIENTS: &[CommandHelp] = &[
                   in the list, and that node coordinates the request. For each key, the client remembers \
                   which versions it has read or written (the causal context).",
         option_sets: &[SESSION, REQUEST_OPTIONS],
-        example: "client y at b c session=causal r=1",
+        example: "client y at b c guarantee=causal r=1",
     },
     CommandHelp {
         name: "get",

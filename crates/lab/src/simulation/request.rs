@@ -179,8 +179,7 @@ impl KeyRequest {
         let mut values = Vec::from_iter(found.siblings.iter().map(|sibling| utf8(&sibling.value)));
         values.extend(found.collection.as_ref().map(typed_value));
         values.sort();
-        let covered =
-            if self.level.needed(u8::MAX) == Some(1) { ", but only for writes at w=all" } else { "" };
+        let covered = if self.level.needs_one_replica() { ", but only for writes at w=all" } else { "" };
         let staleness =
             found.staleness_bound.map(|bound| format!("at most {} ms stale{covered}", bound.as_millis()));
         Ok(Reply::Values { key: self.name().to_owned(), values, staleness })

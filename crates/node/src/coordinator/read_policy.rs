@@ -25,17 +25,16 @@ pub(super) enum ReadPurpose {
     BeforeWrite,
 }
 
-/// Returns when a read repairs stale replicas. `is_enabled_on_node` is the node's own setting.
+/// Returns when a read repairs stale replicas. `node_default` is the node's own setting.
 pub(super) const fn repair(
     policy: &ReadPolicy,
     purpose: ReadPurpose,
-    is_enabled_on_node: bool,
+    node_default: ReadRepair,
 ) -> ReadRepair {
     match (purpose, policy.repair) {
         (ReadPurpose::BeforeWrite, _) => ReadRepair::Off,
         (_, Some(repair)) => repair,
-        (_, None) if is_enabled_on_node => ReadRepair::Background,
-        (_, None) => ReadRepair::Off,
+        (_, None) => node_default,
     }
 }
 
@@ -178,13 +177,13 @@ mod tests {
     fn setting_of_the_bucket_overrides_that_of_the_node() {
         use ReadRepair::{Background, Blocking, Off};
         for (setting, purpose, expected) in [
-            (None, ReadPurpose::Get, [Off, Background]),
-            (Some(Off), ReadPurpose::Get, [Off, Off]),
-            (Some(Blocking), ReadPurpose::GetFromAll, [Blocking, Blocking]),
-            (Some(Blocking), ReadPurpose::BeforeWrite, [Off, Off]),
+            (None, ReadPurpose::Get, [Off, Background, Blocking]),
+            (Some(Off), ReadPurpose::Get, [Off; 3]),
+            (Some(Blocking), ReadPurpose::GetFromAll, [Blocking; 3]),
+            (Some(Blocking), ReadPurpose::BeforeWrite, [Off; 3]),
         ] {
             let policy = ReadPolicy { repair: setting, ..ReadPolicy::DEFAULT };
-            assert_eq!([false, true].map(|is_enabled| repair(&policy, purpose, is_enabled)), expected);
+            assert_eq!(ReadRepair::ALL.map(|node_default| repair(&policy, purpose, node_default)), expected);
         }
     }
 }

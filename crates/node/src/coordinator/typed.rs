@@ -70,7 +70,7 @@ impl Coordinator {
                  condition atomically",
                 bucket.name
             ))
-            .with_hint("use a bucket of kind register, or enable the bucket setting `loose-conditions`"));
+            .with_hint("use a bucket of kind register, or enable the bucket setting `loose_conditions`"));
         }
         operations.iter().try_for_each(|operation| {
             location.check_value(typed::longest_value(operation), self.config.limits.value_bytes)

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chinwag_membership::{Name, ReplicationFactor};
+use chinwag_membership::Name;
 use chinwag_protocol::admin::{BucketSettings, MemberMove, RebalancePlan, RingChange};
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse, Response};
 use chinwag_topology::{ChangeError, ClusterConfiguration, ConfigurationChange, NodeReports};
@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::NodeService;
-use crate::buckets::{Bucket, Buckets, BucketsError, ReadPolicy, siblings_limit};
+use crate::buckets::{Bucket, Buckets, BucketsError, siblings_limit, with_settings};
 use crate::cluster::PEER_TIMEOUT;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::StorageUsage;
@@ -103,7 +103,7 @@ impl NodeService {
     }
 
     pub(super) async fn create_bucket(&self, settings: &BucketSettings) -> Result<(), ErrorResponse> {
-        let bucket = with_settings(&Bucket::new(&settings.name), settings)?;
+        let bucket = with_settings(&Bucket::new(&settings.name), settings).map_err(invalid)?;
         let mut proposal_fn = |view: &ClusterView, reports: &NodeReports| {
             let propose = |bucket| with_requested_bucket(view, reports, bucket, settings);
             match view.buckets()?.by_name(&bucket.name) {
@@ -126,7 +126,8 @@ impl NodeService {
 
     pub(super) async fn set_bucket(&self, settings: &BucketSettings) -> Result<(), ErrorResponse> {
         let mut proposal_fn = |view: &ClusterView, reports: &NodeReports| {
-            let bucket = with_settings(view.buckets()?.bucket(Some(&settings.name))?, settings)?;
+            let bucket =
+                with_settings(view.buckets()?.bucket(Some(&settings.name))?, settings).map_err(invalid)?;
             with_requested_bucket(view, reports, bucket, settings)
         };
         // Writes that get an outdated TTL could expire early. The other settings only reject or route requests.
@@ -214,29 +215,6 @@ fn plan_moves(next: &ClusterConfiguration, usage: impl Iterator<Item = StorageUs
         }
     }
     moves.into_iter().map(|(name, entry)| MemberMove { member: name.to_string(), ..entry }).collect()
-}
-
-fn with_settings(bucket: &Bucket, settings: &BucketSettings) -> Result<Bucket, ErrorResponse> {
-    Ok(Bucket {
-        name: bucket.name.clone(),
-        lifecycle: bucket.lifecycle,
-        kind: settings.kind.unwrap_or(bucket.kind),
-        n: settings.n.map(ReplicationFactor::new).transpose().map_err(invalid)?.or(bucket.n),
-        ttl: settings.ttl.or(bucket.ttl).filter(|it| !it.is_zero()),
-        value_bytes_max: settings.value_bytes_max.or(bucket.value_bytes_max),
-        siblings_max: settings.siblings_max.or(bucket.siblings_max),
-        db: settings.db.or(bucket.db),
-        loose_conditions: settings.loose_conditions.unwrap_or(bucket.loose_conditions),
-        read_policy: ReadPolicy {
-            fanout: settings.read_fanout.unwrap_or(bucket.read_policy.fanout),
-            speculative_retry: settings.speculative_retry.unwrap_or(bucket.read_policy.speculative_retry),
-            repair: settings.read_repair.or(bucket.read_policy.repair),
-            max_staleness: settings
-                .max_staleness
-                .or(bucket.read_policy.max_staleness)
-                .filter(|it| !it.is_zero()),
-        },
-    })
 }
 
 /// Returns the next configuration with `bucket` added or replaced. Fails if the resulting bucket table is

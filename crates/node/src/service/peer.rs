@@ -9,6 +9,7 @@ use chinwag_topology::EpochTag;
 use tracing::Instrument;
 
 use super::NodeService;
+use super::compat;
 use crate::cluster::gossip::PushPullOutcome;
 use crate::cluster::time_sync;
 use crate::cluster::wire::{PeerRequest, PeerResponse};
@@ -123,7 +124,7 @@ impl NodeService {
             }),
             PeerRequest::Acknowledgements(reads) => self
                 .spawn_handler(reply(), async move |node| node.coordinator.report_acknowledgements(&reads)),
-            PeerRequest::Settings => send(PeerResponse::Settings(self.settings())),
+            PeerRequest::Settings => send(PeerResponse::Settings(compat::settings_to_wire(self.settings()))),
             PeerRequest::RespReport => send(PeerResponse::RespReport(self.resp_report())),
             PeerRequest::StorageUsage => send(PeerResponse::StorageUsage(self.storage_usage())),
         }

@@ -22,6 +22,7 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::NodeService;
+use super::compat;
 use super::metrics::count_partitions;
 use crate::cluster::levels::in_zone;
 use crate::cluster::topology::has_diverged;
@@ -80,7 +81,7 @@ impl NodeService {
             ("tls-mode", tls_mode.to_owned()),
             ("tls-ca", tls_ca.unwrap_or_else(|| "none".to_owned())),
             ("value-bytes-max", self.config.limits.value_bytes.to_string()),
-            ("read-repair", switch(repairs.read_repair)),
+            ("read-repair", repairs.read_repair.to_string()),
             ("hinted-handoff", switch(repairs.hinted_handoff)),
             ("anti-entropy", switch(repairs.anti_entropy.is_some())),
         ];
@@ -95,7 +96,8 @@ impl NodeService {
             if node == self.peers.me {
                 return Some((node, self.settings()));
             }
-            Some((node, timeout(DETAILS_TIMEOUT, self.peers.settings(node)).await.ok()?.ok()?))
+            let settings = timeout(DETAILS_TIMEOUT, self.peers.settings(node)).await.ok()?.ok()?;
+            Some((node, compat::settings_from_wire(settings)))
         });
         join_all(requests).await.into_iter().flatten().collect()
     }

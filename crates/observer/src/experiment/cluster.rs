@@ -348,7 +348,10 @@ impl Cluster {
             seeds: self.nodes.peer_addresses(name.as_str()).take(1).collect(),
             repair: RepairConfig {
                 anti_entropy: self.plan.anti_entropy,
-                read_repair: self.plan.read_policy.repair != Some(ReadRepair::Off),
+                read_repair: match self.plan.read_policy.repair {
+                    Some(ReadRepair::Off) => ReadRepair::Off,
+                    _ => ReadRepair::Background,
+                },
                 hinted_handoff: self.plan.hinted_handoff,
             },
             buckets: self.plan.buckets(),

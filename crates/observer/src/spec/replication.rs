@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use super::error::{InvalidSetting, SpecProblem};
 use super::values::{
-    TimeOrOff, displayed, parsed, parsed_list, parsed_list_schema, parsed_schema, some_parsed,
-    speculative_retry,
+    TimeOrOff, deserialize_switch, displayed, parsed, parsed_list, parsed_list_schema, parsed_schema,
+    serialize_switch, some_parsed, speculative_retry,
 };
 use crate::experiment::ClusterPlan;
 
@@ -80,7 +80,9 @@ pub struct ReplicationSpec {
     ///
     /// With `blocking`, a get responds only once its result is stored on R replicas.
     pub read_repair: ReadRepair,
-    /// Whether writes for an unreachable replica are stored as hints and delivered later. Enabled by default.
+    /// Whether writes for an unreachable replica are stored as hints and delivered later: on or off. Default: on.
+    #[serde(serialize_with = "serialize_switch", deserialize_with = "deserialize_switch")]
+    #[schemars(with = "String", extend("enum" = ["on", "off"]))]
     pub hinted_handoff: bool,
     /// Mean interval between a node's anti-entropy rounds, or `off`. Default: 1s.
     #[serde(serialize_with = "displayed", deserialize_with = "parsed")]

@@ -129,6 +129,19 @@ pub(super) fn some_displayed<S: Serializer>(
     }
 }
 
+/// Deserializes `on` as true, and `off` as false.
+pub(super) fn deserialize_switch<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
+    match label(&Value::deserialize(deserializer)?).as_str() {
+        "on" => Ok(true),
+        "off" => Ok(false),
+        text => Err(Error::custom(ParseSettingError::new(text, "`on` or `off`"))),
+    }
+}
+
+pub(super) fn serialize_switch<S: Serializer>(is_on: &bool, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(if *is_on { "on" } else { "off" })
+}
+
 /// The schema of a value that [`parsed`] accepts.
 pub(super) fn parsed_schema(_: &mut SchemaGenerator) -> Schema {
     json_schema!({ "type": ["string", "integer"] })

@@ -16,6 +16,7 @@ pub const CLOSE_INVALIDATED: VarInt = VarInt::from_u32(4);
 /// The reason why one side rejected the other in a handshake. No request was processed, and retries fail
 /// until the cause is fixed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum HandshakeMismatch {
     /// A certificate's issuer has the name of a trusted authority, but another key. The authorities of all cluster
     /// secrets have the same name.

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
-use crate::engine::EngineInterceptor;
+use crate::EngineInterceptor;
 
 /// The syncs of one disk. At most one sync is in progress, and at most one waits.
 #[derive(Debug)]
@@ -67,7 +67,7 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
-    use crate::engine::InterceptedEngine;
+    use crate::InterceptedEngine;
 
     #[tokio::test(start_paused = true)]
     async fn batches_that_arrive_during_a_sync_share_the_next_sync() {

@@ -17,7 +17,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 pub use corruption::{CorruptedRecords, CorruptionKind, FileKind};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -31,9 +30,8 @@ use super::files::if_present;
 use super::sstables::describe_error;
 use super::writer::WriterStep;
 use super::{
-    AdmissionError, CloseError, ColumnFamily, Commit, DiskEngine, DiskOptions, Durability, Engine,
-    EngineHealth, EngineOpenError, EngineStatistics, LossReport, ReadError, RecordPage, ScanLimit,
-    WriteBatch,
+    ColumnFamily, DiskEngine, DiskOptions, Engine, EngineInterceptor, EngineOpenError, InterceptedEngine,
+    ReadError,
 };
 
 /// The unit in which unsynced data reaches the disk, or does not.
@@ -121,7 +119,7 @@ struct UnsyncedBytes {
 /// An open engine and its workers.
 #[derive(Debug)]
 struct SimulatedEngine {
-    engine: DiskEngine,
+    engine: Arc<DiskEngine>,
     /// `None` once the engine has ended.
     workers: Mutex<Option<SteppedWorkers>>,
     device: Arc<SimulatedDevice>,
@@ -170,12 +168,13 @@ impl SimulatedDisk {
         self.device.0.lock().allocated.clear();
         let (engine, workers) = DiskEngine::open_stepped(&self.data(), options, self.device.clone())?;
         let process = Arc::new(SimulatedEngine {
-            engine,
+            engine: Arc::new(engine),
             workers: Mutex::new(Some(workers)),
             device: self.device.clone(),
         });
         *self.process.lock() = Some(process.clone());
-        Ok((process.clone(), process.work(pause)))
+        let engine = InterceptedEngine { inner: process.engine.clone(), interceptor: process.clone() };
+        Ok((Arc::new(engine), process.work(pause)))
     }
 
     /// Ends the open engine as `kill -9` would. Everything it has written stays in the page cache.
@@ -386,83 +385,19 @@ impl SimulatedEngine {
         // The poisoned engine writes nothing more. Closing it only releases the directory's lock.
         self.engine.close().ok();
     }
-
-    fn check_read(&self, family: ColumnFamily) -> Result<(), ReadError> {
-        self.device.check_read().map_err(|error| ReadError::Io { family, reason: error.to_string() })
-    }
 }
 
-impl Engine for SimulatedEngine {
-    fn get(&self, family: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
+impl EngineInterceptor for SimulatedEngine {
+    fn get_error(&self, family: ColumnFamily) -> Option<ReadError> {
         // The engine serves metadata from memory.
-        if family != ColumnFamily::Meta {
-            self.check_read(family)?;
-        }
-        self.engine.get(family, key)
+        if family == ColumnFamily::Meta { None } else { self.scan_error(family) }
     }
 
-    fn scan_page(
-        &self,
-        family: ColumnFamily,
-        from: &[u8],
-        to: Option<&[u8]>,
-        limit: ScanLimit,
-    ) -> Result<RecordPage, ReadError> {
-        self.check_read(family)?;
-        self.engine.scan_page(family, from, to, limit)
+    fn scan_error(&self, family: ColumnFamily) -> Option<ReadError> {
+        self.device.check_read().err().map(|error| ReadError::Io { family, reason: error.to_string() })
     }
 
-    fn admit(&self) -> Result<(), AdmissionError> {
-        self.engine.admit()
-    }
-
-    fn commit(&self, batch: WriteBatch) -> Commit {
-        self.engine.commit(batch)
-    }
-
-    fn has_new_losses(&self) -> bool {
-        self.engine.has_new_losses()
-    }
-
-    fn take_losses(&self) -> LossReport {
-        self.engine.take_losses()
-    }
-
-    fn forget_losses(&self, handled: &LossReport) {
-        self.engine.forget_losses(handled);
-    }
-
-    fn salvage(&self) -> Result<(), ReadError> {
-        self.engine.salvage()
-    }
-
-    fn scrub(&self, bytes: u64) {
-        self.engine.scrub(bytes);
-    }
-
-    fn reclaim(&self, removed: u64) -> bool {
-        self.engine.reclaim(removed)
-    }
-
-    fn release_memory(&self) {
-        self.engine.release_memory();
-    }
-
-    fn statistics(&self) -> EngineStatistics {
-        self.engine.statistics()
-    }
-
-    fn durability(&self) -> Option<Durability> {
-        self.engine.durability()
-    }
-
-    fn health(&self) -> EngineHealth {
-        self.engine.health()
-    }
-
-    fn close(&self) -> Result<(), CloseError> {
-        let closed = self.engine.close();
+    fn closed(&self) {
         drop(self.workers.lock().take());
-        closed
     }
 }

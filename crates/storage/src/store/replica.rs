@@ -50,7 +50,9 @@ use super::{
 use crate::engine::{ColumnFamily, Commit, Engine, ReadError, WriteBatch};
 use crate::format;
 use crate::key::{BucketId, StoreKey};
-use crate::version::{Actor, Dot, DotSet, HlcSource, KeyState, NewVersion, StoredSibling};
+use crate::version::{
+    Actor, Dot, DotSet, HlcSource, HlcTimestamp, KeyState, MergeReport, NewVersion, StoredSibling,
+};
 
 static NO_STATE: KeyState = KeyState::context_only(DotSet::EMPTY);
 
@@ -214,43 +216,25 @@ impl StoreState {
     ) -> Result<StoreMergeResult, WriteError> {
         let group = self.group_of(key);
         let max_plausible = incoming.timestamp().and_then(|_| self.max_plausible_timestamp());
-        let is_new = || incoming.siblings().iter().any(|sibling| !self.clock(group).contains(sibling.dot));
-        let is_ahead = incoming.timestamp().is_some_and(|timestamp| timestamp.is_ahead_of(max_plausible));
-        if is_ahead && is_new() && self.hlc.as_ref().is_some_and(|hlc| !hlc.is_confirmed()) {
-            return Err(WriteError::TimeUnconfirmed);
-        }
-        let mut batch = WriteBatch::default();
+        let ahead = self.check_timestamp(group, incoming, max_plausible)?;
         self.renew_actor_if_behind(group, incoming.context());
         let current = old.state.as_deref().unwrap_or(&NO_STATE);
-        let is_dropped = |ours: &&StoredSibling| {
-            incoming.supersedes(ours) || !incoming.has(ours.dot) && peer_clock.contains(ours.dot)
-        };
-        let dropped: DotSet =
-            current.siblings_missing_from(incoming).filter(is_dropped).map(|it| it.dot).collect();
-        let mut state = current.filtered(|ours| !dropped.contains(ours.dot));
-        let mut changed = !dropped.is_empty();
         let filtered = self.without_superseded(group, current, incoming);
         let admitted = filtered.as_ref().unwrap_or(incoming);
-        let displaced = old.state.as_deref().and_then(|ours| ours.find_displaced(admitted, max_plausible));
-        let report = state.merge(admitted);
-        changed |= report.changed;
-        if !report.reused_dots.is_empty() {
-            self.counters.reused_dots += report.reused_dots.len() as u64;
-            tracing::error!(
-                dots = ?report.reused_dots,
-                hint = "check whether a data directory was cloned or reused",
-                "two different values have the same dot (version identifier)"
-            );
-        }
+        let (mut state, MergeReport { mut changed, reused_dots }) =
+            merge_siblings(current, incoming, admitted, peer_clock);
+        self.report_reused_dots(&reused_dots);
+
         let mut seen: DotSet = incoming.siblings().iter().map(|sibling| sibling.dot).collect();
         without_rule!(ClockFromSiblingsOnly, seen = incoming.context().clone());
         let new_runs = self.clocks.or_default(group).union_new_runs(&seen);
         let has_new_dots = !new_runs.is_empty();
-        let future_timestamp =
-            incoming.timestamp().filter(|&timestamp| has_new_dots && timestamp.is_ahead_of(max_plausible));
+
+        let mut batch = WriteBatch::default();
+        let displaced = old.state.as_deref().and_then(|ours| ours.find_displaced(admitted, max_plausible));
         // A rewritten version is newer than the incoming one, so the incoming write time is ignored, as is
         // one from the future.
-        let incoming_time_ms = if displaced.is_some() || is_ahead {
+        let incoming_time_ms = if displaced.is_some() || ahead.is_some() {
             0
         } else {
             self.forest.effective_time_ms(incoming.written_at_ms())
@@ -262,26 +246,10 @@ impl StoreState {
         if self.deleted_buckets.contains(&key.bucket) {
             changed |= state.retain(|_| false);
         }
-        if self.stale_clock_actors.contains_key(&group) {
-            self.put_clock(&mut batch, group, new_runs.iter().map(|dot| dot.actor));
-        } else if has_new_dots {
-            let unsaved = self.unsaved.or_default(group);
-            for dot in new_runs {
-                unsaved.insert_run(dot.actor, dot.seq, u64::MAX);
-            }
-            self.put_clock_for_removed(&mut batch, group, incoming, &state);
-        }
+        self.put_merged_clock(&mut batch, group, &new_runs, incoming, &state);
+
         let state = Arc::new(state);
-        // A state without siblings adds nothing to the replica clock, so it is not stored.
-        let kept = Some(&state).filter(|state| !state.siblings().is_empty());
-        changed &= kept.is_some() || old.state.is_some();
-        let change = if changed { self.classify_change(current, &state) } else { KeyStateChange::None };
-        // The existing state may not be durable yet, so even an empty batch is committed, as a barrier.
-        let (commit, entry_hash) = if changed {
-            self.write(key, old, kept, batch)
-        } else {
-            (self.engine.commit(batch), old.entry_hash)
-        };
+        let (change, commit, entry_hash) = self.store_merged(key, old, &state, changed, batch);
         if has_new_dots {
             // A version that arrives already superseded counts at the same cutoffs as the version that
             // superseded it.
@@ -291,7 +259,77 @@ impl StoreState {
         if incoming.written_at_ms() < state.written_at_ms() {
             self.record_late_state(key, entry_hash, incoming, &state);
         }
-        Ok(StoreMergeResult { change, state, reused_dots: report.reused_dots, future_timestamp, commit })
+        let future_timestamp = if has_new_dots { ahead } else { None };
+        Ok(StoreMergeResult { change, state, reused_dots, future_timestamp, commit })
+    }
+
+    /// Returns the timestamp of `incoming` if it is ahead of `max_plausible`. Fails if such a state has new
+    /// versions while cluster time is unconfirmed.
+    fn check_timestamp(
+        &self,
+        group: ReplicaGroup,
+        incoming: &KeyState,
+        max_plausible: Option<HlcTimestamp>,
+    ) -> Result<Option<HlcTimestamp>, WriteError> {
+        let ahead = incoming.timestamp().filter(|timestamp| timestamp.is_ahead_of(max_plausible));
+        let is_new = || incoming.siblings().iter().any(|sibling| !self.clock(group).contains(sibling.dot));
+        if ahead.is_some() && is_new() && self.hlc.as_ref().is_some_and(|hlc| !hlc.is_confirmed()) {
+            return Err(WriteError::TimeUnconfirmed);
+        }
+        Ok(ahead)
+    }
+
+    fn report_reused_dots(&mut self, dots: &[Dot]) {
+        if !dots.is_empty() {
+            self.counters.reused_dots += dots.len() as u64;
+            tracing::error!(
+                ?dots,
+                hint = "check whether a data directory was cloned or reused",
+                "two different values have the same dot (version identifier)"
+            );
+        }
+    }
+
+    /// Adds to `batch` the replica clock entries that a merge must store at once, and marks the others as unsaved.
+    /// `new_runs` has the first dot of each run that the clock gained from `incoming`.
+    fn put_merged_clock(
+        &mut self,
+        batch: &mut WriteBatch,
+        group: ReplicaGroup,
+        new_runs: &[Dot],
+        incoming: &KeyState,
+        merged: &KeyState,
+    ) {
+        if self.stale_clock_actors.contains_key(&group) {
+            self.put_clock(batch, group, new_runs.iter().map(|dot| dot.actor));
+        } else if !new_runs.is_empty() {
+            let unsaved = self.unsaved.or_default(group);
+            for dot in new_runs {
+                unsaved.insert_run(dot.actor, dot.seq, u64::MAX);
+            }
+            self.put_clock_for_removed(batch, group, incoming, merged);
+        }
+    }
+
+    /// Commits `batch`, together with `merged` if the merge `changed` the key. Also returns the kind of the change
+    /// and the key's entry hash.
+    fn store_merged(
+        &mut self,
+        key: &StoreKey,
+        old: &LoadedState,
+        merged: &Arc<KeyState>,
+        changed: bool,
+        batch: WriteBatch,
+    ) -> (KeyStateChange, Commit, Option<EntryHash>) {
+        // A state without siblings adds nothing to the replica clock, so it is not stored.
+        let kept = Some(merged).filter(|state| !state.siblings().is_empty());
+        if !changed || (kept.is_none() && old.state.is_none()) {
+            // The existing state may not be durable yet, so even an empty batch is committed, as a barrier.
+            return (KeyStateChange::None, self.engine.commit(batch), old.entry_hash);
+        }
+        let change = self.classify_change(old.state.as_deref().unwrap_or(&NO_STATE), merged);
+        let (commit, entry_hash) = self.write(key, old, kept, batch);
+        (change, commit, entry_hash)
     }
 
     /// Classifies the change from `old` to `state`, which must differ.
@@ -622,4 +660,23 @@ pub(super) enum RecordLookup<T> {
     Missing,
     Corrupt,
     Record { body: T, record: Bytes },
+}
+
+/// Merges `admitted`, which is the part of `incoming` that is not superseded here, into `current`. Drops the
+/// siblings of `current` that the other replica has superseded.
+fn merge_siblings(
+    current: &KeyState,
+    incoming: &KeyState,
+    admitted: &KeyState,
+    peer_clock: &DotSet,
+) -> (KeyState, MergeReport) {
+    let is_dropped = |ours: &&StoredSibling| {
+        incoming.supersedes(ours) || !incoming.has(ours.dot) && peer_clock.contains(ours.dot)
+    };
+    let dropped: DotSet =
+        current.siblings_missing_from(incoming).filter(is_dropped).map(|it| it.dot).collect();
+    let mut state = current.filtered(|ours| !dropped.contains(ours.dot));
+    let mut report = state.merge(admitted);
+    report.changed |= !dropped.is_empty();
+    (state, report)
 }

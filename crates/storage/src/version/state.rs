@@ -143,8 +143,9 @@ impl StoredSibling {
     }
 }
 
-/// A replica's state of one key: its siblings and their causal context. Replicas always send each other whole
-/// states, never a single version.
+/// A replica's state of one key: its siblings and their causal context. Replicas merge only whole
+/// states, never a single version. A write may be sent as a delta, from which the receiver first reconstructs the
+/// whole state.
 ///
 /// Invariants: the siblings are in strictly ascending order of (dot, time, content), at most one of them has
 /// an HLC timestamp, and the context contains every sibling's dot.

@@ -1,5 +1,5 @@
 # Enables every optional part of the chart, for deploy/helm/check.sh.
-settings: { durability: fsync, repair-bandwidth: 33554432, read-repair: off, last-write-wins: true }
+settings: { durability: fsync, repair-bandwidth: 33554432, read-repair: off, kind: lww }
 resources: { limits: { memory: 1.5Gi } }
 persistence: { storageClass: fast }
 clusterSecret: { existingSecret: own-secret }

@@ -41,7 +41,8 @@ labels:
 {{ divf (mulf $mebibytes .Values.memoryPercent) 100 | int }}MiB
 {{- end }}
 
-{{/* The node's configuration file. The node rejects unknown keys, so a misspelled setting is not ignored. */}}
+{{/* The node's configuration file. The node rejects unknown keys, so a misspelled setting is not ignored.
+The keys keep their hyphens, which every version accepts. */}}
 {{- define "chinwag.settings" -}}
 {{- range $key, $value := .Values.settings }}
 {{- /* YAML reads `on` and `off` as booleans. */}}

@@ -23,7 +23,7 @@ const TIME_MAX: Duration = Duration::from_secs(253_402_300_799);
 /// Returns a callback that shows the progress of a transfer until it is dropped.
 pub(crate) fn progress_callback() -> impl FnMut(TransferProgress<'_>) {
     let reporter = ProgressReporter::new(100);
-    move |TransferProgress { bucket, keys, percent }| {
+    move |TransferProgress { bucket, keys, percent, .. }| {
         reporter.show(percent.into(), &format!("bucket {bucket}: {percent}%, {keys} keys"));
     }
 }

@@ -81,21 +81,11 @@ mod tests {
 
     fn get_result(context: &str) -> GetResult {
         let siblings = vec![Sibling { dot: (1, 1), written_at_ms: 0, value: "tea".into() }];
-        GetResult {
-            conflicting_deletes: Vec::new(),
-            siblings,
-            context: context.parse().unwrap(),
-            metadata: None,
-            collection: None,
-            ttl: None,
-            waited: None,
-            staleness: None,
-            staleness_bound: None,
-        }
+        GetResult::new(siblings, context.parse().unwrap())
     }
 
     fn put_result(context: &str) -> PutResult {
-        PutResult { context: context.parse().unwrap(), dot: (1, 2), replicas: vec![] }
+        PutResult::new(context.parse().unwrap(), (1, 2), vec![])
     }
 
     #[test]

@@ -355,17 +355,7 @@ mod tests {
             .zip(values)
             .map(|(seq, &value)| Sibling { dot: (0xab, seq), written_at_ms: 0, value: value.into() })
             .collect();
-        GetResult {
-            conflicting_deletes: Vec::new(),
-            siblings,
-            context: "YQ".parse().unwrap(),
-            metadata: None,
-            collection: None,
-            ttl: None,
-            waited: None,
-            staleness: None,
-            staleness_bound: None,
-        }
+        GetResult::new(siblings, "YQ".parse().unwrap())
     }
 
     #[test]
@@ -384,8 +374,7 @@ mod tests {
 
     #[test]
     fn write_reports_what_it_replaced() {
-        let put_result =
-            PutResult { context: "YQ".parse().unwrap(), dot: (1, 1), replicas: vec!["a".into(), "b".into()] };
+        let put_result = PutResult::new("YQ".parse().unwrap(), (1, 1), vec!["a".into(), "b".into()]);
         let cached = |by, seconds| Some((by, Duration::from_secs(seconds)));
         assert_eq!(
             render_put_result("replaced", &put_result, cached(ResponseSource::Read, 0)),

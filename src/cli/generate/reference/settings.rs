@@ -36,10 +36,11 @@ fn add_node_settings(page: &mut Page, node: &Command) {
     page.heading(2, "Node settings");
     page.paragraph(
         "You can specify each setting in three ways: as a key of the `--config` file, as a flag of \
-         [`chinwag node`](commands.md#chinwag-node) with the same name, or as an environment variable. A \
-         flag takes precedence over a variable, which takes precedence over the file.",
+         [`chinwag node`](commands.md#chinwag-node), or as an environment variable. A flag has hyphens \
+         where its key has underscores. A flag takes precedence over a variable, which takes precedence \
+         over the file.",
     );
-    page.code("toml", "name = \"b\"\nlisten = \"10.0.0.2:7001\"\nseed-node = [\"10.0.0.1\"]");
+    page.code("toml", "name = \"b\"\nlisten = \"10.0.0.2:7001\"\nseed_node = [\"10.0.0.1\"]");
     let mut sections = BTreeMap::<_, Page>::new();
     for arg in flags(node).filter(|arg| arg.get_id() != "config") {
         add_flag(sections.entry(arg.get_help_heading()).or_default(), arg);
@@ -59,14 +60,15 @@ fn add_bucket_settings(page: &mut Page, create: &Command) {
          to use each form.",
     );
     page.code("toml", "[buckets.cache]\nkind = \"lww\"\nttl = \"1h\"");
-    for arg in flags(create).filter(|arg| arg.get_help_heading().is_none() && arg.get_id() != "json") {
+    let is_setting = |arg: &&Arg| !["json", "move_db"].contains(&arg.get_id().as_str());
+    for arg in flags(create).filter(|arg| arg.get_help_heading().is_none()).filter(is_setting) {
         add_flag(page, arg);
     }
 }
 
 fn add_flag(page: &mut Page, arg: &Arg) {
     let facts = format!("Type: {}. {}", toml_type(arg), facts(arg, ""));
-    page.entry(arg.get_long().unwrap_or_default(), &[&description(arg), &facts]);
+    page.entry(arg.get_id().as_str(), &[&description(arg), &facts]);
 }
 
 fn toml_type(arg: &Arg) -> &'static str {

@@ -80,8 +80,8 @@ impl NodeProcess {
         match needs_restart {
             Ok(false) => tracing::info!("reloaded the configuration"),
             Ok(true) => tracing::warn!(
-                "some changed settings require a restart; reloaded only `log`, `log-file`, `seed-node` \
-                 and `repair-bandwidth`"
+                "some changed settings require a restart; reloaded only `log`, `log_file`, `seed_node` \
+                 and `repair_bandwidth`"
             ),
             Err(error) => {
                 tracing::warn!(

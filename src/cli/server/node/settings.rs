@@ -9,27 +9,30 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use chinwag_gateway::{GatewayListener, HostPort, Origin, Protocol};
-use chinwag_node::Config;
 use chinwag_node::membership::{
     Name, Partitioner, Partitions, Preset, ReplicaEntry, ReplicationFactor, Tokens, parse_replicas,
 };
 use chinwag_node::storage::Durability;
+use chinwag_node::{BucketKind, Config, ReadRepair};
 use chinwag_protocol::tls::{TlsFiles, TlsMode};
 use chinwag_server::GatewayOptions;
 use chinwag_server::kubernetes::{self, KubernetesError, StatefulPod};
 use chinwag_server::{AddressResolver, PersistedAddresses, ReloadableTls};
 use serde::Deserialize;
 use std::net::IpAddr;
+use toml::de::{DeTable, Deserializer};
 
 use super::{NodeCommandError, buckets};
+use crate::cli::compat;
 use crate::cli::connection::{DEFAULT_PORT, with_port, with_port_or};
 use crate::cli::failure::CliError;
 use crate::cli::log::LogFormat;
 use crate::cli::server::gateway::{self, ConnectionLimitError};
+use crate::cli::values::one_of;
 
 /// The settings of a node, from flags, environment variables or the configuration file.
 #[derive(Debug, Clone, Default, PartialEq, clap::Args, Deserialize)]
-#[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
+#[serde(deny_unknown_fields, default)]
 pub(super) struct NodeSettings {
     /// Node name, unique in the cluster: 1 to 64 letters, digits, `.`, `_` or `-`
     #[arg(long, env = "CHINWAG_NAME")]
@@ -151,11 +154,11 @@ pub(super) struct NodeSettings {
     /// Replication factor, from 1 to 15; must be the same on all nodes [default: 3]
     #[arg(long, env = "CHINWAG_N")]
     n: Option<u8>,
-    /// Make the `default` bucket last-writer-wins instead of keeping concurrent writes as siblings; applies
-    /// only when this node bootstraps the cluster
-    #[arg(long, env = "CHINWAG_LAST_WRITE_WINS", value_parser = clap::builder::BoolishValueParser::new())]
+    /// Kind of the `default` bucket, as in `chinwag bucket create`; applies only when this node bootstraps the
+    /// cluster [default: siblings]
+    #[arg(long, env = "CHINWAG_KIND", value_parser = one_of(BucketKind::ALL, BucketKind::name))]
     #[arg(help_heading = "Ring", hide_short_help = true)]
-    last_write_wins: bool,
+    kind: Option<BucketKind>,
     /// Number of tokens (virtual nodes) that this node has on the ring [default: 64]
     #[arg(long, env = "CHINWAG_TOKENS", value_name = "COUNT")]
     #[arg(help_heading = "Ring", hide_short_help = true)]
@@ -178,11 +181,12 @@ pub(super) struct NodeSettings {
     /// When a new node joins the ring [default: auto]
     #[arg(long, env = "CHINWAG_JOIN", value_name = "WHEN", help_heading = "Ring", hide_short_help = true)]
     join: Option<JoinMode>,
-    /// Whether reads update the replicas that returned stale data, in buckets without their own `read-repair`
-    /// setting [default: on]
-    #[arg(long, env = "CHINWAG_READ_REPAIR", value_name = "SWITCH")]
+    /// When a get updates the replicas that returned stale data, in buckets without their own `read_repair`
+    /// setting [default: background]
+    #[arg(long, env = "CHINWAG_READ_REPAIR", value_name = "WHEN")]
+    #[arg(value_parser = one_of(ReadRepair::ALL, ReadRepair::name))]
     #[arg(help_heading = "Repair", hide_short_help = true)]
-    read_repair: Option<Switch>,
+    read_repair: Option<ReadRepair>,
     /// Whether writes for an unreachable replica are stored as hints and delivered later [default: on]
     #[arg(long, env = "CHINWAG_HINTED_HANDOFF", value_name = "SWITCH")]
     #[arg(help_heading = "Repair", hide_short_help = true)]
@@ -329,7 +333,7 @@ impl NodeSettings {
             partitions: self.partitions.or(file.partitions),
             partitioner: self.partitioner.or(file.partitioner),
             n: self.n.or(file.n),
-            last_write_wins: self.last_write_wins || file.last_write_wins,
+            kind: self.kind.or(file.kind),
             tokens: self.tokens.or(file.tokens),
             zone: self.zone.or(file.zone),
             weight: self.weight.or(file.weight),
@@ -374,7 +378,7 @@ impl NodeSettings {
         config.gossip_listen = self.gossip_listen;
         (config.placement.zone, config.placement.weight) = (self.zone.clone(), self.weight);
         config.placement.joins_manually = self.join == Some(JoinMode::Manual);
-        config.repair.read_repair = self.read_repair != Some(Switch::Off);
+        config.repair.read_repair = self.read_repair.unwrap_or_default();
         config.repair.hinted_handoff = self.hinted_handoff != Some(Switch::Off);
         config.repair.anti_entropy = match self.anti_entropy.as_deref() {
             None => config.repair.anti_entropy,
@@ -388,7 +392,7 @@ impl NodeSettings {
             let invalid_size = |_reason| NodeCommandError::Size { flag: "memory", text: text.clone() };
             config.limits.memory = size.map_err(invalid_size)?.as_u64();
         }
-        config.buckets = buckets::parse_buckets(&self.buckets, self.last_write_wins)?;
+        config.buckets = buckets::parse_buckets(&self.buckets, self.kind)?;
         match preset {
             Some(preset) => self.with_preset(config, preset),
             None => self.with_ring(config),
@@ -537,8 +541,17 @@ fn read_file(path: &Path) -> Result<String, NodeCommandError> {
 }
 
 pub(super) fn read_config(path: &Path) -> Result<NodeSettings, NodeCommandError> {
-    toml::from_str(&read_file(path)?)
-        .map_err(|source| NodeCommandError::ConfigFile { path: path.to_owned(), source })
+    let text = read_file(path)?;
+    parse_config(&text).map_err(|mut source| {
+        source.set_input(Some(&text));
+        NodeCommandError::ConfigFile { path: path.to_owned(), source }
+    })
+}
+
+fn parse_config(text: &str) -> Result<NodeSettings, toml::de::Error> {
+    let mut file = DeTable::parse(text)?;
+    compat::upgrade_node_file(file.get_mut());
+    NodeSettings::deserialize(Deserializer::from(file))
 }
 
 /// Reads the `--replicas` file: takes the listen address from this node's line, and the other nodes as seeds.
@@ -567,90 +580,4 @@ fn apply_replicas_file(
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::cli::failure::Diagnostic;
-
-    fn settings(toml: &str) -> NodeSettings {
-        toml::from_str(toml).unwrap()
-    }
-
-    #[test]
-    fn flags_override_config_file() {
-        let file = settings("name = \"a\"\nn = 5\nread-repair = \"off\"\nseed-node = [\"127.0.0.1:1\"]");
-        let flags = NodeSettings { name: Some("b".to_owned()), ..NodeSettings::default() };
-        let merged = flags.with_fallback(file);
-        let config = merged.config().unwrap();
-        assert_eq!(
-            (config.name.as_str(), config.parameters.n.get(), config.repair.read_repair),
-            ("b", 5, false)
-        );
-        assert_eq!(merged.seed_node, ["127.0.0.1:1"]);
-    }
-
-    #[tokio::test]
-    async fn advertised_port_defaults_to_the_listening_port() {
-        let settings = settings("name = 'a'\nlisten = '0.0.0.0:7002'\nadvertise = '192.0.2.1'");
-        let mut config = settings.config().unwrap();
-        settings.resolve_addresses(&mut config).await.unwrap();
-        assert_eq!(config.advertise, "192.0.2.1:7002".parse().ok());
-    }
-
-    #[test]
-    fn every_flag_has_an_environment_variable() {
-        for flag in <super::super::NodeCommand as clap::Args>::augment_args(clap::Command::new("node"))
-            .get_arguments()
-        {
-            assert_eq!(
-                flag.get_env().unwrap(),
-                &*format!("CHINWAG_{}", flag.get_long().unwrap().to_uppercase().replace('-', "_"))
-            );
-        }
-    }
-
-    #[test]
-    fn unknown_setting_is_rejected_with_line_number() {
-        let error = toml::from_str::<NodeSettings>("name = \"a\"\nsede = []").unwrap_err().to_string();
-        assert!(error.contains("line 2") && error.contains("sede"), "{error}");
-    }
-
-    #[test]
-    fn a_preset_fixes_the_ring() {
-        let error = settings("name = \"replica0\"\npreset = \"four-node\"\nn = 2").config().unwrap_err();
-        assert_eq!(
-            error.to_string(),
-            "--n conflicts with --preset, because the preset determines this setting"
-        );
-        let error = settings("name = \"a\"\npreset = \"four-node\"").config().unwrap_err();
-        assert!(error.to_string().contains("replica0"), "{error}");
-    }
-
-    #[test]
-    fn node_without_listen_flag_reuses_previous_addresses() {
-        let before = PersistedAddresses {
-            listen: "0.0.0.0:7002".parse().ok(),
-            advertise: "192.0.2.10:7002".parse().ok(),
-            gossip_listen: None,
-        };
-        let mut node_settings = settings("name = \"b\"\ngossip-listen = \"0.0.0.0:7102\"");
-        node_settings.reuse_addresses(PersistedAddresses::default());
-        assert_eq!(
-            node_settings.config().unwrap().listen,
-            "127.0.0.1:7001".parse().unwrap(),
-            "a new directory knows none"
-        );
-        node_settings.reuse_addresses(before.clone());
-        let config = node_settings.config().unwrap();
-        assert_eq!((Some(config.listen), node_settings.advertise), (before.listen, before.advertise));
-        assert_eq!(config.gossip_listen, "0.0.0.0:7102".parse().ok(), "a flag takes precedence");
-    }
-
-    #[test]
-    fn times_need_a_unit() {
-        for text in ["anti-entropy = \"5\"", "durability = \"now\""] {
-            let settings = settings(&format!("name = \"a\"\n{text}"));
-            let error = settings.config().and_then(|_| settings.durability()).unwrap_err();
-            assert!(error.hint().unwrap().contains("e.g. 5s"), "{error}");
-        }
-    }
-}
+mod tests;

@@ -42,6 +42,7 @@ impl BackupFileError {
 
 /// The reason why a backup, a restore or a bucket copy failed.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum TransferError {
     /// A request failed, and retries did not help.
     #[error(transparent)]

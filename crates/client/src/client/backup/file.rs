@@ -32,6 +32,7 @@ const CHUNK_BYTES_MAX: usize = 4 * MESSAGE_BYTES_MAX;
 
 /// The part of a backup that precedes the keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct BackupHeader {
     /// The version of chinwag that wrote the backup.
     pub version: String,
@@ -72,6 +73,7 @@ impl BucketContents {
 
 /// The description of a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct BackupManifest {
     /// The backup's origin and buckets.
     pub header: BackupHeader,

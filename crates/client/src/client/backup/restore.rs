@@ -82,6 +82,7 @@ pub struct RestorePlan<'a, R> {
 /// The names of the active credentials that are not valid after a restore. If the backup and the cluster both have
 /// a credential with some name, only one of the two remains.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct SupersededCredentials {
     /// The backup's credentials that the cluster has revoked or replaced.
     pub in_backup: Vec<String>,

@@ -85,7 +85,7 @@ impl BucketCheckError {
             Self::ForeignRegisters | Self::StoredKeys { .. } => "use a different data directory",
             Self::Settings { name, .. } => &format!(
                 "a bucket's kind and n cannot change; remove [buckets.{name}]{} from this node's settings",
-                if name == DEFAULT { " and --last-write-wins" } else { "" }
+                if name == DEFAULT { " and --kind" } else { "" }
             ),
             Self::Read(_) => return None,
         };

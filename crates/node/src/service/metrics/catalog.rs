@@ -157,7 +157,7 @@ chinwag_protocol::describe_metrics! {
          handoff and backups.";
     BACKGROUND_THROTTLED = Counter("chinwag_background_throttled_milliseconds_total", ["limit"]),
         "Time for which background work was held back. The limit `requests` leaves the node's thread to client \
-         requests, and the limit `bandwidth` is the setting `repair-bandwidth`.";
+         requests, and the limit `bandwidth` is the setting `repair_bandwidth`.";
     QUEUE_HIGH_WATER = Gauge("chinwag_queue_high_water", ["queue"]),
         "Highest occupancy of each bounded queue since this node started.";
     QUEUE_BOUND = Gauge("chinwag_queue_bound", ["queue"]),

@@ -7,9 +7,9 @@ use super::table::Table;
 use super::{simulate, summarize};
 
 const OUTAGE: &str = "{ at = '1s', crash = 'node2' }, { at = '4s', restart = 'node2' }";
-const ONLY_READ_REPAIR: &str = "r = 1, hinted_handoff = false, anti_entropy = 'off'";
+const ONLY_READ_REPAIR: &str = "r = 1, hinted_handoff = 'off', anti_entropy = 'off'";
 const ONLY_HINTS: &str = "r = 1, read_repair = 'off', anti_entropy = 'off'";
-const ONLY_ANTI_ENTROPY: &str = "r = 1, read_repair = 'off', hinted_handoff = false";
+const ONLY_ANTI_ENTROPY: &str = "r = 1, read_repair = 'off', hinted_handoff = 'off'";
 
 /// Returns the trace rows of one `operation` on each of ten keys, 100 ms apart from `start_ms`.
 fn ten_rows(operation: &str, start_ms: u32) -> String {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::table::{PAGE, PAGE_LOCK};
+use super::table::{PAGE, PAGE_LOCK, figures};
 use super::{simulate, summarize};
 
 /// The fields of a summary that repeat its input.
@@ -14,8 +14,7 @@ const SETTINGS: [&str; 5] =
 /// Returns the first cell of each table row on the page.
 fn listed_figures() -> BTreeSet<String> {
     let _guard = PAGE_LOCK.lock();
-    let page = std::fs::read_to_string(PAGE).unwrap();
-    page.lines().filter_map(|line| Some(line.strip_prefix("| `")?.split_once('`')?.0.to_owned())).collect()
+    figures(&std::fs::read_to_string(PAGE).unwrap())
 }
 
 /// Returns the paths of the numbers in `value` that are not listed, either by themselves or by a parent.

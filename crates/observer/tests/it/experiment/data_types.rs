@@ -59,7 +59,7 @@ fn writes_on_a_lost_disk_are_excused_by_the_run_and_found_by_the_check() {
 #[test]
 fn replicas_without_repair_do_not_converge() {
     let text = format!(
-        "{PARTITION}\nreplication = {{ read_repair = 'off', hinted_handoff = false, anti_entropy = 'off' }}"
+        "{PARTITION}\nreplication = {{ read_repair = 'off', hinted_handoff = 'off', anti_entropy = 'off' }}"
     );
     let text = text.replace("'3s'", "'21s'").replace("'2s'", "'20s'").replace("rate = 100", "rate = 5");
     let violations = simulate(&text, "sets", "one").violations;

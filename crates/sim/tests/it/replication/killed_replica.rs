@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use chinwag_client::wire::WireDot;
 use chinwag_client::{Client, Consistency};
-use chinwag_node::RepairConfig;
+use chinwag_node::{ReadRepair, RepairConfig};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -29,7 +29,8 @@ type AcknowledgedWrites = BTreeMap<String, WireDot>;
 #[tokio::test(start_paused = true)]
 async fn hints_alone_bring_a_killed_replica_up_to_date() {
     let mut cluster = RestartableCluster::start(&NAMES, |config| {
-        config.repair = RepairConfig { read_repair: false, hinted_handoff: true, anti_entropy: None }
+        config.repair =
+            RepairConfig { read_repair: ReadRepair::Off, hinted_handoff: true, anti_entropy: None }
     })
     .await;
     let acknowledged = write_while_a_node_is_killed(&mut cluster).await;
@@ -43,7 +44,7 @@ async fn hints_alone_bring_a_killed_replica_up_to_date() {
 async fn anti_entropy_alone_brings_a_killed_replica_up_to_date() {
     let mut cluster = RestartableCluster::start(&NAMES, |config| {
         config.repair = RepairConfig {
-            read_repair: false,
+            read_repair: ReadRepair::Off,
             hinted_handoff: false,
             anti_entropy: Some(Duration::from_millis(500)),
         }
@@ -219,7 +220,7 @@ async fn wiped_node_is_restreamed_with_anti_entropy_on() {
 /// restores everything that the node stored before.
 async fn assert_wiped_node_recovers(anti_entropy: Option<Duration>) {
     let mut cluster = RestartableCluster::start(&NAMES, |config| {
-        config.repair = RepairConfig { read_repair: false, hinted_handoff: false, anti_entropy }
+        config.repair = RepairConfig { read_repair: ReadRepair::Off, hinted_handoff: false, anti_entropy }
     })
     .await;
     for index in 0..100 {

@@ -11,7 +11,7 @@ use chinwag_client::{Client, Consistency};
 use chinwag_fuzz_net::NodeSelector;
 use chinwag_node::membership::{Name, Partitions, Position, Tokens};
 use chinwag_node::topology::MovePhase;
-use chinwag_node::{Config, Environment, Node, RepairConfig};
+use chinwag_node::{Config, Environment, Node, ReadRepair, RepairConfig};
 use chinwag_sim::SimCluster;
 use tokio::time::sleep;
 
@@ -76,8 +76,11 @@ impl ScriptedCluster {
                 .map(|(position, owner)| (name(owner), Tokens::Explicit(vec![Position(position)])))
                 .collect();
             config.seeds = VOTERS.chars().map(address).collect();
-            config.repair =
-                RepairConfig { read_repair: false, hinted_handoff: self.hinted_handoff, anti_entropy: None };
+            config.repair = RepairConfig {
+                read_repair: ReadRepair::Off,
+                hinted_handoff: self.hinted_handoff,
+                anti_entropy: None,
+            };
             let disk = self.disks.get(&node).map_or_else(Arc::default, |it| it.reopen());
             self.disks.insert(node, disk.clone());
             let clock = self.clocks.get(&node);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use chinwag_client::Client;
 use chinwag_client::admin::{BucketKind, BucketSettings};
+use chinwag_node::ReadRepair;
 use chinwag_node::membership::Partitions;
 use chinwag_node::storage::MemoryEngine;
 
@@ -37,7 +38,7 @@ impl SmallCluster {
         for name in names.chars() {
             let mut config = quiet_config(&name.to_string(), self.n, &Vec::from_iter(self.nodes.values()));
             config.parameters.partitions = Partitions::new(self.partitions).unwrap();
-            config.repair.read_repair = false;
+            config.repair.read_repair = ReadRepair::Off;
             let engine = Arc::new(self.engines.get(&name).map_or_else(MemoryEngine::new, |old| old.reopen()));
             self.engines.insert(name, engine.clone());
             self.nodes.insert(name, self.net.start_with_clock(config, engine, self.clock.clone()).await);

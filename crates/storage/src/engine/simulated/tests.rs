@@ -2,11 +2,12 @@
 
 use super::*;
 use crate::engine::sstables::intact_blocks;
-use crate::engine::{Durability, KeyRange};
+use crate::engine::{AdmissionError, Durability, EngineHealth, KeyRange, LossReport, WriteBatch};
 use crate::{
     BucketId, Content, DotSet, RegisterBatch, RegisterKey, ReplicaGroup, Store, StoreKey, StoreOptions,
     TreeKey, VoteIntegrity, inspect,
 };
+use bytes::Bytes;
 use chinwag_safety::SafetyRule;
 use std::num::NonZeroUsize;
 use tempfile::TempDir;

@@ -37,7 +37,7 @@ impl<D: RecordDefect> EngineInterceptor for Rewriting<D> {
                 None => altered.remove(family, key),
             }
         }
-        inner.commit(altered)
+        inner.commit(if batch.is_synced() { altered.synced() } else { altered })
     }
 }
 

@@ -4,7 +4,8 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chinwag_node::storage::{
+
+use super::{
     AdmissionError, CloseError, ColumnFamily, Commit, Durability, Engine, EngineHealth, EngineStatistics,
     LossReport, ReadError, RecordPage, ScanLimit, WriteBatch,
 };
@@ -14,6 +15,16 @@ pub trait EngineInterceptor: Debug + Send + Sync {
     /// Commits `batch` to `inner`. An interceptor may alter the batch, or delay the commit.
     fn commit(&self, inner: &dyn Engine, batch: WriteBatch) -> Commit {
         inner.commit(batch)
+    }
+
+    /// Returns the error with which a get fails. `None` lets the inner engine respond.
+    fn get_error(&self, _family: ColumnFamily) -> Option<ReadError> {
+        None
+    }
+
+    /// Returns the error with which a scan fails. `None` lets the inner engine respond.
+    fn scan_error(&self, _family: ColumnFamily) -> Option<ReadError> {
+        None
     }
 
     /// Returns true if scans of the column family should return nothing.
@@ -30,12 +41,14 @@ pub trait EngineInterceptor: Debug + Send + Sync {
     fn health(&self) -> Option<EngineHealth> {
         None
     }
+
+    /// Runs after the inner engine has been closed.
+    fn closed(&self) {}
 }
 
-/// An engine that passes every call to another engine, unless an interceptor changes the call. Give the engine to
-/// a node with [`SimCluster::start_with`](crate::SimCluster::start_with).
+/// An engine that passes every call to another engine, unless an interceptor changes the call.
 ///
-/// For faults of the disk below an engine, see [`Disks`](crate::Disks).
+/// For faults of the disk below an engine, see [`SimulatedDisk`](crate::SimulatedDisk).
 #[derive(Debug)]
 pub struct InterceptedEngine {
     /// The engine that stores the records.
@@ -46,7 +59,7 @@ pub struct InterceptedEngine {
 
 impl Engine for InterceptedEngine {
     fn get(&self, family: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
-        self.inner.get(family, key)
+        self.interceptor.get_error(family).map_or_else(|| self.inner.get(family, key), Err)
     }
 
     fn scan_page(
@@ -56,7 +69,9 @@ impl Engine for InterceptedEngine {
         to: Option<&[u8]>,
         limit: ScanLimit,
     ) -> Result<RecordPage, ReadError> {
-        if self.interceptor.hides(family) {
+        if let Some(error) = self.interceptor.scan_error(family) {
+            Err(error)
+        } else if self.interceptor.hides(family) {
             Ok(RecordPage::new())
         } else {
             self.inner.scan_page(family, from, to, limit)
@@ -112,6 +127,8 @@ impl Engine for InterceptedEngine {
     }
 
     fn close(&self) -> Result<(), CloseError> {
-        self.inner.close()
+        let result = self.inner.close();
+        self.interceptor.closed();
+        result
     }
 }
