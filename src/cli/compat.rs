@@ -1,7 +1,24 @@
 //! Converts the inputs of version 0.2.0 to their current form.
 
+use chinwag_node::{BucketKind, ReadRepair};
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
+
+/// Returns the parser of a node's read repair setting. In the environment of a 0.2.0 node, `CHINWAG_READ_REPAIR=on`
+/// meant background read repair.
+pub(super) fn read_repair_parser() -> impl TypedValueParser<Value = ReadRepair> {
+    let names = ReadRepair::ALL.map(|repair| PossibleValue::new(repair.name()));
+    PossibleValuesParser::new(names.into_iter().chain([PossibleValue::new("on").hide(true)])).map(|text| {
+        ReadRepair::ALL.into_iter().find(|repair| repair.name() == text).unwrap_or(ReadRepair::Background)
+    })
+}
+
+/// Returns the kind of the default bucket if the variable `CHINWAG_LAST_WRITE_WINS` of version 0.2.0 selects one.
+pub(super) fn kind_from_environment() -> Option<BucketKind> {
+    let value = std::env::var("CHINWAG_LAST_WRITE_WINS").ok()?.to_lowercase();
+    ["y", "yes", "t", "true", "on", "1"].contains(&value.as_str()).then_some(BucketKind::Lww)
+}
 
 /// Converts a node's configuration file, and leaves a current file unchanged. Keys and values keep their
 /// positions, so that an error names the right line.

@@ -75,6 +75,7 @@ impl TestRole {
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn every_request_is_checked_against_every_role_on_every_protocol() {
     let cluster = single_node_with_http(&RESP).await;

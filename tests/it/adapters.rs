@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::lag::LagProcess;
-use crate::process::{CommandOutput, Process, chinwag, is_installed, satisfied, wait_until};
+use crate::process::{CommandOutput, Process, chinwag, satisfied, wait_until};
 use crate::stores::processes_in;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
@@ -38,11 +38,9 @@ async fn run_toy(arguments: &str, options: &str) -> (CommandOutput, TempDir) {
     (output, directory)
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn only_delayed_replicas_are_stale_in_both_data_models() {
-    if !is_installed("python3") {
-        return;
-    }
     let check = async |model| {
         let arguments = format!("{RUN} --duration 3s --deletes 0.3 --set links.latency=300ms --store");
         let (output, _directory) = run_toy(&arguments, model).await;
@@ -59,11 +57,9 @@ async fn only_delayed_replicas_are_stale_in_both_data_models() {
     join_all(["register", "siblings"].map(check)).await;
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn failed_adapter_ends_the_run_and_keeps_the_history() {
-    if !is_installed("python3") {
-        return;
-    }
     let check = async |(failure, message)| {
         let (output, directory) = run_toy(&format!("{RUN} --duration 10m --store"), failure).await;
         output.assert_failed(2, &[message]);
@@ -84,11 +80,9 @@ async fn failed_adapter_ends_the_run_and_keeps_the_history() {
     join_all(failures.map(check)).await;
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn unreadable_replica_is_neither_a_violation_nor_a_success() {
-    if !is_installed("python3") {
-        return;
-    }
     let check = async |(unreadable, first)| {
         let (output, _directory) = run_toy(&format!("{RUN} --duration 1s --store"), unreadable).await;
         output.assert_failed(2, &[&format!("the final read of {first} failed: ValueError: unreadable")]);
@@ -97,11 +91,9 @@ async fn unreadable_replica_is_neither_a_violation_nor_a_success() {
     join_all([("node0 node1 node2", "node0"), ("node2", "node2")].map(check)).await;
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn conformance_test_finds_each_mistake_and_no_other() {
-    if !is_installed("python3") {
-        return;
-    }
     let check = async |(options, level, expected): (&str, &str, &[(&str, &str)])| {
         let (output, _directory) =
             run_toy(&format!("experiment adapter test --json --consistency {level}"), options).await;
@@ -126,11 +118,9 @@ async fn conformance_test_finds_each_mistake_and_no_other() {
     join_all(cases.map(check)).await;
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn setup_errors_name_their_remedy() {
-    if !is_installed("python3") {
-        return;
-    }
     let (output, directory) = run_toy("experiment run --consistency one --store", "").await;
     output.assert_failed(2, &["toy does not support", "one of: replica, primary"]);
 
@@ -151,11 +141,9 @@ async fn setup_errors_name_their_remedy() {
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn lag_reports_a_stuck_replica_and_cleans_up() {
-    if !is_installed("python3") {
-        return;
-    }
     let start_server = async || {
         let mut command = Command::new("python3");
         command.args([&format!("{ROOT}/tests/it/adapters/toy_server.py"), "0"]);
@@ -181,11 +169,9 @@ async fn lag_reports_a_stuck_replica_and_cleans_up() {
     assert!(directory.path().join("closed").exists());
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn password_is_removed_from_the_errors_of_an_adapter() {
-    if !is_installed("python3") {
-        return;
-    }
     let (output, _directory) = run_toy("lag", "quote-url toy://app:s3cret@127.0.0.1:1").await;
     output.assert_failed(2, &["cannot open toy://app:PASSWORD@"]);
     assert!(!output.stderr.contains("s3cret"), "{output:?}");

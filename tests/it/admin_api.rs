@@ -8,6 +8,7 @@ use crate::credentials::{create_token, http_client};
 use crate::http::{HTTP, run_console_blocks, single_node_with_http};
 use crate::process::{satisfied, wait_until};
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn guide_to_the_admin_api_runs_as_written() {
     let flags = [&HTTP[..], &["--partitions", "16"]].concat();

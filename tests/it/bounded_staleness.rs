@@ -30,16 +30,16 @@ async fn outlast_bound(start: Instant) {
 #[tokio::test]
 async fn paused_replica_does_not_answer_with_its_old_proof() {
     let cluster = warm_cluster().await;
-    cluster.signal("c", "STOP").await;
+    cluster.signal("c", "STOP");
     cluster.run("a", &["put", "price", "12", "--strict"]).await.text();
     outlast_bound(Instant::now()).await;
     for peer in ["a", "b"] {
-        cluster.signal(peer, "STOP").await;
+        cluster.signal(peer, "STOP");
     }
-    cluster.signal("c", "CONT").await;
+    cluster.signal("c", "CONT");
     cluster.run("c", &BOUNDED_GET).await.assert_failed(2, &["cannot guarantee a staleness of at most 1s"]);
 
-    cluster.signal("a", "CONT").await;
+    cluster.signal("a", "CONT");
     let text = wait_until("c reaches a", async || {
         let output = cluster.run("c", &BOUNDED_GET).await;
         satisfied(output.stderr.is_empty(), &output).map(|()| output.text().to_owned())
@@ -48,6 +48,7 @@ async fn paused_replica_does_not_answer_with_its_old_proof() {
     assert!(text.starts_with("value      12\nstaleness  at most "), "{text}");
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn setting_of_the_bucket_and_the_query_apply_over_http() {
     let cluster = warm_cluster().await;

@@ -110,7 +110,7 @@ async fn a_node_reloads_valid_files_and_ignores_invalid_ones() {
     let old_client = ca.issue(&cluster, "old", &node());
     cluster.add("a", &with(&["--n", "1"], &flags)).await;
     let reload = async |expected| {
-        cluster.signal("a", "HUP").await;
+        cluster.signal("a", "HUP");
         wait_until(expected, async || satisfied(cluster.log("a").contains(expected), cluster.log("a"))).await;
     };
 
@@ -125,6 +125,7 @@ async fn a_node_reloads_valid_files_and_ignores_invalid_ones() {
     rejected.assert_failed(2, &["rejected the local certificate"]);
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn a_running_cluster_moves_from_the_secret_to_an_authority() {
     let mut cluster = TestCluster::start(&["a", "b"], &["--n", "2"]).await;
@@ -177,6 +178,7 @@ async fn status_reports_nodes_that_trust_different_authorities() {
     wait_for_warnings(&cluster, "a", &["--tls-ca differs", "(accept on b; none on a)"]).await;
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn expiry_metrics_cover_chains_authorities_and_credentials() {
     let mut cluster = TestCluster::empty().await;

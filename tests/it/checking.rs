@@ -236,6 +236,7 @@ async fn predict_is_deterministic_and_accepts_flags_or_a_history() {
     assert!(output.stderr.contains("R is 4, but must be from 1 to N (3)"), "{}", output.stderr);
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn commands_default_to_the_latest_run_unless_one_is_named() {
     let directory = tempfile::tempdir().unwrap();

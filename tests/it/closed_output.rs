@@ -54,11 +54,9 @@ async fn node_keeps_running_when_its_log_pipe_is_closed() {
     cluster.wait_until_seen_by("a", "b", "alive").await;
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn node_shuts_down_gracefully_when_its_terminal_closes() {
-    if !crate::process::is_installed("script") {
-        return;
-    }
     let cluster = TestCluster::start(&["a"], &[]).await;
     let mut terminal = Command::new("script");
     // Reset SIGHUP to its default: a node keeps running if it starts with the signal ignored, as under nohup.

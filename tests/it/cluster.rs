@@ -202,7 +202,7 @@ impl TestCluster {
 
     /// Sends a signal that shuts a node down gracefully, and returns its exit status.
     pub(crate) async fn stop_with_signal(&mut self, name: &str, signal: &str) -> ExitStatus {
-        self.signal(name, signal).await;
+        self.signal(name, signal);
         let status = self.process(name).wait(STOP_TIMEOUT).await;
         self.node_mut(name).process = None;
         status
@@ -211,7 +211,7 @@ impl TestCluster {
     /// Sends SIGTERM to all nodes at once, and asserts that each exits successfully.
     pub(crate) async fn terminate_all(&mut self) {
         for name in self.names() {
-            self.signal(&name, "TERM").await;
+            self.signal(&name, "TERM");
         }
         for name in self.names() {
             let status = self.process(&name).wait(STOP_TIMEOUT).await;
@@ -220,10 +220,8 @@ impl TestCluster {
         }
     }
 
-    pub(crate) async fn signal(&self, name: &str, signal: &str) {
-        let kill = format!("kill -{signal} {}", self.pid(name));
-        let sent = CommandOutput::run(Command::new("sh").args(["-c", &kill]), b"").await;
-        assert_eq!(sent.code, Some(0), "{sent:?}");
+    pub(crate) fn signal(&self, name: &str, signal: &str) {
+        self.nodes[name].process.as_ref().expect("the member runs").signal(signal);
     }
 
     /// Waits for a node to exit by itself. Returns its exit status and its log.

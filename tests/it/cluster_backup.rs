@@ -128,6 +128,7 @@ async fn guide_to_another_replication_factor_runs_as_written() {
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn deleting_a_bucket_reclaims_its_disk_space() {
     const BYTES: u64 = 16 << 20;

@@ -52,6 +52,15 @@ async fn node_starts_on_the_data_directory_of_each_release() {
 }
 
 #[tokio::test]
+async fn node_accepts_the_environment_variables_of_0_2_0() {
+    let mut cluster = TestCluster::empty().await;
+    cluster.environment =
+        vec![("CHINWAG_LAST_WRITE_WINS", "true".to_owned()), ("CHINWAG_READ_REPAIR", "on".to_owned())];
+    cluster.add("a", &["--n", "1"]).await;
+    assert_eq!(cluster.run("a", &["bucket", "list", "--json"]).await.json()["buckets"][0]["kind"], "lww");
+}
+
+#[tokio::test]
 async fn backup_of_each_release_is_restored() {
     for release in releases() {
         let cluster = TestCluster::start(&["a"], &["--n", "1"]).await;

@@ -44,6 +44,7 @@ fn edit(path: &Path, change: impl FnOnce(&mut [u8])) {
     fs::write(path, bytes).unwrap();
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn a_corrupt_block_costs_only_its_own_keys_and_shows_in_the_status() {
     let mut cluster = with_registers(&["a"], &["--n", "1"]).await;
@@ -72,6 +73,7 @@ async fn a_corrupt_block_costs_only_its_own_keys_and_shows_in_the_status() {
     assert!(check(&cluster, "a").await.text().contains("0 faults"));
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn a_node_whose_last_vote_is_corrupt_does_not_vote_until_it_has_that_vote_again() {
     let mut cluster = with_registers(&["a", "b", "c"], &[]).await;
@@ -93,6 +95,7 @@ async fn a_node_whose_last_vote_is_corrupt_does_not_vote_until_it_has_that_vote_
     wait_for_value(&cluster, "c", "fresh").await;
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn the_cluster_resumes_after_a_power_loss_has_left_holes_in_unsynced_data() {
     let mut cluster = with_registers(&["a", "b", "c"], &[]).await;

@@ -82,6 +82,7 @@ async fn revocation_ends_connections_and_watches_on_other_nodes_and_gateways() {
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn a_node_that_missed_a_revocation_never_accepts_the_credential() {
     let mut cluster = TestCluster::start(&["a", "b", "c"], &HTTP).await;

@@ -7,13 +7,11 @@ use crate::browser::{Browser, ENTER, TAB};
 use crate::cluster::TestCluster;
 use crate::credentials::create_token;
 use crate::http::{HTTP, curl, single_node_with_http, write_certificate};
-use crate::process::{Process, chinwag, is_installed};
+use crate::process::{Process, chinwag};
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn dashboard_resolves_siblings_and_shows_killed_node_as_down() {
-    if !is_installed("chromedriver") {
-        return;
-    }
     let mut cluster = TestCluster::start(&["a", "b", "c"], &HTTP).await;
     let client = cluster.client(&["a"]);
     client.put("my/cart", "milk").await.unwrap();
@@ -63,11 +61,9 @@ async fn dashboard_resolves_siblings_and_shows_killed_node_as_down() {
     browser.wait_for_text("Cannot refresh").await;
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn sign_in_shows_an_error_only_for_a_rejected_token_and_messages_show_code() {
-    if !is_installed("chromedriver") {
-        return;
-    }
     let cluster = single_node_with_http(&[]).await;
     let token = create_token(&cluster, "viewer", "monitor").await;
     let [certificate, key] = write_certificate(&cluster, 2099);

@@ -91,6 +91,7 @@ async fn offline_inspection_does_not_modify_the_data_directory() {
     foreign.assert_failed(2, &["no such directory"]);
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn node_restored_from_a_copy_catches_up() {
     let mut cluster = cluster_with_keys(&["--anti-entropy", "500ms"]).await;

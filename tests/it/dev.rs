@@ -238,6 +238,7 @@ async fn piped_commands_run_until_the_first_error() {
     assert!(printed.contains("latency 5ms") && !printed.contains("LINK"), "{printed}");
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn set_nx_ex_has_one_winner_after_the_command_that_its_error_names() {
     let dev = Dev::start().await;
@@ -275,6 +276,7 @@ async fn set_nx_ex_has_one_winner_after_the_command_that_its_error_names() {
     assert!((500..=600).contains(&query::<i64>(&mut connections[0], "TTL 99").unwrap()));
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn transaction_on_several_keys_never_shows_a_key_half_changed() {
     let dev = Dev::start().await;

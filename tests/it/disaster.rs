@@ -63,6 +63,7 @@ async fn recover(cluster: &TestCluster, node: &str) {
     cluster.run(node, &["cluster", "status", "--wait"]).await.text();
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn nodes_that_bootstrapped_again_stop_serving_and_can_return_to_the_data() {
     let mut cluster = bootstrapped_twice().await;
@@ -85,6 +86,7 @@ async fn nodes_that_bootstrapped_again_stop_serving_and_can_return_to_the_data()
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn earlier_cluster_is_remembered_until_an_operator_removes_its_node() {
     let mut cluster = bootstrapped_twice().await;
@@ -99,6 +101,7 @@ async fn earlier_cluster_is_remembered_until_an_operator_removes_its_node() {
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn after_all_nodes_are_restored_no_version_or_fencing_token_is_issued_again() {
     let mut cluster = cluster_with_data().await;

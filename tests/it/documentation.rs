@@ -137,6 +137,7 @@ fn command_lines(text: &str) -> Vec<String> {
         .collect()
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn documented_commands_parse() {
     let directory = tempfile::tempdir().unwrap();

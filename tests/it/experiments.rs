@@ -7,9 +7,9 @@ use std::process::Command;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::process::{CommandOutput, Process, chinwag, is_installed, satisfied, wait_until};
+use crate::process::{CommandOutput, Process, chinwag, satisfied, wait_until};
 
-async fn run(directory: &TempDir, line: &str) -> CommandOutput {
+pub(crate) async fn run(directory: &TempDir, line: &str) -> CommandOutput {
     CommandOutput::run(chinwag().current_dir(directory).args(line.split(' ')), &[]).await
 }
 
@@ -17,6 +17,7 @@ fn only_run(directory: &TempDir, out: &str) -> PathBuf {
     std::fs::read_dir(directory.path().join(out)).unwrap().next().unwrap().unwrap().path()
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn results_of_a_level_do_not_depend_on_the_other_levels() {
     let directory = TempDir::new().unwrap();
@@ -46,6 +47,7 @@ async fn results_of_a_level_do_not_depend_on_the_other_levels() {
     assert!(explained.stderr.contains("only the history of strict_quorum; for one,"), "{explained:?}");
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn demo_shows_the_trade_off_on_one_screen() {
     let directory = TempDir::new().unwrap();
@@ -97,16 +99,19 @@ async fn mistake_is_reported_before_anything_runs() {
 }
 
 #[tokio::test]
-async fn shipped_schema_is_current_and_accepts_the_shipped_experiments() {
+async fn shipped_schema_is_current() {
+    let directory = TempDir::new().unwrap();
+    let is_current = run(&directory, "generate schema").await.text()
+        == include_str!("../../scenarios/experiment.schema.json");
+    assert!(is_current, "run `chinwag generate schema > scenarios/experiment.schema.json`");
+}
+
+#[cfg(feature = "long")]
+#[tokio::test]
+async fn shipped_schema_accepts_the_shipped_experiments() {
     let scenarios = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
     let schema = scenarios.join("experiment.schema.json");
     let directory = TempDir::new().unwrap();
-    let is_current =
-        run(&directory, "generate schema").await.text() == std::fs::read_to_string(&schema).unwrap();
-    assert!(is_current, "run `chinwag generate schema > scenarios/experiment.schema.json`");
-    if !is_installed("check-jsonschema") {
-        return;
-    }
     let validate = async |files: &[PathBuf]| {
         CommandOutput::run(Command::new("check-jsonschema").arg("--schemafile").arg(&schema).args(files), &[])
             .await
@@ -119,6 +124,7 @@ async fn shipped_schema_is_current_and_accepts_the_shipped_experiments() {
     assert_eq!(validate(&[typo]).await.code, Some(1));
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn closed_loop_ends_although_its_requests_fail_instantly() {
     let directory = TempDir::new().unwrap();
@@ -141,7 +147,7 @@ async fn interrupted_experiment_keeps_its_finished_runs() {
         std::fs::read_dir(&directory).unwrap().any(|run| run.unwrap().path().join(name).exists())
     };
     wait_until("the first run has finished", async || satisfied(exists("one/summary.json"), ())).await;
-    Command::new("kill").args(["-TERM", &process.id().to_string()]).status().unwrap();
+    process.signal("TERM");
     wait_until("the command has exited", async || satisfied(process.try_wait().is_some(), ())).await;
     assert!(exists("one/history.jsonl") && exists("one/report.html"));
     assert!(!exists("all") && !exists("summary.json"));
@@ -156,7 +162,7 @@ async fn simulated_treatments_run_at_once_and_leave_no_files_when_interrupted() 
     let has_started = |treatment| runs().any(|run| run.join(treatment).join("history.jsonl").exists());
     wait_until("both runs have started", async || satisfied(has_started("one") && has_started("quorum"), ()))
         .await;
-    Command::new("kill").args(["-INT", &process.id().to_string()]).status().unwrap();
+    process.signal("INT");
     wait_until("the command has exited", async || satisfied(process.try_wait().is_some(), ())).await;
     assert_eq!(process.try_wait().unwrap().code(), Some(2));
     assert_eq!(runs().next(), None);

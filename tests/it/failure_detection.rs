@@ -49,6 +49,7 @@ fn assert_membership_converges(results: &ExperimentResults) {
     assert!(one_view <= 5000.0, "{one_view} ms");
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn both_sides_of_a_network_partition_serve_and_converge_within_five_seconds() {
     let results = run_scenario("halves.toml", 1);
@@ -82,6 +83,7 @@ fn both_sides_of_a_network_partition_serve_and_converge_within_five_seconds() {
     }
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn one_way_network_partition_causes_no_false_positives() {
     assert_membership_converges(&run_scenario("one-way.toml", 1));
@@ -90,6 +92,7 @@ fn one_way_network_partition_causes_no_false_positives() {
 /// A restarted node contacts 16 peers itself, and gossip misses each of the other three with a probability of
 /// about 1 in 2,000. That peer then waits for a push/pull, and the jitter between two of those is at most half an
 /// interval.
+#[cfg(feature = "long")]
 #[test]
 fn each_rolling_restart_is_known_to_all_by_the_next_push_pull() {
     let results = run_scenario("rolling-restart.toml", 2);

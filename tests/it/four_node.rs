@@ -37,6 +37,7 @@ async fn start(extra_flags: &[&str]) -> TestCluster {
     cluster
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn preset_has_expected_placement_and_key_range() {
     let cluster = start(&[]).await;

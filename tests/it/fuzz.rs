@@ -2,7 +2,7 @@
 //! client and peer frames, gossip, and HTTP with its tokens, contexts and sessions. A well-behaved client
 //! sends requests in between.
 //!
-//! `CHINWAG_FUZZ=1h cargo test --test it fuzz -- --nocapture` runs for an hour.
+//! `CHINWAG_FUZZ=1h cargo test --workspace --profile long --features long --test it fuzz -- --nocapture` runs for an hour.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -314,6 +314,7 @@ fn resource_usage(pid: u32) -> Option<(u64, usize)> {
     Some((resident_mib(pid, "RssAnon:")?, std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?.count()))
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn fuzzed_input_causes_no_panic_leak_or_failure_of_other_clients() {
     let duration = std::env::var("CHINWAG_FUZZ")

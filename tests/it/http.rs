@@ -8,13 +8,18 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use crate::cluster::TestCluster;
-use crate::credentials::create_token;
-use crate::process::{CommandOutput, Process, chinwag, is_installed};
+use crate::credentials::{create_token, http_client};
+use crate::process::{CommandOutput, Process, chinwag};
 
 pub(crate) const HTTP: [&str; 2] = ["--http", "127.0.0.1:0"];
 
 pub(crate) async fn curl(url: &str, arguments: &[&str]) -> CommandOutput {
     CommandOutput::run(Command::new("curl").args(["-sS", "--noproxy", "*", url]).args(arguments), b"").await
+}
+
+/// Sends a GET request, and returns the body of the response, whatever its status.
+pub(crate) async fn fetch(url: &str) -> String {
+    http_client().get(url).send().await.unwrap().text().await.unwrap()
 }
 
 pub(crate) async fn single_node_with_http(flags: &[&str]) -> TestCluster {
@@ -67,23 +72,22 @@ impl Drop for Proxy {
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn documented_walk_through_runs_as_written() {
     walk_through(None).await;
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn the_walk_through_runs_through_nginx() {
-    if is_installed("nginx") && is_installed("python3") {
-        walk_through(Some("nginx")).await;
-    }
+    walk_through(Some("nginx")).await;
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn the_walk_through_runs_through_haproxy() {
-    if is_installed("haproxy") && is_installed("python3") {
-        walk_through(Some("haproxy")).await;
-    }
+    walk_through(Some("haproxy")).await;
 }
 
 async fn walk_through(proxy: Option<&str>) {
@@ -134,11 +138,12 @@ async fn the_command_line_and_the_http_api_return_the_same_documents() {
         (["cluster", "ring"], "ring"),
         (["cluster", "members"], "members"),
     ] {
-        let served = curl(&format!("{}/v1/{path}", cluster.url("a")), &[]).await.json();
+        let served: Value = fetch(&format!("{}/v1/{path}", cluster.url("a"))).await.parse().unwrap();
         assert_eq!(cluster.run("a", &[command, argument, "--json"]).await.json(), served, "{path}");
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn standalone_gateway_serves_binary_keys_over_tls_with_a_token() {
     let cluster = single_node_with_http(&[]).await;
@@ -185,6 +190,7 @@ async fn standalone_gateway_serves_binary_keys_over_tls_with_a_token() {
     assert!(cluster.log("gateway").contains("TRACE") && !cluster.log("gateway").contains("chinwag-token"));
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn metrics_are_valid_and_bundled_alerts_and_panels_use_existing_names() {
     let mut cluster = TestCluster::start(
@@ -218,70 +224,62 @@ pub(crate) async fn assert_metrics_suit(metrics: &str, alerts: &str, grafana: &s
     for name in words.filter(|it| it.starts_with("chinwag_")) {
         assert!(metrics.contains(&format!("# TYPE {} ", name.trim_end_matches("_bucket"))), "{name}");
     }
-    if is_installed("promtool") {
-        let panels: Value = grafana.replace("$__rate_interval", "5m").parse().unwrap();
-        let rule = |panel: &Value| json!({ "record": format!("panel{}", panel["id"]), "expr": panel["targets"][0]["expr"] });
-        let rules: Value = panels["panels"].as_array().unwrap().iter().map(rule).collect();
-        for rules in [alerts, &json!({ "groups": [{ "name": "panels", "rules": rules }] }).to_string()] {
-            CommandOutput::run(
-                Command::new("promtool").args(["check", "rules", "/dev/stdin"]),
-                rules.as_bytes(),
-            )
+    let panels: Value = grafana.replace("$__rate_interval", "5m").parse().unwrap();
+    let rule = |panel: &Value| json!({ "record": format!("panel{}", panel["id"]), "expr": panel["targets"][0]["expr"] });
+    let rules: Value = panels["panels"].as_array().unwrap().iter().map(rule).collect();
+    for rules in [alerts, &json!({ "groups": [{ "name": "panels", "rules": rules }] }).to_string()] {
+        CommandOutput::run(Command::new("promtool").args(["check", "rules", "/dev/stdin"]), rules.as_bytes())
             .await
             .text();
-        }
-        assert_eq!(
-            CommandOutput::run(Command::new("promtool").args(["check", "metrics"]), metrics.as_bytes())
-                .await
-                .text(),
-            ""
-        );
     }
+    assert_eq!(
+        CommandOutput::run(Command::new("promtool").args(["check", "metrics"]), metrics.as_bytes())
+            .await
+            .text(),
+        ""
+    );
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn each_fault_raises_its_alert() {
-    if is_installed("promtool") {
-        let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/prometheus/alerts.test.yml");
-        CommandOutput::run(Command::new("promtool").args(["test", "rules", tests]), b"").await.text();
-    }
+    let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/prometheus/alerts.test.yml");
+    CommandOutput::run(Command::new("promtool").args(["test", "rules", tests]), b"").await.text();
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn schemathesis_finds_nothing() {
-    if is_installed("schemathesis") {
-        let cluster = single_node_with_http(&[]).await;
-        // Schemathesis sends back the cursors that it gets, and would wait out each long poll. On writes it
-        // would also expect an unknown header to be rejected, which RFC 9110, section 5.1, advises against.
-        // A generated timeout of a few milliseconds would rightly cause status 504 on a busy machine.
-        let settings = "parameters = { 'query.wait' = '10ms', 'query.timeout' = '30s' }
-            [[operations]]
-            include-method = ['PUT', 'DELETE']
-            generation.allow-extra-parameters = false";
-        std::fs::write(cluster.path("schemathesis.toml"), settings).unwrap();
-        for phases in ["examples,coverage", "fuzzing,stateful"] {
-            run_schemathesis(&cluster, &["--phases", phases]);
-        }
+    let cluster = single_node_with_http(&[]).await;
+    // Schemathesis sends back the cursors that it gets, and would wait out each long poll. On writes it
+    // would also expect an unknown header to be rejected, which RFC 9110, section 5.1, advises against.
+    // A generated timeout of a few milliseconds would rightly cause status 504 on a busy machine.
+    let settings = "parameters = { 'query.wait' = '10ms', 'query.timeout' = '30s' }
+        [[operations]]
+        include-method = ['PUT', 'DELETE']
+        generation.allow-extra-parameters = false";
+    std::fs::write(cluster.path("schemathesis.toml"), settings).unwrap();
+    for phases in ["examples,coverage", "fuzzing,stateful"] {
+        run_schemathesis(&cluster, &["--phases", phases]);
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn schemathesis_finds_nothing_in_the_admin_api() {
-    if is_installed("schemathesis") {
-        let cluster = single_node_with_http(&[]).await;
-        let header = format!("Authorization: Bearer {}", create_token(&cluster, "operator", "admin").await);
-        let flags = [
-            ["--phases", "examples,coverage,fuzzing"],
-            ["--header", &header],
-            ["--include-path-regex", "^/v1/admin"],
-            // Schemathesis would find the name of its own credential in a listing, and revoke it.
-            ["--exclude-operation-id", "revoke_credential"],
-            // The schema cannot express which requests are valid: the answer depends on a bucket's kind, and on
-            // the roles and nodes that exist.
-            ["--exclude-checks", "positive_data_acceptance"],
-        ];
-        run_schemathesis(&cluster, flags.as_flattened());
-    }
+    let cluster = single_node_with_http(&[]).await;
+    let header = format!("Authorization: Bearer {}", create_token(&cluster, "operator", "admin").await);
+    let flags = [
+        ["--phases", "examples,coverage,fuzzing"],
+        ["--header", &header],
+        ["--include-path-regex", "^/v1/admin"],
+        // Schemathesis would find the name of its own credential in a listing, and revoke it.
+        ["--exclude-operation-id", "revoke_credential"],
+        // The schema cannot express which requests are valid: the answer depends on a bucket's kind, and on
+        // the roles and nodes that exist.
+        ["--exclude-checks", "positive_data_acceptance"],
+    ];
+    run_schemathesis(&cluster, flags.as_flattened());
 }
 
 fn run_schemathesis(cluster: &TestCluster, flags: &[&str]) {

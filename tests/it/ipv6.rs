@@ -4,17 +4,15 @@ use std::net::UdpSocket;
 
 use crate::cluster::TestCluster;
 use crate::http::curl;
-use crate::process::skipped;
 
 /// A socket with this address sees its IPv4 peers as a socket on `[::]` does, but listens only on loopback.
 const DUAL_STACK: &str = "[::ffff:127.0.0.1]:0";
 const IPV6: &str = "[::1]:0";
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn nodes_with_ipv6_sockets_serve_both_address_families() {
-    if UdpSocket::bind(IPV6).is_err() {
-        return skipped("this machine has no IPv6");
-    }
+    UdpSocket::bind(IPV6).expect("the long suite needs a loopback interface with IPv6");
     for [first, second] in [[IPV6, IPV6], ["127.0.0.1:0", DUAL_STACK]] {
         let mut cluster = TestCluster::empty().await;
         cluster.add_at("a", first.parse().unwrap(), &["--n", "2"]).await;

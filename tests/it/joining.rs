@@ -7,6 +7,7 @@ use crate::process::{satisfied, wait_until};
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn four_nodes_discover_each_other_through_one_seed() {
     let cluster = TestCluster::start(&NAMES, &[]).await;

@@ -286,16 +286,19 @@ fn plan(kills: usize, durability: &str, nodes: usize) -> CrashTestPlan {
     CrashTestPlan { kills, durability: durability.to_owned(), nodes, filler: 100, seed: 1 }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn acknowledged_writes_survive_kills_with_buffered_durability() {
     run(&plan(5, "buffered", 1)).await;
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn acknowledged_writes_survive_kills_with_fsync_durability() {
     run(&plan(5, "fsync", 1)).await;
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn acknowledged_writes_survive_kills_in_a_three_node_cluster() {
     run(&plan(5, "buffered", 3)).await;

@@ -104,12 +104,13 @@ async fn wait_for_members(cluster: &TestCluster, count: usize) {
     .await;
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn only_a_scale_down_decommissions_a_terminating_pod() {
     let (mut cluster, api) = four_pods().await;
     for (replicas, members) in [(4, 4), (2, 4), (0, 4), (3, 3)] {
         api.scale(replicas);
-        cluster.signal("db-3", "TERM").await;
+        cluster.signal("db-3", "TERM");
         let (status, log) = cluster.wait_for_exit("db-3").await;
         assert!(status.success(), "{log}");
         assert_eq!(cluster.data_dir("db-3").exists(), members == 4, "{replicas} replicas: {log}");
@@ -122,6 +123,7 @@ async fn only_a_scale_down_decommissions_a_terminating_pod() {
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn removed_pod_hands_off_its_only_copy_and_rejoins_without_deleted_keys() {
     let (mut cluster, api) = four_pods().await;

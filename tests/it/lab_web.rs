@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::browser::{Browser, ENTER, TAB};
 use crate::http::curl;
-use crate::process::{CommandOutput, Process, chinwag, is_installed, satisfied, wait_until};
+use crate::process::{CommandOutput, Process, chinwag, satisfied, wait_until};
 
 /// A value that would break a page or a script that did not escape it.
 const MARKUP: &str = r#"</script><b>"tea" \ {{style}}"#;
@@ -62,11 +62,9 @@ async fn export_script_and_replay(browser: &Browser, directory: &Path) -> [PathB
     [script, replay]
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn clicks_create_siblings_and_both_exports_reproduce_them() {
-    if !is_installed("chromedriver") {
-        return;
-    }
     let directory = tempfile::tempdir().unwrap();
     let (mut server, url) = serve(directory.path()).await;
     let browser = Browser::open(&url).await;
@@ -104,11 +102,9 @@ async fn clicks_create_siblings_and_both_exports_reproduce_them() {
     assert_fits_and_logs_nothing(&browser).await;
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn lesson_asks_before_it_shows_and_the_command_box_completes() {
-    if !is_installed("chromedriver") {
-        return;
-    }
     let directory = tempfile::tempdir().unwrap();
     let (mut server, url) = serve(directory.path()).await;
     let browser = Browser::open(&url).await;
@@ -146,11 +142,9 @@ async fn lesson_asks_before_it_shows_and_the_command_box_completes() {
     browser.wait_for_text("cannot reach the lab").await;
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn challenge_is_solved_by_dropping_one_message() {
-    if !is_installed("chromedriver") {
-        return;
-    }
     let directory = tempfile::tempdir().unwrap();
     let (_server, url) = serve(directory.path()).await;
     let browser = Browser::open(&url).await;
@@ -172,6 +166,7 @@ async fn challenge_is_solved_by_dropping_one_message() {
     assert_fits_and_logs_nothing(&browser).await;
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn server_rejects_other_sites_and_large_bodies_and_touches_no_files() {
     let directory = tempfile::tempdir().unwrap();

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::cluster::TestCluster;
 use crate::http::assert_metrics_suit;
-use crate::process::{CommandOutput, Process, WAIT_TIMEOUT, chinwag, is_installed, satisfied, wait_until};
+use crate::process::{CommandOutput, Process, WAIT_TIMEOUT, chinwag, satisfied, wait_until};
 
 /// A running `chinwag lag --listen --json`.
 pub(crate) struct LagProcess {
@@ -103,11 +103,9 @@ impl RedisServer {
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn redis_replicas_are_discovered_and_measured_through_a_failover() {
-    if !is_installed("redis-server") {
-        return;
-    }
     let directory = TempDir::new().unwrap();
     let start = || RedisServer::start(directory.path());
     let (mut primary, first, second) = (start().await, start().await, start().await);
@@ -169,12 +167,11 @@ async fn chinwag_cluster_is_measured_on_the_owners_of_the_key() {
     assert!(stored.iter().flat_map(|entry| &entry.versions).all(|(_, value)| value.is_none()), "{stored:?}");
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn each_lag_fault_raises_its_alert() {
-    if is_installed("promtool") {
-        let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/prometheus/lag-alerts.test.yml");
-        CommandOutput::run(Command::new("promtool").args(["test", "rules", tests]), b"").await.text();
-    }
+    let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/prometheus/lag-alerts.test.yml");
+    CommandOutput::run(Command::new("promtool").args(["test", "rules", tests]), b"").await.text();
 }
 
 #[tokio::test]

@@ -1,13 +1,14 @@
 //! Tests of listings, batches and watches, while nodes stop and restart.
 
 use std::collections::BTreeMap;
-use std::process::Command;
 use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_client::{Consistency, KeySelector, Watch};
+use reqwest::RequestBuilder;
 
 use crate::cluster::TestCluster;
+use crate::credentials::http_client;
 use crate::http::single_node_with_http;
 use crate::process::{Process, WAIT_TIMEOUT, chinwag, satisfied, wait_until};
 
@@ -65,6 +66,7 @@ async fn listing_is_correct_with_a_stale_replica_and_reports_when_incomplete() {
     );
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn watch_resumes_on_another_node_after_crashes_and_resets_after_disk_loss() {
     const ALL: [&str; 3] = ["a", "b", "c"];
@@ -108,20 +110,28 @@ async fn watch_resumes_on_another_node_after_crashes_and_resets_after_disk_loss(
     mirror.follow(&mut watch, |mirror| mirror.resets == 1 && mirror.keys == expected).await;
 }
 
+/// Reads an event stream until a line contains `marker`, and returns the rest of that line.
+async fn read_events_until(request: RequestBuilder, marker: &str) -> String {
+    let mut response = request.send().await.unwrap();
+    let mut text = String::new();
+    loop {
+        text += str::from_utf8(&response.chunk().await.unwrap().expect("the stream stays open")).unwrap();
+        if let Some((rest, _)) = text.split_once(marker).and_then(|(_, tail)| tail.split_once('\n')) {
+            return rest.to_owned();
+        }
+    }
+}
+
 #[tokio::test]
 async fn event_stream_and_watch_command_resume_from_a_cursor() {
     let cluster = single_node_with_http(&[]).await;
-    let events = |header: &str| {
-        let mut curl = Command::new("curl");
-        curl.args(["-sN", "--noproxy", "*", "-H", "Accept: text/event-stream", "-H", header]);
-        curl.arg(format!("{}/v1/buckets/lww/watch?prefix&wait=50ms", cluster.url("a")));
-        curl
-    };
-    let (_, cursor) = Process::spawn_until_output(&mut events("A: a"), "id: ").await;
+    let url = format!("{}/v1/buckets/lww/watch?prefix&wait=50ms", cluster.url("a"));
+    let events = || http_client().get(&url).header("Accept", "text/event-stream").timeout(WAIT_TIMEOUT);
+    let cursor = read_events_until(events(), "id: ").await;
     cluster.client(&["a"]).bucket("lww").put("k", "v").await.unwrap();
     let change_event = r#"data: {"reset":false,"listing":false,"entries":[{"key":"k","siblings":[{"dot":"#;
     for expected_text in [change_event, r#""entries":[]"#] {
-        Process::spawn_until_output(&mut events(&format!("Last-Event-ID: {cursor}")), expected_text).await;
+        read_events_until(events().header("Last-Event-ID", &cursor), expected_text).await;
     }
     let mut command = chinwag();
     command.args([

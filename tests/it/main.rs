@@ -2,6 +2,10 @@
 
 // Makes the lints treat test helpers as test code.
 #![cfg(test)]
+#![cfg_attr(
+    not(feature = "long"),
+    allow(dead_code, unused_imports, reason = "some helpers serve only long tests")
+)]
 
 mod access;
 mod adapters;
@@ -13,6 +17,7 @@ mod checking;
 mod closed_output;
 mod cluster;
 mod cluster_backup;
+mod commands;
 mod compatibility;
 mod console;
 mod corruption;

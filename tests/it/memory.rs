@@ -3,6 +3,7 @@
 use crate::cluster::TestCluster;
 use crate::process::{resident_mib, satisfied, wait_until};
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn node_stays_within_its_memory_limit_with_more_data_than_memory() {
     let cluster = TestCluster::start(&["a"], &["--n", "1", "--memory", "192MiB"]).await;

@@ -131,6 +131,7 @@ async fn metrics_are_available_in_prometheus_format_and_as_json() {
     assert_eq!(in_json, names, "the same, in the same order");
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn bench_measures_gets_and_puts_and_stops_on_time_or_on_sigint() {
     let cluster = TestCluster::start(&["a", "b", "c"], &[]).await;

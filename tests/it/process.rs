@@ -29,34 +29,16 @@ pub(crate) fn chinwag() -> Command {
     command
 }
 
-/// Reports that a test was skipped because a program is not installed. Panics in CI, which installs them all.
-pub(crate) fn missing_program(reason: &str) {
-    assert!(std::env::var_os("CI").is_none(), "{reason}");
-    skipped(reason);
-}
-
-/// Reports that a test was skipped because the machine cannot run it.
-pub(crate) fn skipped(reason: &str) {
-    // Write directly to standard error, which bypasses the test harness's output capture.
-    writeln!(std::io::stderr(), "SKIPPED: {reason}").ok();
-}
-
-/// Returns true if `program` is installed, and otherwise reports the test as skipped.
-pub(crate) fn is_installed(program: &str) -> bool {
-    let found = Command::new(program).arg("--version").output().is_ok();
-    if !found {
-        missing_program(&format!("{program} is not installed"));
-    }
-    found
-}
-
 /// A child process, killed when dropped.
 #[derive(Debug)]
 pub(crate) struct Process(Child);
 
 impl Process {
     pub(crate) fn spawn(command: &mut Command) -> Self {
-        Self(command.spawn().expect("the binary under test can be started"))
+        Self(command.spawn().unwrap_or_else(|error| {
+            let program = command.get_program().display();
+            panic!("cannot start {program}: {error}; `.ci/run long` installs the programs of the long suite")
+        }))
     }
 
     /// Starts a server, and waits until it prints a line that contains `marker`. Also returns the rest of
@@ -76,6 +58,15 @@ impl Process {
 
     pub(crate) fn id(&self) -> u32 {
         self.0.id()
+    }
+
+    /// Sends the signal with this name, such as `TERM`.
+    pub(crate) fn signal(&self, signal: &str) {
+        let kill = format!("kill -{signal} {}", self.id());
+        assert!(
+            Command::new("sh").args(["-c", &kill]).status().is_ok_and(|it| it.success()),
+            "{kill} failed"
+        );
     }
 
     /// Returns the exit status, if the process has exited.

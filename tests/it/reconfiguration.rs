@@ -23,6 +23,7 @@ fn assert_output(output: &CommandOutput, code: i32, expected_text: &str) {
     );
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn replacing_all_nodes_under_load_loses_no_key() {
     let results = Box::pin(replace_all_nodes(3)).await;
@@ -106,6 +107,7 @@ async fn one_survivor_of_three_recovers_and_removes_the_others() {
     assert!(exit_status.success() && log.contains("b was removed"), "{log}");
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn bootstrap_node_rejoins_after_losing_its_disk() {
     let mut cluster = TestCluster::start(&["a", "b", "c"], &[]).await;

@@ -8,8 +8,8 @@ use redis::{Commands, Connection};
 
 use crate::cluster::TestCluster;
 use crate::credentials::{create_token, http_client};
-use crate::http::{HTTP, curl, write_certificate};
-use crate::process::{CommandOutput, Process, WAIT_TIMEOUT, chinwag, is_installed, satisfied, wait_until};
+use crate::http::{HTTP, fetch, write_certificate};
+use crate::process::{CommandOutput, Process, WAIT_TIMEOUT, chinwag, satisfied, wait_until};
 
 pub(crate) const RESP: [&str; 2] = ["--resp", "127.0.0.1:0"];
 
@@ -26,11 +26,9 @@ async fn redis_cli(url: &str, arguments: &[&str]) -> String {
         .to_owned()
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn redis_cli_needs_no_setup_on_loopback_and_a_token_with_tls() {
-    if !is_installed("redis-cli") {
-        return;
-    }
     let cluster = TestCluster::start(&["a"], &[RESP, ["--n", "1"]].concat()).await;
     assert_eq!(redis_cli(&cluster.url("a"), &["incr", "visits"]).await, "1\n");
 
@@ -53,7 +51,7 @@ async fn gateway_metrics_count_requests_and_connections() {
     let mut connections = [0; 3].map(|_| connect(&cluster, "a", "one:x", "0"));
     for (count, connection) in (1..).zip(&mut connections) {
         assert_eq!(connection.incr("visits", 1), Ok(count));
-        curl(&format!("{}/v1/buckets/default/keys/missing", cluster.url("a")), &[]).await;
+        fetch(&format!("{}/v1/buckets/default/keys/missing", cluster.url("a"))).await;
     }
     let expected = [
         "chinwag_resp_commands_total{command=\"incrby\"} 3",
@@ -64,7 +62,7 @@ async fn gateway_metrics_count_requests_and_connections() {
         "chinwag_http_connections 1",
     ];
     wait_until("the metrics match", async || {
-        let metrics = curl(&format!("{}/metrics", cluster.url("a")), &[]).await.text().to_lowercase();
+        let metrics = fetch(&format!("{}/metrics", cluster.url("a"))).await.to_lowercase();
         let missing = expected.iter().find(|&&sample| !metrics.lines().any(|line| line == sample));
         satisfied(missing.is_none(), missing)
     })
@@ -92,8 +90,8 @@ async fn redis_rs_works_on_three_nodes_until_its_credential_is_revoked() {
     cluster.wait_until_seen_as("c", "left").await;
     assert_eq!(all.incr::<_, _, i64>("visits", 1).unwrap_err().code(), Some("TRYAGAIN"));
     assert_eq!(quorum.incr("visits", 1), Ok(6));
-    let metrics = curl(&format!("{}/metrics", cluster.url("b")), &[]).await;
-    assert!(metrics.text().contains("chinwag_resp_errors_total{code=\"TRYAGAIN\"} 1\n"));
+    let metrics = fetch(&format!("{}/metrics", cluster.url("b"))).await;
+    assert!(metrics.contains("chinwag_resp_errors_total{code=\"TRYAGAIN\"} 1\n"));
 
     cluster.run("a", &["auth", "credential", "revoke", "web"]).await;
     wait_until("the server closes the connection", async || {
@@ -114,10 +112,10 @@ async fn health_checks_and_metrics_are_served_at_the_connection_limit() {
     });
     let mut third = TcpStream::connect(cluster.announced_after("a", "redis://")).unwrap();
     std::io::copy(&mut third, &mut std::io::sink()).unwrap();
-    let metrics = curl(&format!("{}/metrics", cluster.url("a")), &[]).await;
+    let metrics = fetch(&format!("{}/metrics", cluster.url("a"))).await;
     for protocol in ["resp", "http"] {
         let sample = format!("chinwag_{protocol}_connections_rejected_total 1\n");
-        assert!(metrics.text().contains(&sample), "{sample}");
+        assert!(metrics.contains(&sample), "{sample}");
     }
     // These connections outnumber the reserve.
     let address = cluster.announced_after("a", "http://");

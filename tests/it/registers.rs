@@ -64,6 +64,7 @@ async fn register_stays_consistent_across_crash_restart_and_join() {
         .assert_failed(2, &["no default time to live"]);
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn lock_is_exclusive_with_increasing_fencing_tokens_after_a_holder_dies() {
     let cluster = three_nodes_with_register_bucket().await;
@@ -112,11 +113,13 @@ async fn command_is_killed_when_its_lease_cannot_be_renewed() {
     let lock = ["register", "lock", "job", "--bucket", "config", "--lease", "2s", "--", "sh", "-c", &script];
     let stopping = async {
         wait_until("the command runs", async || satisfied(running.exists(), "no file")).await;
-        tokio::join!(cluster.signal("b", "STOP"), cluster.signal("c", "STOP"));
+        cluster.signal("b", "STOP");
+        cluster.signal("c", "STOP");
     };
     tokio::join!(cluster.run("a", &lock), stopping).0.assert_failed(3, &["the lock was lost"]);
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn linearizability_verdict_reports_its_coverage() {
     let line = "experiment soak registers --workload registers --rate 40 --clients 10 --records 16 --deletes 0.2 --seeds 1..4";

@@ -100,6 +100,7 @@ async fn repair_with_a_stopped_peer_names_it_and_fails() {
     );
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn sloppy_quorum_uses_fallbacks_unless_primaries_are_required() {
     let mut cluster =

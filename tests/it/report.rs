@@ -7,7 +7,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use crate::browser::Browser;
-use crate::process::{CommandOutput, chinwag, is_installed, missing_program};
+use crate::process::{CommandOutput, chinwag};
 
 /// The names under which Chromium is looked for on the `PATH`.
 const BROWSERS: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"];
@@ -62,11 +62,10 @@ fn load_page(browser: &Path, page: &Path, directory: &Path) -> (Vec<String>, Vec
     (page_requests.map(|it| it["url"].to_string()).collect(), console)
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn report_page_is_self_contained() {
-    let Some(browser) = find_browser() else {
-        return missing_program("there is no Chromium on the path to show report.html");
-    };
+    let browser = find_browser().expect("Chromium is not on the path; `.ci/run long` installs it");
     let directory = tempfile::tempdir().expect("a temporary directory can be made");
     let control_page = directory.path().join("needy.html");
     let text = "<!DOCTYPE html><img src=\"http://127.0.0.1:9/x.png\"><script>console.log(\"heard\")</script>";
@@ -122,6 +121,7 @@ async fn assert_charts_work(page: &Path) {
     assert_eq!(browser.post("/se/log", json!({ "type": "browser" })).await, json!([]));
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn runs_are_compared_and_their_charts_render_and_export() {
     let directories = [(); 2].map(|()| tempfile::tempdir().expect("a temporary directory can be made"));
@@ -138,10 +138,8 @@ async fn runs_are_compared_and_their_charts_render_and_export() {
     let read_median = &comparison["groups"][0]["differences"][2];
     assert_eq!([&read_median["metric"], &read_median["verdict"]], ["read_p50_ms", "higher"], "{comparison}");
 
-    if is_installed("chromedriver") {
-        assert_charts_work(&one.join("report.html")).await;
-        assert_charts_work(&page).await;
-    }
+    assert_charts_work(&one.join("report.html")).await;
+    assert_charts_work(&page).await;
 }
 
 /// Returns the documentation's Python snippets for reading a history, each with the package that it uses.
@@ -153,6 +151,7 @@ fn python_snippets() -> impl Iterator<Item = (&'static str, &'static str)> {
     blocks.map(move |block| (package(block).expect("a block begins with its imports"), block))
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn documented_python_snippets_read_the_history() {
     let directory = tempfile::tempdir().expect("a temporary directory can be made");
@@ -167,11 +166,6 @@ async fn documented_python_snippets_read_the_history() {
         .expect("a write that was answered");
     assert_eq!(python_snippets().map(|it| it.0).collect::<Vec<_>>(), ["duckdb", "polars", "pandas"]);
     for (package, block) in python_snippets() {
-        let mut python = Command::new("python3");
-        if !python.args(["-c", &format!("import {package}")]).output().is_ok_and(|it| it.status.success()) {
-            missing_program(&format!("python3 has no {package} to read history.jsonl"));
-            continue;
-        }
         // Each package has its own list type, but all of them print their items.
         let print_dots = "\ndots = ops['dot']\nprint(len(ops), [*getattr(dots, 'fetchall', lambda: dots)()])";
         let mut python = Command::new("python3");
@@ -183,6 +177,7 @@ async fn documented_python_snippets_read_the_history() {
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn every_output_format_can_be_regenerated_from_the_summary() {
     let directory = tempfile::tempdir().expect("a temporary directory can be made");
@@ -209,13 +204,10 @@ async fn every_output_format_can_be_regenerated_from_the_summary() {
     assert!(
         regenerated["prometheus"].starts_with("# HELP ") && regenerated["hdr"].contains("1/(1-Percentile)")
     );
-    if is_installed("promtool") {
-        let mut promtool = Command::new("promtool");
-        let output =
-            CommandOutput::run(promtool.args(["check", "metrics"]), regenerated["prometheus"].as_bytes())
-                .await;
-        assert_eq!((output.text(), output.stderr.as_str()), ("", ""));
-    }
+    let mut promtool = Command::new("promtool");
+    let output =
+        CommandOutput::run(promtool.args(["check", "metrics"]), regenerated["prometheus"].as_bytes()).await;
+    assert_eq!((output.text(), output.stderr.as_str()), ("", ""));
     let page = CommandOutput::run(chinwag().args(["experiment", "report"]).arg(&summary), &[]).await;
     assert_eq!(page.text(), std::fs::read_to_string(results.join("report.html")).expect("a page"));
 

@@ -17,6 +17,7 @@ fn key(index: usize) -> String {
     format!("key-{index}")
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn stopped_cluster_restarts_with_all_data() {
     let mut cluster = TestCluster::start(&NAMES, &[]).await;
@@ -26,6 +27,7 @@ async fn stopped_cluster_restarts_with_all_data() {
     restart_and_compare(&mut cluster, &before).await;
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn killed_cluster_restarts_with_all_data() {
     let mut cluster = TestCluster::start(&NAMES, &[]).await;
@@ -79,6 +81,7 @@ async fn restart_and_compare(cluster: &mut TestCluster, before: &ClusterSnapshot
     cluster.run("d", &["put", "after", "v", "--consistency", "all"]).await.text();
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn stopped_node_is_seen_as_left_and_rejoins_with_a_higher_generation() {
     let mut cluster = TestCluster::start(&NAMES, &[]).await;
@@ -93,6 +96,7 @@ async fn stopped_node_is_seen_as_left_and_rejoins_with_a_higher_generation() {
     assert!(generation(&cluster, "b").await > first_generation, "a new life has a higher generation");
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn requests_in_flight_do_not_block_shutdown() {
     let mut cluster = TestCluster::start(&NAMES, &[]).await;

@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use crate::cluster::TestCluster;
 use crate::http::HTTP;
 use crate::listing::WatchMirror;
-use crate::process::{CommandOutput, WAIT_TIMEOUT, missing_program, satisfied, wait_until};
+use crate::process::{CommandOutput, WAIT_TIMEOUT, satisfied, wait_until};
 
 const NODES: [&str; 4] = ["a", "b", "c", "d"];
 
@@ -50,27 +50,19 @@ async fn write_in_python(urls: [String; 4]) -> Vec<(String, usize)> {
         .collect()
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn no_operation_fails_and_no_write_is_lost() {
     let mut cluster = TestCluster::start(&NODES, &HTTP).await;
     let mut writers = JoinSet::new();
-    let mut count = NODES.len();
+    let count = 2 * NODES.len();
     cluster.run("a", &["bucket", "create", "register", "--kind", "register"]).await.text();
     cluster.wait_until_stable().await;
     for first in 0..NODES.len() {
         let client = cluster.client(&[&NODES[first..], &NODES[..first]].concat());
         writers.spawn(run_writer(client.with_timeout(WAIT_TIMEOUT), format!("rust{first}")));
     }
-    if Command::new("python3")
-        .args(["-c", "import aiohttp, urllib3; from typing import Self"])
-        .output()
-        .is_ok_and(|it| it.status.success())
-    {
-        writers.spawn(write_in_python(NODES.map(|it| cluster.url(it))));
-        count *= 2;
-    } else {
-        missing_program("Python 3.11 with aiohttp and urllib3 is missing: only Rust clients write");
-    }
+    writers.spawn(write_in_python(NODES.map(|it| cluster.url(it))));
     let client = cluster.client(&NODES).with_timeout(WAIT_TIMEOUT);
     let registers = client.bucket("register");
     let mut watch = client.watch(KeySelector::Prefix("put/".into()));

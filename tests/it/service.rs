@@ -10,7 +10,7 @@ use tokio::net::UnixDatagram;
 use tokio::time::timeout;
 
 use crate::cluster::TestCluster;
-use crate::credentials::create_token;
+use crate::credentials::{create_token, http_client};
 use crate::http::{HTTP, curl, write_certificate};
 use crate::process::{CommandOutput, Process, WAIT_TIMEOUT, chinwag, satisfied, wait_until};
 
@@ -21,6 +21,7 @@ async fn wait_for_log(cluster: &TestCluster, name: &str, expected_text: &str) {
     .await;
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn node_notifies_systemd_and_reloads_files_on_sighup() {
     let cluster = TestCluster::empty().await;
@@ -53,9 +54,6 @@ async fn node_notifies_systemd_and_reloads_files_on_sighup() {
     };
     assert!(expires_at(2_493_072_000).await);
 
-    let signal = |flag| {
-        assert!(Command::new("kill").args([flag, &*node.id().to_string()]).status().unwrap().success())
-    };
     write_certificate(&cluster, 2051);
     fs::write(cluster.secret_path(), chinwag_client::ClusterSecret::from_bytes([1; 32]).expose()).unwrap();
     for (settings, expected_text) in [
@@ -65,13 +63,13 @@ async fn node_notifies_systemd_and_reloads_files_on_sighup() {
     ] {
         fs::remove_file(cluster.path("a.log")).unwrap();
         configure(settings);
-        signal("-HUP");
+        node.signal("HUP");
         wait_for_log(&cluster, "a", expected_text).await;
     }
     assert!(
         expires_at(2_556_144_000).await && cluster.log("a").contains("ignoring a secret of another cluster")
     );
-    signal("-TERM");
+    node.signal("TERM");
     assert_eq!(next_notification().await, b"STOPPING=1\n");
     assert!(node.wait(WAIT_TIMEOUT).await.success());
     assert!(cluster.log("a").lines().all(|it| it.parse::<Value>().is_ok_and(|it| it["level"].is_string())));
@@ -95,27 +93,33 @@ async fn secret_rotates_while_nodes_and_clients_run() {
         cluster.wait_until_all_alive().await;
         client.close().await;
         context = client.put("k", "v").context(context).await.unwrap().context;
-        cluster.signal("a", "HUP").await;
+        cluster.signal("a", "HUP");
         wait_for_log(&cluster, "a", &format!("step={step}")).await;
-        let got =
-            curl(&format!("{}/v1/buckets/default/raw/k", cluster.url("a")), &["--oauth2-bearer", &token])
-                .await;
-        assert_eq!(got.text(), "v", "a rotation does not affect credentials");
+        let url = format!("{}/v1/buckets/default/raw/k", cluster.url("a"));
+        let got = http_client().get(url).bearer_auth(&token).send().await.unwrap();
+        assert_eq!(got.text().await.unwrap(), "v", "a rotation does not affect credentials");
     }
     cluster.run("a", &["get", "k", "--secret", &old]).await.assert_failed(2, &["different cluster secrets"]);
     cluster.run("b", &["put", "k", "w", "--context", &context.to_string()]).await.text();
     cluster.run("b", &["cluster", "repair"]).await.text();
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
-async fn shell_completions_and_man_pages_are_generated() {
-    let folder = tempfile::tempdir().unwrap();
+async fn bash_completes_a_command() {
     let mut bash = Command::new("bash");
     let script = r#"eval "$("$0" generate completions bash)"; COMP_WORDS=(chinwag wat) COMP_CWORD=1; _chinwag chinwag wat; echo $COMPREPLY"#;
     assert_eq!(
         CommandOutput::run(bash.args(["-c", script]).arg(chinwag().get_program()), b"").await.text(),
         "watch\n"
     );
+}
+
+#[tokio::test]
+async fn shell_completions_and_man_pages_are_generated() {
+    let completions = CommandOutput::run(chinwag().args(["generate", "completions", "bash"]), b"").await;
+    assert!(completions.text().contains("verify-backup"));
+    let folder = tempfile::tempdir().unwrap();
     CommandOutput::run(chinwag().args(["generate", "man", "--out"]).arg(folder.path()), b"").await.text();
     let page = |name| fs::read_to_string(folder.path().join(name)).unwrap();
     assert!(page("chinwag-auth-secret-rotate.1").contains("three steps"));

@@ -22,6 +22,7 @@ fn stored_values(dump: &[DumpEntry]) -> Vec<Option<&[u8]>> {
     of_key.flat_map(|it| &it.versions).map(|(_, value)| value.as_deref()).collect()
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn two_blind_puts_are_siblings_until_a_context_covers_them() {
     let cluster = TestCluster::start(&NAMES, &[]).await;

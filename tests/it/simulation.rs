@@ -25,16 +25,19 @@ fn search_scenario(scenario: &str, seeds: &str, flags: &[&str]) {
     assert!(stdout.contains("; no invariant violations"), "{stdout}");
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn twenty_nemesis_seeds_violate_no_invariant() {
     search_scenario(NEMESIS, "1..20", &["--nodes", "8", "--rate", "10", "--clients", "8"]);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn storm_violates_no_invariant() {
     search_scenario(STORM, "1..4", &["--nodes", "6", "--rate", "20", "--deletes", "0.3", "--clients", "8"]);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn constant_ring_changes_violate_no_invariant() {
     let churn = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios/churn.toml");
@@ -42,6 +45,7 @@ fn constant_ring_changes_violate_no_invariant() {
     search_scenario(churn, "5..6", &["--rate", "40", "--deletes", "0.2", "--clients", "12"]);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn storm_violates_no_invariant_of_an_lww_bucket() {
     let flags = ["--nodes", "5", "--rate", "60", "--deletes", "0.3", "--kind", "lww", "--clients", "12"];
@@ -49,6 +53,7 @@ fn storm_violates_no_invariant_of_an_lww_bucket() {
 }
 
 /// No packet is lost, but some are very late. A write that is merely in flight must never be repaired.
+#[cfg(feature = "long")]
 #[test]
 fn two_calm_minutes_leave_anti_entropy_nothing_to_repair() {
     let settings = [
@@ -71,6 +76,7 @@ fn two_calm_minutes_leave_anti_entropy_nothing_to_repair() {
     assert!(repairs.rounds > 3 * 400, "{repairs:?}");
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn same_seed_gives_the_same_run_in_two_processes() {
     let scenario = include_str!("../../scenarios/nemesis.toml")

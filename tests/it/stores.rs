@@ -8,7 +8,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::cluster::TestCluster;
-use crate::process::{CommandOutput, Process, chinwag, is_installed, satisfied, wait_until};
+use crate::process::{CommandOutput, Process, chinwag, satisfied, wait_until};
 
 /// Returns a `chinwag experiment run` command for `store` and a scenario with `links`. All of its files go into
 /// `directory`.
@@ -38,18 +38,16 @@ pub(crate) fn processes_in(directory: &Path) -> usize {
     working_directories.filter(|path| path.starts_with(directory)).count()
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn delayed_redis_replicas_serve_stale_reads() {
-    if is_installed("redis-server") {
-        assert_delays_make_reads_at_one_stale("redis").await;
-    }
+    assert_delays_make_reads_at_one_stale("redis").await;
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn delayed_etcd_members_serve_stale_reads() {
-    if is_installed("etcd") {
-        assert_delays_make_reads_at_one_stale("etcd").await;
-    }
+    assert_delays_make_reads_at_one_stale("etcd").await;
 }
 
 /// Reads up to 50 ms after each write, first with 60 ms of latency between the nodes and then with none.
@@ -89,6 +87,7 @@ async fn assert_delays_make_reads_at_one_stale(store: &str) {
     assert!(rates[0] > 0.1 && rates[1] < rates[0] / 4.0, "{rates:?}");
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn measuring_a_running_cluster_leaves_its_keys_alone() {
     let cluster = TestCluster::start(&["a", "b", "c"], &["--anti-entropy", "1s"]).await;
@@ -125,11 +124,9 @@ async fn running_cluster_is_measured_with_strict_quorums_guarantees_and_many_rec
     assert!(summary["sessions"].is_object(), "{summary}");
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn redis_password_is_used_and_never_printed() {
-    if !is_installed("redis-server") {
-        return;
-    }
     let directory = TempDir::new().unwrap();
     let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let mut server = Command::new("redis-server");
@@ -167,11 +164,9 @@ async fn invalid_url_is_not_quoted() {
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn redis_exits_when_its_experiment_is_killed() {
-    if !is_installed("redis-server") {
-        return;
-    }
     let directory = TempDir::new().unwrap();
     let mut experiment = Process::spawn(&mut observe(directory.path(), "redis", "", "--consistency one"));
     let run = async |wanted: bool| {

@@ -54,6 +54,7 @@ fn list(directory: PathBuf) -> Vec<PathBuf> {
     directory.read_dir().unwrap().map(|entry| entry.unwrap().path()).collect()
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn cache_survives_concurrent_sweeps_and_corrupt_entries() {
     let workspace = Workspace::new(SMALL);
@@ -75,6 +76,7 @@ async fn cache_survives_concurrent_sweeps_and_corrupt_entries() {
     workspace.run("sweep x.toml --n 1 --cache x.toml", 0, &["warning", "2 simulated, 0 from"]).await;
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn merged_shards_equal_the_unsharded_sweep_even_if_the_precision_is_not_reached() {
     let workspace = Workspace::new(SMALL);
@@ -123,6 +125,7 @@ async fn sweep_reports_its_derived_cluster_size_and_skipped_combinations() {
     workspace.run("sweep x.toml", 0, &["every cluster has 5 nodes", "R or W exceeds N: 1"]).await;
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn advise_picks_the_cheapest_sufficient_configuration_or_exits_with_5() {
     let workspace = Workspace::new("duration = '1s'\nlinks.latency = '20ms'");
@@ -144,6 +147,7 @@ async fn advise_picks_the_cheapest_sufficient_configuration_or_exits_with_5() {
     assert_eq!(none.json()["meets"], json!(false));
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn advice_is_the_same_for_a_file_for_flags_and_for_a_recorded_run() {
     let workspace = Workspace::new("duration = '1s'\nlinks.latency = '20ms'\nworkload.rate = 200");

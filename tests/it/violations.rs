@@ -48,6 +48,7 @@ async fn replay_all(directory: &Path, report: &str, violation: &str) -> usize {
     replays.len()
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn printed_commands_replay_the_violation_and_its_shrunk_form() {
     let directory = tempfile::tempdir().expect("a temporary directory can be made");
@@ -67,6 +68,7 @@ async fn printed_commands_replay_the_violation_and_its_shrunk_form() {
     assert!(again.contains("1 of 1 faults, 1 of 1 clients, "), "{again}");
 }
 
+#[cfg(feature = "long")]
 #[tokio::test]
 async fn soak_stops_at_first_violation() {
     let directory = tempfile::tempdir().expect("a temporary directory can be made");

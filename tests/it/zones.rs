@@ -1,7 +1,8 @@
 //! Tests of the zone-aware consistency levels through the command line, the console and HTTP.
 
 use crate::cluster::TestCluster;
-use crate::http::{HTTP, curl};
+use crate::credentials::http_client;
+use crate::http::{HTTP, fetch};
 
 #[tokio::test]
 async fn local_levels_work_while_the_other_zone_is_paused() {
@@ -15,10 +16,10 @@ async fn local_levels_work_while_the_other_zone_is_paused() {
     assert_eq!(cluster.run("a", &get_in("west")).await.text(), "v");
     cluster.run("a", &get_in("north")).await.assert_failed(2, &["no node in zone north"]);
 
-    cluster.signal("b", "STOP").await;
+    cluster.signal("b", "STOP");
     let url = format!("{}/v1/buckets/default/keys/near?consistency=local_quorum", cluster.url("a"));
-    curl(&url, &["--fail", "-X", "PUT", "--data", "sunrise"]).await.text();
-    assert_eq!(curl(&url.replace("/keys/", "/raw/"), &["--fail"]).await.text(), "sunrise");
+    http_client().put(&url).body("sunrise").send().await.unwrap().error_for_status().unwrap();
+    assert_eq!(fetch(&url.replace("/keys/", "/raw/")).await, "sunrise");
     let console = cluster.run_with_input("a", &["console"], b"consistency local_quorum\nget near\n").await;
     assert!(console.text().contains("sunrise"), "{console:?}");
     assert_eq!(cluster.run("a", &["list", "--consistency", "local_one"]).await.text(), "both\nnear\n");

@@ -16,7 +16,8 @@ from proxies import proxy
 
 import chinwag
 
-os.environ["PATH"] = f"{Path(__file__).parents[3] / 'target/debug'}:{os.environ['PATH']}"
+BINARY = Path(os.environ.get("CHINWAG_BINARY") or Path(__file__).parents[3] / "target/debug/chinwag")
+os.environ["PATH"] = f"{BINARY.parent}:{os.environ['PATH']}"
 # The package would prefer the program of an installed platform wheel.
 os.environ["CHINWAG_BINARY"] = shutil.which("chinwag") or "chinwag"
 

@@ -225,6 +225,3 @@ fn quantile(ascending: &[f64], fraction: f64) -> f64 {
 fn disjoint_probability(n: usize, r: usize, w: usize) -> f64 {
     (0..r).map(|at| n.saturating_sub(w + at) as f64 / (n - at) as f64).product()
 }
-
-#[cfg(test)]
-mod tests;

@@ -120,7 +120,7 @@ impl Lesson {
     pub fn page(&self) -> Result<String, SyntaxError> {
         let Self { number, name, concept_page, .. } = self;
         let mut page = format!(
-            "# {}\n\n<!-- Generated from crates/lab/lessons/{name}.lab by: UPDATE_DOCS=1 cargo test -p chinwag-lab -->\n\n\
+            "# {}\n\n<!-- Generated from crates/lab/lessons/{name}.lab by: UPDATE_DOCS=1 cargo test -p chinwag-lab --features long generated -->\n\n\
              To take this lesson in [the lab](../how-to/lab.md), run `chinwag lab --lesson {number}`.\n\n",
             self.title()
         );

@@ -1,6 +1,6 @@
 //! Measures how many random runs with disk faults are needed to find each of five former recovery bugs.
 //!
-//! Usage: `cargo bench -p chinwag-observer --bench disk_rules`
+//! Usage: `cargo bench -p chinwag-observer --profile long --bench disk_rules`
 //!
 //! The benchmark disables one safety rule at a time, and simulates seeds until an invariant is violated. The
 //! benchmark fails if no seed finds a bug, or if that seed also violates an invariant with the rule.

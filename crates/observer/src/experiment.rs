@@ -60,9 +60,3 @@ pub use swarm::{SwarmCoverage, SwarmFault, SwarmFeature, SwarmRun};
 pub use system::{FinishedRun, SystemUnderTest, data_violations};
 pub use tracing::{TraceCollector, TraceResolver};
 pub use typed::WorkloadDataType;
-
-#[cfg(test)]
-mod tests {
-    mod doubles;
-    mod stored_state;
-}

@@ -109,6 +109,7 @@ fn leave(number: usize) -> ConfigurationChange {
     ConfigurationChange { leave: vec![name(number)], ..ConfigurationChange::default() }
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn joins_from_3_to_100_members_keep_load_even_and_move_little_data() {
     for (partitions, zones) in [(1024, 1), (1024, 3), (1024, 5), (256, 1), (256, 3)] {

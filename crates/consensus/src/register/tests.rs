@@ -15,6 +15,7 @@ use super::*;
 use simulation::{Fault, MEMBERS, Message, Simulation};
 
 const CALLS_MAX: usize = 24;
+const SCHEDULES: u64 = if cfg!(feature = "long") { 20_000 } else { 500 };
 
 /// Runs a random schedule with message loss, duplication and delay, an unreachable node, crashes and acceptor
 /// changes. The rate of each fault is random too.
@@ -81,6 +82,7 @@ fn random_operation(sim: &Simulation, deletes: f64, rng: &mut StdRng) -> Registe
     sim.change(rng.random_range(0..4), expect, rng.random_bool(deletes))
 }
 
+#[cfg(feature = "long")]
 fn random_expiring_operation(sim: &Simulation, deletes: f64, rng: &mut StdRng) -> RegisterOperation {
     match random_operation(sim, deletes, rng) {
         RegisterOperation::RegisterUpdate(change) if rng.random_bool(0.8) => {
@@ -180,7 +182,7 @@ fn assert_fault_is_caught(fault: Fault, schedule: impl Fn(&mut Simulation)) {
 
 #[test]
 fn random_schedules_are_linearizable() {
-    let seeds = std::env::var("CHINWAG_SCHEDULES").map_or(20_000, |it| it.parse().unwrap());
+    let seeds = std::env::var("CHINWAG_SCHEDULES").map_or(SCHEDULES, |it| it.parse().unwrap());
     let mut applied = 0;
     for seed in 0..seeds {
         let history = random_schedule(seed, None).history;
@@ -191,6 +193,7 @@ fn random_schedules_are_linearizable() {
     assert!(applied as u64 > 2 * seeds, "{applied} writes prove little");
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn expiry_is_linearizable_with_skewed_clocks_only_if_it_is_chosen() {
     let violation = |fault| {
@@ -202,6 +205,7 @@ fn expiry_is_linearizable_with_skewed_clocks_only_if_it_is_chosen() {
     assert_ne!(violation(Some(Fault::Without(SafetyRule::ExpiryIsChosen))), None);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn random_schedules_catch_these_faults() {
     let rules = [
@@ -217,8 +221,9 @@ fn random_schedules_catch_these_faults() {
         SafetyRule::StartAboveWatermark,
     ];
     let shortcuts = [Fault::BallotNotSpent, Fault::BallotRaised, Fault::EarlyMismatch, Fault::NackTrusted];
-    let is_missed =
-        |&fault: &Fault| (0..20_000).all(|seed| random_schedule(seed, Some(fault)).history.is_linearizable());
+    let is_missed = |&fault: &Fault| {
+        (0..SCHEDULES).all(|seed| random_schedule(seed, Some(fault)).history.is_linearizable())
+    };
     let missed: Vec<_> = rules.map(Fault::Without).into_iter().chain(shortcuts).filter(is_missed).collect();
     assert_eq!(missed, []);
 }

@@ -58,6 +58,7 @@ const HOSTILE: &str = "
     clear_links = true
 ";
 
+#[cfg(feature = "long")]
 const RANDOM: &str = "
     name = 'random'
     duration = '20s'
@@ -270,6 +271,7 @@ async fn echo_request(
     Ok(connection)
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn trace_is_determined_by_the_seed() {
     let outcome = run(HOSTILE, 1);
@@ -308,6 +310,7 @@ fn another_process_gives_the_same_bytes() {
     assert!(output.contains(&format!("trace {hash}")), "{hash} is not in {output}");
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn generated_scenario_replays_from_toml_and_loses_no_requests_without_faults() {
     let scenario = Scenario::parse(RANDOM).unwrap().with_nemesis(5, names());

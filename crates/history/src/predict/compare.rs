@@ -382,6 +382,3 @@ impl TimeBinning {
         }
     }
 }
-
-#[cfg(test)]
-mod tests;

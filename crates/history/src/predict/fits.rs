@@ -123,7 +123,8 @@ impl FromStr for LatencyFit {
 }
 
 impl DelayMixture {
-    pub(super) fn draw(&self, rng: &mut StdRng) -> f64 {
+    /// Returns a random delay from this distribution, in milliseconds.
+    pub fn draw(&self, rng: &mut StdRng) -> f64 {
         let [which, draw] = [(); 2].map(|()| rng.random::<f64>());
         match if which < self.share { self.first } else { self.second } {
             // 1 − draw is positive, so its logarithm is finite.

@@ -119,7 +119,7 @@ pub fn reference_page() -> String {
     let code = |lines: &str| format!("```text\n{lines}\n```");
     let mut blocks = vec![
         "# The lab language".to_owned(),
-        "<!-- Generated from crates/lab/src/language/table.rs by: UPDATE_DOCS=1 cargo test -p chinwag-lab -->".to_owned(),
+        "<!-- Generated from crates/lab/src/language/table.rs by: UPDATE_DOCS=1 cargo test -p chinwag-lab --features long generated -->".to_owned(),
         "This page lists the commands of [the lab](../how-to/lab.md). At the lab's prompt, `help` prints the same \
          text. Each example assumes that these commands have already run:".to_owned(),
         code(FIRST_SCRIPT),

@@ -18,6 +18,7 @@ fn client_names(built_in: &BuiltInChallenge) -> Vec<String> {
     lab_after(built_in.source).snapshot().unwrap().clients.into_iter().map(|client| client.name).collect()
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn honest_solution_is_accepted_with_and_without_the_setup() {
     for built_in in CHALLENGES {
@@ -30,6 +31,7 @@ fn honest_solution_is_accepted_with_and_without_the_setup() {
     }
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn writing_the_expected_value_solves_nothing() {
     for built_in in CHALLENGES {

@@ -61,6 +61,7 @@ fn random_run(cluster: &str, seed: u64) -> (Lab, String) {
     (lab, transcript)
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn overlapping_quorums_are_never_stale() {
     for (kind, seed) in
@@ -75,6 +76,7 @@ fn overlapping_quorums_are_never_stale() {
     }
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn registers_and_a_single_copy_have_every_property() {
     for (cluster, seed) in

@@ -1,6 +1,10 @@
 //! Runs the scripts in `tests/scripts/` and the lessons, and checks that the generated pages are current.
 
 #![expect(clippy::unwrap_used, reason = "test helpers fail by panicking")]
+#![cfg_attr(
+    not(feature = "long"),
+    allow(dead_code, unused_imports, reason = "some helpers serve only long tests")
+)]
 
 mod challenges;
 mod history;
@@ -33,12 +37,19 @@ fn lab_after(script: &str) -> Lab {
 }
 
 #[test]
+fn script_with_blocking_read_repair_passes() {
+    assert_eq!(ScriptCheck::run(include_str!("../scripts/blocking-read-repair.lab")).problems, []);
+}
+
+#[cfg(feature = "long")]
+#[test]
 fn scripts_pass() {
     let paths =
         std::fs::read_dir(Path::new(CRATE).join("tests/scripts")).unwrap().map(|entry| entry.unwrap().path());
     assert_all_pass(paths.map(|path| (path.display().to_string(), std::fs::read_to_string(path).unwrap())));
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn lessons_ask_for_predictions_and_pass() {
     for lesson in LESSONS {
@@ -47,6 +58,7 @@ fn lessons_ask_for_predictions_and_pass() {
     assert_all_pass(LESSONS.iter().map(|lesson| (lesson.name.to_owned(), lesson.source.to_owned())));
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn every_example_runs_without_an_error() {
     fn code_block(section: &str) -> &str {
@@ -67,6 +79,7 @@ fn every_example_runs_without_an_error() {
     }
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn generated_pages_are_current() {
     let docs = Path::new(CRATE).join("../../docs");
@@ -78,7 +91,10 @@ fn generated_pages_are_current() {
             std::fs::write(docs.join(&name), &page).unwrap();
         }
         let is_current = std::fs::read_to_string(docs.join(&name)).unwrap() == page;
-        assert!(is_current, "docs/{name} is out of date; run `UPDATE_DOCS=1 cargo test -p chinwag-lab`");
+        assert!(
+            is_current,
+            "docs/{name} is out of date; run `UPDATE_DOCS=1 cargo test -p chinwag-lab --features long generated`"
+        );
         assert!(summary.contains(&name), "docs/SUMMARY.md does not list {name}");
     }
 }
@@ -100,6 +116,7 @@ fn transcripts_of_the_guide_are_current() {
 }
 
 /// The outputs include every message with its times, so any difference between the runs shows at once.
+#[cfg(feature = "long")]
 #[test]
 fn long_script_is_deterministic_and_unaffected_by_snapshots() {
     let mut plain = Lab::new();

@@ -133,13 +133,21 @@ impl Cluster {
         &self.plan
     }
 
+    /// Returns the nodes and their network.
+    pub const fn nodes(&self) -> &SimCluster {
+        &self.nodes
+    }
+
     /// Returns the table through which links are blocked and made lossy.
     pub(super) const fn network(&self) -> &FaultTable {
         self.nodes.network()
     }
 
     /// Shuts a node down cleanly. Unlike a crash, this does not keep the node's counters and logs.
-    pub(super) async fn stop(&mut self, node: &str) -> Result<(), ClusterError> {
+    ///
+    /// # Errors
+    /// Returns [`ClusterError`] if the node is not running, or fails while it shuts down.
+    pub async fn stop(&mut self, node: &str) -> Result<(), ClusterError> {
         if self.supervisor.cancel_start(node) {
             return Ok(());
         }
@@ -153,7 +161,7 @@ impl Cluster {
     }
 
     /// Returns the handle for inspecting the nodes' stored data directly.
-    pub(super) fn replicas(&self) -> &ReplicaInspector {
+    pub fn replicas(&self) -> &ReplicaInspector {
         &self.replicas
     }
 
@@ -242,7 +250,7 @@ impl Cluster {
     }
 
     /// Returns the pairs (node, peer) of running nodes in which the node does not consider the peer alive.
-    pub(super) fn not_seen_alive(&self) -> Vec<(String, String)> {
+    pub fn not_seen_alive(&self) -> Vec<(String, String)> {
         let running: Vec<_> = self.nodes.running().map(|(name, node)| (name, node.id())).collect();
         let mut pairs = Vec::new();
         for (observer, node) in self.nodes.running() {
@@ -286,7 +294,7 @@ impl Cluster {
     }
 
     /// Returns true if the node has left or was removed, and reports that its data directory can be deleted.
-    pub(super) fn is_decommissioned(&self, name: &str) -> bool {
+    pub fn is_decommissioned(&self, name: &str) -> bool {
         self.nodes.node(name).is_some_and(|node| node.decommissioned().now_or_never().is_some())
     }
 

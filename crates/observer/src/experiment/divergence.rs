@@ -233,7 +233,7 @@ impl ReplicaInspector {
 
     /// Returns the running nodes that have an outdated configuration, have unfinished streaming or ownership
     /// handoff, or are waiting for other nodes to finish theirs.
-    pub(super) fn unsettled(&self) -> Vec<String> {
+    pub fn unsettled(&self) -> Vec<String> {
         let running = self.0.lock().running();
         let newest = running.iter().map(|(_, node)| node.configuration().id().epoch()).max();
         let is_settled = |node: &Node| {
@@ -286,7 +286,7 @@ impl ReplicaInspector {
     }
 
     /// Returns all nodes, and whether each is running.
-    pub(super) fn nodes(&self) -> Vec<(String, bool)> {
+    pub fn nodes(&self) -> Vec<(String, bool)> {
         let nodes = &self.0.lock().nodes;
         nodes
             .iter()

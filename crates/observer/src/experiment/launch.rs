@@ -91,8 +91,12 @@ impl Experiment {
         })
     }
 
-    /// Starts a cluster on `testbed`, and runs the experiment on that cluster.
-    pub(super) async fn run_on_testbed(
+    /// Starts a cluster on `testbed`, and runs the experiment on that cluster. With a hook in the testbed, a test
+    /// can replace the engine, the sockets or the clock of a node.
+    ///
+    /// # Errors
+    /// See [`simulate`](Self::simulate).
+    pub async fn run_on_testbed(
         self,
         testbed: Testbed,
         options: RunOptions<'_>,

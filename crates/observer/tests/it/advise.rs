@@ -44,6 +44,7 @@ fn run(stale_probes: u64, stale_reads: u64, predicted: f64) -> SweepRun {
     SweepRun { reads: 1000, freshness: Some(results), ..SweepRun::default() }
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn bounded_reads_are_a_candidate_that_must_save_round_trips() {
     let text = "duration = '5s'\ntopology.nodes = 3\nlinks.latency = '40ms'\nworkload.rate = 100";
@@ -77,6 +78,7 @@ fn probe_count_tolerates_a_few_stale_reads() {
     }
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn run_distinguishes_sufficient_from_insufficient_quorums() {
     for workload in [
@@ -94,6 +96,7 @@ fn run_distinguishes_sufficient_from_insufficient_quorums() {
 }
 
 /// At 500 writes per second, each link must carry 333 kB of values per second.
+#[cfg(feature = "long")]
 #[test]
 fn verdict_depends_on_the_load() {
     let verdict = |rate, seconds| {
@@ -108,6 +111,7 @@ fn verdict_depends_on_the_load() {
     assert_eq!([verdict(40, 3), verdict(1000, 1)], [Meets, Misses]);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn session_guarantee_makes_r1_fresh_only_in_the_session_of_the_writer() {
     let with_guarantee = |workload| {

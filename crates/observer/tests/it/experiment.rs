@@ -57,6 +57,7 @@ fn split_in_two(repairs: bool) -> ExperimentResults {
     run(SPLIT_IN_TWO, repairs)
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn stuck_ring_change_and_disjoint_quorums_are_detected() {
     let replaced = r#"
@@ -130,6 +131,7 @@ fn run_with_workload(
         .unwrap()
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn replicas_without_repair_do_not_converge() {
     let results = split_in_two(false);
@@ -141,6 +143,7 @@ fn replicas_without_repair_do_not_converge() {
     assert_eq!((results.convergence.keys, agreed), (8, 8 - not_converged), "{:?}", results.convergence);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn correct_run_passes_and_forged_histories_are_detected() {
     let results = split_in_two(true);
@@ -158,6 +161,7 @@ fn correct_run_passes_and_forged_histories_are_detected() {
 
 /// Once each half has declared the other down, both halves can form a sloppy quorum. Quorums intersect only
 /// if they count primaries alone.
+#[cfg(feature = "long")]
 #[test]
 fn primary_quorums_intersect_across_a_network_partition() {
     let stale = |primaries| {
@@ -173,6 +177,7 @@ fn primary_quorums_intersect_across_a_network_partition() {
 }
 
 /// After a long quiet period following the faults, all nodes have purged their tombstones.
+#[cfg(feature = "long")]
 #[test]
 fn a_healed_cluster_keeps_no_tombstone() {
     let longer = SPLIT_IN_TWO.replace("duration = \"16s\"", "duration = \"90s\"");
@@ -185,6 +190,7 @@ fn a_healed_cluster_keeps_no_tombstone() {
 
 /// With only anti-entropy enabled, the replicas diverge from the start of the network partition until the
 /// exchanges after the heal.
+#[cfg(feature = "long")]
 #[test]
 fn divergence_is_seen_for_as_long_as_it_lasts() {
     let cluster = ClusterPlan {
@@ -214,6 +220,7 @@ fn divergence_is_seen_for_as_long_as_it_lasts() {
 
 /// A node whose clock was a minute ahead takes part in anti-entropy as soon as its clock is corrected, not a
 /// minute later.
+#[cfg(feature = "long")]
 #[test]
 fn corrected_clock_does_not_delay_anti_entropy() {
     let skewed = SPLIT_IN_TWO.replace("[[step]]\nat = \"13s\"", "[[step]]\nat = \"2s\"\nclock_jump = { node = \"node0\", by = \"1m\" }\n\n[[step]]\nat = \"12s\"\nclock_skew = { node = \"node0\", by = \"0s\" }\n\n[[step]]\nat = \"13s\"");
@@ -229,6 +236,7 @@ fn corrected_clock_does_not_delay_anti_entropy() {
 }
 
 /// Despite clock skew, clock jumps and lost disks, the later of two acknowledged writes survives.
+#[cfg(feature = "long")]
 #[test]
 fn last_writer_wins_despite_clock_skew() {
     const SKEWED_CLOCKS: &str = r#"
@@ -252,6 +260,7 @@ clock_jump = { per_minute = 12, max = "1m" }
 }
 
 /// A crashed node counts as holding the data it had at the crash, unless its disk is lost.
+#[cfg(feature = "long")]
 #[test]
 fn lost_disk_shows_as_divergence_immediately() {
     const CRASH: &str = "name = 'crash'\nduration = '8s'\n[[step]]\nat = '4500ms'\ncrash = 'node0'\n";
@@ -273,6 +282,7 @@ fn lost_disk_shows_as_divergence_immediately() {
 
 /// Each put is followed by one get, from another session on another node, at the planned delay after the
 /// acknowledgement. No later put of the key comes between the two.
+#[cfg(feature = "long")]
 #[test]
 fn probes_read_from_another_node_after_the_planned_delay() {
     let keys: Vec<String> = (0..16).map(|key| format!("key{key}")).collect();
@@ -380,6 +390,7 @@ fn inserted_keys_are_read_once_their_inserts_have_ended() {
 
 /// A restarted node still has all preloaded keys, and knows at once where to forward reads of keys that it
 /// does not store. The clients' reconnection timing varies, so the test tries several restart times.
+#[cfg(feature = "long")]
 #[test]
 fn restarted_node_never_reports_existing_keys_as_missing() {
     let mut early_reads = 0;
@@ -440,6 +451,7 @@ fn updates_supersede_preloaded_records() {
     assert!(history.operations.iter().all(|op| op.returned.len() <= 1), "one session makes no siblings");
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn closed_loop_sends_after_response_and_think_time() {
     let think = Duration::from_millis(20);
@@ -459,6 +471,7 @@ fn closed_loop_sends_after_response_and_think_time() {
     }
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn roaming_sessions_rotate_through_the_nodes() {
     let workload = Workload { routing: SessionRouting::Roaming, context_share: 0.0, ..sixteen_keys() };

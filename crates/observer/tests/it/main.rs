@@ -2,11 +2,19 @@
 
 // This makes the lints treat the helper functions as test code.
 #![cfg(test)]
+#![cfg_attr(
+    not(feature = "long"),
+    allow(dead_code, unused_imports, reason = "some helpers serve only long tests")
+)]
 
 mod advise;
+#[cfg(feature = "long")]
 mod calibration;
+mod connections;
+mod doubles;
 mod experiment;
 mod shrink;
+mod stored_state;
 mod swarm;
 mod sweep;
 mod validation;

@@ -146,6 +146,7 @@ fn any_node_crashed(results: &ExperimentResults) -> bool {
     results.history.events.iter().any(|event| event.description.contains("crash"))
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn shrunk_scenario_still_fails_after_toml_round_trip() {
     let original = busy();
@@ -181,6 +182,7 @@ fn three_sessions_wrote(results: &ExperimentResults) -> bool {
     writers.map(|op| op.session).collect::<BTreeSet<_>>().len() >= 3
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn shrinking_keeps_the_load_that_the_failure_needs() {
     let original = busy();

@@ -18,31 +18,37 @@ fn assert_found_without(rule: SafetyRule) {
 
 #[test]
 fn first_seeds_violate_no_invariant() {
-    for seed in 1..=20 {
+    let last_seed = if cfg!(feature = "long") { 20 } else { 1 };
+    for seed in 1..=last_seed {
         assert_eq!(violation(seed), None, "seed {seed}");
     }
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn a_seed_repeats_its_run() {
     assert_eq!(SwarmRun::simulate(1).unwrap(), SwarmRun::simulate(1).unwrap());
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn reclamation_by_a_lagging_replica_is_found() {
     assert_found_without(SafetyRule::ReplicasConfirmExpiry);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn reclamation_by_a_fast_clock_is_found() {
     assert_found_without(SafetyRule::ReclaimInClusterTime);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn a_write_that_drops_expired_entries_is_found() {
     assert_found_without(SafetyRule::WriteKeepsExpired);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn a_read_beyond_its_bound_is_found() {
     assert_found_without(SafetyRule::SafeTimeNeedsCoverage);

@@ -77,6 +77,7 @@ fn latency_is_weighted_by_the_numbers_of_reads_and_writes() {
 }
 
 /// The only client sends each read at the simulated instant at which its previous write is acknowledged.
+#[cfg(feature = "long")]
 #[test]
 fn closed_loop_reads_miss_their_own_writes_unless_quorums_overlap() {
     let base = "duration = '300ms'\ntopology.nodes = 3\nlinks.latency = '3ms'\nsimulation.client_latency = '1ms'\n\

@@ -2,6 +2,10 @@
 
 // This makes the lints treat the helper functions as test code.
 #![cfg(test)]
+#![cfg_attr(
+    not(feature = "long"),
+    allow(dead_code, unused_imports, reason = "some helpers serve only long tests")
+)]
 
 mod failover;
 mod replication;

@@ -47,6 +47,7 @@ async fn is_purged_without(cluster: &ScriptedCluster, owner: &str) -> bool {
     cluster.node('b').tombstones() == 0
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn request_with_outdated_epoch_is_rejected() {
     assert_rules_needed(&[SafetyRule::CheckEpochTag], async |cluster| {
@@ -58,6 +59,7 @@ fn request_with_outdated_epoch_is_rejected() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn node_removed_while_down_serves_no_stale_reads() {
     assert_rules_needed(&[SafetyRule::ConfirmOnStartup], async |cluster| {
@@ -70,6 +72,7 @@ fn node_removed_while_down_serves_no_stale_reads() {
     });
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn removed_node_rejoins_with_a_new_disk_and_an_unchanged_generation() {
     let generation = async |cluster: &ScriptedCluster| {
@@ -101,6 +104,7 @@ async fn removed_node_rejoins_with_a_new_disk_and_an_unchanged_generation() {
     assert_ne!(rounds_with_unchanged_generation, 0);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn reads_do_not_wait_for_a_move() {
     assert_rules_needed(&[SafetyRule::ReadOldUntilSwitch], async |cluster| {
@@ -111,6 +115,7 @@ fn reads_do_not_wait_for_a_move() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn a_write_needs_the_former_owners() {
     assert_rules_needed(&[SafetyRule::WriteToOldQuorum], async |cluster| {
@@ -120,6 +125,7 @@ fn a_write_needs_the_former_owners() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn a_write_needs_the_new_owners() {
     assert_rules_needed(&[SafetyRule::WriteToNewQuorum], async |cluster| {
@@ -131,6 +137,7 @@ fn a_write_needs_the_new_owners() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn wiped_replica_counts_only_after_syncing_with_every_owner() {
     assert_rules_needed(&[SafetyRule::CountSyncedOnly, SafetyRule::WaitForDownReplicas], async |cluster| {
@@ -143,6 +150,7 @@ fn wiped_replica_counts_only_after_syncing_with_every_owner() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn new_owner_streams_from_every_owner() {
     assert_rules_needed(&[SafetyRule::SyncWithAll], async |cluster| {
@@ -153,6 +161,7 @@ fn new_owner_streams_from_every_owner() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn new_owner_streams_only_from_nodes_that_know_of_the_move() {
     assert_rules_needed(&[SafetyRule::SyncInSameEpoch], async |cluster| {
@@ -165,6 +174,7 @@ fn new_owner_streams_only_from_nodes_that_know_of_the_move() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn new_owner_streams_recent_writes_too() {
     assert_rules_needed(&[SafetyRule::SyncWithoutCutoff], async |cluster| {
@@ -175,6 +185,7 @@ fn new_owner_streams_recent_writes_too() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn returning_owner_streams_again() {
     assert_rules_needed(&[SafetyRule::ResyncRetained], async |cluster| {
@@ -187,6 +198,7 @@ fn returning_owner_streams_again() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn reads_stay_with_former_owners_until_streaming_ends() {
     assert_rules_needed(&[SafetyRule::SyncBeforeSwitch, SafetyRule::KeepOldReplicas], async |cluster| {
@@ -198,6 +210,7 @@ fn reads_stay_with_former_owners_until_streaming_ends() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn returning_removed_nodes_hand_off_to_every_owner() {
     assert_rules_needed(&[SafetyRule::HandoffBeforeDrop, SafetyRule::HandoffToAll], async |cluster| {
@@ -212,6 +225,7 @@ fn returning_removed_nodes_hand_off_to_every_owner() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn a_tombstone_waits_for_the_former_owners() {
     assert_rules_needed(&[SafetyRule::PurgeAwaitsOldReplicas], async |cluster| {
@@ -219,6 +233,7 @@ fn a_tombstone_waits_for_the_former_owners() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn a_tombstone_waits_for_the_new_owners() {
     assert_rules_needed(&[SafetyRule::PurgeAwaitsNewReplicas], async |cluster| {
@@ -228,6 +243,7 @@ fn a_tombstone_waits_for_the_new_owners() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn hints_for_a_removed_node_are_rerouted() {
     assert_rules_needed(&[SafetyRule::RerouteHints], async |cluster| {
@@ -239,6 +255,7 @@ fn hints_for_a_removed_node_are_rerouted() {
 }
 
 /// This happens when a node is started once before its volume is mounted.
+#[cfg(feature = "long")]
 #[test]
 fn temporarily_replaced_data_directory_is_streamed_again() {
     assert_rules_needed(&[SafetyRule::CountSyncedOnly], async |cluster| {
@@ -254,6 +271,7 @@ fn temporarily_replaced_data_directory_is_streamed_again() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn former_owners_keep_data_while_they_serve_reads() {
     assert_rules_needed(&[SafetyRule::KeepDataUntilMoveEnds], async |cluster| {
@@ -263,6 +281,7 @@ fn former_owners_keep_data_while_they_serve_reads() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn concurrent_configuration_changes_are_all_applied() {
     assert_rules_needed(&[SafetyRule::RecomputeLostProposal], async |cluster| {

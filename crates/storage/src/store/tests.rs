@@ -14,6 +14,7 @@ mod oracle;
 mod ownership;
 mod pages;
 mod sessions;
+#[cfg(feature = "long")]
 mod sstable_corruption;
 mod tombstone_gc;
 mod typed;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use chinwag_membership::{
     ClusterParameters, KeySpace, Name, Partitioner, Partitions, ReplicationFactor, Tokens,
 };
-use chinwag_safety::{SafetyRule, without_rule};
+use chinwag_safety::without_rule;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -15,7 +15,7 @@ use super::*;
 use crate::{Bucket, ConfigurationChange, NodeReport};
 
 const MEMBERS: usize = 5;
-const SEEDS: u64 = 2_000;
+const SEEDS: u64 = if cfg!(feature = "long") { 2_000 } else { 200 };
 
 #[derive(Clone)]
 enum Message {
@@ -190,9 +190,10 @@ fn each_epoch_decides_one_configuration() {
     assert!(decided as u64 > SEEDS, "{decided} decisions prove little");
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn disabling_any_paxos_rule_violates_safety() {
-    use SafetyRule::{
+    use chinwag_safety::SafetyRule::{
         AdoptAcceptedValue, CheckStorageId, CurrentVotersDecide, PersistBeforeAccept, PersistBeforePromise,
         ResetAcceptorState, SpreadDecidedOnly, VoteOnNextEpochOnly,
     };

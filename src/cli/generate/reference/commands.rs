@@ -95,7 +95,10 @@ pub(super) fn description(arg: &Arg) -> String {
 
 /// Describes the values, the default, the environment variable and the aliases of `arg`.
 pub(super) fn facts(arg: &Arg, alias_prefix: &str) -> String {
-    let values = arg.get_possible_values().into_iter().filter(|value| value.get_help().is_none());
+    let values = arg
+        .get_possible_values()
+        .into_iter()
+        .filter(|value| value.get_help().is_none() && !value.is_hide_set());
     let defaults = arg.get_default_values().iter().filter(|_| arg.get_action().takes_values());
     let aliases = arg.get_all_aliases().unwrap_or_default();
     let facts: [(&str, Vec<String>); 4] = [

@@ -184,7 +184,7 @@ pub(super) struct NodeSettings {
     /// When a get updates the replicas that returned stale data, in buckets without their own `read_repair`
     /// setting [default: background]
     #[arg(long, env = "CHINWAG_READ_REPAIR", value_name = "WHEN")]
-    #[arg(value_parser = one_of(ReadRepair::ALL, ReadRepair::name))]
+    #[arg(value_parser = compat::read_repair_parser())]
     #[arg(help_heading = "Repair", hide_short_help = true)]
     read_repair: Option<ReadRepair>,
     /// Whether writes for an unreachable replica are stored as hints and delivered later [default: on]
@@ -333,7 +333,7 @@ impl NodeSettings {
             partitions: self.partitions.or(file.partitions),
             partitioner: self.partitioner.or(file.partitioner),
             n: self.n.or(file.n),
-            kind: self.kind.or(file.kind),
+            kind: self.kind.or_else(compat::kind_from_environment).or(file.kind),
             tokens: self.tokens.or(file.tokens),
             zone: self.zone.or(file.zone),
             weight: self.weight.or(file.weight),

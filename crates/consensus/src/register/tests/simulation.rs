@@ -34,6 +34,7 @@ pub(super) enum Fault {
     /// state that it last proposed.
     BallotRaised,
     /// A mismatch is returned before its round has completed.
+    #[cfg_attr(not(feature = "long"), expect(dead_code, reason = "only a long test injects this fault"))]
     EarlyMismatch,
     /// A change whose accept request was nacked counts as not sent.
     NackTrusted,

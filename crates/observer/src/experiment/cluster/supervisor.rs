@@ -100,7 +100,7 @@ impl Cluster {
 
     /// Returns descriptions of the run's unexpected exits, and of the nodes that should be running and are
     /// not.
-    pub(in crate::experiment) fn failures(&mut self) -> Vec<String> {
+    pub fn failures(&mut self) -> Vec<String> {
         self.failed_nodes();
         let down = self
             .supervisor

@@ -7,7 +7,8 @@ use parking_lot::Mutex;
 
 pub(super) const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/calibration.md");
 const END_MARKER: &str = "<!-- end -->";
-const UPDATE_COMMAND: &str = "UPDATE_DOCS=1 cargo test -p chinwag-observer --test it calibration";
+const UPDATE_COMMAND: &str =
+    "UPDATE_DOCS=1 cargo test --workspace --profile long --features long --test it calibration";
 
 /// Keeps concurrent tests from overwriting each other's tables.
 pub(super) static PAGE_LOCK: Mutex<()> = Mutex::new(());

@@ -17,6 +17,7 @@ fn simulate(text: &str, settings: &str, seed: u64) -> ExperimentResults {
     spec.experiment(seed).unwrap().simulate(RunOptions::default()).unwrap()
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn bounded_reads_in_three_regions_are_local_and_as_fast_as_reads_at_one() {
     let [one, strict, bounded] = ["one", "strict_quorum", "quorum_within_500ms"].map(|level| {
@@ -30,6 +31,7 @@ fn bounded_reads_in_three_regions_are_local_and_as_fast_as_reads_at_one() {
     assert!(bounded <= 1.2 * one && 10.0 * bounded <= strict, "{one}, {strict}, {bounded}");
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn bound_holds_under_random_faults_in_every_kind_of_bucket() {
     let kinds = [
@@ -46,6 +48,7 @@ fn bound_holds_under_random_faults_in_every_kind_of_bucket() {
     }
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn overview_says_if_quorums_that_do_not_overlap_exceed_the_bound() {
     let text =
@@ -56,6 +59,7 @@ fn overview_says_if_quorums_that_do_not_overlap_exceed_the_bound() {
     assert!(!overview_at("consistency = 'quorum_within_50ms'").contains("That exceeds the bound"));
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn read_beyond_its_bound_is_a_violation() {
     let slow_writes = "duration = '8s'\ntopology.nodes = 3\nworkload = { rate = 50, records = 2, routing = 'pinned' }\n\

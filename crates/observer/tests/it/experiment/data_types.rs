@@ -26,6 +26,7 @@ fn simulate(text: &str, mix: &str, consistency: &str) -> ExperimentResults {
     spec.experiment(1).unwrap().simulate(RunOptions::default()).unwrap()
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn reads_are_stale_only_below_strict_quorum_and_nothing_is_lost() {
     for mix in ["counters", "sets"] {
@@ -42,6 +43,7 @@ fn reads_are_stale_only_below_strict_quorum_and_nothing_is_lost() {
     }
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn writes_on_a_lost_disk_are_excused_by_the_run_and_found_by_the_check() {
     let crash =
@@ -56,6 +58,7 @@ fn writes_on_a_lost_disk_are_excused_by_the_run_and_found_by_the_check() {
     }
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn replicas_without_repair_do_not_converge() {
     let text = format!(
@@ -76,6 +79,7 @@ fn rejections(mut history: History) -> [bool; 2] {
     [verdict == CheckVerdict::Anomalies, !violations.is_empty()]
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn lost_and_doubled_increments_are_found_among_increments_of_unknown_outcome() {
     // Without lost disks, the invariants excuse no lost increment.

@@ -61,6 +61,7 @@ fn remote_spans_take_the_link_latency_and_local_spans_none() {
     }
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn lost_requests_have_no_response_and_late_responses_are_traced() {
     let operations = super::split_in_two(true).history.operations;
@@ -73,6 +74,7 @@ fn lost_requests_have_no_response_and_late_responses_are_traced() {
     assert!(operations.iter().filter(late).count() > 50);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn measured_staleness_matches_prediction_from_delays() {
     let validation = ModelValidation {

@@ -47,16 +47,19 @@ fn assert_survived(scenario: &str) {
     }
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn one_faulty_disk_breaks_no_invariant_in_any_bucket_kind() {
     assert_survived(DISK_FAULTS);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn corruption_on_every_node_breaks_no_invariant_in_any_bucket_kind() {
     assert_survived(DISK_OUTAGE);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn a_run_with_disk_faults_is_reproducible() {
     let [first, second] =
@@ -82,6 +85,7 @@ fn a_node_that_cannot_start_again_is_a_violation() {
     );
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn a_node_whose_disk_fails_during_a_network_partition_stops_all_its_tasks() {
     let scenario = "name = 'isolated'\nduration = '14s'\n[disk]\n\
@@ -91,6 +95,7 @@ fn a_node_whose_disk_fails_during_a_network_partition_stops_all_its_tasks() {
     assert_eq!(simulate_disks(scenario, BucketKind::Register, 1).violations, []);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn nodes_serve_reads_of_registers_while_their_disks_have_no_free_byte() {
     let fill =

@@ -46,6 +46,7 @@ fn link(from: &str, to: &str) -> Option<(String, String)> {
     Some((from.to_owned(), to.to_owned()))
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn explanation_names_slow_link_and_delayed_message() {
     let history = simulate("links = { from = ['node0'], to = ['node2'], latency = '300ms' }");
@@ -61,6 +62,7 @@ fn explanation_names_slow_link_and_delayed_message() {
     }
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn explanation_names_one_way_blocked_link() {
     let heal = "\n[[step]]\nat = '12s'\nheal = true";

@@ -32,6 +32,7 @@ fn simulate(text: &str, settings: &str) -> (ExperimentResults, RunSummary) {
     (results, summary)
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn local_quorum_has_local_latency_and_is_stale_by_the_one_way_delay() {
     let one_region = "regions = [{ name = 'only', nodes = 3 }]\nrtt_ms = [[2]]\nn = 3\nr = 'quorum'";
@@ -62,6 +63,7 @@ fn local_quorum_has_local_latency_and_is_stale_by_the_one_way_delay() {
     assert_eq!(serde_json::from_str::<RunSummary>(&summary.to_json()).unwrap(), summary);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn an_isolated_region_serves_local_quorums_but_not_global_ones() {
     let text = format!("{THREE_REGIONS}{ISOLATE_EUROPE}");

@@ -24,6 +24,7 @@ fn operations(scenario: &str, routing: SessionRouting, level: ConsistencyLevel) 
     results.history.operations
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn sessions_leave_a_crashed_node_and_return_to_it() {
     for routing in [SessionRouting::Failover, SessionRouting::Random] {
@@ -56,6 +57,7 @@ fn an_error_response_causes_no_failover() {
     assert!(operations.iter().all(|it| it.node == format!("node{}", it.session % 3)));
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn random_routing_is_uniform_and_reproducible() {
     let run = || operations("name = 'calm'\nduration = '5s'", SessionRouting::Random, ConsistencyLevel::One);

@@ -16,6 +16,7 @@ fn roaming(kind: BucketKind, guarantees: Option<Guarantees>) -> ExperimentResult
     )
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn each_guarantee_holds_only_when_requested() {
     for kind in [BucketKind::Siblings, BucketKind::Lww] {

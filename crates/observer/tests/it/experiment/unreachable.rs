@@ -57,6 +57,7 @@ fn is_prompt(operation: &Operation) -> bool {
     operation.is_answered() && latency_ns.is_some_and(|latency_ns| latency_ns < SECOND / 20)
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn quorum_requests_stay_fast_before_two_crashes_are_detected() {
     let mut operations =
@@ -67,6 +68,7 @@ fn quorum_requests_stay_fast_before_two_crashes_are_detected() {
     assert!(slow.is_empty(), "{} of them: {slow:#?}", slow.len());
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn one_way_link_failure_delays_requests_only_once() {
     for (from, to) in [("node0", "node1"), ("node1", "node0")] {
@@ -79,6 +81,7 @@ fn one_way_link_failure_delays_requests_only_once() {
 }
 
 /// A node that lost its disk knows its peers only as seeds, and keeps dialling them from its start.
+#[cfg(feature = "long")]
 #[test]
 fn node_that_starts_while_being_dialled_is_reached_at_once() {
     for tenth in 1..10 {

@@ -17,6 +17,7 @@ fn lossy_experiment() -> Experiment {
     ExperimentFile::parse("test.toml", LOSS_AND_A_CRASH).unwrap().resolve(&[]).unwrap().experiment(1).unwrap()
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn verification_sends_the_same_packets_and_finds_the_same_stale_reads() {
     let traced = lossy_experiment().simulate(RunOptions::default()).unwrap();
@@ -28,6 +29,7 @@ fn verification_sends_the_same_packets_and_finds_the_same_stale_reads() {
     assert_eq!(stale, measure(&traced.compact_history, &MetricsSettings::default()).stale.rate);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn traced_trial_differs_only_in_its_spans() {
     let options = |traces| RunOptions { traces, history_only: true, ..RunOptions::default() };

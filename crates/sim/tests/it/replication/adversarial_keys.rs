@@ -99,6 +99,7 @@ fn honest() -> impl Iterator<Item = (Vec<u8>, MissingOn)> {
     })
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn colliding_keys_hide_no_difference_and_barely_raise_repair_cost() {
     let baseline = measure_repair(honest()).await;
@@ -124,6 +125,7 @@ async fn colliding_keys_hide_no_difference_and_barely_raise_repair_cost() {
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn operator_repair_finds_every_difference() {
     // One exchange misses about one in 20,000 differences, so a single exchange would fail this test in three

@@ -33,6 +33,7 @@ fn key_counts(manifest: &BackupManifest) -> Vec<(&str, usize)> {
     manifest.buckets().map(|(bucket, found)| (bucket.name.as_str(), found.keys.try_into().unwrap())).collect()
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn restore_into_another_ring_keeps_siblings_settings_and_expiry() {
     let net = TestNet::new();
@@ -120,6 +121,7 @@ async fn backup_merges_replicas_that_differ() {
     assert_eq!(values(&target.client(), "k6").await, ["a", "b"]);
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn register_versions_never_go_backwards_across_a_restore() {
     let net = TestNet::new();
@@ -186,6 +188,7 @@ async fn resumed_restore_adds_no_siblings_and_keeps_later_changes() {
     assert_eq!(values(&new.bucket("last"), "large").await.len(), 1);
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn values_of_the_maximum_size_span_several_pages() {
     let net = TestNet::new();

@@ -93,6 +93,7 @@ async fn owned_keys(at: &Client, name: &str) -> BTreeSet<Bytes> {
     owned
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn each_bucket_is_stored_and_repaired_on_n_nodes() {
     let net = TestNet::new();
@@ -409,6 +410,7 @@ async fn node_settings_cannot_change_existing_buckets() {
     put_and_stop(&config(Buckets::default()), "carts").await;
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn buckets_can_have_more_than_8_replicas() {
     const N: u8 = 9;

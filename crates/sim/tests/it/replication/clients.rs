@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 use crate::support::{RestartableCluster, TIMEOUT, poll_until};
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn put_that_would_overflow_the_token_fails_without_writing() {
     let mut cluster = RestartableCluster::start(&["a", "b"], |config| {
@@ -73,6 +74,7 @@ async fn watch_drops_keys_lost_with_a_removed_node() {
     follow_until(2, 30 - lost).await;
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn a_hundred_writers_lose_no_increment() {
     let cluster = RestartableCluster::start(&["a", "b", "c"], |_| {}).await;

@@ -64,6 +64,7 @@ async fn assert_empty(nodes: &[TestNode]) {
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn deleted_keys_are_purged_and_never_resurrected() {
     let net = TestNet::new();

@@ -26,6 +26,7 @@ const ATTEMPTS_MAX: usize = 20;
 /// outcome.
 type AcknowledgedWrites = BTreeMap<String, WireDot>;
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn hints_alone_bring_a_killed_replica_up_to_date() {
     let mut cluster = RestartableCluster::start(&NAMES, |config| {
@@ -40,6 +41,7 @@ async fn hints_alone_bring_a_killed_replica_up_to_date() {
     poll_until("hints that were delivered are deleted", async || count_hints(&cluster).await == 0).await;
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn anti_entropy_alone_brings_a_killed_replica_up_to_date() {
     let mut cluster = RestartableCluster::start(&NAMES, |config| {

@@ -79,6 +79,7 @@ async fn crashed_node_writes_nothing_more() {
     assert_eq!(stored_hints(&engine), 0, "a node stored hints after its crash");
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn anti_entropy_covers_a_ring_with_many_partitions() {
     let net = TestNet::new();

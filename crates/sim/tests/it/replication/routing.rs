@@ -60,6 +60,7 @@ async fn warm_up(client: &Client, clients: &[Client]) {
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn client_routes_to_primaries_and_fails_over_when_one_stops() {
     let net = TestNet::new();

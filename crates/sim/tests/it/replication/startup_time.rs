@@ -41,6 +41,7 @@ fn isolate(cluster: &RestartableCluster, name: &str) {
     cluster.nodes.network().block(&NodeSelector::All, &node);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn later_write_wins_although_the_only_reachable_peer_does_not_know_the_time() {
     assert_rule_needed(SafetyRule::TimestampsAwaitAgreement, async |cluster| {
@@ -80,6 +81,7 @@ impl SocketFactory for NewGossipPort {
     }
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn wiped_node_with_an_unreachable_seed_learns_the_time_from_a_peer_that_connects() {
     assert_rule_needed(SafetyRule::TimeFromInboundPeers, async |cluster| {

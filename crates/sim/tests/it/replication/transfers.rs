@@ -68,6 +68,7 @@ fn assert_replicas_are_equal(cluster: &RestartableCluster) {
     assert_eq!(contents, [(KEYS, contents[0].1); 3]);
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn rebuild_copies_each_key_once_from_all_peers_in_a_few_round_trips() {
     let mut cluster = loaded(|_| ()).await;
@@ -87,6 +88,7 @@ async fn rebuild_copies_each_key_once_from_all_peers_in_a_few_round_trips() {
     assert!(bytes < KEYS * VALUE_BYTES as u64 * 3 / 2, "{bytes} bytes");
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn rebuild_that_is_interrupted_on_either_side_loses_nothing() {
     let mut cluster = loaded(|config| config.limits.repair_bandwidth = 32 << 10).await;
@@ -101,6 +103,7 @@ async fn rebuild_that_is_interrupted_on_either_side_loses_nothing() {
     assert_replicas_are_equal(&cluster);
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn status_shows_the_progress_rate_and_remaining_time_of_a_rebuild() {
     let mut cluster = loaded(|config| config.limits.repair_bandwidth = 12 << 10).await;
@@ -124,6 +127,7 @@ async fn status_shows_the_progress_rate_and_remaining_time_of_a_rebuild() {
     assert_eq!(transfers().await, [None, None, None]);
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn status_names_the_replica_without_which_a_rebuild_cannot_finish() {
     let mut cluster = loaded(|config| config.limits.repair_bandwidth = 32 << 10).await;
@@ -138,6 +142,7 @@ async fn status_names_the_replica_without_which_a_rebuild_cannot_finish() {
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn hints_are_delivered_a_page_per_round_trip_as_soon_as_their_target_returns() {
     let mut cluster = start(|_| ()).await;
@@ -159,6 +164,7 @@ async fn hints_are_delivered_a_page_per_round_trip_as_soon_as_their_target_retur
     assert_replicas_are_equal(&cluster);
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn backup_of_equal_replicas_sends_no_keys_between_nodes() {
     let cluster = loaded(|_| ()).await;

@@ -5,6 +5,7 @@ use chinwag_sim::virtual_time_runtime;
 
 use super::test_cluster::{ALL, ScriptedCluster};
 
+#[cfg(feature = "long")]
 #[test]
 fn a_node_with_a_new_disk_does_not_assume_an_empty_policy() {
     virtual_time_runtime().block_on(async {
@@ -29,6 +30,7 @@ fn a_node_with_a_new_disk_does_not_assume_an_empty_policy() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn a_voter_with_a_new_disk_does_not_confirm_an_old_policy() {
     virtual_time_runtime().block_on(async {

@@ -27,6 +27,7 @@ fn contents<'a>(manifest: &'a BackupManifest, name: &str) -> &'a BucketContents 
     manifest.buckets().find(|(bucket, _)| bucket.name == name).unwrap().1
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn restarted_sole_survivor_is_backed_up_at_level_one_with_a_warning() {
     let mut cluster = ScriptedCluster::new(false).await;
@@ -39,6 +40,7 @@ async fn restarted_sole_survivor_is_backed_up_at_level_one_with_a_warning() {
     assert!(!back_up(&cluster.client('a')).await.1.is_complete());
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn backup_at_level_one_saves_an_unsynchronized_replica_as_incomplete() {
     let mut cluster = ScriptedCluster::new(false).await;
@@ -52,6 +54,7 @@ async fn backup_at_level_one_saves_an_unsynchronized_replica_as_incomplete() {
     assert_eq!(ClusterBackupReader::new(&file[..]).unwrap().verify().unwrap(), manifest);
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn backup_saves_the_other_buckets_if_one_is_deleted_meanwhile() {
     let cluster = ScriptedCluster::new(false).await;
@@ -67,6 +70,7 @@ async fn backup_saves_the_other_buckets_if_one_is_deleted_meanwhile() {
     assert_eq!(contents(&manifest, "default").keys, 1);
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn restore_keeps_the_settings_of_existing_buckets() {
     let cluster = ScriptedCluster::new(false).await;
@@ -129,6 +133,7 @@ async fn transfer_during(operator: &Client, name: &str, operation: impl Future<O
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn backups_and_restores_succeed_during_other_operations() {
     let mut cluster = ScriptedCluster::new(false).await;
@@ -156,6 +161,7 @@ async fn backups_and_restores_succeed_during_other_operations() {
     transfer_during(operator, "join", cluster.change("d", "", "")).await;
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn concurrent_restores_into_one_bucket_do_not_double_a_counter() {
     let cluster = ScriptedCluster::new(false).await;

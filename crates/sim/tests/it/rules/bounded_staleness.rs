@@ -70,6 +70,7 @@ async fn get(client: &Client) -> (GetResult, String) {
     (result, replicas)
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn delayed_response_proves_only_the_time_of_its_request() {
     assert_rules_needed(&[SafetyRule::SafeTimeFromRequest], async |cluster| {
@@ -83,6 +84,7 @@ fn delayed_response_proves_only_the_time_of_its_request() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn replica_that_lacks_a_version_of_its_peer_has_no_safe_time() {
     assert_rules_needed(
@@ -96,6 +98,7 @@ fn replica_that_lacks_a_version_of_its_peer_has_no_safe_time() {
     );
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn peer_that_lost_its_disk_proves_nothing() {
     assert_rules_needed(&[SafetyRule::SafeTimeFromCompleteReplicas], async |cluster| {
@@ -104,6 +107,7 @@ fn peer_that_lost_its_disk_proves_nothing() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn replica_that_lost_its_disk_proves_nothing() {
     assert_rules_needed(&[SafetyRule::SafeTimeNeedsIntactReplica], async |cluster| {
@@ -112,6 +116,7 @@ fn replica_that_lost_its_disk_proves_nothing() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn replica_that_missed_its_removal_proves_nothing() {
     assert_rules_needed(&[SafetyRule::SafeTimeInSameEpoch], async |cluster| {
@@ -125,6 +130,7 @@ fn replica_that_missed_its_removal_proves_nothing() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn safe_time_ages_while_the_machine_is_suspended() {
     assert_rules_needed(&[SafetyRule::UptimeCountsSuspension], async |cluster| {
@@ -140,6 +146,7 @@ fn safe_time_ages_while_the_machine_is_suspended() {
     });
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn isolated_replica_answers_until_its_bound_ends_and_then_fails() {
     let cluster = ScriptedCluster::new(false).await;
@@ -159,6 +166,7 @@ async fn isolated_replica_answers_until_its_bound_ends_and_then_fails() {
     assert!(error.contains("cannot guarantee a staleness of at most 5s"), "{error}");
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn missed_versions_are_fetched_even_if_they_were_overwritten() {
     let mut cluster = ScriptedCluster::new(false).await;
@@ -173,6 +181,7 @@ async fn missed_versions_are_fetched_even_if_they_were_overwritten() {
     assert_eq!((&result.siblings[0].value[..], replicas.as_str()), (&b"second"[..], "c"));
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn coordinator_without_the_key_asks_one_replica_and_then_a_quorum() {
     let cluster = ScriptedCluster::new(false).await;
@@ -206,6 +215,7 @@ async fn session_reads_its_write_although_the_bound_would_allow_a_stale_result()
     assert_eq!(result.unwrap().metadata.unwrap().replicas, ["b"]);
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn setting_of_the_bucket_applies_unless_a_get_is_strict_or_has_its_own() {
     let cluster = ScriptedCluster::new(false).await;
@@ -237,6 +247,7 @@ async fn setting_of_the_bucket_applies_unless_a_get_is_strict_or_has_its_own() {
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn registers_and_local_reads_have_no_maximum_staleness() {
     let cluster = ScriptedCluster::new(false).await;
@@ -255,6 +266,7 @@ async fn registers_and_local_reads_have_no_maximum_staleness() {
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn clocks_are_requested_only_for_thirty_seconds_after_a_bounded_read() {
     let cluster = ScriptedCluster::new(false).await;

@@ -13,6 +13,7 @@ pub(crate) fn bucket(name: &str, kind: BucketKind) -> BucketSettings {
     BucketSettings { name: name.to_owned(), kind: Some(kind), ..BucketSettings::default() }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn bucket_does_not_change_while_a_quorum_of_its_replicas_is_unreachable() {
     let cluster = ScriptedCluster::new(false).await;
@@ -47,6 +48,7 @@ async fn bucket_does_not_change_while_a_quorum_of_its_replicas_is_unreachable() 
     cluster.client('a').bucket("cache").put("key", "value").await.unwrap_err();
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn name_is_not_reused_until_the_replicas_know_of_the_deletion() {
     let cluster = ScriptedCluster::new(false).await;

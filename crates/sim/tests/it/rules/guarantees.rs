@@ -30,6 +30,7 @@ impl ScriptedCluster {
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn quorum_reads_find_a_write_that_needed_no_fallback() {
     let cluster = ScriptedCluster::new(true).await;
@@ -39,6 +40,7 @@ async fn quorum_reads_find_a_write_that_needed_no_fallback() {
     assert!(!cluster.sloppy_read_misses('c', Quorum).await);
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn quorum_reads_miss_a_write_that_counted_a_fallback_until_its_hint_is_delivered() {
     let cluster = ScriptedCluster::new(true).await;
@@ -51,6 +53,7 @@ async fn quorum_reads_miss_a_write_that_counted_a_fallback_until_its_hint_is_del
     assert_eq!(cluster.finds('b', Quorum).await, Some(true));
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn a_quorum_read_that_counts_a_fallback_misses_a_strict_write() {
     let cluster = ScriptedCluster::new(true).await;
@@ -60,6 +63,7 @@ async fn a_quorum_read_that_counts_a_fallback_misses_a_strict_write() {
     assert_eq!(cluster.finds('c', Quorum).await, None);
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn a_strict_read_at_all_finds_a_write_at_any_level_while_its_disk_survives() {
     let mut cluster = ScriptedCluster::new(false).await;
@@ -75,6 +79,7 @@ async fn a_strict_read_at_all_finds_a_write_at_any_level_while_its_disk_survives
     assert!(cluster.misses('b', All).await);
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn strict_quorums_are_not_linearizable() {
     let cluster = ScriptedCluster::new(false).await;
@@ -86,6 +91,7 @@ async fn strict_quorums_are_not_linearizable() {
     assert!(cluster.misses('b', Quorum).await);
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn the_later_write_wins_across_a_network_partition_when_clocks_agree() {
     let cluster = ScriptedCluster::new(false).await;
@@ -118,6 +124,7 @@ async fn time_when_values_are(watch: &mut Watch, count: usize) -> Instant {
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn a_watch_reports_the_expiry_of_each_sibling_within_two_seconds_while_a_replica_is_down() {
     let mut cluster = ScriptedCluster::new(false).await;
@@ -138,6 +145,7 @@ async fn a_watch_reports_the_expiry_of_each_sibling_within_two_seconds_while_a_r
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn a_watch_reports_an_expiry_that_happened_while_all_replicas_were_down() {
     let mut cluster = ScriptedCluster::new(false).await;
@@ -152,6 +160,7 @@ async fn a_watch_reports_an_expiry_that_happened_while_all_replicas_were_down() 
     time_when_values_are(&mut watch, 0).await;
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn a_repair_tries_unreachable_peers_concurrently() {
     let mut durations = Vec::new();

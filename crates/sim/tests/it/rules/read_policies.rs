@@ -47,6 +47,7 @@ impl ScriptedCluster {
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn get_reaches_and_repairs_the_distant_replica_only_if_it_is_sent_to_all() {
     for (fanout, is_repaired) in [(ReadFanout::Nearest, false), (ReadFanout::All, true)] {
@@ -77,6 +78,7 @@ async fn silent_replica_costs_the_retry_delay_and_the_round_trip_to_the_next_one
     assert!((get_ms().await - normal).abs_diff(50 + 20 - 4) <= 2);
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn blocking_read_repair_makes_strict_quorum_reads_monotonic() {
     for fanout in ReadFanout::ALL {
@@ -91,6 +93,7 @@ async fn blocking_read_repair_makes_strict_quorum_reads_monotonic() {
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn blocking_read_repair_replaces_a_replica_that_cannot_write_and_fails_if_none_can() {
     let mut cluster = ScriptedCluster::new(false).await;
@@ -106,6 +109,7 @@ async fn blocking_read_repair_replaces_a_replica_that_cannot_write_and_fails_if_
     assert!(cluster.stores_key('b').await);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn blocking_read_repair_reaches_the_new_replicas_during_a_move() {
     assert_rules_needed(&[SafetyRule::RepairJointQuorum], async |cluster| {

@@ -112,6 +112,7 @@ impl ScriptedCluster {
     }
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn new_and_retained_acceptors_transfer_state_before_voting() {
     assert_rules_needed(
@@ -125,6 +126,7 @@ fn new_and_retained_acceptors_transfer_state_before_voting() {
     );
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn state_transfer_intersects_every_majority() {
     assert_rules_needed(&[SafetyRule::TransferFromQuorum], async |cluster| {
@@ -135,6 +137,7 @@ fn state_transfer_intersects_every_majority() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn state_transfer_reads_only_sealed_acceptors() {
     assert_rules_needed(&[SafetyRule::TransferFromSealed], async |cluster| {
@@ -146,6 +149,7 @@ fn state_transfer_reads_only_sealed_acceptors() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn retained_acceptor_forms_no_majority_with_a_former_one() {
     assert_rules_needed(&[SafetyRule::AcceptorChecksEpoch], async |cluster| {
@@ -155,6 +159,7 @@ fn retained_acceptor_forms_no_majority_with_a_former_one() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn former_acceptors_keep_state_until_the_new_ones_vote() {
     assert_rules_needed(&[SafetyRule::TransferBeforeEnd], async |cluster| {
@@ -165,6 +170,7 @@ fn former_acceptors_keep_state_until_the_new_ones_vote() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn returning_owner_does_not_resurrect_a_collected_register() {
     assert_rules_needed(
@@ -180,6 +186,7 @@ fn returning_owner_does_not_resurrect_a_collected_register() {
     );
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn seal_is_durable_before_state_transfer() {
     assert_rules_needed(&[SafetyRule::PersistBeforeReport], async |cluster| {
@@ -188,6 +195,7 @@ fn seal_is_durable_before_state_transfer() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn acceptor_status_is_durable_before_the_move_ends() {
     assert_rules_needed(&[SafetyRule::PersistBeforeReport], async |cluster| {
@@ -198,6 +206,7 @@ fn acceptor_status_is_durable_before_the_move_ends() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn vote_is_synced_before_it_counts_or_is_visible() {
     play(async |cluster| {
@@ -211,6 +220,7 @@ fn vote_is_synced_before_it_counts_or_is_visible() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn rolled_back_acceptor_transfers_state_before_voting() {
     assert_rules_needed(&[SafetyRule::DetectRollback], async |cluster| {
@@ -224,6 +234,7 @@ fn rolled_back_acceptor_transfers_state_before_voting() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn wiped_acceptor_does_not_vote_until_state_transfer_in_a_new_epoch() {
     play(async |cluster| {
@@ -245,6 +256,7 @@ fn wiped_acceptor_does_not_vote_until_state_transfer_in_a_new_epoch() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn corrupt_vote_is_not_treated_as_absent() {
     play(async |cluster| {
@@ -258,6 +270,7 @@ fn corrupt_vote_is_not_treated_as_absent() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn lost_majority_blocks_reads_until_an_operator_accepts_the_loss() {
     play(async |cluster| {
@@ -271,6 +284,7 @@ fn lost_majority_blocks_reads_until_an_operator_accepts_the_loss() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn recovery_uses_the_copies_of_removed_nodes_that_have_returned() {
     for removed in ["ab", "abc"] {
@@ -287,6 +301,7 @@ fn recovery_uses_the_copies_of_removed_nodes_that_have_returned() {
     }
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn recovery_raises_versions_above_those_that_the_surviving_copy_has_missed() {
     play(async |cluster| {
@@ -308,6 +323,7 @@ fn recovery_raises_versions_above_those_that_the_surviving_copy_has_missed() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn retried_write_of_unknown_outcome_is_applied_once() {
     play(async |cluster| {
@@ -329,6 +345,7 @@ fn retried_write_of_unknown_outcome_is_applied_once() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn write_resolved_as_not_applied_is_never_applied() {
     play(async |cluster| {
@@ -341,6 +358,7 @@ fn write_resolved_as_not_applied_is_never_applied() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn deletes_and_mismatches_leave_only_a_gc_watermark_once_all_owners_are_back() {
     play(async |cluster| {
@@ -362,6 +380,7 @@ fn deletes_and_mismatches_leave_only_a_gc_watermark_once_all_owners_are_back() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn register_read_inherits_the_writers_dependencies() {
     play(async |cluster| {
@@ -380,6 +399,7 @@ fn register_read_inherits_the_writers_dependencies() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn corruption_at_two_owners_loses_only_records_corrupt_at_both() {
     play(async |cluster| {
@@ -398,6 +418,7 @@ fn corruption_at_two_owners_loses_only_records_corrupt_at_both() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn move_continues_from_former_owners_if_all_new_owners_are_removed() {
     play(async |cluster| {
@@ -408,6 +429,7 @@ fn move_continues_from_former_owners_if_all_new_owners_are_removed() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn paged_state_transfer_from_differing_sources_is_complete() {
     play(async |cluster| {
@@ -432,6 +454,7 @@ fn paged_state_transfer_from_differing_sources_is_complete() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn operation_id_from_a_clock_far_ahead_blocks_no_writes() {
     play(async |cluster| {
@@ -461,6 +484,7 @@ impl ScriptedCluster {
     }
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn lease_ends_early_by_at_most_the_disagreement_of_cluster_times() {
     play(async |cluster| {
@@ -487,6 +511,7 @@ fn lease_ends_early_by_at_most_the_disagreement_of_cluster_times() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn expired_register_is_deleted_without_a_read_while_an_acceptor_is_down() {
     play(async |cluster| {

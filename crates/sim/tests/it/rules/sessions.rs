@@ -65,6 +65,7 @@ fn assert_not_met<T: std::fmt::Debug>(result: &Result<T, RequestError>, words: &
     assert!(words.iter().all(|word| message.contains(word)), "{message}");
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn session_crossing_a_network_partition_fails_until_the_heal() {
     let cluster = ScriptedCluster::new(false).await;
@@ -86,6 +87,7 @@ async fn session_crossing_a_network_partition_fails_until_the_heal() {
     assert!(value.siblings.len() == 1 && value.waited.is_some());
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn a_last_writer_wins_read_does_not_wait_for_versions_that_have_lost() {
     let cluster = ScriptedCluster::new(false).await;
@@ -108,6 +110,7 @@ async fn a_last_writer_wins_read_does_not_wait_for_versions_that_have_lost() {
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn a_last_writer_wins_read_waits_for_a_later_version() {
     let cluster = ScriptedCluster::new(false).await;
@@ -121,6 +124,7 @@ async fn a_last_writer_wins_read_waits_for_a_later_version() {
     assert_not_met(&b.resume(session.token()).get("key").await, &["a: node is unreachable"]);
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn reader_of_a_comment_sees_the_photo_it_depends_on() {
     let cluster = ScriptedCluster::new(false).await;
@@ -145,6 +149,7 @@ async fn reader_of_a_comment_sees_the_photo_it_depends_on() {
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn dependency_unreachable_from_the_coordinator_is_pulled_by_a_replica() {
     let cluster = ScriptedCluster::new(false).await;
@@ -155,6 +160,7 @@ async fn dependency_unreachable_from_the_coordinator_is_pulled_by_a_replica() {
     assert!(cluster.sees('d', &token, "key").await.unwrap());
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn a_version_beyond_a_gap_does_not_close_it() {
     let mut cluster = ScriptedCluster::new(false).await;
@@ -168,6 +174,7 @@ async fn a_version_beyond_a_gap_does_not_close_it() {
     assert!(cluster.sees('b', &token, "key").await.unwrap());
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn stable_dependency_is_dropped_and_a_wiped_replica_does_not_serve_it() {
     let mut cluster = ScriptedCluster::new(true).await;
@@ -189,6 +196,7 @@ async fn stable_dependency_is_dropped_and_a_wiped_replica_does_not_serve_it() {
     assert!(cluster.sees('c', &token, "key").await.unwrap());
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn partitioned_former_owner_does_not_serve_a_dropped_dependency() {
     let cluster = ScriptedCluster::new(false).await;
@@ -199,6 +207,7 @@ async fn partitioned_former_owner_does_not_serve_a_dropped_dependency() {
     assert_not_met(&cluster.sees('a', &token, "key").await, &["ring epoch"]);
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn dependency_on_no_node_is_reported_lost_until_the_loss_is_accepted() {
     let mut cluster = ScriptedCluster::new(false).await;
@@ -221,6 +230,7 @@ async fn dependency_on_no_node_is_reported_lost_until_the_loss_is_accepted() {
     );
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn tombstone_is_kept_until_its_dependencies_are_stable() {
     let cluster = ScriptedCluster::new(false).await;
@@ -246,6 +256,7 @@ async fn tombstone_is_kept_until_its_dependencies_are_stable() {
     assert_eq!(tombstones().await, 0);
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn waiting_reads_do_not_starve_writes() {
     let cluster = ScriptedCluster::new(false).await;

@@ -77,6 +77,7 @@ fn status_reports_secrets_that_were_rotated_separately() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn metrics_report_missing_members_and_a_node_that_cannot_serve() {
     virtual_time_runtime().block_on(async {
@@ -95,6 +96,7 @@ fn metrics_report_missing_members_and_a_node_that_cannot_serve() {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn zones_apply_once_all_members_have_one() {
     virtual_time_runtime().block_on(async {

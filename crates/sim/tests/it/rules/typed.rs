@@ -35,6 +35,7 @@ impl ScriptedCluster {
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn changes_on_both_sides_of_a_network_partition_merge() {
     for hinted_handoff in [true, false] {
@@ -67,6 +68,7 @@ async fn changes_on_both_sides_of_a_network_partition_merge() {
     }
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn a_typed_write_at_quorum_observes_every_acknowledged_write() {
     assert_rules_needed(&[SafetyRule::ReadBeforeTypedWrite], async |cluster| {
@@ -79,6 +81,7 @@ fn a_typed_write_at_quorum_observes_every_acknowledged_write() {
     });
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn increments_count_once_at_every_level_and_through_every_node() {
     let cluster = ScriptedCluster::with_typed_bucket(false).await;
@@ -92,6 +95,7 @@ async fn increments_count_once_at_every_level_and_through_every_node() {
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn an_increment_with_an_unknown_outcome_is_not_repeated() {
     let cluster = ScriptedCluster::with_typed_bucket(false).await;
@@ -122,6 +126,7 @@ async fn an_increment_with_an_unknown_outcome_is_not_repeated() {
     assert_eq!(forwarder.consistency(All).increment("n", 0).await.unwrap(), 1);
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn a_typed_write_in_a_session_observes_the_sessions_earlier_writes() {
     let cluster = ScriptedCluster::with_typed_bucket(false).await;
@@ -138,6 +143,7 @@ async fn a_typed_write_in_a_session_observes_the_sessions_earlier_writes() {
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn the_dependencies_of_an_increment_outlast_later_increments() {
     let cluster = ScriptedCluster::with_typed_bucket(false).await;
@@ -200,6 +206,7 @@ async fn a_key_with_its_own_ttl_expires_in_gets_listings_and_watches() {
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn operations_require_a_typed_bucket_and_conditions_require_its_setting() {
     let cluster = ScriptedCluster::with_typed_bucket(false).await;
@@ -225,6 +232,7 @@ async fn operations_require_a_typed_bucket_and_conditions_require_its_setting() 
     );
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn a_hash_of_counters_does_not_grow_with_clean_restarts() {
     const FIELDS: u8 = 20;
@@ -245,6 +253,7 @@ async fn a_hash_of_counters_does_not_grow_with_clean_restarts() {
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn a_key_that_is_recreated_during_outages_stays_bounded_and_keeps_a_missed_extension() {
     let cluster = ScriptedCluster::with_typed_bucket(false).await;

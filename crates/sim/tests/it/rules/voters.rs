@@ -5,6 +5,7 @@ use chinwag_client::admin::BucketKind;
 use super::buckets::bucket;
 use super::test_cluster::ScriptedCluster;
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn two_configurations_of_one_epoch_are_reported_and_neither_replaces_the_other() {
     for later_buckets in [&["x"][..], &["x", "y", "z"]] {

@@ -7,7 +7,7 @@ use chinwag_merkle::PrefixInterval;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-const CRASHES: u64 = 1000;
+const CRASHES: u64 = if cfg!(feature = "long") { 1000 } else { 30 };
 const KEYS: u64 = 250;
 
 fn one_partition() -> StoreOptions {
@@ -47,7 +47,7 @@ fn leaves(store: &Store) -> usize {
 }
 
 #[test]
-fn digests_are_correct_after_a_thousand_crashes() {
+fn digests_are_correct_after_random_crashes() {
     let mut scanned = 0;
     let mut all = 0;
     for seed in 0..CRASHES {

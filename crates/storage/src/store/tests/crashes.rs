@@ -12,7 +12,7 @@ use std::ops::RangeInclusive;
 
 /// The number of random scripts, each of `STEPS` steps. Every call of every script fails once with each kind
 /// of fault.
-const SCRIPTS: u64 = 40;
+const SCRIPTS: u64 = if cfg!(feature = "long") { 40 } else { 1 };
 const STEPS: usize = 40;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];

@@ -21,9 +21,8 @@ use chinwag_safety::without_rule;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
-const SEEDS: u64 = 1000;
+const SEEDS: u64 = if cfg!(feature = "long") { 1000 } else { 30 };
 /// The number of steps in each of a run's two phases. The cluster heals after each phase.
 const STEPS: usize = 100;
 const NODES: usize = 4;
@@ -803,8 +802,11 @@ fn deleted_keys_stay_deleted_and_nothing_else_is_lost() {
     }
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn every_rule_is_needed() {
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+
     for rule in [
         SafetyRule::RejectSuperseded,
         SafetyRule::ClockFromSiblingsOnly,

@@ -12,7 +12,7 @@ use super::*;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-const RUNS: u64 = 1500;
+const RUNS: u64 = if cfg!(feature = "long") { 1500 } else { 150 };
 const STEPS: usize = 60;
 const KEYS: usize = 3;
 const CLIENTS: usize = 4;

@@ -138,6 +138,7 @@ fn run_schedule(seed: u64, bug: Option<InjectedBug>) -> Vec<Option<bool>> {
     reads
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn store_that_satisfies_the_dependencies_returns_all_required_writes() {
     let reads: Vec<_> = (0..1000).flat_map(|seed| run_schedule(seed, None)).collect();

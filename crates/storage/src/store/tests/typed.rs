@@ -299,6 +299,7 @@ fn an_expiry_applies_to_entries_from_a_clock_that_was_ahead() {
     assert_eq!(merged(&[], &[(20, A, Add("x")), (5, A, Expire(Some(10)))]), [""; 0]);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn the_size_of_a_counter_does_not_depend_on_its_increments() {
     let replicas = Replicas::after(&[Set("0", None)]);

@@ -20,11 +20,8 @@ use engine::{
     LeaksTasks, Rewriting,
 };
 
-use super::super::cluster::{ClusterPlan, ClusterShape};
-use super::super::launch::Experiment;
-use super::super::results::ExperimentResults;
-use super::super::runner::RunOptions;
-use crate::workload::{Workload, WorkloadKeys};
+use chinwag_observer::experiment::{ClusterPlan, ClusterShape, Experiment, ExperimentResults, RunOptions};
+use chinwag_observer::workload::{Workload, WorkloadKeys};
 
 /// Four seconds of writes, then a restart. An engine's defects show only after the restart, because until
 /// then the node serves the correct records from memory.
@@ -109,6 +106,7 @@ fn assert_violates<const N: usize>(results: &ExperimentResults, invariants: [Inv
 }
 
 /// Without a defect, the experiments of this file violate no invariant.
+#[cfg(feature = "long")]
 #[test]
 fn correct_components_violate_nothing() {
     for (nodes, scenario) in [(1, RESTARTED), (4, NO_FAULTS), (4, socket::MUTE_AFTER_WRITING)] {
@@ -178,6 +176,7 @@ fn dot_reuse_is_detected() {
     assert_violates(&simulate(experiment, same_seed_and_time), [Invariant::DotUnique]);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn undelivered_hints_are_detected() {
     let crash = NO_FAULTS.to_owned()
@@ -228,6 +227,7 @@ fn leaked_unowned_tasks_are_detected() {
     assert!(results.violations[0].description.contains(" of the test harness "), "{:?}", results.violations);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn full_queue_is_detected() {
     let mut experiment = experiment(1, NO_FAULTS);

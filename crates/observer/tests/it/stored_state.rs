@@ -18,10 +18,9 @@ use chinwag_fuzz_net::{
 };
 use chinwag_node::storage::{ColumnFamily, RESTORED_FILE};
 use chinwag_node::{ReadPolicy, ReadRepair};
+use chinwag_observer::experiment::{Cluster, ClusterPlan, ClusterShape};
 use chinwag_sim::{Disks, Testbed, virtual_time_runtime};
 use tokio::time::{Instant, sleep};
-
-use crate::experiment::cluster::{Cluster, ClusterPlan, ClusterShape};
 
 /// The node that the operation is applied to.
 const SUBJECT: &str = "node1";
@@ -407,51 +406,61 @@ fn keeps_all_state(operation: NodeOperation) {
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn salvage_of_an_sstable_keeps_all_state() {
     keeps_all_state(NodeOperation::Salvage(DiskFile::Sstable));
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn recovery_of_a_lost_wal_keeps_all_state() {
     keeps_all_state(NodeOperation::Salvage(DiskFile::Wal));
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn a_restore_keeps_all_state() {
     keeps_all_state(NodeOperation::Restore);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn handoff_keeps_all_state() {
     keeps_all_state(NodeOperation::Handoff);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn decommissioning_keeps_all_state() {
     keeps_all_state(NodeOperation::Decommission);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn removal_needs_no_flag_and_keeps_all_state() {
     keeps_all_state(NodeOperation::Removal);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn the_return_of_a_removed_node_keeps_all_state() {
     keeps_all_state(NodeOperation::ReturnAfterRemoval);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn a_rollback_keeps_all_state() {
     keeps_all_state(NodeOperation::Rollback);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn a_full_disk_keeps_all_state() {
     keeps_all_state(NodeOperation::FullDisk);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn removed_node_with_last_register_replica_is_not_reported_deletable() {
     virtual_time_runtime().block_on(async {

@@ -4,12 +4,13 @@
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::{ComparisonSettings, TimeBinning};
-use crate::history::{
+use chinwag_history::history::{
     ConsistencyLevel, History, Operation, OperationKind, OperationOutcome, RecordedVersion, ReplicaSpan,
     ScenarioEvent,
 };
-use crate::predict::{LatencyFit, MeasuredDelays, PbsComparison, predict};
+use chinwag_history::predict::{
+    ComparisonSettings, LatencyFit, MeasuredDelays, PbsComparison, TimeBinning, predict,
+};
 
 const MS: u64 = 1_000_000;
 
@@ -62,7 +63,7 @@ fn put(id: u64, sent: u64, done: u64, replica_delays: &[ReplicaDelays]) -> Opera
 fn get(id: u64, sent: u64, done: u64, of: u64, replica_delays: &[ReplicaDelays]) -> Operation {
     let mut get = operation(id, OperationKind::Get, sent, done, replica_delays);
     get.returned = vec![RecordedVersion { value: Some(format!("v{of}")), dot: (1, of + 1).into() }];
-    get.seen = Some(crate::history::RecordedContext { vv: vec![(1, of + 1)], dots: Vec::new() });
+    get.seen = Some(chinwag_history::history::RecordedContext { vv: vec![(1, of + 1)], dots: Vec::new() });
     get.replicas = get.spans.first().map(|span| span.replica.clone()).into_iter().collect();
     get
 }
@@ -184,6 +185,7 @@ fn sampled_history(fit: &LatencyFit, pairs: u64, seed: u64) -> History {
     History { operations, ..History::default() }
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn prediction_from_history_matches_model_and_measurement() {
     for (write, other, seed) in [(10.0, 1.0, 1), (5.0, 5.0, 2), (20.0, 2.0, 3)] {

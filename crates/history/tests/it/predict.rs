@@ -1,7 +1,7 @@
 //! Tests of the predictions against the published results, and against longer runs of the same model where
 //! those are known to be more accurate.
 
-use super::{LatencyFit, PbsPrediction, PredictError, predict};
+use chinwag_history::predict::{LatencyFit, PbsPrediction, PredictError, predict};
 
 /// Enough trials for the heavy tails of the `lnkd-disk` and `ymmr` fits: the 99.9th percentile then has an
 /// error of about 1 %.
@@ -15,6 +15,7 @@ fn near(what: &str, found: f64, expected: f64, within: f64) {
     assert!((found - expected).abs() <= within, "{what}: {found} is not {expected} within {within}");
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn immediate_freshness_matches_paper() {
     let known = [("lnkd-ssd", 0.974), ("lnkd-disk", 0.439), ("ymmr", 0.893), ("wan", 0.33)];
@@ -24,6 +25,7 @@ fn immediate_freshness_matches_paper() {
     near("disk at 10 ms", published("lnkd-disk", &[(1, 1)], 200_000)[0].fresh_at(10.0), 0.925, 0.01);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn time_to_three_nines_matches_long_runs() {
     let choices = [(1, 1), (1, 2), (2, 1)];
@@ -42,6 +44,7 @@ fn time_to_three_nines_matches_long_runs() {
     }
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn latencies_match_paper() {
     let disk = &published("lnkd-disk", &[(1, 1), (2, 2)], 500_000);
@@ -51,6 +54,7 @@ fn latencies_match_paper() {
     }
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn exponential_delays_match_known_results() {
     let slow = &predict(&LatencyFit::exponential(10.0, 1.0), 3, &[(1, 1)], 200_000, 3).unwrap()[0];
