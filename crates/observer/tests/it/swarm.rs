@@ -9,9 +9,12 @@ fn violation(seed: u64) -> Option<String> {
 }
 
 /// Searches for a seed that fails without `rule`, and asserts that the same seed passes with the rule.
-fn assert_found_without(rule: SafetyRule) {
-    let seed =
-        (1..=1000).find(|&seed| rule.with_disabled(|| violation(seed)).is_some()).expect("no seed fails");
+///
+/// The search begins at `known_seed`, which failed when the test was last updated, because each seed takes seconds.
+/// If a change to the simulation makes the search continue, record the seed that `--nocapture` shows.
+fn assert_found_without(rule: SafetyRule, known_seed: u64) {
+    let fails = |&seed: &u64| rule.with_disabled(|| violation(seed)).is_some();
+    let seed = (known_seed..known_seed + 1000).find(fails).expect("no seed fails");
     println!("seed {seed} fails without {rule:?}");
     assert_eq!(violation(seed), None, "seed {seed}");
 }
@@ -33,23 +36,23 @@ fn a_seed_repeats_its_run() {
 #[cfg(feature = "long")]
 #[test]
 fn reclamation_by_a_lagging_replica_is_found() {
-    assert_found_without(SafetyRule::ReplicasConfirmExpiry);
+    assert_found_without(SafetyRule::ReplicasConfirmExpiry, 206);
 }
 
 #[cfg(feature = "long")]
 #[test]
 fn reclamation_by_a_fast_clock_is_found() {
-    assert_found_without(SafetyRule::ReclaimInClusterTime);
+    assert_found_without(SafetyRule::ReclaimInClusterTime, 4);
 }
 
 #[cfg(feature = "long")]
 #[test]
 fn a_write_that_drops_expired_entries_is_found() {
-    assert_found_without(SafetyRule::WriteKeepsExpired);
+    assert_found_without(SafetyRule::WriteKeepsExpired, 14);
 }
 
 #[cfg(feature = "long")]
 #[test]
 fn a_read_beyond_its_bound_is_found() {
-    assert_found_without(SafetyRule::SafeTimeNeedsCoverage);
+    assert_found_without(SafetyRule::SafeTimeNeedsCoverage, 1);
 }
