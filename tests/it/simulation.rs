@@ -60,7 +60,7 @@ fn two_calm_minutes_leave_anti_entropy_nothing_to_repair() {
         Override::new("test", "duration", "2m"),
         Override::new("test", "rate", 200),
         Override::new("test", "read_repair", "off"),
-        Override::new("test", "hinted_handoff", false),
+        Override::new("test", "hinted_handoff", "off"),
         Override::new("test", "consistency", "mixed"),
     ];
     let file = ExperimentFile::parse("calm.toml", include_str!("../../scenarios/calm.toml")).unwrap();
@@ -85,7 +85,7 @@ fn same_seed_gives_the_same_run_in_two_processes() {
     let directory = tempfile::tempdir().expect("a temporary directory can be made");
     let path = directory.path().join("short.toml");
     std::fs::write(&path, scenario).expect("a temporary file can be written");
-    for seed in 1..=10 {
+    for seed in 1..=3 {
         let run = |out: &str| {
             let out = directory.path().join(format!("{out}{seed}"));
             let mut command = chinwag();

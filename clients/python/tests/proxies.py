@@ -15,7 +15,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import cycle
 from pathlib import Path
-from unittest import SkipTest
 
 PROXY_CONFIGS = Path(__file__).parents[3] / "deploy/proxies"
 # The part of Debian's nginx.conf around conf.d, with a cache that would keep every response if it could.
@@ -37,7 +36,7 @@ def proxy(name: str, nodes: list[str], folder: Path) -> Iterator[str]:
     """Starts `nginx` or `haproxy` in front of `nodes`, and yields its URL."""
     program = shutil.which(name) or shutil.which(name, path="/usr/sbin")
     if not program:
-        raise SkipTest(f"{name} is not installed")
+        raise FileNotFoundError(f"{name} is not installed; `.ci/run long` installs it")
     with socket.create_server(("127.0.0.1", 0), backlog=1024) as listener:
         listener.setblocking(False)
         address, fd = f"127.0.0.1:{listener.getsockname()[1]}", listener.fileno()

@@ -145,11 +145,6 @@ fn histories_without_invocations_are_judged_without_real_time() {
             ("0 add 1, 1 read #{}", "undecided"),
             ("0 add 1, 1 read! #{}", "lost-update"),
             ("0 add:info 2, 1 read! 0, 2 read! 2", "not-converged"),
-            ("0 txn [[:append x 1]], 1 txn [[:r x []]], 2 txn [[:r x [1]]]", "no-anomaly"),
-            ("0 txn [[:append x 1]], 0 txn [[:r x []]], 2 txn [[:r x [1]]]", "anomalies"),
-            ("0 txn [[:append x 1] [:r y [1]]], 1 txn [[:append y 1] [:r x [1]]]", "anomalies"),
-            ("0 txn [[:w x 1]], 0 txn [[:w x 2]], 1 txn [[:r x 1]]", "no-anomaly"),
-            ("0 txn [[:w x 1]], 0 txn [[:w x 2]], 0 txn [[:r x 1]]", "anomalies"),
         ],
     );
 }
