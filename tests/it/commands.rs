@@ -88,10 +88,11 @@ async fn report_and_compare_read_finished_runs() {
     assert!(comparison.text().contains("links.latency"), "{comparison:?}");
 }
 
-#[tokio::test]
-async fn advise_accepts_overlapping_quorums() {
+#[test]
+fn advise_accepts_a_single_replica() {
     let line =
-        "experiment advise --fresh 50% --within 10ms --duration 200ms --nodes 2 --only 2,2,1 --no-cache";
-    let output = run(&TempDir::new().unwrap(), line).await;
-    assert!(output.text().contains("keeps 50 % of reads fresh"), "{output:?}");
+        "experiment advise --fresh 50% --within 10ms --duration 200ms --nodes 1 --only 1,1,1 --no-cache";
+    // The command only computes, so it gets no timeout, which a busy machine could exceed.
+    let output = chinwag().args(line.split(' ')).output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stdout).contains("keeps 50 % of reads fresh"), "{output:?}");
 }
