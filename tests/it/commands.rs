@@ -94,5 +94,6 @@ fn advise_accepts_a_single_replica() {
         "experiment advise --fresh 50% --within 10ms --duration 200ms --nodes 1 --only 1,1,1 --no-cache";
     // The command only computes, so it gets no timeout, which a busy machine could exceed.
     let output = chinwag().args(line.split(' ')).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stdout).contains("keeps 50 % of reads fresh"), "{output:?}");
 }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::cluster::TestCluster;
-use crate::http::assert_metrics_suit;
+use crate::http::{assert_metrics_suit, fetch};
 use crate::process::{CommandOutput, Process, WAIT_TIMEOUT, chinwag, satisfied, wait_until};
 
 /// A running `chinwag lag --listen --json`.
@@ -36,8 +36,7 @@ impl LagProcess {
     }
 
     async fn metrics(&self) -> String {
-        let client = reqwest::Client::builder().no_proxy().build().unwrap();
-        client.get(&self.url).send().await.unwrap().text().await.unwrap()
+        fetch(&self.url).await
     }
 
     /// Waits until the value of a replica's metric, which is `None` if the series is absent, meets `condition`.
