@@ -6,7 +6,6 @@
 mod auth;
 mod bucket;
 mod cluster;
-mod compat;
 mod connection;
 mod data;
 mod dev;

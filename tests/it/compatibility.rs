@@ -61,6 +61,14 @@ async fn node_accepts_the_environment_variables_of_0_2_0() {
 }
 
 #[tokio::test]
+async fn node_rejects_an_invalid_variable_and_a_flag_value_of_0_2_0() {
+    let output = CommandOutput::run(chinwag().arg("node").env("CHINWAG_LAST_WRITE_WINS", "maybe"), b"").await;
+    assert!(output.stderr.contains("invalid value `maybe` for CHINWAG_LAST_WRITE_WINS"), "{}", output.stderr);
+    let output = CommandOutput::run(chinwag().args(["node", "--read-repair", "on"]), b"").await;
+    assert!(output.stderr.contains("possible values: off, background, blocking"), "{}", output.stderr);
+}
+
+#[tokio::test]
 async fn backup_of_each_release_is_restored() {
     for release in releases() {
         let cluster = TestCluster::start(&["a"], &["--n", "1"]).await;

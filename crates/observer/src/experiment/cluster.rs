@@ -14,9 +14,7 @@ use chinwag_client::wire::MemberChange;
 use chinwag_client::{Client, admin};
 use chinwag_fuzz_net::{ClockOffset, DiskFault, FaultTable, NodeSupervisor, RingAction};
 use chinwag_node::membership::Name;
-use chinwag_node::{
-    Config, CrashReport, Node, NodeActivity, QueueLoad, ReadRepair, RepairConfig, RepairLogEntry,
-};
+use chinwag_node::{Config, CrashReport, Node, NodeActivity, QueueLoad, RepairConfig, RepairLogEntry};
 use chinwag_sim::{ClusterError, SimCluster, Testbed};
 use futures_util::FutureExt as _;
 pub use plan::{ClusterPlan, ClusterShape};
@@ -356,10 +354,7 @@ impl Cluster {
             seeds: self.nodes.peer_addresses(name.as_str()).take(1).collect(),
             repair: RepairConfig {
                 anti_entropy: self.plan.anti_entropy,
-                read_repair: match self.plan.read_policy.repair {
-                    Some(ReadRepair::Off) => ReadRepair::Off,
-                    _ => ReadRepair::Background,
-                },
+                read_repair: self.plan.read_policy.repair.unwrap_or_default(),
                 hinted_handoff: self.plan.hinted_handoff,
             },
             buckets: self.plan.buckets(),

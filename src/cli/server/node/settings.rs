@@ -22,8 +22,7 @@ use serde::Deserialize;
 use std::net::IpAddr;
 use toml::de::{DeTable, Deserializer};
 
-use super::{NodeCommandError, buckets};
-use crate::cli::compat;
+use super::{NodeCommandError, buckets, compat};
 use crate::cli::connection::{DEFAULT_PORT, with_port, with_port_or};
 use crate::cli::failure::CliError;
 use crate::cli::log::LogFormat;
@@ -184,7 +183,7 @@ pub(super) struct NodeSettings {
     /// When a get updates the replicas that returned stale data, in buckets without their own `read_repair`
     /// setting [default: background]
     #[arg(long, env = "CHINWAG_READ_REPAIR", value_name = "WHEN")]
-    #[arg(value_parser = compat::read_repair_parser())]
+    #[arg(value_parser = compat::ReadRepairParser(one_of(ReadRepair::ALL, ReadRepair::name)))]
     #[arg(help_heading = "Repair", hide_short_help = true)]
     read_repair: Option<ReadRepair>,
     /// Whether writes for an unreachable replica are stored as hints and delivered later [default: on]
@@ -333,7 +332,7 @@ impl NodeSettings {
             partitions: self.partitions.or(file.partitions),
             partitioner: self.partitioner.or(file.partitioner),
             n: self.n.or(file.n),
-            kind: self.kind.or_else(compat::kind_from_environment).or(file.kind),
+            kind: self.kind.or(file.kind),
             tokens: self.tokens.or(file.tokens),
             zone: self.zone.or(file.zone),
             weight: self.weight.or(file.weight),
@@ -540,17 +539,18 @@ fn read_file(path: &Path) -> Result<String, NodeCommandError> {
         .map_err(|source| NodeCommandError::ReadFile { path: path.to_owned(), source })
 }
 
-pub(super) fn read_config(path: &Path) -> Result<NodeSettings, NodeCommandError> {
-    let text = read_file(path)?;
-    parse_config(&text).map_err(|mut source| {
+/// Reads the configuration file. No file is equivalent to an empty one.
+pub(super) fn read_config(path: Option<&Path>) -> Result<NodeSettings, NodeCommandError> {
+    let text = path.map(read_file).transpose()?.unwrap_or_default();
+    parse_config(&text, compat::last_write_wins_variable()?).map_err(|mut source| {
         source.set_input(Some(&text));
-        NodeCommandError::ConfigFile { path: path.to_owned(), source }
+        NodeCommandError::ConfigFile { path: path.map(Path::to_owned).unwrap_or_default(), source }
     })
 }
 
-fn parse_config(text: &str) -> Result<NodeSettings, toml::de::Error> {
+fn parse_config(text: &str, last_write_wins: bool) -> Result<NodeSettings, toml::de::Error> {
     let mut file = DeTable::parse(text)?;
-    compat::upgrade_node_file(file.get_mut());
+    compat::upgrade_node_file(file.get_mut(), last_write_wins);
     NodeSettings::deserialize(Deserializer::from(file))
 }
 

@@ -76,7 +76,7 @@ fn file_of_0_2_0_with_every_key_equals_its_current_form() {
         Some((key, value)) => format!("{} = {value}\n", key.replace('-', "_")),
         None => format!("{line}\n"),
     };
-    let upgraded = parse_config(old).unwrap();
+    let upgraded = parse_config(old, false).unwrap();
     assert_eq!(upgraded, settings(&String::from_iter(old.lines().map(line))));
 
     // A preset excludes the other settings of the ring, and the replicas file does not exist.
@@ -88,16 +88,22 @@ fn file_of_0_2_0_with_every_key_equals_its_current_form() {
 
 #[test]
 fn last_write_wins_of_0_2_0_selects_the_kind_of_the_default_bucket() {
-    let buckets =
-        |text: &str| parse_config(&format!("name = 'a'\n{text}")).unwrap().config().unwrap().buckets;
-    assert_eq!(buckets("last-write-wins = false"), buckets(""));
-    assert_eq!(buckets("last-write-wins = true\nbuckets.default.kind = 'typed'"), buckets("kind = 'lww'"));
+    let buckets = |text: &str, variable| {
+        parse_config(&format!("name = 'a'\n{text}"), variable).unwrap().config().map(|config| config.buckets)
+    };
+    assert_eq!(buckets("last-write-wins = false", false).unwrap(), buckets("", false).unwrap());
+    for (key, variable) in [("last-write-wins = true", false), ("", true), ("last-write-wins = false", true)]
+    {
+        let with_kind = |kind| buckets(&format!("{key}\nbuckets.default.kind = '{kind}'"), variable);
+        assert_eq!(with_kind("typed").unwrap(), buckets("kind = 'lww'", false).unwrap());
+        assert!(matches!(with_kind("siblings"), Err(NodeCommandError::Buckets(_))));
+    }
 }
 
 #[test]
 fn both_spellings_of_a_key_are_rejected() {
     for text in ["log-file = 'a'\nlog_file = 'b'", "last-write-wins = true\nkind = 'typed'"] {
-        assert!(parse_config(text).is_err(), "{text}");
+        assert!(parse_config(text, false).is_err(), "{text}");
     }
 }
 
