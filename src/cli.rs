@@ -30,6 +30,7 @@ use self::data::{console, get, list, lock, register, typed, watch, write};
 use self::experiment::command::ExperimentCommand;
 use self::failure::{CliError, Exit, RuntimeError};
 use self::log::{LogFormat, Logger};
+use futures_util::FutureExt as _;
 
 /// The top-level commands, by their heading in the help.
 const HEADINGS: [(&str, &[&str]); 3] = [
@@ -142,5 +143,6 @@ impl Command {
 /// Runs an asynchronous command to completion on the calling thread.
 fn block_on(command: impl Future<Output = Result<Exit, CliError>>) -> Result<Exit, CliError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(RuntimeError)?;
-    runtime.block_on(command)
+    // With a boxed future, the runtime's event loop is compiled once instead of once for each command.
+    runtime.block_on(command.boxed_local())
 }

@@ -76,7 +76,7 @@ impl DevCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
         let mut signals = ShutdownSignals::new().map_err(SignalError)?;
         let directory = tempfile::Builder::new().prefix("chinwag-dev-").tempdir().map_err(DirectoryError)?;
-        let (mut cluster, controller) = Box::pin(DevCluster::start(self.settings(directory.path())?)).await?;
+        let (mut cluster, controller) = DevCluster::start(self.settings(directory.path())?).await?;
         let description = cluster.description();
         if self.json {
             output::print_chunk(&output::json_line(description))?;
@@ -96,7 +96,7 @@ impl DevCommand {
             biased;
             () = signals.recv() => Ok(Exit::Success),
             Ok(result) = prompt_result => result,
-            never = Box::pin(cluster.serve()) => match never {},
+            never = cluster.serve() => match never {},
         };
         if let Some(modes) = terminal_modes {
             tcsetattr(io::stdin(), OptionalActions::Now, &modes).ok();

@@ -140,7 +140,7 @@ impl LagCommand {
         };
         let result = tokio::select! {
             biased;
-            result = Box::pin(monitor.run(&loaded.store, &context)) => result,
+            result = monitor.run(&loaded.store, &context) => result,
             never = meanwhile => match never {},
         };
         let report = monitor.report();

@@ -3,7 +3,7 @@
 
 use super::output;
 
-/// `cfg!(debug_assertions)` would also be true in the test profile, which is optimized.
+/// `cfg!(debug_assertions)` would also be true in the `long` profile, which is optimized.
 const IS_UNOPTIMIZED: bool = matches!(env!("CHINWAG_OPT_LEVEL").as_bytes(), b"0");
 const HINT: &str = "for an optimized build, use `cargo install --path .` or `cargo run --release`";
 

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
@@ -84,8 +85,12 @@ impl LagMonitor {
     /// If the store is not running or cannot be read replica by replica, if it has no primary at the start or
     /// accepts none of the first writes, or if its adapter's process fails. Later failures of the store are
     /// results, not errors.
-    pub async fn run(&self, store: &ExternalStore, context: &StoreContext) -> Result<(), ExternalStoreError> {
-        store.measure_lag(self, context).await
+    pub fn run<'a>(
+        &'a self,
+        store: &'a ExternalStore,
+        context: &'a StoreContext,
+    ) -> LocalBoxFuture<'a, Result<(), ExternalStoreError>> {
+        Box::pin(store.measure_lag(self, context))
     }
 
     /// Returns the results so far.

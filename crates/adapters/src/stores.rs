@@ -226,19 +226,23 @@ impl ExternalStore {
     ///
     /// # Errors
     /// If the store has a built-in driver, lacks a level or cannot be opened, or if the adapter's process fails.
-    pub async fn test_adapter(
-        &self,
+    pub fn test_adapter<'a>(
+        &'a self,
         read: ConsistencyLevel,
         write: Option<ConsistencyLevel>,
         context: StoreContext,
-        on_result: &mut dyn FnMut(ConformanceResult),
-    ) -> Result<(), ExternalStoreError> {
-        let program = self.program().ok_or(ExternalStoreError::NoAdapterProgram)?;
-        let names = self.node_names(DEFAULT_SHAPE);
-        let levels = self.select_levels(vec![read], write, names.len())?;
-        let plan = StorePlan { names, levels, table: FaultTable::new(0), context };
-        let url = self.url.as_ref();
-        program.supervise(url, async |connection| program.test(connection, url, &plan, on_result).await).await
+        on_result: &'a mut dyn FnMut(ConformanceResult),
+    ) -> LocalBoxFuture<'a, Result<(), ExternalStoreError>> {
+        Box::pin(async move {
+            let program = self.program().ok_or(ExternalStoreError::NoAdapterProgram)?;
+            let names = self.node_names(DEFAULT_SHAPE);
+            let levels = self.select_levels(vec![read], write, names.len())?;
+            let plan = StorePlan { names, levels, table: FaultTable::new(0), context };
+            let url = self.url.as_ref();
+            program
+                .supervise(url, async |connection| program.test(connection, url, &plan, on_result).await)
+                .await
+        })
     }
 
     /// Connects to the running store, and lets `monitor` measure it.

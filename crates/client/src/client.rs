@@ -32,6 +32,7 @@ use chinwag_protocol::wire::{
 };
 use chinwag_protocol::{codec, socket};
 pub use error::{RequestError, SetupError};
+use futures_util::future::BoxFuture;
 pub use lock::{LEASE_DEFAULT, LEASE_RANGE, Lease, LeaseLost, LockError, LockRequest, LockWaitReason};
 pub use multi_key::{KeyContents, KeyEntry, KeyPage, List};
 pub use register::{RegisterChange, RegisterError, VersionedValue};
@@ -479,19 +480,23 @@ impl Client {
 
     /// Sends a request to each of `replicas` in order and then to the contact node, until one of them serves
     /// it. A put that may have reached a node is not sent again.
-    async fn send_with_failover(
+    ///
+    /// The future is boxed, because each calling crate would otherwise compile the transport and the codec again.
+    fn send_with_failover(
         &self,
         replicas: Vec<Arc<NodeConnection>>,
         request: Request,
         timeout: Duration,
-    ) -> Result<Response, RequestError> {
-        self.authorize(&request)?;
-        match &self.transport {
-            Transport::Quic(connections) => {
-                Self::send_over_quic(connections, replicas, &request, timeout).await
+    ) -> BoxFuture<'_, Result<Response, RequestError>> {
+        Box::pin(async move {
+            self.authorize(&request)?;
+            match &self.transport {
+                Transport::Quic(connections) => {
+                    Self::send_over_quic(connections, replicas, &request, timeout).await
+                }
+                Transport::InProcess(node) => send_in_process(node, request).await,
             }
-            Transport::InProcess(node) => send_in_process(node, request).await,
-        }
+        })
     }
 
     async fn send_over_quic(

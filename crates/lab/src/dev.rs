@@ -20,6 +20,7 @@ use chinwag_node::{Bucket, BucketKind, Buckets, WallClock};
 use chinwag_sim::{SimCluster, Testbed};
 pub use control::DevController;
 use control::DevRequest;
+use futures_util::future::LocalBoxFuture;
 use serde::Serialize;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -170,60 +171,69 @@ impl DevCluster {
     ///
     /// # Errors
     /// Returns [`DevError`] if a port is in use, or if the directory cannot be written.
-    pub async fn start(settings: DevSettings) -> Result<(Self, DevController), DevError> {
-        let address = |offset: u16| {
-            let port = if settings.first_port == 0 { 0 } else { settings.first_port.saturating_add(offset) };
-            SocketAddr::from((Ipv4Addr::LOCALHOST, port))
-        };
-        let control_error = |error| DevError::Control(address(CONTROL_PORT_OFFSET), error);
-        let control = TcpListener::bind(address(CONTROL_PORT_OFFSET)).await.map_err(control_error)?;
-        let control_address = control.local_addr().map_err(control_error)?;
+    pub fn start(settings: DevSettings) -> LocalBoxFuture<'static, Result<(Self, DevController), DevError>> {
+        Box::pin(async move {
+            let address = |offset: u16| {
+                let port =
+                    if settings.first_port == 0 { 0 } else { settings.first_port.saturating_add(offset) };
+                SocketAddr::from((Ipv4Addr::LOCALHOST, port))
+            };
+            let control_error = |error| DevError::Control(address(CONTROL_PORT_OFFSET), error);
+            let control = TcpListener::bind(address(CONTROL_PORT_OFFSET)).await.map_err(control_error)?;
+            let control_address = control.local_addr().map_err(control_error)?;
 
-        let (parser, spec) = Parser::for_dev_cluster(CLUSTER);
-        let mut front_ends = BTreeMap::new();
-        for (index, node) in (0..).zip(&spec.nodes) {
-            front_ends.insert(
-                node.name.to_string(),
-                FrontEnd::bind(address(index), address(RESP_PORT_OFFSET + index))?,
+            let (parser, spec) = Parser::for_dev_cluster(CLUSTER);
+            let mut front_ends = BTreeMap::new();
+            for (index, node) in (0..).zip(&spec.nodes) {
+                front_ends.insert(
+                    node.name.to_string(),
+                    FrontEnd::bind(address(index), address(RESP_PORT_OFFSET + index))?,
+                );
+            }
+            let testbed = Testbed::live(
+                FaultTable::new(settings.seed),
+                settings.directory.clone(),
+                settings.clock.clone(),
             );
-        }
-        let testbed =
-            Testbed::live(FaultTable::new(settings.seed), settings.directory.clone(), settings.clock.clone());
-        let redis = Bucket { kind: BucketKind::Typed, db: Some(0), ..Bucket::new("redis") };
-        let buckets = Buckets::new([redis]).expect("the bucket is valid");
-        let nodes = Simulation::start_on(SimCluster::on_testbed(testbed, settings.seed), spec, |config| {
-            config.resp_address = Some(HostPort::from(front_ends[config.name.as_str()].resp).to_string());
-            config.buckets = buckets.clone();
-        });
-        let mut nodes = nodes.await?;
-        let clients = nodes.connect()?;
+            let redis = Bucket { kind: BucketKind::Typed, db: Some(0), ..Bucket::new("redis") };
+            let buckets = Buckets::new([redis]).expect("the bucket is valid");
+            let nodes =
+                Simulation::start_on(SimCluster::on_testbed(testbed, settings.seed), spec, |config| {
+                    config.resp_address =
+                        Some(HostPort::from(front_ends[config.name.as_str()].resp).to_string());
+                    config.buckets = buckets.clone();
+                });
+            let mut nodes = nodes.await?;
+            let clients = nodes.connect()?;
 
-        let secret_path = settings.directory.join("cluster.secret");
-        let secret_file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&secret_path);
-        secret_file
-            .and_then(|mut file| writeln!(file, "{}", nodes.cluster().secret().expose()))
-            .map_err(DevError::Secret)?;
-        let addresses = Vec::from_iter(nodes.cluster().running().map(|(_, node)| node.address().to_string()));
-        let description = Arc::new(DevDescription {
-            control: format!("http://{control_address}"),
-            nodes: front_ends.iter().map(|(name, front_end)| (name.clone(), front_end.urls())).collect(),
-            env: [
-                ("CHINWAG_CONNECT", addresses.join(",")),
-                ("CHINWAG_SECRET", secret_path.display().to_string()),
-            ]
-            .into(),
-        });
-        let (sender, requests) = mpsc::channel(1);
-        let controller = DevController { requests: sender, parser: parser.clone() };
-        let route = {
-            let (controller, description) = (controller.clone(), description.clone());
-            move |request| control::route(request, controller.clone(), description.clone())
-        };
-        let _control_api = AbortOnDropHandle::new(tokio::spawn(http::serve(control, route)));
-        let mut cluster =
-            Self { settings, parser, nodes, clients, front_ends, description, requests, _control_api };
-        cluster.match_front_ends_to_nodes().await;
-        Ok((cluster, controller))
+            let secret_path = settings.directory.join("cluster.secret");
+            let secret_file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&secret_path);
+            secret_file
+                .and_then(|mut file| writeln!(file, "{}", nodes.cluster().secret().expose()))
+                .map_err(DevError::Secret)?;
+            let addresses =
+                Vec::from_iter(nodes.cluster().running().map(|(_, node)| node.address().to_string()));
+            let description = Arc::new(DevDescription {
+                control: format!("http://{control_address}"),
+                nodes: front_ends.iter().map(|(name, front_end)| (name.clone(), front_end.urls())).collect(),
+                env: [
+                    ("CHINWAG_CONNECT", addresses.join(",")),
+                    ("CHINWAG_SECRET", secret_path.display().to_string()),
+                ]
+                .into(),
+            });
+            let (sender, requests) = mpsc::channel(1);
+            let controller = DevController { requests: sender, parser: parser.clone() };
+            let route = {
+                let (controller, description) = (controller.clone(), description.clone());
+                move |request| control::route(request, controller.clone(), description.clone())
+            };
+            let _control_api = AbortOnDropHandle::new(tokio::spawn(http::serve(control, route)));
+            let mut cluster =
+                Self { settings, parser, nodes, clients, front_ends, description, requests, _control_api };
+            cluster.match_front_ends_to_nodes().await;
+            Ok((cluster, controller))
+        })
     }
 
     /// Returns the cluster's addresses.
@@ -233,13 +243,16 @@ impl DevCluster {
 
     /// Executes the commands of the controllers and of the control API. Never returns. After this call is canceled,
     /// the cluster must be [stopped](Self::stop).
-    pub async fn serve(&mut self) -> Infallible {
-        loop {
-            let (line, mut responder) = self.requests.recv().await.expect("the control API has a controller");
-            let output = self.execute(&line, responder.closed()).await;
-            // The client may have disconnected meanwhile.
-            responder.send(output).ok();
-        }
+    pub fn serve(&mut self) -> LocalBoxFuture<'_, Infallible> {
+        Box::pin(async move {
+            loop {
+                let (line, mut responder) =
+                    self.requests.recv().await.expect("the control API has a controller");
+                let output = self.execute(&line, responder.closed()).await;
+                // The client may have disconnected meanwhile.
+                responder.send(output).ok();
+            }
+        })
     }
 
     /// Stops all nodes at once. Afterwards, the directory can be deleted.

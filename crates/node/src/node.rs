@@ -19,6 +19,7 @@ use chinwag_storage::{
     AdmissionError, CloseError, CommitError, ContextKey, Engine, EngineHealth, ReadError, StoreOpenError,
     WriteError,
 };
+use futures_util::future::BoxFuture;
 pub use introspection::NodeActivity;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -157,12 +158,12 @@ impl Node {
     /// # Errors
     /// Returns [`StartError`] if the settings are invalid, an address cannot be bound, or the data directory
     /// cannot be used. Nothing is left running.
-    pub async fn start(
+    pub fn start(
         config: Config,
         secret: &ClusterSecret,
         environment: Environment,
-    ) -> Result<Self, StartError> {
-        Ok(run(OpenedNode::open(config, secret, environment, None).await?, secret))
+    ) -> BoxFuture<'_, Result<Self, StartError>> {
+        Box::pin(async move { Ok(run(OpenedNode::open(config, secret, environment, None).await?, secret)) })
     }
 
     /// Returns the advertised address for clients and peers. If the system chose the port, the address

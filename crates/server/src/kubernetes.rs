@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use chinwag_node::membership::{Name, NameError};
+use futures_util::future::BoxFuture;
 
 use self::api::KubernetesApi;
 pub use self::api::KubernetesApiError;
@@ -74,19 +75,21 @@ impl KubernetesError {
 }
 
 /// Returns the value of `label` on the machine that runs `pod`.
-pub async fn zone_from_label(
-    pod: &Name,
+pub fn zone_from_label<'a>(
+    pod: &'a Name,
     label: String,
-    service_account: Option<&Path>,
-) -> Result<Name, KubernetesError> {
-    let api = KubernetesApi::from_environment(service_account)?;
-    let machine = api.pod(pod.as_str()).await?.spec.node_name;
-    match api.machine(&machine).await?.metadata.labels.get(&label) {
-        Some(zone) => {
-            Name::new(zone).map_err(|source| KubernetesError::ZoneInvalid { machine, label, source })
+    service_account: Option<&'a Path>,
+) -> BoxFuture<'a, Result<Name, KubernetesError>> {
+    Box::pin(async move {
+        let api = KubernetesApi::from_environment(service_account)?;
+        let machine = api.pod(pod.as_str()).await?.spec.node_name;
+        match api.machine(&machine).await?.metadata.labels.get(&label) {
+            Some(zone) => {
+                Name::new(zone).map_err(|source| KubernetesError::ZoneInvalid { machine, label, source })
+            }
+            None => Err(KubernetesError::ZoneMissing { machine, label }),
         }
-        None => Err(KubernetesError::ZoneMissing { machine, label }),
-    }
+    })
 }
 
 /// Renames the data directory of a node that has left the cluster to `DIRECTORY.retired`, replacing an earlier

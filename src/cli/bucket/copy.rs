@@ -35,7 +35,7 @@ impl CopyBucketCommand {
     pub(super) async fn run(self) -> Result<Exit, CliError> {
         let Self { from, to, consistency, request } = self;
         let client = request.connection.client()?.consistency(consistency);
-        let copied = Box::pin(client.admin().copy_bucket(&from, &to, progress_callback())).await;
+        let copied = client.admin().copy_bucket(&from, &to, progress_callback()).await;
         client.close().await;
         let copied = copied.map_err(TransferFailure::Copy)?;
         if request.output.json {

@@ -15,6 +15,7 @@ use chinwag_protocol::session::WireSessionToken;
 use chinwag_protocol::tls::{DialError, certificate_rejection};
 use chinwag_protocol::typed::{Expiry, Ttl};
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse, Request, Response};
+use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
@@ -428,31 +429,36 @@ impl<'a> RegisterAttempts<'a> {
         }
     }
 
-    async fn execute(&mut self, operation: RegisterOperation) -> Result<RegisterOutcome, RequestError> {
-        let bucket = &self.client.bucket;
-        let key = self.key.clone();
-        let session = self.session.as_deref().cloned();
-        let expiry = self.expiry;
-        let request = |timeout_ms| {
-            let bucket = bucket.clone();
-            let key = key.clone();
-            let operation = operation.clone();
-            let session = session.clone();
-            Request::Register(RegisterRequest { bucket, key, operation, expiry, timeout_ms, session })
-        };
-        match self.send_with_retries(request).await? {
-            Response::Register(RegisterResponse { outcome, now_ms, session }) => {
-                self.responded_at_ms = now_ms;
-                if let Some(token) = &mut self.session {
-                    token.sealed = session;
+    fn execute(
+        &mut self,
+        operation: RegisterOperation,
+    ) -> BoxFuture<'_, Result<RegisterOutcome, RequestError>> {
+        Box::pin(async move {
+            let bucket = &self.client.bucket;
+            let key = self.key.clone();
+            let session = self.session.as_deref().cloned();
+            let expiry = self.expiry;
+            let request = |timeout_ms| {
+                let bucket = bucket.clone();
+                let key = key.clone();
+                let operation = operation.clone();
+                let session = session.clone();
+                Request::Register(RegisterRequest { bucket, key, operation, expiry, timeout_ms, session })
+            };
+            match self.send_with_retries(request).await? {
+                Response::Register(RegisterResponse { outcome, now_ms, session }) => {
+                    self.responded_at_ms = now_ms;
+                    if let Some(token) = &mut self.session {
+                        token.sealed = session;
+                    }
+                    Ok(outcome)
                 }
-                Ok(outcome)
+                other => {
+                    self.may_be_applied = true;
+                    Err(unexpected_response(other))
+                }
             }
-            other => {
-                self.may_be_applied = true;
-                Err(unexpected_response(other))
-            }
-        }
+        })
     }
 
     /// Tries the key's replicas and the contact node in turn, until one responds, an error is not retryable,

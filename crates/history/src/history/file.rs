@@ -275,11 +275,15 @@ impl<R: BufRead> HistoryReader<R> {
                 return Err(HistoryReadError::TooLong { line });
             }
             if self.buffer.iter().any(|byte| !byte.is_ascii_whitespace()) {
-                let parsed = serde_json::from_slice(&self.buffer);
-                return parsed.map(Some).map_err(|source| HistoryReadError::Malformed { line, source });
+                return parse_line(&self.buffer, line).map(Some);
             }
         }
     }
+}
+
+/// Parses the line with the number `line`. This function is not generic, so that the parser is compiled once.
+fn parse_line(bytes: &[u8], line: usize) -> Result<LineIn, HistoryReadError> {
+    serde_json::from_slice(bytes).map_err(|source| HistoryReadError::Malformed { line, source })
 }
 
 impl<R: BufRead> Iterator for HistoryReader<R> {

@@ -44,7 +44,7 @@ impl StreamDecoder {
         let described = if self.is_exchange {
             decode(&frame.body).map(|frame| (AntiEntropy, exchange_frame(frame, names), None))
         } else if sender.is_client() {
-            decode(&frame.body).map(|request| {
+            PeerRequest::decode(&frame.body).map(|request| {
                 let write = replicated_write(&request);
                 let (topic, text) = peer_request(request, names);
                 self.calls.insert(frame.call, topic);
@@ -52,7 +52,7 @@ impl StreamDecoder {
             })
         } else {
             let topic = self.calls.remove(&frame.call).unwrap_or(Cluster);
-            decode(&frame.body).map(|response| (topic, peer_response(response, names), None))
+            PeerResponse::decode(&frame.body).map(|response| (topic, peer_response(response, names), None))
         };
         described.unwrap_or_else(|_not_a_message| (Cluster, "control frame".to_owned(), None))
     }

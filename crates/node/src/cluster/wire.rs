@@ -9,6 +9,7 @@ use chinwag_consensus::{PaxosRequest, PaxosResponse, register};
 use chinwag_membership::NodeId;
 use chinwag_merkle::{Cutoff, EntryHash, MerkleMessage, RootHashes};
 use chinwag_protocol::auth::{AccessPolicy, Fingerprint};
+use chinwag_protocol::codec::{self, DecodeError};
 use chinwag_protocol::listing::{ChangeLogSegment, KeySelector, WireChangeLogOffset};
 use chinwag_protocol::staleness::StaleReads;
 use chinwag_protocol::wire::{ErrorResponse, PutRequest, PutResponse};
@@ -115,6 +116,14 @@ pub enum PeerRequest {
 }
 
 impl PeerRequest {
+    /// Decodes a request. Unlike [`codec::decode`], this function is not compiled again in each calling crate.
+    ///
+    /// # Errors
+    /// Returns a [`DecodeError`] unless `bytes` are exactly one request of this protocol version.
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        codec::decode(bytes)
+    }
+
     /// Returns true for foreground requests on a key or register, and false for background and administrative
     /// requests.
     pub(crate) const fn is_foreground(&self) -> bool {
@@ -420,6 +429,14 @@ pub struct RespReport {
 }
 
 impl PeerResponse {
+    /// Decodes a response. Unlike [`codec::decode`], this function is not compiled again in each calling crate.
+    ///
+    /// # Errors
+    /// Returns a [`DecodeError`] unless `bytes` are exactly one response of this protocol version.
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        codec::decode(bytes)
+    }
+
     pub(crate) fn failed(reason: &str) -> Self {
         Self::Failed(reason.to_owned())
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use chinwag_membership::{Member, NodeId};
 use chinwag_protocol::ClusterSecret;
 use chinwag_topology::{ConfigurationChange, NodeReport, NodeReports};
+use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::{Node, OpenedNode, StartError, run};
@@ -23,41 +24,43 @@ impl Node {
     ///
     /// # Errors
     /// Returns the index in `nodes` of the first node that cannot start, and the reason. No node has started.
-    pub async fn start_formed(
+    pub fn start_formed(
         nodes: Vec<(Config, Environment)>,
         secret: &ClusterSecret,
-    ) -> Result<Vec<Self>, (usize, StartError)> {
-        let Some((first, _)) = nodes.first() else { return Ok(Vec::new()) };
-        let listed = Arc::new(first.listed_configuration());
-        let mut opened = Vec::with_capacity(nodes.len());
-        for (index, (config, environment)) in nodes.into_iter().enumerate() {
-            let node = OpenedNode::open(config, secret, environment, Some(listed.clone())).await;
-            opened.push(node.map_err(|error| (index, error))?);
-        }
+    ) -> BoxFuture<'_, Result<Vec<Self>, (usize, StartError)>> {
+        Box::pin(async move {
+            let Some((first, _)) = nodes.first() else { return Ok(Vec::new()) };
+            let listed = Arc::new(first.listed_configuration());
+            let mut opened = Vec::with_capacity(nodes.len());
+            for (index, (config, environment)) in nodes.into_iter().enumerate() {
+                let node = OpenedNode::open(config, secret, environment, Some(listed.clone())).await;
+                opened.push(node.map_err(|error| (index, error))?);
+            }
 
-        let members: Vec<Member> = opened.iter().map(|node| node.state.membership.me().clone()).collect();
-        let reports: NodeReports = opened.iter().map(OpenedNode::first_report).collect();
-        let decided = listed.next(&ConfigurationChange::default(), &reports).ok().flatten();
-        let decided = decided.map_or(listed, Arc::new);
-        for (index, node) in opened.iter_mut().enumerate() {
-            node.state
-                .skip_bootstrap(&members, &decided, &mut node.rng)
-                .await
-                .map_err(|error| (index, error))?;
-        }
+            let members: Vec<Member> = opened.iter().map(|node| node.state.membership.me().clone()).collect();
+            let reports: NodeReports = opened.iter().map(OpenedNode::first_report).collect();
+            let decided = listed.next(&ConfigurationChange::default(), &reports).ok().flatten();
+            let decided = decided.map_or(listed, Arc::new);
+            for (index, node) in opened.iter_mut().enumerate() {
+                node.state
+                    .skip_bootstrap(&members, &decided, &mut node.rng)
+                    .await
+                    .map_err(|error| (index, error))?;
+            }
 
-        let nodes: Vec<Self> = opened.into_iter().map(|node| run(node, secret)).collect();
-        let deadline = Instant::now() + PEER_TIMEOUT;
-        for node in &nodes {
-            node.service.context.cluster_time.wait_until_ready(deadline).await;
-        }
-        Ok(nodes)
+            let nodes: Vec<Self> = opened.into_iter().map(|node| run(node, secret)).collect();
+            let deadline = Instant::now() + PEER_TIMEOUT;
+            for node in &nodes {
+                node.service.context.cluster_time.wait_until_ready(deadline).await;
+            }
+            Ok(nodes)
+        })
     }
 
     /// Opens the connection for requests to `peer`, which the first request would otherwise open. Returns
     /// false if the connection is not open after half a second; the handshake then continues. For experiments.
-    pub async fn connect_for_requests(&self, peer: NodeId) -> bool {
-        self.service.peers.wait_for_connection(peer, Instant::now() + PEER_TIMEOUT).await
+    pub fn connect_for_requests(&self, peer: NodeId) -> BoxFuture<'_, bool> {
+        Box::pin(self.service.peers.wait_for_connection(peer, Instant::now() + PEER_TIMEOUT))
     }
 
     /// Starts to open the gossip connection to `peer`, which the first probe in either direction would

@@ -99,13 +99,14 @@ pub(super) struct ShardFile<T> {
 
 impl<T: DeserializeOwned> ShardFile<T> {
     pub(super) fn read(path: &Path) -> Result<Self, ResultFileError> {
-        let document: Value = read_checksummed(path)?;
-        let path = path.to_owned();
-        match document["format_version"].as_u64().unwrap_or(1) {
-            FORMAT_VERSION => {
-                serde_json::from_value(document).map_err(|source| ResultFileError::Format { path, source })
-            }
-            found => Err(ResultFileError::Version { path, found, expected: FORMAT_VERSION }),
+        #[derive(Deserialize)]
+        struct Header {
+            format_version: Option<u64>,
+        }
+
+        match read_checksummed::<Header>(path)?.format_version.unwrap_or(1) {
+            FORMAT_VERSION => read_checksummed(path),
+            found => Err(ResultFileError::Version { path: path.to_owned(), found, expected: FORMAT_VERSION }),
         }
     }
 }

@@ -75,7 +75,7 @@ impl TestNet {
         let base =
             self.testbed.borrow_mut().environment(config.name.as_str(), &mut self.rng.borrow_mut()).unwrap();
         let clock = manual.applied_to(base.clock);
-        let node = Box::pin(Node::start(config, &secret(), Environment { clock, engine, ..base })).await?;
+        let node = Node::start(config, &secret(), Environment { clock, engine, ..base }).await?;
         Ok(TestNode { node, net: self.clone() })
     }
 

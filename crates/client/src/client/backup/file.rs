@@ -121,6 +121,16 @@ enum BackupChunk {
     End(Vec<BucketContents>),
 }
 
+impl BackupChunk {
+    fn encode(&self) -> io::Result<Vec<u8>> {
+        postcard::to_stdvec(self).map_err(io::Error::other)
+    }
+
+    fn decode(body: &[u8]) -> Result<Self, BackupFileError> {
+        postcard::from_bytes(body).map_err(|_unknown_encoding| BackupFileError::Version)
+    }
+}
+
 pub(super) struct ClusterBackupWriter<W> {
     out: W,
     checksum: u64,
@@ -144,7 +154,7 @@ impl<W: Write> ClusterBackupWriter<W> {
     }
 
     fn write(&mut self, chunk: &BackupChunk) -> io::Result<()> {
-        let body = postcard::to_stdvec(chunk).map_err(io::Error::other)?;
+        let body = chunk.encode()?;
         let length = u32::try_from(body.len()).map_err(io::Error::other)?;
         self.checksum = xxh3_64_with_seed(&body, self.checksum);
         self.out.write_all(&length.to_be_bytes())?;
@@ -257,7 +267,7 @@ impl<R: Read> ChunkReader<R> {
         }
         self.checksum = checksum;
         self.offset += (size_of::<u32>() + size_of::<u64>() + length) as u64;
-        postcard::from_bytes(&body).map_err(|_unknown_encoding| BackupFileError::Version)
+        BackupChunk::decode(&body)
     }
 
     fn read_array<const N: usize>(&mut self) -> Result<[u8; N], BackupFileError> {
