@@ -107,6 +107,33 @@ def test_write_is_not_retried_in_a_bucket_that_rejects_idempotency_keys(client: 
     assert (dropped[0].status, client.bucket(bucket).get("unrepeated").value) == (204, b"2")
 
 
+def test_writes_of_a_restarted_outbox_are_applied_once(client: Client, urls: list[str]) -> None:
+    draft = client.put("outbox/deleted", "draft")
+    client.put("outbox/deleted", "edit", draft.context)
+    versions = set()
+    for url in urls:
+        with Client(url, timeout=30).consistency("all") as restarted:
+            restarted.put("outbox/put", "v", idempotency_key='entry "1"')
+            restarted.put_many([("outbox/batch", "v")], idempotency_key=uuid.UUID(int=2))
+            restarted.delete("outbox/deleted", draft.context, idempotency_key="3")
+            versions.add(restarted.bucket("register").cas("outbox", None, "v", idempotency_key="4").version)
+    assert client.get("outbox/put").values == client.get("outbox/batch").values == [b"v"]
+    assert [sibling.value for sibling in client.get("outbox/deleted").siblings].count(None) == 1
+    assert len(versions) == 1
+
+
+@pytest.mark.parametrize("bucket", ["lww", "typed"])
+def test_write_is_never_sent_without_the_idempotency_key_of_the_caller(client: Client, bucket: str) -> None:
+    client = client.bucket(bucket)
+    client.put("outbox", "1")
+    with pytest.raises(Refused, match="Omit `idempotency_key`"):
+        client.put("outbox", "2", idempotency_key="1")
+    assert [type(result) for result in client.put_many([("outbox", "3")], idempotency_key="2")] == [Refused]
+    with pytest.raises(ValueError, match="is empty"):
+        client.put("outbox", "4", idempotency_key="")
+    assert client.get("outbox").value == b"1"
+
+
 @pytest.mark.parametrize(("policy", "result"), [("loses", b"edited!"), ("wins", b"!")])
 def test_conflicting_delete_needs_a_decision(
     client: Client, policy: Literal["loses", "wins"], result: bytes

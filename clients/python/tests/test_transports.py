@@ -4,8 +4,10 @@ import asyncio
 import contextlib
 import gc
 import gzip
+import inspect
 import json
 import os
+import pydoc
 import socket
 import socketserver
 import ssl
@@ -16,11 +18,12 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from http.client import HTTPMessage, parse_headers
 from pathlib import Path
-from typing import Any
+from typing import Any, get_type_hints
+from unittest.mock import Mock
 
 import pytest
 
-from chinwag import AsyncClient, Client, Refused, Unavailable, UnknownOutcome, _operations, _pools
+from chinwag import AsyncClient, Client, Receipt, Refused, Unavailable, UnknownOutcome, _operations, _pools
 
 pytestmark = pytest.mark.filterwarnings(
     "error::ResourceWarning", "error::pytest.PytestUnraisableExceptionWarning"
@@ -308,6 +311,40 @@ def test_certificate_is_verified_as_configured(
     connect(wrong_name, verify=trusting)("put", "k", "v")
     monkeypatch.setenv("SSL_CERT_FILE", str(certificate))
     connect(tls_server.url)("put", "k", "v")
+
+
+def test_plain_http_loads_no_certificates(
+    connect: Connect, server: ScriptedServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(ssl, "create_default_context", lambda: pytest.fail("certificates were loaded"))
+    assert connect(server.url)("get", "k").value == b"value"
+
+
+class Retried(Exception):
+    """The client was about to retry a request."""
+
+
+def test_failed_connection_is_retried_only_after_a_timeout_or_an_earlier_connection(
+    connect: Connect, tls_server: ScriptedServer, silent_address: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_operations._Backoff, "next_delay", Mock(side_effect=Retried))
+    with serve() as server:
+        server.responses = [response(204, "Connection: close")]
+        was_connected = connect(server.url)
+        was_connected("put", "k", "v")
+    for call in [was_connected, connect(f"https://{silent_address}")]:
+        with pytest.raises(Retried):
+            call("get", "k")
+    for refusing_or_untrusted in [server.url, tls_server.url]:
+        with pytest.raises(Unavailable, match="cannot connect"):
+            connect(refusing_or_untrusted)("get", "k")
+
+
+@pytest.mark.parametrize("client_type", [Client, AsyncClient])
+def test_help_shows_the_results_of_operations(client_type: type[Client | AsyncClient]) -> None:
+    assert "Generator" not in pydoc.render_doc(client_type)
+    assert inspect.signature(client_type.put).return_annotation is Receipt
+    assert get_type_hints(client_type.put)["return"] is Receipt
 
 
 def test_write_fails_over_if_no_connection_is_established(

@@ -2,10 +2,11 @@
 
 import asyncio
 import functools
+import inspect
 import ssl
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
-from typing import Any, Concatenate, ParamSpec, Self, cast
+from typing import Any, Concatenate, ParamSpec, Self, cast, get_args
 
 from . import _operations as operations
 from . import _typed as typed
@@ -20,10 +21,18 @@ _DEFAULT_URL = "http://127.0.0.1:8001"
 _WATCH_WAIT = 5.0
 
 
+def _copy_documentation(operation: Callable[..., Operation[Any]], method: Any) -> None:
+    """Makes `help(method)` describe `operation`, with the generator's result as the return type."""
+    functools.update_wrapper(method, operation)
+    signature = inspect.signature(operation)
+    *_, result = get_args(signature.return_annotation)
+    method.__signature__ = signature.replace(return_annotation=result)
+    method.__annotations__ = {**operation.__annotations__, "return": result}
+
+
 def _blocking(
     operation: Callable[Concatenate[BaseClient, P], Operation[T]],
 ) -> Callable[Concatenate["Client", P], T]:
-    @functools.wraps(operation)
     def method(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> T:
         pool = self._pools.get()
         generator = operation(self, *args, **kwargs)
@@ -42,6 +51,7 @@ def _blocking(
                 except (TransportError, LongPollLimitReached) as error:
                     outcome = error
 
+    _copy_documentation(operation, method)
     return method
 
 
@@ -53,6 +63,8 @@ class Client(BaseClient):
     seconds that the cluster may take for a request, and also for how long the client retries after the first
     failure. `verify` is True (the default) to verify https certificates against the system's certificate
     authorities, False to accept any certificate, or an `ssl.SSLContext` to use instead.
+
+    A client that has never been connected raises `Unavailable` at once if all `urls` refuse the connection.
 
     A new client uses the bucket `default` and quorum consistency. Threads may share a client. After a fork,
     or after pickling, the client opens its own connections.
@@ -130,7 +142,6 @@ class Client(BaseClient):
 def _awaitable(
     operation: Callable[Concatenate[BaseClient, P], Operation[T]],
 ) -> Callable[Concatenate["AsyncClient", P], Coroutine[Any, Any, T]]:
-    @functools.wraps(operation)
     async def method(self: "AsyncClient", /, *args: P.args, **kwargs: P.kwargs) -> T:
         pool = self._pools.get(asyncio.get_running_loop())
         generator = operation(self, *args, **kwargs)
@@ -149,6 +160,7 @@ def _awaitable(
                 except (TransportError, LongPollLimitReached) as error:
                     outcome = error
 
+    _copy_documentation(operation, method)
     return method
 
 

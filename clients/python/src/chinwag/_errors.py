@@ -71,6 +71,7 @@ class BinaryError(Error):
 _HINTS = {
     "context-required": "Call `get` first, and pass the `context` of its result to `delete`.",
     "mismatch": "Another write came first. Call `get`, and decide whether to retry with its `version`.",
+    "not-idempotent": "Omit `idempotency_key`, or use a siblings or register bucket.",
     "unknown": "Read the key before you repeat the write.",
     "wrong-kind": (
         "Use `context` only in a siblings bucket, `cas` only in a register bucket, and counters, sets, "

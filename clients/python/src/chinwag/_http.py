@@ -42,6 +42,10 @@ class ConnectError(TransportError):
     """No connection was established, so the request was certainly not sent."""
 
 
+class ConnectTimeout(ConnectError):
+    """The connection was not established in time. One lost packet can cause this error."""
+
+
 class PoolClosed(ConnectError):
     """The request was not sent, because the client was closed during the operation."""
 

@@ -29,7 +29,15 @@ from ._errors import (
     UnknownOutcome,
     error_from_problem,
 )
-from ._http import ConnectError, LongPollLimitReached, PoolClosed, Request, Response, TransportError
+from ._http import (
+    ConnectError,
+    ConnectTimeout,
+    LongPollLimitReached,
+    PoolClosed,
+    Request,
+    Response,
+    TransportError,
+)
 
 T = TypeVar("T")
 Consistency = Literal["one", "quorum", "all", "local_one", "local_quorum", "each_quorum"] | int
@@ -142,11 +150,25 @@ class Changes:
 class _Gateways:
     urls: Sequence[str]
     current: int = 0
+    was_connected: bool = False
 
 
 @dataclass(eq=False)
 class _Session:
     token: str
+
+
+class _IdempotencyKey:
+    """The Idempotency-Key header of one write: the caller's key, or else a random one."""
+
+    def __init__(self, key: str | uuid.UUID | None) -> None:
+        if not isinstance(key, str | uuid.UUID | None):
+            raise TypeError(f"the idempotency key must be a str or a UUID, not {type(key).__name__}")
+        if key == "":
+            raise ValueError("the idempotency key is empty; pass a unique string, such as a UUID")
+        self.header = f'"{quote(str(key or uuid.uuid4()))}"'
+        # A caller relies on its own key, so the client never sends the write without that key.
+        self.is_required = key is not None
 
 
 class BaseClient:
@@ -235,7 +257,7 @@ def send(
     query: Mapping[str, Data | int | None] = {},
     headers: Mapping[str, str | None] = {},
     body: bytes | None = None,
-    idempotency_key: uuid.UUID | None = None,
+    idempotency_key: _IdempotencyKey | None = None,
     wait: float = 0,
     is_long_poll: bool = False,
 ) -> Operation[Response]:
@@ -254,12 +276,14 @@ def send(
     )
     if client._session:
         request_headers["Chinwag-Session"] = client._session.token
-    if idempotency_key and client._bucket not in client._non_idempotent_buckets:
-        request_headers["Idempotency-Key"] = f'"{idempotency_key}"'
+    requires_key = idempotency_key is not None and idempotency_key.is_required
+    if idempotency_key and (requires_key or client._bucket not in client._non_idempotent_buckets):
+        request_headers["Idempotency-Key"] = idempotency_key.header
     timeout = wait + client._timeout + _GRACE_SECONDS
     gateways = client._gateways
     backoff = _Backoff(client)
     unknown_outcome = None
+    possible_urls = set(gateways.urls)
     started_at = time.monotonic()
     while True:
         gateway_index = gateways.current
@@ -269,6 +293,10 @@ def send(
         response = yield Request(method, url, target, request_headers, body, timeout, is_long_poll)
         if isinstance(response, LongPollLimitReached):
             raise response
+        if not isinstance(response, ConnectError):
+            gateways.was_connected = True
+        elif not isinstance(response, ConnectTimeout):
+            possible_urls.discard(url)
         if isinstance(response, Response):
             if client._session:
                 client._session.token = response.headers.get("Chinwag-Session", client._session.token)
@@ -277,6 +305,8 @@ def send(
         else:
             error = _error_from_transport(url, response)
         if error.code == "not-idempotent" and "Idempotency-Key" in request_headers:
+            if requires_key:
+                raise error
             del request_headers["Idempotency-Key"]
             client._non_idempotent_buckets.add(client._bucket)
             unknown_outcome = None
@@ -285,6 +315,9 @@ def send(
             raise error
         if isinstance(error, Refused) or isinstance(response, PoolClosed):
             raise unknown_outcome or error
+        # A new client probably has a wrong URL. A client that was connected waits for a node to restart.
+        if not possible_urls and not gateways.was_connected:
+            raise error
         gateways.current = (gateway_index + 1) % len(gateways.urls)
         if method == "GET" or path == "batch/get":
             error = error if isinstance(error, Unavailable) else Unavailable(*error.args)
@@ -341,7 +374,13 @@ def _staleness_query(max_staleness: float | timedelta | None) -> dict[str, str]:
 
 
 def put(
-    self: BaseClient, key: Data, value: Data, context: str | None = None, *, ttl: Ttl | None = None
+    self: BaseClient,
+    key: Data,
+    value: Data,
+    context: str | None = None,
+    *,
+    ttl: Ttl | None = None,
+    idempotency_key: str | uuid.UUID | None = None,
 ) -> Operation[Receipt]:
     """Writes a key of any kind of bucket.
 
@@ -350,30 +389,44 @@ def put(
 
     The value expires after `ttl` seconds, or never if `ttl` is `math.inf`. The default is the bucket's time
     to live, which a register bucket does not have.
+
+    Calls with the same `idempotency_key`, value and context are one write, even from different processes, for
+    as long as the key remembers that write. Only siblings and register buckets accept the argument; the other
+    kinds raise `Refused`. By default, each call is a new write.
     """
-    return _write(self, key, to_bytes(value, "value"), {"Chinwag-Context": context}, ttl=ttl)
+    return _write(self, key, to_bytes(value, "value"), {"Chinwag-Context": context}, idempotency_key, ttl)
 
 
-def delete(self: BaseClient, key: Data, context: str | None = None) -> Operation[Receipt]:
+def delete(
+    self: BaseClient, key: Data, context: str | None = None, *, idempotency_key: str | uuid.UUID | None = None
+) -> Operation[Receipt]:
     """Deletes a key of any kind of bucket.
 
     In a siblings bucket, `context` is required, and only the siblings that it covers are deleted. Raises
-    `UnknownOutcome` if the delete may or may not have been applied.
+    `UnknownOutcome` if the delete may or may not have been applied. See `put` for `idempotency_key`.
     """
-    return _write(self, key, None, {"Chinwag-Context": context})
+    return _write(self, key, None, {"Chinwag-Context": context}, idempotency_key)
 
 
 def cas(
-    self: BaseClient, key: Data, version: int | None, value: Data | None, *, ttl: Ttl | None = None
+    self: BaseClient,
+    key: Data,
+    version: int | None,
+    value: Data | None,
+    *,
+    ttl: Ttl | None = None,
+    idempotency_key: str | uuid.UUID | None = None,
 ) -> Operation[Receipt]:
     """Compare-and-set: writes a register if it has `version`, or if it is absent and `version` is None.
 
     A `value` of None deletes the register. Raises `Mismatch` if the condition does not hold.
 
     The value expires after `ttl` seconds. Without `ttl`, the value never expires, even if the old value did.
+    See `put` for `idempotency_key`.
     """
     condition = {"If-None-Match": "*"} if version is None else {"If-Match": f'"{version}"'}
-    return _write(self, key, None if value is None else to_bytes(value, "value"), condition, ttl=ttl)
+    body = None if value is None else to_bytes(value, "value")
+    return _write(self, key, body, condition, idempotency_key, ttl)
 
 
 def _write(
@@ -381,12 +434,19 @@ def _write(
     key: Data,
     value: bytes | None,
     headers: Mapping[str, str | None],
+    idempotency_key: str | uuid.UUID | None,
     ttl: Ttl | None = None,
 ) -> Operation[Receipt]:
     query = {"key": to_bytes(key, "key"), "ttl": None if ttl is None else format_ttl(ttl)}
     method = "DELETE" if value is None else "PUT"
     response = yield from send(
-        client, method, "key", query=query, headers=headers, body=value, idempotency_key=uuid.uuid4()
+        client,
+        method,
+        "key",
+        query=query,
+        headers=headers,
+        body=value,
+        idempotency_key=_IdempotencyKey(idempotency_key),
     )
     return _parse_receipt(response)
 
@@ -453,11 +513,15 @@ def get_many(
 
 
 def put_many(
-    self: BaseClient, puts: Iterable[tuple[Data, Data] | tuple[Data, Data, str | None]]
+    self: BaseClient,
+    puts: Iterable[tuple[Data, Data] | tuple[Data, Data, str | None]],
+    *,
+    idempotency_key: str | uuid.UUID | None = None,
 ) -> Operation[list[Receipt | Error]]:
     """Writes values concurrently. Returns a `Receipt` or an `Error` for each, in the order of `puts`.
 
-    Each item is a tuple of the arguments of `put`. The batch is not atomic.
+    Each item is a tuple of the arguments of `put`. The batch is not atomic. `idempotency_key` applies to each
+    item, as in `put`.
     """
     items = [
         _without_none(
@@ -469,7 +533,14 @@ def put_many(
         )
         for item in puts
     ]
-    return _batch(self, "batch/put", items, lambda item: Receipt(item.get("context")), query={})
+    return _batch(
+        self,
+        "batch/put",
+        items,
+        lambda item: Receipt(item.get("context")),
+        query={},
+        idempotency_key=_IdempotencyKey(idempotency_key),
+    )
 
 
 def _batch(
@@ -478,6 +549,7 @@ def _batch(
     items: list[Any],
     parse_item: Callable[[Any], T],
     query: Mapping[str, str],
+    idempotency_key: _IdempotencyKey | None = None,
 ) -> Operation[list[T | Error]]:
     pending = {index: json.dumps(item, ensure_ascii=False).encode() for index, item in enumerate(items)}
     results: dict[int, T | Error] = {}
@@ -491,7 +563,7 @@ def _batch(
                 query=query,
                 headers={"Content-Type": "application/json"},
                 body=body,
-                idempotency_key=uuid.uuid4() if path == "batch/put" else None,
+                idempotency_key=idempotency_key,
                 wait=client._timeout,
             )
             outcomes = [

@@ -6,6 +6,7 @@ compression or use the proxies that the environment names.
 
 import asyncio
 import contextlib
+import functools
 import http.client
 import io
 import os
@@ -22,7 +23,15 @@ import urllib3
 from urllib3.connection import HTTPConnection, HTTPSConnection
 from yarl import URL
 
-from ._http import ConnectError, LongPollLimitReached, PoolClosed, Request, Response, TransportError
+from ._http import (
+    ConnectError,
+    ConnectTimeout,
+    LongPollLimitReached,
+    PoolClosed,
+    Request,
+    Response,
+    TransportError,
+)
 
 # A gateway limits the connections from one address. Long polls have a limit of their own, so that they never
 # delay other requests.
@@ -46,7 +55,7 @@ class BlockingPool:
     """
 
     def __init__(self, verify: Verify) -> None:
-        self._tls = _tls_context(verify)
+        self._tls = _lazy_tls_context(verify)
         # For each gateway, the idle connections and the monotonic times at which they expire.
         self._idle = defaultdict[str, list[tuple[HTTPConnection, float]]](list)
         self._is_closed = False
@@ -79,9 +88,10 @@ class BlockingPool:
     def _connect(self, url: URL) -> HTTPConnection:
         address = (url.raw_host or "", url.port)
         if url.scheme == "https":
+            tls = self._tls()
             # Without `assert_hostname`, urllib3 checks the host name even if the context does not.
             connection: HTTPConnection = HTTPSConnection(
-                *address, ssl_context=self._tls, assert_hostname=None if self._tls.check_hostname else False
+                *address, ssl_context=tls, assert_hostname=None if tls.check_hostname else False
             )
         else:
             connection = HTTPConnection(*address)
@@ -90,7 +100,7 @@ class BlockingPool:
             connection.connect()
         except (OSError, urllib3.exceptions.HTTPError) as error:
             connection.close()
-            raise ConnectError(_describe(error.__cause__ or error)) from error
+            raise _connect_error(error.__cause__ or error) from error
         return connection
 
     @staticmethod
@@ -127,11 +137,10 @@ class AsyncPool:
     """The connections of one event loop. They are closed when that loop shuts down, at the latest."""
 
     def __init__(self, verify: Verify) -> None:
+        self._tls = _lazy_tls_context(verify)
         self._http = aiohttp.ClientSession(
             # The semaphores limit the connections, because a request that queues inside aiohttp can time out.
-            connector=_ForkSafeConnector(
-                ssl=_tls_context(verify), limit=0, keepalive_timeout=_IDLE_SECONDS_MAX, use_dns_cache=False
-            ),
+            connector=_ForkSafeConnector(limit=0, keepalive_timeout=_IDLE_SECONDS_MAX, use_dns_cache=False),
             middlewares=[_send_once],
             cookie_jar=aiohttp.DummyCookieJar(),
             skip_auto_headers=["Accept-Encoding", "Content-Type"],
@@ -156,6 +165,7 @@ class AsyncPool:
     async def _send_admitted(self, request: Request) -> Response:
         if self._http.closed:
             raise PoolClosed("the client was closed")
+        tls: Verify = self._tls() if request.gateway_url.startswith("https:") else True
         try:
             # aiohttp's read timeout begins only after the upload.
             async with asyncio.timeout(_CONNECT_SECONDS + request.timeout):
@@ -166,6 +176,7 @@ class AsyncPool:
                     # aiohttp warns about a large body of the type `bytes`.
                     data=io.BytesIO(request.body) if request.body else None,
                     allow_redirects=False,
+                    ssl=tls,
                     timeout=aiohttp.ClientTimeout(connect=_CONNECT_SECONDS, sock_read=request.timeout),
                 )
             async with response:
@@ -201,7 +212,7 @@ async def _send_once(
     try:
         return await handler(request)
     except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
-        raise ConnectError(_describe(error.__cause__ or error)) from error
+        raise _connect_error(error.__cause__ or error) from error
     except aiohttp.ClientError as error:
         raise TransportError(_describe(error)) from error
 
@@ -224,6 +235,11 @@ def _admit_long_poll(long_polls: threading.Semaphore) -> Iterator[None]:
         long_polls.release()
 
 
+def _lazy_tls_context(verify: Verify) -> Callable[[], ssl.SSLContext]:
+    """Defers the loading of the system's certificates, which is slow and which plain HTTP does not need."""
+    return functools.cache(lambda: _tls_context(verify))
+
+
 def _tls_context(verify: Verify) -> ssl.SSLContext:
     if isinstance(verify, ssl.SSLContext):
         return verify
@@ -232,6 +248,10 @@ def _tls_context(verify: Verify) -> ssl.SSLContext:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
     return context
+
+
+def _connect_error(cause: BaseException) -> ConnectError:
+    return (ConnectTimeout if isinstance(cause, TimeoutError) else ConnectError)(_describe(cause))
 
 
 def _describe(error: BaseException) -> str:
