@@ -1,6 +1,9 @@
 //! The faulty socket: wraps a real UDP socket, below QUIC, and applies the verdicts of a fault table to its
 //! packets.
 
+mod backlog;
+
+use self::backlog::{Backlog, BacklogEntry};
 use crate::delay::{DelayLine, DelayedItem, SharedDelayLine};
 use crate::link::PacketVerdict;
 use crate::table::{BurstDecision, FaultTable, LinkEnds, NodeFlags, NodeIndex};
@@ -18,11 +21,12 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 /// A node's UDP socket that applies the faults of a [`FaultTable`] to outgoing packets.
 ///
-/// While the node has no active fault, the overhead is one relaxed atomic load per packet. Delays run in real
+/// While the node has no active fault, the overhead is two atomic loads per packet. Delays run in real
 /// time on one thread per process, which lives as long as any socket that has used it.
 ///
 /// - A burst (generic segmentation offload) stays a burst: its packets share one latency, but are dropped
 ///   individually. Only a bandwidth limit spreads them out, and reordered packets are sent separately.
+/// - If that thread is late, a new packet waits behind the overdue packets to the same destination.
 /// - A packet that a fault has affected is dropped if the kernel's send buffer is full.
 /// - While the node is paused, incoming packets wait in the kernel's buffer.
 /// - An unplugged node's packets are dropped in both directions. All other faults are applied by the sender,
@@ -37,6 +41,7 @@ pub struct FaultySocket {
     flags: Arc<NodeFlags>,
     /// Acquired when the first packet is delayed.
     line: OnceLock<Arc<DelayLine<DelayedBurst>>>,
+    backlog: Backlog,
     /// The timer that wakes the receiver when a pause ends. Set only while the receiver waits for it.
     resume_timer: Mutex<Option<Pin<Box<Sleep>>>>,
 }
@@ -68,19 +73,22 @@ impl FaultySocket {
             node,
             flags,
             line: OnceLock::new(),
+            backlog: Backlog::default(),
             resume_timer: Mutex::default(),
         }))
     }
 
     fn send_with_faults(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        let untouched = PacketVerdict::Deliver { after: Duration::ZERO, again_after: None, corruption: None };
         let lens = segments(transmit).map(<[u8]>::len);
         let (to, at, verdicts) = match self.table.evaluate(self.node, transmit.destination, lens) {
-            BurstDecision::PassThrough => return self.inner.try_send(transmit),
+            BurstDecision::PassThrough => (None, Instant::now(), vec![untouched; segments(transmit).count()]),
             BurstDecision::Unplugged => return Ok(()),
             BurstDecision::Evaluated { to, at, verdicts } => (to, at, verdicts),
         };
-        let untouched = PacketVerdict::Deliver { after: Duration::ZERO, again_after: None, corruption: None };
-        if verdicts.iter().all(|&verdict| verdict == untouched) {
+        if verdicts.iter().all(|&verdict| verdict == untouched)
+            && !self.backlog.has_overdue(transmit.destination, at)
+        {
             return self.inner.try_send(transmit);
         }
         let ends = (self.node, to);
@@ -109,13 +117,15 @@ impl FaultySocket {
             src_ip: transmit.src_ip,
             segment_size: transmit.segment_size.filter(|&size| size < contents.len()),
             contents,
+            backlog_entry: None,
         }
     }
 
-    fn send_after(&self, at: Instant, after: Duration, burst: DelayedBurst) {
-        if after.is_zero() {
+    fn send_after(&self, at: Instant, after: Duration, mut burst: DelayedBurst) {
+        if after.is_zero() && !self.backlog.has_overdue(burst.destination, at) {
             return burst.release();
         }
+        burst.backlog_entry = Some(self.backlog.add(burst.destination, at + after));
         let rejected = match self.delay_line() {
             Ok(line) => line.push(at + after, burst).err(),
             Err(error) => {
@@ -159,7 +169,11 @@ impl AsyncUdpSocket for FaultySocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        if self.flags.is_faulty() { self.send_with_faults(transmit) } else { self.inner.try_send(transmit) }
+        if self.flags.is_faulty() || !self.backlog.is_empty() {
+            self.send_with_faults(transmit)
+        } else {
+            self.inner.try_send(transmit)
+        }
     }
 
     fn poll_recv(
@@ -216,6 +230,8 @@ struct DelayedBurst {
     src_ip: Option<IpAddr>,
     segment_size: Option<usize>,
     contents: Vec<u8>,
+    /// Set when the burst is queued, and dropped after the burst was sent.
+    backlog_entry: Option<BacklogEntry>,
 }
 
 impl DelayedBurst {

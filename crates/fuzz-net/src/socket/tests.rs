@@ -273,6 +273,24 @@ fn delayed_bursts_arrive_intact_in_order_and_not_early() {
 }
 
 #[test]
+fn new_packets_wait_for_overdue_packets_to_the_same_destination() {
+    let [blocking, fixture] = [(); 2].map(|()| SocketFixture::new());
+    // The delay thread waits for this lock while it sends the first packet.
+    let lock = blocking.inner.sent.lock().unwrap();
+    for fixture in [&blocking, &fixture] {
+        fixture.set_faults("b", LinkFaults { latency: Latency::Fixed(Duration::from_nanos(1)), ..slow(0) });
+        fixture.send(2, b"old").unwrap();
+    }
+    fixture.table.clear_links();
+    fixture.send(2, b"new").unwrap();
+    fixture.send(3, b"to c").unwrap();
+    let sent_at_once = fixture.sent();
+    drop(lock);
+    assert_eq!(sent_at_once, [sent(3, b"to c", None)]);
+    assert_eq!([(); 2].map(|()| fixture.sent.recv().unwrap().contents), [b"old", b"new"]);
+}
+
+#[test]
 fn network_partition_drops_packets_in_flight() {
     let fixture = SocketFixture::new();
     // The latency must exceed any stall of this thread, or the packet could arrive before the network
