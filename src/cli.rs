@@ -26,11 +26,12 @@ pub(crate) mod syntax;
 mod unoptimized;
 mod values;
 
+use futures_util::FutureExt as _;
+
 use self::data::{console, get, list, lock, register, typed, watch, write};
 use self::experiment::command::ExperimentCommand;
 use self::failure::{CliError, Exit, RuntimeError};
 use self::log::{LogFormat, Logger};
-use futures_util::FutureExt as _;
 
 /// The top-level commands, by their heading in the help.
 const HEADINGS: [(&str, &[&str]); 3] = [

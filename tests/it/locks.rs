@@ -10,9 +10,13 @@ use chinwag_client::{Client, LeaseLost, LockError};
 use crate::cluster::TestCluster;
 use crate::process::{CommandOutput, Process, WAIT_TIMEOUT, chinwag, satisfied, wait_until};
 
-/// A shell command that starts a daemon in its own session, whose parent exits at once, and records the
-/// daemon's pid.
-const DAEMON: &str = "(setsid sh -c 'echo $$ > daemon; exec tail -f /dev/null' &)";
+/// A shell command that starts a daemon whose parent exits at once, and records the daemon's pid. In the long
+/// suite, which may use `setsid`, the daemon also has its own session.
+const DAEMON: &str = if cfg!(feature = "long") {
+    "(setsid sh -c 'echo $$ > daemon; exec tail -f /dev/null' &)"
+} else {
+    "(sh -c 'echo $$ > daemon; exec tail -f /dev/null' &)"
+};
 
 async fn single_node() -> TestCluster {
     TestCluster::start(&["a"], &["--n", "1"]).await

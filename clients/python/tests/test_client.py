@@ -122,6 +122,12 @@ def test_writes_of_a_restarted_outbox_are_applied_once(client: Client, urls: lis
     assert len(versions) == 1
 
 
+def test_equal_items_are_one_write_even_in_different_batches(client: Client) -> None:
+    large = bytes(900_000)
+    client.put_many([("batches", large), ("batches", "other"), ("batches", large)])
+    assert sorted(map(len, client.get("batches").values)) == [5, len(large)]
+
+
 @pytest.mark.parametrize("bucket", ["lww", "typed"])
 def test_write_is_never_sent_without_the_idempotency_key_of_the_caller(client: Client, bucket: str) -> None:
     client = client.bucket(bucket)

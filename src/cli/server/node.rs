@@ -203,7 +203,8 @@ fn bind_error_hint(flag: &str, error: &io::Error) -> Option<String> {
 
 impl NodeCommand {
     fn settings(&self) -> Result<NodeSettings, NodeCommandError> {
-        let file = settings::read_config(self.config.as_deref())?;
+        let file = self.config.as_deref().map(settings::read_config).transpose()?.unwrap_or_default();
+        let file = file.with_last_write_wins(compat::last_write_wins_variable()?);
         Ok(self.settings.clone().with_fallback(file))
     }
 

@@ -60,7 +60,9 @@ impl Node {
     /// Opens the connection for requests to `peer`, which the first request would otherwise open. Returns
     /// false if the connection is not open after half a second; the handshake then continues. For experiments.
     pub fn connect_for_requests(&self, peer: NodeId) -> BoxFuture<'_, bool> {
-        Box::pin(self.service.peers.wait_for_connection(peer, Instant::now() + PEER_TIMEOUT))
+        Box::pin(
+            async move { self.service.peers.wait_for_connection(peer, Instant::now() + PEER_TIMEOUT).await },
+        )
     }
 
     /// Starts to open the gossip connection to `peer`, which the first probe in either direction would

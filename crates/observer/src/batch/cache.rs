@@ -36,7 +36,7 @@ impl RunCache {
 
     /// Returns the results of a run, or `None` if its entry is absent, unreadable or corrupt.
     pub(super) fn get(&self, key: &CacheKey, seed: u64) -> Option<RunSamples> {
-        read_checksummed(&self.path(key, seed)).ok()
+        serde_json::from_str(&read_checksummed(&self.path(key, seed)).ok()?).ok()
     }
 
     /// Stores the results of a run. After the first error, the cache is read-only and this method does nothing.

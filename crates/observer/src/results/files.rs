@@ -6,7 +6,6 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tempfile::NamedTempFile;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
@@ -109,12 +108,11 @@ pub(crate) fn write_checksummed(path: &Path, value: &impl Serialize) -> Result<(
     write_atomically(path, &format!("{}\n{json}", fingerprint(&json)))
 }
 
-/// Reads a file that [`write_checksummed`] wrote.
-pub(crate) fn read_checksummed<T: DeserializeOwned>(path: &Path) -> Result<T, ResultFileError> {
+/// Returns the JSON text of a file that [`write_checksummed`] wrote.
+pub(crate) fn read_checksummed(path: &Path) -> Result<String, ResultFileError> {
     let bytes = fs::read(path).map_err(|source| ResultFileError::Read { path: path.to_owned(), source })?;
     match String::from_utf8_lossy(&bytes).split_once('\n') {
-        Some((checksum, json)) if checksum == fingerprint(json) => serde_json::from_str(json)
-            .map_err(|source| ResultFileError::Format { path: path.to_owned(), source }),
+        Some((checksum, json)) if checksum == fingerprint(json) => Ok(json.to_owned()),
         _ => Err(ResultFileError::Corrupt(path.to_owned())),
     }
 }

@@ -104,8 +104,11 @@ impl<T: DeserializeOwned> ShardFile<T> {
             format_version: Option<u64>,
         }
 
-        match read_checksummed::<Header>(path)?.format_version.unwrap_or(1) {
-            FORMAT_VERSION => read_checksummed(path),
+        let json = read_checksummed(path)?;
+        let malformed = |source| ResultFileError::Format { path: path.to_owned(), source };
+        let header: Header = serde_json::from_str(&json).map_err(malformed)?;
+        match header.format_version.unwrap_or(1) {
+            FORMAT_VERSION => serde_json::from_str(&json).map_err(malformed),
             found => Err(ResultFileError::Version { path: path.to_owned(), found, expected: FORMAT_VERSION }),
         }
     }

@@ -57,15 +57,9 @@ pub(super) fn last_write_wins_variable() -> Result<bool, NodeCommandError> {
 /// Converts a node's configuration file, and leaves a current file unchanged. Keys and values keep their
 /// positions, so that an error names the right line.
 ///
-/// In version 0.2.0, keys had hyphens, `read_repair = "background"` was `read-repair = "on"`, and
-/// `kind = "lww"` was `last-write-wins = true`. The Helm chart still writes keys with hyphens, so that it can
-/// run an image of that version.
-///
-/// `last_write_wins` is the value of the [variable](last_write_wins_variable), which has the effect of the key.
-pub(super) fn upgrade_node_file(file: &mut DeTable<'_>, last_write_wins: bool) {
-    if take_last_write_wins(file) || last_write_wins {
-        make_default_bucket_lww(file);
-    }
+/// In version 0.2.0, keys had hyphens, and `read_repair = "background"` was `read-repair = "on"`. The Helm chart
+/// still writes keys with hyphens, so that it can run an image of that version.
+pub(super) fn upgrade_node_file(file: &mut DeTable<'_>) {
     if let Some(value) = file.get_mut("read-repair")
         && value.get_ref().as_str() == Some("on")
     {
@@ -83,7 +77,7 @@ pub(super) fn upgrade_node_file(file: &mut DeTable<'_>, last_write_wins: bool) {
 
 /// Removes the key `last-write-wins`, and returns its value. If the value is not a boolean, or if the file also has
 /// the key `kind`, the old key stays, and is reported as unknown.
-fn take_last_write_wins(file: &mut DeTable<'_>) -> bool {
+pub(super) fn take_last_write_wins(file: &mut DeTable<'_>) -> bool {
     const KEY: &str = "last-write-wins";
     match file.get(KEY).and_then(|value| value.get_ref().as_bool()) {
         Some(value) if !file.contains_key("kind") => {
@@ -91,17 +85,6 @@ fn take_last_write_wins(file: &mut DeTable<'_>) -> bool {
             value
         }
         _ => false,
-    }
-}
-
-/// Sets `kind = "lww"`. The old setting conflicted with the kind `siblings` in `[buckets.default]`, and overrode
-/// any other kind.
-fn make_default_bucket_lww(file: &mut DeTable<'_>) {
-    file.insert(Spanned::new(0..0, "kind".into()), Spanned::new(0..0, DeValue::String("lww".into())));
-    if let Some(default) = table_mut(file, "buckets").and_then(|buckets| table_mut(buckets, "default"))
-        && default.get("kind").and_then(|kind| kind.get_ref().as_str()) != Some("siblings")
-    {
-        default.remove("kind");
     }
 }
 

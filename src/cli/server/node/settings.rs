@@ -354,6 +354,18 @@ impl NodeSettings {
         }
     }
 
+    /// Applies the setting `last-write-wins` of version 0.2.0. That setting conflicted with the kind `siblings` in
+    /// `[buckets.default]`, and overrode any other kind.
+    pub(super) fn with_last_write_wins(mut self, enabled: bool) -> Self {
+        if enabled {
+            self.kind = Some(BucketKind::Lww);
+            if let Some(default) = self.buckets.get_mut("default") {
+                default.retain(|key, value| key != "kind" || value.as_str() == Some("siblings"));
+            }
+        }
+        self
+    }
+
     /// Returns a copy without the settings that can be reloaded while the node runs.
     pub(super) fn without_reloadable(&self) -> Self {
         Self { log: None, log_file: None, seed_node: Vec::new(), repair_bandwidth: None, ..self.clone() }
@@ -539,19 +551,19 @@ fn read_file(path: &Path) -> Result<String, NodeCommandError> {
         .map_err(|source| NodeCommandError::ReadFile { path: path.to_owned(), source })
 }
 
-/// Reads the configuration file. No file is equivalent to an empty one.
-pub(super) fn read_config(path: Option<&Path>) -> Result<NodeSettings, NodeCommandError> {
-    let text = path.map(read_file).transpose()?.unwrap_or_default();
-    parse_config(&text, compat::last_write_wins_variable()?).map_err(|mut source| {
+pub(super) fn read_config(path: &Path) -> Result<NodeSettings, NodeCommandError> {
+    let text = read_file(path)?;
+    parse_config(&text).map_err(|mut source| {
         source.set_input(Some(&text));
-        NodeCommandError::ConfigFile { path: path.map(Path::to_owned).unwrap_or_default(), source }
+        NodeCommandError::ConfigFile { path: path.to_owned(), source }
     })
 }
 
-fn parse_config(text: &str, last_write_wins: bool) -> Result<NodeSettings, toml::de::Error> {
+fn parse_config(text: &str) -> Result<NodeSettings, toml::de::Error> {
     let mut file = DeTable::parse(text)?;
-    compat::upgrade_node_file(file.get_mut(), last_write_wins);
-    NodeSettings::deserialize(Deserializer::from(file))
+    let last_write_wins = compat::take_last_write_wins(file.get_mut());
+    compat::upgrade_node_file(file.get_mut());
+    Ok(NodeSettings::deserialize(Deserializer::from(file))?.with_last_write_wins(last_write_wins))
 }
 
 /// Reads the `--replicas` file: takes the listen address from this node's line, and the other nodes as seeds.

@@ -76,7 +76,7 @@ fn file_of_0_2_0_with_every_key_equals_its_current_form() {
         Some((key, value)) => format!("{} = {value}\n", key.replace('-', "_")),
         None => format!("{line}\n"),
     };
-    let upgraded = parse_config(old, false).unwrap();
+    let upgraded = parse_config(old).unwrap();
     assert_eq!(upgraded, settings(&String::from_iter(old.lines().map(line))));
 
     // A preset excludes the other settings of the ring, and the replicas file does not exist.
@@ -89,7 +89,11 @@ fn file_of_0_2_0_with_every_key_equals_its_current_form() {
 #[test]
 fn last_write_wins_of_0_2_0_selects_the_kind_of_the_default_bucket() {
     let buckets = |text: &str, variable| {
-        parse_config(&format!("name = 'a'\n{text}"), variable).unwrap().config().map(|config| config.buckets)
+        parse_config(&format!("name = 'a'\n{text}"))
+            .unwrap()
+            .with_last_write_wins(variable)
+            .config()
+            .map(|config| config.buckets)
     };
     assert_eq!(buckets("last-write-wins = false", false).unwrap(), buckets("", false).unwrap());
     for (key, variable) in [("last-write-wins = true", false), ("", true), ("last-write-wins = false", true)]
@@ -103,7 +107,7 @@ fn last_write_wins_of_0_2_0_selects_the_kind_of_the_default_bucket() {
 #[test]
 fn both_spellings_of_a_key_are_rejected() {
     for text in ["log-file = 'a'\nlog_file = 'b'", "last-write-wins = true\nkind = 'typed'"] {
-        assert!(parse_config(text, false).is_err(), "{text}");
+        assert!(parse_config(text).is_err(), "{text}");
     }
 }
 
