@@ -47,6 +47,21 @@ def load(port: int, numbers: Sequence[int]) -> float:
     return time.monotonic() - began
 
 
+def put_and_delete(http_address: str, numbers: range) -> None:
+    """Writes up to 1,000 keys of 40 bytes to the bucket `default`, and deletes them with pipelined requests."""
+    body = json.dumps([{"key": f"{number:040}", "value": "value"} for number in numbers]).encode()
+    url = f"http://{http_address}/v1/buckets/default/batch/put"
+    with urllib.request.urlopen(urllib.request.Request(url, body, {"Content-Type": "application/json"})) as response:
+        written = json.load(response)
+    request = "DELETE /v1/buckets/default/keys/{key} HTTP/1.1\r\nHost: {0}\r\nChinwag-Context: {context}\r\n\r\n"
+    with socket.create_connection(http_address.split(":")) as connection, connection.makefile("rb") as lines:
+        connection.sendall("".join(request.format(http_address, **put) for put in written).encode())
+        statuses = (line for line in lines if line.startswith(b"HTTP/"))
+        for _ in written:
+            if b" 204 " not in (status := next(statuses)):
+                raise RuntimeError(f"a delete failed: {status!r}")
+
+
 def verify(port: int, numbers: range) -> None:
     """Reads every key, and fails unless it has the value that `load` wrote."""
     connection = Connection(port)
@@ -169,6 +184,10 @@ class ScaleCluster(local_cluster.Cluster):
 
     def wait_until_stored(self, name: str, keys: int) -> None:
         wait_until(f"{name} has {keys} keys", lambda: self.nodes[name].metric("storage_keys") >= keys)
+
+    def wait_for_metric(self, name: str, value: int) -> None:
+        nodes = self.nodes.values()
+        wait_until(f"{name} is {value} on all nodes", lambda: all(node.metric(name) == value for node in nodes))
 
     def wait_until_rebuilt(self, name: str, keys: int) -> None:
         """Waits until a node has at least `keys` keys, and all of its partitions are complete."""

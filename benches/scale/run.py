@@ -19,11 +19,12 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/scripts"))
 
-from nodes import LWW, ScaleCluster, key_of, load, verify, wait_until
+from nodes import LWW, ScaleCluster, key_of, load, put_and_delete, verify, wait_until
 from resp.servers import Connection, start_reference
 
 TURNS = 3
@@ -292,8 +293,34 @@ def lifecycle(options: argparse.Namespace, cleanup: ExitStack) -> None:
     )
 
 
+def deletes(options: argparse.Namespace, cleanup: ExitStack) -> None:
+    """Measures the memory of nodes that retain the deletes of all keys, and then purge them."""
+    cluster = ScaleCluster(options.binary, cleanup, memory_mib=128)
+    batches = [range(options.keys)[start : start + 250] for start in range(0, options.keys, 250)]
+    with ThreadPoolExecutor(32) as pool:
+        deleting = seconds(lambda: list(pool.map(partial(put_and_delete, cluster.first.http_address), batches)))
+    cluster.restart("n2")
+    cluster.wait_for_metric("storage_retained_deletes", options.keys)
+    cluster.command("bucket set default --delete-retention 10s")
+    purging = seconds(lambda: cluster.wait_for_metric("storage_keys", 0))
+    report("purging the deletes, to writing and deleting the keys", purging, deleting, "s", None)
+    report("peak memory with retained deletes, to --memory", cluster.peak_mib(), cluster.memory_mib, "MiB", 1)
+
+
+def expiries(options: argparse.Namespace, cleanup: ExitStack) -> None:
+    """Measures the memory of nodes on which a fifth of the keys expire while a replica is down."""
+    cluster = ScaleCluster(options.binary, cleanup, memory_mib=64)
+    cluster.command("bucket set lww --ttl 1s")
+    keys = options.keys // 5
+    with cluster.killed("n2"):
+        load(cluster.first.resp_port, range(keys))
+        wait_until("all keys have expired", lambda: cluster.first.metric("storage_tombstones") == keys)
+    cluster.wait_for_metric("storage_keys", 0)
+    report("peak memory with expired keys, to --memory", cluster.peak_mib(), cluster.memory_mib, "MiB", 1)
+
+
 DEFAULT_PARTS = [transfers, hints, collections, experiments, python, requests]
-PARTS = {part.__name__: part for part in [*DEFAULT_PARTS, latency, distance, lifecycle]}
+PARTS = {part.__name__: part for part in [*DEFAULT_PARTS, latency, distance, lifecycle, deletes, expiries]}
 
 
 def main() -> None:

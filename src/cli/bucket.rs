@@ -120,6 +120,13 @@ pub(crate) struct BucketOptions {
     /// to 100, or to 1024 if it is typed
     #[arg(long, value_name = "COUNT", hide_short_help = true)]
     siblings_max: Option<usize>,
+    /// How long a bucket of kind `siblings` remembers a delete, such as 7d, or `off`. A new bucket defaults to 24h
+    ///
+    /// Choose the longest time for which a client may be offline. Within that time, a late edit conflicts with the
+    /// delete, and a late retry changes nothing. The setting requires that no member runs version 0.2.0.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration_or_off, hide_short_help = true)]
+    #[serde(deserialize_with = "deserialize_duration_or_off")]
+    delete_retention: Option<Duration>,
     /// Database number with which Redis clients select the bucket
     ///
     /// A bucket of kind `siblings` cannot have a database number.
@@ -164,7 +171,8 @@ pub(crate) struct BucketOptions {
     ///
     /// A new bucket has none. The setting applies to every get that is not strict and does not set its own,
     /// including those of Redis clients. Such a get may miss the writes of this last period, even the client's
-    /// own. `chinwag get --help` describes the guarantee.
+    /// own. `chinwag get --help` describes the guarantee. So that the bound covers them, the bucket's writes
+    /// use strict quorums.
     #[arg(long, value_name = "TIME", value_parser = parse_duration_or_off)]
     #[serde(deserialize_with = "deserialize_duration_or_off")]
     max_staleness: Option<Duration>,
@@ -205,6 +213,7 @@ impl BucketOptions {
             ttl: self.ttl,
             value_bytes_max: self.value_bytes_max,
             siblings_max: self.siblings_max,
+            delete_retention: self.delete_retention,
             db: self.db,
             moves_db: self.move_db,
             loose_conditions: self.loose_conditions,
@@ -266,6 +275,10 @@ fn render(buckets: &[BucketSettings]) -> String {
         ("ttl", Right, |bucket| or_dash(bucket.ttl.map(format_duration))),
         ("value-bytes-max", Right, |bucket| or_dash(bucket.value_bytes_max)),
         ("siblings-max", Right, |bucket| or_dash(bucket.siblings_max)),
+        ("delete-retention", Right, |bucket| match bucket.delete_retention {
+            Some(Duration::ZERO) => "off".to_owned(),
+            retention => or_dash(retention.map(format_duration)),
+        }),
     ];
     if buckets.iter().any(|bucket| bucket.db.is_some() || bucket.loose_conditions == Some(true)) {
         columns.push(("db", Right, |bucket| or_dash(bucket.db)));

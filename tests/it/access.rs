@@ -148,8 +148,7 @@ fn quic_key_samples() -> Vec<(Need, Request)> {
     };
     let mutation = Mutation::Put { value: None, context: None, expiry: None, idempotency_key: None };
     let coverage = || Coverage { bucket: bucket(), consistency, timeout_ms };
-    let list =
-        |prefix| Request::List(ListRequest { coverage: coverage(), prefix, after: Bytes::new(), limit: 1 });
+    let list = |prefix| ListRequest { coverage: coverage(), prefix, after: Bytes::new(), limit: 1 };
     let watch = |keys| {
         Request::Changes(ChangesRequest { coverage: coverage(), keys, after: BTreeMap::new(), wait_ms: 0 })
     };
@@ -165,8 +164,10 @@ fn quic_key_samples() -> Vec<(Need, Request)> {
         (WriteKey, register(RegisterOperation::RegisterUpdate(update))),
         (WriteKey, register(RegisterOperation::Resolve(id))),
         (WriteKey, register(RegisterOperation::GarbageCollect)),
-        (ReadKey, list(key())),
-        (ReadBucket, list("eu".into())),
+        (ReadKey, Request::List(list(key()))),
+        (ReadKey, Request::ListConflicts(list(key()))),
+        (ReadBucket, Request::List(list("eu".into()))),
+        (ReadBucket, Request::ListConflicts(list("eu".into()))),
         (ReadKey, watch(KeySelector::One(key()))),
         (ReadKey, watch(KeySelector::Prefix(key()))),
         (ReadBucket, watch(KeySelector::Prefix(Bytes::new()))),

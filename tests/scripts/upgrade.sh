@@ -75,12 +75,18 @@ done
 
 for name in a b c d; do
   wait_for_writes
+  { "$new" bucket set default --delete-retention 1h 2>&1 || true; } | grep 'version 0.2.0'
+  "$new" bucket create "before-$name" >/dev/null
   stop $name
   start "$new" $name
   wait_for_writes
   for binary in "$old" "$new"; do "$binary" list --consistency all >/dev/null; done
   echo "$name runs the new version"
 done
+"$new" cluster status --until-safe >/dev/null
+"$new" bucket set default --delete-retention 1h
+"$old" bucket list >/dev/null
+wait_for_writes
 touch enough && wait "${writers[@]}"
 echo "$(grep -c ^error errors) writes failed" && cat errors
 for bucket in "${buckets[@]}"; do

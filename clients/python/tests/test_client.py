@@ -273,3 +273,31 @@ def test_each_quorum_write_is_read_locally_in_every_zone(client: Client, urls: l
         with Client([url], timeout=30) as nearby:
             assert nearby.consistency("local_one").get("zoned").value == b"v"
             assert nearby.consistency("local_quorum", strict=True).get("zoned").value == b"v"
+
+
+def test_winning_delete_keeps_a_value_that_was_written_after_it(client: Client) -> None:
+    draft = client.put("recreated", "draft")
+    client.delete("recreated", draft.context)
+    client.put("recreated", "new")
+    client.put("recreated", "edit", draft.context)
+    assert client.update("recreated", max, conflicting_delete="wins") == b"new"
+
+
+def test_conflicts_are_listed_and_resolved(client: Client) -> None:
+    client = client.consistency("all")
+    assert [client.put("resolve/a", value, ttl=600).sibling_count for value in "12"] == [1, 2]
+    draft = client.put("resolve/b", "draft")
+    client.delete("resolve/b", draft.context)
+    client.put("resolve/b", "edit", draft.context)
+    client.put_many([("resolve/c", "1"), ("resolve/c", "2"), ("resolve/d", "1")])
+    assert list(client.keys("resolve/", conflicts=True)) == [b"resolve/a", b"resolve/b", b"resolve/c"]
+
+    assert [client.resolve("resolve/a", max) for _ in range(2)] == [True, False]
+    entry = client.get("resolve/a")
+    assert (entry.value, entry.ttl is None) == (b"2", False)
+    with pytest.raises(Conflict):
+        client.resolve("resolve/b", max)
+    assert client.resolve("resolve/b", max, conflicting_delete="wins")
+    assert client.resolve("resolve/c", lambda _: None)
+    assert list(client.keys("resolve/")) == [b"resolve/a", b"resolve/d"]
+    assert list(client.keys("resolve/", conflicts=True)) == []

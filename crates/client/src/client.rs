@@ -3,6 +3,7 @@
 mod access;
 mod admin;
 pub mod backup;
+mod conflict;
 mod error;
 mod lock;
 mod multi_key;
@@ -21,9 +22,11 @@ use std::time::Duration;
 pub use admin::AdminClient;
 use bytes::Bytes;
 use chinwag_protocol::auth::Principal;
+use chinwag_protocol::compat::LeveledResponse as _;
 use chinwag_protocol::frame::CallError;
 use chinwag_protocol::ids::client_initial_id;
 use chinwag_protocol::metrics::Metric;
+use chinwag_protocol::register::OperationId;
 use chinwag_protocol::staleness::MaxStaleness;
 use chinwag_protocol::tls::{DialError, TlsError, TlsIdentity, certificate_rejection};
 use chinwag_protocol::wire::{
@@ -39,7 +42,7 @@ pub use register::{RegisterChange, RegisterError, VersionedValue};
 pub use request::{Apply, ApplyResult, ConflictingDelete, Get, GetResult, Put, PutResult, Sibling};
 pub use session::{Session, SessionToken, SessionTokenError};
 use tokio::time::{Instant, timeout_at};
-pub use update::{MergeError, UpdateError};
+pub use update::{DeletePolicy, MergeError, UpdateError};
 pub use watch::{ChangeBatch, ChangeCursor, CursorError, Watch};
 
 #[cfg(doc)]
@@ -78,6 +81,7 @@ pub struct Client {
     consistency: Consistency,
     /// The maximum staleness of gets that do not set their own.
     max_staleness: MaxStaleness,
+    conflicting_delete: DeletePolicy,
     /// The principal whose permissions limit the requests; see [`Client::on_behalf_of`].
     principal: Option<Principal>,
 }
@@ -201,6 +205,7 @@ impl Client {
             max_staleness: MaxStaleness::BucketDefault,
             consistency: Consistency::Quorum,
             principal: None,
+            conflicting_delete: DeletePolicy::default(),
         }
     }
 
@@ -455,6 +460,21 @@ impl Client {
         }
     }
 
+    /// Returns the contact node's cluster time, since the Unix epoch. Values and credentials expire by that time.
+    ///
+    /// # Errors
+    /// [`RequestError`] if no node responds within the client's timeout (5 s by default).
+    pub async fn cluster_time(&self) -> Result<Duration, RequestError> {
+        Ok(Duration::from_micros(self.first_id().await?.created_at_us))
+    }
+
+    async fn first_id(&self) -> Result<OperationId, RequestError> {
+        match self.send(Request::FirstId, self.timeout).await? {
+            Response::FirstId(id) => Ok(id),
+            other => Err(unexpected_response(other)),
+        }
+    }
+
     /// Closes the connections of this client and its clones, and notifies the nodes at once. Later requests
     /// open new connections.
     pub async fn close(&self) {
@@ -528,31 +548,33 @@ impl Client {
                     contact.map_err(|error| replica_error.take().unwrap_or(error))?
                 }
             };
-            let &NodeConnection { address, ref connection, ref caller } = &*node;
-            let error = match timeout_at(deadline, caller.request(request)).await {
-                Ok(Ok(response)) => match decode_response(&response) {
-                    Err(error) if is_replica && error.code().is_unavailable() => {
-                        connections.mark_rings_stale();
-                        replica_error = Some(error);
-                        continue;
-                    }
-                    response => {
-                        if lacks_coverage(request, &response)
-                            && (stays_in_zone || connections.address_count() > 1)
-                        {
-                            connections.rotate_contact(caller);
+            let &NodeConnection { address, ref connection, ref caller, level } = &*node;
+            let converted = if level == Some(1) { request.to_level_1(address)? } else { None };
+            let error =
+                match timeout_at(deadline, caller.request(converted.as_ref().unwrap_or(request))).await {
+                    Ok(Ok(response)) => match decode_response(&response) {
+                        Err(error) if is_replica && error.code().is_unavailable() => {
+                            connections.mark_rings_stale();
+                            replica_error = Some(error);
+                            continue;
                         }
-                        return response;
+                        response => {
+                            if lacks_coverage(request, &response)
+                                && (stays_in_zone || connections.address_count() > 1)
+                            {
+                                connections.rotate_contact(caller);
+                            }
+                            return response;
+                        }
+                    },
+                    Ok(Err(CallError::TooLong)) => {
+                        return Err(ErrorResponse::invalid(CallError::TooLong.to_string()).into());
                     }
-                },
-                Ok(Err(CallError::TooLong)) => {
-                    return Err(ErrorResponse::invalid(CallError::TooLong.to_string()).into());
-                }
-                Ok(Err(error)) => error,
-                Err(_elapsed) => {
-                    return Err(RequestError::TimedOut(address));
-                }
-            };
+                    Ok(Err(error)) => error,
+                    Err(_elapsed) => {
+                        return Err(RequestError::TimedOut(address));
+                    }
+                };
             if is_replica {
                 connections.mark_rings_stale();
             }
@@ -650,7 +672,10 @@ fn lacks_coverage(request: &Request, response: &Result<Response, RequestError>) 
     match response {
         Ok(Response::List(listed)) => listed.incomplete.is_some(),
         Err(error) if error.code().is_unavailable() => {
-            matches!(request, Request::List(_) | Request::Changes(_) | Request::Access(_))
+            matches!(
+                request,
+                Request::List(_) | Request::ListConflicts(_) | Request::Changes(_) | Request::Access(_)
+            )
         }
         Ok(_) | Err(_) => false,
     }
@@ -661,7 +686,7 @@ fn decode_response(response: &[u8]) -> Result<Response, RequestError> {
 }
 
 fn into_result(response: Response) -> Result<Response, RequestError> {
-    match response {
+    match response.into_current() {
         Response::Error(error) => Err(error.into()),
         response => Ok(response),
     }

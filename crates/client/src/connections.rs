@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::Caller;
+use chinwag_protocol::protocol_level;
 use chinwag_protocol::tls::{DialError, EndpointKind};
 use chinwag_protocol::wire::{Request, Response};
 use tokio::sync::{Mutex, Notify};
@@ -77,6 +78,8 @@ pub(crate) struct NodeConnection {
     pub(crate) address: SocketAddr,
     pub(crate) connection: quinn::Connection,
     pub(crate) caller: Caller,
+    /// The protocol level of the connection.
+    pub(crate) level: Option<u16>,
 }
 
 impl ConnectionManager {
@@ -367,7 +370,10 @@ impl ConnectionManager {
             let connection = connecting.await?;
             let (send, recv) = connection.open_bi().await?;
             let (caller, driver) = Caller::new(connection.clone(), send, recv, None);
-            Ok((Arc::new(NodeConnection { address, connection, caller }), driver))
+            Ok((
+                Arc::new(NodeConnection { level: protocol_level(&connection), address, connection, caller }),
+                driver,
+            ))
         };
         match timeout_at(deadline.min(Instant::now() + CONNECT_TIMEOUT), handshake).await {
             Ok(connected) => connected.map_err(|reason| (address, reason)),

@@ -55,11 +55,11 @@ pub use chinwag_protocol::{
     SecretError, TlsEnvironment, TlsError, TlsIdentity, admin, auth, metrics, staleness, typed, wire,
 };
 pub use client::{
-    AdminClient, Apply, ApplyResult, ChangeBatch, ChangeCursor, Client, ConflictingDelete, CursorError, Get,
-    GetResult, KeyContents, KeyEntry, KeyPage, LEASE_DEFAULT, LEASE_RANGE, Lease, LeaseLost, List, LockError,
-    LockRequest, LockWaitReason, MergeError, Put, PutResult, RegisterChange, RegisterError, RequestError,
-    Session, SessionToken, SessionTokenError, SetupError, Sibling, TIMEOUT_DEFAULT, UpdateError,
-    VersionedValue, Watch, backup,
+    AdminClient, Apply, ApplyResult, ChangeBatch, ChangeCursor, Client, ConflictingDelete, CursorError,
+    DeletePolicy, Get, GetResult, KeyContents, KeyEntry, KeyPage, LEASE_DEFAULT, LEASE_RANGE, Lease,
+    LeaseLost, List, LockError, LockRequest, LockWaitReason, MergeError, Put, PutResult, RegisterChange,
+    RegisterError, RequestError, Session, SessionToken, SessionTokenError, SetupError, Sibling,
+    TIMEOUT_DEFAULT, UpdateError, VersionedValue, Watch, backup,
 };
 pub use context::{Context, ContextError};
 pub use system::ClientIdentity;

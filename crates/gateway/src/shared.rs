@@ -1,5 +1,6 @@
 //! The parts of a gateway that do not depend on the protocol. `state` holds them for all connections.
 
+pub(crate) mod backlog;
 pub(crate) mod error;
 pub(crate) mod limits;
 pub(crate) mod metrics;

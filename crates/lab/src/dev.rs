@@ -321,6 +321,7 @@ impl DevCluster {
                 connections_max: self.settings.connections_max,
                 resident_bytes: self.settings.resident_bytes,
                 is_embedded: true,
+                stall_detector: Some(node.stall_detector()),
                 ..GatewaySettings::new(Client::in_process(node.in_process()), node.authorizer())
             });
         }

@@ -82,8 +82,8 @@ enum Reply {
     Values {
         key: String,
         values: Vec<String>,
-        /// Describes the bound that the get has proven, if it had a maximum staleness.
-        staleness: Option<String>,
+        /// Describes a conflicting delete, and the staleness bound that the get has proven.
+        notes: Vec<String>,
     },
     Done(String),
 }
@@ -203,9 +203,9 @@ impl Simulation {
 
     fn describe(&self, result: &Result<Reply, Failure>) -> String {
         match result {
-            Ok(Reply::Values { key, values, staleness: None }) => key_values(key, values),
-            Ok(Reply::Values { key, values, staleness: Some(staleness) }) => {
-                format!("{} ({staleness})", key_values(key, values))
+            Ok(Reply::Values { key, values, notes }) if notes.is_empty() => key_values(key, values),
+            Ok(Reply::Values { key, values, notes }) => {
+                format!("{} ({})", key_values(key, values), notes.join(", "))
             }
             Ok(Reply::Done(text)) => text.clone(),
             Err(failure) => self.traffic.lock().names.translate(&format!("{failure}{}", failure.hint_line())),

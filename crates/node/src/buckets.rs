@@ -29,6 +29,28 @@ pub const SIBLINGS_MAX: usize = 100;
 /// The maximum number of members of a set or fields of a hash, unless the bucket sets its own limit.
 pub const TYPED_ENTRIES_MAX: usize = 1024;
 
+/// Returns a new bucket called `name`, with the defaults for everything that `settings` does not specify.
+///
+/// # Errors
+/// The errors of [`with_settings`].
+pub fn from_settings(name: &str, settings: &BucketSettings) -> Result<Bucket, ReplicationFactorError> {
+    with_settings(&with_defaults(name, settings.kind.unwrap_or_default()), settings)
+}
+
+fn with_defaults(name: &str, kind: BucketKind) -> Bucket {
+    Bucket { kind, delete_retention: kind.default_delete_retention(), ..Bucket::new(name) }
+}
+
+/// Returns true if the `existing` bucket has the `requested` settings. The default delete retention also matches a
+/// bucket that was created while the cluster did not support the setting.
+pub(crate) fn has_settings(existing: &Bucket, requested: &Bucket) -> bool {
+    let mut existing = Bucket { lifecycle: requested.lifecycle, ..existing.clone() };
+    if existing.delete_retention.is_zero() && !requested.delete_retention.is_zero() {
+        existing.delete_retention = existing.kind.default_delete_retention();
+    }
+    existing == *requested
+}
+
 /// Returns `bucket` with the settings that `settings` specifies. The name stays the same.
 ///
 /// # Errors
@@ -42,6 +64,7 @@ pub fn with_settings(bucket: &Bucket, settings: &BucketSettings) -> Result<Bucke
         ttl: settings.ttl.or(bucket.ttl).filter(|it| !it.is_zero()),
         value_bytes_max: settings.value_bytes_max.or(bucket.value_bytes_max),
         siblings_max: settings.siblings_max.or(bucket.siblings_max),
+        delete_retention: settings.delete_retention.unwrap_or(bucket.delete_retention),
         db: settings.db.or(bucket.db),
         loose_conditions: settings.loose_conditions.unwrap_or(bucket.loose_conditions),
         read_policy: ReadPolicy {
@@ -107,6 +130,9 @@ fn validate(bucket: &Bucket) -> Result<(), InvalidBucketReason> {
     if bucket.name.is_empty() || bucket.name.len() > NAME_BYTES_MAX || !bucket.name.bytes().all(is_allowed) {
         return Err(InvalidBucketReason::Name);
     }
+    if bucket_id(bucket) == BucketId::RESERVED {
+        return Err(InvalidBucketReason::ReservedId);
+    }
     if bucket.name == DEFAULT && bucket.n.is_some() {
         return Err(InvalidBucketReason::DefaultN);
     }
@@ -115,6 +141,9 @@ fn validate(bucket: &Bucket) -> Result<(), InvalidBucketReason> {
     }
     if let Some(bytes) = bucket.value_bytes_max.filter(|limit| !(1..=VALUE_BYTES_LIMIT).contains(limit)) {
         return Err(InvalidBucketReason::ValueBytes(bytes));
+    }
+    if !bucket.delete_retention.is_zero() && !bucket.kind.has_siblings() {
+        return Err(InvalidBucketReason::DeleteRetentionUnsupported(bucket.kind));
     }
     if bucket.db.is_some() && bucket.kind.has_siblings() {
         return Err(InvalidBucketReason::DbWithSiblings);
@@ -187,6 +216,12 @@ pub enum InvalidBucketReason {
     /// The name is empty, longer than 64 bytes, or contains a character that is not allowed.
     #[error("the name must consist of 1 to {NAME_BYTES_MAX} letters, digits, `.`, `_` or `-`")]
     Name,
+    /// The name hashes to the id that the store reserves for itself.
+    #[error("the name hashes to a reserved internal id")]
+    ReservedId,
+    /// A delete retention is set for a bucket kind that shows no conflicts.
+    #[error("delete_retention requires a bucket of kind siblings, but this bucket is of kind {0}")]
+    DeleteRetentionUnsupported(BucketKind),
     /// The `default` bucket sets its own replication factor.
     #[error("the default bucket always uses the cluster's replication factor")]
     DefaultN,
@@ -226,6 +261,8 @@ impl InvalidBucketReason {
     /// Returns a suggested remedy, if one is known.
     pub fn hint(&self) -> Option<String> {
         let hint = match self {
+            Self::ReservedId => "choose another name",
+            Self::DeleteRetentionUnsupported(_) => "remove the setting `delete_retention`",
             Self::DefaultN => "remove the setting `n`",
             Self::SiblingLimitUnsupported(_) => "remove the setting `siblings_max`",
             Self::RegisterWithTtl => "remove the setting `ttl`, and give each write its own time to live",
@@ -245,7 +282,7 @@ pub struct Buckets(BTreeMap<BucketId, Arc<Bucket>>);
 
 impl Default for Buckets {
     fn default() -> Self {
-        Self(BTreeMap::from([(BucketId::DEFAULT, Arc::new(Bucket::new(DEFAULT)))]))
+        Self(BTreeMap::from([(BucketId::DEFAULT, Arc::new(with_defaults(DEFAULT, BucketKind::default())))]))
     }
 }
 
@@ -271,7 +308,9 @@ impl Buckets {
             }
             table.insert(bucket_id(&bucket), Arc::new(bucket));
         }
-        table.entry(BucketId::DEFAULT).or_insert_with(|| Arc::new(Bucket::new(DEFAULT)));
+        table
+            .entry(BucketId::DEFAULT)
+            .or_insert_with(|| Arc::new(with_defaults(DEFAULT, BucketKind::default())));
         if table.len() > BUCKETS_MAX { Err(BucketsError::TooMany(table.len())) } else { Ok(Self(table)) }
     }
 
@@ -343,6 +382,10 @@ mod tests {
             (Bucket { value_bytes_max: Some(VALUE_BYTES_LIMIT + 1), ..bucket() }, "1 to 2097152"),
             (Bucket { siblings_max: Some(0), ..bucket() }, "at least 1"),
             (Bucket { siblings_max: Some(1), kind: BucketKind::Lww, ..bucket() }, "has no siblings"),
+            (
+                Bucket { delete_retention: Duration::MAX, kind: BucketKind::Lww, ..bucket() },
+                "requires a bucket of kind siblings",
+            ),
             (Bucket { db: Some(0), ..bucket() }, "remove the setting `db`"),
             (Bucket { loose_conditions: true, ..bucket() }, "requires a bucket of kind typed"),
             (

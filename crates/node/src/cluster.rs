@@ -13,6 +13,7 @@
 
 mod access;
 mod changes;
+pub(crate) mod compat;
 mod full_disks;
 pub(crate) mod gossip;
 pub(crate) mod levels;

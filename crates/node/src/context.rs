@@ -5,6 +5,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chinwag_protocol::stall::StallDetector;
 use chinwag_safety::without_rule;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
@@ -31,6 +32,7 @@ pub(crate) struct NodeContext {
     pub(crate) foreground_load: Arc<ForegroundLoad>,
     /// Runs every step of background work.
     pub(crate) background: BackgroundBudget,
+    pub(crate) stalls: Arc<StallDetector>,
     pub(crate) queues: Arc<QueueHighWaterMarks>,
     /// See [`Environment::scheduling_delay`](crate::Environment::scheduling_delay).
     pub(crate) scheduling_delay: Duration,
@@ -78,9 +80,11 @@ impl NodeContext {
         rng: StdRng,
     ) -> Self {
         let foreground_load = Arc::<ForegroundLoad>::default();
+        let clock = cluster_time.clone();
         Self {
             tasks,
             stop: CancellationToken::new(),
+            stalls: Arc::new(StallDetector::new(move || clock.uptime())),
             cluster_time,
             background: BackgroundBudget::new(foreground_load.clone(), idle_timer),
             foreground_load,

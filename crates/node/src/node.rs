@@ -12,9 +12,11 @@ use chinwag_membership::ParameterMismatch;
 use chinwag_merkle::TreeKey;
 use chinwag_protocol::auth::Authorizer;
 use chinwag_protocol::socket::canonical;
+use chinwag_protocol::stall::StallDetector;
 use chinwag_protocol::tls::{NodeTls, RemoteParty};
 use chinwag_protocol::wire::{MemberInfo, RequestHandler};
 use chinwag_protocol::{ClusterSecret, TlsError};
+use chinwag_safety::without_rule;
 use chinwag_storage::{
     AdmissionError, CloseError, CommitError, ContextKey, Engine, EngineHealth, ReadError, StoreOpenError,
     WriteError,
@@ -38,7 +40,7 @@ use crate::coordinator::Coordinator;
 use crate::coordinator::safe_time::SafeTimes;
 use crate::coordinator::session_tokens::SessionTokens;
 use crate::counters::QueueLoad;
-use crate::environment::Environment;
+use crate::environment::{Environment, IdleTimer};
 use crate::registers::{self, RegisterService, state_transfer};
 use crate::repair::{
     RepairService, anti_entropy, deleted_buckets, handoff, hints, on_demand, reclamation, recovery, scrubber,
@@ -245,6 +247,11 @@ impl Node {
         self.service.access.authorizer.clone()
     }
 
+    /// Returns the node's stall detector, for a gateway in the same process.
+    pub fn stall_detector(&self) -> Arc<StallDetector> {
+        self.service.context.stalls.clone()
+    }
+
     /// Changes [`NodeLimits::repair_bandwidth`](crate::NodeLimits::repair_bandwidth).
     pub fn set_repair_bandwidth(&self, bytes_per_second: u64) {
         self.service.repair.bandwidth().set(bytes_per_second);
@@ -355,7 +362,7 @@ fn run(opened: OpenedNode, secret: &ClusterSecret) -> Node {
     let peers = Arc::new(Peers::new(&config, context.clone(), connections, inputs, view));
     let topology =
         Arc::new(Topology::new(config.clone(), context.clone(), peers.clone(), store.clone(), voter_state));
-    let access = Arc::new(AccessControl::load(topology.clone(), store.clone(), environment.clock.clone()));
+    let access = Arc::new(AccessControl::load(topology.clone(), store.clone(), context.cluster_time.clone()));
     if is_formed {
         topology.skip_startup_checks();
         access.skip_catch_up();
@@ -448,6 +455,9 @@ fn start_tasks(
     let replica = service.replica.clone();
     tasks.spawn(async move { coordinator.run().await }.instrument(span.clone()));
     tasks.spawn(async move { replica.run_commit_queue().await }.instrument(span.clone()));
+    tasks.spawn(
+        detect_stalls(service.context.clone(), environment.idle_timer.clone()).instrument(span.clone()),
+    );
     tasks.spawn(time_sync::run(service.context.clone(), service.peers.clone()).instrument(span.clone()));
     tasks.spawn(topology::run(service.topology.clone()).instrument(span.clone()));
     tasks.spawn(handoff::run(service.repair.clone()).instrument(span.clone()));
@@ -470,6 +480,11 @@ fn start_tasks(
     tasks.spawn(service.clone().record_expiries().instrument(span.clone()));
     tasks.spawn(service.access.clone().run().instrument(span.clone()));
     tasks.spawn(renew_certificates_periodically(service.clone()).instrument(span));
+}
+
+async fn detect_stalls(context: Arc<NodeContext>, idle_timer: Arc<IdleTimer>) {
+    without_rule!(StallRejectsWaitingWrites, return);
+    context.run_until_cancelled(context.stalls.run(|| idle_timer.total())).await;
 }
 
 async fn renew_certificates_periodically(service: Arc<NodeService>) {
@@ -521,6 +536,8 @@ async fn serve(service: Arc<NodeService>, endpoint: Endpoint) {
 /// disk is not fatal: reads continue, and the start and end of the condition are logged.
 async fn watch_store(peers: Arc<Peers>, context: Arc<NodeContext>, engine: Arc<dyn Engine>) {
     const INTERVAL: Duration = Duration::from_secs(1);
+    /// A pause of the process also pauses the thread that writes to the disk, which gets this time to catch up.
+    const GRACE_AFTER_PAUSE: Duration = Duration::from_secs(10);
     let mut full = false;
     while context.run_until_cancelled(sleep(INTERVAL)).await.is_some() {
         let failure = match engine.health() {
@@ -536,6 +553,7 @@ async fn watch_store(peers: Arc<Peers>, context: Arc<NodeContext>, engine: Arc<d
                 }
                 continue;
             }
+            EngineHealth::Stalled { .. } if context.stalls.has_stalled_within(GRACE_AFTER_PAUSE) => continue,
             EngineHealth::Stalled { waiting, stalled_for: stuck } => {
                 format!(
                     "the disk is stalled: {waiting} writes are pending, and none has completed for {} s",

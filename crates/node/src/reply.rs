@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_protocol::codec;
+use chinwag_protocol::compat::LeveledResponse;
 use chinwag_protocol::frame::{EnqueueError, FrameSender};
 use chinwag_protocol::wire::{ErrorResponse, Response};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
@@ -25,6 +25,8 @@ const RESERVED_PERMITS: usize = 128;
 #[derive(Debug)]
 pub(crate) struct ResponseStream {
     pub(crate) connection: quinn::Connection,
+    /// The protocol level of the connection.
+    pub(crate) level: Option<u16>,
     pub(crate) frames: FrameSender,
     pub(crate) queues: Arc<QueueHighWaterMarks>,
     /// Counts the connections that are closed for protocol errors.
@@ -45,10 +47,11 @@ impl ResponseStream {
 
     /// Sends the response to `call`. If it exceeds the message size limit, sends the result of `too_long`
     /// instead.
-    pub(crate) fn send<T: Serialize>(&self, call: u64, response: &T, too_long: impl FnOnce(&str) -> T) {
+    pub(crate) fn send<T: LeveledResponse>(&self, call: u64, response: &T, too_long: impl FnOnce(&str) -> T) {
         let Self { frames, queues, last_response_bytes, .. } = self;
         queues.response_frames.record(frames.queued() + 1);
-        match frames.push(call, response) {
+        let converted = if self.level == Some(1) { response.to_level_1() } else { None };
+        match frames.push(call, converted.as_ref().unwrap_or(response)) {
             Ok(bytes) => last_response_bytes.store(bytes, Ordering::Relaxed),
             Err(EnqueueError::TooLong) => {
                 frames.push(call, &too_long("the response exceeds the message size limit")).ok();
@@ -79,7 +82,7 @@ pub(crate) struct ReplyHandle {
 
 impl ReplyHandle {
     /// See [`ResponseStream::send`].
-    pub(crate) fn send<T: Serialize>(self, response: &T, too_long: impl FnOnce(&str) -> T) {
+    pub(crate) fn send<T: LeveledResponse>(self, response: &T, too_long: impl FnOnce(&str) -> T) {
         self.stream.send(self.call, response, too_long);
     }
 

@@ -1,14 +1,14 @@
 //! The request dispatcher for clients and peers. The transport has already authorized each request.
 //!
 //! `peer` dispatches the requests of other nodes. `pages` serves dumps. `metrics` reports on this
-//! node and `status` on the cluster. `admin` executes operators' changes. `listing` and `watches` cover many
-//! keys, and query all primaries through `coverage`. `bulk` exports and imports buckets. `resp` keeps
+//! node and `status` on the cluster. `admin` executes operators' changes. `listing`, `conflicts` and `watches`
+//! cover many keys, and query all primaries through `coverage`. `bulk` exports and imports buckets. `resp` keeps
 //! track of the Redis front ends.
 
 mod admin;
 mod bucket_lifecycle;
 mod bulk;
-mod compat;
+mod conflicts;
 mod coverage;
 mod listing;
 pub(crate) mod metrics;
@@ -246,6 +246,7 @@ impl NodeService {
             }
             Request::Ready => self.check_ready().map(|()| Response::Ready),
             Request::List(request) => self.list(request).await.map(Response::List),
+            Request::ListConflicts(request) => self.list_conflicts(request).await.map(Response::List),
             Request::Access(request) => self.access.handle_request(request).await.map(Response::Access),
             Request::Status => Ok(self.status().await),
             Request::ChangeRing(change) => self.change_ring(&change).await.map(Response::Plan),

@@ -173,6 +173,7 @@ pub struct MemberMove {
 /// A bucket's settings. In a request, `None` keeps the current setting, or selects the default for a new
 /// bucket.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "crate::compat::EncodedBucketSettings", into = "crate::compat::EncodedBucketSettings")]
 pub struct BucketSettings {
     /// The bucket's name: 1 to 64 letters, digits, `.`, `_` or `-`.
     pub name: String,
@@ -187,6 +188,10 @@ pub struct BucketSettings {
     /// The maximum number of siblings that a put may leave. In a typed bucket, the maximum number of members
     /// of a set or fields of a hash.
     pub siblings_max: Option<usize>,
+    /// How long a bucket of kind `siblings` remembers a delete at least. Within that time, a late edit conflicts with
+    /// the delete, and a late retry changes nothing. The default is 24 hours. While a member may run version 0.2.0,
+    /// the default and the only valid setting is zero.
+    pub delete_retention: Option<Duration>,
     /// The database number with which Redis clients select this bucket. No two buckets have the same number,
     /// and a bucket of kind `siblings` has none.
     pub db: Option<u32>,
@@ -205,6 +210,6 @@ pub struct BucketSettings {
     /// When a get updates stale replicas. By default, the setting of the coordinating node applies.
     pub read_repair: Option<ReadRepair>,
     /// The maximum staleness of the gets that are not strict and do not set their own. Zero means that they have
-    /// none, which is the default.
+    /// none, which is the default. With a maximum staleness, the bucket's writes use strict quorums.
     pub max_staleness: Option<Duration>,
 }

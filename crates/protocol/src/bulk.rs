@@ -107,7 +107,7 @@ pub struct ExportRequest {
 /// One page of keys, merged from the replicas of a partition.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExportPage {
-    /// The keys that have a value.
+    /// The keys that have a value or a retained delete.
     pub keys: Vec<ExportedKey>,
     /// True if the page omits a deleted or expired key whose record has not been purged yet.
     pub has_tombstones: bool,
@@ -142,12 +142,25 @@ pub enum ExportedData {
     },
     /// The value of a register.
     Register(RegisterValue),
+    /// The tombstones of a deleted key, within its bucket's delete retention. This variant needs protocol level 2.
+    RetainedDelete {
+        /// The number of versions. An import gives each of them a new dot.
+        count: u32,
+        /// The key state in the storage layer's encoding.
+        state: Bytes,
+    },
 }
 
 impl ExportedKey {
+    /// Returns false for a retained delete.
+    pub const fn has_value(&self) -> bool {
+        !matches!(self.data, ExportedData::RetainedDelete { .. })
+    }
+
     /// Returns the size of the key and its encoded data, in bytes.
     pub fn bytes(&self) -> usize {
         let (ExportedData::Siblings { state: data, .. }
+        | ExportedData::RetainedDelete { state: data, .. }
         | ExportedData::Register(RegisterValue { value: data, .. })) = &self.data;
         self.key.len() + data.len()
     }

@@ -37,11 +37,6 @@ impl Consistency {
         matches!(self, Self::LocalOne | Self::LocalQuorum)
     }
 
-    /// Returns true if this level needs only one response, whatever the replication factor is.
-    pub fn needs_one_replica(self) -> bool {
-        self.needed(u8::MAX) == Some(1)
-    }
-
     /// Returns the number of responses that this level requires of `n` replicas in a single zone, or `None`
     /// if that exceeds `n`.
     pub fn needed(self, n: u8) -> Option<u8> {

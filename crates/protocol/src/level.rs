@@ -9,7 +9,10 @@ use quinn::crypto::rustls::HandshakeData;
 use crate::codec::PROTOCOL_VERSION;
 
 /// The highest protocol level of this build. Each level has all messages of the lower levels.
-pub const PROTOCOL_LEVEL: u16 = 1;
+///
+/// Version 0.2.0 has level 1. Level 2 adds delete retention, listings of conflicts, the number of siblings in the
+/// response to a put, and idempotency keys in causal contexts.
+pub const PROTOCOL_LEVEL: u16 = 2;
 
 /// Returns the highest protocol level that both sides of `connection` know, or `None` if the handshake did not
 /// select a protocol of chinwag.
@@ -18,11 +21,8 @@ pub fn protocol_level(connection: &quinn::Connection) -> Option<u16> {
     str::from_utf8(&name).ok()?.rsplit_once('.')?.1.parse().ok()
 }
 
-/// Returns the ALPN names of all levels of `protocol`, highest first. The names include the protocol version,
-/// so that incompatible builds fail in the handshake.
-pub(crate) fn alpn_names(protocol: &str) -> Vec<Vec<u8>> {
-    (1..=PROTOCOL_LEVEL)
-        .rev()
-        .map(|level| format!("{protocol}/{PROTOCOL_VERSION}.{level}").into_bytes())
-        .collect()
+/// Returns the ALPN names of the levels of `protocol` from `highest` down. The names include the protocol
+/// version, so that incompatible builds fail in the handshake.
+pub(crate) fn alpn_names(protocol: &str, highest: u16) -> Vec<Vec<u8>> {
+    (1..=highest).rev().map(|level| format!("{protocol}/{PROTOCOL_VERSION}.{level}").into_bytes()).collect()
 }

@@ -8,8 +8,8 @@
 //! 1. Authentication and access control: [`secret`], [`tls`] and [`auth`].
 //! 2. Messages: [`wire`], [`session`], [`typed`], [`register`], [`staleness`], [`listing`], [`admin`] and
 //!    [`metrics`].
-//! 3. Transport: [`codec`] (encoding), [`frame`] (multiplexing calls on one stream) and [`socket`] (UDP
-//!    sockets).
+//! 3. Transport: [`codec`] (encoding), [`frame`] (multiplexing calls on one stream), [`socket`] (UDP
+//!    sockets) and [`stall`] (requests that waited in a paused server).
 //!
 //! Only the items that `chinwag-client` re-exports have a stable API.
 
@@ -17,6 +17,7 @@ pub mod admin;
 pub mod auth;
 pub mod bulk;
 pub mod codec;
+pub mod compat;
 mod consistency;
 mod error;
 pub mod frame;
@@ -32,6 +33,7 @@ pub mod secret;
 pub mod session;
 pub mod socket;
 pub mod staleness;
+pub mod stall;
 pub mod tls;
 pub mod typed;
 pub mod wire;

@@ -54,7 +54,11 @@ pub fn tls(seed: [u8; 32], now: Duration) -> TlsEnvironment {
         secure_random: Box::leak(Box::new(SeededRandom(Mutex::new(StdRng::from_seed(seed))))),
         key_provider: &NullSignatures,
     };
-    TlsEnvironment { provider: Arc::new(provider), time: Arc::new(FixedClock(now)) }
+    TlsEnvironment {
+        provider: Arc::new(provider),
+        time: Arc::new(FixedClock(now)),
+        protocol_level: crate::PROTOCOL_LEVEL,
+    }
 }
 
 #[derive(Debug)]

@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 
 /// The limit on the staleness of a get.
 ///
-/// A get with the bound D reflects every write that a strict read at the same consistency level, sent D earlier,
-/// was guaranteed to reflect. At `quorum`, those are the writes that a strict quorum acknowledged more than D
-/// before the get was sent. At `all`, they are the writes of every level. At `one`, they are only the writes at
-/// `all`.
+/// A get with the bound D reflects every write that a strict quorum acknowledged more than D before the get was
+/// sent, whatever the get's consistency level is. At `all`, the get reflects the writes of every level. At
+/// `local_quorum` and `each_quorum`, the get needs a majority in every zone, and so also reflects the strict writes
+/// at `local_quorum`.
 ///
 /// One replica answers alone if it can prove the bound. Otherwise the get is a strict read, which may fail during
 /// a network partition. The proof needs no synchronized clocks. This is the bounded staleness of Terry et al.,

@@ -31,7 +31,7 @@ pub use self::rejection::{
 pub use self::remote::RemoteParty;
 pub use self::x509::earliest_expiry;
 use crate::auth::AccessToken;
-use crate::level::alpn_names;
+use crate::level::{PROTOCOL_LEVEL, alpn_names};
 use crate::secret::ClusterSecret;
 
 /// The ALPN protocol names for request streams and for gossip datagrams, without the version.
@@ -75,6 +75,8 @@ pub struct TlsEnvironment {
     pub provider: Arc<CryptoProvider>,
     /// The wall clock against which certificates are validated.
     pub time: Arc<dyn TimeProvider>,
+    /// The highest protocol level to announce. Only tests of upgrades choose a level below [`PROTOCOL_LEVEL`].
+    pub protocol_level: u16,
 }
 
 /// Returns the crypto provider for all handshakes.
@@ -88,7 +90,11 @@ pub(crate) fn provider() -> CryptoProvider {
 impl Default for TlsEnvironment {
     /// Uses the operating system's randomness and clock.
     fn default() -> Self {
-        Self { provider: Arc::new(provider()), time: Arc::new(rustls::time_provider::DefaultTimeProvider) }
+        Self {
+            provider: Arc::new(provider()),
+            time: Arc::new(rustls::time_provider::DefaultTimeProvider),
+            protocol_level: PROTOCOL_LEVEL,
+        }
     }
 }
 
@@ -276,7 +282,7 @@ impl TlsIdentity {
                 .with_protocol_versions(&[&version::TLS13])?
                 .with_root_certificates(root_store(&self.certificates.authorities)?)
                 .with_client_auth_cert(self.certificates.chain.clone(), self.certificates.key.clone_key())?;
-        config.alpn_protocols = alpn_names(self.protocol);
+        config.alpn_protocols = alpn_names(self.protocol, self.tls.protocol_level);
         config.resumption = rustls::client::Resumption::disabled();
         Ok(config.try_into()?)
     }
@@ -288,10 +294,10 @@ impl TlsIdentity {
     /// Returns a [`TlsError`] if the TLS library rejects the certificate.
     pub fn quic_server(&self) -> Result<quinn::crypto::rustls::QuicServerConfig, TlsError> {
         let mut verifier = self.client_verifier()?;
-        let mut protocols = alpn_names(self.protocol);
+        let mut protocols = alpn_names(self.protocol, self.tls.protocol_level);
         if self.protocol == ALPN_REQUESTS {
             verifier = Arc::new(remote::TokenCertificateVerifier(verifier));
-            protocols.extend(alpn_names(ALPN_CLIENT));
+            protocols.extend(alpn_names(ALPN_CLIENT, self.tls.protocol_level));
         }
         let mut config =
             rustls::ServerConfig::builder_with_details(self.tls.provider.clone(), self.tls.time.clone())
@@ -365,7 +371,7 @@ mod tests {
     use super::*;
     use crate::auth::Identity;
     use crate::codec::PROTOCOL_VERSION;
-    use crate::{PROTOCOL_LEVEL, protocol_level};
+    use crate::protocol_level;
 
     const NOW: Duration = Duration::from_secs(1_800_000_000);
     const DAY: Duration = Duration::from_secs(24 * 3600);

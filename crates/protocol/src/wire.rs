@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 use crate::admin::{BucketSettings, ClusterStatus, RebalancePlan, RingChange};
 use crate::auth::{AccessRequest, AccessResponse};
 use crate::bulk::{BulkRequest, BulkResponse};
+use crate::compat::Level1PutResponse;
 pub use crate::consistency::{Consistency, ConsistencyError};
 pub use crate::error::{ErrorCode, ErrorResponse};
 use crate::listing::{ChangesRequest, ChangesResponse, ListRequest, ListResponse};
@@ -163,6 +164,8 @@ pub enum Request {
     /// Reports Redis commands that a gateway has refused, so that the cluster's status can show them. Each
     /// command's name has the number of refusals since the gateway's previous report.
     ReportRefusals(BTreeMap<String, u64>),
+    /// Returns one page of the keys that are in conflict. This request needs protocol level 2.
+    ListConflicts(ListRequest),
 }
 
 /// A coordinator's response.
@@ -170,8 +173,8 @@ pub enum Request {
 pub enum Response {
     /// The response to a get.
     Get(GetResponse),
-    /// The response to a put or delete.
-    Put(PutResponse),
+    /// The form of `Put` at protocol level 1.
+    Level1Put(Level1PutResponse),
     /// The response to `Members`, sorted by name.
     Members(Vec<MemberInfo>),
     /// The response to `Ring`.
@@ -205,7 +208,7 @@ pub enum Response {
     FirstId(OperationId),
     /// The response to `Salvage`: the affected partitions.
     Salvage(Vec<u16>),
-    /// The response to `List`.
+    /// The response to `List` and `ListConflicts`.
     List(ListResponse),
     /// The response to `Changes`.
     Changes(ChangesResponse),
@@ -219,6 +222,8 @@ pub enum Response {
     RespAddresses(Vec<String>),
     /// The response to `ReportRefusals`.
     RefusalsReported,
+    /// The response to a put or delete.
+    Put(PutResponse),
 }
 
 /// A dot, which identifies a version: the actor id of the replica that coordinated the write, and that
@@ -279,7 +284,7 @@ pub struct CausalMetadata {
 /// The response to a put or delete.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PutResponse {
-    /// The sealed causal context: the one that the client supplied, plus the new version. It is empty in an
+    /// The sealed causal context: the new version, and the versions that it replaced. It is empty in an
     /// LWW bucket.
     pub context: Bytes,
     /// The dot that identifies the new version.
@@ -290,6 +295,9 @@ pub struct PutResponse {
     pub session: Bytes,
     /// The result of each operation of a [`Mutation::Apply`]. It is empty for any other mutation.
     pub replies: Vec<TypedResult>,
+    /// The number of values and conflicting deletes that the coordinator's replica has after the write. `None` in a
+    /// bucket without siblings, and at protocol level 1.
+    pub sibling_count: Option<usize>,
 }
 
 /// One entry of a node's member list.

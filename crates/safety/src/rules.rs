@@ -108,6 +108,18 @@ pub enum SafetyRule {
     SafeTimeInSameEpoch,
     /// The age of a safe time includes the time for which the machine was suspended.
     UptimeCountsSuspension,
+    /// A bounded read of any level consults enough replicas to find every strict quorum write.
+    BoundCoversQuorumWrites,
+
+    // Late writes and retries (`docs/concepts/siblings.md`).
+    /// A node that has stalled rejects the waiting writes that could replace newer ones.
+    StallRejectsWaitingWrites,
+    /// A tombstone is not purged within its bucket's delete retention.
+    RetainDeletes,
+    /// Versions that no reader sees do not accumulate, and do not count towards a key's limits.
+    LimitsIgnoreInvisibleState,
+    /// A causal context has the idempotency keys of its writes, so that the next write replaces all their attempts.
+    ContextCoversAllAttempts,
 
     // Paxos and registers (`docs/concepts/registers.md`).
     /// No ballot is promised twice.

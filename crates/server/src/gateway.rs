@@ -83,6 +83,7 @@ impl NodeGateway {
         let register_client = Client::new(&[address], &mint_client_identity(secret, tls)?)?;
         let gateway = listener.serve(GatewaySettings {
             is_embedded: true,
+            stall_detector: Some(node.stall_detector()),
             register_client: register_client.clone(),
             ..options.into_settings(Client::in_process(node.in_process()), node.authorizer())
         });

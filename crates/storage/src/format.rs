@@ -13,7 +13,7 @@
 //! marks   | partition u16 | n u8 | first position u128 | depth u8 |
 //! registers, absences
 //!         | partition u16 | n u8 | bucket u32 | key ... |      a group's GC watermark: the first two fields only
-//! index   | bucket u32 | key ... |
+//! index   | bucket u32 | key ... |      see `store::time_index` for the entries under the reserved bucket id
 //! journal | bucket u32 | entry number u64, with all bits inverted |
 //! ```
 //!

@@ -16,6 +16,8 @@ pub struct BucketId(pub u32);
 impl BucketId {
     /// The default bucket, which always exists.
     pub const DEFAULT: Self = Self(0);
+    /// The id under which the store indexes keys by time. No bucket may have this id.
+    pub const RESERVED: Self = Self(u32::MAX);
 
     /// The id of the first bucket called `name`: 0 for `default`, and otherwise the low 32 bits of the name's
     /// XXH3-64, but at least 1. Two names may have the same id, so the caller must reject such a collision

@@ -64,16 +64,16 @@ pub use engine::{
 pub use format::RecordError;
 pub use key::{BucketId, RegisterKey, StoreKey};
 pub use store::{
-    BucketPurge, ChangeLogOffset, ChangeLogs, ColumnFamilySize, DroppedPage, ExchangeSnapshot,
+    BucketPurge, ChangeLogOffset, ChangeLogs, ColumnFamilySize, DroppedPage, ExchangeSnapshot, ExpiredPage,
     ExpiredVersions, HintBacklog, IndexPage, IndexedKey, InspectedRecord, Inspection, InspectionFault,
-    KeyStateChange, LossRecovery, NodeGeneration, OfferResponse, PartitionPage, PurgeResult, RegisterAbsence,
-    RegisterBatch, RegisterPage, RegisterPresence, RegisterStore, ScrubStats, StateExchange,
+    KeyCounts, KeyStateChange, LossRecovery, NodeGeneration, OfferResponse, PartitionPage, PurgeResult,
+    RegisterAbsence, RegisterBatch, RegisterPage, RegisterPresence, RegisterStore, ScrubStats, StateExchange,
     StateExchangeError, StatePage, Store, StoreCounters, StoreHintError, StoreIdentity, StoreMergeResult,
     StoreOpenError, StoreOptions, StorePutResult, StoreStatistics, StoredHint, StoredLayout, VoteIntegrity,
     WriteError, inspect,
 };
 pub use version::{
-    Actor, Content, ContextKey, ContextTokenError, Dependencies, Dot, DotSet, Element, EntryName,
-    ExpiryChange, HlcSource, HlcTimestamp, KeyState, LifetimeId, Lineage, MergeReport, NewVersion,
+    Actor, ClientContext, Content, ContextKey, ContextTokenError, Dependencies, Dot, DotSet, Element,
+    EntryName, ExpiryChange, HlcSource, HlcTimestamp, KeyState, LifetimeId, Lineage, MergeReport, NewVersion,
     ReplicaClocks, SessionState, StateDelta, StoredSibling, TypedKey, WrittenAt,
 };

@@ -29,6 +29,7 @@ mod replica;
 mod scan;
 mod scrub;
 mod stored_layout;
+mod time_index;
 mod tombstone_gc;
 mod typed;
 mod vote_losses;
@@ -47,19 +48,20 @@ pub use index::{IndexPage, IndexedKey};
 pub use inspect::{ColumnFamilySize, InspectedRecord, Inspection, InspectionFault, inspect};
 pub use opening::{StoreOpenError, StoreOptions};
 pub use ownership::DroppedPage;
-pub use reclamation::ExpiredVersions;
+pub use reclamation::{ExpiredPage, ExpiredVersions};
 pub use recovery::LossRecovery;
 pub use registers::{RegisterAbsence, RegisterBatch, RegisterPage, RegisterPresence, RegisterStore};
 use replica::{LoadedState, StoreState};
 pub use scan::{PartitionPage, StatePage};
 pub use scrub::ScrubStats;
 pub use stored_layout::StoredLayout;
+pub use time_index::KeyCounts;
 pub use tombstone_gc::{NodeGeneration, PurgeResult};
 pub use vote_losses::VoteIntegrity;
 
 use crate::engine::{AdmissionError, CloseError, Commit, Engine, EngineStatistics, ReadError, WriteBatch};
 use crate::key::StoreKey;
-use crate::version::{Actor, Dot, DotSet, HlcTimestamp, KeyState, NewVersion, ReplicaClocks};
+use crate::version::{Actor, ClientContext, Dot, DotSet, HlcTimestamp, KeyState, NewVersion, ReplicaClocks};
 
 /// An idle store does not shrink a key cache of at most this many bytes.
 const IDLE_CACHE_BYTES_MAX: u64 = 1 << 20;
@@ -84,9 +86,9 @@ pub struct Store {
 pub struct StorePutResult {
     /// The dot of the new version.
     pub dot: Dot,
-    /// The client's new causal context: the context that it supplied, plus the new dot. This is not the
-    /// state's context, which also contains siblings that the client has not seen.
-    pub context: DotSet,
+    /// The client's new causal context: the new version, and what it has replaced. This is not the state's
+    /// context, which also contains siblings that the client has not seen.
+    pub context: ClientContext,
     /// The key's full state after the put, to be sent to the other replicas.
     pub state: Arc<KeyState>,
     /// Resolves when the put is durable on this node.
@@ -305,26 +307,28 @@ impl Store {
         version: impl Into<NewVersion>,
         now_ms: u64,
     ) -> Result<StorePutResult, WriteError> {
-        let put = self.put_if(key, seen, version, now_ms, |_| Ok::<_, Infallible>(()))?;
+        let put = self
+            .put_if(key, &seen.clone().into(), version.into(), now_ms, 0, |_, _| Ok::<_, Infallible>(()))?;
         let Ok(written) = put;
         Ok(written)
     }
 
-    /// Like [`put`](Self::put), but first passes the key's current state, if any, to `check`. If `check`
-    /// fails, nothing is written.
+    /// Like [`put`](Self::put), but also removes the values that have expired by `expired_by_ms`. `check` receives
+    /// the key's current state and the dots that the write would replace. If `check` fails, nothing is written.
     ///
     /// # Errors
     /// See [`WriteError`]. The inner result carries the error of `check`.
     pub fn put_if<E>(
         &self,
         key: &StoreKey,
-        seen: &DotSet,
-        version: impl Into<NewVersion>,
+        seen: &ClientContext,
+        version: NewVersion,
         now_ms: u64,
-        check: impl FnOnce(&KeyState) -> Result<(), E>,
+        expired_by_ms: u64,
+        check: impl FnOnce(&KeyState, &DotSet) -> Result<(), E>,
     ) -> Result<Result<StorePutResult, E>, WriteError> {
         self.engine.admit()?;
-        self.lock().put(key, seen, version.into(), now_ms, check)
+        self.lock().put(key, seen, version, now_ms, expired_by_ms, check)
     }
 
     /// Coordinates a write in a last-writer-wins (LWW) bucket: assigns it the next dot of this store's actor

@@ -7,6 +7,7 @@ use chinwag_membership::ReplicationFactor;
 use serde::{Deserialize, Serialize};
 
 use crate::ReadPolicy;
+use crate::compat::EncodedBucket;
 
 /// How a bucket resolves concurrent writes to a key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,6 +49,11 @@ impl BucketKind {
         }
     }
 
+    /// Returns the delete retention of a new bucket: 24 hours if the bucket has siblings, and otherwise zero.
+    pub const fn default_delete_retention(self) -> Duration {
+        if self.has_siblings() { Duration::from_hours(24) } else { Duration::ZERO }
+    }
+
     /// Returns true if writes are ordered by their timestamps, so that a coordinator must know cluster time.
     pub const fn uses_timestamps(self) -> bool {
         match self {
@@ -81,6 +87,7 @@ impl fmt::Display for BucketKind {
 
 /// The settings of one bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "EncodedBucket", into = "EncodedBucket")]
 pub struct Bucket {
     /// The bucket's name: 1 to 64 letters, digits, `.`, `_` or `-`.
     pub name: String,
@@ -95,6 +102,9 @@ pub struct Bucket {
     /// The maximum number of siblings that a key may have after a put. `None` means 100. In a typed bucket,
     /// this limits the members of a set and the fields of a hash, and `None` means 1,024.
     pub siblings_max: Option<usize>,
+    /// How long a bucket with siblings remembers a delete at least, so that a late edit conflicts with the delete,
+    /// and a late retry does not undo it.
+    pub delete_retention: Duration,
     /// The database number with which Redis clients select this bucket, if any.
     pub db: Option<u32>,
     /// Whether a typed bucket accepts conditional writes, although several concurrent ones may succeed.
@@ -126,7 +136,7 @@ pub struct BucketLifecycle {
 
 impl Bucket {
     /// Returns a bucket that keeps siblings, and uses the cluster's replication factor and the default
-    /// limits.
+    /// limits. The bucket has no delete retention.
     pub fn new(name: impl Into<String>) -> Self {
         Self {
             name: name.into(),
@@ -135,6 +145,7 @@ impl Bucket {
             ttl: None,
             value_bytes_max: None,
             siblings_max: None,
+            delete_retention: Duration::ZERO,
             db: None,
             loose_conditions: false,
             read_policy: ReadPolicy::DEFAULT,

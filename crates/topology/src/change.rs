@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU16;
+use std::time::Duration;
 
 use chinwag_membership::{Name, NodeId, Tokens};
 use chinwag_safety::without_rule;
@@ -377,6 +378,8 @@ impl ClusterConfiguration {
         let Some(index) = self.buckets().iter().position(|bucket| bucket.name == name) else { return };
         let mut bucket = self.buckets.remove(index);
         bucket.lifecycle.is_deleted = true;
+        // The record of a deleted bucket is permanent, and must not keep nodes from returning to version 0.2.0.
+        bucket.delete_retention = Duration::ZERO;
         self.bump_epochs_for(&bucket);
         self.buckets.push(bucket);
     }

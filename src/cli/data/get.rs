@@ -60,12 +60,9 @@ pub(crate) struct GetCommand {
     /// during a network partition. The output states the bound that was proven. A bound of 0ms always causes a
     /// strict read.
     ///
-    /// The result reflects every write that a strict read at the same consistency level, sent TIME earlier, was
-    /// guaranteed to reflect. The level thus decides which writes are covered. At `quorum`, they are the strict
-    /// writes at `quorum` or `all`. At `all`, they are the writes of every level that a replica stores. At `one`
-    /// and `local_one`, they are only the strict writes at `all`. At `local_quorum`, they are the strict writes at
-    /// `each_quorum`, and at `local_quorum` in the same zone. At `each_quorum`, they are those at `quorum`, and
-    /// at `local_quorum` in any zone.
+    /// At every consistency level, the result reflects the strict quorum writes that were acknowledged at least TIME
+    /// earlier. At `all`, the result reflects the writes of every level that a replica stores. At `local_quorum` and
+    /// `each_quorum`, the get needs a majority in every zone, and also reflects the strict writes at `local_quorum`.
     #[arg(long, value_name = "TIME", value_parser = parse_max_staleness, conflicts_with = "local")]
     max_staleness: Option<MaxStaleness>,
 
@@ -159,11 +156,6 @@ impl GetCommand {
 
         if let Some(collection) = value.collection.as_ref().filter(|_| self.raw) {
             return Err(GetCommandError::RawCollection(collection.value_type()).into());
-        }
-        if value.staleness_bound.is_some() && self.level.consistency.needs_one_replica() {
-            output::print_stderr(
-                "note: at this consistency level, the staleness bound covers only writes at level `all`",
-            );
         }
         match value.siblings.as_slice() {
             _ if self.output.json => output::print_json(&KeyDocument::from_get(key, value.clone()))?,

@@ -2,17 +2,22 @@
 
 use std::ffi::OsString;
 use std::num::NonZeroUsize;
+use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_client::{Client, Consistency, PAGE_KEYS_MAX};
 use chinwag_gateway::documents::JsonBytes;
 use serde_json::json;
+use tokio::time::Instant;
 
 use crate::cli::connection::{BucketArgs, ConnectionArgs, OutputArgs};
 use crate::cli::failure::{CliError, Exit};
 use crate::cli::output::{self, text};
 use crate::cli::request::read_failed;
 use crate::cli::values::positive_count;
+
+/// The interval between the progress lines of a search for conflicts, which may print no key for a long time.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// List keys in sorted order
 ///
@@ -24,7 +29,10 @@ use crate::cli::values::positive_count;
   chinwag list user:
 
   # List the next 100 keys
-  chinwag list --after user:bob --limit 100")]
+  chinwag list --after user:bob --limit 100
+
+  # List the keys whose siblings need to be merged
+  chinwag list --conflicts")]
 pub(crate) struct ListCommand {
     /// List only keys that start with this prefix [default: all keys]
     prefix: Option<OsString>,
@@ -36,6 +44,12 @@ pub(crate) struct ListCommand {
     /// List only keys that sort after this key
     #[arg(long, value_name = "KEY")]
     after: Option<OsString>,
+
+    /// List only keys that have several values, or a value and a conflicting delete
+    ///
+    /// The nodes examine every key with the prefix. Only a bucket of kind `siblings` has such keys.
+    #[arg(long)]
+    conflicts: bool,
 
     /// Maximum number of keys to list
     #[arg(long, value_name = "COUNT", value_parser = positive_count)]
@@ -70,6 +84,7 @@ impl ListCommand {
         let mut next = Some(after);
         let mut remaining = self.limit.map_or(usize::MAX, NonZeroUsize::get);
         let mut incomplete = None;
+        let mut next_progress = Instant::now() + PROGRESS_INTERVAL;
         let line = |key: &Bytes| {
             if self.output.json {
                 output::json_line(&json!({ "key": JsonBytes::from(key.clone()) }))
@@ -81,10 +96,17 @@ impl ListCommand {
             let page = client
                 .list(prefix.clone())
                 .after(after)
+                .conflicts(self.conflicts)
                 .limit(remaining.min(PAGE_KEYS_MAX))
                 .await
                 .map_err(read_failed)?;
             output::print_chunk(&String::from_iter(page.keys.iter().map(line)))?;
+            if let Some(last) =
+                page.next.as_ref().filter(|_| self.conflicts && Instant::now() >= next_progress)
+            {
+                output::print_stderr(&format!("examined the keys up to {}", text::readable(last)));
+                next_progress = Instant::now() + PROGRESS_INTERVAL;
+            }
             (next, remaining, incomplete) =
                 (page.next, remaining.saturating_sub(page.keys.len()), incomplete.or(page.incomplete));
         }

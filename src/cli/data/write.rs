@@ -259,6 +259,9 @@ pub(crate) fn print_write_result(text: &str) -> Result<Exit, CliError> {
 
 fn render(put_result: &PutResult) -> String {
     let mut rows = vec![("dot", text::dot(put_result.dot)), ("replicas", put_result.replicas.join(", "))];
+    rows.extend(
+        put_result.sibling_count.filter(|&count| count > 1).map(|count| ("siblings", count.to_string())),
+    );
     if !put_result.context.is_empty() {
         rows.push(("context", put_result.context.to_string()));
     }

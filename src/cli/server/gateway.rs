@@ -4,10 +4,7 @@ use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
-use chinwag_client::auth::Authorizer;
 use chinwag_gateway::{BindError, GatewayListener, HostPort, Origin, PolicyFollower, Protocol};
-use chinwag_node::WallClock;
-use chinwag_node::runtime::SystemClock;
 use chinwag_server::GatewayOptions;
 
 use crate::cli::connection::ConnectionArgs;
@@ -163,8 +160,8 @@ impl GatewayCommand {
         let client = self.connection.client()?;
         let urls = listener.urls().join(", ");
         let mut signals = ServerSignals::new().map_err(SignalError)?;
-        let authorizer = Authorizer::new(|| SystemClock.now());
-        let follower = PolicyFollower::start(self.connection.client()?, authorizer.clone()).await;
+        let follower = PolicyFollower::start(self.connection.client()?).await;
+        let authorizer = follower.authorizer();
         let follower = tokio::spawn(follower.run());
         let options = GatewayOptions {
             allowed_hosts: self.http_allow_host,

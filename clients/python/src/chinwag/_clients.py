@@ -91,6 +91,7 @@ class Client(BaseClient):
     delete = _blocking(operations.delete)
     cas = _blocking(operations.cas)
     update = _blocking(operations.update)
+    resolve = _blocking(operations.resolve)
     increment = _blocking(typed.increment)
     add_members = _blocking(typed.add_members)
     remove_members = _blocking(typed.remove_members)
@@ -103,14 +104,15 @@ class Client(BaseClient):
     poll = _blocking(operations.poll)
     _complete_page = _blocking(operations.complete_page)
 
-    def keys(self, prefix: Data = "") -> Iterator[bytes]:
+    def keys(self, prefix: Data = "", *, conflicts: bool = False) -> Iterator[bytes]:
         """Yields all keys that begin with `prefix`, in byte order.
 
+        With `conflicts`, yields only the keys that have several values or a conflicting delete.
         Raises `Incomplete` instead of omitting keys if too few replicas respond.
         """
         after: bytes | None = b""
         while after is not None:
-            page = self._complete_page(prefix, after)
+            page = self._complete_page(prefix, after, conflicts)
             yield from page.keys
             after = page.next
 
@@ -186,6 +188,7 @@ class AsyncClient(BaseClient):
     delete = _awaitable(operations.delete)
     cas = _awaitable(operations.cas)
     update = _awaitable(operations.update)
+    resolve = _awaitable(operations.resolve)
     increment = _awaitable(typed.increment)
     add_members = _awaitable(typed.add_members)
     remove_members = _awaitable(typed.remove_members)
@@ -198,14 +201,15 @@ class AsyncClient(BaseClient):
     poll = _awaitable(operations.poll)
     _complete_page = _awaitable(operations.complete_page)
 
-    async def keys(self, prefix: Data = "") -> AsyncIterator[bytes]:
+    async def keys(self, prefix: Data = "", *, conflicts: bool = False) -> AsyncIterator[bytes]:
         """Yields all keys that begin with `prefix`, in byte order.
 
+        With `conflicts`, yields only the keys that have several values or a conflicting delete.
         Raises `Incomplete` instead of omitting keys if too few replicas respond.
         """
         after: bytes | None = b""
         while after is not None:
-            page = await self._complete_page(prefix, after)
+            page = await self._complete_page(prefix, after, conflicts)
             for key in page.keys:
                 yield key
             after = page.next

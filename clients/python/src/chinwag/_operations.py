@@ -49,6 +49,12 @@ _BATCH_BYTES_MAX = 2 << 20
 _GRACE_SECONDS = 1.0
 # Seconds between two short polls, which take the place of a long poll when too many are open.
 _SHORT_POLL_INTERVAL = 0.5
+# The longest wait of `resolve` is this many times the duration of a read for each sibling.
+_READS_PER_SIBLING = 8
+# A faster read counts as this many seconds, because the write that follows may wait for a disk.
+_READ_SECONDS_MIN = 0.005
+# `resolve` writes without another wait once the siblings have changed during this many waits.
+_WAITS_MAX = 3
 
 Operation = Generator[Request | float, Any, T]
 
@@ -120,6 +126,9 @@ class Receipt:
 
     context: str | None = None
     version: int | None = None
+    sibling_count: int | None = None
+    """The number of values and conflicting deletes that the coordinator has after a write in a siblings
+    bucket. The key is in conflict if the number is above 1."""
 
 
 @dataclass(frozen=True)
@@ -353,8 +362,8 @@ def _error_from_response(url: str, response: Response) -> Error | None:
 def get(self: BaseClient, key: Data, *, max_staleness: float | timedelta | None = None) -> Operation[Entry]:
     """Reads a key of any kind of bucket. An absent key yields an entry without values.
 
-    With `max_staleness`, in seconds, the entry reflects every write that a strict read at the same
-    consistency level, sent that much earlier, had to reflect. One replica answers alone if it can prove that.
+    With `max_staleness`, in seconds, the entry reflects every write that a strict quorum acknowledged at
+    least that much earlier, at any consistency level. One replica answers alone if it can prove that.
     Otherwise the read is strict, and raises `Unavailable` without a quorum. A register bucket raises
     `Refused`. The default is the bucket's setting, unless the client is strict. Pass `math.inf` for an
     ordinary read.
@@ -492,6 +501,48 @@ def update(
                 raise
 
 
+def resolve(
+    self: BaseClient,
+    key: Data,
+    merge: Callable[[Sequence[bytes]], Data | None],
+    *,
+    conflicting_delete: Literal["raise", "loses", "wins"] = "raise",
+) -> Operation[bool]:
+    """Replaces the siblings of a key that is in conflict with the result of `merge`. None deletes the key.
+
+    Returns True if this call has written, and False if there was no conflict or another client has resolved
+    it. Only a siblings bucket has conflicts. The result expires when the last sibling would have.
+
+    Several clients, such as watchers, may call this method for the same conflict. Each waits for a random
+    time of several round trips and reads again, so that usually only one of them writes. `merge` may be
+    called more than once, also by a client that writes nothing.
+
+    If the key has a conflicting delete, raises `Conflict` by default. If `conflicting_delete` is "loses",
+    `merge` receives the values. If it is "wins", the key is deleted without a call of `merge`.
+    """
+    merged_values, result = None, None
+    for waits in range(_WAITS_MAX + 1):
+        started_at = time.monotonic()
+        current = yield from get(self, key, max_staleness=math.inf)
+        read_seconds = max(time.monotonic() - started_at, _READ_SECONDS_MIN)
+        if len(current.siblings) < 2:
+            return False
+        values = tuple(_values_to_merge(current, conflicting_delete))
+        if values == merged_values:
+            break
+        # The merge precedes the wait, so that a slow merge does not separate the last read from the write.
+        merged_values, result = values, merge(list(values)) if values else None
+        if waits < _WAITS_MAX:
+            longest_wait = _READS_PER_SIBLING * len(current.siblings) * read_seconds
+            yield random.uniform(0, min(longest_wait, self._timeout))
+    if result is None:
+        yield from delete(self, key, current.context)
+    else:
+        value = to_bytes(result, "result of `merge`")
+        yield from put(self, key, value, current.context, ttl=current.ttl or math.inf)
+    return True
+
+
 def _values_to_merge(entry: Entry, conflicting_delete: str) -> Sequence[bytes]:
     if not entry.has_conflicting_delete or conflicting_delete == "loses":
         return entry.values
@@ -537,7 +588,7 @@ def put_many(
         self,
         "batch/put",
         items,
-        lambda item: Receipt(item.get("context")),
+        lambda item: Receipt(item.get("context"), sibling_count=item.get("sibling_count")),
         query={},
         idempotency_key=_IdempotencyKey(idempotency_key),
     )
@@ -590,14 +641,19 @@ def _next_batch(pending: dict[int, bytes]) -> Iterator[int]:
         yield index
 
 
-def page(self: BaseClient, prefix: Data = "", *, after: Data = "", limit: int = 1000) -> Operation[Page]:
+def page(
+    self: BaseClient, prefix: Data = "", *, after: Data = "", limit: int = 1000, conflicts: bool = False
+) -> Operation[Page]:
     """Lists up to `limit` (1 to 1,000) keys that begin with `prefix` and sort after `after`.
 
-    If too few replicas respond, the page is still returned, with `incomplete` set.
+    If too few replicas respond, the page is still returned, with `incomplete` set. With `conflicts`, lists
+    only the keys that have several values or a conflicting delete, so a page may be empty before the end.
     """
-    prefix = to_bytes(prefix, "prefix")
+    query: dict[str, Data | int] = {"prefix": to_bytes(prefix, "prefix"), "after": after, "limit": limit}
+    if conflicts:
+        query["conflicts"] = "true"
     payload = (
-        yield from send(self, "GET", "keys", query={"prefix": prefix, "after": after, "limit": limit})
+        yield from send(self, "GET", "keys", query=query, wait=self._timeout if conflicts else 0)
     ).json()
     return Page(
         [decode(key) for key in payload["keys"]],
@@ -606,9 +662,9 @@ def page(self: BaseClient, prefix: Data = "", *, after: Data = "", limit: int = 
     )
 
 
-def complete_page(client: BaseClient, prefix: Data, after: Data) -> Operation[Page]:
+def complete_page(client: BaseClient, prefix: Data, after: Data, conflicts: bool) -> Operation[Page]:
     backoff = _Backoff(client)
-    while (result := (yield from page(client, prefix, after=after))).incomplete:
+    while (result := (yield from page(client, prefix, after=after, conflicts=conflicts))).incomplete:
         client._gateways.current = (client._gateways.current + 1) % len(client._gateways.urls)
         yield backoff.next_delay(Incomplete(result.incomplete))
     return result
@@ -700,4 +756,5 @@ def _parse_receipt(response: Response) -> Receipt:
     # A proxy that compresses the response marks the tag as weak.
     tag = response.headers.get("ETag")
     version = int(tag.removeprefix("W/").strip('"')) if tag else None
-    return Receipt(response.headers.get("Chinwag-Context"), version)
+    count = response.headers.get("Chinwag-Sibling-Count")
+    return Receipt(response.headers.get("Chinwag-Context"), version, int(count) if count else None)

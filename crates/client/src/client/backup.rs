@@ -37,6 +37,7 @@ use chinwag_protocol::wire::ErrorCode;
 pub use error::{BackupFileError, TransferError};
 pub use file::{BackupHeader, BackupManifest, BucketContents, ClusterBackupReader};
 use file::{ClusterBackupWriter, KeyChunk};
+use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 pub use restore::{RestoreId, RestoreIdError, RestoreOptions, RestorePlan, SupersededCredentials};
 use transfer::{BucketImport, PartitionExport, check_target};
@@ -72,8 +73,8 @@ impl AdminClient<'_> {
     /// Each partition is read from all its reachable replicas, which must meet the client's [consistency
     /// level](crate::Client::consistency) (a quorum by default). The backup is not a point-in-time snapshot.
     ///
-    /// The backup continues if a partition has too few replicas, or if a bucket is deleted meanwhile. The
-    /// affected partitions are recorded as missing, so **check [`BackupManifest::is_complete`]**.
+    /// The backup continues if a partition has too few replicas, or if a bucket that had keys is deleted
+    /// meanwhile. The affected partitions are recorded as missing, so **check [`BackupManifest::is_complete`]**.
     ///
     /// # Errors
     /// [`TransferError::Request`] if a request keeps failing for the client's timeout, or
@@ -83,10 +84,12 @@ impl AdminClient<'_> {
         out: impl Write,
         mut on_progress: impl FnMut(TransferProgress<'_>),
     ) -> Result<BackupManifest, TransferError> {
+        let catalog = self.client.catalog().await?;
+        let were_empty = join_all(catalog.buckets.iter().map(|bucket| self.is_empty(bucket))).await;
         let header = BackupHeader {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             consistency: self.client.consistency,
-            catalog: self.client.catalog().await?,
+            catalog,
             access_policy: match self.policy_for_backup().await {
                 Err(RequestError::Response(error)) if error.code.is_unavailable() => Err(error.message),
                 policy => Ok(policy?),
@@ -100,18 +103,31 @@ impl AdminClient<'_> {
                 on_progress(progress);
                 writer.add(KeyChunk { bucket: index, partition, keys })
             };
-            contents.push(self.export_bucket(&header.catalog, bucket, &mut retry_for, on_page).await?);
+            contents.push(
+                self.export_bucket(&header.catalog, bucket, were_empty[index], &mut retry_for, on_page)
+                    .await?,
+            );
         }
         writer.finish(contents.clone())?;
         Ok(BackupManifest { header, contents })
     }
 
+    /// Returns true if `bucket` certainly has no key, or no longer exists.
+    async fn is_empty(self, bucket: &Bucket) -> bool {
+        match self.client.bucket(&bucket.name).list("").limit(1).candidates().await {
+            Ok(page) => page.keys.is_empty() && page.next.is_none() && page.incomplete.is_none(),
+            Err(_) => self.client.is_deleted(bucket).await.unwrap_or(false),
+        }
+    }
+
     /// Reads all partitions of `bucket`, and passes each page to `on_page`. A failed request is repeated for
-    /// `retry_for`, which becomes zero once a partition is missing.
+    /// `retry_for`, which becomes zero once a partition is missing. If the bucket `was_empty` when the backup began,
+    /// its deletion leaves nothing missing.
     async fn export_bucket(
         self,
         catalog: &BucketCatalog,
         bucket: &Bucket,
+        was_empty: bool,
         retry_for: &mut Duration,
         mut on_page: impl FnMut(u16, Vec<ExportedKey>, TransferProgress<'_>) -> io::Result<()>,
     ) -> Result<BucketContents, TransferError> {
@@ -149,10 +165,12 @@ impl AdminClient<'_> {
                 Err(error)
                     if error.code() == ErrorCode::Invalid && self.client.is_deleted(bucket).await? =>
                 {
-                    let reason = "the bucket was deleted during the backup";
-                    found
-                        .missing
-                        .extend(unfinished.into_iter().map(|partition| (partition, reason.to_owned())));
+                    if !was_empty {
+                        let reason = "the bucket was deleted during the backup";
+                        found
+                            .missing
+                            .extend(unfinished.into_iter().map(|partition| (partition, reason.to_owned())));
+                    }
                     break;
                 }
                 Err(error) => return Err(error.into()),

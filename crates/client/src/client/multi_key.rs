@@ -26,6 +26,7 @@ const BATCH_CONCURRENCY: usize = 32;
 pub struct List<'a> {
     client: &'a Client,
     request: ListRequest,
+    only_conflicts: bool,
 }
 
 /// One page of a listing: keys that have a value, in byte order.
@@ -122,6 +123,7 @@ impl Client {
     pub fn list(&self, prefix: impl Into<Bytes>) -> List<'_> {
         List {
             client: self,
+            only_conflicts: false,
             request: ListRequest {
                 coverage: self.coverage(),
                 prefix: prefix.into(),
@@ -214,9 +216,24 @@ impl List<'_> {
         self
     }
 
+    /// If true, lists only the keys that are [in conflict](GetResult::is_in_conflict) once the versions of all
+    /// responding replicas are merged. Each page examines up to 1,000 keys, so many pages may be empty. The default is
+    /// false.
+    pub fn conflicts(mut self, only_conflicts: bool) -> Self {
+        self.only_conflicts = only_conflicts;
+        self
+    }
+
     /// Returns the keys for which any replica has a value, including keys on which the replicas disagree.
     pub(super) async fn candidates(self) -> Result<ListResponse, RequestError> {
-        match self.client.send(Request::List(self.request), self.client.timeout).await? {
+        let timeout = self.client.timeout;
+        // To find conflicts, the coordinator queries the replicas twice.
+        let (request, timeout) = if self.only_conflicts {
+            (Request::ListConflicts(self.request), 2 * timeout)
+        } else {
+            (Request::List(self.request), timeout)
+        };
+        match self.client.send(request, timeout).await? {
             Response::List(listed) => Ok(listed),
             other => Err(unexpected_response(other)),
         }

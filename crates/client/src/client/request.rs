@@ -112,6 +112,11 @@ impl GetResult {
         !self.siblings.is_empty() || self.collection.is_some()
     }
 
+    /// Returns true if the key has several values, or a value and a conflicting delete.
+    pub const fn is_in_conflict(&self) -> bool {
+        self.siblings.len() + self.conflicting_deletes.len() > 1
+    }
+
     /// Returns the total size of the key's values, members or fields, in bytes.
     pub fn value_bytes(&self) -> usize {
         match &self.collection {
@@ -161,7 +166,7 @@ impl AsRef<[u8]> for Sibling {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PutResult {
-    /// A causal context that covers the request's context and this write, and nothing else. Empty in a
+    /// A causal context that covers this write, and no sibling that the client has not seen. Empty in a
     /// last-writer-wins or typed bucket.
     pub context: Context,
     /// The dot of the new version.
@@ -169,12 +174,15 @@ pub struct PutResult {
     /// The names of the replicas, including fallbacks, that had stored the write when the coordinator
     /// responded.
     pub replicas: Vec<String>,
+    /// The number of values and conflicting deletes that the coordinator's replica has after the write. The key is in
+    /// conflict if the number is above 1. `None` in a bucket without siblings, and from a node of version 0.2.0.
+    pub sibling_count: Option<usize>,
 }
 
 impl PutResult {
     /// Returns a result with the given fields, for example for an application's tests.
     pub const fn new(context: Context, dot: WireDot, replicas: Vec<String>) -> Self {
-        Self { context, dot, replicas }
+        Self { context, dot, replicas, sibling_count: None }
     }
 }
 
@@ -323,7 +331,7 @@ impl<'a> Put<'a> {
     }
 
     /// Sets the causal context from an earlier get or put of this key. The write replaces the siblings that
-    /// the context covers. By default a put has no context, and replaces no sibling.
+    /// the context covers. By default a put has no context, and replaces no value.
     pub fn context(mut self, context: Context) -> Self {
         self.context = Some(context);
         self
@@ -448,9 +456,9 @@ impl<'a> IntoFuture for Put<'a> {
                 session: self.session.as_deref().cloned(),
             };
             match self.client.send_with_failover(replicas, Request::Put(request), timeout).await? {
-                Response::Put(PutResponse { context, dot, replicas, session, .. }) => {
+                Response::Put(PutResponse { context, dot, replicas, session, sibling_count, .. }) => {
                     update_session_token(self.session, session);
-                    Ok(PutResult { context: Context::from_sealed(context), dot, replicas })
+                    Ok(PutResult { context: Context::from_sealed(context), dot, replicas, sibling_count })
                 }
                 other => Err(unexpected_response(other)),
             }

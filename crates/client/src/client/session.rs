@@ -145,6 +145,18 @@ impl Session {
         self.client.update_in_session(key.into(), &mut merge, None, Some(&mut self.token)).await
     }
 
+    /// Resolves a conflict of `key` in this session, as [`Client::resolve_conflict`] does.
+    ///
+    /// # Errors
+    /// The errors of [`Session::update`].
+    pub async fn resolve_conflict(
+        &mut self,
+        key: impl Into<Bytes>,
+        mut merge: impl FnMut(&[Bytes]) -> Result<Option<Bytes>, MergeError> + Send,
+    ) -> Result<bool, UpdateError> {
+        self.client.resolve_conflict_in_session(key.into(), &mut merge, Some(&mut self.token)).await
+    }
+
     /// Reads the register `key` in this session, with the defaults of [`Client::read`]. The session inherits
     /// the dependencies of the value's writer.
     ///

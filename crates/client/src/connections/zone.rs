@@ -68,7 +68,7 @@ impl ConnectionManager {
         let consistency = match request {
             Request::Get { options, local: false, .. } => options.consistency,
             Request::Put(put) => put.options.consistency,
-            Request::List(list) => list.coverage.consistency,
+            Request::List(list) | Request::ListConflicts(list) => list.coverage.consistency,
             Request::Changes(changes) => changes.coverage.consistency,
             _ => return false,
         };

@@ -32,6 +32,9 @@ pub struct BucketDocument {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = usize::MAX))]
     siblings_max: Option<usize>,
+    /// How long a bucket of kind `siblings` remembers a delete, in milliseconds. The default is 24 hours.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    delete_retention_ms: Option<u64>,
     /// The database number with which Redis clients select the bucket. By default, there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     db: Option<u32>,
@@ -66,6 +69,7 @@ impl BucketDocument {
             ttl: self.ttl_ms.map(Duration::from_millis),
             value_bytes_max: self.value_bytes_max,
             siblings_max: self.siblings_max,
+            delete_retention: self.delete_retention_ms.map(Duration::from_millis),
             db: self.db,
             loose_conditions: self.loose_conditions,
             read_fanout: self.read_fanout,
@@ -86,6 +90,7 @@ impl From<BucketSettings> for BucketDocument {
             ttl_ms: settings.ttl.map(millis),
             value_bytes_max: settings.value_bytes_max,
             siblings_max: settings.siblings_max,
+            delete_retention_ms: settings.delete_retention.map(millis),
             db: settings.db,
             loose_conditions: settings.loose_conditions,
             read_fanout: settings.read_fanout,

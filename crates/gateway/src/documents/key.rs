@@ -148,16 +148,21 @@ pub struct WriteDocument {
     /// The causal context for the next write, if the bucket uses one.
     #[serde(skip_serializing_if = "Option::is_none")]
     context: Option<String>,
+    /// The number of values and conflicting deletes that the coordinator has after the write, in a bucket with
+    /// siblings. The key is in conflict if the number is above 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sibling_count: Option<usize>,
 }
 
 impl WriteDocument {
     /// Describes the result of a write of `key`.
-    pub fn new(key: Bytes, PutResult { context, dot, replicas, .. }: PutResult) -> Self {
+    pub fn new(key: Bytes, PutResult { context, dot, replicas, sibling_count, .. }: PutResult) -> Self {
         Self {
             key: key.into(),
             dot: format_dot(dot).to_string(),
             replicas,
             context: format_context(&context),
+            sibling_count,
         }
     }
 }

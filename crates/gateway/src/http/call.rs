@@ -21,7 +21,7 @@ use hyper::http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
 use percent_encoding::{percent_decode, percent_decode_str};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::parameters::{Parameter, ParameterLocation};
 use super::problem::{Code, Problem};
@@ -68,6 +68,8 @@ impl Access {
 pub(crate) struct ApiCall {
     pub(crate) gateway: Arc<GatewayState>,
     pub(crate) principal: Principal,
+    /// The time since which the request may have been waiting in the gateway.
+    waiting_since: Instant,
     head: Parts,
     /// Empty unless the route takes a body.
     pub(crate) body: Bytes,
@@ -80,6 +82,7 @@ impl ApiCall {
     pub(crate) fn admit(
         gateway: Arc<GatewayState>,
         ClientIp(remote): ClientIp,
+        waiting_since: Instant,
         head: Parts,
         action: &str,
         access: Access,
@@ -90,7 +93,7 @@ impl ApiCall {
         } else {
             Self::authenticate(&gateway, remote, &head)?
         };
-        let call = Self { gateway, principal, head, body: Bytes::new(), _memory: None };
+        let call = Self { gateway, principal, waiting_since, head, body: Bytes::new(), _memory: None };
         let bucket =
             if access == Access::BucketAdmin { call.path_segment(NAME_SEGMENT) } else { call.bucket() };
         if let Some(permission) = access.permission(&bucket) {
@@ -103,6 +106,11 @@ impl ApiCall {
     /// Returns a client that sends only the requests that the caller may send.
     pub(crate) fn client(&self) -> Client {
         self.gateway.settings.client.on_behalf_of(self.principal.clone())
+    }
+
+    /// Fails if this write may have waited during a stall, and could replace a newer write in a bucket of this `kind`.
+    pub(crate) fn reject_late_write(&self, kind: BucketKind) -> Result<(), Problem> {
+        self.gateway.reject_late_write(kind, self.waiting_since).map_err(Problem::from_write_error)
     }
 
     /// Returns the kind of `bucket`, which is fetched through `client` unless it is cached.

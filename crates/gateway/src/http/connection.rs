@@ -25,6 +25,7 @@ use super::call::HandlerFuture;
 use super::problem::{Code, Problem};
 use super::{cors, routes};
 use crate::shared::ByteStream;
+use crate::shared::backlog::{Backlog, BacklogReader};
 use crate::shared::limits::{
     CANCELLED_MAX, ClientIp, ConnectionClass, HEAD_BYTES_MAX, HEAD_TIMEOUT, QuotaPermit, RESERVED_PATHS,
     SHUTDOWN_GRACE, STREAMS_MAX, TRANSFER_TIMEOUT, UNCHARGED_RESPONSE_BYTES,
@@ -36,6 +37,7 @@ struct HttpConnection {
     gateway: Arc<GatewayState>,
     client_ip: ClientIp,
     class: ConnectionClass,
+    backlog: Backlog,
     activity: Mutex<ConnectionActivity>,
 }
 
@@ -72,7 +74,10 @@ pub(crate) async fn serve(
 ) {
     let activity =
         Mutex::new(ConnectionActivity { in_flight: 0, last_response_at: Instant::now(), cancelled: 0 });
-    let this = Arc::new(HttpConnection { gateway, client_ip, class, activity });
+    let (reader, writer) = tokio::io::split(stream);
+    let reader = BacklogReader::new(reader);
+    let this =
+        Arc::new(HttpConnection { gateway, client_ip, class, backlog: reader.backlog().clone(), activity });
     let mut http = auto::Builder::new(TokioExecutor::new());
     http.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
     http.http2()
@@ -85,7 +90,7 @@ pub(crate) async fn serve(
             move |request| this.begin_response().respond(request)
         });
     let service = TowerToHyperService::new(service);
-    let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
+    let mut connection = pin!(http.serve_connection(TokioIo::new(tokio::io::join(reader, writer)), service));
     let stopped = async {
         this.gateway.stop.cancelled().await;
         sleep(SHUTDOWN_GRACE).await;
@@ -106,15 +111,14 @@ impl PendingResponse {
         let version = request.version();
         let is_head = request.method() == Method::HEAD;
         let started_at = Instant::now();
-        let (route, handler_future): (_, HandlerFuture) = match self
-            .connection
-            .rejection(request.uri().path())
-        {
-            None => {
-                routes::dispatch(&self.connection.gateway, self.connection.client_ip, request.map(Body::new))
-            }
-            Some(problem) => (None, Box::pin(ready(Err(problem)))),
-        };
+        let (route, handler_future): (_, HandlerFuture) =
+            match self.connection.rejection(request.uri().path()) {
+                None => {
+                    let HttpConnection { gateway, client_ip, backlog, .. } = &*self.connection;
+                    routes::dispatch(gateway, *client_ip, backlog.began_at(), request.map(Body::new))
+                }
+                Some(problem) => (None, Box::pin(ready(Err(problem)))),
+            };
         async move {
             let response = handler_future.await.unwrap_or_else(Problem::into_response);
             let latency = *self.ready_at.insert(Instant::now()) - started_at;

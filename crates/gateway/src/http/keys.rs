@@ -28,6 +28,7 @@ pub(crate) const SESSION: HeaderName = HeaderName::from_static("chinwag-session"
 const OPERATION: HeaderName = HeaderName::from_static("chinwag-operation");
 const RETRY_AGE: HeaderName = HeaderName::from_static("chinwag-retry-age");
 const STALENESS: HeaderName = HeaderName::from_static("chinwag-staleness");
+const SIBLING_COUNT: HeaderName = HeaderName::from_static("chinwag-sibling-count");
 const STALENESS_BOUND_MS: HeaderName = HeaderName::from_static("chinwag-staleness-bound-ms");
 const TTL_MS: HeaderName = HeaderName::from_static("chinwag-ttl-ms");
 /// Longer timeouts are clamped to this value.
@@ -37,7 +38,7 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 pub(crate) struct BucketClient {
     pub(crate) client: Client,
     pub(crate) session: Option<Box<Session>>,
-    kind: BucketKind,
+    pub(crate) kind: BucketKind,
 }
 
 /// A register's version in quotes. A proxy that compresses a response marks its ETag as weak with `W/`, which
@@ -277,6 +278,7 @@ pub(crate) async fn write(call: ApiCall, is_delete: bool) -> HandlerResult {
     let response = if bucket_client.kind.has_registers() {
         write.change_register(&call, &mut bucket_client).await?
     } else {
+        call.reject_late_write(bucket_client.kind)?;
         let WriteRequest { key, value, retry, .. } = write;
         let fingerprint = match retry {
             RetryIdentity::Keyed { key, .. } => {
@@ -294,7 +296,11 @@ pub(crate) async fn write(call: ApiCall, is_delete: bool) -> HandlerResult {
         let put = if let Some(expiry) = expiry { put.expiry(expiry) } else { put };
         let put = if let Some(fingerprint) = fingerprint { put.idempotency_key(fingerprint) } else { put };
         let result = put.await.map_err(Problem::from_write_error)?;
-        with_context(StatusCode::NO_CONTENT.into_response(), &result.context)
+        let mut response = with_context(StatusCode::NO_CONTENT.into_response(), &result.context);
+        if let Some(count) = result.sibling_count {
+            set_header(&mut response, SIBLING_COUNT, count);
+        }
+        response
     };
     Ok(bucket_client.with_session(response))
 }
@@ -339,6 +345,10 @@ impl WriteRequest {
     }
 
     async fn change_register(&self, call: &ApiCall, bucket_client: &mut BucketClient) -> HandlerResult {
+        if self.expect.is_none() {
+            call.reject_late_write(BucketKind::Register)
+                .map_err(|problem| self.unknown_if_retried(call, problem))?;
+        }
         let key = self.key.clone();
         let change = match (&mut bucket_client.session, self.value.clone()) {
             (Some(session), Some(value)) => session.write(key, value),

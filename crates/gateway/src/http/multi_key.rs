@@ -106,7 +106,8 @@ pub(crate) async fn list(call: ApiCall) -> HandlerResult {
         ));
     }
     let (client, _kind) = sessionless_client(&call).await?;
-    let page = client.list(prefix).after(after).limit(limit).await.map_err(Problem::from_read_error)?;
+    let list = client.list(prefix).after(after).limit(limit).conflicts(call.flag("conflicts")?);
+    let page = list.await.map_err(Problem::from_read_error)?;
     Ok(json(&Page {
         keys: page.keys.into_iter().map(JsonBytes::from).collect(),
         next: page.next.map(JsonBytes::from),
@@ -158,13 +159,16 @@ pub(crate) async fn put(call: ApiCall) -> HandlerResult {
         if let Some(context) = context {
             put = put.context(context);
         }
-        Ok((key, put.into_future()))
+        Ok((key, async {
+            call.reject_late_write(kind)?;
+            put.await.map_err(Problem::from_write_error)
+        }))
     };
     let (keys, puts): (Vec<_>, Vec<_>) = puts.into_iter().map(prepare).collect::<Result<_, Problem>>()?;
     let results: Vec<_> = stream::iter(puts).buffered(BATCH_PUT_CONCURRENCY).collect().await;
     let items = keys.into_iter().zip(results).map(|(key, result)| match result {
         Ok(written) => Item::Done(WriteDocument::new(key, written)),
-        Err(error) => Item::Failed { error: Problem::from_write_error(error) },
+        Err(error) => Item::Failed { error },
     });
     Ok(json(&Vec::from_iter(items)))
 }

@@ -113,7 +113,7 @@ pub(crate) const MAX_STALENESS: Parameter = parameter(
     "max_staleness",
     DURATION_OR_OFF_SCHEMA,
     "How stale the result may be, such as `500ms`, or `off` for an ordinary read. The result reflects every write \
-     that a strict read at the same consistency level, sent that much earlier, had to reflect. One replica answers \
+     that a strict quorum acknowledged at least that much earlier, at any consistency level. One replica answers \
      alone if it can prove that. Otherwise the read is strict. The default is the bucket's setting, unless the read \
      is strict or local. Registers have no maximum staleness.",
 );

@@ -9,11 +9,12 @@ use axum_core::response::IntoResponse;
 use chinwag_client::admin::ClusterStatus;
 use hyper::http::Method;
 use hyper::http::header::ALLOW;
+use tokio::time::Instant;
 
 use super::call::{Access, ApiCall, HandlerFuture, HandlerResult};
 use super::parameters::{
-    BUCKET, CONSISTENCY, IDEMPOTENCY_KEY, KEY_IN_QUERY, MAX_STALENESS, PREFIX, Parameter, ParameterLocation,
-    STRICT, TEXT_SCHEMA, TIMEOUT, parameter,
+    BUCKET, CONSISTENCY, FLAG_SCHEMA, IDEMPOTENCY_KEY, KEY_IN_QUERY, MAX_STALENESS, PREFIX, Parameter,
+    ParameterLocation, STRICT, TEXT_SCHEMA, TIMEOUT, parameter,
 };
 use super::problem::{Code, Problem};
 use super::response::json;
@@ -50,6 +51,13 @@ const LIST: Route = Route {
             "limit",
             r#"{"type": "integer", "minimum": 1, "maximum": 1000, "default": 1000}"#,
             "The maximum number of keys in the page.",
+        ),
+        parameter(
+            ParameterLocation::Query,
+            "conflicts",
+            FLAG_SCHEMA,
+            "List only the keys that have several values, or a value and a conflicting delete. A page may be empty \
+             although more pages follow.",
         ),
         CONSISTENCY,
         TIMEOUT,
@@ -296,6 +304,7 @@ pub(crate) fn route_names() -> impl Iterator<Item = &'static str> {
 pub(crate) fn dispatch(
     gateway: &Arc<GatewayState>,
     client_ip: ClientIp,
+    waiting_since: Instant,
     request: Request,
 ) -> (Option<usize>, HandlerFuture) {
     let path = request.uri().path();
@@ -308,7 +317,15 @@ pub(crate) fn dispatch(
     };
     let route = &ROUTES[index];
     let (head, body) = request.into_parts();
-    let admitted = ApiCall::admit(gateway.clone(), client_ip, head, route.id, route.access, route.parameters);
+    let admitted = ApiCall::admit(
+        gateway.clone(),
+        client_ip,
+        waiting_since,
+        head,
+        route.id,
+        route.access,
+        route.parameters,
+    );
     let admitted = admitted.and_then(|call| {
         if route.is_administrative_change() {
             idempotency::reject(&call, None)?;

@@ -14,7 +14,7 @@ use hyper::http;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, advance, sleep, timeout};
 
 use super::connection::serve;
 use super::routes::{ROUTES, route_names};
@@ -27,9 +27,9 @@ use crate::shared::settings::GatewaySettings;
 use crate::shared::state::GatewayState;
 use crate::shared::test_support::create_token;
 
-/// A fake node with the buckets `b` and `r`. Its requests time out, with these exceptions: a get of `large`
-/// succeeds, a get of `never` gets no response, a strict get fails with a hint, and the register `down`
-/// is unavailable.
+/// A fake node with the buckets `b`, `l` and `r`. Its requests time out, with these exceptions: a get of `large`
+/// succeeds, a get of `slow` takes 9 s, a get of `never` gets no response, a strict get fails with a hint,
+/// and the register `down` is unavailable.
 #[derive(Debug)]
 struct FakeNode;
 
@@ -42,9 +42,11 @@ impl RequestHandler for FakeNode {
         };
         let (mut sender, receiver) = oneshot::channel();
         let response = match request {
-            Request::Buckets => {
-                Response::Buckets(vec![bucket("b", BucketKind::Siblings), bucket("r", BucketKind::Register)])
-            }
+            Request::Buckets => Response::Buckets(vec![
+                bucket("b", BucketKind::Siblings),
+                bucket("l", BucketKind::Lww),
+                bucket("r", BucketKind::Register),
+            ]),
             Request::FirstId => Response::FirstId(OperationId { created_at_us: 1, client: 1 }),
             Request::Get { key, .. } if key == "large" => Response::Get(GetResponse {
                 siblings: vec![WireSibling { dot: (1, 1), written_at_ms: 0, value: vec![0; 1 << 20].into() }],
@@ -52,6 +54,13 @@ impl RequestHandler for FakeNode {
             }),
             Request::Get { key, .. } if key == "never" => {
                 tokio::spawn(async move { sender.closed().await });
+                return receiver;
+            }
+            Request::Get { key, .. } if key == "slow" => {
+                tokio::spawn(async move {
+                    sleep(Duration::from_secs(9)).await;
+                    sender.send(Response::Get(GetResponse::default()))
+                });
                 return receiver;
             }
             Request::Get { options, .. } if options.strict => {
@@ -108,6 +117,32 @@ async fn request_from(
 
 async fn send_request(gateway: &Arc<GatewayState>, line: &str, header: &str) -> (u16, String) {
     request_from(gateway, 1, line, header, "").await
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_that_waited_during_a_stall_is_rejected_unless_it_can_replace_no_newer_write() {
+    let json = "Content-Type: application/json";
+    for (line, header, body, is_rejected) in [
+        ("PUT /v1/buckets/l/keys/k", json, "1", true),
+        ("POST /v1/buckets/l/batch/put", json, r#"[{"key":"k","value":"1"}]"#, true),
+        ("PUT /v1/buckets/r/keys/k", json, "1", true),
+        ("DELETE /v1/buckets/r/keys/k", json, "", true),
+        ("PUT /v1/buckets/r/keys/k", "If-None-Match: *", "1", false),
+        ("PUT /v1/buckets/b/keys/k", json, "1", false),
+    ] {
+        let gateway = gateway(false);
+        let header = format!("Host: localhost\r\n{header}\r\nContent-Length: {}", body.len());
+        let slow_read = "GET /v1/buckets/b/keys/slow HTTP/1.1\r\nHost: localhost";
+        let pipeline = format!("{slow_read}\r\n\r\n{line}");
+        let stall = async {
+            sleep(Duration::from_secs(1)).await;
+            advance(Duration::from_secs(2)).await;
+        };
+        let ((_, late), ()) = tokio::join!(request_from(&gateway, 1, &pipeline, &header, body), stall);
+        assert_eq!(late.contains("after a stall"), is_rejected, "{line}: {late}");
+        let (_, timely) = request_from(&gateway, 1, line, &header, body).await;
+        assert!(!timely.contains("after a stall"), "{line}: {timely}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

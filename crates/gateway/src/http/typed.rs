@@ -151,6 +151,7 @@ pub(crate) async fn apply(call: ApiCall) -> HandlerResult {
     let operations = operations.into_iter().map(TypedOperation::decode).collect::<Result<Vec<_>, _>>()?;
     let has_increment = operations.iter().any(|operation| matches!(operation, TypedOp::Increment { .. }));
     let mut bucket_client = BucketClient::from_call(&call).await?;
+    call.reject_late_write(bucket_client.kind)?;
     let request = match &mut bucket_client.session {
         Some(session) => session.apply(key, operations),
         None => bucket_client.client.apply(key, operations),

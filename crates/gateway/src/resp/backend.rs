@@ -60,6 +60,8 @@ pub(super) struct Backend {
     pub(super) database: Arc<Database>,
     /// The name of the command, in lower case.
     pub(super) command: &'static str,
+    /// The time since which the command may have been waiting in the gateway.
+    pub(super) waiting_since: Instant,
     pub(super) deadline: Instant,
 }
 
@@ -95,6 +97,9 @@ impl Backend {
         key: Bytes,
         operations: Vec<KeyOperation>,
     ) -> CommandResult<Vec<OperationResult>> {
+        if !operations.iter().all(KeyOperation::is_read) {
+            self.gateway.reject_late_write(self.database.kind, self.waiting_since)?;
+        }
         let results = match self.database.kind {
             // The future is large, and would otherwise be part of every command's future.
             BucketKind::Register => Box::pin(self.apply_to_register(key, &operations)).await?,

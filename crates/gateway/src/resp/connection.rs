@@ -303,6 +303,7 @@ impl RespConnection {
             login,
             database,
             command: self.command,
+            waiting_since: self.transport.backlog().began_at(),
             deadline: self.transport.deadline(),
         })
     }

@@ -14,7 +14,7 @@ use chinwag_client::{Client, Consistency};
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, DuplexStream, duplex};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, advance, sleep};
 
 use crate::shared::Endpoints;
 use crate::shared::limits::{
@@ -55,6 +55,7 @@ impl RequestHandler for FakeNode {
             }
             Request::Put(PutRequest { key, mutation: Mutation::Put { .. }, .. }) if key != "never" => {
                 Some(Response::Put(PutResponse {
+                    sibling_count: None,
                     context: Bytes::new(),
                     dot: (1, 1),
                     replicas: Vec::new(),
@@ -157,6 +158,19 @@ async fn long_pipelines_are_throttled_but_do_not_time_out() {
     assert_eq!(connection.expect(&"SET a 1;".repeat(200), &"+OK ".repeat(200)).await, 200 * LATENCY);
     // The replies exceed the socket's buffer before the client begins to read.
     connection.expect(&"PING;".repeat(10_000), &"+PONG ".repeat(10_000)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_that_waited_during_a_stall_is_rejected_at_the_end_of_a_long_pipeline() {
+    let mut connection = TestConnection::open(false);
+    connection.expect("SET a 1;", "+OK").await;
+    // The reads keep the write in the socket for several seconds.
+    connection.send(&"EXISTS a;".repeat(2 * PIPELINE_MAX)).await;
+    sleep(LATENCY).await;
+    connection.send("SET a old;").await;
+    advance(Duration::from_millis(1300)).await;
+    connection.expect("", &(":1 ".repeat(2 * PIPELINE_MAX) + "-TRYAGAIN")).await;
+    connection.expect("SET a new;", "+OK").await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -19,6 +19,7 @@ use super::parser::{CommandParser, ProtocolError, RawCommand};
 use super::pipeline::Pipeline;
 use super::reply::{Reply, RespVersion};
 use crate::shared::ByteStream;
+use crate::shared::backlog::{Backlog, BacklogReader};
 use crate::shared::limits::{
     ClientIp, MemoryCharge, PIPELINE_MAX, SHUTDOWN_GRACE, TRANSFER_TIMEOUT, UNSENT_BYTES_MAX,
 };
@@ -40,7 +41,7 @@ pub(super) struct RespTransport {
 }
 
 struct CommandReader {
-    stream: ReadHalf<Box<dyn ByteStream>>,
+    stream: BacklogReader<ReadHalf<Box<dyn ByteStream>>>,
     buffer: BytesMut,
     parser: CommandParser,
     memory: MemoryCharge,
@@ -62,7 +63,7 @@ impl RespTransport {
     pub(super) fn new(gateway: Arc<GatewayState>, client_ip: ClientIp, stream: Box<dyn ByteStream>) -> Self {
         let (reader, writer) = tokio::io::split(stream);
         let input = CommandReader {
-            stream: reader,
+            stream: BacklogReader::new(reader),
             buffer: BytesMut::new(),
             parser: CommandParser::default(),
             memory: gateway.memory.charge(client_ip, 0),
@@ -123,6 +124,10 @@ impl RespTransport {
     /// Returns the deadline of the latest command.
     pub(super) fn deadline(&self) -> Instant {
         self.pipeline.deadline(self.input.arrived_at)
+    }
+
+    pub(super) const fn backlog(&self) -> &Backlog {
+        self.input.stream.backlog()
     }
 
     /// Sends `reply` after the replies to all earlier commands.

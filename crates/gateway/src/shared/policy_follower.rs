@@ -2,10 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_client::auth::{AccessPolicy, Authorizer, Fingerprint, PolledPolicy};
 use chinwag_client::{Client, ErrorCode, ErrorResponse, RequestError};
+use futures_util::future::try_join;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 /// The pause between two polls of the policy, and the timeout of one poll.
@@ -17,11 +20,13 @@ const POLICY_AGE_MAX: Duration = Duration::from_secs(3);
 /// The additional pause after the gateway itself was denied the policy, because each denial is logged.
 const DENIED_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Copies a cluster's access policy to the authorizer of a standalone gateway.
+/// Copies a cluster's access policy and cluster time to the authorizer of a standalone gateway.
 #[derive(Debug)]
 pub struct PolicyFollower {
     client: Client,
     authorizer: Authorizer,
+    /// The last polled cluster time, and the start of that poll.
+    cluster_time: Arc<Mutex<(Duration, Instant)>>,
     /// The merge of all polled policies, by cluster id. The next node may lack a change that an earlier one had.
     merged: BTreeMap<u64, AccessPolicy>,
     /// The fingerprint of the last polled policy, or `None` if the authorizer has no policy.
@@ -34,10 +39,15 @@ pub struct PolicyFollower {
 impl PolicyFollower {
     /// Tries to fetch the policy once, for at most 1 s. `client` needs the permission `admin:*`. It must not share
     /// its connections, because the follower closes them when a node does not respond.
-    pub async fn start(client: Client, authorizer: Authorizer) -> Self {
+    pub async fn start(client: Client) -> Self {
+        let cluster_time = Arc::new(Mutex::new((Duration::ZERO, Instant::now())));
         let mut this = Self {
             client,
-            authorizer,
+            cluster_time: cluster_time.clone(),
+            authorizer: Authorizer::new(move || {
+                let (time, polled_at) = *cluster_time.lock();
+                time + polled_at.elapsed()
+            }),
             merged: BTreeMap::new(),
             known: None,
             confirmed_at: Instant::now(),
@@ -45,6 +55,11 @@ impl PolicyFollower {
         };
         this.poll().await.ok();
         this
+    }
+
+    /// Returns the authorizer that this follower keeps current.
+    pub fn authorizer(&self) -> Authorizer {
+        self.authorizer.clone()
     }
 
     /// Polls the policy twice a second. While the polls fail, the authorizer accepts no credentials.
@@ -67,15 +82,18 @@ impl PolicyFollower {
 
     async fn poll(&mut self) -> Result<(), RequestError> {
         let started_at = Instant::now();
-        let Ok(response) = timeout(POLL_TIMEOUT, self.client.admin().poll_access_policy(self.known)).await
-        else {
+        let requests =
+            try_join(self.client.admin().poll_access_policy(self.known), self.client.cluster_time());
+        let Ok(responses) = timeout(POLL_TIMEOUT, requests).await else {
             // The next poll connects to the first node that responds.
             self.client.close().await;
             return Err(
                 ErrorResponse::unavailable(format!("no node responded within {POLL_TIMEOUT:?}")).into()
             );
         };
-        if let Some(PolledPolicy { cluster, policy }) = response? {
+        let (polled, cluster_time) = responses?;
+        *self.cluster_time.lock() = (cluster_time, started_at);
+        if let Some(PolledPolicy { cluster, policy }) = polled {
             self.known = Some(policy.fingerprint());
             let merged = self.merged.entry(cluster).or_default();
             merged.merge(&policy);
@@ -100,12 +118,11 @@ impl PolicyFollower {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
 
+    use chinwag_client::OperationId;
     use chinwag_client::auth::{AccessResponse, CredentialSettings, PolicyChange};
     use chinwag_client::wire::{Request, RequestHandler, Response};
-    use parking_lot::Mutex;
     use tokio::sync::oneshot;
 
     use super::*;
@@ -117,10 +134,12 @@ mod tests {
     }
 
     impl RequestHandler for FakeNode {
-        fn handle_request(self: Arc<Self>, _: Request) -> oneshot::Receiver<Response> {
+        fn handle_request(self: Arc<Self>, request: Request) -> oneshot::Receiver<Response> {
             let (mut sender, receiver) = oneshot::channel();
             if self.is_silent.load(Ordering::Relaxed) {
                 tokio::spawn(async move { sender.closed().await });
+            } else if request == Request::FirstId {
+                sender.send(Response::FirstId(OperationId { created_at_us: 7_000_000, client: 1 })).unwrap();
             } else {
                 let (cluster, policy) = self.cluster_and_policy.lock().clone();
                 sender
@@ -138,8 +157,8 @@ mod tests {
         let active = empty.with_change(PolicyChange::CreateCredential(settings.into(), None), 0).unwrap();
         let revoked = active.with_change(PolicyChange::RevokeCredential("app".to_owned()), 0).unwrap();
         let node = Arc::new(FakeNode::default());
-        let authorizer = Authorizer::new(|| Duration::ZERO);
-        let mut follower = PolicyFollower::start(Client::in_process(node.clone()), authorizer.clone()).await;
+        let mut follower = PolicyFollower::start(Client::in_process(node.clone())).await;
+        let authorizer = follower.authorizer();
         for (cluster, served, expected) in
             [(1, &revoked, &revoked), (1, &active, &revoked), (2, &empty, &empty), (1, &active, &revoked)]
         {
@@ -151,10 +170,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_gateway_expires_credentials_by_cluster_time() {
+        let follower = PolicyFollower::start(Client::in_process(Arc::new(FakeNode::default()))).await;
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(follower.authorizer().now(), Duration::from_secs(8));
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn an_isolated_gateway_discards_its_policy_within_five_seconds() {
         let node = Arc::new(FakeNode::default());
-        let authorizer = Authorizer::new(|| Duration::ZERO);
-        tokio::spawn(PolicyFollower::start(Client::in_process(node.clone()), authorizer.clone()).await.run());
+        let follower = PolicyFollower::start(Client::in_process(node.clone())).await;
+        let authorizer = follower.authorizer();
+        tokio::spawn(follower.run());
         for (is_silent, seconds, has_policy) in [(true, 2, true), (true, 3, false), (false, 2, true)] {
             node.is_silent.store(is_silent, Ordering::Relaxed);
             sleep(Duration::from_secs(seconds)).await;

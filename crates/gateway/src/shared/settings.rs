@@ -3,9 +3,11 @@
 use std::fmt;
 use std::net::SocketAddr;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use chinwag_client::Client;
 use chinwag_client::auth::Authorizer;
+use chinwag_protocol::stall::StallDetector;
 use hyper::http::Uri;
 use hyper::http::uri::Authority;
 use serde::Deserialize;
@@ -32,6 +34,8 @@ pub struct GatewaySettings {
     /// Whether the gateway runs inside a node, to which `client` is connected. It then serves that node's
     /// metrics with its own.
     pub is_embedded: bool,
+    /// The stall detector of the node in which the gateway runs. By default, the gateway runs a detector of its own.
+    pub stall_detector: Option<Arc<StallDetector>>,
     /// Returns the memory that the process occupies, in bytes, if it is known.
     pub resident_bytes: fn() -> Option<u64>,
     /// Checks the tokens and requests of clients against the cluster's roles and credentials.
@@ -50,6 +54,7 @@ impl GatewaySettings {
             resp_address: None,
             connections_max: 512,
             is_embedded: false,
+            stall_detector: None,
             resident_bytes: || None,
             authorizer,
         }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use chinwag_client::admin::BucketKind;
 use chinwag_client::auth::{AccessToken, Identity, Principal};
 use chinwag_client::{Client, RequestError};
+use chinwag_protocol::stall::StallDetector;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -34,6 +35,7 @@ pub(crate) struct GatewayState {
     /// The memory quota for HTTP bodies and for RESP commands and replies, in bytes.
     pub(crate) memory: Arc<QuotaPool>,
     pub(crate) metrics: GatewayMetrics,
+    stalls: Arc<StallDetector>,
     /// A cache of bucket kinds, each with the time at which it was fetched.
     kinds: Mutex<BTreeMap<String, (BucketKind, Instant)>>,
     /// Canceled when the gateway begins to shut down.
@@ -45,7 +47,10 @@ pub(crate) struct GatewayState {
 
 impl GatewayState {
     pub(crate) fn new(settings: GatewaySettings, metrics: GatewayMetrics, needs_token: bool) -> Arc<Self> {
-        Arc::new(Self {
+        let started_at = Instant::now();
+        let own_detector = || Arc::new(StallDetector::new(move || started_at.elapsed()));
+        let gateway = Arc::new(Self {
+            stalls: settings.stall_detector.clone().unwrap_or_else(own_detector),
             certificate: Mutex::default(),
             connections: QuotaPool::new(settings.connections_max),
             settings,
@@ -56,7 +61,22 @@ impl GatewayState {
             stop: CancellationToken::new(),
             abort: CancellationToken::new(),
             tasks: TaskTracker::new(),
-        })
+        });
+        if gateway.settings.stall_detector.is_none() {
+            let stalls = gateway.stalls.clone();
+            gateway.spawn(async move { stalls.run(|| Duration::ZERO).await });
+        }
+        gateway
+    }
+
+    /// Fails if a write may have waited during a stall, and could replace a newer write in a bucket of this `kind`.
+    /// `waiting_since` comes from the connection's [`Backlog`](super::backlog::Backlog).
+    pub(crate) fn reject_late_write(
+        &self,
+        kind: BucketKind,
+        waiting_since: Instant,
+    ) -> Result<(), RequestError> {
+        if kind.has_siblings() { Ok(()) } else { Ok(self.stalls.check(waiting_since)?) }
     }
 
     /// Runs `work` in a task of its own, until it ends or the gateway stops.

@@ -55,6 +55,7 @@ pub(crate) struct ClusterSpec {
     /// `None` stands for full replication.
     pub(crate) n: Option<ReplicationFactor>,
     pub(crate) kind: BucketKind,
+    pub(crate) delete_retention: Duration,
     pub(crate) partitions: Partitions,
     pub(super) read_repair: Option<ReadRepair>,
     pub(crate) repair: RepairConfig,

@@ -51,13 +51,20 @@ pub(super) const REQUEST_OPTIONS: &[OptionHelp] = &[
     },
 ];
 
-pub(super) const KIND: &[OptionHelp] = &[OptionHelp {
-    name: "kind",
-    values: "siblings|lww|register|typed",
-    meaning: "How concurrent writes are resolved. `siblings`, the default, keeps all concurrent values. \
+pub(super) const KIND: &[OptionHelp] = &[
+    OptionHelp {
+        name: "kind",
+        values: "siblings|lww|register|typed",
+        meaning: "How concurrent writes are resolved. `siblings`, the default, keeps all concurrent values. \
               `lww` keeps the value with the latest timestamp. `register` makes each key linearizable. \
               `typed` stores counters, sets and hashes, and merges concurrent changes.",
-}];
+    },
+    OptionHelp {
+        name: "delete-retention",
+        values: "DURATION|off",
+        meaning: "How long a bucket with `kind=siblings` keeps a tombstone at least. The default is 24h.",
+    },
+];
 
 pub(super) const CLUSTER: &[OptionHelp] = &[
     OptionHelp {
@@ -151,7 +158,7 @@ pub(super) const CONTEXT: &[OptionHelp] = &[OptionHelp {
     name: "context",
     values: "last|none",
     meaning: "With `last`, the default, the put replaces the versions that the client last read or wrote. \
-              With `none`, the put carries no causal context, so it replaces no versions.",
+              With `none`, the put carries no causal context, so it replaces no values.",
 }];
 
 pub(super) const FIELD: &[OptionHelp] = &[OptionHelp {

@@ -175,6 +175,7 @@ impl Parser {
                 kind: arguments.option("kind", bucket_kind)?,
                 n: arguments.option("n", replication_factor)?.map(ReplicationFactor::get),
                 ttl: arguments.option("ttl", unless("off", duration))?.flatten(),
+                delete_retention: delete_retention(arguments)?,
                 ..BucketSettings::default()
             })),
             "settle" => Operator(OperatorCommand::Settle(
@@ -261,7 +262,14 @@ impl Parser {
             return Err(SyntaxError::new("registers need a fixed replication factor")
                 .or_hint("replace `n=all` with a number"));
         }
+        let delete_retention =
+            delete_retention(arguments)?.unwrap_or_else(|| kind.default_delete_retention());
+        if !delete_retention.is_zero() && !kind.has_siblings() {
+            return Err(SyntaxError::new("only a bucket with siblings retains deletes")
+                .or_hint("remove `delete-retention=`"));
+        }
         Ok(ClusterSpec {
+            delete_retention,
             n,
             nodes,
             preset,
@@ -575,6 +583,10 @@ fn topics(arguments: &mut Arguments) -> Parsed<Vec<MessageTopic>> {
 fn message_filter(arguments: &mut Arguments) -> Parsed<MessageFilter> {
     let last = arguments.option("last", |count| from_str(count).filter(|count| *count > 0))?;
     Ok(MessageFilter { topics: topics(arguments)?, last: last.unwrap_or(LAST_MESSAGES_DEFAULT) })
+}
+
+fn delete_retention(arguments: &mut Arguments) -> Parsed<Option<Duration>> {
+    Ok(arguments.option("delete-retention", unless("off", duration))?.map(Option::unwrap_or_default))
 }
 
 fn bucket_kind(name: &str) -> Option<BucketKind> {

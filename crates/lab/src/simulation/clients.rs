@@ -152,7 +152,7 @@ impl Simulation {
         if matches!(operation, KeyOperation::Put { is_blind: false, .. } | KeyOperation::Delete) {
             record.operation.basis = context.as_ref().map(|(request, _)| *request);
         }
-        Ok(KeyRequest { client, level, session, context, kind, key: bare_key.to_owned().into(), record })
+        Ok(KeyRequest { client, session, context, kind, key: bare_key.to_owned().into(), record })
     }
 
     pub(super) async fn wait_for_requests(&mut self) {

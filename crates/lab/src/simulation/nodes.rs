@@ -159,10 +159,11 @@ impl Simulation {
         let mut config = Config::new(name.clone(), address);
         config.repair = self.spec.repair;
         config.placement.zone = zone;
-        let kind = self.spec.kind;
+        let (kind, delete_retention) = (self.spec.kind, self.spec.delete_retention);
         let read_policy = ReadPolicy { repair: self.spec.read_repair_of(kind), ..ReadPolicy::DEFAULT };
-        config.buckets = Buckets::new([Bucket { kind, read_policy, ..Bucket::new(buckets::DEFAULT) }])
-            .expect("the bucket has no limits");
+        config.buckets =
+            Buckets::new([Bucket { kind, read_policy, delete_retention, ..Bucket::new(buckets::DEFAULT) }])
+                .expect("the bucket has no limits");
         config.parameters.n =
             self.spec.n.unwrap_or_else(|| ReplicationFactor::new(N_MAX).expect("the maximum is valid"));
         config.parameters.partitions = self.spec.partitions;

@@ -26,7 +26,6 @@ use crate::text::{join, or_else, quote, typed_value, utf8};
 #[derive(Debug)]
 pub(super) struct KeyRequest {
     pub(super) client: Client,
-    pub(super) level: Consistency,
     pub(super) session: Option<Session>,
     /// The client's causal context for the key, with the number of the request that returned it.
     pub(super) context: Option<(u64, Context)>,
@@ -179,10 +178,13 @@ impl KeyRequest {
         let mut values = Vec::from_iter(found.siblings.iter().map(|sibling| utf8(&sibling.value)));
         values.extend(found.collection.as_ref().map(typed_value));
         values.sort();
-        let covered = if self.level.needs_one_replica() { ", but only for writes at w=all" } else { "" };
-        let staleness =
-            found.staleness_bound.map(|bound| format!("at most {} ms stale{covered}", bound.as_millis()));
-        Ok(Reply::Values { key: self.name().to_owned(), values, staleness })
+        let staleness = found.staleness_bound.map(|bound| format!("at most {} ms stale", bound.as_millis()));
+        let conflict = (!found.conflicting_deletes.is_empty()).then(|| "concurrently deleted".to_owned());
+        Ok(Reply::Values {
+            key: self.name().to_owned(),
+            values,
+            notes: conflict.into_iter().chain(staleness).collect(),
+        })
     }
 
     /// Puts `value`, or deletes the key if there is no value. Supplies the context if the record has a basis.
@@ -239,7 +241,7 @@ impl KeyRequest {
                     |field| format!("{}.{}", self.name(), utf8(&field)),
                 ),
                 values: vec![value.to_string()],
-                staleness: None,
+                notes: Vec::new(),
             },
             (TypedOp::RemoveMembers(_) | TypedOp::RemoveFields(_) | TypedOp::Expire(..), 0) => {
                 Reply::Done("ok, but the coordinator found nothing to change".to_owned())
@@ -257,7 +259,7 @@ impl KeyRequest {
         Ok(Reply::Values {
             key: self.name().to_owned(),
             values: Vec::from_iter(found.map(|it| utf8(&it.value))),
-            staleness: None,
+            notes: Vec::new(),
         })
     }
 

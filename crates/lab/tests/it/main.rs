@@ -37,6 +37,11 @@ fn lab_after(script: &str) -> Lab {
 }
 
 #[test]
+fn script_with_late_clients_passes() {
+    assert_eq!(ScriptCheck::run(include_str!("../scripts/late-clients.lab")).problems, []);
+}
+
+#[test]
 fn script_with_blocking_read_repair_passes() {
     assert_eq!(ScriptCheck::run(include_str!("../scripts/blocking-read-repair.lab")).problems, []);
 }

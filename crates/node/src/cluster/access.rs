@@ -26,7 +26,7 @@ use tokio::time::{sleep, timeout};
 
 use super::wire::{PeerRequest, PeerResponse, PolicyExchange};
 use super::{Peers, RpcError, Topology};
-use crate::environment::WallClock;
+use crate::cluster_time::ClusterTime;
 use crate::metadata;
 
 /// The interval at which a node looks for peers that lack its policy.
@@ -76,7 +76,7 @@ impl PolicyState {
 impl AccessControl {
     /// Loads the stored policy. An unreadable policy counts as empty, and so grants nothing until a peer has sent
     /// its copy.
-    pub(crate) fn load(topology: Arc<Topology>, store: Arc<Store>, clock: Arc<dyn WallClock>) -> Self {
+    pub(crate) fn load(topology: Arc<Topology>, store: Arc<Store>, cluster_time: Arc<ClusterTime>) -> Self {
         let stored = read_policy(&store);
         let was_readable = stored.is_ok();
         let policy = stored.unwrap_or_else(|error| {
@@ -92,7 +92,7 @@ impl AccessControl {
             exchanged: BTreeMap::new(),
         };
         let this = Self {
-            authorizer: Authorizer::new(move || clock.now()),
+            authorizer: Authorizer::new(move || Duration::from_micros(cluster_time.now_us())),
             peers: topology.peers.clone(),
             topology,
             store,

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_protocol::codec;
+use chinwag_protocol::compat::LeveledResponse as _;
 use chinwag_protocol::frame::{FrameReader, FrameSender};
 use chinwag_protocol::staleness::StaleReads;
 use chinwag_protocol::wire::ErrorResponse;
@@ -81,6 +82,7 @@ impl RpcError {
             | PeerResponse::Stored
             | PeerResponse::HintsStored(_)
             | PeerResponse::Coordinated(_)
+            | PeerResponse::Level1Coordinated(_)
             | PeerResponse::Membership(_)
             | PeerResponse::RootsCompared { .. }
             | PeerResponse::EarlierCutoff(_)
@@ -124,6 +126,7 @@ impl RawResponseHandler for ResponseDecoder {
 
 fn decode_response(bytes: &[u8]) -> Result<PeerResponse, RpcError> {
     codec::decode(bytes)
+        .map(PeerResponse::into_current)
         .map_err(|error| RpcError::NoResponse(format!("cannot decode the peer's response: {error}")))
 }
 
@@ -281,6 +284,7 @@ impl Peers {
         address: SocketAddr,
         request: &PeerRequest,
     ) -> Result<PeerResponse, RpcError> {
+        self.check_level(address, request).await?;
         self.rpcs_sent.increment();
         decode_response(&self.connections.call(address, request).await?)
     }

@@ -10,6 +10,7 @@ use chinwag_membership::NodeId;
 use chinwag_merkle::{Cutoff, EntryHash, MerkleMessage, RootHashes};
 use chinwag_protocol::auth::{AccessPolicy, Fingerprint};
 use chinwag_protocol::codec::{self, DecodeError};
+use chinwag_protocol::compat::Level1PutResponse;
 use chinwag_protocol::listing::{ChangeLogSegment, KeySelector, WireChangeLogOffset};
 use chinwag_protocol::staleness::StaleReads;
 use chinwag_protocol::wire::{ErrorResponse, PutRequest, PutResponse};
@@ -174,6 +175,8 @@ pub enum ScanRequest {
     /// `is_strict` is set, a replica counts even if it has not confirmed its configuration. `known_hash` is
     /// the hash of the coordinator's own page.
     Partition { partition: u16, after: Option<Bytes>, is_strict: bool, known_hash: Option<u128> },
+    /// Reads the states of keys without their values. This request needs protocol level 2.
+    Versions(Vec<StoreKey>),
 }
 
 impl ScanRequest {
@@ -196,6 +199,8 @@ pub enum ScanResponse {
     SameStates {
         absent: KeyState,
     },
+    /// The states of the first requested keys, in order. If the keys are large, the list is shorter than the request.
+    Versions(Vec<KeyState>),
 }
 
 /// A measure of how far a data directory has progressed in voting. Peers use it to detect a rollback.
@@ -298,8 +303,8 @@ pub enum PeerResponse {
     /// The request succeeded. A write is now as durable as the node is configured to make it. This also
     /// confirms that the node accepts writes again, and acknowledges requests that return no data.
     Stored,
-    /// The result of a forwarded put.
-    Coordinated(Result<PutResponse, ErrorResponse>),
+    /// The form of `Coordinated` at protocol level 1.
+    Level1Coordinated(Result<Level1PutResponse, ErrorResponse>),
     /// The response to a membership push/pull.
     Membership(Bytes),
     /// The result of a root comparison. `unknown` lists the replica groups for which the node cannot compute
@@ -364,6 +369,8 @@ pub enum PeerResponse {
     BoundedState(Option<Box<BoundedState>>),
     /// The requested replica clocks.
     ChangedClocks(ChangedClocks),
+    /// The result of a forwarded put.
+    Coordinated(Result<PutResponse, ErrorResponse>),
 }
 
 /// The writes that the result of one read lacked, according to the replicas that responded later.

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use chinwag_membership::NodeId;
 use chinwag_protocol::staleness::{MaxStaleness, Staleness};
-use chinwag_protocol::wire::{ErrorResponse, GetResponse, RequestOptions};
+use chinwag_protocol::wire::{Consistency, ErrorResponse, GetResponse, RequestOptions};
+use chinwag_safety::without_rule;
 use tokio::time::{Instant, timeout_at};
 
 use super::outcomes::Responder;
@@ -57,6 +58,8 @@ impl Coordinator {
         mut get: BoundedGet,
         max_staleness: Duration,
     ) {
+        let n = get.location.group.n;
+        get.options.consistency = level_for_bound(get.options.consistency, n);
         let rule = match self.quorum_rule(&view, &get.location, get.options) {
             Ok(rule) => rule,
             Err(error) => return get.responder.reject(&self.outcomes, error),
@@ -140,5 +143,17 @@ impl Coordinator {
             session,
             responder,
         );
+    }
+}
+
+/// Returns the level at which a get proves its bound, given its own `level` and the replication factor `n`. A strict
+/// read at the result finds all writes that a strict read at `level` finds, and also every strict quorum write.
+fn level_for_bound(level: Consistency, n: u8) -> Consistency {
+    without_rule!(BoundCoversQuorumWrites, return level);
+    match level {
+        Consistency::One | Consistency::LocalOne => Consistency::Quorum,
+        Consistency::Count(count) if count.get() <= n / 2 => Consistency::Quorum,
+        Consistency::LocalQuorum => Consistency::EachQuorum,
+        Consistency::Quorum | Consistency::EachQuorum | Consistency::All | Consistency::Count(_) => level,
     }
 }

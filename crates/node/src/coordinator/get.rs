@@ -15,7 +15,7 @@ use chinwag_protocol::wire::{
     CausalMetadata, ErrorResponse, GetResponse, RequestOptions, WireDot, WireSibling,
 };
 use chinwag_safety::without_rule;
-use chinwag_storage::{Content, Dot, DotSet, KeyState, StoredSibling, TypedKey};
+use chinwag_storage::{ClientContext, Content, Dot, DotSet, KeyState, StoredSibling, TypedKey};
 use chinwag_topology::{Quorum, QuorumRequirement};
 use smallvec::smallvec;
 use tokio::time::Instant;
@@ -220,25 +220,29 @@ impl Coordinator {
     }
 
     /// Seals the causal context for the client. The context is empty unless the bucket has siblings.
-    pub(super) fn seal_context(&self, location: &KeyLocation, context: &DotSet) -> Bytes {
-        if location.bucket.kind.has_siblings() {
-            self.context_key.seal(context, &location.key)
-        } else {
-            Bytes::new()
+    pub(super) fn seal_context(&self, location: &KeyLocation, mut context: ClientContext) -> Bytes {
+        if !location.bucket.kind.has_siblings() {
+            return Bytes::new();
         }
+        without_rule!(ContextCoversAllAttempts, context.idempotency_keys.clear());
+        // Every member must be able to open the context.
+        if !context.idempotency_keys.is_empty()
+            && self.peers.outdated_members(&self.peers.view()).next().is_some()
+        {
+            context.idempotency_keys.clear();
+        }
+        self.context_key.seal(&context, &location.key)
     }
 
     /// Seals the context of a read at `now_ms`. If that time may be wrong, the context omits the siblings that seem
     /// to have expired. Otherwise the client's next put would supersede values that the client has not seen.
     fn seal_read_context(&self, location: &KeyLocation, state: &KeyState, now_ms: u64) -> Bytes {
-        let expired =
-            if location.bucket.kind.has_siblings() { state.expired_dots(now_ms) } else { DotSet::default() };
-        if expired.is_empty() || self.context.cluster_time.reliable_ms().is_some() {
-            return self.seal_context(location, state.context());
+        if !location.bucket.kind.has_siblings() {
+            return Bytes::new();
         }
-        let mut context = state.context().clone();
-        context.subtract(&expired);
-        self.seal_context(location, &context)
+        let expired = state.expired_dots(now_ms);
+        let is_certain = expired.is_empty() || self.context.cluster_time.reliable_ms().is_some();
+        self.seal_context(location, state.read_context(&if is_certain { DotSet::EMPTY } else { expired }))
     }
 
     /// Builds the response to a get that has read `state` from `replicas`. A session's read comes with the

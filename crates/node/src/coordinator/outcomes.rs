@@ -7,6 +7,7 @@ use chinwag_membership::NodeId;
 use chinwag_protocol::metrics::Histogram;
 use chinwag_protocol::register::RegisterOperation;
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse, GetResponse, PutResponse, Request, Response};
+use tokio::time::Instant;
 
 use super::typed::WaitingWrite;
 use crate::cluster::view::ClusterView;
@@ -69,8 +70,8 @@ pub(crate) enum Responder {
     Get { reply: ClientReply, include_metadata: bool, entries: Vec<Bytes>, max_staleness: Option<Duration> },
     /// A client that sent a put or a delete.
     Put { reply: ClientReply, is_delete: bool },
-    /// A peer that forwarded a put.
-    Peer { reply: ReplyHandle, forwarder: NodeId },
+    /// A peer that forwarded a put, which this node received at `began`.
+    Peer { reply: ReplyHandle, forwarder: NodeId, began: Instant },
     /// A typed write, which continues when the read that precedes it has succeeded.
     Write(Box<WaitingWrite>),
 }
@@ -109,6 +110,15 @@ impl Responder {
             Self::Get { reply, .. } | Self::Put { reply, .. } => reply.round_trip(),
             Self::Peer { reply, .. } => reply.round_trip(),
             Self::Write(write) => write.responder.round_trip(),
+        }
+    }
+
+    /// Returns the instant at which this node started to handle the request.
+    pub(super) fn began(&self) -> Instant {
+        match self {
+            Self::Get { reply, .. } | Self::Put { reply, .. } => reply.began,
+            Self::Peer { began, .. } => *began,
+            Self::Write(write) => write.responder.began(),
         }
     }
 

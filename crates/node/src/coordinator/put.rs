@@ -11,7 +11,7 @@ use chinwag_protocol::typed::TypedResult;
 use chinwag_protocol::wire::{
     Consistency, ErrorCode, ErrorResponse, Mutation, PutRequest, PutResponse, RequestOptions,
 };
-use chinwag_storage::{Dot, DotSet, KeyState, NewVersion, StorePutResult};
+use chinwag_storage::{ClientContext, Dot, KeyState, NewVersion, StorePutResult};
 use chinwag_topology::QuorumRule;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::Instrument;
@@ -58,7 +58,7 @@ impl Coordinator {
     /// Makes one attempt at [`Self::put`]. A change of the configuration can cause further attempts.
     fn route_put(&self, mut put: PutRequest, responder: Responder, is_first_attempt: bool) {
         let view = self.peers.view();
-        let (location, context) = match self.validate_put(&view, &put) {
+        let (location, context) = match self.validate_put(&view, &mut put) {
             Ok(checked) => checked,
             Err(error) => return responder.reject(&self.outcomes, error),
         };
@@ -80,7 +80,7 @@ impl Coordinator {
                 Ok(()) if is_primary => {
                     this.coordinate(this.peers.view(), location, &context, put, responder)
                 }
-                time => match this.forward(&location, &mut put, time.err()).await {
+                time => match this.forward(&location, &mut put, responder.began(), time.err()).await {
                     Some(Err(error)) => this.reject_validated(responder, error, put.options),
                     Some(Ok(response)) => {
                         let write = LoggedWrite::relayed(&location, response.dot);
@@ -95,9 +95,9 @@ impl Coordinator {
     }
 
     /// Coordinates or rejects a put that a peer has forwarded. The put is never forwarded again.
-    pub(crate) fn put_forwarded(&self, put: PutRequest, responder: Responder) {
+    pub(crate) fn put_forwarded(&self, mut put: PutRequest, responder: Responder) {
         let view = self.peers.view();
-        let (location, context) = match self.validate_put(&view, &put) {
+        let (location, context) = match self.validate_put(&view, &mut put) {
             Ok(checked) => checked,
             Err(error) => return responder.reject(&self.outcomes, error),
         };
@@ -114,14 +114,17 @@ impl Coordinator {
         self.context.tasks.spawn(putting.in_current_span());
     }
 
-    /// Validates a put before anything is sent. Returns the key's location and the unsealed causal context.
+    /// Validates a put before anything is sent, and applies the bucket's settings to its options. Returns the key's
+    /// location and the unsealed causal context.
     fn validate_put(
         &self,
         view: &ClusterView,
-        put: &PutRequest,
-    ) -> Result<(KeyLocation, DotSet), ErrorResponse> {
+        put: &mut PutRequest,
+    ) -> Result<(KeyLocation, ClientContext), ErrorResponse> {
         let location = view.locate(put.bucket.as_deref(), &put.key)?.reject_register()?;
         self.quorum_rule(view, &location, put.options)?;
+        // No staleness bound covers a write that a fallback has acknowledged.
+        put.options.strict |= location.bucket.read_policy.max_staleness.is_some();
         let context = match &put.mutation {
             Mutation::Put { idempotency_key: Some(_), .. } if !location.bucket.kind.has_siblings() => {
                 return Err(ErrorResponse::wrong_kind(format!(
@@ -136,7 +139,7 @@ impl Coordinator {
             }
             Mutation::Apply(operations) => {
                 self.validate_operations(&location, operations)?;
-                DotSet::default()
+                ClientContext::default()
             }
         };
         Ok((location, context))
@@ -148,7 +151,7 @@ impl Coordinator {
         location: &KeyLocation,
         sealed: Option<&Bytes>,
         is_delete: bool,
-    ) -> Result<DotSet, ErrorResponse> {
+    ) -> Result<ClientContext, ErrorResponse> {
         match (location.bucket.kind, sealed) {
             (BucketKind::Siblings, Some(sealed)) => {
                 let opened = self.context_key.open(sealed, &location.key);
@@ -160,7 +163,9 @@ impl Coordinator {
                 Err(ErrorResponse::wrong_kind("a delete in a siblings bucket requires a causal context")
                     .with_hint("get the key first, and pass the returned context with the delete"))
             }
-            (BucketKind::Siblings | BucketKind::Lww | BucketKind::Typed, None) => Ok(DotSet::default()),
+            (BucketKind::Siblings | BucketKind::Lww | BucketKind::Typed, None) => {
+                Ok(ClientContext::default())
+            }
             (kind @ (BucketKind::Lww | BucketKind::Typed), Some(_)) => {
                 Err(ErrorResponse::wrong_kind(format!(
                     "bucket {:?} is a {} bucket, which does not accept a causal context",
@@ -202,6 +207,7 @@ impl Coordinator {
         &self,
         location: &KeyLocation,
         put: &mut PutRequest,
+        began: Instant,
         mut last_error: Option<ErrorResponse>,
     ) -> Option<Result<PutResponse, ErrorResponse>> {
         let Self { peers, topology, .. } = self;
@@ -215,6 +221,9 @@ impl Coordinator {
             let is_candidate = primary != peers.me && !peers.is_full(primary);
             if !is_candidate || !peers.wait_for_connection(primary, deadline).await {
                 continue;
+            }
+            if let Err(error) = self.check_stall(location, began) {
+                return Some(Err(error));
             }
             put.options.timeout_ms = remaining_ms(deadline);
             match timeout_at(
@@ -294,6 +303,12 @@ impl Coordinator {
         self.peers.write_rejection_reason(node)
     }
 
+    /// Fails if a put may have waited during a stall of this node. In a bucket with siblings, a late put replaces only
+    /// the values that its client has seen, and so is accepted.
+    fn check_stall(&self, location: &KeyLocation, began: Instant) -> Result<(), ErrorResponse> {
+        if location.bucket.kind.has_siblings() { Ok(()) } else { self.context.stalls.check(began) }
+    }
+
     /// Fails unless this node knows the time well enough for `put`. A timestamp may come from the node's own wall
     /// clock as a last resort. An expiry time may not, because a slow clock would make the value expire at once.
     fn check_time(&self, location: &KeyLocation, put: &PutRequest) -> Result<(), ErrorResponse> {
@@ -352,6 +367,7 @@ impl Coordinator {
             context: Bytes::new(),
             session: Bytes::new(),
             replies: Vec::new(),
+            sibling_count: None,
             logged: None,
         };
         self.restart_put(location, state, written, options, deadline(timeout_ms), responder);
@@ -394,7 +410,7 @@ impl Coordinator {
     fn write_local(
         &self,
         location: &KeyLocation,
-        context: &DotSet,
+        context: &ClientContext,
         put: PutRequest,
     ) -> Result<(LocalWrite, Bytes), ErrorResponse> {
         let mut session = self.open_session(put.session.as_ref())?;
@@ -416,8 +432,10 @@ impl Coordinator {
         };
         let Some(mut session) = session else { return Ok((written, Bytes::new())) };
         let StorePutResult { dot, state, context, .. } = &written.stored;
-        for version in
-            state.siblings().iter().filter(|sibling| sibling.dot == *dot || context.contains(sibling.dot))
+        for version in state
+            .siblings()
+            .iter()
+            .filter(|sibling| sibling.dot == *dot || context.dots.contains(sibling.dot))
         {
             session.record_write(location.group, version, self.replica.max_timestamp());
         }
@@ -466,14 +484,17 @@ impl Coordinator {
         &self,
         view: Arc<ClusterView>,
         location: KeyLocation,
-        context: &DotSet,
+        context: &ClientContext,
         put: PutRequest,
         responder: Responder,
     ) {
-        if self.needs_read(&view, &location, &put) {
-            self.read_before_write(view, location, put, responder);
-        } else {
-            self.write_and_replicate(view, location, context, put, responder);
+        if !self.needs_read(&view, &location, &put) {
+            return self.write_and_replicate(view, location, context, put, responder);
+        }
+        // A read would delay the rejection, and with it the writes that wait behind this one on its connection.
+        match self.check_stall(&location, responder.began()) {
+            Ok(()) => self.read_before_write(view, location, put, responder),
+            Err(error) => responder.reject(&self.outcomes, error),
         }
     }
 
@@ -482,7 +503,7 @@ impl Coordinator {
         &self,
         view: Arc<ClusterView>,
         location: KeyLocation,
-        context: &DotSet,
+        context: &ClientContext,
         put: PutRequest,
         responder: Responder,
     ) {
@@ -492,6 +513,7 @@ impl Coordinator {
             self.check_primary(&view, &location)?;
             // The time may have become unknown while a typed write waited for its read.
             self.check_time(&location, &put)?;
+            self.check_stall(&location, responder.began())?;
             self.replica.trace_message(options.trace, me, TraceEvent::RequestSent);
             Ok((write_quorum, targets, self.write_local(&location, context, put)?))
         });
@@ -500,10 +522,18 @@ impl Coordinator {
             Err(error) => return self.reject_validated(responder, error, options),
         };
         self.replica.trace_message(options.trace, me, TraceEvent::Served);
-        let context = self.seal_context(&location, &written.context);
         let logged = Some(LoggedWrite::new(&location, &written));
-        let version =
-            WrittenVersion { dot: (written.dot.actor.0, written.dot.seq), context, session, replies, logged };
+        let context = self.seal_context(&location, written.context);
+        let count_siblings = || written.state.visible_siblings(self.context.cluster_time.now_ms()).count();
+        let sibling_count = location.bucket.kind.has_siblings().then(count_siblings);
+        let version = WrittenVersion {
+            dot: (written.dot.actor.0, written.dot.seq),
+            context,
+            session,
+            replies,
+            sibling_count,
+            logged,
+        };
         let client = WaitingClient::new(responder, options, self.is_sloppy(options));
         let kind = RequestKind::Put(PendingPut {
             client,
@@ -533,8 +563,8 @@ impl Coordinator {
 /// Builds the response to a put.
 pub(super) fn build_put_response(
     view: &ClusterView,
-    WrittenVersion { dot, context, session, replies, .. }: WrittenVersion,
+    WrittenVersion { dot, context, session, replies, sibling_count, .. }: WrittenVersion,
     replicas: PerReplica<NodeId>,
 ) -> PutResponse {
-    PutResponse { context, dot, replicas: names(view, replicas), session, replies }
+    PutResponse { context, dot, replicas: names(view, replicas), session, replies, sibling_count }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chinwag_protocol::typed::{NAMES_MAX, OPERATIONS_MAX, SetOptions, TypedOp};
 use chinwag_protocol::wire::{Consistency, ErrorCode, ErrorResponse, Mutation, PutRequest, RequestOptions};
-use chinwag_storage::{Dependencies, DotSet, KeyState};
+use chinwag_storage::{ClientContext, Dependencies, KeyState};
 use tokio::time::Instant;
 
 use super::outcomes::{RequestOutcomes, Responder};
@@ -136,7 +136,7 @@ impl Coordinator {
             return responder.reject(&self.outcomes, error);
         }
         request.options.timeout_ms = remaining_ms(deadline);
-        self.write_and_replicate(view, location, &DotSet::default(), request, responder);
+        self.write_and_replicate(view, location, &ClientContext::default(), request, responder);
     }
 
     /// Applies `mutation` to the local replica of a typed key.

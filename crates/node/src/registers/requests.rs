@@ -11,6 +11,7 @@ use chinwag_protocol::register::{
 use chinwag_protocol::typed::Expiry;
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse, Response};
 use chinwag_storage::RegisterKey;
+use tokio::time::Instant;
 
 use super::RegisterService;
 use crate::cluster::view::ClusterView;
@@ -35,12 +36,13 @@ impl RegisterService {
     /// Runs an operation on a register as its proposer.
     pub(crate) fn handle_client_request(self: &Arc<Self>, mut request: RegisterRequest, reply: ClientReply) {
         let is_read = request.operation == RegisterOperation::Read;
+        let validated = self.validate(&mut request, reply.began);
         let respond = move |this: &Self, decided: Result<RegisterResponse, ErrorResponse>| {
             let outcomes = &this.coordinator.outcomes;
             let outcome = if is_read { &outcomes.register_reads } else { &outcomes.register_changes };
             outcome.respond(reply, decided.map(Response::Register));
         };
-        match self.validate(&mut request) {
+        match validated {
             Err(error) => respond(self, Err(error)),
             Ok((key, session)) => {
                 let this = self.clone();
@@ -54,6 +56,7 @@ impl RegisterService {
     fn validate(
         &self,
         request: &mut RegisterRequest,
+        began: Instant,
     ) -> Result<(RegisterKey, Option<Box<ActiveSession>>), ErrorResponse> {
         let view = self.peers.view();
         let location = view.locate(request.bucket.as_deref(), &request.key)?;
@@ -82,6 +85,9 @@ impl RegisterService {
             }
             RegisterOperation::RegisterUpdate(change) => {
                 location.check_value(change.value.as_ref(), self.config.limits.value_bytes)?;
+                if change.expect.is_none() {
+                    self.context.stalls.check(began)?;
+                }
                 let cluster_time = &self.context.cluster_time;
                 change.expires_at_ms = request.expiry.time_ms(match request.expiry {
                     Expiry::After(_) => cluster_time.time_for_expiry_ms()?,

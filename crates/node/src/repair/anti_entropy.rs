@@ -390,8 +390,8 @@ async fn exchange_group(
     }
 }
 
-/// Tombstone garbage collection: purges the tombstones that all primaries have seen, and the keys whose
-/// expiry all primaries have confirmed.
+/// Tombstone garbage collection: purges the tombstones that all primaries have seen, and whose delete
+/// retention has ended.
 async fn purge_tombstones(repair: &RepairService) {
     for group in repair.store.groups_with_tombstones(reclamation::horizon_ms(repair)) {
         if let Err(error) = purge_group(repair, group).await {
@@ -460,7 +460,7 @@ impl RepairService {
 
     /// Returns the generations of the other primaries of `group`, reachable or not. Returns `None` if one of
     /// them is unknown or this node is not a primary.
-    fn other_primary_generations(&self, group: ReplicaGroup) -> Option<Vec<NodeGeneration>> {
+    pub(super) fn other_primary_generations(&self, group: ReplicaGroup) -> Option<Vec<NodeGeneration>> {
         let view = self.peers.view();
         let me = self.peers.me;
         if !view.is_primary(group, me) {

@@ -7,9 +7,9 @@ use std::time::Duration;
 use chinwag_membership::NodeId;
 use chinwag_merkle::ReplicaGroup;
 use chinwag_safety::without_rule;
-use chinwag_storage::{ExpiredVersions, ReadError, WriteError};
+use chinwag_storage::{ExpiredPage, ExpiredVersions, ReadError, WriteError};
 use chinwag_topology::EpochTag;
-use futures_util::future::try_join_all;
+use futures_util::future::{join, try_join_all};
 use futures_util::stream::{self, StreamExt};
 use tokio::time::error::Elapsed;
 use tokio::time::{sleep, timeout};
@@ -38,7 +38,7 @@ pub(super) enum ReclamationError {
     TimedOut(#[from] Elapsed),
 }
 
-/// Reclaims expired versions until the node stops.
+/// Reclaims expired versions, and keeps the store's counts of keys current, until the node stops.
 pub(crate) async fn run(repair: Arc<RepairService>) {
     let reclaiming = async {
         loop {
@@ -46,7 +46,20 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
             reclaim_expired(&repair).await;
         }
     };
-    repair.context.run_until_cancelled(reclaiming).await;
+    repair.context.run_until_cancelled(join(reclaiming, count_keys(&repair))).await;
+}
+
+async fn count_keys(repair: &RepairService) {
+    let mut counted_until_ms = 0;
+    loop {
+        // While the time is in doubt, the counts stay as they are.
+        if let horizon_ms @ 1.. = horizon_ms(repair) {
+            counted_until_ms = horizon_ms;
+        }
+        // The store's health check reports an error that persists.
+        while repair.step(|| repair.store.count_keys(counted_until_ms)).await == Ok(true) {}
+        sleep(INTERVAL).await;
+    }
 }
 
 /// Returns the latest expiry time that has passed on every node, or 0 if this node's time is not reliable.
@@ -72,26 +85,34 @@ async fn reclaim_group(repair: &RepairService, group: ReplicaGroup) -> Result<()
     let epoch_tag = view.epoch_tag(group);
     let horizon_ms = horizon_ms(repair);
     let rpc = repair.topology.replica_rpc();
-    let mut after = None;
-    loop {
-        let page = repair.store.expired_versions(group, after.as_ref(), KEYS_PER_STEP, horizon_ms)?;
-        let Some(last) = page.last() else { return Ok(()) };
-        after = Some(last.key.clone());
+    let mut has_more = true;
+    while has_more && let Some(generations) = repair.other_primary_generations(group) {
+        let list = || repair.store.expired_versions(group, &generations, KEYS_PER_STEP, horizon_ms);
+        let ExpiredPage { keys: page, more } = repair.step(list).await?;
+        has_more = more;
+        if page.is_empty() {
+            continue;
+        }
         let requests =
             peers.iter().map(|&peer| rpc.confirm_expiry(peer, group, epoch_tag, horizon_ms, page.clone()));
         let responses = timeout(PEER_TIMEOUT, try_join_all(requests)).await??;
         let is_confirmed =
             |index| responses.iter().all(|confirmations| confirmations.get(index) == Some(&true));
         let reclaim = || {
+            // The replicas may have changed or restarted during the requests.
+            let Some(generations) = repair.other_primary_generations(group) else { return Ok(()) };
             for (_, versions) in page.iter().enumerate().filter(|(index, _)| is_confirmed(*index)) {
-                repair.store.reclaim_expired(versions, horizon_ms, |state| {
-                    repair.replica.stable_versions.allows_purge(state)
-                })?;
+                let is_purged =
+                    repair.store.reclaim_expired(versions, &generations, horizon_ms, |state| {
+                        repair.replica.stable_versions.allows_purge(state)
+                    })?;
+                repair.counters.tombstones_purged.add(is_purged.into());
             }
             Ok::<_, WriteError>(())
         };
         repair.step(reclaim).await?;
     }
+    Ok(())
 }
 
 /// Serves a peer's query about `group`. Only a complete replica with the peer's configuration responds.

@@ -2,7 +2,11 @@
 
 use bytes::Bytes;
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse, VALUE_BYTES_LIMIT};
-use chinwag_storage::{AdmissionError, DotSet, KeyState, NewVersion, StorePutResult, TypedKey, WriteError};
+use chinwag_safety::without_rule;
+use chinwag_storage::{
+    AdmissionError, ClientContext, DotSet, KeyState, NewVersion, StorePutResult, StoredSibling, TypedKey,
+    WriteError,
+};
 
 use super::Replica;
 use crate::buckets::{BucketKind, SIBLINGS_MAX};
@@ -18,17 +22,25 @@ impl Replica {
     pub(crate) fn put(
         &self,
         location: &KeyLocation,
-        context: &DotSet,
+        context: &ClientContext,
         version: NewVersion,
     ) -> Result<StorePutResult, ErrorResponse> {
         let now_ms = self.context.cluster_time.now_ms();
         match location.bucket.kind {
             BucketKind::Siblings => {
                 let value_bytes = version.content.value_bytes();
-                let check = |state: &KeyState| check_siblings(location, state, context, value_bytes);
-                let written = self.store.put_if(&location.key, context, version, now_ms, check);
+                let check = |state: &KeyState, replaced: &DotSet| {
+                    check_siblings(location, state, replaced, value_bytes, now_ms)
+                };
+                // A clock that may be wrong must not remove values.
+                let expired_by_ms = self.context.cluster_time.reliable_ms().unwrap_or(0);
+                let written =
+                    self.store.put_if(&location.key, context, version, now_ms, expired_by_ms, check);
                 let written = written.map_err(|error| cannot_write(&error))??;
-                self.record_sibling_count(&location.bucket.name, written.state.siblings().len());
+                self.record_sibling_count(
+                    &location.bucket.name,
+                    written.state.visible_siblings(now_ms).count(),
+                );
                 Ok(written)
             }
             BucketKind::Lww => {
@@ -85,20 +97,23 @@ impl Replica {
 }
 
 /// Rejects a put that would leave more siblings than the bucket allows, or more bytes than fit into one
-/// message. A put that supersedes all siblings is always accepted.
+/// message. Only the siblings that a reader sees at `now_ms` count, so a put that replaces all of those is
+/// always accepted.
 fn check_siblings(
     location: &KeyLocation,
     state: &KeyState,
-    context: &DotSet,
+    replaced: &DotSet,
     value_bytes: usize,
+    now_ms: u64,
 ) -> Result<(), ErrorResponse> {
-    let remaining = state.siblings().iter().filter(|sibling| !context.contains(sibling.dot));
-    let (count, bytes) = remaining.fold((0, 0), |(count, bytes), sibling| {
-        (
-            count + 1,
-            bytes + SIBLING_OVERHEAD_BYTES + sibling.content.value_bytes() + sibling.dependencies.len(),
-        )
-    });
+    let counted =
+        Vec::from_iter(state.visible_siblings(now_ms).filter(|sibling| !replaced.contains(sibling.dot)));
+    without_rule!(LimitsIgnoreInvisibleState,
+        let counted = Vec::from_iter(state.siblings().iter().filter(|it| !replaced.contains(it.dot))));
+    let size = |sibling: &&StoredSibling| {
+        SIBLING_OVERHEAD_BYTES + sibling.content.value_bytes() + sibling.dependencies.len()
+    };
+    let (count, bytes) = (counted.len(), counted.iter().map(size).sum::<usize>());
     let limit = location.bucket.siblings_max.unwrap_or(SIBLINGS_MAX);
     let total_bytes = bytes + value_bytes;
     let description = if count >= limit {

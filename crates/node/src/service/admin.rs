@@ -12,7 +12,9 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::NodeService;
-use crate::buckets::{Bucket, Buckets, BucketsError, siblings_limit, with_settings};
+use crate::buckets::{
+    Bucket, Buckets, BucketsError, from_settings, has_settings, siblings_limit, with_settings,
+};
 use crate::cluster::PEER_TIMEOUT;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::StorageUsage;
@@ -90,6 +92,7 @@ impl NodeService {
             ttl: bucket.ttl,
             value_bytes_max: bucket.value_bytes_max.or(Some(self.config.limits.value_bytes)),
             siblings_max: siblings_limit(&bucket),
+            delete_retention: bucket.kind.has_siblings().then_some(bucket.delete_retention),
             db: bucket.db,
             loose_conditions: bucket.kind.is_typed().then_some(bucket.loose_conditions),
             read_fanout: policy(&bucket).map(|policy| policy.fanout),
@@ -103,11 +106,14 @@ impl NodeService {
     }
 
     pub(super) async fn create_bucket(&self, settings: &BucketSettings) -> Result<(), ErrorResponse> {
-        let bucket = with_settings(&Bucket::new(&settings.name), settings).map_err(invalid)?;
+        let bucket = from_settings(&settings.name, settings).map_err(invalid)?;
         let mut proposal_fn = |view: &ClusterView, reports: &NodeReports| {
+            self.check_supported(view, reports, settings)?;
             let propose = |bucket| with_requested_bucket(view, reports, bucket, settings);
+            let has_retention =
+                |known: &Bucket| settings.delete_retention.is_none_or(|it| it == known.delete_retention);
             match view.buckets()?.by_name(&bucket.name) {
-                Some(known) if **known != (Bucket { lifecycle: known.lifecycle, ..bucket.clone() }) => {
+                Some(known) if !has_settings(known, &bucket) || !has_retention(known) => {
                     Err(ErrorResponse::invalid(format!(
                         "bucket {:?} already exists with different settings",
                         bucket.name
@@ -124,8 +130,22 @@ impl NodeService {
         self.topology.decide(&mut proposal_fn).await
     }
 
+    /// Fails if a member may run a version that lacks one of the `settings`.
+    fn check_supported(
+        &self,
+        view: &ClusterView,
+        reports: &NodeReports,
+        settings: &BucketSettings,
+    ) -> Result<(), ErrorResponse> {
+        match settings.delete_retention {
+            Some(retention) if !retention.is_zero() => self.peers.check_delete_retention(view, reports),
+            _ => Ok(()),
+        }
+    }
+
     pub(super) async fn set_bucket(&self, settings: &BucketSettings) -> Result<(), ErrorResponse> {
         let mut proposal_fn = |view: &ClusterView, reports: &NodeReports| {
+            self.check_supported(view, reports, settings)?;
             let bucket =
                 with_settings(view.buckets()?.bucket(Some(&settings.name))?, settings).map_err(invalid)?;
             with_requested_bucket(view, reports, bucket, settings)

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::PartitionId;
@@ -17,7 +18,8 @@ use chinwag_protocol::bulk::{
 use chinwag_protocol::listing::Coverage;
 use chinwag_protocol::wire::{Consistency, ErrorResponse, Response};
 use chinwag_storage::{
-    Actor, Dot, HlcTimestamp, IndexPage, KeyState, PartitionPage, ReadError, RegisterKey, StoreKey,
+    Actor, Content, Dot, HlcTimestamp, IndexPage, KeyState, PartitionPage, ReadError, RegisterKey, StoreKey,
+    StoredSibling,
 };
 use futures_util::future::{join_all, try_join_all};
 use rand::RngExt;
@@ -97,7 +99,7 @@ impl NodeService {
                 ScanResponse::States(page) => states.push(&**page),
                 ScanResponse::SameStates { absent: on_replica } => absent.push(on_replica),
                 ScanResponse::Index(page) => registers.push(page),
-                ScanResponse::ChangeLog(_) => {}
+                ScanResponse::ChangeLog(_) | ScanResponse::Versions(_) => {}
             }
         }
         let group = self.group_of(&result.bucket, partition);
@@ -116,8 +118,11 @@ impl NodeService {
         }
         // A wall clock that is ahead must not remove keys from a backup.
         let now_ms = self.context.cluster_time.reliable_ms().unwrap_or(0);
-        let mut page =
-            self.context.background.run(|| merge_pages(&pages, now_ms, self.replica.max_timestamp())).await;
+        let mut page = self
+            .context
+            .background
+            .run(|| merge_pages(&pages, &result.bucket, now_ms, self.replica.max_timestamp()))
+            .await;
         page.keys.iter_mut().for_each(|exported| exported.key = self.client_key(&exported.key));
         Ok(ExportPage { is_degraded, shortfall: shortfall.or(page.shortfall), ..page })
     }
@@ -202,11 +207,15 @@ impl NodeService {
             ExportedData::Register(value) if kind.has_registers() => {
                 return self.registers.import(&location, value, deadline(REPLICA_TIMEOUT_MS)).await;
             }
-            ExportedData::Siblings { count, state } if !kind.has_registers() => {
+            ExportedData::Siblings { count, state } | ExportedData::RetainedDelete { count, state }
+                if !kind.has_registers() =>
+            {
                 let state = postcard::from_bytes::<KeyState>(&state).ok();
                 state.filter(|state| u32::try_from(state.siblings().len()) == Ok(count))
             }
-            ExportedData::Register(_) | ExportedData::Siblings { .. } => None,
+            ExportedData::Register(_)
+            | ExportedData::Siblings { .. }
+            | ExportedData::RetainedDelete { .. } => None,
         };
         let state = state.and_then(|state| state.renumbered(first_dot)).ok_or_else(|| {
             ErrorResponse::invalid(format!("the imported data is not valid for a bucket of kind {kind}"))
@@ -248,13 +257,14 @@ fn common_range<K: Ord + Copy>(
     (keys, next)
 }
 
-/// Merges the replicas' states of each key as a get does, and omits the keys that have no value at `now_ms`.
-/// An oversized key ends the page, and is named in its shortfall.
+/// Merges the replicas' states of each key as a get does, and omits the keys that have neither a value nor a
+/// retained delete at `now_ms`. An oversized key ends the page, and is named in its shortfall.
 ///
 /// `replicas` has each replica's page, and its state of the keys that the page lacks. Replicas may share a
 /// page.
 fn merge_pages(
     replicas: &[(&PartitionPage, &KeyState)],
+    bucket: &Bucket,
     now_ms: u64,
     max_timestamp: Option<HlcTimestamp>,
 ) -> ExportPage {
@@ -282,11 +292,11 @@ fn merge_pages(
             merged.next = Some(key.key.clone());
             break;
         }
-        if state.siblings().is_empty() || state.dead_since_ms().is_some_and(|end_ms| end_ms <= now_ms) {
+        let Some(data) = exported_data(&state, bucket, now_ms) else {
             merged.has_tombstones = true;
             continue;
-        }
-        let exported = ExportedKey { key: key.key.clone(), data: encode_siblings(&state) };
+        };
+        let exported = ExportedKey { key: key.key.clone(), data };
         bytes += exported.bytes();
         merged.keys.push(exported);
         if bytes >= PAGE_BYTES {
@@ -297,12 +307,24 @@ fn merge_pages(
     merged
 }
 
-fn encode_siblings(state: &KeyState) -> ExportedData {
-    let state = state.renumbered(FIRST_EXPORTED_DOT).expect("sequence numbers from 1 do not overflow");
-    ExportedData::Siblings {
-        count: state.siblings().len().try_into().expect("a state fits into a message"),
-        state: postcard::to_stdvec(&state).expect("a key state always serializes").into(),
+fn exported_data(state: &KeyState, bucket: &Bucket, now_ms: u64) -> Option<ExportedData> {
+    let has_value =
+        !state.siblings().is_empty() && state.dead_since_ms().is_none_or(|end_ms| now_ms < end_ms);
+    let is_retained = |sibling: &StoredSibling| {
+        let age = Duration::from_millis(now_ms.saturating_sub(sibling.written.millis()));
+        sibling.content == Content::Tombstone && age < bucket.delete_retention
+    };
+    if !has_value && !state.siblings().iter().any(is_retained) {
+        return None;
     }
+    let state = state.renumbered(FIRST_EXPORTED_DOT).expect("sequence numbers from 1 do not overflow");
+    let count = state.siblings().len().try_into().expect("a state fits into a message");
+    let state = postcard::to_stdvec(&state).expect("a key state always serializes").into();
+    Some(if has_value {
+        ExportedData::Siblings { count, state }
+    } else {
+        ExportedData::RetainedDelete { count, state }
+    })
 }
 
 #[cfg(test)]

@@ -207,7 +207,9 @@ impl NodeService {
         let bucket = view.buckets().and_then(|it| it.bucket(Some(bucket))).map_err(ScanError::Bucket)?;
         let (only, is_strict) = match scan {
             ScanRequest::Partition { partition, is_strict, .. } => (Some(partition), is_strict),
-            ScanRequest::Index { .. } | ScanRequest::ChangeLog { .. } => (None, true),
+            ScanRequest::Index { .. } | ScanRequest::ChangeLog { .. } | ScanRequest::Versions(_) => {
+                (None, true)
+            }
         };
         let id = bucket_id(bucket);
         let scanned = match scan {
@@ -230,6 +232,7 @@ impl NodeService {
                 )?;
                 ScanResponse::ChangeLog(excerpt)
             }
+            ScanRequest::Versions(keys) => self.scan_versions(&keys).await?,
             ScanRequest::Partition { partition, after, known_hash, .. } => {
                 self.scan_partition(bucket, partition, after, known_hash).await?
             }

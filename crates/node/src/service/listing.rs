@@ -15,11 +15,7 @@ impl NodeService {
         &self,
         ListRequest { coverage, prefix, after, limit }: ListRequest,
     ) -> Result<ListResponse, ErrorResponse> {
-        if !(1..=PAGE_KEYS_MAX).contains(&limit) {
-            return Err(ErrorResponse::invalid(format!(
-                "the page size must be from 1 to {PAGE_KEYS_MAX} keys"
-            )));
-        }
+        check_page_size(limit)?;
         let scan = ScanRequest::Index {
             prefix: self.stored_prefix(&prefix)?,
             after: self.stored_key(&after)?,
@@ -46,6 +42,13 @@ impl NodeService {
             has_registers: result.bucket.kind.has_registers(),
         })
     }
+}
+
+pub(super) fn check_page_size(limit: usize) -> Result<(), ErrorResponse> {
+    if (1..=PAGE_KEYS_MAX).contains(&limit) {
+        return Ok(());
+    }
+    Err(ErrorResponse::invalid(format!("the page size must be from 1 to {PAGE_KEYS_MAX} keys")))
 }
 
 /// Returns the first `limit` keys, and the key after which the next page starts. Only the counted `replicas` of

@@ -8,10 +8,12 @@ use chinwag_membership::NodeId;
 use chinwag_protocol::auth::CredentialStatus;
 use chinwag_protocol::metrics::{Metric, sample};
 use chinwag_protocol::wire::{MemberChangeKind, MemberState};
+use chinwag_storage::KeyCounts;
 use chinwag_storage::{HintBacklog, StoreStatistics};
 use chinwag_topology::ReplicaGroup;
 
 use super::NodeService;
+use crate::buckets::bucket_id;
 use crate::cluster::gossip;
 use crate::coordinator::StalenessCounts;
 use crate::coordinator::outcomes::OutcomeCounters;
@@ -175,6 +177,7 @@ fn transport(service: &NodeService, metrics: &mut Vec<Metric>) {
         catalog::TRANSPORT_REQUESTS_REJECTED
             .with_value(service.listeners.endpoints.iter().map(|it| it.rejections.requests.value()).sum()),
     );
+    metrics.push(catalog::STALLED_WRITES.with_value(service.context.stalls.rejected_writes()));
     let drops =
         |endpoint: &Endpoint| Some(sample(&[("channel", endpoint.channel.label())], endpoint.drops()?));
     metrics.push(
@@ -276,6 +279,15 @@ fn storage(service: &NodeService, metrics: &mut Vec<Metric>) {
     metrics.push(catalog::STORAGE_DELTAS.with_value(service.replica.deltas.value()));
     metrics.push(catalog::STORAGE_KEYS.with_value(service.store.len()));
     metrics.push(catalog::STORAGE_TOMBSTONES.with_value(service.store.tombstones()));
+    let (view, counts) = (service.peers.view(), service.store.key_counts());
+    let by_bucket = |count: fn(&KeyCounts) -> u64| {
+        let buckets = view.configuration.buckets().iter().filter(|bucket| bucket.kind.has_siblings());
+        buckets
+            .map(|it| sample(&[("bucket", &it.name)], counts.get(&bucket_id(it)).map_or(0, count)))
+            .collect()
+    };
+    metrics.push(catalog::STORAGE_RETAINED_DELETES.with_samples(by_bucket(|counts| counts.retained)));
+    metrics.push(catalog::STORAGE_CONFLICTS.with_samples(by_bucket(|counts| counts.in_conflict)));
     metrics.push(
         catalog::STORAGE_TOMBSTONES_PURGED.with_value(service.repair.counters.tombstones_purged.value()),
     );

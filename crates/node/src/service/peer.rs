@@ -6,10 +6,11 @@ use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_protocol::wire::PutRequest;
 use chinwag_topology::EpochTag;
+use tokio::time::Instant;
 use tracing::Instrument;
 
 use super::NodeService;
-use super::compat;
+use crate::cluster::compat;
 use crate::cluster::gossip::PushPullOutcome;
 use crate::cluster::time_sync;
 use crate::cluster::wire::{PeerRequest, PeerResponse};
@@ -176,7 +177,9 @@ impl NodeService {
         match self.replica_handler.write_rejection() {
             _ if !epoch_matches => respond(reply, &PeerResponse::EpochMismatch),
             Some(rejection) => respond(reply, &rejection),
-            None => self.coordinator.put_forwarded(put, Responder::Peer { reply, forwarder }),
+            None => self
+                .coordinator
+                .put_forwarded(put, Responder::Peer { reply, forwarder, began: Instant::now() }),
         }
     }
 

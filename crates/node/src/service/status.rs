@@ -22,8 +22,8 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::NodeService;
-use super::compat;
 use super::metrics::count_partitions;
+use crate::cluster::compat;
 use crate::cluster::levels::in_zone;
 use crate::cluster::topology::has_diverged;
 use crate::cluster::view::ClusterView;
@@ -47,7 +47,10 @@ impl NodeService {
             self.refusals_of(reports.keys().copied()),
         );
         let clock_offsets_ms = self.context.cluster_time.skewed_offsets_ms(self.peers.me);
+        let is_too_old =
+            |&node: &NodeId| self.peers.level_of(&view, node).is_some_and(|it| it < newest.protocol_level());
         let snapshot = StatusSnapshot {
+            too_old: view.reachable().filter(is_too_old).collect(),
             view: &view,
             newest,
             reports,
@@ -148,6 +151,8 @@ fn format_fingerprints<'a>(fingerprints: impl IntoIterator<Item = &'a u32>) -> S
 /// The reports and settings from which the status is computed.
 struct StatusSnapshot<'a> {
     view: &'a ClusterView,
+    /// The running nodes whose version cannot decode the configuration.
+    too_old: Vec<NodeId>,
     newest: &'a ClusterConfiguration,
     reports: NodeReports,
     /// The reports of nodes whose configuration has diverged from this node's.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_protocol::frame::{CallError, Caller, Frame, FrameReader, FrameSender, ResponseListener, framed};
+use chinwag_protocol::protocol_level;
 use chinwag_protocol::tls::{DialError, certificate_rejection};
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -75,6 +76,8 @@ pub(crate) struct ConnectionPool {
     queues: Arc<QueueHighWaterMarks>,
     peers: Arc<Mutex<BTreeMap<SocketAddr, Arc<PeerConnection>>>>,
     handler: Arc<OnceLock<Arc<dyn RawResponseHandler>>>,
+    /// The protocol level of the last connection to each address.
+    levels: Arc<Mutex<BTreeMap<SocketAddr, u16>>>,
 }
 
 /// The connection to one peer. The state's lock is held while dialling, so that concurrent requests share one
@@ -147,7 +150,14 @@ impl OpenConnection {
 
 impl ConnectionPool {
     pub(crate) fn new(endpoint: Endpoint, tasks: TaskGroup, queues: Arc<QueueHighWaterMarks>) -> Self {
-        Self { endpoint, tasks, queues, peers: Arc::default(), handler: Arc::default() }
+        Self {
+            endpoint,
+            tasks,
+            queues,
+            peers: Arc::default(),
+            handler: Arc::default(),
+            levels: Arc::default(),
+        }
     }
 
     /// Sets the handler for responses to [`ConnectionPool::send`]. Must be called once, before the first such
@@ -201,6 +211,11 @@ impl ConnectionPool {
     /// Returns QUIC's estimate of the round-trip time to `address`, or `None` if no connection is open.
     pub(crate) fn round_trip(&self, address: SocketAddr) -> Option<Duration> {
         self.if_open(address, |open| open.connection.rtt())
+    }
+
+    /// Returns the protocol level of the last connection to `address`, or `None` if there has been no connection.
+    pub(crate) fn level(&self, address: SocketAddr) -> Option<u16> {
+        self.levels.lock().get(&address).copied()
     }
 
     /// Ensures that there is a connection to the peer at `address`. No request has been sent if this fails.
@@ -332,6 +347,7 @@ impl ConnectionPool {
                 )));
             }
         };
+        self.levels.lock().extend(protocol_level(&connection).map(|level| (address, level)));
         let handler = self.handler.get().cloned();
         let connection_handler =
             |handler| ConnectionHandler { address, connection: connection.clone(), handler };

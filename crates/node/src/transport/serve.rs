@@ -11,6 +11,7 @@ use std::vec::Drain;
 use bytes::Bytes;
 use chinwag_protocol::auth::{Authorizer, Principal};
 use chinwag_protocol::frame::{Frame, FrameError, FrameReader, FrameSender, GOODBYE, framed};
+use chinwag_protocol::protocol_level;
 use chinwag_protocol::tls::{CLOSE_INVALIDATED, RemoteParty, reject_connection};
 use chinwag_protocol::wire::{ErrorResponse, Request};
 use tokio::sync::Semaphore;
@@ -206,6 +207,7 @@ async fn serve_stream<S: StreamService>(
     let _open = context.streams.token();
     let last_response_bytes = AtomicUsize::new(0);
     let stream = Arc::new(ResponseStream {
+        level: protocol_level(&connection),
         connection,
         frames: writer,
         queues,

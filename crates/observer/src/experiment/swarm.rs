@@ -125,21 +125,28 @@ async fn run(cluster: &mut Cluster, state: &SwarmState, mut rng: StdRng) -> Resu
     problems.first().map_or(Ok(()), |problem| Err(SwarmViolation::of_cluster(problem)))
 }
 
-/// Creates a bucket of each kind that the plan needs. Each bucket is named after its kind.
+/// Creates a bucket of each kind that the plan needs, named after its kind, and the bucket of the devices.
 async fn create_buckets(cluster: &mut Cluster, plan: &SwarmPlan) -> Result<(), SwarmViolation> {
     // A register bucket changes how nodes recover and hand off partitions, so some seeds must have none.
     let needs_registers = |it| matches!(it, &SwarmFeature::Registers | &SwarmFeature::ExpiringRegisters);
     let register = plan.features.iter().any(needs_registers).then_some(BucketKind::Register);
-    for kind in features::MERGING_KINDS.into_iter().chain(register) {
+    let settings_of = |kind: BucketKind| {
         let policy = plan.cluster.read_policy.for_kind(kind);
-        let settings = BucketSettings {
+        BucketSettings {
             name: kind.to_string(),
             kind: Some(kind),
+            delete_retention: kind.has_siblings().then_some(plan.delete_retention),
             read_fanout: Some(policy.fanout),
             speculative_retry: Some(policy.speculative_retry),
             read_repair: policy.repair,
             ..BucketSettings::default()
-        };
+        }
+    };
+    let devices = plan
+        .features
+        .contains(&SwarmFeature::Devices)
+        .then(|| features::devices::bucket(settings_of(BucketKind::Siblings)));
+    for settings in features::MERGING_KINDS.into_iter().chain(register).map(settings_of).chain(devices) {
         cluster.clients()[&plan.victim]
             .admin()
             .create_bucket(settings)

@@ -1,5 +1,5 @@
-//! Tests of the swarm test: its first seeds pass, and it notices the absence of the rules for expiry and for
-//! bounded reads.
+//! Tests of the swarm test: its first seeds pass, and it notices the absence of the rules for expiry, bounded
+//! reads, late writes and retries.
 
 use chinwag_observer::experiment::SwarmRun;
 use chinwag_safety::SafetyRule;
@@ -36,13 +36,13 @@ fn a_seed_repeats_its_run() {
 #[cfg(feature = "long")]
 #[test]
 fn reclamation_by_a_lagging_replica_is_found() {
-    assert_found_without(SafetyRule::ReplicasConfirmExpiry, 206);
+    assert_found_without(SafetyRule::ReplicasConfirmExpiry, 229);
 }
 
 #[cfg(feature = "long")]
 #[test]
 fn reclamation_by_a_fast_clock_is_found() {
-    assert_found_without(SafetyRule::ReclaimInClusterTime, 4);
+    assert_found_without(SafetyRule::ReclaimInClusterTime, 5);
 }
 
 #[cfg(feature = "long")]
@@ -55,4 +55,34 @@ fn a_write_that_drops_expired_entries_is_found() {
 #[test]
 fn a_read_beyond_its_bound_is_found() {
     assert_found_without(SafetyRule::SafeTimeNeedsCoverage, 1);
+}
+
+#[cfg(feature = "long")]
+#[test]
+fn a_bound_that_misses_quorum_writes_is_found() {
+    assert_found_without(SafetyRule::BoundCoversQuorumWrites, 1);
+}
+
+#[cfg(feature = "long")]
+#[test]
+fn a_write_that_waited_in_a_paused_node_is_found() {
+    assert_found_without(SafetyRule::StallRejectsWaitingWrites, 35);
+}
+
+#[cfg(feature = "long")]
+#[test]
+fn a_forgotten_delete_is_found() {
+    assert_found_without(SafetyRule::RetainDeletes, 26);
+}
+
+#[cfg(feature = "long")]
+#[test]
+fn a_rejection_for_invisible_siblings_is_found() {
+    assert_found_without(SafetyRule::LimitsIgnoreInvisibleState, 2);
+}
+
+#[cfg(feature = "long")]
+#[test]
+fn an_attempt_that_survives_its_replacement_is_found() {
+    assert_found_without(SafetyRule::ContextCoversAllAttempts, 78);
 }

@@ -13,7 +13,7 @@ use super::policy::{ANONYMOUS, CredentialRecord, ROOT};
 use super::{AccessLevel, AccessPolicy, CredentialStatus, Fingerprint, Grant, Permission};
 use crate::wire::{ErrorCode, ErrorResponse, Request};
 
-/// The interval at which an idle principal's expiry is checked. The wall clock can jump, so one timer for the whole
+/// The interval at which an idle principal's expiry is checked. Cluster time can jump, so one timer for the whole
 /// lifetime would not do.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -55,7 +55,7 @@ struct PrincipalState {
 }
 
 impl Authorizer {
-    /// Creates an authorizer without a policy. `now` returns the time since the Unix epoch.
+    /// Creates an authorizer without a policy. `now` returns the cluster time since the Unix epoch.
     pub fn new(now: impl Fn() -> Duration + Send + Sync + 'static) -> Self {
         let policy = watch::Sender::new(None);
         Self(Arc::new(AuthorizerState { policy, now: Box::new(now), denials: DenialLog::default() }))
@@ -78,7 +78,7 @@ impl Authorizer {
         })
     }
 
-    /// Returns the wall clock time by which credentials expire, since the Unix epoch.
+    /// Returns the cluster time by which credentials expire, since the Unix epoch.
     pub fn now(&self) -> Duration {
         (self.0.now)()
     }

@@ -115,7 +115,9 @@ impl Request {
                 };
                 ("register", Permission::keys(level, &request.bucket, &request.key))
             }
-            Self::List(list) => ("list", Permission::keys(Read, &list.coverage.bucket, &list.prefix)),
+            Self::List(list) | Self::ListConflicts(list) => {
+                ("list", Permission::keys(Read, &list.coverage.bucket, &list.prefix))
+            }
             Self::Changes(changes) => {
                 let (KeySelector::One(prefix) | KeySelector::Prefix(prefix)) = &changes.keys;
                 ("watch", Permission::keys(Read, &changes.coverage.bucket, prefix))

@@ -8,6 +8,7 @@ mod clients;
 mod deletes;
 mod disks;
 mod killed_replica;
+mod late_clients;
 mod outages;
 mod routing;
 mod startup_time;

@@ -18,7 +18,7 @@ use chinwag_client::{Client, ClusterSecret};
 use chinwag_fuzz_net::FaultTable;
 use chinwag_node::membership::{Name, ReplicationFactor, Tokens};
 use chinwag_node::storage::Engine;
-use chinwag_node::{Config, Environment, Node, StartError, WallClock};
+use chinwag_node::{Bucket, Buckets, Config, Environment, Node, StartError, WallClock};
 use chinwag_sim::Testbed;
 pub(crate) use disk::{DiskState, TestDisk};
 use rand::SeedableRng as _;
@@ -172,6 +172,7 @@ pub(crate) fn quiet_config(name: &str, n: u8, seeds: &[&TestNode]) -> Config {
     config.parameters.n = ReplicationFactor::new(n).unwrap();
     config.seeds = seeds.iter().map(|it| it.address()).collect();
     config.repair.anti_entropy = None;
+    config.buckets = without_delete_retention();
     config
 }
 
@@ -225,4 +226,9 @@ pub(crate) async fn poll_until(what: &str, mut condition: impl AsyncFnMut() -> b
         assert!(Instant::now() < deadline, "waited in vain until {what}");
         sleep(Duration::from_millis(5)).await;
     }
+}
+
+/// Returns a bucket table whose tombstones are purged as soon as all replicas have seen them.
+pub(crate) fn without_delete_retention() -> Buckets {
+    Buckets::new([Bucket::new("default")]).unwrap()
 }

@@ -3,7 +3,6 @@
 use super::*;
 use crate::version::{
     Actor, Content, Dot, DotSet, Element, EntryName, ExpiryChange, HlcTimestamp, KeyState, LifetimeId,
-    NewVersion,
 };
 use proptest::prelude::*;
 
@@ -71,15 +70,6 @@ fn timestamp_and_expiry_encoding_is_stable() {
 
 #[test]
 fn record_with_idempotency_keys_is_stable() {
-    let version = |idempotency_key, value: &'static str| NewVersion {
-        idempotency_key: Some(idempotency_key),
-        ..Content::Value(value.into()).into()
-    };
-    let mut state = KeyState::default();
-    state.put(&DotSet::EMPTY, Dot::new(Actor(6), 1), Content::Tombstone, 1);
-    let first = Dot::new(Actor(5), 1);
-    state.put(&DotSet::EMPTY, first, version(7, "u"), 2);
-    state.put(&DotSet::from_iter([first]), Dot::new(Actor(5), 2), version(8, "v"), 3);
     let body_hex = concat!(
         "02",         // 2 siblings
         "0502040300", // 5:2, written at 3, without dependencies
@@ -90,6 +80,15 @@ fn record_with_idempotency_keys_is_stable() {
         "0601000101",     // 6:1, written at 1, a tombstone
         "02050101060100", // 2 runs: 5 1 +1, 6 1 +0
     );
+    let byte = |start| u8::from_str_radix(&body_hex[start..start + 2], 16).unwrap();
+    let state: KeyState =
+        postcard::from_bytes(&Vec::from_iter((0..body_hex.len()).step_by(2).map(byte))).unwrap();
+    assert_eq!(state.read_context(&DotSet::EMPTY).idempotency_keys, [8, 7]);
+    assert_eq!(
+        Vec::from_iter(state.visible_siblings(0).map(|it| &it.content)),
+        [&Content::Value("v".into())]
+    );
+    assert_eq!(state.renumbered(Dot::new(Actor(9), 5)).unwrap().conflicting_deletes(0).count(), 0);
     let raw_key = state_key(&key());
     let record = encode_record(ColumnFamily::Keys, &raw_key, &state);
     assert_eq!(hex(&record), "03d5d58ccd62e95ac3".to_owned() + body_hex);

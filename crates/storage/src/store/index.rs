@@ -17,7 +17,9 @@ use crate::version::KeyState;
 
 /// The name of the metadata record that says whether the index is complete.
 const STATUS: &str = "own/indexed";
-const COMPLETE: &[u8] = b"";
+/// Version 0.2.0 has no time index, and marks a complete index with an empty record. Each version therefore rebuilds
+/// an index that the other version has written.
+const COMPLETE: &[u8] = b"with times";
 const INCOMPLETE: &[u8] = b"rebuilding";
 /// The number of records that one step of a rebuild reads.
 const STEP_RECORDS: usize = 128;
@@ -127,8 +129,10 @@ impl StoreState {
 
     /// Rebuilds the index unless it is complete. Blocks.
     pub(super) fn complete_index(&mut self) -> Result<(), StoreOpenError> {
-        if self.metadata(STATUS)?.as_deref() != Some(COMPLETE) {
-            self.index_rebuild = Some(IndexRebuild { phase: RebuildPhase::Clear, from: Bytes::new() });
+        if self.metadata(STATUS)?.as_deref() == Some(COMPLETE) {
+            self.time_index.load(&*self.engine)?;
+        } else {
+            self.restart_index();
         }
         let mut steps = 0_usize;
         while self.index_rebuild.is_some() {
@@ -168,12 +172,16 @@ impl StoreState {
                 RebuildPhase::Keys => {
                     if let Ok((key, state)) = read_state(&raw_key, &record) {
                         set(&mut batch, key.bucket, &key.key, entry(self.forest.layout(), &key, &state));
+                        let group = self.forest.layout().group_of(&key);
+                        self.time_index.update(&mut batch, group, &key, None, Some(&state));
                     }
                 }
                 RebuildPhase::Registers => self.index_register(&mut batch, raw_key, &record)?,
             }
         }
         if next.is_none() {
+            // Writes during the rebuild have made the counts wrong.
+            self.time_index.load(&*self.engine)?;
             put_metadata(&mut batch, STATUS, COMPLETE);
         }
         self.index_rebuild = next;

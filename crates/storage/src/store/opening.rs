@@ -25,7 +25,8 @@ use super::replica::{RecordLookup, StoreState};
 use super::scan::RecordCursor;
 use super::scrub::ScrubCursor;
 use super::stored_layout::{StoredLayout, buckets_of_keys};
-use super::tombstone_gc::TombstoneIndex;
+use super::time_index::TimeIndex;
+use super::tombstone_gc::PeerClocks;
 use super::vote_losses::{self, VoteLosses};
 use crate::engine::{ColumnFamily, CommitError, Engine, LossReport, ReadError, WriteBatch};
 use crate::format::{self, IDENTITY, IdentityBody, RecordError};
@@ -191,7 +192,8 @@ fn open_with(
         forest: MerkleForest::new(layout, options.tree_key.clone(), options.history_bytes),
         recent_dots: GroupMap::new(),
         scrub_cursor: ScrubCursor::new(),
-        tombstones: TombstoneIndex::default(),
+        time_index: TimeIndex::default(),
+        peer_clocks: PeerClocks::default(),
         expiries: ExpirySchedule::default(),
         backlogs: HintBacklogs::new(options.hint_bytes_max),
         deleted_buckets: BTreeSet::new(),

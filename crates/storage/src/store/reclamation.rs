@@ -13,10 +13,12 @@ use chinwag_merkle::ReplicaGroup;
 use chinwag_safety::without_rule;
 use serde::{Deserialize, Serialize};
 
-use super::{Store, WriteError};
+use super::replica::StoreState;
+use super::time_index::EntryKind;
+use super::{NodeGeneration, Store, WriteError};
 use crate::engine::{ReadError, WriteBatch};
 use crate::key::StoreKey;
-use crate::version::{DotSet, KeyState};
+use crate::version::{Content, DotSet, KeyState};
 
 /// The versions of one key that have expired in one replica's view.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,26 +28,39 @@ pub struct ExpiredVersions {
     dots: DotSet,
 }
 
+/// The result of [`Store::expired_versions`].
+#[derive(Debug)]
+pub struct ExpiredPage {
+    /// The expired versions of each key.
+    pub keys: Vec<ExpiredVersions>,
+    /// True if the group has more keys to examine, so that the caller should call again.
+    pub more: bool,
+}
+
 impl Store {
-    /// Lists up to `limit` keys of `group` that follow `after`, with their versions that have expired by
-    /// `horizon_ms`, in milliseconds since 1970.
+    /// Examines the next `limit` keys of `group` of which a version has expired by `horizon_ms`, in milliseconds since
+    /// 1970. Omits a key whose record cannot be purged yet, because one of `peers` is not known to have seen it.
     ///
     /// # Errors
     /// See [`ReadError`].
     pub fn expired_versions(
         &self,
         group: ReplicaGroup,
-        after: Option<&StoreKey>,
+        peers: &[NodeGeneration],
         limit: usize,
         horizon_ms: u64,
-    ) -> Result<Vec<ExpiredVersions>, ReadError> {
+    ) -> Result<ExpiredPage, ReadError> {
         let mut inner = self.lock();
-        let keys = inner.tombstones.expired_keys(group, after, limit, horizon_ms);
-        let versions_of = |key| {
-            let dots = inner.load(&key)?.state.unwrap_or_default().expired_dots(horizon_ms);
-            Ok(ExpiredVersions { key, dots })
-        };
-        keys.into_iter().map(versions_of).collect()
+        let entries =
+            inner.time_index.next_due(&*self.engine, (group, EntryKind::Expiring), horizon_ms, limit)?;
+        let mut page = ExpiredPage { keys: Vec::new(), more: entries.len() == limit };
+        for entry in entries {
+            let Some(state) = inner.load_indexed(&entry)?.state else { continue };
+            if inner.outlasts(&entry.key, &state, horizon_ms) || inner.is_seen_by_all(group, peers, &state) {
+                page.keys.push(ExpiredVersions { key: entry.key, dots: state.expired_dots(horizon_ms) });
+            }
+        }
+        Ok(page)
     }
 
     /// True if this replica has seen all of `versions`, and if those that it still stores are exactly the key's
@@ -62,37 +77,40 @@ impl Store {
     }
 
     /// Removes versions whose expiry by `horizon_ms` every other replica has confirmed, if `may_purge` returns true
-    /// for them. If the key has no other value, its whole record is left to [`purge`](Self::purge). Nothing is
-    /// removed if the key's expired versions have changed since they were listed.
+    /// for them. If the key has nothing else to keep, its whole record is purged under the conditions of
+    /// [`purge`](Self::purge), and the result is true. Nothing is removed if the key's expired versions have changed
+    /// since they were listed.
     ///
     /// # Errors
     /// See [`WriteError`].
     pub fn reclaim_expired(
         &self,
         ExpiredVersions { key, dots }: &ExpiredVersions,
+        peers: &[NodeGeneration],
         horizon_ms: u64,
         may_purge: impl Fn(&KeyState) -> bool,
-    ) -> Result<(), WriteError> {
+    ) -> Result<bool, WriteError> {
         self.engine.admit()?;
         let mut inner = self.lock();
-        let group = inner.group_of(key);
         let old = inner.load(key)?;
-        match old.state.as_deref().filter(|state| !dots.is_empty() && state.expired_dots(horizon_ms) == *dots)
-        {
-            None => inner.tombstones.update(group, key, None, old.state.as_deref()),
-            Some(state) if state.dead_since_ms().is_some_and(|time_ms| time_ms <= horizon_ms) => {
-                inner.tombstones.allow_purge(group, key);
-            }
-            Some(state) if may_purge(&state.filtered(|sibling| dots.contains(sibling.dot))) => {
-                drop(inner.write(
-                    key,
-                    &old,
-                    Some(&state.without_versions(dots).into()),
-                    WriteBatch::default(),
-                ));
-            }
-            Some(_) => {}
+        let is_unchanged = |state: &&KeyState| state.expired_dots(horizon_ms) == *dots;
+        let Some(state) = old.state.as_deref().filter(is_unchanged) else { return Ok(false) };
+        if !inner.outlasts(key, state, horizon_ms) {
+            return Ok(inner.purge_record(key, &old, peers, horizon_ms, &may_purge));
         }
-        Ok(())
+        if may_purge(&state.filtered(|sibling| dots.contains(sibling.dot))) {
+            drop(inner.write(key, &old, Some(&state.without_versions(dots).into()), WriteBatch::default()));
+        }
+        Ok(false)
+    }
+}
+
+impl StoreState {
+    /// True if a key keeps its record when the versions that have expired by `horizon_ms` are removed, because the key
+    /// has another value, or a delete that its bucket retains.
+    fn outlasts(&self, key: &StoreKey, state: &KeyState, horizon_ms: u64) -> bool {
+        let has_delete = state.distinct_siblings().any(|sibling| sibling.content == Content::Tombstone);
+        state.dead_since_ms().is_none_or(|time_ms| horizon_ms < time_ms)
+            || has_delete && self.time_index.retentions.of(key.bucket).is_some()
     }
 }

@@ -41,7 +41,8 @@ use super::merkle_forest::MerkleForest;
 use super::recent_dots::RecentDots;
 use super::scan::entry_hash_of;
 use super::scrub::ScrubCursor;
-use super::tombstone_gc::TombstoneIndex;
+use super::time_index::TimeIndex;
+use super::tombstone_gc::PeerClocks;
 use super::vote_losses::VoteLosses;
 use super::{
     KeyStateChange, RegisterPresence, StoreCounters, StoreIdentity, StoreMergeResult, StorePutResult,
@@ -51,7 +52,8 @@ use crate::engine::{ColumnFamily, Commit, Engine, ReadError, WriteBatch};
 use crate::format;
 use crate::key::{BucketId, StoreKey};
 use crate::version::{
-    Actor, Dot, DotSet, HlcSource, HlcTimestamp, KeyState, MergeReport, NewVersion, StoredSibling,
+    Actor, ClientContext, Dot, DotSet, HlcSource, HlcTimestamp, KeyState, MergeReport, NewVersion,
+    StoredSibling,
 };
 
 static NO_STATE: KeyState = KeyState::context_only(DotSet::EMPTY);
@@ -80,7 +82,8 @@ pub(super) struct StoreState {
     /// comparisons.
     pub(super) recent_dots: GroupMap<RecentDots>,
     pub(super) scrub_cursor: ScrubCursor,
-    pub(super) tombstones: TombstoneIndex,
+    pub(super) time_index: TimeIndex,
+    pub(super) peer_clocks: PeerClocks,
     pub(super) expiries: ExpirySchedule,
     pub(super) backlogs: HintBacklogs,
     /// The buckets whose versions are discarded instead of merged.
@@ -126,29 +129,31 @@ impl StoreState {
     pub(super) fn put<E>(
         &mut self,
         key: &StoreKey,
-        seen: &DotSet,
+        seen: &ClientContext,
         version: NewVersion,
         now_ms: u64,
-        check: impl FnOnce(&KeyState) -> Result<(), E>,
+        expired_by_ms: u64,
+        check: impl FnOnce(&KeyState, &DotSet) -> Result<(), E>,
     ) -> Result<Result<StorePutResult, E>, WriteError> {
         let old = self.load(key)?;
-        if let Some((state, idempotency_key)) = old.state.clone().zip(version.idempotency_key)
-            && let Some((earlier, mut context)) = state.earlier_attempts(idempotency_key)
+        let idempotency_key = version.idempotency_key;
+        if let Some(state) = old.state.clone()
+            && let Some(earlier) = idempotency_key.and_then(|key| state.version_of_write(key))
         {
-            context.union_with(seen);
+            let context = state.write_context(seen, None, idempotency_key);
             // The earlier attempt may not be durable yet.
             let commit = self.engine.commit(WriteBatch::default());
             return Ok(Ok(StorePutResult { dot: earlier.dot, context, state, commit, is_repeated: true }));
         }
-        if let Some(Err(error)) = old.state.as_deref().map(check) {
+        let mut state = old.state.as_deref().cloned().unwrap_or_default();
+        let replaced = state.replaced_by(seen, &version.content, expired_by_ms);
+        if let Err(error) = check(&state, &replaced.dots) {
             return Ok(Err(error));
         }
-        self.renew_actor_if_behind(self.group_of(key), seen);
-        let mut state = old.state.as_deref().cloned().unwrap_or_default();
+        self.renew_actor_if_behind(self.group_of(key), &seen.dots);
         let dot = self.next_dot(key);
-        state.put(seen, dot, version, now_ms);
-        let mut context = seen.clone();
-        context.insert(dot);
+        state.replace(&replaced, dot, version, now_ms);
+        let context = state.write_context(&replaced, Some(dot), idempotency_key);
         Ok(Ok(self.store_coordinated(key, &old, dot, context, state)))
     }
 
@@ -162,7 +167,7 @@ impl StoreState {
         let timestamp = self.next_timestamp(state.timestamp());
         let dot = self.next_dot(key);
         state.put_lww(dot, timestamp, version);
-        Ok(self.store_coordinated(key, &old, dot, [dot].into_iter().collect(), state))
+        Ok(self.store_coordinated(key, &old, dot, DotSet::from_iter([dot]), state))
     }
 
     /// The dot for the next version of `key` that this replica coordinates.
@@ -178,13 +183,14 @@ impl StoreState {
         key: &StoreKey,
         old: &LoadedState,
         dot: Dot,
-        context: DotSet,
+        context: impl Into<ClientContext>,
         state: KeyState,
     ) -> StorePutResult {
+        let context = context.into();
         let mut batch = WriteBatch::default();
         let group = self.group_of(key);
         let state = Arc::new(state);
-        let last_seq = context.highest(dot.actor).max(dot.seq);
+        let last_seq = context.dots.highest(dot.actor).max(dot.seq);
         self.clocks.or_default(group).insert_run(dot.actor, dot.seq, last_seq);
         self.put_clock(&mut batch, group, [dot.actor]);
         let (commit, entry_hash) = self.write(key, old, Some(&state), batch);
@@ -224,6 +230,9 @@ impl StoreState {
         let (mut state, MergeReport { mut changed, reused_dots }) =
             merge_siblings(current, incoming, admitted, peer_clock);
         self.report_reused_dots(&reused_dots);
+        // A context from a node of version 0.2.0 has no idempotency keys, and needs the attempt that it names in order
+        // to replace the other attempts. A delete retention proves that the cluster has no such node.
+        changed |= state.remove_duplicates(self.time_index.retentions.of(key.bucket).is_some());
 
         let mut seen: DotSet = incoming.siblings().iter().map(|sibling| sibling.dot).collect();
         without_rule!(ClockFromSiblingsOnly, seen = incoming.context().clone());
@@ -613,12 +622,14 @@ impl StoreState {
             let record = format::encode_record(ColumnFamily::DirtyLeaves, &mark, &());
             batch.put(ColumnFamily::DirtyLeaves, mark, record);
         }
+        if !self.known_corrupt.is_empty()
+            && self.known_corrupt.remove(&(ColumnFamily::Keys, format::state_key(key)))
+        {
+            self.time_index.forget_corrupt(&mut batch, self.group_of(key), key);
+        }
+        self.time_index.update(&mut batch, self.group_of(key), key, old.state.as_deref(), state);
         let commit = self.commit_indexed(batch, key, old.state.as_deref(), state);
 
-        if !self.known_corrupt.is_empty() {
-            self.known_corrupt.remove(&(ColumnFamily::Keys, format::state_key(key)));
-        }
-        self.tombstones.update(self.group_of(key), key, old.state.as_deref(), state);
         if self.change_logs.head(key.bucket).is_some() {
             self.expiries.update(key, old.state.as_deref(), state);
         }

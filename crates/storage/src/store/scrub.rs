@@ -1,8 +1,8 @@
 //! The scrubber, which continually compares the Merkle trees with the records, and the rebuilding of Merkle
 //! leaves from their records.
 //!
-//! Scanning a leaf also recovers facts that only the records hold: which keys are deleted or will expire, and
-//! the versions that a lost replica clock no longer contains. The caller sets the pace of all scans.
+//! Scanning a leaf also recovers the versions that a lost replica clock no longer contains. The caller sets the pace
+//! of all scans.
 
 use std::ops::RangeInclusive;
 
@@ -104,8 +104,7 @@ impl Store {
 }
 
 impl StoreState {
-    /// Rebuilds a Merkle leaf from its records, and adds their versions to the replica clock and the
-    /// tombstone index.
+    /// Rebuilds a Merkle leaf from its records, and adds their versions to the replica clock.
     pub(super) fn rebuild_leaf(
         &mut self,
         group: ReplicaGroup,
@@ -148,12 +147,12 @@ impl StoreState {
     }
 
     fn read_leaves(
-        &mut self,
+        &self,
         group: ReplicaGroup,
         positions: &RangeInclusive<u128>,
     ) -> Result<LeafScan, ReadError> {
         let mut scan = LeafScan::default();
-        for bucket in self.forest.buckets_of(group).collect::<Vec<_>>() {
+        for bucket in self.forest.buckets_of(group) {
             let from = format::position_bound(bucket, *positions.start());
             let mut records =
                 RecordCursor::new(ColumnFamily::Keys, from, format::after_position(bucket, *positions.end()));
@@ -165,7 +164,6 @@ impl StoreState {
                         for sibling in state.siblings() {
                             scan.stored_dots.insert(sibling.dot);
                         }
-                        self.tombstones.record_scanned(group, &key, &state);
                     }
                     Err(error) => scan.corrupt.push((raw_key, error)),
                 }

@@ -13,9 +13,11 @@ mod merkle_forest;
 mod oracle;
 mod ownership;
 mod pages;
+mod retries;
 mod sessions;
 #[cfg(feature = "long")]
 mod sstable_corruption;
+mod time_index;
 mod tombstone_gc;
 mod typed;
 mod wal_corruption;
@@ -182,12 +184,12 @@ fn put_returns_only_the_clients_context_and_the_new_dot() {
     let store = memory_store();
     let first = put(&store, &key("k"), &no_context(), "1");
     let second = put(&store, &key("k"), &no_context(), "2");
-    assert_eq!(second.context, [second.dot].into_iter().collect());
-    assert!(!second.context.contains(first.dot), "the client never saw it");
+    assert_eq!(second.context.dots, [second.dot].into_iter().collect());
+    assert!(!second.context.dots.contains(first.dot), "the client never saw it");
     assert!(second.state.context().contains(first.dot));
-    let third = put(&store, &key("k"), &second.context, "3");
+    let third = put(&store, &key("k"), &second.context.dots, "3");
     assert_eq!(contents(&third.state), [value("1"), value("3")]);
-    assert_eq!(third.context, [second.dot, third.dot].into_iter().collect());
+    assert_eq!(third.context.dots, [second.dot, third.dot].into_iter().collect());
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Tombstone garbage collection: tracks deleted and expired keys, and purges their records once every replica
+//! Tombstone garbage collection: purges the records of deleted and expired keys once every replica
 //! has seen the delete.
 //!
 //! The caller names the replicas of each group. The method follows Gonçalves, Almeida, Baquero and Fonte,
@@ -15,8 +15,8 @@
 //! to be lost before any was merged into a replacement replica: the disks of all replicas would have to fail
 //! at once.
 //!
-//! There is no grace period, so no node can be down for too long. While a replica is down, the record is
-//! kept.
+//! No node can therefore be down for too long: while a replica is down, the record is kept. A bucket's **delete
+//! retention** is an additional condition, which keeps the record for the late edits and retries of clients.
 //!
 //! Requiring the *whole* context is stricter than necessary, because coordinators round contexts up over the
 //! dots of other keys. Complete exchanges close the gaps in replica clocks, so rounding only delays a purge,
@@ -28,18 +28,18 @@
 //! The record of an expired key is purged under the same condition, but only after every replica has confirmed
 //! the expiry (`store::reclamation`).
 //!
-//! Only [`purge`](super::Store::purge) and exchanges remove such records. The peers' clocks are kept only in
-//! memory, and are learned again after a restart.
+//! The peers' clocks are kept only in memory, and are learned again after a restart.
 
-use super::replica::StoreState;
+use super::replica::{LoadedState, StoreState};
+use super::time_index::{EntryKind, TimeEntry};
 use super::{Store, WriteError};
 use crate::engine::{Commit, ReadError, WriteBatch};
-use crate::key::StoreKey;
+use crate::key::{BucketId, StoreKey};
 use crate::version::{Content, DotSet, KeyState};
 use chinwag_merkle::ReplicaGroup;
 use chinwag_safety::without_rule;
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// The most keys that one call of [`Store::purge`] examines.
 const PURGE_KEYS_MAX: usize = 64;
@@ -67,17 +67,29 @@ pub struct PurgeResult {
 }
 
 impl Store {
-    /// The number of keys that are deleted and still have a record, or were found to store an expired version.
-    #[must_use]
-    pub fn tombstones(&self) -> u64 {
-        self.lock().tombstones.count()
+    /// Sets how long each bucket keeps the record of a deleted key at least. Other buckets have no delete retention.
+    /// The settings are not persisted.
+    pub fn set_delete_retentions(&self, retentions: impl IntoIterator<Item = (BucketId, Duration)>) {
+        let millis = |(bucket, retention): (_, Duration)| {
+            (bucket, retention.as_millis().try_into().unwrap_or(u64::MAX))
+        };
+        self.lock().time_index.retentions.0 =
+            retentions.into_iter().map(millis).filter(|&(_, ms)| ms > 0).collect();
     }
 
-    /// The replica groups, in order, that have a key which is deleted or has expired by `now_ms`, the wall
-    /// time in milliseconds since 1970.
+    /// The number of [overdue](super::KeyCounts::overdue) keys in all buckets.
+    #[must_use]
+    pub fn tombstones(&self) -> u64 {
+        self.key_counts().values().map(|counts| counts.overdue).sum()
+    }
+
+    /// The replica groups, in order, that may have a key whose delete retention or time to live has ended by `now_ms`,
+    /// in milliseconds since 1970.
     #[must_use]
     pub fn groups_with_tombstones(&self, now_ms: u64) -> Vec<ReplicaGroup> {
-        self.lock().tombstones.groups_with_dead_keys(now_ms)
+        let StoreState { time_index, peer_clocks, .. } = &mut *self.lock();
+        peer_clocks.0.retain(|&(group, _), _| time_index.has_keys_to_purge(group));
+        time_index.due_groups(now_ms)
     }
 
     /// Records a peer's replica clock for a group, replacing the one recorded before. Generates a new actor
@@ -89,18 +101,16 @@ impl Store {
         let mut inner = self.lock();
         inner.renew_actor_if_behind(group, clock);
         without_rule!(MergeClocksOnlyWhenComplete, drop(inner.merge_clock(group, clock)));
-        if let Some(tombstones) = inner.tombstones.0.get_mut(&group) {
-            tombstones.peer_clocks.insert(peer.node, (peer, clock.clone()));
+        if inner.time_index.has_keys_to_purge(group) {
+            inner.peer_clocks.0.insert((group, peer.node), (peer, clock.clone()));
         }
     }
 
-    /// Runs one step of tombstone garbage collection, which examines at most 256 keys of a replica group.
+    /// Runs one step of tombstone garbage collection, which examines at most 64 deleted keys of a replica group.
     ///
-    /// Purges the record of a key that is deleted, or expired and [reclaimed](Self::reclaim_expired), if `may_purge`
-    /// returns true for its state and if the replica clocks of this store and of all `peers` include its context.
+    /// Purges a record if its delete retention has ended by `now_ms`, in milliseconds since 1970, if `may_purge`
+    /// returns true for its state, and if the replica clocks of this store and of all `peers` include its context.
     /// `peers` are the group's other replicas, in their current generations.
-    ///
-    /// A key that has not expired by `now_ms`, in milliseconds since 1970, is never purged.
     ///
     /// # Errors
     /// See [`WriteError`].
@@ -112,46 +122,69 @@ impl Store {
         may_purge: impl Fn(&KeyState) -> bool,
     ) -> Result<PurgeResult, WriteError> {
         self.engine.admit()?;
-        Ok(self.lock().purge(group, peers, now_ms, may_purge)?)
+        let mut inner = self.lock();
+        let entries = if peers.iter().all(|peer| inner.peer_clocks.get(group, peer).is_some()) {
+            inner.time_index.next_due(&*self.engine, (group, EntryKind::Deleted), now_ms, PURGE_KEYS_MAX)?
+        } else {
+            Vec::new()
+        };
+        let mut keys = 0;
+        for entry in &entries {
+            let old = inner.load_indexed(entry)?;
+            keys += u64::from(inner.purge_record(&entry.key, &old, peers, now_ms, &may_purge));
+        }
+        Ok(PurgeResult { keys, more: entries.len() == PURGE_KEYS_MAX, commit: self.barrier() })
     }
 }
 
 impl StoreState {
-    fn purge(
-        &mut self,
+    /// Loads the state of the key that `entry` names. If the entry is outdated, removes it and returns no state.
+    pub(super) fn load_indexed(&mut self, entry: &TimeEntry) -> Result<LoadedState, ReadError> {
+        let loaded = self.load(&entry.key)?;
+        if entry.matches(loaded.state.as_deref()) {
+            return Ok(loaded);
+        }
+        let mut batch = WriteBatch::default();
+        self.time_index.remove(&mut batch, entry);
+        drop(self.engine.commit(batch));
+        Ok(LoadedState::default())
+    }
+
+    /// True if the replica clocks of this store and of all `peers` are known to include the context of `state`.
+    pub(super) fn is_seen_by_all(
+        &self,
         group: ReplicaGroup,
         peers: &[NodeGeneration],
+        state: &KeyState,
+    ) -> bool {
+        without_rule!(PurgeOnlyWhenSeenByAll, return true);
+        let has_seen = |clock: &DotSet| clock.includes(state.context());
+        has_seen(self.clock(group))
+            && peers.iter().all(|peer| self.peer_clocks.get(group, peer).is_some_and(has_seen))
+    }
+
+    /// Purges the record `old` of a key that has no value at `now_ms`, under the conditions of [`Store::purge`].
+    /// Returns true if the record is gone.
+    pub(super) fn purge_record(
+        &mut self,
+        key: &StoreKey,
+        old: &LoadedState,
+        peers: &[NodeGeneration],
         now_ms: u64,
-        may_purge: impl Fn(&KeyState) -> bool,
-    ) -> Result<PurgeResult, ReadError> {
-        let mut purged =
-            PurgeResult { keys: 0, more: false, commit: self.engine.commit(WriteBatch::default()) };
-        let Some(tombstones) = self.tombstones.0.get_mut(&group) else { return Ok(purged) };
-        let Some(peer_clocks) = tombstones.clocks_of(peers) else { return Ok(purged) };
-        let (keys, more) = tombstones.next_keys();
-        purged.more = more;
-        for key in keys {
-            let old = self.load(&key)?;
-            // A key without a readable record has nothing to purge.
-            let Some(state) = old.state.as_ref() else { continue };
-            let has_seen_all = |clock: &DotSet| clock.includes(state.context());
-            let is_purgeable =
-                has_seen_all(self.clock(group)) && peer_clocks.iter().all(has_seen_all) && may_purge(state);
-            without_rule!(PurgeOnlyWhenSeenByAll, let is_purgeable = true);
-            if state.dead_since_ms().is_none_or(|end| end > now_ms) {
-                // The time was set back since the expiry was confirmed.
-                self.tombstones.update(group, &key, None, Some(state));
-            } else if is_purgeable && needs_tombstone(state, now_ms) {
-                let mut deleted = KeyState::clone(state);
-                let dot = self.next_dot(&key);
-                deleted.put(state.context(), dot, Content::Tombstone, self.forest.now_ms().unwrap_or(now_ms));
-                purged.commit = self.store_coordinated(&key, &old, dot, DotSet::EMPTY, deleted).commit;
-            } else if is_purgeable {
-                (purged.commit, _) = self.write(&key, &old, None, WriteBatch::default());
-                purged.keys += 1;
-            }
+        may_purge: &dyn Fn(&KeyState) -> bool,
+    ) -> bool {
+        let is_purgeable =
+            |state: &&KeyState| self.is_seen_by_all(self.group_of(key), peers, state) && may_purge(state);
+        let Some(state) = old.state.as_deref().filter(is_purgeable) else { return false };
+        if needs_tombstone(state, now_ms) {
+            let mut deleted = state.clone();
+            let dot = self.next_dot(key);
+            deleted.put(state.context(), dot, Content::Tombstone, self.forest.now_ms().unwrap_or(now_ms));
+            drop(self.store_coordinated(key, old, dot, DotSet::EMPTY, deleted));
+            return false;
         }
-        Ok(purged)
+        drop(self.write(key, old, None, WriteBatch::default()));
+        true
     }
 }
 
@@ -168,134 +201,14 @@ fn needs_tombstone(state: &KeyState, now_ms: u64) -> bool {
         .any(|sibling| sibling.content.dead_since_ms().is_none_or(|time_ms| now_ms < time_ms))
 }
 
-/// An in-memory index of the deleted and expiring keys of each replica group. Each such key takes about a
-/// hundred bytes.
+/// The last replica clock that each peer has sent for each replica group, with the peer's generation at that time.
 #[derive(Debug, Default)]
-pub(super) struct TombstoneIndex(BTreeMap<ReplicaGroup, PartitionTombstones>);
+pub(super) struct PeerClocks(BTreeMap<(ReplicaGroup, u64), (NodeGeneration, DotSet)>);
 
-#[derive(Debug, Default)]
-struct PartitionTombstones {
-    /// The keys that are deleted, or whose expiry every replica has confirmed.
-    keys: BTreeSet<StoreKey>,
-    /// The keys of which a version has expired in this replica's view.
-    expired: BTreeSet<StoreKey>,
-    /// The keys of which a version will expire, each with its first expiry time in milliseconds since 1970.
-    expiring: BTreeSet<(u64, StoreKey)>,
-    /// The last replica clock received from each peer, with the peer's generation at that time.
-    peer_clocks: BTreeMap<u64, (NodeGeneration, DotSet)>,
-    /// The last key that the previous purge examined.
-    cursor: Option<StoreKey>,
-}
-
-impl TombstoneIndex {
-    /// Updates the index for a key whose state changed from `before` to `after`. `None` means that the key
-    /// has no record.
-    pub(super) fn update(
-        &mut self,
-        group: ReplicaGroup,
-        key: &StoreKey,
-        before: Option<&KeyState>,
-        after: Option<&KeyState>,
-    ) {
-        let end = after.and_then(first_end_ms);
-        if !self.0.contains_key(&group) && end.is_none() {
-            return;
-        }
-        let tombstones = self.0.entry(group).or_default();
-        tombstones.keys.remove(key);
-        tombstones.expired.remove(key);
-        if let Some(end) = before.and_then(first_end_ms) {
-            tombstones.expiring.remove(&(end, key.clone()));
-        }
-        match end {
-            Some(0) => {
-                tombstones.keys.insert(key.clone());
-            }
-            Some(end) => {
-                tombstones.expiring.insert((end, key.clone()));
-            }
-            None if tombstones.count() == 0 && tombstones.expiring.is_empty() => drop(self.0.remove(&group)),
-            None => {}
-        }
-    }
-
-    /// Adds a key whose record was found by a scan. A confirmation of the key's expiry stays valid.
-    pub(super) fn record_scanned(&mut self, group: ReplicaGroup, key: &StoreKey, state: &KeyState) {
-        if self.0.get(&group).is_none_or(|tombstones| !tombstones.keys.contains(key)) {
-            self.update(group, key, Some(state), Some(state));
-        }
-    }
-
-    /// Up to `limit` keys of `group` that follow `after`, and of which a version has expired by `now_ms`.
-    pub(super) fn expired_keys(
-        &mut self,
-        group: ReplicaGroup,
-        after: Option<&StoreKey>,
-        limit: usize,
-        now_ms: u64,
-    ) -> Vec<StoreKey> {
-        let Some(tombstones) = self.0.get_mut(&group) else { return Vec::new() };
-        tombstones.collect_expired(now_ms);
-        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        tombstones.expired.range((from, Bound::Unbounded)).take(limit).cloned().collect()
-    }
-
-    /// Treats an expired key like a deleted one, until its next [`update`](Self::update).
-    pub(super) fn allow_purge(&mut self, group: ReplicaGroup, key: &StoreKey) {
-        if let Some(tombstones) = self.0.get_mut(&group) {
-            tombstones.keys.extend(tombstones.expired.take(key));
-        }
-    }
-
-    /// The replica groups that have a key which is deleted or has expired by `now_ms`.
-    fn groups_with_dead_keys(&mut self, now_ms: u64) -> Vec<ReplicaGroup> {
-        let groups = self
-            .0
-            .iter_mut()
-            .filter_map(|(&group, tombstones)| tombstones.collect_expired(now_ms).then_some(group));
-        groups.collect()
-    }
-
-    fn count(&self) -> u64 {
-        self.0.values().map(PartitionTombstones::count).sum()
-    }
-}
-
-/// The time at which the first of a key's versions expires: 0 for a deleted key, and `None` if no version expires.
-fn first_end_ms(state: &KeyState) -> Option<u64> {
-    let mut times_ms = state.expiry_times_ms().peekable();
-    if times_ms.peek().is_none() { Some(0) } else { times_ms.flatten().min() }
-}
-
-impl PartitionTombstones {
-    fn count(&self) -> u64 {
-        (self.keys.len() + self.expired.len()) as u64
-    }
-
-    /// Moves the keys that are due by `now_ms` to `expired`. Returns true if any key is deleted or expired.
-    fn collect_expired(&mut self, now_ms: u64) -> bool {
-        while self.expiring.first().is_some_and(|(end, _)| *end <= now_ms) {
-            self.expired.extend(self.expiring.pop_first().map(|(_, key)| key));
-        }
-        self.count() > 0
-    }
-
-    /// The recorded replica clocks of `peers`. `None` if any of them has sent no clock in its current
-    /// generation.
-    fn clocks_of(&self, peers: &[NodeGeneration]) -> Option<Vec<DotSet>> {
-        let clock = |peer: &NodeGeneration| {
-            let (generation, clock) = self.peer_clocks.get(&peer.node)?;
-            (generation == peer).then(|| clock.clone())
-        };
-        peers.iter().map(clock).collect()
-    }
-
-    /// The next keys to examine, and whether more may follow before the cursor wraps around.
-    fn next_keys(&mut self) -> (Vec<StoreKey>, bool) {
-        let from = self.cursor.take().map_or(Bound::Unbounded, Bound::Excluded);
-        let keys: Vec<_> = self.keys.range((from, Bound::Unbounded)).take(PURGE_KEYS_MAX).cloned().collect();
-        let more = keys.len() == PURGE_KEYS_MAX;
-        self.cursor = keys.last().filter(|_| more).cloned();
-        (keys, more)
+impl PeerClocks {
+    /// Returns `None` if `peer` has sent no clock in its current generation.
+    fn get(&self, group: ReplicaGroup, peer: &NodeGeneration) -> Option<&DotSet> {
+        let (generation, clock) = self.0.get(&(group, peer.node))?;
+        (generation == peer).then_some(clock)
     }
 }

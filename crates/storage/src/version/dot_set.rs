@@ -162,6 +162,14 @@ impl DotSet {
         }
     }
 
+    /// Keeps only the first run and the last `count` runs of each actor.
+    pub(crate) fn keep_outer_runs(&mut self, count: usize) {
+        let by_actor = self.runs.chunk_by(|(one, _), (other, _)| one.actor == other.actor);
+        let kept = by_actor
+            .flat_map(|runs| runs[..1].iter().chain(&runs[runs.len().saturating_sub(count).max(1)..]));
+        self.runs = kept.copied().collect();
+    }
+
     /// The subset with the dots of one actor.
     pub(crate) fn of_actor(&self, actor: Actor) -> Self {
         let runs = self.overlapping_runs(Dot::new(actor, 0), Dot::new(actor, u64::MAX));

@@ -1,22 +1,51 @@
-//! A version's lineage, with which readers avoid showing conflicts that no client has caused. Merges ignore it.
+//! The rules for retries, deletes and conflicts in a bucket with siblings: which versions a reader sees, and which
+//! versions a write replaces.
 //!
-//! Idempotency keys make all attempts at one put appear as one sibling. A coordinator that already stores an attempt
-//! writes nothing. Coordinators that cannot reach each other give the attempts different dots, so readers must
-//! recognize the duplicates too. An attempt may also arrive after a client has replaced another attempt, so each
-//! version remembers the keys of the writes that it replaced. A duplicate is stored until the next put with a context
-//! replaces it.
+//! Idempotency keys make all attempts at one write count as one sibling. A coordinator that already stores an attempt
+//! writes nothing. Coordinators that cannot reach each other give the attempts different dots, so a write names the
+//! writes that it replaces by their idempotency keys as well as by their dots. An attempt may also arrive after another
+//! attempt was replaced, so each version's **lineage** has the keys of the last writes that the version replaced.
 //!
-//! A put without a context replaces nothing, not even a tombstone. Such a put creates a deleted key again, and is not
-//! an edit of the deleted value. It therefore records the tombstones that its coordinator stores.
+//! [`KeyState::merge`] ignores lineages, so that it stays a join. A replica removes duplicates after each merge, and the
+//! removal reaches the other replicas like any other.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
+use bytes::Bytes;
+use chinwag_safety::without_rule;
 use serde::{Deserialize, Serialize};
 
-use super::{Content, Dot, DotSet, KeyState, NewVersion, StoredSibling};
+use super::{Content, Dot, DotSet, KeyState, StoredSibling};
 
-/// The number of replaced writes that a version remembers.
+/// The number of replaced writes that a version remembers. Version 0.2.0 rejects a longer list.
 const REPLACED_MAX: usize = 8;
+/// The most idempotency keys in the context of a read, which exceeds the default limit on siblings.
+const CONTEXT_KEYS_MAX: usize = 128;
+/// The most runs of one actor in the context that a write returns, apart from the actor's first run.
+const CONTEXT_RUNS_MAX: usize = 8;
+
+/// A client's causal context: the writes of one key that the client has seen, and that its next write replaces.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClientContext {
+    /// The dots of the versions.
+    pub dots: DotSet,
+    /// The idempotency keys of the latest of those versions, which also identify other attempts. The latest is first.
+    pub idempotency_keys: Vec<u64>,
+}
+
+impl From<DotSet> for ClientContext {
+    fn from(dots: DotSet) -> Self {
+        Self { dots, idempotency_keys: Vec::new() }
+    }
+}
+
+impl ClientContext {
+    fn covers(&self, sibling: &StoredSibling) -> bool {
+        self.dots.contains(sibling.dot)
+            || sibling.idempotency_key().is_some_and(|key| self.idempotency_keys.contains(&key))
+    }
+}
 
 /// A version's record of its own write and of earlier writes. At least one of the fields is not empty.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -25,11 +54,17 @@ pub struct Lineage {
     own: Option<u64>,
     /// The idempotency keys of the writes that this version has replaced, directly or indirectly. The latest is first.
     replaced: Vec<u64>,
-    /// The tombstones among the siblings after which the key was created again.
+    /// The tombstones after which the key was created again. Only version 0.2.0 keeps such tombstones as siblings.
     earlier_deletes: Vec<Dot>,
 }
 
 impl Lineage {
+    /// Returns the lineage of the write with the idempotency key `own`, or `None` if the lineage would be empty.
+    pub(super) fn new(own: Option<u64>, replaced: &[u64]) -> Option<Arc<Self>> {
+        let replaced = replaced.iter().copied().filter(|&key| Some(key) != own).take(REPLACED_MAX).collect();
+        Some(Self { own, replaced, earlier_deletes: Vec::new() }).filter(Self::is_valid).map(Arc::new)
+    }
+
     pub(super) fn is_valid(&self) -> bool {
         let is_empty = self.own.is_none() && self.replaced.is_empty() && self.earlier_deletes.is_empty();
         !is_empty && self.replaced.len() <= REPLACED_MAX
@@ -51,148 +86,199 @@ impl StoredSibling {
         self.lineage.as_ref().map_or(&[], |lineage| &lineage.replaced)
     }
 
-    fn follows(&self, delete: &Self) -> bool {
-        self.lineage.as_ref().is_some_and(|lineage| lineage.earlier_deletes.contains(&delete.dot))
+    const fn is_tombstone(&self) -> bool {
+        matches!(self.content, Content::Tombstone)
     }
 }
 
+// The versions that a reader sees. All times are in milliseconds since 1970.
 impl KeyState {
-    /// Returns the siblings that a reader is shown, in order of dot. Of several attempts at one write, only the
-    /// earliest is shown, and none is shown if another sibling has replaced that write.
+    /// Returns the siblings that are not duplicates, in order of dot. Of several attempts at one write, only the
+    /// earliest counts, and none counts if another sibling has replaced that write.
     pub fn distinct_siblings(&self) -> impl Iterator<Item = &StoredSibling> {
-        self.siblings.iter().filter(|sibling| {
-            let shown = sibling.idempotency_key().and_then(|key| self.version_of_write(key));
-            shown.is_none_or(|version| version.dot == sibling.dot)
+        self.siblings.iter().filter(|sibling| !self.is_duplicate(sibling))
+    }
+
+    /// Returns the siblings that a reader sees at `now_ms`: the values that have not expired, and the deletes that
+    /// conflict with those values. The key is in conflict if there are several such siblings.
+    pub fn visible_siblings(&self, now_ms: u64) -> impl Iterator<Item = &StoredSibling> {
+        let is_live = move |sibling: &StoredSibling| sibling.content.value_at(now_ms).is_some();
+        let has_value = self.distinct_siblings().any(is_live);
+        self.distinct_siblings().filter(move |sibling| {
+            is_live(sibling) || has_value && sibling.is_tombstone() && !self.is_earlier_delete(sibling)
         })
     }
 
-    /// Returns the tombstones that conflict with a value which has not expired by `now_ms`, in milliseconds since 1970.
+    /// Returns the tombstones among the [visible siblings](Self::visible_siblings).
     pub fn conflicting_deletes(&self, now_ms: u64) -> impl Iterator<Item = &StoredSibling> {
-        self.distinct_siblings().filter(|sibling| sibling.content == Content::Tombstone).filter(
-            move |delete| {
-                self.distinct_siblings()
-                    .any(|edit| edit.content.value_at(now_ms).is_some() && !edit.follows(delete))
-            },
-        )
+        self.visible_siblings(now_ms).filter(|sibling| sibling.is_tombstone())
+    }
+
+    /// Returns the time at which expiry ends the key's conflict, which is `u64::MAX` if the conflict lasts until the
+    /// next write. Returns `None` if the key has no conflict at any time.
+    pub(crate) fn conflict_end_ms(&self) -> Option<u64> {
+        self.visible_siblings(0).nth(1)?;
+        let (deletes, values): (Vec<_>, Vec<_>) =
+            self.visible_siblings(0).partition(|sibling| sibling.is_tombstone());
+        let mut ends_ms =
+            Vec::from_iter(values.iter().map(|value| value.content.dead_since_ms().unwrap_or(u64::MAX)));
+        ends_ms.sort_unstable();
+        // The last value conflicts only with a delete.
+        ends_ms.into_iter().nth_back(usize::from(deletes.is_empty()))
+    }
+
+    /// Returns a copy whose values are empty. Such copies merge, and show conflicts, like the originals.
+    #[must_use]
+    pub fn without_values(&self) -> Self {
+        let mut copy = self.clone();
+        for sibling in &mut copy.siblings {
+            if let Content::Value(value) | Content::Expiring { value, .. } = &mut sibling.content {
+                *value = Bytes::new();
+            }
+        }
+        // Two versions with a reused dot may have differed only in their values.
+        copy.siblings.sort();
+        copy.siblings.dedup();
+        copy
+    }
+
+    pub(super) fn is_duplicate(&self, sibling: &StoredSibling) -> bool {
+        let earliest = sibling.idempotency_key().and_then(|key| self.earliest_attempt_at(key));
+        earliest.is_some_and(|earliest| earliest.dot != sibling.dot) || self.is_replaced_attempt(sibling)
+    }
+
+    /// True if another sibling has replaced the write of which `attempt` is an attempt. Tombstones do not count against
+    /// each other, because the retries of two deletes may each have replaced the other delete.
+    fn is_replaced_attempt(&self, attempt: &StoredSibling) -> bool {
+        let Some(key) = attempt.idempotency_key() else { return false };
+        self.replacements_of(key).any(|replacement| !(replacement.is_tombstone() && attempt.is_tombstone()))
+    }
+
+    fn is_earlier_delete(&self, delete: &StoredSibling) -> bool {
+        self.siblings
+            .iter()
+            .flat_map(|sibling| &sibling.lineage)
+            .any(|it| it.earlier_deletes.contains(&delete.dot))
     }
 
     /// Returns the version that has replaced the write with the idempotency key `key`, or else the earliest
     /// attempt at that write.
-    fn version_of_write(&self, key: u64) -> Option<&StoredSibling> {
-        self.replacement_of(key).or_else(|| self.attempts_at(key).min_by_key(|attempt| attempt.written))
+    pub(crate) fn version_of_write(&self, key: u64) -> Option<&StoredSibling> {
+        self.replacements_of(key).next().or_else(|| self.earliest_attempt_at(key))
     }
 
-    fn replacement_of(&self, key: u64) -> Option<&StoredSibling> {
-        self.siblings.iter().find(|sibling| sibling.replaced_keys().contains(&key))
+    fn replacements_of(&self, key: u64) -> impl Iterator<Item = &StoredSibling> {
+        self.siblings.iter().filter(move |sibling| sibling.replaced_keys().contains(&key))
     }
 
-    fn attempts_at(&self, key: u64) -> impl Iterator<Item = &StoredSibling> {
-        self.siblings.iter().filter(move |sibling| sibling.idempotency_key() == Some(key))
-    }
-
-    /// Returns the version that makes another attempt at the write with the idempotency key `key` unnecessary,
-    /// and the dots of the stored attempts.
-    pub(crate) fn earlier_attempts(&self, key: u64) -> Option<(&StoredSibling, DotSet)> {
-        Some((self.version_of_write(key)?, self.attempts_at(key).map(|sibling| sibling.dot).collect()))
-    }
-
-    /// Returns the lineage of `version`, which replaces the siblings in `seen`.
-    pub(super) fn lineage_of_successor(&self, seen: &DotSet, version: &NewVersion) -> Option<Arc<Lineage>> {
-        let own = version.idempotency_key;
-        // Most versions have no lineage, so this list is usually empty.
-        let predecessors =
-            Vec::from_iter(self.siblings.iter().filter(|it| it.lineage.is_some() && seen.contains(it.dot)));
-        let direct = predecessors.iter().filter_map(|sibling| sibling.idempotency_key());
-        let indirect = (0..REPLACED_MAX).flat_map(|age| {
-            predecessors.iter().filter_map(move |sibling| sibling.replaced_keys().get(age).copied())
-        });
-        let mut replaced = Vec::new();
-        for key in direct.chain(indirect) {
-            if replaced.len() < REPLACED_MAX && Some(key) != own && !replaced.contains(&key) {
-                replaced.push(key);
-            }
-        }
-        let is_creation = seen.is_empty() && version.content.value_at(0).is_some();
-        let is_earlier_delete = |sibling: &&StoredSibling| {
-            sibling.content == Content::Tombstone
-                && !seen.contains(sibling.dot)
-                && (is_creation || predecessors.iter().any(|predecessor| predecessor.follows(sibling)))
-        };
-        let earlier_deletes =
-            self.siblings.iter().filter(is_earlier_delete).map(|delete| delete.dot).collect();
-        Some(Lineage { own, replaced, earlier_deletes }).filter(Lineage::is_valid).map(Arc::new)
+    fn earliest_attempt_at(&self, key: u64) -> Option<&StoredSibling> {
+        self.siblings
+            .iter()
+            .filter(|sibling| sibling.idempotency_key() == Some(key))
+            .min_by_key(|it| it.written)
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::version::Actor;
-
-    /// Writes `value` on the replica `actor`, with a context that covers the state if `replaces` is true.
-    fn put(state: &mut KeyState, actor: u64, key: Option<u64>, value: Option<&'static str>, replaces: bool) {
-        let seen = if replaces { state.context().clone() } else { DotSet::EMPTY };
-        let dot = Dot::new(Actor(actor), state.context().next_seq(Actor(actor)));
-        let content = value.map_or(Content::Tombstone, |value| Content::Value(value.into()));
-        state.put(&seen, dot, NewVersion { idempotency_key: key, ..content.into() }, 100 - actor);
+// The versions that a write replaces.
+impl KeyState {
+    /// Returns the context of a reader that has seen all versions except those in `unseen`.
+    #[must_use]
+    pub fn read_context(&self, unseen: &DotSet) -> ClientContext {
+        let mut dots = self.context.clone();
+        dots.subtract(unseen);
+        let seen = self.distinct_siblings().filter(|sibling| !unseen.contains(sibling.dot));
+        ClientContext { dots, idempotency_keys: idempotency_keys_of(seen, &[]) }
     }
 
-    /// Returns a state with one attempt at the write whose key is 7.
-    fn attempt(actor: u64) -> KeyState {
-        let mut state = KeyState::default();
-        put(&mut state, actor, Some(7), Some("milk"), false);
-        state
-    }
-
-    fn shown_actors(state: &KeyState) -> Vec<u64> {
-        state.distinct_siblings().map(|sibling| sibling.dot.actor.0).collect()
-    }
-
-    #[test]
-    fn attempts_on_several_replicas_are_shown_as_the_earliest() {
-        let mut state = attempt(1);
-        put(&mut state, 4, Some(8), Some("milk"), false);
-        state.merge(&attempt(3));
-        state.merge(&attempt(2));
-        assert_eq!(shown_actors(&state), [3, 4]);
-        assert_eq!(postcard::from_bytes(&postcard::to_stdvec(&state).unwrap()), Ok(state));
-    }
-
-    #[test]
-    fn late_attempt_is_hidden_while_the_replaced_write_is_remembered() {
-        for (later_writes, shown) in [(1, vec![1]), (REPLACED_MAX, vec![1]), (REPLACED_MAX + 1, vec![1, 2])] {
-            let mut state = attempt(1);
-            (100..).take(later_writes).for_each(|key| put(&mut state, 1, Some(key), Some("eggs"), true));
-            state.merge(&attempt(2));
-            assert_eq!(shown_actors(&state), shown, "{later_writes}");
+    /// Returns everything that a write of `content` replaces. Besides all attempts at the writes in `seen`, those are
+    /// the versions that would otherwise accumulate although no reader sees them:
+    ///
+    /// - The values that have expired by `expired_by_ms`.
+    /// - The tombstones, if the write has no context and so creates the key again, or if the write leaves no value.
+    pub(crate) fn replaced_by(
+        &self,
+        seen: &ClientContext,
+        content: &Content,
+        expired_by_ms: u64,
+    ) -> ClientContext {
+        let keeps_value = |sibling: &StoredSibling| {
+            !seen.covers(sibling) && sibling.content.value_at(expired_by_ms).is_some()
+        };
+        let replaces_deletes = match content {
+            Content::Tombstone => !self.distinct_siblings().any(keeps_value),
+            _ => *seen == ClientContext::default(),
+        };
+        without_rule!(LimitsIgnoreInvisibleState, let replaces_deletes = false);
+        let is_replaced = |sibling: &&StoredSibling| match sibling.content {
+            Content::Tombstone => seen.covers(sibling) || replaces_deletes || self.is_earlier_delete(sibling),
+            _ => !keeps_value(sibling),
+        };
+        let idempotency_keys =
+            idempotency_keys_of(self.siblings.iter().filter(is_replaced), &seen.idempotency_keys);
+        let mut replaced = ClientContext { dots: seen.dots.clone(), idempotency_keys };
+        for sibling in &self.siblings {
+            if is_replaced(&sibling) || replaced.covers(sibling) || self.is_replaced_attempt(sibling) {
+                replaced.dots.insert(sibling.dot);
+            }
         }
+        replaced
     }
 
-    #[test]
-    fn delete_conflicts_with_an_edit_but_not_with_a_later_creation() {
-        let conflicts = |state: &KeyState| state.conflicting_deletes(0).count();
-        let mut state = attempt(1);
-        let mut edited = state.clone();
-        put(&mut edited, 2, None, Some("edited"), true);
-        put(&mut state, 1, None, None, true);
-        put(&mut state, 3, None, Some("created"), false);
-        assert_eq!((state.siblings().len(), conflicts(&state)), (2, 0));
-
-        let created = DotSet::from_iter([Dot::new(Actor(3), 1)]);
-        state.put(&created, Dot::new(Actor(3), 2), Content::Value("changed".into()), 0);
-        assert_eq!((state.siblings().len(), conflicts(&state)), (2, 0));
-        assert_eq!(conflicts(&state.renumbered(Dot::new(Actor(9), 5)).unwrap()), 0);
-
-        state.merge(&edited);
-        assert_eq!(conflicts(&state), 1);
+    /// Returns the context of a client that had seen `seen`, after its write with the given dot and idempotency key.
+    /// A retry that has created no version has no dot.
+    pub(crate) fn write_context(
+        &self,
+        seen: &ClientContext,
+        dot: Option<Dot>,
+        key: Option<u64>,
+    ) -> ClientContext {
+        let is_own = |sibling: &&StoredSibling| {
+            Some(sibling.dot) == dot || key.is_some() && sibling.idempotency_key() == key
+        };
+        let own = self.siblings.iter().filter(is_own);
+        // A write that leaves no other sibling has replaced the key's whole history, whose context has no gaps.
+        let mut dots =
+            if own.clone().count() == self.siblings.len() { self.context.clone() } else { seen.dots.clone() };
+        dots.union_with(&own.clone().map(|sibling| sibling.dot).collect());
+        // The omitted versions stay superseded in the key's own context.
+        dots.keep_outer_runs(CONTEXT_RUNS_MAX);
+        let mut idempotency_keys =
+            idempotency_keys_of(own, &[key.as_slice(), &seen.idempotency_keys].concat());
+        idempotency_keys.truncate(REPLACED_MAX);
+        ClientContext { dots, idempotency_keys }
     }
 
-    #[test]
-    fn late_attempt_does_not_revive_a_deleted_key() {
-        let mut state = attempt(1);
-        put(&mut state, 1, None, None, true);
-        state.merge(&attempt(2));
-        assert_eq!(shown_actors(&state), [1]);
-        assert_eq!(state.dead_since_ms(), Some(0));
+    /// Removes the attempts at writes that another sibling has replaced. With `of_current_writes`, also removes the
+    /// later attempts at the other writes. Returns true if a sibling was removed.
+    pub(crate) fn remove_duplicates(&mut self, of_current_writes: bool) -> bool {
+        let is_removed = |sibling: &&StoredSibling| {
+            if of_current_writes { self.is_duplicate(sibling) } else { self.is_replaced_attempt(sibling) }
+        };
+        let removed: DotSet = self.siblings.iter().filter(is_removed).map(|sibling| sibling.dot).collect();
+        !removed.is_empty() && self.retain(|sibling| !removed.contains(sibling.dot))
     }
+}
+
+/// Returns the distinct idempotency keys in `known`, of `versions`, and of the last writes that those versions have
+/// replaced, in that order.
+fn idempotency_keys_of<'a>(versions: impl Iterator<Item = &'a StoredSibling>, known: &[u64]) -> Vec<u64> {
+    // Most versions have no lineage, so this list is usually empty.
+    let mut versions = Vec::from_iter(versions.filter(|version| version.lineage.is_some()));
+    versions.sort_by_key(|version| Reverse(version.written));
+    let mut keys = Vec::new();
+    let mut add = |key, limit| {
+        if keys.len() < limit && !keys.contains(&key) {
+            keys.push(key);
+        }
+    };
+    for key in known.iter().copied().chain(versions.iter().filter_map(|version| version.idempotency_key())) {
+        add(key, CONTEXT_KEYS_MAX);
+    }
+    for age in 0..REPLACED_MAX {
+        versions
+            .iter()
+            .filter_map(|version| version.replaced_keys().get(age))
+            .for_each(|&key| add(key, REPLACED_MAX));
+    }
+    keys
 }

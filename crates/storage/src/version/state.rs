@@ -5,7 +5,7 @@
 //! Gonçalves, *Dotted Version Vectors: Logical Clocks for Optimistic Replication*, 2010). The store issues
 //! the dots and keeps the replica clocks.
 
-use super::{Dot, DotSet, Element, HlcTimestamp, Lineage, wire};
+use super::{ClientContext, Dot, DotSet, Element, HlcTimestamp, Lineage, wire};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::{SmallVec, smallvec};
@@ -96,7 +96,7 @@ pub struct StoredSibling {
     /// The encoded [`Dependencies`](super::Dependencies) that the writer's session attached, or empty if
     /// there are none. Only sessions decode them.
     pub dependencies: Bytes,
-    /// The record by which readers recognize repeated writes and earlier deletes. Most versions have none.
+    /// The record by which repeated writes are recognized. Most versions have none.
     pub lineage: Option<Arc<Lineage>>,
 }
 
@@ -197,9 +197,14 @@ impl KeyState {
     /// # Panics
     /// If the state or `seen` already contains `dot`, because one dot would then identify two versions.
     pub fn put(&mut self, seen: &DotSet, dot: Dot, version: impl Into<NewVersion>, now_ms: u64) {
-        let version = version.into();
-        let lineage = self.lineage_of_successor(seen, &version);
-        let NewVersion { content, dependencies, .. } = version;
+        self.replace(&seen.clone().into(), dot, version.into(), now_ms);
+    }
+
+    /// Like [`put`](Self::put), but the new version also remembers the idempotency keys of the `replaced` writes.
+    pub(crate) fn replace(&mut self, replaced: &ClientContext, dot: Dot, version: NewVersion, now_ms: u64) {
+        let NewVersion { content, dependencies, idempotency_key } = version;
+        let lineage = Lineage::new(idempotency_key, &replaced.idempotency_keys);
+        let seen = &replaced.dots;
         assert!(!self.context.contains(dot) && !seen.contains(dot), "dot {dot:?} already names a version");
         self.siblings.retain(|sibling| !seen.contains(sibling.dot));
         self.context.union_with(seen);
@@ -339,7 +344,7 @@ impl KeyState {
 
     /// The approximate size in memory, in bytes, which counts towards cache and page limits.
     #[must_use]
-    pub(crate) fn weight(&self) -> usize {
+    pub fn weight(&self) -> usize {
         const SIBLING: usize = size_of::<StoredSibling>();
         const RUN: usize = 32;
         let contents: usize = self

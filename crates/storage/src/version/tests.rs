@@ -148,8 +148,7 @@ proptest! {
         // A state with only the new version and its writer's context.
         let mut context = seen.clone();
         context.insert(dot);
-        let lineage = state.lineage_of_successor(&seen, &value("new").into());
-        let write_alone = KeyState::checked(vec![StoredSibling { lineage, dependencies: Bytes::new(), dot, written: WrittenAt::Wall(1), content: value("new") }], context).unwrap();
+        let write_alone = KeyState::checked(vec![StoredSibling { lineage: None, dependencies: Bytes::new(), dot, written: WrittenAt::Wall(1), content: value("new") }], context).unwrap();
         let via_merge = merged(&state, &write_alone);
         prop_assert_eq!(put.siblings(), via_merge.siblings());
         // The new state includes the old one, and the order of merges with a third state does not matter.
@@ -345,14 +344,16 @@ mod tokens {
         StoreKey::new(BucketId(7), 99, "cart")
     }
 
-    fn context() -> DotSet {
-        [Dot::new(A, 1), Dot::new(A, 2), Dot::new(B, 5)].into_iter().collect()
+    fn context() -> ClientContext {
+        DotSet::from_iter([Dot::new(A, 1), Dot::new(A, 2), Dot::new(B, 5)]).into()
     }
 
     #[test]
     fn context_token_round_trips() {
         let secret = ContextKey::new([9; 16]);
-        for context in [DotSet::default(), context()] {
+        for context in
+            [ClientContext::default(), context(), ClientContext { idempotency_keys: vec![7, 3], ..context() }]
+        {
             let token = secret.seal(&context, &key());
             assert_eq!(secret.open(&token, &key()), Ok(context));
         }

@@ -7,10 +7,12 @@
 //! ```text
 //! byte 0        1 .. n-16                     n-16 .. n
 //! +---------+-----------------------------+----------------------------+
-//! | version | postcard DotSet             | tag, u128 big-endian       |
+//! | version | body, in postcard format    | tag, u128 big-endian       |
 //! +---------+-----------------------------+----------------------------+
-//! tag = SipHash-2-4-128( secret, version | bucket u32 BE | key length u64 BE | key | DotSet bytes )
+//! tag = SipHash-2-4-128( secret, version | bucket u32 BE | key length u64 BE | key | body )
 //! ```
+//!
+//! The body of version 1 is a `DotSet`. A context with idempotency keys has version 2, which chinwag 0.2.0 rejects.
 
 use std::fmt;
 use std::hash::Hasher;
@@ -20,11 +22,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use siphasher::sip128::{Hasher128, SipHasher24};
 
-use super::DotSet;
+use super::{ClientContext, DotSet};
 use crate::format::encode_padded;
 use crate::key::StoreKey;
 
 const VERSION: u8 = 1;
+const VERSION_WITH_KEYS: u8 = 2;
 /// The highest plausible format version. Versions count up from 1, so a token that starts with a higher byte
 /// is malformed, and not from a newer release.
 const VERSION_MAX: u8 = 15;
@@ -46,7 +49,7 @@ pub enum ContextTokenError {
     Malformed,
     /// Another version of chinwag issued the token. The client should read the key again and use the new
     /// context.
-    #[error("the causal context has format version {found}, but this node supports version {VERSION}")]
+    #[error("the causal context has format version {found}, which this node does not support")]
     Version {
         /// The format version in the token.
         found: u8,
@@ -77,24 +80,38 @@ impl ContextKey {
 
     /// Creates the token in which a client carries `context` until its next write of `key`.
     #[must_use]
-    pub fn seal(&self, context: &DotSet, key: &StoreKey) -> Bytes {
-        self.seal_for(context, &[&key_header(key), &key.key])
+    pub fn seal(&self, context: &ClientContext, key: &StoreKey) -> Bytes {
+        let subject = [&key_header(key), &key.key[..]];
+        if context.idempotency_keys.is_empty() {
+            self.seal_for(&context.dots, &subject)
+        } else {
+            self.seal_as(VERSION_WITH_KEYS, context, &subject)
+        }
     }
 
     /// Verifies that `token` was issued for `key`, and returns its causal context.
     ///
     /// # Errors
     /// See [`ContextTokenError`]. `token` may be untrusted input.
-    pub fn open(&self, token: &[u8], key: &StoreKey) -> Result<DotSet, ContextTokenError> {
-        self.open_for(token, &[&key_header(key), &key.key])
+    pub fn open(&self, token: &[u8], key: &StoreKey) -> Result<ClientContext, ContextTokenError> {
+        let subject = [&key_header(key), &key.key[..]];
+        if token.first() == Some(&VERSION_WITH_KEYS) {
+            self.open_as(VERSION_WITH_KEYS, token, &subject)
+        } else {
+            self.open_for::<DotSet>(token, &subject).map(ClientContext::from)
+        }
     }
 
     /// Encodes `body` as a token that can be opened only for the same `subject`.
     pub(super) fn seal_for(&self, body: &impl Serialize, subject: &[&[u8]]) -> Bytes {
+        self.seal_as(VERSION, body, subject)
+    }
+
+    fn seal_as(&self, version: u8, body: &impl Serialize, subject: &[&[u8]]) -> Bytes {
         let mut token = encode_padded(1, body, TAG_BYTES);
-        token[0] = VERSION;
+        token[0] = version;
         let end = token.len() - TAG_BYTES;
-        let tag = self.tag(&token[1..end], subject);
+        let tag = self.tag(version, &token[1..end], subject);
         token[end..].copy_from_slice(&tag.to_be_bytes());
         token.into()
     }
@@ -104,15 +121,24 @@ impl ContextKey {
         token: &[u8],
         subject: &[&[u8]],
     ) -> Result<T, ContextTokenError> {
+        self.open_as(VERSION, token, subject)
+    }
+
+    fn open_as<T: DeserializeOwned>(
+        &self,
+        expected: u8,
+        token: &[u8],
+        subject: &[&[u8]],
+    ) -> Result<T, ContextTokenError> {
         let (&version, rest) = token.split_first().ok_or(ContextTokenError::Malformed)?;
         let (body, tag) = rest.split_last_chunk::<TAG_BYTES>().ok_or(ContextTokenError::Malformed)?;
         match version {
-            VERSION => {}
+            _ if version == expected => {}
             2..=VERSION_MAX => return Err(ContextTokenError::Version { found: version }),
             _ => return Err(ContextTokenError::Malformed),
         }
         // A single 128-bit comparison takes the same time wherever the first difference is.
-        if u128::from_be_bytes(*tag) != self.tag(body, subject) {
+        if u128::from_be_bytes(*tag) != self.tag(version, body, subject) {
             return Err(ContextTokenError::Foreign);
         }
         match postcard::take_from_bytes(body) {
@@ -121,9 +147,9 @@ impl ContextKey {
         }
     }
 
-    fn tag(&self, body: &[u8], subject: &[&[u8]]) -> u128 {
+    fn tag(&self, version: u8, body: &[u8], subject: &[&[u8]]) -> u128 {
         let mut hasher = SipHasher24::new_with_key(&self.0);
-        hasher.write(&[VERSION]);
+        hasher.write(&[version]);
         subject.iter().for_each(|part| hasher.write(part));
         hasher.write(body);
         hasher.finish128().as_u128()

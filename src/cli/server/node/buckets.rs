@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use chinwag_node::buckets::{DEFAULT, with_settings};
-use chinwag_node::{Bucket, BucketKind, Buckets, BucketsError};
+use chinwag_node::buckets::{DEFAULT, from_settings};
+use chinwag_node::{BucketKind, Buckets, BucketsError};
 
 use crate::cli::bucket::BucketOptions;
 
@@ -49,7 +49,7 @@ pub(crate) fn parse_buckets(
             reason: reason.trim_end().to_owned(),
         };
         let options = table.try_into::<BucketOptions>().map_err(|error| invalid(error.to_string()))?;
-        with_settings(&Bucket::new(&name), &options.settings()).map_err(|error| invalid(error.to_string()))
+        from_settings(&name, &options.settings()).map_err(|error| invalid(error.to_string()))
     };
     let buckets: Result<Vec<_>, _> = tables.into_iter().map(bucket).collect();
     Ok(Buckets::new(buckets?)?)
@@ -59,6 +59,7 @@ pub(crate) fn parse_buckets(
 mod tests {
     use std::time::Duration;
 
+    use chinwag_node::Bucket;
     use chinwag_node::membership::ReplicationFactor;
     use serde::Deserialize;
 
@@ -93,6 +94,7 @@ mod tests {
             ttl: Some(Duration::from_secs(3600)),
             value_bytes_max: Some(100),
             siblings_max: Some(3),
+            delete_retention: Duration::from_hours(24),
             ..Bucket::new("carts")
         };
         let seen = Bucket { kind: BucketKind::Lww, ..Bucket::new("seen") };

@@ -78,6 +78,9 @@ pub enum TransferError {
     /// The target is a last-writer-wins bucket with tombstones, which would supersede the imported values.
     #[error("bucket {0:?} has tombstones of recent deletes, which would hide the values to be imported")]
     HasTombstones(String),
+    /// The target bucket retains deletes, which would conflict with the imported values.
+    #[error("bucket {0:?} retains recent deletes, which would conflict with the values to be imported")]
+    HasRetainedDeletes(String),
     /// The backup's roles and credentials cannot be merged with the cluster's.
     #[error(transparent)]
     Policy(#[from] PolicyError),
@@ -96,6 +99,10 @@ impl TransferError {
             Self::NotInBackup(_) => "list its buckets with `chinwag cluster verify-backup`",
             Self::UnfinishedImport(_) => {
                 "if that operation was interrupted, resume it, delete the bucket, or use another bucket"
+            }
+            Self::HasRetainedDeletes(_) => {
+                "use a new bucket, or run `chinwag bucket set NAME --delete-retention off` and wait until the \
+                 metric chinwag_storage_tombstones is 0 on all nodes"
             }
             Self::HasTombstones(_) => {
                 "start all nodes, and retry once anti-entropy has purged the tombstones"

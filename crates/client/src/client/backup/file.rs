@@ -47,9 +47,9 @@ pub struct BackupHeader {
 /// The amount of data that was read from one bucket.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BucketContents {
-    /// The number of keys.
+    /// The number of keys that have a value.
     pub keys: u64,
-    /// The size of the keys and their encoded versions, in bytes.
+    /// The size of the keys and their encoded versions, including retained deletes, in bytes.
     pub bytes: u64,
     /// The partitions that are missing entirely or in part, each with the reason.
     pub missing: BTreeMap<u16, String>,
@@ -59,7 +59,7 @@ pub struct BucketContents {
 
 impl BucketContents {
     pub(super) fn record(&mut self, partition: u16, page: &ExportPage) {
-        self.keys += page.keys.len() as u64;
+        self.keys += page.keys.iter().filter(|key| key.has_value()).count() as u64;
         self.bytes += page.keys.iter().map(|key| key.bytes() as u64).sum::<u64>();
         if let Some(reason) = &page.shortfall {
             let reasons = self.missing.entry(partition).or_insert_with(|| reason.clone());
@@ -228,7 +228,8 @@ impl<R: Read> ClusterBackupReader<R> {
         let corrupt = BackupFileError::Corrupt(self.chunks.offset);
         match self.chunks.read()? {
             BackupChunk::Keys(chunk) => {
-                *self.keys.get_mut(chunk.bucket).ok_or(corrupt)? += chunk.keys.len() as u64;
+                *self.keys.get_mut(chunk.bucket).ok_or(corrupt)? +=
+                    chunk.keys.iter().filter(|key| key.has_value()).count() as u64;
                 Ok(BackupItem::Keys(chunk))
             }
             BackupChunk::End(contents) if contents.iter().map(|it| &it.keys).eq(&self.keys) => {

@@ -134,7 +134,7 @@ impl<'a> AdminClient<'a> {
             let settings = mutable_settings(&target);
             match existing.map(mutable_settings).filter(|existing| *existing != settings) {
                 // Every cluster has this bucket, so a restore could never create it with the backup's settings.
-                Some(existing) if only.is_none() && existing == mutable_settings(&Bucket::new("default")) => {
+                Some(existing) if only.is_none() && is_unchanged_default(&existing) => {
                     default_settings = Some(settings);
                 }
                 Some(existing) => differing.push(existing.name),
@@ -177,6 +177,13 @@ impl<'a> AdminClient<'a> {
     }
 }
 
+/// Returns true if the `settings` are those of the bucket `default` in a new cluster of any version.
+fn is_unchanged_default(settings: &BucketSettings) -> bool {
+    let bucket = Bucket::new("default");
+    let retaining = Bucket { delete_retention: bucket.kind.default_delete_retention(), ..bucket.clone() };
+    [bucket, retaining].iter().any(|bucket| mutable_settings(bucket) == *settings)
+}
+
 /// Returns the name of `bucket`, and the settings that can change after its creation.
 fn mutable_settings(bucket: &Bucket) -> BucketSettings {
     BucketSettings {
@@ -186,6 +193,7 @@ fn mutable_settings(bucket: &Bucket) -> BucketSettings {
         ttl: bucket.ttl,
         value_bytes_max: bucket.value_bytes_max,
         siblings_max: bucket.siblings_max,
+        delete_retention: Some(bucket.delete_retention),
         db: bucket.db,
         moves_db: false,
         loose_conditions: Some(bucket.loose_conditions),

@@ -143,17 +143,21 @@ pub(super) async fn check_target(
         return Err(TransferError::WrongKind { name, found: target.kind, required: source.kind });
     }
     let mut has_tombstones = false;
+    let mut has_retained_deletes = false;
     for partition in catalog.parameters.partitions.iter() {
         let mut export = PartitionExport::new(client, target, partition.0);
         while let Some(page) = export.next_complete_page().await? {
-            if !page.keys.is_empty() {
+            if page.keys.iter().any(ExportedKey::has_value) {
                 return Err(TransferError::NotEmpty(name));
             }
             has_tombstones |= page.has_tombstones;
+            has_retained_deletes |= !page.keys.is_empty();
         }
     }
     if target.lifecycle.is_importing {
         Err(TransferError::UnfinishedImport(name))
+    } else if has_retained_deletes {
+        Err(TransferError::HasRetainedDeletes(name))
     } else if has_tombstones && target.kind.uses_timestamps() {
         Err(TransferError::HasTombstones(name))
     } else {
@@ -214,7 +218,11 @@ impl<'a> BucketImport<'a> {
 
     /// Reserves a dot for each sibling of a key. Returns the first sequence number and the key.
     fn assign_dots(&mut self, exported: ExportedKey) -> Result<(u64, ExportedKey), RequestError> {
-        let ExportedData::Siblings { count, .. } = exported.data else { return Ok((0, exported)) };
+        let (ExportedData::Siblings { count, .. } | ExportedData::RetainedDelete { count, .. }) =
+            exported.data
+        else {
+            return Ok((0, exported));
+        };
         let ClusterParameters { partitions, partitioner, key_space, .. } = &self.parameters;
         let key = key_space.parse(&exported.key).map_err(ErrorResponse::from)?;
         let assigned = self.assigned.entry(partitions.of(partitioner.position(&key))).or_default();

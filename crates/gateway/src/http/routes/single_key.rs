@@ -31,6 +31,13 @@ const STALENESS_BOUND_MS: Parameter = parameter(
     "The staleness that the result is proven not to exceed, in milliseconds, if the read had a maximum staleness. \
      A response with status 404 has this header too.",
 );
+const SIBLING_COUNT: Parameter = parameter(
+    ParameterLocation::Header,
+    "Chinwag-Sibling-Count",
+    r#"{"type": "integer", "minimum": 0}"#,
+    "The number of values and conflicting deletes that the coordinator has after the write, in a bucket with \
+     siblings. The key is in conflict if the number is above 1.",
+);
 const READ_HEADERS: &[Parameter] = &[CONTEXT, SESSION, ETAG, STALENESS, STALENESS_BOUND_MS, TTL_MS];
 const NOT_MODIFIED: ResponseSpec =
     ResponseSpec(304, "The register's version matches If-None-Match.", &[], &[SESSION, ETAG, TTL_MS]);
@@ -124,7 +131,7 @@ pub(super) const PUT: Route = Route {
     access: Access::Write,
     parameters: &put_parameters(KEY),
     body: Some(RAW),
-    responses: &[ResponseSpec(204, "The write was applied.", &[], &[CONTEXT, SESSION, ETAG])],
+    responses: &[ResponseSpec(204, "The write was applied.", &[], &[CONTEXT, SIBLING_COUNT, SESSION, ETAG])],
     problems: &[
         Code::NoBucket,
         Code::WrongKind,

@@ -4,7 +4,7 @@ use chinwag_membership::NodeId;
 use chinwag_storage::{ReadError, Store, WriteError};
 use chinwag_topology::{ClusterConfiguration, VoterState};
 
-use crate::buckets::{Bucket, DEFAULT, bucket_id};
+use crate::buckets::{Bucket, DEFAULT, bucket_id, has_settings};
 use crate::cluster::view::buckets_of;
 use crate::config::Config;
 use crate::metadata;
@@ -41,6 +41,9 @@ pub(crate) fn persist_configuration(
             buckets.filter_map(|bucket| Some((bucket_id(bucket), bucket.n?.get()))).collect(),
         )?;
         store.set_deleted_buckets(after.deleted_buckets().iter().map(bucket_id).collect());
+        store.set_delete_retentions(
+            after.buckets().iter().map(|bucket| (bucket_id(bucket), bucket.delete_retention)),
+        );
     }
     // A replica group that had no registers had no votes to lose.
     store.registers().mark_repaired(|group| !before.has_registers(group));
@@ -123,10 +126,11 @@ pub(crate) fn check_buckets(
             return Err(BucketCheckError::StoredKeys { name: stored.name.clone(), stored: describe(stored) });
         }
     }
-    for configured in config.buckets.to_vec().iter().filter(|bucket| **bucket != Bucket::new(DEFAULT)) {
+    for configured in
+        config.buckets.to_vec().iter().filter(|bucket| !has_settings(&Bucket::new(DEFAULT), bucket))
+    {
         match buckets.by_name(&configured.name) {
-            Some(current) if **current == (Bucket { lifecycle: current.lifecycle, ..configured.clone() }) => {
-            }
+            Some(current) if has_settings(current, configured) => {}
             // The settings may describe a deleted bucket whose name was reused.
             Some(current)
                 if current.lifecycle.incarnation == 0

@@ -110,6 +110,7 @@ impl Fixture {
             context: Bytes::new(),
             session: Bytes::new(),
             replies: Vec::new(),
+            sibling_count: None,
             logged: None,
         };
         Self::begin(|view| {

@@ -57,7 +57,7 @@ impl LoggedWrite {
             group: location.group,
             key_hash: key_hash(&location.key),
             dot: stored.dot,
-            last_seq: stored.context.highest(stored.dot.actor).max(stored.dot.seq),
+            last_seq: stored.context.dots.highest(stored.dot.actor).max(stored.dot.seq),
             timestamp: stored.state.timestamp(),
             route: WriteRoute::Direct,
             is_own_dot: !stored.is_repeated,

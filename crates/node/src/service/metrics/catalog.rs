@@ -62,6 +62,9 @@ chinwag_protocol::describe_metrics! {
         "Incoming connections whose TLS handshake failed, for example because of a wrong cluster secret.";
     TRANSPORT_CONNECTIONS_REJECTED = Counter("chinwag_transport_connections_rejected_total", ["channel"]),
         "Connections closed because of a protocol error.";
+    STALLED_WRITES = Counter("chinwag_transport_stalled_writes_total", []),
+        "Writes rejected because they may have waited during a stall of this node, and could have replaced newer \
+         writes.";
     TRANSPORT_REQUESTS_REJECTED = Counter("chinwag_transport_requests_rejected_total", []),
         "Client requests rejected by admission control because in-flight requests had reached their memory \
          limit.";
@@ -129,7 +132,13 @@ chinwag_protocol::describe_metrics! {
     STORAGE_KEYS = Gauge("chinwag_storage_keys", []),
         "Keys stored on this node, including tombstones.";
     STORAGE_TOMBSTONES = Gauge("chinwag_storage_tombstones", []),
-        "Deleted or expired keys that are kept until all replicas have confirmed the delete or expiry.";
+        "Deleted or expired keys that are kept only until all replicas have confirmed the delete or expiry. Deletes \
+         within their retention are not included.";
+    STORAGE_RETAINED_DELETES = Gauge("chinwag_storage_retained_deletes", ["bucket"]),
+        "Deleted keys that this node keeps because their bucket's delete retention has not ended.";
+    STORAGE_CONFLICTS = Gauge("chinwag_storage_conflicts", ["bucket"]),
+        "Keys of which this node stores several values, or a value and a conflicting delete. `chinwag list \
+         --conflicts` shows the keys.";
     STORAGE_TOMBSTONES_PURGED = Counter("chinwag_storage_tombstones_purged_total", []),
         "Tombstones purged after all replicas had seen the delete.";
     STORAGE_CORRUPT_RECORDS = Counter("chinwag_storage_corrupt_records_total", []),

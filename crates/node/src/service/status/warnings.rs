@@ -42,6 +42,9 @@ impl StatusSnapshot<'_> {
             let remedy = error.hint.map(|hint| format!(". To fix this, {hint}")).unwrap_or_default();
             warnings.push(format!("{}{remedy}", error.message));
         }
+        warnings.extend(self.too_old.iter().map(|&node| {
+            format!("{} runs version 0.2.0, which cannot use a cluster that has a delete retention. Upgrade the node", self.view.name(node))
+        }));
         warnings.extend(self.unresponsive_members());
         if let count @ 1.. = self.newest.lost_registers(&self.reports).len() {
             warnings.push(format!(
@@ -74,7 +77,9 @@ impl StatusSnapshot<'_> {
     }
 
     fn is_unresponsive(&self, node: NodeId) -> bool {
-        !self.reports.contains_key(&node) && !self.diverged.contains_key(&node)
+        !self.reports.contains_key(&node)
+            && !self.diverged.contains_key(&node)
+            && !self.too_old.contains(&node)
     }
 
     fn names(&self, nodes: impl IntoIterator<Item = NodeId>) -> String {

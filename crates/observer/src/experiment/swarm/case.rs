@@ -8,11 +8,14 @@ use std::time::Duration;
 use chinwag_client::{Client, Consistency, GetResult, RequestError};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
-use tokio::sync::SetOnce;
-use tokio::time::{Instant, sleep};
+use tokio::sync::{Notify, SetOnce};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::plan::{START_PERIOD, SwarmPlan, pick};
 use super::{RECOVERY_TIMEOUT, SwarmCoverage, SwarmFault, SwarmFeature, SwarmRun, SwarmViolation, features};
+
+/// How long QUIC may take to resume a connection after a fault of the network, because retransmissions back off.
+const RETRANSMISSION_DELAY_MAX: Duration = Duration::from_secs(15);
 
 /// The result of a case. An error describes the violated invariant.
 pub(super) type CaseResult<T = ()> = Result<T, String>;
@@ -20,7 +23,11 @@ pub(super) type CaseResult<T = ()> = Result<T, String>;
 /// The state that the cases and the fault injector of one run share.
 pub(super) struct SwarmState {
     pub(super) plan: SwarmPlan,
-    pub(super) active_faults: RefCell<BTreeSet<SwarmFault>>,
+    active_faults: RefCell<BTreeSet<SwarmFault>>,
+    /// Notified whenever a fault has just begun.
+    pub(super) fault_begun: Notify,
+    /// The last change of the faults before which a fault could delay messages.
+    delays_ended: Cell<Instant>,
     clients: BTreeMap<String, Client>,
     started: Instant,
     recovered: SetOnce<()>,
@@ -35,12 +42,20 @@ impl SwarmState {
         Self {
             plan,
             active_faults: RefCell::default(),
+            fault_begun: Notify::new(),
+            delays_ended: Cell::new(Instant::now()),
             clients,
             started: Instant::now(),
             recovered: SetOnce::new(),
             operations: Cell::new(0),
             coverage: RefCell::default(),
             log: RefCell::default(),
+        }
+    }
+
+    pub(super) fn set_active_faults(&self, faults: BTreeSet<SwarmFault>) {
+        if self.active_faults.replace(faults).into_iter().any(SwarmFault::delays_messages) {
+            self.delays_ended.set(Instant::now());
         }
     }
 
@@ -117,9 +132,21 @@ impl<'a> Case<'a> {
         pick(&mut self.rng, choices)
     }
 
+    /// True if the network may still be holding back a request that was sent at `sent`.
+    pub(super) fn may_be_delayed(&self, sent: Instant) -> bool {
+        self.state.active_faults.borrow().iter().any(|fault| fault.delays_messages())
+            || sent < self.state.delays_ended.get() + RETRANSMISSION_DELAY_MAX
+    }
+
     /// Waits for a random time of at most `limit`.
     pub(super) async fn pause(&mut self, limit: Duration) {
         sleep(limit.mul_f64(self.rng.random())).await;
+    }
+
+    /// Waits until a fault begins, but at most for `limit`. The next request then meets a fault that no node or client
+    /// has noticed yet.
+    pub(super) async fn pause_until_fault(&self, limit: Duration) {
+        timeout(limit, self.state.fault_begun.notified()).await.ok();
     }
 
     /// Sends a request with strict quorums to a random node, which may be down.

@@ -82,6 +82,7 @@ impl SwarmFeature {
             Request::Register(_) | Request::FirstId => Ok(Self::Registers),
             Request::List(_) | Request::Changes(_) => Ok(Self::Listings),
             Request::CreateBucket(_) | Request::DeleteBucket(_) => Ok(Self::BucketDeletion),
+            Request::ListConflicts(_) => Ok(Self::Conflicts),
             Request::Access(_) => Ok(Self::Revocation),
             Request::Bulk(_) => Ok(Self::Backups),
             Request::Members

@@ -93,8 +93,9 @@ impl<'a> FaultInjector<'a> {
                 self.state.log(None, &format!("{} begins ({})", episode.fault, episode.node));
                 self.begin(&episode).await?;
                 self.episodes.push(episode);
+                self.state.fault_begun.notify_waiters();
             }
-            self.state.active_faults.replace(self.episodes.iter().map(|episode| episode.fault).collect());
+            self.state.set_active_faults(self.episodes.iter().map(|episode| episode.fault).collect());
         }
         Ok(())
     }

@@ -2,6 +2,7 @@
 
 mod bounded;
 mod collections;
+pub(super) mod devices;
 mod operator;
 mod values;
 
@@ -46,6 +47,8 @@ pub(super) async fn run(feature: SwarmFeature, case: &mut Case<'_>) -> CaseResul
         SwarmFeature::Registers => values::change_register(case).await,
         SwarmFeature::ExpiringRegisters => values::lease_register(case).await,
         SwarmFeature::IdempotentPuts => values::repeat_put(case).await,
+        SwarmFeature::Devices => devices::share_key(case).await,
+        SwarmFeature::Conflicts => devices::resolve_conflict(case).await,
         SwarmFeature::Sessions => values::read_own_write(case).await,
         SwarmFeature::BoundedReads => bounded::read_within_bound(case).await,
         SwarmFeature::Listings => values::list_and_watch(case).await,

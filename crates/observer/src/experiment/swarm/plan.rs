@@ -29,6 +29,10 @@ pub enum SwarmFeature {
     Siblings,
     /// Puts that are repeated with an idempotency key.
     IdempotentPuts,
+    /// Gets, puts, deletes and late retries of several devices that share a key.
+    Devices,
+    /// The listing and the resolution of conflicts.
+    Conflicts,
     /// Overwrites in `lww` and `typed` buckets.
     Overwrites,
     /// Increments of counters.
@@ -111,6 +115,11 @@ impl SwarmFault {
         matches!(self, Self::DiskLoss | Self::Corruption | Self::Rollback | Self::Removal)
     }
 
+    /// True if the fault can hold a request back in the network.
+    pub(super) const fn delays_messages(self) -> bool {
+        matches!(self, Self::NetworkPartition | Self::OneWayLinks | Self::PacketLoss)
+    }
+
     const fn needs_simulated_disks(self) -> bool {
         matches!(self, Self::PowerLoss | Self::Corruption | Self::Rollback | Self::FullDisk | Self::IoErrors)
     }
@@ -142,6 +151,8 @@ pub(super) struct SwarmPlan {
     pub(super) victim: String,
     /// The maximum staleness of bounded reads. The smallest bound of a run decides how often the nodes refresh.
     pub(super) max_staleness: Duration,
+    /// The delete retention of the bucket `siblings`, which ends during the run.
+    pub(super) delete_retention: Duration,
 }
 
 impl SwarmPlan {
@@ -176,7 +187,8 @@ impl SwarmPlan {
             ..ClusterPlan::new(shape)
         };
         let max_staleness = Duration::from_millis(pick(rng, &[500, 2000, 10_000]));
-        Self { cluster, features, faults, max_staleness, victim: pick(rng, &nodes), nodes }
+        let delete_retention = Duration::from_secs(pick(rng, &[0, 20]));
+        Self { cluster, features, faults, max_staleness, delete_retention, victim: pick(rng, &nodes), nodes }
     }
 
     pub(super) fn has(&self, fault: SwarmFault) -> bool {

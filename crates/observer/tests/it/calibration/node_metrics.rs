@@ -16,7 +16,7 @@ use chinwag_node::membership::ReplicationFactor;
 use chinwag_node::storage::{
     Actor, BucketId, ColumnFamily, Content, Dot, DotSet, KeyState, StoreKey, WriteBatch,
 };
-use chinwag_node::{Bucket, Buckets, Config};
+use chinwag_node::{Bucket, BucketKind, Buckets, Config};
 use fixture::{Fixture, PARTITIONS};
 use futures_util::future::join_all;
 use rand::rngs::StdRng;
@@ -52,6 +52,7 @@ fn request_metrics_match_the_requests() {
         fixture.begin_case("a", "Three blind puts of one key").await;
         fixture.expect("requests_total put ok", Exactly(3.0));
         fixture.expect("storage_siblings_max", Exactly(3.0));
+        fixture.expect("storage_conflicts default", Exactly(1.0));
         fixture.begin_case("b", "Two puts beside large siblings").await;
         fixture.expect("storage_deltas_total", Exactly(2.0));
         fixture.begin_case("a", "A get in a missing bucket").await;
@@ -268,6 +269,40 @@ fn background_metrics_match_a_slow_repair() {
         }
         fixture.begin_case("c", "Such a repair gets a tenth of a busy node's time").await;
         fixture.expect("background_throttled_seconds_total requests", WithinPercent(1.44, 10.0));
+    });
+}
+
+#[test]
+fn metrics_of_late_clients_match_planted_conflicts_deletes_and_stalls() {
+    let configure: fn(&mut Config) = |config| {
+        let default = Bucket { delete_retention: Duration::from_secs(60), ..Bucket::new("default") };
+        config.buckets =
+            Buckets::new([default, Bucket { kind: BucketKind::Lww, ..Bucket::new("lww") }]).unwrap();
+    };
+    Fixture::run("node-late-clients", configure, async |fixture| {
+        let all = fixture.client("a", All);
+        fixture.write_keys(60, All).await;
+        fixture.write_keys(50, All).await;
+        fixture.begin_case("b", "50 of 60 keys get a second value").await;
+        fixture.expect("storage_conflicts default", Exactly(50.0));
+        for key in 0..20 {
+            all.resolve_conflict(key.to_string(), |_| Ok(None)).await.unwrap();
+        }
+        sleep(Duration::from_secs(50)).await;
+        fixture.begin_case("b", "20 of them were deleted 50 s ago, with a retention of 60 s").await;
+        fixture.expect("storage_conflicts default", Exactly(30.0));
+        fixture.expect("storage_retained_deletes default", Exactly(20.0));
+        fixture.expect("storage_tombstones", Exactly(0.0));
+        sleep(Duration::from_secs(120)).await;
+        fixture.begin_case("b", "Two minutes later").await;
+        fixture.expect("storage_retained_deletes default", Exactly(0.0));
+        fixture.expect("storage_keys", Exactly(40.0));
+
+        fixture.cluster.pause("a", Duration::from_secs(2));
+        all.bucket("lww").put_many(["1", "2", "3"].map(|key| (key, "value", None))).await;
+        sleep(Duration::from_secs(3)).await;
+        fixture.begin_case("a", "Three `lww` puts wait during a pause of 2 s").await;
+        fixture.expect("transport_stalled_writes_total", Exactly(3.0));
     });
 }
 

@@ -51,8 +51,8 @@ fn bound_holds_under_random_faults_in_every_kind_of_bucket() {
 #[cfg(feature = "long")]
 #[test]
 fn overview_says_if_quorums_that_do_not_overlap_exceed_the_bound() {
-    let text =
-        "duration = '3s'\ntopology.nodes = 3\nlinks.latency = '200ms'\nworkload = { rate = 50, records = 2 }";
+    let text = "duration = '4s'\ntopology.nodes = 3\nworkload = { rate = 50, records = 2, routing = 'pinned' }\n\
+                [[step]]\nat = '1s'\nlinks = { from = 'node2', to = ['node0', 'node1'], latency = '300ms' }";
     let overview_at =
         |settings| overview(&[simulate(text, settings, 1).summarize(String::new(), String::new())]);
     assert!(overview_at("consistency = 'one_within_50ms'").contains("That exceeds the bound"));

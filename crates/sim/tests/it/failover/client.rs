@@ -102,7 +102,7 @@ async fn register_write_without_any_response_is_unknown_and_can_be_resolved() {
 async fn update_retries_its_write_without_merging_its_own_result() {
     let cluster = start_cluster("abc").await;
     let application = cluster.application().with_timeout(LONG_TIMEOUT);
-    application.put("key", "value").await.unwrap();
+    application.update("key", |_| Ok("value".into())).await.unwrap();
     let faults = cluster.net.faults();
     let update = application.update("key", |old| {
         // The read has succeeded, so only the response to the write is lost.
@@ -110,7 +110,7 @@ async fn update_retries_its_write_without_merging_its_own_result() {
         Ok([&old[0][..], b"!"].concat().into())
     });
     assert_eq!(update.await.unwrap(), "value!");
-    assert_eq!(values(&application, "key").await, ["value!", "value!"]);
+    assert_eq!(values(&application, "key").await, ["value!"]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -130,8 +130,9 @@ async fn resp_register_write_is_retried_elsewhere_and_applied_once() {
 #[tokio::test(start_paused = true)]
 async fn gateway_keeps_its_access_policy_while_any_node_responds() {
     let cluster = start_cluster("abc").await;
-    let authorizer = Authorizer::new(|| Duration::ZERO);
-    tokio::spawn(PolicyFollower::start(cluster.application(), authorizer.clone()).await.run());
+    let follower = PolicyFollower::start(cluster.application()).await;
+    let authorizer = follower.authorizer();
+    tokio::spawn(follower.run());
     for (node, has_policy) in [("a", true), ("b", true), ("c", false)] {
         cluster.drop_responses(node);
         sleep(Duration::from_secs(5)).await;

@@ -120,6 +120,18 @@ async fn write_is_rejected_without_effect_when_all_primaries_are_full() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn pause_of_the_process_is_not_mistaken_for_a_stalled_disk() {
+    let net = TestNet::new();
+    let disk = Arc::new(TestDisk::default());
+    let node = net.start(quiet_config("a", 1, &[]), disk.engine()).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    disk.set(DiskState::Stalled);
+    tokio::time::advance(Duration::from_secs(31)).await;
+    tokio::time::timeout(Duration::from_secs(5), node.failure()).await.expect_err("the disk has had no time");
+    tokio::time::timeout(Duration::from_secs(10), node.failure()).await.expect("the disk has not caught up");
+}
+
+#[tokio::test(start_paused = true)]
 async fn stalled_or_broken_disk_fails_the_node_with_the_reason() {
     let net = TestNet::new();
     for (state, expected) in [

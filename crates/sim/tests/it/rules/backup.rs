@@ -66,7 +66,11 @@ async fn backup_saves_the_other_buckets_if_one_is_deleted_meanwhile() {
     }
     let ((_, manifest), deleted) = tokio::join!(back_up(&operator), operator.admin().delete_bucket("b9"));
     deleted.unwrap();
-    assert!(contents(&manifest, "b9").missing[&0].contains("deleted"));
+    assert!(manifest.is_complete() && contents(&manifest, "b9").keys == 0, "the bucket was empty");
+    operator.bucket("b8").put("key", "value").await.unwrap();
+    let ((_, manifest), deleted) = tokio::join!(back_up(&operator), operator.admin().delete_bucket("b8"));
+    deleted.unwrap();
+    assert!(contents(&manifest, "b8").missing[&0].contains("deleted"));
     assert_eq!(contents(&manifest, "default").keys, 1);
 }
 

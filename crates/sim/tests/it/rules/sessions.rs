@@ -234,7 +234,12 @@ async fn dependency_on_no_node_is_reported_lost_until_the_loss_is_accepted() {
 #[tokio::test(start_paused = true)]
 async fn tombstone_is_kept_until_its_dependencies_are_stable() {
     let cluster = ScriptedCluster::new(false).await;
-    let settings = BucketSettings { name: "two".to_owned(), n: Some(2), ..BucketSettings::default() };
+    let settings = BucketSettings {
+        name: "two".to_owned(),
+        n: Some(2),
+        delete_retention: Some(Duration::ZERO),
+        ..BucketSettings::default()
+    };
     cluster.client('1').admin().create_bucket(settings).await.unwrap();
     cluster.partition_only("c", "ab").await;
     let two = cluster.plain('a').bucket("two");

@@ -15,7 +15,7 @@ use chinwag_node::{Config, Environment, Node, ReadRepair, RepairConfig};
 use chinwag_sim::SimCluster;
 use tokio::time::sleep;
 
-use crate::support::{DiskState, ManualClock, TestDisk};
+use crate::support::{DiskState, ManualClock, TestDisk, without_delete_retention};
 
 pub(crate) const ALL: &str = "abcdef12345";
 const VOTERS: &str = "12345";
@@ -75,6 +75,7 @@ impl ScriptedCluster {
                 .zip(ALL.chars())
                 .map(|(position, owner)| (name(owner), Tokens::Explicit(vec![Position(position)])))
                 .collect();
+            config.buckets = without_delete_retention();
             config.seeds = VOTERS.chars().map(address).collect();
             config.repair = RepairConfig {
                 read_repair: ReadRepair::Off,

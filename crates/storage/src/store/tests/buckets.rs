@@ -124,26 +124,23 @@ fn expired_key_is_purged_once_all_replicas_have_seen_it_and_stays_gone() {
             store.close().unwrap();
             drop(store);
             store = data_dir.store();
-            assert!(store.groups_with_tombstones(NOW_MS).is_empty(), "nobody has read the record yet");
-            scrub_all(&store);
         }
         let purged = |now_ms| store.purge(group(0), &PEERS, now_ms, |_| true).unwrap().keys;
         record_peer_clocks(&store);
         assert_eq!((store.groups_with_tombstones(NOW_MS - 1), purged(NOW_MS - 1)), (vec![], 0), "it lives");
         assert_eq!(store.groups_with_tombstones(NOW_MS), [group(0)]);
         assert_eq!(purged(NOW_MS), 0, "no replica has confirmed the expiry");
-        for versions in store.expired_versions(group(0), None, 1, NOW_MS).unwrap() {
-            store.reclaim_expired(&versions, NOW_MS, |_| true).unwrap();
-        }
-        let restarted = NodeGeneration { generation: 99, ..PEERS[0] };
+        let versions = store.expired_versions(group(0), &PEERS, 9, NOW_MS).unwrap().keys.remove(0);
+        let restarted = [NodeGeneration { generation: 99, ..PEERS[0] }];
+        assert_eq!(store.expired_versions(group(0), &restarted, 9, NOW_MS).unwrap().keys, []);
         assert_eq!(
-            store.purge(group(0), &[restarted], NOW_MS, |_| true).unwrap().keys,
-            0,
+            store.reclaim_expired(&versions, &restarted, NOW_MS, |_| true),
+            Ok(false),
             "one was not heard"
         );
         let total = store.with_leaf_index(group(0), |tree| tree.total().count);
         assert_eq!(total, Some(1), "until then it is in the tree of everyone");
-        assert_eq!(purged(NOW_MS), 1);
+        assert_eq!(store.reclaim_expired(&versions, &PEERS, NOW_MS, |_| true), Ok(true));
         assert_eq!((store.len(), store.tombstones()), (0, 0));
         assert_eq!(store.merge(&key("k"), &written).unwrap().change, KeyStateChange::None);
         assert_eq!(store.get(&key("k")).unwrap(), None);

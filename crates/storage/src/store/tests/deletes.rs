@@ -305,20 +305,29 @@ impl SimCluster {
         if !self.nodes[coordinator].up || self.versions.len() >= 128 {
             return Ok(());
         }
-        let (context, history) =
+        let (context, mut history) =
             if self.chance(4) { (no_context(), 0) } else { self.clients[client][key].clone() };
         let is_tombstone = history != 0 && !self.chance(3);
         let version = self.versions.len();
         let content =
             if is_tombstone { Content::Tombstone } else { Content::Value(version.to_string().into()) };
         let now_ms = self.time_of(coordinator);
-        let written = self.nodes[coordinator].store.put(&self.keys[key], &context, content, now_ms).unwrap();
+        let store = &self.nodes[coordinator].store;
+        let before = store.get(&self.keys[key]).unwrap().unwrap_or_default();
+        let written = store.put(&self.keys[key], &context, content, now_ms).unwrap();
+        // A write may also replace tombstones that its client has not seen. The test in `oracle` checks which.
+        for replaced in
+            before.siblings_missing_from(&written.state).filter(|it| it.content == Content::Tombstone)
+        {
+            let delete = self.dots[&replaced.dot];
+            history |= 1 << delete | self.versions[delete].history;
+        }
         if self.dots.insert(written.dot, version).is_some() {
             return Err(format!("{:?} was given twice", written.dot));
         }
         let copies = BTreeSet::from([coordinator]);
         self.versions.push(OracleVersion { key, is_tombstone, history, copies });
-        self.clients[client][key] = (written.context, history | 1 << version);
+        self.clients[client][key] = (written.context.dots, history | 1 << version);
         for owner in self.owners.into_iter().filter(|&owner| owner != coordinator) {
             let state = written.state.clone();
             match self.pick(6) {

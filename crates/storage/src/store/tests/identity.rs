@@ -168,7 +168,7 @@ fn foreign_and_known_dots_keep_the_actor() {
     // The store's own write comes back from a peer.
     let mine = put(&store, &key("k"), &no_context(), "mine");
     store.merge(&key("k"), &mine.state).unwrap();
-    put(&store, &key("l"), &mine.context, "mine too");
+    put(&store, &key("l"), &mine.context.dots, "mine too");
     assert_eq!(store.identity(), before);
 }
 

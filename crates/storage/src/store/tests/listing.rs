@@ -11,7 +11,7 @@ use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-const BUCKET: BucketId = BucketId(u32::MAX);
+const BUCKET: BucketId = BucketId(BucketId::RESERVED.0 - 1);
 const VALUE: Content = Content::Value(Bytes::new());
 
 fn open(engine: &Arc<MemoryEngine>) -> Store {

@@ -28,8 +28,9 @@ struct OracleCluster {
     keys: Vec<StoreKey>,
     /// For each replica and key, the versions that were merged into the state.
     known: Vec<Vec<CausalHistory>>,
-    /// For each version, the versions that its writer had seen.
-    histories: BTreeMap<Version, CausalHistory>,
+    /// For each replica and key, the versions that the merged writes have replaced.
+    replaced: Vec<Vec<CausalHistory>>,
+    deletes: BTreeSet<Version>,
     /// For each client and key, the client's context and the versions that it really contains.
     clients: Vec<Vec<(DotSet, CausalHistory)>>,
 }
@@ -41,7 +42,8 @@ impl OracleCluster {
             stores: (0..3).map(|replica| other_store(seed * 3 + replica)).collect(),
             keys: names.map(key).to_vec(),
             known: vec![vec![CausalHistory::new(); KEYS]; 3],
-            histories: BTreeMap::new(),
+            replaced: vec![vec![CausalHistory::new(); KEYS]; 3],
+            deletes: BTreeSet::new(),
             clients: vec![vec![(no_context(), CausalHistory::new()); KEYS]; CLIENTS],
         }
     }
@@ -75,16 +77,27 @@ impl OracleCluster {
 
     /// A client writes with its current context, and continues with the context that the write returns.
     fn write(&mut self, client: usize, replica: usize, key: usize, delete: bool) {
-        let version = Version::try_from(self.histories.len()).unwrap();
+        let version = Version::try_from(DOTS.with_borrow(BTreeMap::len)).unwrap();
+        let current = self.current(replica, key);
         let (context, history) = &mut self.clients[client][key];
         // A tombstone has no value, so versions are identified by their dots.
         let content =
             if delete { Content::Tombstone } else { Content::Value(version.to_be_bytes().to_vec().into()) };
         let written = self.stores[replica].put(&self.keys[key], context, content, NOW_MS).unwrap();
-        self.histories.insert(version, history.clone());
+        // A creation, and a delete that leaves no value, also replace the deletes that the coordinator has.
+        let leaves_no_value = current.difference(history).all(|version| self.deletes.contains(version));
+        let replaces_deletes = if delete { leaves_no_value } else { history.is_empty() };
+        if replaces_deletes {
+            history.extend(current.intersection(&self.deletes));
+        }
+        self.replaced[replica][key].extend(&*history);
+        self.deletes.extend(delete.then_some(version));
         history.insert(version);
-        *context = written.context;
+        *context = written.context.dots;
         self.known[replica][key].extend(&*history);
+        if current.is_subset(history) {
+            history.extend(&self.known[replica][key]);
+        }
         DOTS.with_borrow_mut(|dots| dots.insert(written.dot, version));
     }
 
@@ -99,13 +112,16 @@ impl OracleCluster {
             "a merge that taught something says so"
         );
         self.known[to][key].extend(history);
+        self.replaced[to][key] = &self.replaced[to][key] | &self.replaced[from][key];
+    }
+
+    /// The versions that a replica knows, and that none of those has replaced.
+    fn current(&self, replica: usize, key: usize) -> CausalHistory {
+        &self.known[replica][key] - &self.replaced[replica][key]
     }
 
     fn check(&self, replica: usize, key: usize) {
-        let known = &self.known[replica][key];
-        let overwritten: CausalHistory =
-            known.iter().flat_map(|version| &self.histories[version]).copied().collect();
-        let current: CausalHistory = known.difference(&overwritten).copied().collect();
+        let current = self.current(replica, key);
         let state = self.stores[replica].get(&self.keys[key]).unwrap().unwrap_or_default();
         let stored_versions: CausalHistory =
             DOTS.with_borrow(|dots| state.siblings().iter().map(|sibling| dots[&sibling.dot]).collect());

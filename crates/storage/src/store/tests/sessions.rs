@@ -65,12 +65,12 @@ impl TestSession {
         let mut state = KeyState::clone(&written.state);
         state.retain(|sibling| sibling.dot == written.dot || bug != Some(InjectedBug::VersionTravelsAlone));
         if bug == Some(InjectedBug::ReplicasContextReturned) {
-            written.context = state.context().clone();
+            written.context.dots = state.context().clone();
         }
         self.dependencies.insert(store.group_of(key), written.dot);
         self.history.insert(number);
         replaces.insert(number);
-        self.contexts.insert(key.clone(), (written.context, replaces.clone()));
+        self.contexts.insert(key.clone(), (written.context.dots, replaces.clone()));
         OracleWrite { key: key.clone(), replaces, history: self.history.clone(), state }
     }
 

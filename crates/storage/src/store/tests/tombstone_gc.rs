@@ -74,6 +74,7 @@ fn tombstone_index_survives_restart_and_drops_overwritten_keys() {
         put_and_delete(&store, "l");
         drop(store);
         let store = data_dir.store();
+        while store.count_keys(NOW_MS).unwrap() {}
         assert_eq!((store.tombstones(), store.groups_with_tombstones(NOW_MS)), (2, vec![group(0)]));
         put(&store, &key("k"), tombstone.context(), "again");
         assert_eq!(store.tombstones(), 1);
@@ -202,9 +203,8 @@ fn removing_only_tombstones_is_not_a_visible_change() {
     assert_eq!(merge_absent(&late), KeyStateChange::TombstonesRemoved);
 
     let beside = other_store(3);
-    beside.merge(&key("k"), &tombstone).unwrap();
-    let again = put(&beside, &key("k"), &no_context(), "again").state;
-    let mut alone = again.clone();
+    put(&beside, &key("k"), &no_context(), "again");
+    let mut alone = beside.merge(&key("k"), &tombstone).unwrap().state;
     Arc::make_mut(&mut alone).retain(|sibling| sibling.content != Content::Tombstone);
     let merged = beside.lock().merge(&key("k"), &alone, &theirs).unwrap();
     assert_eq!(merged.change, KeyStateChange::TombstonesRemoved, "the value stays");

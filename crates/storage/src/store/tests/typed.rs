@@ -108,15 +108,15 @@ impl Replicas {
 
     fn purge(&self, replica: usize) {
         let store = &self.stores[replica];
-        for versions in store.expired_versions(group(0), None, 1, self.now_ms).unwrap() {
-            if self.stores.iter().all(|peer| peer.confirms_expiry(&versions, self.now_ms).unwrap()) {
-                store.reclaim_expired(&versions, self.now_ms, |_| true).unwrap();
-            }
-        }
         for (offset, peer) in (1..).zip(tombstone_gc::PEERS) {
             store.record_peer_clock(group(0), peer, &self.stores[(replica + offset) % 3].clock(group(0)));
         }
         store.purge(group(0), &tombstone_gc::PEERS, self.now_ms, |_| true).unwrap();
+        for versions in store.expired_versions(group(0), &tombstone_gc::PEERS, 9, self.now_ms).unwrap().keys {
+            if self.stores.iter().all(|peer| peer.confirms_expiry(&versions, self.now_ms).unwrap()) {
+                store.reclaim_expired(&versions, &tombstone_gc::PEERS, self.now_ms, |_| true).unwrap();
+            }
+        }
     }
 
     /// Runs two rounds of exchanges and purges, because the first purge may only write a tombstone.

@@ -100,10 +100,10 @@ impl KeyState {
         expired.map(|version| version.sibling.dot).collect()
     }
 
-    /// Returns a copy without the versions `dots`, and without the subtotals and expiry changes that affect none
-    /// of the remaining entries.
+    /// Returns a copy without the versions `dots`, without duplicates, and without the subtotals and expiry changes
+    /// that affect none of the remaining entries.
     pub(crate) fn without_versions(&self, dots: &DotSet) -> Self {
-        let remaining = self.filtered(|sibling| !dots.contains(sibling.dot));
+        let remaining = self.filtered(|sibling| !dots.contains(sibling.dot) && !self.is_duplicate(sibling));
         let lifetime_of = |sibling: &StoredSibling| match sibling.element()? {
             Element::Entry { lifetime, .. } => Some(*lifetime),
             Element::Subtotal { .. } | Element::Expiry(_) => None,

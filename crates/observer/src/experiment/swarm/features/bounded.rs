@@ -1,6 +1,7 @@
 //! The case of reads with a maximum staleness.
 
 use std::collections::BTreeSet;
+use std::num::NonZeroU8;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +16,15 @@ use crate::experiment::swarm::SwarmFault;
 use crate::experiment::swarm::case::{Case, CaseResult, WriteEffect, check};
 
 const WRITES: u8 = 8;
+const LEVELS: [Consistency; 7] = [
+    Consistency::One,
+    Consistency::Count(NonZeroU8::MIN),
+    Consistency::Quorum,
+    Consistency::All,
+    Consistency::LocalOne,
+    Consistency::LocalQuorum,
+    Consistency::EachQuorum,
+];
 /// The longest pause between two reads.
 const READ_PAUSE: Duration = Duration::from_secs(1);
 
@@ -26,7 +36,7 @@ pub(super) async fn read_within_bound(case: &mut Case<'_>) -> CaseResult {
     // With wrong clocks, an earlier write may win.
     let kinds = MERGING_KINDS.into_iter().filter(|&kind| kind != BucketKind::Lww || !has_wrong_clocks);
     let kind = case.pick(&Vec::from_iter(kinds));
-    let level = case.pick(&[Consistency::Quorum, Consistency::Quorum, Consistency::All]);
+    let level = case.pick(&LEVELS);
     // A read of all replicas finds a write of any level, unless the write's replica has left or lost it.
     let finds_all = level == Consistency::All
         && !plan.faults.iter().any(|fault| fault.loses_a_replica() || fault.changes_the_ring());

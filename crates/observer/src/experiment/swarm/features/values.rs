@@ -43,13 +43,20 @@ impl PossibleValues {
     }
 }
 
-/// The last acknowledged put wins. With wrong clocks, some put wins.
+/// The last acknowledged put wins, even against an earlier one whose outcome is unknown, unless the network may
+/// have delayed that put. With wrong clocks, some put wins.
 pub(super) async fn overwrite(case: &mut Case<'_>) -> CaseResult {
     let bucket = case.pick(&["lww", "typed"]);
     let key = case.name.clone();
     let has_wrong_clocks = case.plan.has(SwarmFault::ClockSkew) || case.plan.has(SwarmFault::ClockCorrection);
     let mut possible = PossibleValues::new();
-    for number in 0..5 {
+    // The writes with unknown outcomes that the next acknowledged write must replace.
+    let mut abandoned = BTreeSet::new();
+    // Only the last writes decide the final value, so short cases find more.
+    for number in 0..case.pick(&[2, 2, 5]) {
+        if abandoned.is_empty() {
+            case.pause_until_fault(PAUSE).await;
+        }
         // A concurrent put wins against a delete in a typed bucket, so only `lww` buckets get deletes.
         let is_delete = bucket == "lww" && case.pick(&[false, false, true]);
         let value = (!is_delete).then(|| Bytes::from(number.to_string()));
@@ -57,16 +64,21 @@ pub(super) async fn overwrite(case: &mut Case<'_>) -> CaseResult {
             Some(value) => client.put(key.clone(), value.clone()).await,
             None => client.delete(key.clone(), None).await,
         };
+        let sent = Instant::now();
         let effect = case.write(bucket, &format!("write {value:?}"), write).await;
         if effect >= WriteEffect::Durable {
             possible.last_acknowledged.clone_from(&value);
+            abandoned.clear();
         }
-        if effect == WriteEffect::Possible || effect != WriteEffect::Rejected && has_wrong_clocks {
+        let is_delayed = effect == WriteEffect::Possible && case.may_be_delayed(sent);
+        if is_delayed || effect != WriteEffect::Rejected && has_wrong_clocks {
             possible.undecided.insert(value);
+        } else if effect == WriteEffect::Possible {
+            abandoned.insert(value);
         }
         sleep(ORDERED_AFTER).await;
-        case.pause(PAUSE).await;
     }
+    possible.undecided.append(&mut abandoned);
     possible.check(&case.final_value(bucket).await?.siblings.pop().map(|sibling| sibling.value))
 }
 

@@ -1,0 +1,153 @@
+//! Detects that a server has stalled, as during a pause of its process or virtual machine, and rejects the writes
+//! that were waiting meanwhile. The server is a node or a gateway.
+//!
+//! The client of such a write may have timed out and written again through another server. Unless the old write has a
+//! causal context or a condition, the old write would then replace the newer one. A server cannot see how long a request
+//! has been in a socket, so the server rejects all such writes until it has drained its sockets.
+
+use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+
+use crate::wire::ErrorResponse;
+
+/// The interval at which the server records that it is running.
+const TICK: Duration = Duration::from_millis(250);
+/// The server has stalled if a tick is late by more than this.
+const DELAY_MAX: Duration = Duration::from_secs(1);
+/// The sockets count as drained once this time has passed since a stall, and the server's thread has been idle.
+const DRAIN_MIN: Duration = Duration::from_secs(1);
+/// A server whose thread is never idle accepts writes again this long after a stall.
+const DRAIN_MAX: Duration = Duration::from_secs(10);
+
+/// Watches the thread that handles a server's requests.
+pub struct StallDetector {
+    uptime: Box<dyn Fn() -> Duration + Send + Sync>,
+    state: Mutex<StallState>,
+    rejected_writes: AtomicU64,
+}
+
+/// All times are uptimes.
+#[derive(Debug, Default)]
+struct StallState {
+    last_tick: Option<Duration>,
+    /// The end of the last stall, until the sockets are drained.
+    draining_since: Option<Duration>,
+    /// The time at which the sockets were last drained.
+    drained_at: Duration,
+}
+
+impl StallDetector {
+    /// Creates a detector, which reports no stall until it is [run](Self::run). `uptime` returns the time since the
+    /// server's start, if possible including any suspension of the machine.
+    pub fn new(uptime: impl Fn() -> Duration + Send + Sync + 'static) -> Self {
+        Self { uptime: Box::new(uptime), state: Mutex::default(), rejected_writes: AtomicU64::new(0) }
+    }
+
+    /// Records that the calling thread is running. Never returns. `idle_time` returns the total time for which the
+    /// thread has had no work, or zero if that time is not measured.
+    pub async fn run(&self, idle_time: impl Fn() -> Duration) {
+        let mut was_idle = true;
+        loop {
+            let stall = self.state.lock().tick((self.uptime)(), was_idle);
+            if let Some(stall) = stall {
+                tracing::warn!(
+                    hint = "check whether the process or its machine was paused, or lacks memory or CPU time",
+                    "this server has stalled for {stall:.1?}; rejecting the waiting writes that could replace newer ones"
+                );
+            }
+            let idle = idle_time();
+            sleep(TICK).await;
+            was_idle = idle.is_zero() || idle_time() > idle;
+        }
+    }
+
+    /// Returns true if the server was stalled, or was draining its sockets, at any time in the last `period`.
+    pub fn has_stalled_within(&self, period: Duration) -> bool {
+        self.state.lock().may_have_waited((self.uptime)(), period)
+    }
+
+    /// Checks a write that the server received at `received_at`.
+    ///
+    /// # Errors
+    /// Fails with the code `unavailable` if the write may have waited during a stall.
+    pub fn check(&self, received_at: Instant) -> Result<(), ErrorResponse> {
+        if !self.has_stalled_within(received_at.elapsed()) {
+            return Ok(());
+        }
+        self.rejected_writes.fetch_add(1, Relaxed);
+        Err(ErrorResponse::unavailable(
+            "the server has just resumed after a stall, and rejects a write that could replace a newer one",
+        )
+        .with_hint("retry in a second, or connect to another node"))
+    }
+
+    /// Returns the number of writes that [`check`](Self::check) has rejected.
+    pub fn rejected_writes(&self) -> u64 {
+        self.rejected_writes.load(Relaxed)
+    }
+}
+
+impl fmt::Debug for StallDetector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("StallDetector").field("state", &self.state).finish_non_exhaustive()
+    }
+}
+
+impl StallState {
+    /// Records a tick, and returns the duration of the stall that preceded the tick, if any. `was_idle` says whether
+    /// the thread has run out of work since the previous tick.
+    fn tick(&mut self, now: Duration, was_idle: bool) -> Option<Duration> {
+        let stall = self.current_stall(now);
+        self.last_tick = Some(now);
+        let drain_time = if was_idle { DRAIN_MIN } else { DRAIN_MAX };
+        if stall.is_some() {
+            self.draining_since = Some(now);
+        } else if self.draining_since.take_if(|since| *since + drain_time <= now).is_some() {
+            self.drained_at = now;
+        }
+        stall
+    }
+
+    /// Returns true if a request that the server has been handling for `age` may have waited during a stall. After a
+    /// stall, a request can run before the overdue tick does.
+    fn may_have_waited(&self, now: Duration, age: Duration) -> bool {
+        self.current_stall(now).is_some()
+            || self.draining_since.is_some()
+            || now.saturating_sub(age) < self.drained_at
+    }
+
+    fn current_stall(&self, now: Duration) -> Option<Duration> {
+        Some(now.saturating_sub(self.last_tick? + TICK)).filter(|&delay| delay > DELAY_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn seconds(count: u64) -> Duration {
+        Duration::from_secs(count)
+    }
+
+    #[test]
+    fn writes_are_rejected_from_a_stall_until_the_sockets_are_drained() {
+        for (is_idle, resumes_at) in [(true, 21), (false, 30)] {
+            let mut state = StallState::default();
+            state.tick(seconds(0), is_idle);
+            assert!(!state.may_have_waited(seconds(1), seconds(1)));
+            for now in (20..=resumes_at).map(seconds) {
+                assert!(state.may_have_waited(now, Duration::ZERO), "{now:?}");
+                state.tick(now, is_idle);
+            }
+            assert!(!state.may_have_waited(seconds(resumes_at), Duration::ZERO));
+            assert!(
+                state.may_have_waited(seconds(resumes_at), seconds(1)),
+                "the write has waited inside the server"
+            );
+        }
+    }
+}
