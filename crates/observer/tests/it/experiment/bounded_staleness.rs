@@ -42,7 +42,7 @@ fn bound_holds_under_random_faults_in_every_kind_of_bucket() {
         "guarantee = 'causal'",
     ];
     for (seed, kind) in (1..).zip(kinds) {
-        let settings = format!("consistency = 'quorum_within_500ms'\n{kind}");
+        let settings = format!("duration = '80s'\nconsistency = 'quorum_within_500ms'\n{kind}");
         let results = simulate(NEMESIS, &settings, seed);
         assert_eq!(results.violations, [], "{kind}");
     }
