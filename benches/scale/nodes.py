@@ -98,8 +98,17 @@ class Node:
             text = response.read().decode()
         return sum(map(int, re.findall(rf"^chinwag_{name}(?:{{.*}})? (\d+)$", text, re.MULTILINE)))
 
+    def wait_for_metric(self, name: str, value: int) -> None:
+        wait_until(f"{name} is {value} at {self.address}", lambda: self.metric(name) == value)
+
     def peak_mib(self) -> float:
-        return int(re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{self.process.pid}/status").read_text())[0]) / 1024
+        return self._status_mib("VmHWM")
+
+    def resident_mib(self) -> float:
+        return self._status_mib("VmRSS")
+
+    def _status_mib(self, field: str) -> float:
+        return int(re.findall(rf"{field}:\s+(\d+)", Path(f"/proc/{self.process.pid}/status").read_text())[0]) / 1024
 
 
 class ScaleCluster(local_cluster.Cluster):
@@ -186,8 +195,8 @@ class ScaleCluster(local_cluster.Cluster):
         wait_until(f"{name} has {keys} keys", lambda: self.nodes[name].metric("storage_keys") >= keys)
 
     def wait_for_metric(self, name: str, value: int) -> None:
-        nodes = self.nodes.values()
-        wait_until(f"{name} is {value} on all nodes", lambda: all(node.metric(name) == value for node in nodes))
+        for node in self.nodes.values():
+            node.wait_for_metric(name, value)
 
     def wait_until_rebuilt(self, name: str, keys: int) -> None:
         """Waits until a node has at least `keys` keys, and all of its partitions are complete."""

@@ -301,22 +301,29 @@ def deletes(options: argparse.Namespace, cleanup: ExitStack) -> None:
         deleting = seconds(lambda: list(pool.map(partial(put_and_delete, cluster.first.http_address), batches)))
     cluster.restart("n2")
     cluster.wait_for_metric("storage_retained_deletes", options.keys)
+    resident = max(node.resident_mib() for node in cluster.nodes.values())
+    report("memory with all deletes retained, to --memory", resident, cluster.memory_mib, "MiB", 1)
     cluster.command("bucket set default --delete-retention 10s")
     purging = seconds(lambda: cluster.wait_for_metric("storage_keys", 0))
     report("purging the deletes, to writing and deleting the keys", purging, deleting, "s", None)
-    report("peak memory with retained deletes, to --memory", cluster.peak_mib(), cluster.memory_mib, "MiB", 1)
+    report("peak memory while deleting and purging, to --memory", cluster.peak_mib(), cluster.memory_mib, "MiB", 1)
 
 
-def expiries(options: argparse.Namespace, cleanup: ExitStack) -> None:
+def expiries(options: argparse.Namespace, _cleanup: ExitStack) -> None:
     """Measures the memory of nodes on which a fifth of the keys expire while a replica is down."""
-    cluster = ScaleCluster(options.binary, cleanup, memory_mib=64)
-    cluster.command("bucket set lww --ttl 1s")
     keys = options.keys // 5
-    with cluster.killed("n2"):
-        load(cluster.first.resp_port, range(keys))
-        wait_until("all keys have expired", lambda: cluster.first.metric("storage_tombstones") == keys)
-    cluster.wait_for_metric("storage_keys", 0)
-    report("peak memory with expired keys, to --memory", cluster.peak_mib(), cluster.memory_mib, "MiB", 1)
+    resident = {}
+    for ttl, expired in [("off", 0), ("1s", keys)]:
+        with ExitStack() as turn:
+            cluster = ScaleCluster(options.binary, turn, memory_mib=64)
+            cluster.command(f"bucket set lww --ttl {ttl}")
+            with cluster.killed("n2"):
+                load(cluster.first.resp_port, range(keys))
+                cluster.first.wait_for_metric("storage_tombstones", expired)
+                resident[ttl] = cluster.first.resident_mib()
+            cluster.wait_for_metric("storage_keys", keys - expired)
+            report(f"peak memory with --ttl {ttl}, to --memory", cluster.peak_mib(), cluster.memory_mib, "MiB", 1)
+    report("memory with expired keys, to keys without a TTL", resident["1s"], resident["off"], "MiB", None)
 
 
 DEFAULT_PARTS = [transfers, hints, collections, experiments, python, requests]
