@@ -12,17 +12,25 @@ import shlex
 import shutil
 import ssl
 import sys
+import sysconfig
 import threading
 import time
 import traceback
+import zlib
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, redirect_stdout, suppress
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, contextmanager, redirect_stdout, suppress
 from dataclasses import asdict, dataclass, fields
-from typing import Any, Literal, Protocol, TextIO, TypeVar
+from importlib.util import find_spec
+from typing import Any, Generic, Literal, Protocol, TextIO, TypeVar
 from urllib.parse import SplitResult, urlsplit
 
 PROTOCOL_VERSION = 1
+SHARED_TABLE = "chinwag_data"
+"""The table that all runs share, in a store where creating or dropping a table can disturb other clients."""
+_ENVIRONMENT = "~/.local/share/chinwag/python"
+_SEARCH_BATCHES = (4, 4, 4, 4)
 _CLOSE_TIMEOUT_S = 20
 T = TypeVar("T")
 Message = dict[str, Any]
@@ -34,6 +42,12 @@ class NotApplied(Exception):
     def __init__(self, error: object, hint: str | None = None) -> None:
         super().__init__(error)
         self.hint = hint
+
+
+def setup_hint(place: str, *statements: str) -> str:
+    """Returns the hint that lists everything that an administrator must run before the first measurement."""
+    introduction = f"as an administrator, run the following once {place}, while no backup is in progress:"
+    return "\n  ".join([introduction, *statements])
 
 
 @dataclass(frozen=True)
@@ -120,6 +134,10 @@ class Deployment(Levels):
         """Returns the `HOST:PORT` of a node. The name of a discovered node is its address."""
         return self.nodes.get(node, node)
 
+    def is_in_url(self, node: str) -> bool:
+        """Returns whether the user's URL lists a node."""
+        return node in self.url.netloc.rpartition("@")[2].split(",")
+
     def node_url(self, node: str, default_scheme: str) -> str:
         """Returns the user's URL with `node` as its only host."""
         login, at, _hosts = self.url.netloc.rpartition("@")
@@ -163,6 +181,103 @@ class Member:
     """The reason why the node cannot be measured."""
     reported_lag_s: float | None = None
     """The store's own figure for the node's lag, in seconds."""
+    excluded: bool = False
+    """Whether the node serves no reads to applications, and does not count. `error` then has the reason."""
+
+
+class Endpoints(Generic[T]):
+    """Finds the servers behind addresses that may be load balancers, and keeps one connection to each server.
+
+    Such a server has a name of the form `HOST:PORT#SERVER`. `connect` opens a connection to an address, and
+    `identify` returns a text that is unique to the server of a connection.
+    """
+
+    def __init__(
+        self,
+        addresses: Iterable[str],
+        connect: Callable[[str], Awaitable[T]],
+        identify: Callable[[T], Awaitable[str]],
+        disconnect: Callable[[T], object],
+    ) -> None:
+        self._connect, self._identify, self._disconnect = connect, identify, disconnect
+        self._pinned: dict[str, dict[str, tuple[T, asyncio.Lock]]] = {address: {} for address in addresses}
+        self._connections: Counter[str] = Counter()
+        self._searched: set[str] = set()
+
+    async def sample(self, timeout_s: float) -> None:
+        """Opens new connections to find further servers, and drops the connections that have failed."""
+
+        async def attempt(steps: Iterable[Awaitable[None]]) -> list[BaseException | None]:
+            bounded = (asyncio.wait_for(step, timeout_s) for step in steps)
+            return await asyncio.gather(*bounded, return_exceptions=True)
+
+        async def search(address: str) -> None:
+            for size in (1,) if address in self._searched else _SEARCH_BATCHES:
+                if None not in await attempt(self._open(address) for _ in range(size)):
+                    break
+                self._searched.add(address)
+            await attempt(map(self._verify, self._pinned[address]))
+
+        await asyncio.gather(*map(search, self._pinned))
+
+    def expand(self, addresses: Iterable[str]) -> list[str]:
+        """Replaces each address that leads to several servers with the names of those servers."""
+        balanced = {address: list(servers) for address, servers in self._pinned.items() if len(servers) > 1}
+        return [name for address in addresses for name in balanced.get(address, [address])]
+
+    def describe(self) -> list[Message]:
+        """Returns the field `endpoints` of the response to `discover`."""
+        return [
+            {"address": address, "connections": self._connections[address], "servers": len(servers)}
+            for address, servers in self._pinned.items()
+            if len(servers) > 1
+        ]
+
+    @asynccontextmanager
+    async def connection(self, name: str) -> AsyncIterator[T]:
+        """Provides exclusive use of the connection to a server. An error in the block disconnects."""
+        servers = self._pinned[endpoint_of(name)]
+        if not (entry := servers.get(name)):
+            raise NotApplied("the endpoint no longer leads to this server")
+        connection, lock = entry
+        async with lock:
+            if servers.get(name) is not entry:
+                raise NotApplied("the connection to this server has failed")
+            try:
+                yield connection
+            except BaseException:
+                del servers[name]
+                self._searched.discard(endpoint_of(name))
+                self._disconnect(connection)
+                raise
+
+    async def _name(self, address: str, connection: T) -> str:
+        return f"{address}#{zlib.crc32((await self._identify(connection)).encode()):08x}"
+
+    async def _open(self, address: str) -> None:
+        connection = await self._connect(address)
+        entry = connection, asyncio.Lock()
+        try:
+            self._pinned[address].setdefault(await self._name(address, connection), entry)
+            self._connections[address] += 1
+        finally:
+            if entry not in self._pinned[address].values():
+                self._disconnect(connection)
+
+    async def _verify(self, name: str) -> None:
+        async with self.connection(name) as connection:
+            if await self._name(endpoint_of(name), connection) != name:
+                raise NotApplied("a pooler has moved the connection to another server")
+
+
+def endpoint_of(node: str) -> str:
+    """Returns the address in a name from `Endpoints`, and any other name unchanged."""
+    return node.partition("#")[0]
+
+
+def is_pinned(node: str) -> bool:
+    """Returns whether a name comes from `Endpoints`."""
+    return "#" in node
 
 
 class Adapter(ABC):
@@ -183,7 +298,7 @@ class Adapter(ABC):
 
     @abstractmethod
     async def open(self, deployment: Deployment) -> str | None:
-        """Connects, creates the table or bucket, and returns the name of the leader if there is one."""
+        """Connects, prepares the table or bucket, and returns the name of the leader if there is one."""
 
     @abstractmethod
     async def get(self, request: Request) -> str | Siblings | None:
@@ -223,6 +338,8 @@ class DiscoveringAdapter(Adapter):
 
     lag_metric: str | None = None
     """The name of the store's metric from which `Member.reported_lag_s` comes."""
+    endpoints: Endpoints[Any] | None = None
+    """If `open` sets this attribute, the helper samples the endpoints before each call of `discover`."""
 
     @abstractmethod
     async def discover(self, known: list[str], timeout_s: float) -> list[Member]:
@@ -281,11 +398,24 @@ def join_address(host: str, port: int | str) -> str:
 
 @contextmanager
 def requires(*packages: str) -> Iterator[None]:
-    """Exits with instructions to install `packages` if an import in the block fails."""
+    """Exits with a command that installs `packages` if an import in the block fails.
+
+    A system's own Python may reject `pip install`. Outside a virtual environment, the packages therefore go
+    into an environment that belongs to chinwag, and the imports search that environment first.
+    """
+    python, steps = shlex.quote(sys.executable), []
+    if sys.prefix == sys.base_prefix:
+        sys.path.insert(0, sysconfig.get_path("purelib", "venv", {"base": os.path.expanduser(_ENVIRONMENT)}))
+        if not find_spec("ensurepip") and shutil.which("apt-get"):
+            apt = "sudo apt-get" if os.geteuid() else "apt-get"
+            steps += [f"{apt} update", f"{apt} install -y python3-venv"]
+        steps.append(f"{python} -m venv {_ENVIRONMENT}")
+        python = f"{_ENVIRONMENT}/bin/python{sysconfig.get_python_version()}"
+    steps.append(f"{python} -m pip install {shlex.join(packages)}")
     try:
         yield
     except ImportError as error:
-        sys.exit(f"{error}\nhint: run `{sys.executable} -m pip install {shlex.join(packages)}`")
+        sys.exit(f"{error}\nhint: run `{' && '.join(steps)}`")
 
 
 def find_program(*names: str, install: str) -> str:
@@ -402,8 +532,14 @@ class _Session:
                     "convergence_timeout_s": adapter.convergence_timeout_s,
                 }
             case "discover" if isinstance(adapter, DiscoveringAdapter):
-                members = await adapter.discover(message["known"], message["timeout_ms"] / 1000)
-                return {"members": list(map(asdict, members)), "lag_metric": adapter.lag_metric}
+                timeout_s = message["timeout_ms"] / 1000
+                if adapter.endpoints:
+                    await adapter.endpoints.sample(timeout_s)
+                return {
+                    "members": list(map(asdict, await adapter.discover(message["known"], timeout_s))),
+                    "lag_metric": adapter.lag_metric,
+                    "endpoints": adapter.endpoints.describe() if adapter.endpoints else [],
+                }
             case "close":
                 await adapter.close()
                 self.needs_close = False

@@ -4,6 +4,7 @@
 import asyncio
 import json
 import secrets
+import shlex
 import socket
 import ssl
 import struct
@@ -11,11 +12,13 @@ from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from itertools import cycle
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote, unquote
 
 from chinwag_adapter import (
+    SHARED_TABLE,
     Deployment,
     DiscoveringAdapter,
     Levels,
@@ -34,6 +37,7 @@ from chinwag_adapter import (
     requires,
     retry,
     serve,
+    setup_hint,
 )
 
 with requires("httpx"):
@@ -44,6 +48,7 @@ SETUP_TIMEOUT_S = 3
 COMPACTION_INTERVAL_S = 30
 # Each write stores the document's list of revisions again. CouchDB's default length is 1000.
 REVISIONS = 100
+DATABASE = f"/{SHARED_TABLE}"
 LOGIN = "check the URL's hosts, and use the login of a server administrator"
 CONFIGURATION = """\
 [admins]
@@ -91,7 +96,10 @@ class CouchDB(ManagedAdapter, DiscoveringAdapter):
         self.tasks: list[asyncio.Task[None]] = []
         self.names: dict[str, str] = {}
         """The Erlang name of the node at each address."""
-        self.needs_cleanup = False
+        self.shard: str | None = None
+        """The name of the database's shard. The time of creation in this name identifies a cluster."""
+        self.written: set[str] = set()
+        self.remedy = LOGIN
 
     def configure(self, nodes: list[LocalNode], levels: Levels) -> list[Server]:
         if len(nodes) > COPIES:
@@ -116,7 +124,7 @@ class CouchDB(ManagedAdapter, DiscoveringAdapter):
         return servers
 
     async def open(self, deployment: Deployment) -> None:
-        self.deployment, self.database, url = deployment, f"/{deployment.namespace}", deployment.url
+        self.deployment, url = deployment, deployment.url
         self.scheme = "https" if deployment.tls or url.scheme == "couchdbs" else "http"
         context = deployment.tls.context() if deployment.tls else ssl.create_default_context()
         login = unquote(url.username or ""), unquote(url.password or "")
@@ -132,10 +140,9 @@ class CouchDB(ManagedAdapter, DiscoveringAdapter):
             await self.form_cluster()
         statuses, errors = await explore(deployment.nodes, self.examine, SETUP_TIMEOUT_S)
         if not statuses or (errors and not deployment.discovery):
-            raise NotApplied("; ".join(f"{node}: {error}" for node, error in errors.items()), LOGIN)
+            raise NotApplied("; ".join(f"{node}: {error}" for node, error in errors.items()), self.remedy)
         self.names = {node: status.name for node, status in statuses.items()}
         first = next(iter(statuses))
-        await self.create_database(first)
         if deployment.discovery:
             self.tasks.append(asyncio.create_task(self.compact_regularly()))
             return
@@ -159,28 +166,36 @@ class CouchDB(ManagedAdapter, DiscoveringAdapter):
             await self.call(first, "PUT", f"/_node/_local/_nodes/{node}@127.0.0.1", json={})
         for node in self.deployment.nodes:
             await retry(f"join {node} to the cluster", partial(check_joined, node))
+        await self.call(first, "PUT", f"{DATABASE}?q=1")
+        for node in self.deployment.nodes:
+            await retry(f"find the database on {node}", partial(self.check_database, node))
 
-    async def create_database(self, node: str) -> None:
-        self.needs_cleanup = not self.deployment.managed
-        # CouchDB waits up to a minute for a silent node before it creates the database, and again afterwards.
-        with suppress(TimeoutError):
-            response = await asyncio.wait_for(self.send(node, "PUT", f"{self.database}?q=1"), SETUP_TIMEOUT_S)
-            self.needs_cleanup &= not response.is_client_error
-            body(response)
-        read_shard_map = partial(self.call, node, "GET", f"/_node/_local/_dbs{self.database}")
-        shard_map = await retry("create the database", read_shard_map, seconds=90)
-        [(keys, self.owners)] = shard_map["by_range"].items()
-        self.shard = quote(
-            f"shards/{keys}{self.database}{bytes(shard_map['shard_suffix']).decode()}", safe=""
-        )
+    async def check_database(self, node: str) -> None:
+        response = await self.send(node, "GET", f"/_node/_local/_dbs{DATABASE}")
+        if response.status_code == httpx.codes.NOT_FOUND or len(body(response)["by_range"]) != 1:
+            user = shlex.quote(unquote(self.deployment.url.username or ""))
+            url = f"{self.scheme}://{self.deployment.address(node)}{DATABASE}"
+            put = f"curl -u {user} -X PUT"
+            if self.deployment.tls:
+                put += f" --cacert {shlex.quote(self.deployment.tls.ca)}"
+            self.remedy = setup_hint(
+                "in a shell", f"{put} '{url}?q=1'", f"{put} -d {REVISIONS} '{url}/_revs_limit'"
+            )
+            raise NotApplied(f"the cluster has no database {SHARED_TABLE} with a single shard")
+        shard_map = body(response)
+        [(keys, owners)] = shard_map["by_range"].items()
+        shard = quote(f"shards/{keys}{DATABASE}{bytes(shard_map['shard_suffix']).decode()}", safe="")
+        if self.shard not in (None, shard):
+            raise NotApplied("the node belongs to another cluster")
+        self.shard, self.owners = shard, owners
 
     async def get(self, request: Request) -> Siblings:
         query = {"open_revs": "all", "revs": "true"}
         if request.level == "local":
             database = self.copy(request.node)
         else:
-            database, query["r"] = self.database, request.level.removeprefix("r")
-        path = f"{database}/{quote(document_id(request), safe='')}"
+            database, query["r"] = DATABASE, request.level.removeprefix("r")
+        path = f"{database}/{quote(self.document_id(request), safe='')}"
         response = await self.send(request.node, "GET", path, params=query)
         leaves = [] if response.status_code == httpx.codes.NOT_FOUND else body(response)
         siblings = [leaf["ok"] for leaf in leaves if "_deleted" not in leaf["ok"]]
@@ -196,15 +211,16 @@ class CouchDB(ManagedAdapter, DiscoveringAdapter):
 
     async def write(self, request: Request, value: str | None) -> None:
         w = len(self.owners) // 2 + 1 if request.level == "default" else int(request.level.removeprefix("w"))
+        self.written.add(self.document_id(request))
         parents = json.loads(request.context or "[]")
         write = self.update if request.context and len(parents) <= 1 else self.add_revisions
-        await write(request.node, {"_id": document_id(request), "value": value}, parents, w)
+        await write(request.node, {"_id": self.document_id(request), "value": value}, parents, w)
 
     async def update(self, node: str, document: Message, parents: list[Message], w: int) -> None:
         """Creates a document or replaces its only sibling, as an application does."""
         if parents:
             document["_rev"] = f"{parents[0]['start']}-{parents[0]['ids'][0]}"
-        response = await self.send(node, "POST", f"{self.database}?w={w}", json=document)
+        response = await self.send(node, "POST", f"{DATABASE}?w={w}", json=document)
         if response.status_code == httpx.codes.CONFLICT:
             raise NotApplied("409: the revision is outdated")
         body(response)
@@ -216,7 +232,7 @@ class CouchDB(ManagedAdapter, DiscoveringAdapter):
         first, *others = parents or [{"start": 0, "ids": []}]
         deletions = [{"_id": document["_id"], "_deleted": True} | child(parent) for parent in others]
         batch = {"new_edits": False, "docs": [document | child(first), *deletions]}
-        if errors := await self.call(node, "POST", f"{self.database}/_bulk_docs?w={w}", json=batch):
+        if errors := await self.call(node, "POST", f"{DATABASE}/_bulk_docs?w={w}", json=batch):
             raise RuntimeError(f"CouchDB rejected revisions: {errors}")
         # CouchDB waits for w copies, but responds to this request with 201 even if too few are connected.
         if w > 1:
@@ -225,23 +241,26 @@ class CouchDB(ManagedAdapter, DiscoveringAdapter):
                 raise RuntimeError(f"fewer than {w} copies are connected")
 
     async def close(self) -> None:
-        async def delete_database() -> None:
-            reachable, _ = await explore({*self.deployment.nodes, *self.names}, self.examine, 2)
-            confirmed = False
-            # An isolated node may never have heard of the database, or may not hear of the deletion.
-            for node in reachable:
-                response = await asyncio.wait_for(self.send(node, "DELETE", self.database), 2)
-                if response.status_code != httpx.codes.NOT_FOUND:
-                    body(response)
-                shard_map = await self.send(node, "GET", f"/_node/_local/_dbs{self.database}")
-                confirmed |= shard_map.json().get("reason") == "deleted"
-            if not confirmed:
-                raise NotApplied("no node has confirmed the deletion")
+        async def delete_at(node: str) -> None:
+            call, ids = partial(self.call, node, "POST"), [{"id": id} for id in self.written]
+            results = (await call(f"{DATABASE}/_bulk_get?revs=true", json={"docs": ids}))["results"]
+            leaves = [leaf["ok"] for result in results for leaf in result["docs"] if "ok" in leaf]
+            deletions = [
+                {"_id": leaf["_id"], "_deleted": True} | child(leaf["_revisions"])
+                for leaf in leaves
+                if "_deleted" not in leaf
+            ]
+            await call(f"{DATABASE}/_bulk_docs", json={"new_edits": False, "docs": deletions})
+
+        async def delete_documents() -> None:
+            # A node that cannot reach a quorum may not respond, so each attempt uses the next node.
+            await asyncio.wait_for(delete_at(next(nodes)), 5)
 
         for task in self.tasks:
             task.cancel()
-        if self.needs_cleanup:
-            await retry(f"delete the database {self.deployment.namespace}", delete_database, seconds=15)
+        if self.written and not self.deployment.managed:
+            nodes = cycle(self.names)
+            await retry(f"delete the run's documents from {SHARED_TABLE}", delete_documents, seconds=15)
 
     async def discover(self, known: list[str], timeout_s: float) -> list[Member]:
         statuses, errors = await explore(known, self.examine, timeout_s)
@@ -261,7 +280,7 @@ class CouchDB(ManagedAdapter, DiscoveringAdapter):
             elif statuses[node].name != name:
                 members[name] = Member(name, error="the node's address is unknown; add it to the URL")
             elif name not in self.owners:
-                members[node] = Member(node, error="the node has no copy of the run's database")
+                members[node] = Member(node, error=f"the node has no copy of {SHARED_TABLE}")
             else:
                 members[node] = Member(node, "peer")
         return list(members.values())
@@ -271,12 +290,11 @@ class CouchDB(ManagedAdapter, DiscoveringAdapter):
 
         async def compact(node: str) -> None:
             call, copy = partial(self.call, node), self.copy(node)
-            await call("PUT", f"{copy}/_revs_limit", json=REVISIONS)
             # Each replaced sibling leaves a deleted revision, which only a purge removes.
-            for document in (await call("GET", f"{copy}/_all_docs"))["rows"]:
-                leaves = await call("GET", f"{copy}/{document['id']}?open_revs=all")
+            for id in self.written:
+                leaves = await call("GET", f"{copy}/{id}?open_revs=all")
                 if deleted := [leaf["ok"]["_rev"] for leaf in leaves if "_deleted" in leaf["ok"]]:
-                    await call("POST", f"{copy}/_purge", json={document["id"]: deleted})
+                    await call("POST", f"{copy}/_purge", json={id: deleted})
             await call("POST", f"{copy}/_compact", json={})
 
         while True:
@@ -285,8 +303,10 @@ class CouchDB(ManagedAdapter, DiscoveringAdapter):
             await asyncio.gather(*attempts, return_exceptions=True)
 
     async def examine(self, node: str) -> Status:
-        identity, membership = await asyncio.gather(
-            self.call(node, "GET", "/_node/_local"), self.call(node, "GET", "/_membership")
+        identity, membership, _ = await asyncio.gather(
+            self.call(node, "GET", "/_node/_local"),
+            self.call(node, "GET", "/_membership"),
+            self.check_database(node),
         )
         names = membership["cluster_nodes"]
         # The address of a load balancer keeps standing for one node, so that its results have one meaning.
@@ -296,6 +316,9 @@ class CouchDB(ManagedAdapter, DiscoveringAdapter):
         # CouchDB publishes no HTTP addresses, but the nodes of a cluster normally use the same port.
         port = self.deployment.address(node).rpartition(":")[2]
         return Status(name, {it: join_address(it.partition("@")[2], port) for it in names})
+
+    def document_id(self, request: Request) -> str:
+        return f"{self.deployment.namespace}:{request.key}"
 
     def copy(self, node: str) -> str:
         """Returns the path of a node's own copy of the database."""
@@ -316,11 +339,6 @@ def body(response: httpx.Response) -> Any:
     if not response.is_success:
         raise RuntimeError(f"CouchDB responded with {response.status_code}: {response.text.strip()}")
     return response.json()
-
-
-def document_id(request: Request) -> str:
-    """Adds a prefix, because CouchDB reserves the IDs that begin with an underscore."""
-    return f"key:{request.key}"
 
 
 def child(parent: Message) -> Message:

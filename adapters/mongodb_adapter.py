@@ -2,16 +2,19 @@
 """A MongoDB replica set. Read levels are read concerns, and write levels are write concerns."""
 
 import asyncio
+import json
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import Any
+from urllib.parse import parse_qsl, unquote, urlencode
 
 from chinwag_adapter import (
+    SHARED_TABLE,
     Deployment,
     DiscoveringAdapter,
     Levels,
@@ -26,9 +29,11 @@ from chinwag_adapter import (
     Tls,
     explore,
     find_program,
+    join_address,
     requires,
     retry,
     serve,
+    setup_hint,
 )
 
 with requires("pymongo>=4.13"):
@@ -36,6 +41,7 @@ with requires("pymongo>=4.13"):
     from pymongo.asynchronous.collection import AsyncCollection
     from pymongo.errors import OperationFailure, PyMongoError, ServerSelectionTimeoutError
     from pymongo.read_concern import ReadConcern
+    from pymongo.uri_parser import parse_uri
 
 CACHE_GB = 0.25
 NOT_WRITABLE_PRIMARY = 10107
@@ -53,7 +59,8 @@ class Status:
 
     @property
     def neighbors(self) -> list[str]:
-        return [*self.hello.get("hosts", []), *self.hello.get("passives", []), *self.lag_s]
+        """The members from which applications can read."""
+        return [*self.hello.get("hosts", []), *self.hello.get("passives", [])]
 
 
 class MongoDB(ManagedAdapter, DiscoveringAdapter):
@@ -72,7 +79,9 @@ class MongoDB(ManagedAdapter, DiscoveringAdapter):
         self.needs_cleanup = False
         self.may_read_status = True
         self.logged_out: set[str] = set()
-        self.set_name: str | None = None
+        self.needs_setup = False
+        self.collection_id: object = None
+        """The UUID of the shared collection. Two replica sets may have the same name."""
 
     def configure(self, nodes: list[LocalNode], levels: Levels) -> list[Server]:
         command = [find_program("mongod", install="the MongoDB server"), "--replSet=chinwag", "--dbpath=."]
@@ -89,11 +98,19 @@ class MongoDB(ManagedAdapter, DiscoveringAdapter):
         return [Server([*command, f"--port={node.port}"], node.port) for node in nodes]
 
     async def open(self, deployment: Deployment) -> str:
+        self.srv_name = None
+        if deployment.url.scheme == "mongodb+srv":
+            self.srv_name = deployment.url.netloc.rpartition("@")[2]
+            deployment = await asyncio.to_thread(resolve_srv, deployment)
         self.deployment = deployment
+        self.database = unquote(deployment.url.path.strip("/")) or "chinwag"
+        self.data_nodes = list(deployment.nodes)
         if deployment.discovery:
-            members = await self.discover(list(deployment.nodes), SETUP_TIMEOUT_S)
+            members = await self.discover([], SETUP_TIMEOUT_S)
             if not any(member.role == "primary" for member in members):
                 reasons = "".join(f"\n  {it.name}: {it.error or 'is a secondary'}" for it in members)
+                if self.needs_setup:
+                    raise NotApplied(f"cannot use the collection:{reasons}", self.setup_hint())
                 raise NotApplied(f"no primary was found:{reasons}", "check the URL's addresses and login")
         else:
             for node in deployment.nodes:
@@ -104,7 +121,7 @@ class MongoDB(ManagedAdapter, DiscoveringAdapter):
         if deployment.managed:
             await self.form_replica_set()
         else:
-            await self.create_collection()
+            await self.check_setup()
         self.version = (await self.clients[self.primary()].server_info())["version"]
         return self.primary()
 
@@ -122,37 +139,81 @@ class MongoDB(ManagedAdapter, DiscoveringAdapter):
                 **options,
             )
 
-    async def create_collection(self) -> None:
-        collection = self.collection(self.primary())
-        self.needs_cleanup = True
+    async def check_setup(self) -> None:
+        node, nothing = self.primary(), {"_id": ""}
         try:
-            await collection.database.create_collection(
-                collection.name, check_exists=False, write_concern=WriteConcern(w=1)
-            )
-        except OperationFailure as error:
-            self.needs_cleanup = False
-            hint = f"grant the login the role readWrite on the database {collection.database.name}"
-            raise NotApplied(f"cannot create a collection: {error}", hint) from error
+            await self.check_collection(node)
+            for command in (
+                {"find": SHARED_TABLE, "filter": nothing},
+                {"update": SHARED_TABLE, "updates": [{"q": nothing, "u": {}, "upsert": True}]},
+                {"delete": SHARED_TABLE, "deletes": [{"q": nothing, "limit": 1}]},
+            ):
+                with self.translate_errors(node):
+                    await self.clients[node][self.database].command("explain", command)
+        except NotApplied as error:
+            raise NotApplied(f"cannot use the collection: {error}", self.setup_hint()) from error
+
+    async def check_collection(self, node: str) -> None:
+        with self.translate_errors(node):
+            cursor = await self.clients[node][self.database].list_collections(filter={"name": SHARED_TABLE})
+            found = await cursor.to_list()
+        if not found:
+            self.needs_setup = True
+            raise NotApplied(f"the server lacks the collection {self.database}.{SHARED_TABLE}")
+        self.collection_id = self.collection_id or found[0]["info"]["uuid"]
+        if found[0]["info"]["uuid"] != self.collection_id:
+            raise NotApplied("the server belongs to another replica set")
+
+    def setup_hint(self) -> str:
+        commands: list[tuple[str, Message]] = [(self.database, {"create": SHARED_TABLE})]
+        if user := unquote(self.deployment.url.username or ""):
+            privileges = [
+                {"resource": resource, "actions": actions.split()}
+                for resource, actions in (
+                    ({"db": self.database, "collection": SHARED_TABLE}, "find insert update remove"),
+                    ({"db": self.database, "collection": ""}, "listCollections"),
+                    ({"cluster": True}, "replSetGetStatus"),
+                )
+            ]
+            url, role = parse_uri(self.deployment.url.geturl()), f"chinwag_{self.database}"
+            source = url["options"].get("authSource") or url["database"] or "admin"
+            commands.append(("admin", {"createRole": role, "privileges": privileges, "roles": []}))
+            commands.append((source, {"grantRolesToUser": user, "roles": [{"role": role, "db": "admin"}]}))
+        calls = (f'db.getSiblingDB("{name}").runCommand({json.dumps(command)})' for name, command in commands)
+        return setup_hint("in mongosh", *calls)
 
     async def discover(self, known: list[str], timeout_s: float) -> list[Member]:
+        known = [node for node in [*self.deployment.nodes, *known] if node != self.srv_name]
         statuses, failures = await explore(known, partial(self.examine, timeout_s=timeout_s), timeout_s)
         for node in self.clients.keys() - {*statuses, *failures}:
             await self.clients.pop(node).close()
-        primaries = [status for status in statuses.values() if status.hello["isWritablePrimary"]]
+        # An address that is not the member's own may belong to a load balancer.
+        addresses: dict[str, str] = {}
+        for node in sorted(statuses, key=lambda node: statuses[node].hello.get("me") != node):
+            addresses.setdefault(statuses[node].hello.get("me", node), node)
+        servers = [statuses[node] for node in addresses.values()]
+        primaries = [status for status in servers if status.hello["isWritablePrimary"]]
         primary = max(primaries, key=lambda status: str(status.hello.get("electionId")), default=None)
         members: dict[str, Member] = {}
-        for node, status in statuses.items():
-            name = status.hello.get("me", node)
-            if status is primary:
-                members.setdefault(name, Member(node, "primary"))
-            elif status.hello.get("secondary"):
-                lag_s = primary.lag_s.get(name) if primary else None
-                members.setdefault(name, Member(node, "replica", reported_lag_s=lag_s))
-            elif not status.hello.get("arbiterOnly"):
-                members.setdefault(name, Member(node, error="the member is not a secondary"))
+        for name, node in addresses.items():
+            if statuses[node] is primary:
+                members[name] = Member(node, "primary")
+            elif statuses[node].hello.get("secondary"):
+                members[name] = Member(
+                    node, "replica", reported_lag_s=primary.lag_s.get(name) if primary else None
+                )
+            else:
+                members[name] = Member(node, error="the member is not a secondary")
+        if primary:
+            for name in primary.hello.get("arbiters", []):
+                members[name] = Member(name, error="the member is an arbiter", excluded=True)
+            for name in primary.lag_s.keys() - {*primary.neighbors, *members, *known}:
+                members[name] = Member(name, error="the member is hidden", excluded=True)
         # A member that the URL names under another address has been found already.
-        for node, error in failures.items():
-            members.setdefault(node, Member(node, error=error))
+        for name in [*failures, *(primary.neighbors if primary else [])]:
+            error = failures.get(name, "the member's address leads to another server")
+            members.setdefault(name, Member(name, error=error))
+        self.data_nodes = [member.name for member in members.values() if member.role] or self.data_nodes
         return list(members.values())
 
     async def examine(self, node: str, timeout_s: float) -> Status:
@@ -169,10 +230,9 @@ class MongoDB(ManagedAdapter, DiscoveringAdapter):
             raise NotApplied(
                 "mongos chooses the server of each read; pass the URL of one shard's replica set"
             )
-        self.set_name = self.set_name or hello.get("setName")
-        if hello.get("setName") != self.set_name:
-            raise NotApplied(f"the server is not a member of the replica set {self.set_name}")
-        if not (hello["isWritablePrimary"] and self.set_name and self.may_read_status):
+        if not hello.get("arbiterOnly"):
+            await self.check_collection(node)
+        if not (hello["isWritablePrimary"] and "setName" in hello and self.may_read_status):
             return Status(hello, {})
         try:
             members = (await admin.command("replSetGetStatus"))["members"]
@@ -206,7 +266,9 @@ class MongoDB(ManagedAdapter, DiscoveringAdapter):
             request.node = self.primary()
         collection = self.collection(request.node).with_options(read_concern=ReadConcern(request.level))
         with self.translate_errors(request.node):
-            document = await collection.find_one({"_id": request.key}, max_time_ms=server_timeout_ms(request))
+            document = await collection.find_one(
+                self.document(request), max_time_ms=server_timeout_ms(request)
+            )
         return document["value"] if document else None
 
     async def put(self, request: Request) -> None:
@@ -218,6 +280,7 @@ class MongoDB(ManagedAdapter, DiscoveringAdapter):
     async def write(self, request: Request, value: str | None) -> None:
         if not self.deployment.discovery:
             request.node = self.primary()
+        self.needs_cleanup = not self.deployment.managed
         concern = {
             "default": None,
             "w1": WriteConcern(w=1),
@@ -228,7 +291,7 @@ class MongoDB(ManagedAdapter, DiscoveringAdapter):
         # The counter makes every write change the document, so that every write is replicated.
         update = {"$set": {"value": value}, "$inc": {"writes": 1}}
         with self.translate_errors(request.node):
-            await collection.update_one({"_id": request.key}, update, upsert=True)
+            await collection.update_one(self.document(request), update, upsert=True)
 
     @contextmanager
     def translate_errors(self, node: str) -> Iterator[None]:
@@ -236,30 +299,34 @@ class MongoDB(ManagedAdapter, DiscoveringAdapter):
         try:
             yield
         except PyMongoError as error:
-            message = re.split(r" \(configured timeouts|, Timeout: |, full error: ", str(error))[0]
+            message = re.split(
+                r" \(configured timeouts|, Timeout: |, full error: | to execute command ", str(error)
+            )[0]
             if is_logged_out(error):
                 self.logged_out.add(node)  # PyMongo does not log in again on an open connection.
             # PyMongo also raises NotPrimaryError for writes that a step-down or a shutdown interrupted.
             details = getattr(error, "details", None)
-            is_rejected = isinstance(details, dict) and details.get("code") in (
-                NOT_WRITABLE_PRIMARY,
-                UNAUTHORIZED,
-            )
-            if is_rejected or isinstance(error, ServerSelectionTimeoutError):
+            code = details.get("code") if isinstance(details, dict) else None
+            self.needs_setup |= code == UNAUTHORIZED and not is_logged_out(error)
+            if code in (NOT_WRITABLE_PRIMARY, UNAUTHORIZED) or isinstance(error, ServerSelectionTimeoutError):
                 raise NotApplied(message) from error
             raise RuntimeError(message) from error
 
     async def close(self) -> None:
-        async def drop_collection() -> None:
-            await self.collection(self.primary()).with_options(write_concern=WriteConcern(w=1)).drop()
+        async def delete_documents() -> None:
+            collection = self.collection(self.primary()).with_options(write_concern=WriteConcern(w=1))
+            await collection.delete_many({"_id": {"$regex": f"^{self.deployment.namespace}:"}})
 
         if self.needs_cleanup:
-            await retry(f"drop the collection {self.deployment.namespace}", drop_collection, seconds=15)
+            await retry(f"delete the run's documents from {SHARED_TABLE}", delete_documents, seconds=15)
         with suppress(PyMongoError, TimeoutError):
             await asyncio.wait_for(asyncio.gather(*(client.close() for client in self.clients.values())), 2)
 
     def collection(self, node: str) -> AsyncCollection[Message]:
-        return self.clients[node].get_default_database("chinwag")[self.deployment.namespace]
+        return self.clients[node][self.database][SHARED_TABLE]
+
+    def document(self, request: Request) -> Message:
+        return {"_id": f"{self.deployment.namespace}:{request.key}"}
 
     def primary(self) -> str:
         """Returns the most recently elected primary that PyMongo's monitors know."""
@@ -267,11 +334,31 @@ class MongoDB(ManagedAdapter, DiscoveringAdapter):
             (server.election_id, node)
             for node, client in self.clients.items()
             for server in client.topology_description.known_servers
-            if server.is_writable
+            if server.is_writable and node in self.data_nodes
         ]
         if not primaries:
             raise NotApplied("none of the nodes is a primary")
         return max(primaries, key=lambda primary: str(primary[0]))[1]
+
+
+def resolve_srv(deployment: Deployment) -> Deployment:
+    """Replaces a `mongodb+srv` URL with the addresses and the options from its DNS records."""
+    url = deployment.url
+    try:
+        resolved = parse_uri(url.geturl())
+    except PyMongoError as error:
+        raise NotApplied(f"cannot resolve the URL: {error}", "check the URL's host and options") from error
+    options = [
+        (name, value)
+        for name, value in parse_qsl(url.query)
+        if not re.match("(?i)srv|(tls|ssl|authSource)$", name)
+    ]
+    options.append(("tls", json.dumps(resolved["options"]["tls"])))
+    if source := resolved["options"].get("authSource"):
+        options.append(("authSource", source))
+    seeds = [join_address(*address) for address in resolved["nodelist"]]
+    nodes = {seed: seed for seed in seeds} if deployment.discovery else deployment.nodes
+    return replace(deployment, nodes=nodes, url=url._replace(scheme="mongodb", query=urlencode(options)))
 
 
 @contextmanager

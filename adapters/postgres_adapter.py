@@ -7,18 +7,20 @@ import select
 import shlex
 import time
 from collections import defaultdict
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from glob import glob
 from pathlib import Path
 from typing import Any
-from urllib.parse import parse_qs
+from urllib.parse import parse_qsl
 
 from chinwag_adapter import (
+    SHARED_TABLE,
     Deployment,
     DiscoveringAdapter,
+    Endpoints,
     Levels,
     LocalNode,
     ManagedAdapter,
@@ -27,12 +29,16 @@ from chinwag_adapter import (
     ReadLevel,
     Request,
     Server,
+    Tls,
+    endpoint_of,
     explore,
     find_program,
+    is_pinned,
     join_address,
     requires,
     retry,
     serve,
+    setup_hint,
 )
 
 with requires("psycopg[binary]"):
@@ -43,26 +49,31 @@ SETUP_TIMEOUT_S = 5
 CANCEL_TIMEOUT_S = 5
 UPSTREAMS_TTL_S = 60
 PGPOOL = "Pgpool-II chooses the server of each read, so no replica can be read on its own"
-CREATE = "CREATE TABLE {table} (key text PRIMARY KEY, value text)"
-# The removal of old row versions, and a vacuum, can stall a standby's replay and cancel its queries. The
-# sequence numbers of `chinwag lag` are therefore only inserted, and the table is emptied when it is large.
-CREATE_LOG = "CREATE TABLE {table} (sequence bigint PRIMARY KEY) WITH (autovacuum_enabled = false)"
-APPEND = "INSERT INTO {table} VALUES (%s)"
-SELECT_NEWEST = "SELECT max(sequence)::text FROM {table}"
-LOG_ROWS = 100_000
-FIND_PUBLICATION = "SELECT pubname FROM pg_publication_tables WHERE tablename = {name}"
-IS_LOCKED = "SELECT EXISTS (SELECT FROM pg_locks WHERE relation = to_regclass({name}))"
-SELECT = "SELECT value FROM {table} WHERE key = %s"
-UPSERT = "INSERT INTO {table} VALUES (%s, %s) ON CONFLICT (key) DO UPDATE SET value = excluded.value"
+# The removal of old row versions, and a vacuum, can stall a standby's replay and cancel its queries.
+# `chinwag lag` therefore only inserts rows, and deletes them while no standby has an old snapshot. With these
+# parameters, only such a deletion causes a vacuum.
+CREATE = (
+    "CREATE TABLE IF NOT EXISTS {table} (run text, key text, value text, PRIMARY KEY (run, key)) WITH ("
+    "vacuum_truncate = off, autovacuum_vacuum_insert_threshold = -1, autovacuum_analyze_threshold = 2e9)"
+)
+APPENDS_PER_DELETE = 10_000
+HAS_OLD_SNAPSHOT = """SELECT current_setting('hot_standby_feedback') = 'off' AND EXISTS (
+    SELECT FROM pg_stat_activity WHERE datname = current_database() AND backend_xmin IS NOT NULL
+        AND (xact_start IS NULL OR xact_start < now() - interval '1 s'))"""
+FIND_PUBLICATION = f"""SELECT pubname FROM pg_publication WHERE puballtables
+    UNION SELECT pubname FROM pg_publication_tables WHERE tablename = '{SHARED_TABLE}'"""
+SELECT = "SELECT value FROM {table} WHERE run = {run} AND key = %s"
+SELECT_NEWEST = "SELECT value FROM {table} WHERE run = {run} ORDER BY key DESC LIMIT 1"
+INSERT = "INSERT INTO {table} VALUES ({run}, %s, %s)"
+UPSERT = f"{INSERT} ON CONFLICT (run, key) DO UPDATE SET value = excluded.value"
+DELETE = "DELETE FROM {table} WHERE run = {run}"
 # The start time tells the servers of a cluster apart, whatever address or pooler leads to them.
 IDENTITY = "extract(epoch FROM pg_postmaster_start_time())::text"
-HAS_TABLE = "to_regclass({name}) IS NOT NULL"
 STATUS = f"""SELECT json_build_object(
     'identity', {IDENTITY},
     'system', (SELECT system_identifier FROM pg_control_system()),
     'timeline', CASE WHEN NOT pg_is_in_recovery() THEN left(pg_walfile_name(pg_current_wal_lsn()), 8) END,
     'database', current_database(),
-    'has_table', {HAS_TABLE},
     'name', current_setting('cluster_name'),
     'host', host(inet_server_addr()),
     'port', current_setting('port'),
@@ -77,7 +88,8 @@ STATUS = f"""SELECT json_build_object(
             'lag_s', extract(epoch FROM replay_lag))
         FROM pg_stat_replication FULL JOIN pg_replication_slots ON active_pid = pid
         -- Backups and archivers replay nothing, and an idle logical slot has no subscriber to name.
-        WHERE (state IS NULL OR replay_lsn IS NOT NULL) AND (pid IS NOT NULL OR slot_type = 'physical')))"""
+        WHERE (state IS NULL OR replay_lsn IS NOT NULL OR slot_type = 'logical')
+            AND (pid IS NOT NULL OR slot_type = 'physical')))"""
 
 
 @dataclass(frozen=True, eq=False)
@@ -97,12 +109,13 @@ class Link:
 
     def to_member(self, errors: dict[str, str]) -> Member:
         """Explains why the standby cannot be measured."""
-        name = f"standby `{self.name}`" + (f" ({self.slot or self.host})" if self.slot or self.host else "")
+        kind = "consumer" if self.is_logical else "standby"
+        name = f"{kind} `{self.name}`" + (f" ({self.slot or self.host})" if self.slot or self.host else "")
         remedy = "list its address in the URL, as in postgres://USER@PRIMARY,STANDBY:PORT/DATABASE"
         if self.name is None:
             return Member(f"slot {self.slot}", error="the slot is inactive, so its standby is disconnected")
         if self.is_logical:
-            return Member(name, error="logical subscribers do not receive new tables")
+            return Member(name, error="a logical consumer receives only published tables", excluded=True)
         if not self.is_visible:
             return Member(name, error=f"{remedy}, or grant pg_read_all_stats if it uses the primary's port")
         if self.address in errors:
@@ -120,7 +133,6 @@ class Status:
     timeline: str | None
     """`None` for a standby."""
     database: str
-    has_table: bool
     name: str
     host: str | None
     is_streaming: bool
@@ -128,6 +140,8 @@ class Status:
     upstream: str | None
     links: list[Link]
     neighbors: list[str] = field(default_factory=list)
+    has_rows: bool = False
+    """Whether the server is a primary that the URL does not list, and has rows of this run."""
 
     @classmethod
     def parse(cls, fields: dict[str, Any]) -> "Status":
@@ -179,12 +193,15 @@ class Postgres(ManagedAdapter, DiscoveringAdapter):
     write_levels = ["on", "off", "local", "remote_write", "remote_apply"]
     supports_tls = True
     lag_metric = "replay_lag"
+    endpoints: Endpoints[AsyncConnection]
 
     def __init__(self) -> None:
         self.idle: defaultdict[str, list[AsyncConnection]] = defaultdict(list)
         self.needs_cleanup = False
         self.servers: dict[str, Status] = {}
         self.appends = 0
+        self.with_table: set[str] = set()
+        """The identities of the servers that are known to have the table."""
         self.upstreams: dict[str, str | None] = {}
         """The identity of the server at each address from which a standby streams, if it responded."""
         self.upstreams_expiry = 0.0
@@ -232,12 +249,20 @@ class Postgres(ManagedAdapter, DiscoveringAdapter):
 
     async def open(self, deployment: Deployment) -> str:
         self.deployment = deployment
-        self.tls_options = tls_options(deployment)
+        # Unlike a form, a URL of libpq does not encode a space as a plus sign.
+        parameters = dict(parse_qsl(deployment.url.query.replace("+", "%2B")))
+        self.options = libpq_options(parameters, deployment.tls)
+        self.schema = (parameters.get("schema") or parameters.get("currentSchema", "")).partition(",")[0]
+        self.table = sql.Identifier(*filter(None, [self.schema, SHARED_TABLE]))
+        self.endpoints = Endpoints(deployment.nodes, self.connect, identify, lambda it: it.pgconn.finish())
         if deployment.managed:
             for node in deployment.nodes:
                 await retry(f"connect to {node}", partial(self.query, node, "SELECT 1"))
         self.primary = await self.find_primary()
-        await self.create_table(self.primary)
+        if deployment.managed:
+            await self.query(self.primary, CREATE, commit="local")
+        else:
+            await self.check_setup()
         if deployment.discovery:
             return self.primary
         self.version = await self.query(self.primary, "SHOW server_version")
@@ -246,39 +271,45 @@ class Postgres(ManagedAdapter, DiscoveringAdapter):
             for name in ("synchronous_standby_names", "fsync")
         }
         for node in deployment.nodes:
-            await retry(f"read the new table on {node}", partial(self.query, node, SELECT, ""))
+            await retry(f"read the table on {node}", partial(self.query, node, SELECT, ""))
         return self.primary
 
-    async def create_table(self, primary: str) -> None:
-        create = CREATE_LOG if self.deployment.discovery else CREATE
-        try:
-            publication = await self.query(primary, f"BEGIN; {create}; {FIND_PUBLICATION}; ROLLBACK")
-        except (errors.InsufficientPrivilege, errors.InvalidSchemaName) as error:
-            hint = "grant the login CREATE on a schema in its search_path"
-            raise NotApplied(f"cannot create a table: {error.diag.message_primary}", hint) from error
-        if publication:
+    async def check_setup(self) -> None:
+        if publication := await self.query(self.primary, FIND_PUBLICATION):
             raise NotApplied(
-                f"the publication {publication} would include a new table, which would stop its subscribers",
+                f"the publication {publication} covers {SHARED_TABLE}, whose rows could stop its subscribers",
                 "name another database in the URL; standbys receive all databases",
             )
-        self.needs_cleanup = not self.deployment.managed
-        await self.query(primary, create, commit="local")
+        try:
+            await self.query(self.primary, f"EXPLAIN {UPSERT}; EXPLAIN {DELETE}", "", "")
+        except (errors.UndefinedTable, errors.InsufficientPrivilege) as error:
+            names = """SELECT ARRAY[current_database()::text, quote_ident(current_user),
+                quote_ident(coalesce(%s, current_schema(), 'public'))]"""
+            database, user, schema = await self.query(self.primary, names, self.schema or None)
+            hint = setup_hint(
+                f"in the database {database}",
+                CREATE.format(table=f"{schema}.{SHARED_TABLE}") + ";",
+                f"GRANT USAGE ON SCHEMA {schema} TO {user};",
+                f"GRANT SELECT, INSERT, UPDATE, DELETE ON {schema}.{SHARED_TABLE} TO {user};",
+                f"GRANT pg_read_all_stats TO {user};",
+            )
+            raise NotApplied(f"cannot use the table: {error.diag.message_primary}", hint) from error
 
     async def get(self, request: Request) -> str | None:
         if self.deployment.discovery:
-            return await self.get_at_standby(request)
+            return await self.get_newest(request.node, self.servers[request.node])
         if request.level == "primary":
             request.node = self.primary
         value: str | None = await self.query(request.node, SELECT, request.key)
         return value
 
-    async def get_at_standby(self, request: Request) -> str | None:
-        server = self.servers[request.node]
-        # A query of a missing table would write an error to the standby's log.
-        server.has_table = server.has_table or await self.query(request.node, f"SELECT {HAS_TABLE}")
-        if not server.has_table:
-            return None
-        identity, value = await self.query(request.node, f"SELECT ARRAY[{IDENTITY}, ({SELECT_NEWEST})]")
+    async def get_newest(self, node: str, server: Status) -> str | None:
+        # A query of a missing table would write an error to the server's log.
+        if server.identity not in self.with_table:
+            if not await self.query(node, "SELECT to_regclass(%s)", self.table.as_string()):
+                return None
+            self.with_table.add(server.identity)
+        identity, value = await self.query(node, f"SELECT ARRAY[{IDENTITY}, ({SELECT_NEWEST})]")
         if identity != server.identity:
             raise NotApplied("the server has restarted, or a proxy sends reads to several servers")
         return None if value is None else str(value)
@@ -291,44 +322,35 @@ class Postgres(ManagedAdapter, DiscoveringAdapter):
         await self.write(request, None)
 
     async def write(self, request: Request, value: str | None) -> None:
+        self.needs_cleanup = not self.deployment.managed
         if self.deployment.discovery:
             self.appends += 1
-            is_emptied = self.appends % LOG_ROWS == 0 and not await self.find_lock()
-            await self.query(request.node, f"TRUNCATE {{table}}; {APPEND}" if is_emptied else APPEND, value)
+            is_emptied = self.appends % APPENDS_PER_DELETE == 0 and not await self.find_old_snapshot()
+            statement = f"{DELETE}; {INSERT}" if is_emptied else INSERT
+            await self.query(request.node, statement, f"{self.appends:020}", value)
         else:
             request.node = self.primary
             await self.query(self.primary, UPSERT, request.key, value, commit=request.level)
 
     async def close(self) -> None:
-        async def drop_table() -> None:
-            await self.find_primary()
-            if node := await self.find_lock():
-                raise NotApplied(f"another session, such as pg_dump, has locked the table on {node}")
-            # After a promotion, the former primary may still be running, with its own copy of the table.
-            for node in [node for node, server in self.servers.items() if server.timeline]:
-                await self.query(node, "DROP TABLE IF EXISTS {table}", commit="local")
+        async def delete_rows() -> None:
+            primary = await self.find_primary()
+            if self.deployment.discovery and (node := await self.find_old_snapshot()):
+                raise NotApplied(f"the deletion could cancel a long transaction, such as pg_dump, on {node}")
+            await self.query(primary, DELETE, commit="local")
 
         if self.needs_cleanup:
-            await retry(f"drop the table {self.deployment.namespace}", drop_table, seconds=15)
+            await retry(f"delete the run's rows from {SHARED_TABLE}", delete_rows, seconds=15)
 
-    async def find_lock(self) -> str | None:
-        """Returns a server on which the table is locked.
-
-        A standby that must replay a DROP or a TRUNCATE of a locked table stalls, and then ends the session.
-        """
-        for node in list(self.servers):
-            if await self.query(node, IS_LOCKED):
+    async def find_old_snapshot(self) -> str | None:
+        """Returns a standby with a transaction that would conflict with the removal of rows."""
+        for node, server in list(self.servers.items()):
+            if server.timeline is None and await self.query(node, HAS_OLD_SNAPSHOT):
                 return node
         return None
 
     async def discover(self, known: list[str], timeout_s: float) -> list[Member]:
-        members = await self.survey([*known, *self.servers], timeout_s)
-        for member in members:
-            if member.role == "primary" and not self.servers[member.name].has_table:
-                # A standby that had not received the table was promoted. If this fails, so do the writes.
-                with suppress(Exception):
-                    await asyncio.wait_for(self.create_table(member.name), timeout_s)
-        return members
+        return await self.survey([*known, *self.servers], timeout_s)
 
     async def find_primary(self) -> str:
         members = await self.survey([*self.deployment.nodes, *self.servers], SETUP_TIMEOUT_S)
@@ -345,18 +367,22 @@ class Postgres(ManagedAdapter, DiscoveringAdapter):
         # An upstream address may not respond to clients, so it is examined rarely while there is a primary.
         if time.monotonic() > self.upstreams_expiry or not any(it.timeline for it in self.servers.values()):
             self.upstreams, self.upstreams_expiry = {}, time.monotonic() + UPSTREAMS_TTL_S
+        known = self.endpoints.expand(known)
         statuses, failures = await explore(known, self.examine, timeout_s)
         for address in filter(None, (status.upstream for status in statuses.values())):
             self.upstreams.setdefault(address, statuses[address].identity if address in statuses else None)
         for node in self.idle.keys() - statuses.keys():
             for connection in self.idle.pop(node):
                 await connection.close()
+        lineage = self.find_lineage(statuses)
         for node, status in list(statuses.items()):
-            if self.reference and status.system != self.reference.system:
+            # A primary that was restored from a backup has the same system identifier, and a higher timeline.
+            is_copy = status.timeline and not status.has_rows and status.identity not in lineage
+            if is_copy or (self.reference and status.system != self.reference.system):
                 failures[node] = "the server belongs to another cluster"
                 del statuses[node]
-        # A server with several addresses keeps the first.
-        first_address = {status.identity: node for node, status in reversed(statuses.items())}
+        # A server with several addresses keeps the first, and prefers an address of its own.
+        first_address = {statuses[node].identity: node for node in reversed(sorted(statuses, key=is_pinned))}
         self.servers = {node: it for node, it in statuses.items() if first_address[it.identity] == node}
 
         matched = match_links(list(self.servers.values()), statuses, self.upstreams)
@@ -387,20 +413,31 @@ class Postgres(ManagedAdapter, DiscoveringAdapter):
                 others += group
         return members + [link.to_member(failures) for link in others]
 
+    def find_lineage(self, statuses: dict[str, Status]) -> set[str]:
+        """Returns the identities of the URL's servers and, if none is a primary, of all their upstreams."""
+        servers = [it for node, it in statuses.items() if endpoint_of(node) in self.deployment.nodes]
+        if not any(server.timeline for server in servers):
+            for server in servers:
+                upstream = self.upstreams.get(server.upstream or "")
+                servers += [it for it in statuses.values() if it.identity == upstream and it not in servers]
+        return {server.identity for server in servers}
+
     async def examine(self, node: str) -> Status:
         await self.reject_pgpool(node)
         status = Status.parse(await self.query(node, STATUS))
-        if node == next(iter(self.deployment.nodes)) or not self.reference:
+        if endpoint_of(node) == next(iter(self.deployment.nodes)) or not self.reference:
             self.reference = status
         if self.deployment.discovery:
             addresses = [link.address for link in status.links if not link.is_logical]
             addresses += [] if status.upstream in self.upstreams else [status.upstream]
-            status.neighbors = list(filter(None, addresses))
+            status.neighbors = self.endpoints.expand(filter(None, addresses))
+            if self.appends and status.timeline and node not in self.deployment.nodes:
+                status.has_rows = await self.get_newest(node, status) is not None
         return status
 
     async def reject_pgpool(self, node: str) -> None:
         # A real server logs an error for the query, so only the URL's addresses are checked, and only once.
-        if node in self.checked_for_pgpool or node not in self.deployment.nodes:
+        if node in self.checked_for_pgpool or not self.deployment.is_in_url(node):
             return
         with suppress(errors.UndefinedObject):
             await self.query(node, "SHOW pool_version")
@@ -419,8 +456,7 @@ class Postgres(ManagedAdapter, DiscoveringAdapter):
             # The statements of one simple query form one transaction, and take one round trip.
             statement = f"SET LOCAL synchronous_commit = %s; {statement}"
             parameters = (commit, *parameters)
-        namespace = self.deployment.namespace
-        query = sql.SQL(statement).format(table=sql.Identifier(namespace), name=namespace)
+        query = sql.SQL(statement).format(table=self.table, run=self.deployment.namespace)
         task = asyncio.create_task(self.execute(node, query, parameters))
         try:
             return await asyncio.shield(task)
@@ -432,34 +468,40 @@ class Postgres(ManagedAdapter, DiscoveringAdapter):
             raise
 
     async def execute(self, node: str, query: sql.Composed, parameters: tuple[str | None, ...]) -> Any:
-        connection = await self.connect(node)
         warnings: list[str] = []
 
         def record_warning(notice: errors.Diagnostic) -> None:
             if notice.severity_nonlocalized == "WARNING":
                 warnings.append(str(notice.message_primary))
 
-        connection.add_notice_handler(record_warning)
-        try:
-            cursor = await connection.execute(query, parameters)
-            while not cursor.description and cursor.nextset():
-                pass
-            row = await cursor.fetchone() if cursor.description else None
-        except (errors.ReadOnlySqlTransaction, errors.LockNotAvailable) as error:
-            raise NotApplied(error) from error
-        finally:
-            connection.remove_notice_handler(record_warning)
-            if connection.info.transaction_status == pq.TransactionStatus.IDLE:
-                self.idle[node].append(connection)
-            else:
-                await connection.close()
+        async with self.endpoints.connection(node) if is_pinned(node) else self.pooled(node) as connection:
+            connection.add_notice_handler(record_warning)
+            try:
+                cursor = await connection.execute(query, parameters)
+                while not cursor.description and cursor.nextset():
+                    pass
+                row = await cursor.fetchone() if cursor.description else None
+            except (errors.ReadOnlySqlTransaction, errors.LockNotAvailable) as error:
+                raise NotApplied(error) from error
+            finally:
+                connection.remove_notice_handler(record_warning)
         # A commit whose wait for standbys was canceled reports success with a warning.
         if warnings:
             raise OperationalError(*warnings)
         return row[0] if row else None
 
-    async def connect(self, node: str) -> AsyncConnection:
-        """Returns an idle connection, or else a new one."""
+    @asynccontextmanager
+    async def pooled(self, node: str) -> AsyncIterator[AsyncConnection]:
+        connection = await self.take_idle(node) or await self.connect(node)
+        try:
+            yield connection
+        finally:
+            if connection.info.transaction_status == pq.TransactionStatus.IDLE:
+                self.idle[node].append(connection)
+            else:
+                await connection.close()
+
+    async def take_idle(self, node: str) -> AsyncConnection | None:
         while self.idle[node]:
             connection = self.idle[node].pop()
             # An idle connection has input only if the server has ended the session.
@@ -468,30 +510,44 @@ class Postgres(ManagedAdapter, DiscoveringAdapter):
             if not poller.poll(0):
                 return connection
             await connection.close()
+        return None
+
+    async def connect(self, node: str) -> AsyncConnection:
+        options = dict(self.options)
+        if self.deployment.managed:
+            options["user"] = "postgres"
         # A pooler may know the database under another name than the servers do.
-        database = self.reference.database if self.reference and node not in self.deployment.nodes else None
+        if self.reference and not self.deployment.is_in_url(node):
+            options["dbname"] = self.reference.database
         try:
             return await AsyncConnection.connect(
-                self.deployment.node_url(node, "postgres"),
-                user="postgres" if self.deployment.managed else None,
-                dbname=database,
-                target_session_attrs="any",  # An application's URL may ask for the primary.
+                self.deployment.node_url(node, "postgres").removesuffix(f"?{self.deployment.url.query}"),
                 autocommit=True,
-                connect_timeout=5,
                 cursor_factory=AsyncClientCursor,  # Sends simple queries, and never prepares a statement.
-                **self.tls_options,
+                **options,
             )
         except OperationalError as error:
             raise NotApplied(str(error).splitlines()[0].split("failed: ")[-1]) from error
 
 
-def tls_options(deployment: Deployment) -> dict[str, Any]:
-    """Returns the libpq parameters for `--tls-ca`. Of the URL's modes, only `verify-ca` still applies."""
-    if not (tls := deployment.tls):
-        return {}
-    is_name_ignored = parse_qs(deployment.url.query).get("sslmode") == ["verify-ca"]
-    mode = "verify-ca" if is_name_ignored else "verify-full"
-    return {"sslmode": mode, "sslrootcert": tls.ca, "sslcert": tls.cert, "sslkey": tls.key}
+async def identify(connection: AsyncConnection) -> str:
+    return str(await (await connection.execute(f"SELECT {IDENTITY}")).fetchone())
+
+
+def libpq_options(parameters: dict[str, str], tls: Tls | None) -> dict[str, Any]:
+    """Selects the URL's parameters that libpq knows. The others belong to the application's driver."""
+    keywords = {option.keyword.decode() for option in pq.Conninfo.get_defaults()}
+    options: dict[str, Any] = {name: value for name, value in parameters.items() if name in keywords}
+    if mode := parameters.get("ssl"):
+        options.setdefault("sslmode", {"true": "require", "false": "disable"}.get(mode, mode))
+    if tls:
+        # Of the URL's modes, only `verify-ca` still applies.
+        mode = "verify-ca" if options.get("sslmode") == "verify-ca" else "verify-full"
+        options |= {"sslmode": mode, "sslrootcert": tls.ca, "sslcert": tls.cert, "sslkey": tls.key}
+    elif unknown := [name for name in parameters.keys() - keywords - {"ssl"} if name.startswith("ssl")]:
+        raise NotApplied(f"the adapter does not support the TLS option {unknown[0]}", "use --tls-ca instead")
+    # An application's URL may ask for the primary.
+    return options | {"target_session_attrs": "any", "connect_timeout": 5}
 
 
 if __name__ == "__main__":

@@ -28,10 +28,12 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 ///
 /// The command discovers the replicas from the URL that your application uses. It writes one key of its own to
 /// the primary, and reads that key from each replica until the replica shows the write. The report has the lag of
-/// each replica, and says how long an application should read from the primary after a write. The command follows
-/// failovers, changes no setting, and deletes its data at the end (see docs/how-to/lag.md).
+/// these small writes at each replica, and the resolution of the measurement. The command follows failovers, changes
+/// no setting and no schema, and deletes its data at the end. If the store needs a table or privileges, the command
+/// prints the statements to run once (see docs/how-to/lag.md).
 ///
-/// Exits with 4 if a replica could not be measured or none was found, and with 5 if --max-lag was exceeded.
+/// Exits with 4 if no replica was found, if a replica was not measured or did not catch up, or if --max-lag cannot
+/// be decided. Exits with 5 if --max-lag was exceeded.
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("tls_ca", |arg| arg.hide_short_help(false)))]
 #[command(after_long_help = "Examples:
@@ -46,8 +48,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) struct LagCommand {
     /// URL of the store: postgres, mysql, redis, redis+sentinel, valkey, mongodb, etcd, couchdb or chinwag
     ///
-    /// The URL may list further nodes, separated by commas, if they cannot be discovered. `exec:PROGRAM URL`
-    /// uses your own adapter. The environment variable keeps a password out of the process list.
+    /// The URL may list a reader endpoint, and nodes that cannot be discovered, separated by commas.
+    /// `exec:PROGRAM URL` uses your own adapter. The environment variable keeps a password out of the process
+    /// list.
     #[arg(value_name = "URL", env = "CHINWAG_STORE", hide_env_values = true)]
     #[arg(value_parser = TargetParser(str::parse))]
     store: ExternalTarget,
@@ -101,7 +104,7 @@ struct JsonReport<'a> {
     store: String,
     #[serde(flatten)]
     report: &'a LagReport,
-    read_from_primary_ms: Option<f64>,
+    visible_within_ms: Option<f64>,
 }
 
 fn parse_time(text: &str) -> Result<Duration, LagCommandError> {
@@ -171,11 +174,7 @@ impl LagCommand {
     fn print(&self, report: &LagReport) -> Result<(), CliError> {
         let store = self.store.to_string();
         if self.json {
-            output::print_json(&JsonReport {
-                store,
-                report,
-                read_from_primary_ms: report.read_from_primary_ms(),
-            })
+            output::print_json(&JsonReport { store, report, visible_within_ms: report.visible_within_ms() })
         } else {
             output::print(&text::describe(&store, report))
         }

@@ -143,6 +143,30 @@ async fn setup_errors_name_their_remedy() {
 
 #[cfg(feature = "long")]
 #[tokio::test]
+async fn system_python_finds_libraries_in_the_environment_that_the_hint_names() {
+    let home = TempDir::new().unwrap();
+    let python = async |arguments: &[&str]| {
+        let output =
+            CommandOutput::run(Command::new("python3").args(arguments).current_dir(&home), &[]).await;
+        output.text().trim().to_owned()
+    };
+    let system_python = python(&["-c", "import sys; print(sys._base_executable)"]).await;
+    let environment = ".local/share/chinwag/python";
+    python(&["-m", "venv", "--without-pip", environment]).await;
+    let library = fs::read_dir(home.path().join(environment).join("lib")).unwrap().next().unwrap().unwrap();
+    fs::write(library.path().join("site-packages/pymongo.py"), "raise ImportError('found')").unwrap();
+
+    let mut command = chinwag();
+    command
+        .args(["lag", "mongodb://127.0.0.1:1"])
+        .env("HOME", home.path())
+        .env("CHINWAG_PYTHON", system_python);
+    let hint = format!("-m venv ~/{environment} && ~/{environment}/bin/python");
+    CommandOutput::run(&mut command, &[]).await.assert_failed(2, &["| found", &hint]);
+}
+
+#[cfg(feature = "long")]
+#[tokio::test]
 async fn lag_reports_a_stuck_replica_and_cleans_up() {
     let start_server = async || {
         let mut command = Command::new("python3");

@@ -133,7 +133,7 @@ async fn redis_replicas_are_discovered_and_measured_through_a_failover() {
 
     let (code, report) = lag.stop().await;
     assert_eq!((code, &report["primaries"]), (Some(4), &json!([first.address])), "{report}");
-    assert_eq!((&report["primary_changes"], &report["read_from_primary_ms"]), (&json!(1), &Value::Null));
+    assert_eq!((&report["primary_changes"], &report["visible_within_ms"]), (&json!(1), &Value::Null));
     assert_eq!(first.connect().keys::<_, Vec<String>>("*").unwrap(), ["other"]);
 }
 

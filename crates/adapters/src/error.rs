@@ -69,6 +69,22 @@ pub enum ExternalStoreError {
     /// None of the nodes, which these texts describe, accepts writes. Nothing was written.
     #[error("no primary was found:\n  {}", .0.join("\n  "))]
     NoPrimary(Vec<String>),
+    /// The store rejected a command of the login. Nothing was written.
+    #[error("the login lacks a privilege: {error}")]
+    Privileges {
+        /// The store's error.
+        error: String,
+        /// The commands that grant all necessary privileges.
+        grants: String,
+    },
+    /// An experiment needs a node that cannot be read. The workload was not started.
+    #[error("{name} cannot be measured: {reason}")]
+    UnreachableMember {
+        /// The node's address, or another name if the address is unknown.
+        name: String,
+        /// The underlying error.
+        reason: String,
+    },
     /// The store accepted none of the first writes. The text is the last error.
     #[error("no write was acknowledged: {0}")]
     NotWritable(String),
@@ -161,13 +177,17 @@ impl ExternalStoreError {
             Self::NoPrimary(_) => {
                 "check the URL's addresses and login; for a private certificate authority, pass --tls-ca"
             }
+            Self::Privileges { grants, .. } => &format!("as an administrator, run {grants}"),
+            Self::UnreachableMember { .. } => {
+                "list each node in the URL at an address that this machine can reach"
+            }
             Self::NotWritable(_) => {
                 "check that the primary accepts writes, and is not waiting for a replica that is down; \
                  docs/how-to/lag.md lists the privileges that the login needs"
             }
             Self::UnsupportedDeployment(_) => {
-                "measure its replicas with `chinwag lag`; an experiment needs the URL of one primary and its \
-                 replicas, without Cluster"
+                "measure its replicas with `chinwag lag`; an experiment needs direct connections to one primary \
+                 and its replicas"
             }
             Self::UrlRequired(name) => &format!(
                 "put the URL of a running store after the program, as in './adapter.py {name}://HOST:PORT'"

@@ -3,7 +3,8 @@
 //! One writer for each shard puts increasing sequence numbers into one key. As soon as a write is acknowledged,
 //! every replica is read, and a replica that missed the write is read again until it shows the write. The lag of
 //! a write is the time from its acknowledgment until a read that is *sent* then shows the write, so slow
-//! responses do not count as lag.
+//! responses do not count as lag. Replication continues while the acknowledgment and the read are in transit, so
+//! the time of both requests is the *resolution*: a client that is closer to the store may see that much more lag.
 //!
 //! This file sends the requests. `measurement` decides which requests are due, `replica` keeps the results of
 //! one replica, and `report` and `metrics` present the results.
@@ -29,7 +30,10 @@ mod report;
 mod tests;
 
 use measurement::{Measurement, StoreRequest, StoreResponse};
-pub use report::{LagQuantiles, LagRange, LagReport, LagVerdict, ReplicaReport, ReportedLag, WriteCounts};
+pub use report::{
+    BalancedEndpoint, ExcludedMember, LagQuantiles, LagRange, LagReport, LagVerdict, ReplicaReport,
+    ReportedLag, WriteCounts,
+};
 
 /// The time that the replicas have to catch up after an interrupt.
 const INTERRUPTED_CATCH_UP: Duration = Duration::from_secs(2);
@@ -152,8 +156,9 @@ async fn send(store: &impl ReplicatedStore, request: StoreRequest) -> StoreRespo
     match request {
         StoreRequest::Discover { known } => StoreResponse::Discovered(store.discover(&known).await),
         StoreRequest::Write { node, shard, sequence } => {
+            let sent_at = Instant::now();
             let result = store.write(&node, &shard, sequence).await;
-            StoreResponse::Written { shard, sequence, result }
+            StoreResponse::Written { shard, sequence, sent_at, result }
         }
         StoreRequest::Read { node, shard, id } => {
             let result = store.read(&node, &shard).await.map_err(|outcome| outcome.reason().to_owned());

@@ -24,8 +24,8 @@ mod stores;
 
 pub use error::{AdapterFault, ExternalStoreError};
 pub use lag::{
-    LagMonitor, LagQuantiles, LagRange, LagReport, LagSettings, LagVerdict, ReplicaReport, ReportedLag,
-    WriteCounts,
+    BalancedEndpoint, ExcludedMember, LagMonitor, LagQuantiles, LagRange, LagReport, LagSettings, LagVerdict,
+    ReplicaReport, ReportedLag, WriteCounts,
 };
 pub use stores::{
     AdapterProgram, BuiltInDriver, ClientCertificate, ConformanceResult, ConformanceVerdict, ExternalStore,

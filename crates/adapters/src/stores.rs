@@ -2,9 +2,11 @@
 //!
 //! [`ExternalStore`] knows what a store supports, and [`ExternalStore::run`] opens the store, runs a task and
 //! cleans up. `adapter` has the trait that `chinwag`, `redis`, `etcd` and `exec` implement. `servers` manages
-//! the server processes of a local cluster. `discovery` has the trait through which lag is measured.
+//! the server processes of a local cluster. `discovery` has the trait through which the nodes of a running
+//! store are found, and lag is measured.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use chinwag_client::Client;
 use chinwag_client::MaxStaleness;
@@ -43,6 +45,8 @@ pub use url::{ParseStoreUrlError, StoreUrl};
 
 /// The local cluster of a conformance test, if the store has no URL.
 const DEFAULT_SHAPE: ClusterShape = ClusterShape::Nodes(3);
+/// The time that each node has to respond to the discovery before an experiment.
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A store that chinwag can measure without an adapter program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -162,11 +166,14 @@ impl ExternalStore {
     /// # Errors
     /// Describes the first unsupported setting, fault or consistency level.
     pub fn check_support(&self, experiment: &Experiment) -> Result<(), ExternalStoreError> {
-        self.supported_levels(experiment).map(drop)
+        // The number of nodes behind a URL is unknown until the run discovers them.
+        let node_count =
+            if self.url.is_some() { usize::MAX } else { self.node_names(experiment.cluster.shape).len() };
+        self.supported_levels(experiment, node_count).map(drop)
     }
 
     /// Starts or connects to the store, runs `experiment` in real time, and cleans up. The experiment's cluster
-    /// plan supplies only the names of the servers that the run starts.
+    /// plan supplies only the names of the servers that the run starts. The nodes of a running store are discovered.
     ///
     /// # Errors
     /// If the store does not support the experiment or cannot be opened, or if the run fails or is
@@ -178,12 +185,18 @@ impl ExternalStore {
         options: RunOptions<'options>,
     ) -> LocalBoxFuture<'a, Result<ExperimentResults, ExternalStoreError>> {
         Box::pin(async move {
-            let levels = self.supported_levels(&experiment)?;
+            let names = match &self.url {
+                Some(url) => Box::pin(self.discover_nodes(url, &context)).await?,
+                None => self.node_names(experiment.cluster.shape),
+            };
+            let levels = self.supported_levels(&experiment, names.len())?;
             experiment.workload.write_consistency = levels.write;
             if let Some(recorded) = experiment.configuration.get_mut("write_consistency") {
                 *recorded = serde_json::json!(levels.write);
             }
-            let names = self.node_names(experiment.cluster.shape);
+            if let Some(configuration) = experiment.configuration.as_object_mut() {
+                configuration.insert("nodes".to_owned(), names.len().into());
+            }
             let plan = StorePlan { names, levels, table: FaultTable::new(experiment.seed), context };
             let runner = experiment.into_runner(plan.table.clone(), options)?;
             self.run(&plan, async |store| {
@@ -194,13 +207,47 @@ impl ExternalStore {
         })
     }
 
+    /// Returns the addresses of the nodes that an experiment on `url` uses.
+    async fn discover_nodes(
+        &self,
+        url: &StoreUrl,
+        context: &StoreContext,
+    ) -> Result<Vec<String>, ExternalStoreError> {
+        let topology = match &self.driver {
+            #[cfg(feature = "store-redis")]
+            StoreDriver::Redis(_) => {
+                let store = redis::RedisReplicas::new(url, context, DISCOVERY_TIMEOUT)?;
+                context.interruptible(store.discover(&[])).await?
+            }
+            #[cfg(feature = "store-etcd")]
+            StoreDriver::Etcd => {
+                let store = etcd::EtcdReplicas::new(url, context, DISCOVERY_TIMEOUT)?;
+                context.interruptible(store.discover(&[])).await?
+            }
+            StoreDriver::Exec(program) if program.capabilities.discovery => {
+                let discovering = program.supervise(Some(url), async |connection| {
+                    let opening = program.open_replicas(connection, url, context, DISCOVERY_TIMEOUT);
+                    let store = context.interruptible(opening).await?;
+                    let topology = context.interruptible(store.discover(&[])).await;
+                    store.close().await.and(topology)
+                });
+                discovering.await?
+            }
+            StoreDriver::Exec(_) | StoreDriver::Chinwag(_) => return Ok(url.addresses().to_vec()),
+        };
+        topology.experiment_nodes(url, context)
+    }
+
     /// Checks that the store supports `experiment`, and returns the levels of the run.
-    fn supported_levels(&self, experiment: &Experiment) -> Result<RunLevels, ExternalStoreError> {
+    fn supported_levels(
+        &self,
+        experiment: &Experiment,
+        node_count: usize,
+    ) -> Result<RunLevels, ExternalStoreError> {
         let Experiment { cluster, scenario, workload, .. } = experiment;
         self.check_faults(scenario)?;
         let reads = workload.consistency.iter().map(|&(level, _)| level).collect();
-        let levels =
-            self.select_levels(reads, workload.write_consistency, self.node_names(cluster.shape).len())?;
+        let levels = self.select_levels(reads, workload.write_consistency, node_count)?;
         if scenario.disk().is_some() {
             return Err(ExperimentError::NeedsSimulation.into());
         }
@@ -397,11 +444,11 @@ impl ExternalStore {
                 run_task(Box::pin(chinwag::attach(clients, context, &plan.levels))).await
             }
             #[cfg(feature = "store-redis")]
-            (StoreDriver::Redis(_), Some(url)) => run_task(Box::pin(redis::attach(url, context))).await,
+            (StoreDriver::Redis(_), Some(url)) => run_task(Box::pin(redis::attach(url, plan))).await,
             #[cfg(feature = "store-redis")]
             (StoreDriver::Redis(programs), None) => run_task(Box::pin(redis::start(programs, plan))).await,
             #[cfg(feature = "store-etcd")]
-            (StoreDriver::Etcd, Some(url)) => run_task(Box::pin(etcd::attach(url, context))).await,
+            (StoreDriver::Etcd, Some(url)) => run_task(Box::pin(etcd::attach(url, plan))).await,
             #[cfg(feature = "store-etcd")]
             (StoreDriver::Etcd, None) => run_task(Box::pin(etcd::start(plan))).await,
             (StoreDriver::Exec(program), url) => {

@@ -20,7 +20,7 @@ impl BundledAdapter {
             "postgres" | "postgresql" => include_str!("../../../adapters/postgres_adapter.py"),
             "mysql" | "mariadb" => include_str!("../../../adapters/mysql_adapter.py"),
             "couchdb" | "couchdbs" => include_str!("../../../adapters/couchdb_adapter.py"),
-            "mongodb" => include_str!("../../../adapters/mongodb_adapter.py"),
+            "mongodb" | "mongodb+srv" => include_str!("../../../adapters/mongodb_adapter.py"),
             "nats" => include_str!("../../../adapters/nats_adapter.py"),
             "garage" => include_str!("../../../adapters/garage_adapter.py"),
             _ => return None,

@@ -108,7 +108,8 @@ impl FromStr for ExternalTarget {
             let kind = TargetKind::Cluster(addresses.split(',').map(str::to_owned).collect());
             return Ok(Self { kind, url: None, label: text.to_owned() });
         }
-        let scheme = text.split_once("://").map(|(scheme, _)| scheme);
+        let url: Option<StoreUrl> = text.contains("://").then(|| text.parse()).transpose()?;
+        let scheme = url.as_ref().map(StoreUrl::scheme);
         let kind = match scheme.unwrap_or(text) {
             "redis" => TargetKind::BuiltIn(BuiltInDriver::Redis),
             "valkey" => TargetKind::BuiltIn(BuiltInDriver::Valkey),
@@ -122,7 +123,6 @@ impl FromStr for ExternalTarget {
             "etcds" if scheme.is_some() => TargetKind::BuiltIn(BuiltInDriver::Etcd),
             name => TargetKind::Bundled(BundledAdapter::find(name).ok_or(ParseTargetError::UnknownStore)?),
         };
-        let url = scheme.map(|_| text.parse()).transpose()?;
         Ok(Self { kind, label: url.as_ref().map_or_else(|| text.to_owned(), StoreUrl::to_string), url })
     }
 }
@@ -147,12 +147,12 @@ impl ExternalTarget {
 
     /// Whether the target is already running, in which case no faults can be injected.
     pub(crate) fn is_already_running(&self) -> bool {
-        self.url.is_some() || matches!(self.kind, TargetKind::Cluster(_))
+        self.url.is_some() || self.is_chinwag()
     }
 
-    /// Returns the number of nodes, if the URL determines it.
-    pub(crate) fn node_count(&self) -> Option<u16> {
-        self.url.as_ref()?.addresses().len().try_into().ok()
+    /// Whether the target is a running chinwag cluster.
+    pub(crate) fn is_chinwag(&self) -> bool {
+        matches!(self.kind, TargetKind::Cluster(_))
     }
 
     /// Loads the store's driver or adapter, and runs `work`. `access` is `None` for a command that
@@ -182,7 +182,7 @@ impl ExternalTarget {
             biased;
             _ = second_signal => {
                 if self.is_already_running() {
-                    warn("the store may still hold a table or keys whose name begins with `chinwag`");
+                    warn("the store may still hold rows or keys whose name begins with `chinwag`");
                 }
                 Err(ExperimentCommandError::Interrupted.into())
             }

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use chinwag_observer::spec::{ExperimentFile, ExperimentSpec, Override};
+use chinwag_observer::spec::{ExperimentFile, ExperimentSpec};
 
 use super::external_target::{ExternalTarget, LoadedStore, TargetParser};
 use super::treatments::{RunArgs, RunMode};
@@ -101,12 +101,11 @@ impl RunCommand {
     }
 
     fn resolve(&self, file: &ExperimentFile) -> Result<ExperimentSpec, CliError> {
-        let mut overrides = self.run.settings.overrides();
+        let overrides = self.run.settings.overrides();
         let Some(store) = &self.store else { return Ok(file.resolve(&overrides)?) };
         if store.is_already_running() && self.run.settings.has("nodes") {
             return Err(ExperimentCommandError::StoreMembers.into());
         }
-        overrides.extend(store.node_count().map(|nodes| Override::new("--store", "nodes", u32::from(nodes))));
         Ok(file.resolve_for_external_store(&overrides)?)
     }
 }

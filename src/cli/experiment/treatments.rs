@@ -363,9 +363,10 @@ fn describe_store(store: &ExternalTarget, configuration: &mut Json) {
     ];
     if let Json::Object(settings) = configuration {
         settings.retain(|name, _| !CHINWAG_SETTINGS.contains(&name.as_str()));
-        if store.is_already_running() && store.node_count().is_none() {
+        if store.is_already_running() {
             settings.remove("nodes");
-        } else {
+        }
+        if !store.is_chinwag() {
             settings.remove("strict");
         }
         settings.insert("store".to_owned(), Json::String(store.to_string()));

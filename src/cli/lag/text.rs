@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use chinwag_adapters::{LagRange, LagReport, LagVerdict, ReplicaReport, ReportedLag};
+use chinwag_adapters::{
+    BalancedEndpoint, ExcludedMember, LagRange, LagReport, LagVerdict, ReplicaReport, ReportedLag,
+};
 use chinwag_history::text::{counted, milliseconds, percent};
 
 use crate::cli::output::table::{Align, table};
@@ -34,8 +36,9 @@ fn describe_writes(report: &LagReport) -> String {
 
 fn replica_table(report: &LagReport) -> String {
     let own_figure = report.lag_metric.as_ref().map(|metric| format!("store's own `{metric}`"));
-    let numbers =
-        ["lag, median", "p95", "maximum", "stale immediate reads"].into_iter().chain(own_figure.as_deref());
+    let numbers = ["lag, median", "p95", "maximum", "resolution", "stale immediate reads"]
+        .into_iter()
+        .chain(own_figure.as_deref());
     let headings: Vec<_> = [("replica", Align::Left)]
         .into_iter()
         .chain(numbers.map(|heading| (heading, Align::Right)))
@@ -45,9 +48,10 @@ fn replica_table(report: &LagReport) -> String {
         if let Some(lag) = replica.lag {
             let (stale, all) = (replica.stale_immediate_reads, replica.immediate_reads);
             cells.extend([lag.median, lag.p95, lag.max].map(range));
+            cells.push(milliseconds(replica.resolution_ms));
             cells.push(format!("{} of {all}", percent(Some(stale as f64 / all as f64))));
         } else {
-            cells.extend(["not measured", "-", "-", "-"].map(str::to_owned));
+            cells.extend(["not measured", "-", "-", "-", "-"].map(str::to_owned));
         }
         cells.extend(
             own_figure.as_ref().map(|_| replica.reported_lag.map_or_else(|| "none".to_owned(), reported)),
@@ -87,6 +91,15 @@ fn notes(report: &LagReport) -> String {
             None => {}
         }
     }
+    for ExcludedMember { name, reason } in &report.excluded {
+        notes.push(format!("{name} does not count: {reason}"));
+    }
+    for BalancedEndpoint { address, connections, servers } in &report.endpoints {
+        notes.push(format!(
+            "{address} is a balanced endpoint: {connections} connections reached {servers} servers. The endpoint \
+             may have further servers that no connection reached."
+        ));
+    }
     if let Some(error) = &report.writes.last_error {
         notes.push(format!(
             "{} failed; the last error was: {}",
@@ -103,7 +116,7 @@ fn notes(report: &LagReport) -> String {
     notes.into_iter().map(|note| note + "\n").collect()
 }
 
-/// Answers the question of how long an application must avoid the replicas after a write.
+/// States what was observed, and the limits of that observation.
 fn conclusion(report: &LagReport) -> String {
     let replicas = &report.replicas;
     if replicas.is_empty() {
@@ -111,35 +124,30 @@ fn conclusion(report: &LagReport) -> String {
                 separated by commas."
             .to_owned();
     }
-    let (source, kind) = if report.is_leaderless { ("a quorum", "node") } else { ("the primary", "replica") };
+    let kind = if report.is_leaderless { "node" } else { "replica" };
     let unbounded = replicas.iter().filter_map(|replica| Some((&replica.name, replica.lag?.max)));
     let unbounded = unbounded.filter(|(_, max)| max.at_most_ms.is_none());
     if let Some((name, max)) = unbounded.max_by(|(_, a), (_, b)| a.at_least_ms.total_cmp(&b.at_least_ms)) {
         let age = ms(max.at_least_ms);
         return format!(
-            "After a write, keep reading from {source}: {name} missed a write for {age}, and had not caught up."
+            "{name} missed a write for {age} and had not caught up, so its lag has no known limit."
         );
     }
-    let Some(wait_ms) = replicas.iter().filter_map(ReplicaReport::read_from_primary_ms).reduce(f64::max)
-    else {
-        return format!(
-            "No {kind} was measured throughout the run, so how long to read from {source} is unknown."
-        );
+    let Some(bound_ms) = replicas.iter().filter_map(ReplicaReport::visible_within_ms).reduce(f64::max) else {
+        return format!("No {kind} was measured throughout the run, so the lag is unknown.");
     };
-    let (scope, caveat) = match report.read_from_primary_ms() {
+    let (scope, caveat) = match report.visible_within_ms() {
         Some(_) => (kind.to_owned(), String::new()),
-        None => (format!("fully measured {kind}"), format!(" Do not rely on this for the other {kind}s.")),
+        None => (format!("fully measured {kind}"), format!(" The lag of the other {kind}s is unknown.")),
     };
-    if wait_ms == 0.0 {
-        format!(
-            "After a write, there was no need to read from {source}: every {scope} showed every write at once.{caveat}"
-        )
-    } else {
-        let wait = if wait_ms < 1e3 { format!("{wait_ms} ms") } else { format!("{} s", wait_ms / 1e3) };
-        format!(
-            "After a write, read from {source} for {wait}: every {scope} showed every write by then.{caveat}"
-        )
-    }
+    let bound = if bound_ms < 1e3 { format!("{bound_ms} ms") } else { format!("{} s", bound_ms / 1e3) };
+    format!(
+        "Every {scope} showed the measured writes within {bound}, including the resolution.{caveat}\n\
+         The run observed {} of at most {} during {}. Larger writes, other load and backups can cause far more lag.",
+        counted(report.writes.acknowledged, "write"),
+        counted(report.writes.value_bytes_max, "byte"),
+        ms(report.duration_ms),
+    )
 }
 
 /// Returns a line for each replica that is not known to be within `limit`.
@@ -147,6 +155,12 @@ pub(super) fn limit_failures(report: &LagReport, limit: Duration) -> impl Iterat
     let shown = humantime::format_duration(limit);
     report.replicas.iter().filter_map(move |replica| match replica.verdict(Some(limit)) {
         LagVerdict::Within => None,
+        LagVerdict::Undecided if replica.visible_within_ms().is_some() => Some(format!(
+            "undecided: the lag of {} may exceed {shown} at a resolution of {}\n\
+             hint: raise --max-lag, or run the command closer to the store",
+            replica.name,
+            milliseconds(replica.resolution_ms)
+        )),
         LagVerdict::Undecided => Some(format!("undecided: the lag of {} may exceed {shown}", replica.name)),
         LagVerdict::Exceeded => Some(format!("failed: the lag of {} exceeded {shown}", replica.name)),
     })
@@ -185,6 +199,7 @@ mod tests {
             stale_immediate_reads: if lag.is_some() { 98 } else { 0 },
             failed_reads: 0,
             lag: lag.map(|lag| LagQuantiles { median: lag, p95: lag, max: lag }),
+            resolution_ms: lag.map(|_| 100.0),
             reported_lag: lag.map(|_| ReportedLag { median_ms: 0.0, max_ms: 1000.0 }),
             error: lag.is_none().then(|| "connection\n\trefused".to_owned()),
         }
@@ -197,8 +212,10 @@ mod tests {
             is_leaderless: false,
             primary_changes: 0,
             lag_metric: Some("lag".to_owned()),
-            writes: WriteCounts { acknowledged: 100, ..WriteCounts::default() },
+            writes: WriteCounts { acknowledged: 100, value_bytes_max: 3, ..WriteCounts::default() },
             replicas,
+            excluded: Vec::new(),
+            endpoints: Vec::new(),
         }
     }
 
@@ -209,18 +226,28 @@ mod tests {
             replica("b:1", Some((0.0, Some(80.0)))),
             replica("c:1", None),
         ];
+        let mut report = report(replicas);
+        report
+            .excluded
+            .push(ExcludedMember { name: "d:1".to_owned(), reason: "the member is an arbiter".to_owned() });
+        report.endpoints.push(BalancedEndpoint { address: "e:1".to_owned(), connections: 25, servers: 2 });
         assert_eq!(
-            describe("redis://p:1", &report(replicas)),
+            describe("redis://p:1", &report),
             "redis://p:1: 100 writes to p:1 in 20.0 s
 
-replica      lag, median              p95          maximum  stale immediate reads  store's own `lag`
-a:1               3.01 s           3.01 s           3.01 s          98.0 % of 100  0 ms (max 1.00 s)
-b:1      0 ms to 80.0 ms  0 ms to 80.0 ms  0 ms to 80.0 ms          98.0 % of 100  0 ms (max 1.00 s)
-c:1         not measured                -                -                      -               none
+replica      lag, median              p95          maximum  resolution  stale immediate reads  store's own `lag`
+a:1               3.01 s           3.01 s           3.01 s      100 ms          98.0 % of 100  0 ms (max 1.00 s)
+b:1      0 ms to 80.0 ms  0 ms to 80.0 ms  0 ms to 80.0 ms      100 ms          98.0 % of 100  0 ms (max 1.00 s)
+c:1         not measured                -                -           -                      -               none
 
 c:1 was not measured: connection refused
-After a write, read from the primary for 3.1 s: every fully measured replica showed every write by then. Do not \
-             rely on this for the other replicas.
+d:1 does not count: the member is an arbiter
+e:1 is a balanced endpoint: 25 connections reached 2 servers. The endpoint may have further servers that no \
+             connection reached.
+Every fully measured replica showed the measured writes within 3.2 s, including the resolution. The lag of the \
+             other replicas is unknown.
+The run observed 100 writes of at most 3 bytes during 20.0 s. Larger writes, other load and backups can cause \
+             far more lag.
 "
         );
     }
@@ -230,8 +257,8 @@ After a write, read from the primary for 3.1 s: every fully measured replica sho
         for (replicas, expected) in [
             (vec![], "No replica was found"),
             (vec![replica("a", None)], "is unknown"),
-            (vec![replica("a", Some((0.0, Some(0.0))))], "no need to read from the primary"),
-            (vec![replica("a", Some((1.0, Some(5.2))))], "for 6 ms: every replica"),
+            (vec![replica("a", Some((0.0, Some(0.0))))], "within 100 ms"),
+            (vec![replica("a", Some((1.0, Some(5.2))))], "within 110 ms"),
             (
                 vec![replica("a", Some((1.0, Some(2.0)))), replica("b", Some((29_000.0, None)))],
                 "b missed a write for 29.0 s",

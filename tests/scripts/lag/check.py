@@ -11,8 +11,10 @@ from functools import partial
 from pathlib import Path
 
 import checks
+import discovery_checks
 from couchdb_deployment import CouchDb
 from deployment import Deployment
+from discovery_checks import balancer_is_bypassed, reader_endpoint
 from etcd_deployment import Etcd
 from lab import Failure, Lab
 from mongodb_deployment import MongoDB
@@ -25,26 +27,37 @@ from postgres_deployments import (
     pooled_experiment,
     publication,
     refusal,
+    restored_copy,
     standby_url,
 )
 from redis_deployments import Cluster, Redis, Sentinel
 from runner import Runner
 
-DEPLOYMENTS: dict[str, tuple[Callable[[Lab], Deployment], list[checks.Check]]] = {
-    "postgres": (Postgres, [standby_url, backup_on_standby, publication, *checks.ALL]),
+Start = Callable[[Lab], Deployment]
+
+
+def complete(start: Start, *own: checks.Check) -> tuple[Start, list[checks.Check]]:
+    return start, [*checks.ALL, *own, *discovery_checks.all_of(start)]
+
+
+# CI runs `pgbouncer` and `sentinel`. Their discovery is checked in `postgres` and `valkey-sentinel`.
+DEPLOYMENTS: dict[str, tuple[Start, list[checks.Check]]] = {
+    "postgres": complete(
+        Postgres, standby_url, backup_on_standby, publication, restored_copy, reader_endpoint
+    ),
     "pgbouncer": (PgBouncer, [*checks.ALL, pooled_experiment]),
     "pgpool": (Pgpool, [refusal]),
-    "redis": (partial(Redis, program="redis-server"), checks.ALL),
+    "redis": complete(partial(Redis, program="redis-server"), reader_endpoint),
     "sentinel": (partial(Sentinel, program="redis-server"), checks.ALL),
-    "cluster": (partial(Cluster, program="redis-server"), checks.ALL),
-    "valkey": (partial(Redis, program="valkey-server"), checks.ALL),
-    "valkey-sentinel": (partial(Sentinel, program="valkey-server"), checks.ALL),
-    "valkey-cluster": (partial(Cluster, program="valkey-server"), checks.ALL),
-    "mongodb": (MongoDB, checks.ALL),
-    "etcd": (Etcd, checks.ALL),
-    "mysql": (MySql, [*checks.ALL, no_errant_transactions]),
-    "mariadb": (MariaDb, [*checks.ALL, no_errant_transactions]),
-    "couchdb": (CouchDb, checks.ALL),
+    "cluster": complete(partial(Cluster, program="redis-server"), reader_endpoint),
+    "valkey": complete(partial(Redis, program="valkey-server"), reader_endpoint),
+    "valkey-sentinel": complete(partial(Sentinel, program="valkey-server")),
+    "valkey-cluster": complete(partial(Cluster, program="valkey-server"), reader_endpoint),
+    "mongodb": complete(MongoDB, balancer_is_bypassed),
+    "etcd": complete(Etcd, balancer_is_bypassed),
+    "mysql": complete(MySql, reader_endpoint, no_errant_transactions),
+    "mariadb": complete(MariaDb, reader_endpoint, no_errant_transactions),
+    "couchdb": complete(CouchDb, balancer_is_bypassed),
 }
 
 
@@ -60,10 +73,11 @@ def check(name: str, options: argparse.Namespace) -> bool:
         try:
             store = start(lab)
             store.settle()
+            runner = Runner(options.binary, store, options.any_speed)
+            checks.set_up(runner)
             if options.serve:
                 print(shlex.join([options.binary, "lag", store.url(), "--tls-ca", lab.ca]), flush=True)
                 signal.pause()
-            runner = Runner(options.binary, store, options.any_speed)
             for step in [*selected, checks.no_harm]:
                 step(runner)
             return not runner.failures

@@ -10,7 +10,7 @@ from glob import glob
 from pathlib import Path
 
 from deployment import Node
-from lab import PATIENCE_SECONDS, wait_until
+from lab import PATIENCE_SECONDS, Failure, wait_until
 from relay import Delay
 from runner import Json, Run, Runner
 
@@ -18,6 +18,19 @@ Check = Callable[[Runner], None]
 NOT_MEASURED = 4
 SOAK_FAILOVERS_MIN = 20  # Single samples of the memory differ by more than the tolerance.
 LISTEN = ("--listen", "127.0.0.1:0")
+
+
+def set_up(runner: Runner) -> None:
+    """Follows the hint of one run. The login has no other privileges, so the later checks test that hint."""
+    if not runner.store.needs_setup:
+        return
+    with runner.start("lag", runner.store.url()) as run:
+        runner.expect("before the setup, exit code", run.process.wait(PATIENCE_SECONDS), 2)
+    if "hint: as an administrator" not in run.output():
+        raise Failure(f"chinwag printed no statements: {run.output()}")
+    runner.store.follow_hint(run.output().partition("hint: ")[2].strip())
+    runner.store.settle()
+    runner.before = runner.store.bystander()
 
 
 def measure(runner: Runner, *flags: str, further_nodes: tuple[str, ...] = ()) -> Run:
@@ -170,7 +183,7 @@ def killed_run(runner: Runner) -> None:
     with runner.start("lag", store.url(), *LISTEN) as run:
         await_measurement(runner, run, store.replicas())
         count = len(store.run_data())
-        runner.expect("tables or keys of a running chinwag", count, "at least 1", count >= 1)
+        runner.expect("rows or keys of a running chinwag", count, "at least 1", count >= 1)
         run.process.kill()
     start = time.monotonic()
     wait_until("the killed run's data is gone or has an expiry", lambda: all(store.run_data().values()))

@@ -1,6 +1,7 @@
 """A CouchDB cluster of three nodes. The "primary" is the node through which chinwag writes."""
 
 import itertools
+import shlex
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -8,12 +9,13 @@ from typing import Any
 import httpx
 
 from deployment import Deployment, Node
-from lab import HOSTS, Lab, program, wait_until
+from lab import HOSTS, Lab, program, run, wait_until
 from relay import Address, Delay, Route
 
 
 class CouchDb(Deployment):
     lag_metric = "internal_replication_jobs"
+    read_level = "local"
     errors = (httpx.HTTPError,)
 
     def __init__(self, lab: Lab) -> None:
@@ -34,8 +36,7 @@ class CouchDb(Deployment):
         self.admin(self.primary, "PUT", "/app?q=1")
         self.admin(self.primary, "PUT", "/app/orders", json={"key": "lag"})
         self.version = f"CouchDB {self.admin(self.primary, 'GET', '/')['version']}"
-        suffix = bytes(self.admin(self.primary, "GET", "/_node/_local/_dbs/app")["shard_suffix"]).decode()
-        self.copy = f"/_node/_local/shards%2F00000000-ffffffff%2Fapp{suffix}"
+        self.copy = self.copy_of("app")
 
     def start(self, host: str) -> Node:
         lab = self.lab
@@ -122,5 +123,21 @@ class CouchDb(Deployment):
         return settings | {"orders": self.admin(self.primary, "GET", "/app/orders")}
 
     def run_data(self) -> dict[str, bool]:
-        databases = self.admin(self.primary, "GET", "/_node/_local/_dbs/_all_docs")["rows"]
-        return {row["id"]: False for row in databases if row["id"].startswith("chinwag")}
+        return {
+            row["id"]: False
+            for row in self.admin(self.primary, "GET", f"{self.copy_of('chinwag_data')}/_all_docs")["rows"]
+        }
+
+    def copy_of(self, database: str) -> str:
+        """Returns the path at which a node serves its own copy of a database."""
+        suffix = bytes(
+            self.admin(self.primary, "GET", f"/_node/_local/_dbs/{database}")["shard_suffix"]
+        ).decode()
+        return f"/_node/_local/shards%2F00000000-ffffffff%2F{database}{suffix}"
+
+    def follow_hint(self, hint: str) -> None:
+        for command in hint.splitlines()[1:]:
+            run(*shlex.split(command), "--fail", "--noproxy", "*", "-u", f"app:{self.lab.password}")
+
+    def schema_changes(self) -> int:
+        return int(self.admin(self.primary, "GET", "/_node/_local/_dbs")["update_seq"])

@@ -2,12 +2,13 @@
 
 import secrets
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from urllib.parse import quote
 
-from lab import Lab, Server, wait_until
+from lab import HOSTS, Failure, Lab, Server, wait_until
 from relay import Address, Delay, Route
 
 
@@ -29,6 +30,9 @@ class Deployment(ABC):
     spare: Node  # The checks stop this replica, and a failover promotes it.
     target: Node  # The delays apply to this replica.
     others: Sequence[Node] = ()  # The replicas of other shards.
+    target_server: Address  # The address behind the relay of the target's clients.
+    read_level: str  # The level at which an experiment reads a node's own data.
+    needs_setup = True
     version: str
     lag_metric: str  # The name and unit of the figure that `own_lag` returns.
     errors: tuple[type[Exception], ...]  # The client library raises these while a node is unavailable.
@@ -39,6 +43,7 @@ class Deployment(ABC):
         self.login = f"app:{quote(lab.password, safe='')}"
         self.link = Delay()  # From the primary to the target.
         self.replies = Delay()  # From the target to its clients.
+        self.redirect: Address | None = None
 
     @abstractmethod
     def url(self, *further_nodes: str) -> str:
@@ -70,7 +75,37 @@ class Deployment(ABC):
 
     @abstractmethod
     def run_data(self) -> dict[str, bool]:
-        """Returns the names of chinwag's tables or keys, and whether each expires."""
+        """Returns the names of the runs or keys in chinwag's data, and whether each expires."""
+
+    def follow_hint(self, hint: str) -> None:
+        """Runs the statements in chinwag's hint, as an administrator."""
+        raise Failure(f"the store should need no setup: {hint}")
+
+    def schema_changes(self) -> int | None:
+        """Returns the server's count of DDL statements, or `None` if the store has no schema."""
+        return None
+
+    def add_member_without_reads(self) -> list[str] | None:
+        """Returns the new member's addresses for a URL, or `None` if the store has no such members."""
+        return None
+
+    def application_urls(self) -> list[str]:
+        """Returns the URL as the drivers of applications write it."""
+        return []
+
+    @contextmanager
+    def redirected(self, address: Address) -> Iterator[None]:
+        """Makes the target's address lead clients to `address`, as address translation can."""
+        self.redirect = address
+        try:
+            yield
+        finally:
+            self.redirect = None
+
+    def route_to_target(self, client: Address) -> Route:
+        if self.redirect and not any(server.owns(client) for server in self.lab.servers):
+            return Route(self.redirect)
+        return Route(self.target_server, self.replies)
 
     def replicas(self) -> list[Node]:
         return [self.target, self.spare, *self.others]
@@ -111,6 +146,8 @@ class Deployment(ABC):
         def route(client: Address) -> Route:
             if self.target.server.owns(client):
                 return Route((node.host, port), self.link)
-            return Route((node.host, port), self.replies if node is self.target else Delay())
+            return self.route_to_target(client) if node is self.target else Route((node.host, port))
 
+        if node.host == HOSTS[2]:
+            self.target_server = node.host, port
         self.lab.relay((node.host, node.port), route)

@@ -21,6 +21,8 @@ PRIVILEGES = {"permType": "READWRITE", "key": encode("chinwag:"), "range_end": e
 
 class Etcd(Deployment):
     lag_metric = "difference of raftAppliedIndex in entries"
+    read_level = "one"
+    needs_setup = False
     errors = (httpx.HTTPError,)
 
     def __init__(self, lab: Lab) -> None:
@@ -60,8 +62,11 @@ class Etcd(Deployment):
             --cert-file {lab.certificate} --key-file {lab.key}
             --auth-token jwt,priv-key={lab.key},sign-method=ES256,ttl=5s --bcrypt-cost 4"""
         node = Node(host, relay_port, lab.start("etcd", *flags.split()))
-        replies = self.replies if host == HOSTS[2] else Delay()
-        lab.relay((host, relay_port), lambda _: Route((host, self.client_port), replies))
+        if host == HOSTS[2]:
+            self.target_server = host, self.client_port
+            lab.relay((host, relay_port), self.route_to_target)
+        else:
+            lab.relay((host, relay_port), lambda _: Route((host, self.client_port)))
         lab.relay((host, self.peer_relay_port), partial(self.peer_route, host))
         return node
 
@@ -89,7 +94,7 @@ class Etcd(Deployment):
         return {b64decode(entry["key"]).decode(): entry for entry in reply.get("kvs", [])}
 
     def url(self, *further_nodes: str) -> str:
-        return f"etcd://{self.login}@{self.primary.name}"
+        return f"etcd://{self.login}@{','.join([self.primary.name, *further_nodes])}"
 
     def write_marker(self, value: str) -> None:
         self.call(self.primary, "kv/put", key=encode("marker"), value=encode(value))
@@ -112,6 +117,12 @@ class Etcd(Deployment):
         """Sets the same password again, which invalidates the user's tokens."""
         self.call(self.primary, "auth/user/changepw", name="app", password=self.lab.password)
         return 1
+
+    def add_member_without_reads(self) -> list[str]:
+        peer = f"http://{HOSTS[3]}:{self.peer_port}"
+        add = partial(self.call, self.primary, "cluster/member/add", peerURLs=[peer], isLearner=True)
+        wait_until("the cluster has a learner", add, *self.errors)
+        return []
 
     def own_lag(self) -> float | None:
         behind, ahead = (int(self.status(node)["raftAppliedIndex"]) for node in (self.target, self.primary))

@@ -89,10 +89,11 @@ class Server:
 class Lab(ExitStack):
     """Owns everything that a deployment starts, and stops it at the end of a `with` block."""
 
-    def __init__(self) -> None:
+    def __init__(self, credentials: "Lab | None" = None) -> None:
+        """Uses the password and the certificates of the lab `credentials`, or else new ones."""
         super().__init__()
-        self.directory = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="chinwag-lag-")))
-        self.secret = secrets.token_hex(8)
+        self.directory: Path = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="chinwag-lag-")))
+        self.secret: str = credentials.secret if credentials else secrets.token_hex(8)
         self.password = f"{self.secret}@/"  # A URL must escape the last two characters.
         self.servers: list[Server] = []
         self.ports: set[int] = set()
@@ -110,6 +111,9 @@ class Lab(ExitStack):
             f" -addext basicConstraints=CA:FALSE -addext subjectAltName={names}",
         ):
             run("openssl", *request.split(), *arguments.split(), cwd=self.directory)
+        if credentials:
+            for name in ("ca.pem", "crt.pem", "key.pem"):
+                shutil.copy(credentials.directory / name, self.directory)
         if UNPRIVILEGED:
             for path in (self.directory, self.key):
                 os.chown(path, NOBODY, NOBODY)

@@ -1,6 +1,8 @@
 """A MongoDB replica set of three members."""
 
+import json
 import os
+import re
 from pathlib import Path
 from typing import Any
 
@@ -10,17 +12,15 @@ from pymongo.errors import PyMongoError
 from deployment import Deployment, Node
 from lab import HOSTS, Lab, run, wait_until
 
-PRIVILEGES = [
-    {
-        "resource": {"db": "app", "collection": ""},
-        "actions": ["dropCollection", "find", "insert", "update"],
-    },
-    {"resource": {"cluster": True}, "actions": ["replSetGetStatus"]},
-]
+# Python runs this file at its start. The file replaces the DNS server of the adapter.
+RESOLVER = """import dns.rdata, dns.resolver
+    records = {{"SRV": "0 0 {0.port} {0.host}.", "TXT": "authSource=app&replicaSet=rs"}}
+    dns.resolver.resolve = lambda name, kind, **_: [dns.rdata.from_text("IN", kind, records[kind])]"""
 
 
 class MongoDB(Deployment):
     lag_metric = "difference of optimeDate in s"
+    read_level = "local"
     errors = (PyMongoError,)
 
     def __init__(self, lab: Lab) -> None:
@@ -43,9 +43,8 @@ class MongoDB(Deployment):
         first.command("createUser", "admin", pwd="admin", roles=["root"])
 
         self.clients = {host: self.connect(host, username="admin", password="admin") for host in self.ports}
-        admin, app = self.clients[self.primary.host].admin, self.clients[self.primary.host].app
-        admin.command("createRole", "chinwag", privileges=PRIVILEGES, roles=[])
-        self.create_user()
+        app = self.clients[self.primary.host].app
+        self.create_user([])
         app.orders.insert_one({"_id": "lag"})
         self.add_member(self.spare, priority=1)
         self.add_member(self.target, priority=0)
@@ -68,16 +67,15 @@ class MongoDB(Deployment):
     def admin(self, command: str, *arguments: Any) -> Any:
         return self.clients[self.primary.host].admin.command(command, *arguments)
 
-    def create_user(self) -> None:
-        roles = [{"role": "chinwag", "db": "admin"}]
+    def create_user(self, roles: list[Any]) -> None:
         self.clients[self.primary.host].app.command("createUser", "app", pwd=self.lab.password, roles=roles)
 
-    def add_member(self, node: Node, priority: int) -> None:
+    def add_member(self, node: Node, **options: object) -> None:
         def reconfigure() -> Any:
             config = self.admin("replSetGetConfig")["config"]
             config["version"] += 1
             config["settings"]["chainingAllowed"] = False  # The spare must not copy from the delayed target.
-            config["members"].append({"_id": len(config["members"]), "host": node.name, "priority": priority})
+            config["members"].append({"_id": len(config["members"]), "host": node.name, **options})
             return self.admin("replSetReconfig", config)
 
         def voters() -> bool:
@@ -88,7 +86,7 @@ class MongoDB(Deployment):
         wait_until(f"{node.name} may vote", voters)
 
     def url(self, *further_nodes: str) -> str:
-        return f"mongodb://{self.login}@{self.primary.name}/app?replicaSet=rs"
+        return f"mongodb://{self.login}@{','.join([self.primary.name, *further_nodes])}/app?replicaSet=rs"
 
     def write_marker(self, value: str) -> None:
         self.clients[self.primary.host].app.marker.replace_one({}, {"value": value}, upsert=True)
@@ -101,12 +99,16 @@ class MongoDB(Deployment):
 
     def end_logins(self) -> int:
         """Replaces the user, which ends the login of each connection, but leaves the connection open."""
-        self.clients[self.primary.host].app.command("dropUser", "app")
-        self.create_user()
+        app = self.clients[self.primary.host].app
+        [user] = app.command("usersInfo", "app")["users"]
+        app.command("dropUser", "app")
+        self.create_user(user["roles"])
         return 1
 
     def own_lag(self) -> float | None:
-        dates = {member["name"]: member["optimeDate"] for member in self.admin("replSetGetStatus")["members"]}
+        dates = {
+            member["name"]: member.get("optimeDate") for member in self.admin("replSetGetStatus")["members"]
+        }
         return float((dates[self.primary.name] - dates[self.target.name]).total_seconds())
 
     def bystander(self) -> dict[str, object]:
@@ -115,11 +117,33 @@ class MongoDB(Deployment):
         return {
             "members": self.admin("replSetGetConfig")["config"]["members"],
             "concerns": (concerns["defaultReadConcern"], concerns["defaultWriteConcern"]),
-            "collections": {name for name in app.list_collection_names() if not name.startswith("chinwag_")},
+            "collections": set(app.list_collection_names()),
             "orders": list(app.orders.find()),
         }
 
     def run_data(self) -> dict[str, bool]:
-        client = self.clients[self.primary.host]
-        names = client.list_database_names() + client.app.list_collection_names()
-        return {name: False for name in names if name.startswith("chinwag_")}
+        return {
+            document["_id"]: False for document in self.clients[self.primary.host].app.chinwag_data.find()
+        }
+
+    def follow_hint(self, hint: str) -> None:
+        for database, command in re.findall(r'getSiblingDB\("(\w+)"\).runCommand\((.*)\)', hint):
+            self.clients[self.primary.host][database].command(json.loads(command))
+
+    def schema_changes(self) -> int:
+        commands = {"op": "c", "ns": "app.$cmd"}
+        return self.clients[self.primary.host].local["oplog.rs"].count_documents(commands)
+
+    def add_member_without_reads(self) -> list[str]:
+        self.ports[HOSTS[3]] = self.lab.port()
+        arbiter = self.start(HOSTS[3])
+        self.clients[self.primary.host].admin.command("setDefaultRWConcern", defaultWriteConcern={"w": 1})
+        self.add_member(arbiter, arbiterOnly=True)
+        return [arbiter.name]
+
+    def application_urls(self) -> list[str]:
+        self.lab.write("sitecustomize.py", RESOLVER.format(self.primary))
+        # PyMongo requires the name to have the same parent domain as the hosts in its records.
+        return [
+            f"mongodb+srv://{self.login}@cluster.{self.primary.host.partition('.')[2]}/app?retryWrites=true"
+        ]

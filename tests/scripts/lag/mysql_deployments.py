@@ -12,8 +12,6 @@ from deployment import Deployment, Node
 from lab import HOSTS, Failure, Lab, run, wait_until
 from runner import Runner
 
-TABLE_PRIVILEGES = "CREATE, DROP, SELECT, INSERT, DELETE"
-
 
 class MySql(Deployment):
     lag_metric = "Seconds_Behind_Source"
@@ -21,7 +19,7 @@ class MySql(Deployment):
     lists_stopped_replicas = False
     scheme, program = "mysql", "mysqld"
     options = "--gtid-mode=ON --enforce-gtid-consistency --mysqlx=OFF"
-    discovery_privileges = "REPLICATION CLIENT, REPLICATION SLAVE"
+    read_level = "replica"
     position = "@@gtid_executed"
     change_source = """CHANGE REPLICATION SOURCE TO SOURCE_HOST = '{0.host}', SOURCE_PORT = {0.port},
         SOURCE_USER = 'replica', SOURCE_SSL = 1, SOURCE_AUTO_POSITION = 1, SOURCE_CONNECT_RETRY = 1"""
@@ -40,8 +38,6 @@ class MySql(Deployment):
             "CREATE TABLE app.marker AS SELECT REPEAT(' ', 8) AS value",
             "CREATE TABLE app.orders AS SELECT 'lag' AS name",
             f"CREATE USER app IDENTIFIED BY '{lab.password}' REQUIRE SSL",
-            f"GRANT {TABLE_PRIVILEGES} ON app.* TO app",
-            f"GRANT {self.discovery_privileges} ON *.* TO app",
         ):
             self.admin(self.primary, statement)
         for node in self.replicas():
@@ -121,6 +117,21 @@ class MySql(Deployment):
                     ended += 1
         return ended
 
+    def follow_hint(self, hint: str) -> None:
+        for statement in hint.splitlines()[1:]:
+            self.admin(self.primary, statement)
+
+    def schema_changes(self) -> int:
+        counters = "SHOW GLOBAL STATUS WHERE variable_name RLIKE '^Com_(create|drop|alter|rename|truncate)'"
+        return sum(int(count) for _, count in self.admin(self.primary, counters))
+
+    def application_urls(self) -> list[str]:
+        login = self.login.replace(":", "&password=")
+        return [
+            self.url().replace("://", "+pymysql://") + "?charset=utf8mb4",
+            f"jdbc:{self.scheme}://{self.primary.name}/app?user={login}",
+        ]
+
     def own_lag(self) -> float | None:
         [status] = self.admin(self.target, "SHOW REPLICA STATUS", cursorclass=pymysql.cursors.DictCursor)
         lag: float | None = status[self.lag_metric]
@@ -132,14 +143,13 @@ class MySql(Deployment):
         return {name: settings[name] for name in self.shared_settings} | {"orders": orders}
 
     def run_data(self) -> dict[str, bool]:
-        return {name: False for (name,) in self.admin(self.primary, "SHOW TABLES IN app LIKE 'chinwag%'")}
+        return {name: False for (name,) in self.admin(self.primary, "SELECT run FROM app.chinwag_data")}
 
 
 class MariaDb(MySql):
     lag_metric = "Seconds_Behind_Master"
     scheme, program = "mariadb", "mariadbd"
     options = "--log-slave-updates --gtid-strict-mode"
-    discovery_privileges = "REPLICA MONITOR, REPLICATION MASTER ADMIN"
     position = "@@gtid_binlog_state"
     change_source = """CHANGE MASTER TO MASTER_HOST = '{0.host}', MASTER_PORT = {0.port},
         MASTER_USER = 'replica', MASTER_USE_GTID = current_pos, MASTER_CONNECT_RETRY = 1"""

@@ -6,13 +6,17 @@ from typing import Any
 
 import psycopg
 
-from checks import await_measurement
+from checks import await_measurement, measure
 from deployment import Deployment, Node
-from lab import HOSTS, UNPRIVILEGED, Lab, run, wait_until
+from lab import HOSTS, PATIENCE_SECONDS, UNPRIVILEGED, Lab, run, wait_until
 from relay import Address, Delay, Route
 from runner import Runner
 
-PRIVILEGES = "GRANT CREATE ON SCHEMA public TO app; GRANT pg_read_all_stats TO app"
+# A sequence also counts the statements that are rolled back.
+COUNT_DDL = """CREATE SEQUENCE ddl;
+    CREATE FUNCTION count_ddl() RETURNS event_trigger SECURITY DEFINER LANGUAGE plpgsql
+        AS $$BEGIN PERFORM nextval('ddl'); END$$;
+    CREATE EVENT TRIGGER count_ddl ON ddl_command_start EXECUTE FUNCTION count_ddl()"""
 BYSTANDER = """SELECT name, setting FROM pg_settings WHERE source <> 'default'
     UNION ALL SELECT 'prepared ' || name, statement FROM pg_prepared_statements
     UNION ALL SELECT 'role settings', setconfig::text FROM pg_db_role_setting
@@ -27,6 +31,7 @@ def query(connection: str, statement: str, **options: Any) -> list[tuple[Any, ..
 
 class Postgres(Deployment):
     lag_metric = "replay_lag in s"
+    read_level = "standby"
     errors = (psycopg.Error,)
     lists_stopped_replicas = False
 
@@ -44,20 +49,24 @@ class Postgres(Deployment):
         wait_until("the primary has started", partial(self.admin, self.primary, "SELECT 1"), *self.errors)
         self.admin(
             self.primary,
-            f"""CREATE ROLE app LOGIN PASSWORD '{lab.password}'; {PRIVILEGES};
+            f"""CREATE ROLE app LOGIN PASSWORD '{lab.password}'; {COUNT_DDL};
             CREATE TABLE marker AS SELECT '' AS value;
             CREATE TABLE orders AS SELECT 'lag' AS key; GRANT ALL ON orders TO app""",
         )
         for host in HOSTS[1:3]:
-            copy = f"-h @{HOSTS[0]} -p {self.port} -U postgres -D {host} -c fast --no-sync -R"
-            run("pg_basebackup", *copy.split(), "--no-manifest", cwd=lab.directory, **UNPRIVILEGED)
+            self.copy_primary(host)
         self.spare = self.start(HOSTS[1], listen=HOSTS[1])
         self.target = self.start(HOSTS[2], listen=HOSTS[3])
-        lab.relay((HOSTS[2], self.port), lambda _: Route((HOSTS[3], self.port), self.replies))
+        self.target_server = HOSTS[3], self.port
+        lab.relay((HOSTS[2], self.port), self.route_to_target)
         for host in HOSTS[:3]:
             lab.relay((host, self.link_port), partial(self.replication_route, host))
         self.version = f"PostgreSQL {self.admin(self.primary, 'SHOW server_version')[0][0].split()[0]}"
         self.entry: Address = self.primary.host, self.port
+
+    def copy_primary(self, directory: str) -> None:
+        flags = f"-h @{self.primary.host} -p {self.port} -U postgres -D {directory} -c fast --no-sync -R"
+        run("pg_basebackup", *flags.split(), "--no-manifest", cwd=self.lab.directory, **UNPRIVILEGED)
 
     def start(self, host: str, listen: str) -> Node:
         settings = {
@@ -66,6 +75,7 @@ class Postgres(Deployment):
             "unix_socket_directories": f"@{host}",
             "primary_conninfo": f"host={host} port={self.link_port} user=postgres",
             "cluster_name": host,
+            "wal_level": "logical",
             "wal_keep_size": "256MB",
             "wal_retrieve_retry_interval": "200ms",
             "fsync": "off",
@@ -120,9 +130,30 @@ class Postgres(Deployment):
         return {name: view[name] for name in view.keys() - {"listen_addresses", "cluster_name"}}
 
     def run_data(self) -> dict[str, bool]:
-        return dict(
-            self.admin(self.primary, "SELECT relname, false FROM pg_class WHERE relname ~ '^chinwag'")
+        return dict(self.admin(self.primary, "SELECT run, false FROM chinwag_data"))
+
+    def follow_hint(self, hint: str) -> None:
+        self.admin(self.primary, hint.partition("\n")[2])
+
+    def schema_changes(self) -> int:
+        return int(self.admin(self.primary, "SELECT last_value FROM ddl")[0][0])
+
+    def add_member_without_reads(self) -> list[str]:
+        flags = (
+            f"-h @{self.primary.host} -p {self.port} -U postgres -d postgres -S changes --create-slot --start"
         )
+        self.lab.start("pg_recvlogical", *flags.split(), "-f", "-")
+        streaming = "SELECT 1 FROM pg_replication_slots WHERE active AND confirmed_flush_lsn IS NOT NULL"
+        wait_until("the consumer streams", partial(self.admin, self.primary, streaming))
+        return []
+
+    def application_urls(self) -> list[str]:
+        login = self.login.replace(":", "&password=")
+        return [
+            f"{self.url()}?schema=public&connection_limit=5",
+            self.url().replace("postgres://", "postgresql+psycopg://"),
+            f"jdbc:postgresql://{self.primary_name()}/postgres?user={login}&ssl=true&currentSchema=public",
+        ]
 
 
 class PgBouncer(Postgres):
@@ -165,6 +196,8 @@ class PgBouncer(Postgres):
 
 
 class Pgpool(Postgres):
+    needs_setup = False
+
     def __init__(self, lab: Lab) -> None:
         super().__init__(lab)
         self.settle()
@@ -196,10 +229,9 @@ class Pgpool(Postgres):
 
 
 def refusal(runner: Runner) -> None:
-    run = runner.run("lag", runner.store.url())
-    runner.expect("exit code", run.process.returncode, 2)
+    with runner.start("lag", runner.store.url()) as run:
+        runner.expect("exit code", run.process.wait(PATIENCE_SECONDS), 2)
     runner.expect("error", run.output().strip(), "names Pgpool-II", "Pgpool-II" in run.output())
-    runner.expect("data left", list(runner.store.run_data()), [])
 
 
 def pooled_experiment(runner: Runner) -> None:
@@ -230,7 +262,7 @@ def standby_url(runner: Runner) -> None:
 
 
 def backup_on_standby(runner: Runner) -> None:
-    """Locks the run's table on a standby as pg_dump does. A drop of that table would stall the standby."""
+    """Holds a snapshot on a standby as pg_dump does. The removal of rows could cancel that transaction."""
     store = runner.store
     assert isinstance(store, Postgres)
     with (
@@ -238,13 +270,28 @@ def backup_on_standby(runner: Runner) -> None:
         psycopg.connect(f"host=@{store.spare.host} port={store.port} user=postgres") as backup,
     ):
         await_measurement(runner, run, store.replicas())
-        [table] = (name for name in store.run_data() if not name.endswith("_pkey"))
-        backup.execute(f"LOCK TABLE {table} IN ACCESS SHARE MODE")
+        [name] = store.run_data()
+        backup.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+        is_old = "SELECT clock_timestamp() - now() > '1 s'"
+        wait_until("the snapshot is old", lambda: backup.execute(is_old).fetchone() == (True,))
         run.process.terminate()
         runner.finish(run)
-        runner.expect("table that a backup has locked stays", table in store.run_data(), True)
-        runner.expect("  the warning names that table", table in run.output(), True)
-    store.admin(store.primary, f"DROP TABLE IF EXISTS {table}")
+        runner.expect("rows that a backup can see stay", name in store.run_data(), True)
+        runner.expect("  the warning names the run", name in run.output(), True)
+    store.admin(store.primary, "DELETE FROM chinwag_data")
+
+
+def restored_copy(runner: Runner) -> None:
+    """Makes the target's address lead to a promoted copy, which has the cluster's system identifier."""
+    store = runner.store
+    assert isinstance(store, Postgres)
+    store.copy_primary(HOSTS[5])
+    copy = store.start(HOSTS[5], listen=HOSTS[5])
+    wait_until("the copy is promoted", partial(store.admin, copy, "SELECT pg_promote()"), *store.errors)
+    with store.redirected((copy.host, copy.port)):
+        run = measure(runner)
+    copy.server.stop()
+    runner.expect("primaries beside a restored copy", run.report()["primaries"], [store.primary.name])
 
 
 def publication(runner: Runner) -> None:

@@ -1,5 +1,6 @@
 """Redis or Valkey with two replicas: alone, with Sentinel, and as one of three shards of a Cluster."""
 
+import re
 from typing import Any
 
 import redis
@@ -9,12 +10,11 @@ from redis.retry import Retry
 from deployment import Deployment, Node
 from lab import HOSTS, Lab, run, wait_until
 
-SENTINEL_PRIVILEGES = "+sentinel|master +sentinel|replicas +sentinel|sentinels"
 MARKER, ORDERS = "{b}marker", "{b}orders"  # The slot of `b` belongs to the first shard.
 
 
 class Redis(Deployment):
-    privileges = "~chinwag:* +get +set +del +info"
+    read_level = "one"
     lag_metric = "lag in s"
     errors = (redis.RedisError,)
     lists_stopped_replicas = False
@@ -32,7 +32,7 @@ class Redis(Deployment):
             "the primary accepts a write", lambda: self.call(self.primary, "SET", ORDERS, 1), *self.errors
         )
 
-    def launch(self, host: str, port: int, settings: str, privileges: str, *flags: str) -> Node:
+    def launch(self, host: str, port: int, settings: str, *flags: str) -> Node:
         """Starts a server with TLS and logins. The checks reach the server without a relay."""
         lab = self.lab
         file = lab.write(
@@ -46,7 +46,7 @@ class Redis(Deployment):
             tls-auth-clients no
             tls-replication yes
             user default on >admin ~* &* +@all
-            user app on >{lab.password} {privileges}
+            user app on >{lab.password}
             {settings}""",
         )
         client = redis.Redis(
@@ -70,7 +70,7 @@ class Redis(Deployment):
             replica-announce-ip {host}
             replica-announce-port {relay_port}
             {self.further_settings(host, relay_port)}"""
-        node = self.launch(host, port, settings, self.privileges)
+        node = self.launch(host, port, settings)
         node.port = relay_port
         self.relay_to(node, port)
         return node
@@ -114,6 +114,27 @@ class Redis(Deployment):
     def end_logins(self) -> int:
         return sum(client.client_kill_filter(user="app") for client in self.clients.values())
 
+    def follow_hint(self, hint: str) -> None:
+        commands = {place: command for command, place in re.findall(r"`(.*?)` on every (\w+)", hint)}
+        for host, client in self.clients.items():
+            is_sentinel = "sentinel_masters" in client.info()
+            command = commands["sentinel" if is_sentinel else "server"].split()
+            client.execute_command(*command)  # type: ignore[no-untyped-call]
+            if not is_sentinel:
+                # The privileges must survive a restart.
+                file = self.lab.directory / f"{host}.conf"
+                file.write_text(file.read_text().replace("user app", " ".join(["user", *command[2:]])))
+
+    def add_member_without_reads(self) -> list[str] | None:
+        if self.others:
+            return None  # The members of a Cluster are only its nodes.
+        flags = (
+            f"-h {self.primary.host} -p {self.primary.port} --tls --cacert {self.lab.ca} -a admin --replica"
+        )
+        self.lab.start("redis-cli", *flags.split())
+        wait_until("redis-cli replicates", lambda: "slave2" in self.call(self.primary, "INFO"))
+        return []
+
     def own_lag(self) -> float | None:
         entries = self.call(self.primary, "INFO").values()
         return next(
@@ -143,7 +164,7 @@ class Sentinel(Redis):
         settings = f"""sentinel monitor main {self.primary.host} {self.primary.port} 1
             sentinel failover-timeout main 10000
             sentinel auth-pass main admin"""
-        self.sentinel = self.launch(HOSTS[3], lab.port(), settings, SENTINEL_PRIVILEGES, "--sentinel")
+        self.sentinel = self.launch(HOSTS[3], lab.port(), settings, "--sentinel")
         self.call(self.target, "CONFIG SET", "replica-priority", 0)
         self.await_replicas()
 
@@ -172,7 +193,6 @@ class Sentinel(Redis):
 
 
 class Cluster(Redis):
-    privileges = f"{Redis.privileges} +cluster|nodes +readonly"
     lists_stopped_replicas = True
 
     def further_settings(self, host: str, relay_port: int) -> str:

@@ -8,7 +8,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -30,10 +30,13 @@ class Run:
     def output(self, stream: str = "stderr") -> str:
         return (self.directory / stream).read_text()
 
-    def replicas(self) -> dict[str, Json]:
+    def report(self) -> Json:
         if not (report := self.output("stdout")):
             raise Failure(f"chinwag exited with {self.process.returncode} and no report: {self.output()}")
-        return {replica["name"]: replica for replica in json.loads(report)["replicas"]}
+        return dict(json.loads(report))
+
+    def replicas(self) -> dict[str, Json]:
+        return {replica["name"]: replica for replica in self.report()["replicas"]}
 
     def metrics(self) -> dict[str, float]:
         def address() -> re.Match[str] | None:
@@ -74,7 +77,11 @@ class Runner:
     def start(self, *arguments: str) -> Iterator[Run]:
         directory = Path(tempfile.mkdtemp(dir=self.store.lab.directory))
         command = [self.binary, *arguments, "--json", "--tls-ca", self.store.lab.ca]
-        environment = {"CHINWAG_PYTHON": sys.executable, **os.environ}
+        environment = {
+            "CHINWAG_PYTHON": sys.executable,
+            "PYTHONPATH": str(self.store.lab.directory),
+            **os.environ,
+        }
         with (directory / "stdout").open("w") as stdout, (directory / "stderr").open("w") as stderr:
             process = subprocess.Popen(command, stdout=stdout, stderr=stderr, cwd=directory, env=environment)
         run = Run(process, directory)
@@ -92,7 +99,8 @@ class Runner:
         while run.process.poll() is None:
             if time.monotonic() > deadline:
                 raise Failure(f"chinwag did not exit within {PATIENCE_SECONDS} s: {run.output()}")
-            time.sleep(0.5)
+            with suppress(subprocess.TimeoutExpired):
+                run.process.wait(0.5)
             self.compare_bystander()
             if self.store.run_data() and (figure := self.store.own_lag()) is not None:
                 run.own_lags.append(figure)

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::LagSettings;
 use super::replica::{AcknowledgedWrite, ReplicaLag};
-use super::report::{LagReport, WriteCounts, to_ms};
+use super::report::{BalancedEndpoint, ExcludedMember, LagReport, WriteCounts, to_ms};
 use crate::error::ExternalStoreError;
 use crate::stores::{Member, MemberRole, Topology};
 
@@ -36,7 +36,7 @@ pub(super) enum StoreRequest {
 #[derive(Debug)]
 pub(super) enum StoreResponse {
     Discovered(Result<Topology, ExternalStoreError>),
-    Written { shard: String, sequence: u64, result: Result<(), OperationOutcome> },
+    Written { shard: String, sequence: u64, sent_at: Instant, result: Result<(), OperationOutcome> },
     Read { node: String, id: u64, result: Result<u64, String> },
 }
 
@@ -84,6 +84,8 @@ pub(super) struct Measurement {
     primary_changes: u64,
     is_leaderless: bool,
     lag_metric: Option<String>,
+    excluded: Vec<ExcludedMember>,
+    endpoints: Vec<BalancedEndpoint>,
 }
 
 impl Measurement {
@@ -102,16 +104,14 @@ impl Measurement {
             primary_changes: 0,
             is_leaderless: false,
             lag_metric: None,
+            excluded: Vec::new(),
+            endpoints: Vec::new(),
         }
     }
 
     /// Starts the run with the result of the first discovery.
     pub(super) fn start(&mut self, topology: Topology, now: Instant) -> Result<(), ExternalStoreError> {
-        if !topology.members.iter().any(Member::accepts_writes) {
-            return Err(ExternalStoreError::NoPrimary(
-                topology.members.iter().map(Member::describe).collect(),
-            ));
-        }
+        topology.require_primary()?;
         self.span = Some((now, now));
         self.record(StoreResponse::Discovered(Ok(topology)), now);
         if let Some(duration) = self.settings.duration {
@@ -132,7 +132,7 @@ impl Measurement {
         self.span = self.span.map(|(start, _)| (start, now));
         let is_writing = self.end.is_none_or(|(writes_end, _)| now < writes_end);
         let has_ended = !is_writing && self.is_idle() || self.end.is_some_and(|(_, run_end)| now >= run_end);
-        if let WriteCounts { acknowledged: 0, failed, last_error: Some(error) } = &self.writes
+        if let WriteCounts { acknowledged: 0, failed, last_error: Some(error), .. } = &self.writes
             && (has_ended || *failed >= INITIAL_FAILURES_MAX)
         {
             return Err(ExternalStoreError::NotWritable(error.clone()));
@@ -208,14 +208,14 @@ impl Measurement {
                     }
                 }
             }
-            StoreResponse::Written { shard, sequence, result } => {
-                self.record_write(&shard, sequence, result, now);
+            StoreResponse::Written { shard, sequence, sent_at, result } => {
+                self.record_write(&shard, sequence, sent_at, result, now);
             }
             StoreResponse::Read { node, id, result } => {
                 let Some(replica) = self.replicas.get_mut(&node) else { return };
                 let writer = replica.shard().and_then(|shard| self.writers.get(shard));
                 let is_unknown = |sequence| writer.is_some_and(|writer| writer.unknown.contains(&sequence));
-                replica.record_read(id, result, is_unknown);
+                replica.record_read(id, result, is_unknown, now);
             }
         }
     }
@@ -224,6 +224,7 @@ impl Measurement {
         &mut self,
         shard: &str,
         sequence: u64,
+        sent_at: Instant,
         result: Result<(), OperationOutcome>,
         now: Instant,
     ) {
@@ -243,13 +244,19 @@ impl Measurement {
         }
         writer.is_writable = true;
         self.writes.acknowledged += 1;
+        self.writes.value_bytes_max = self.writes.value_bytes_max.max(sequence.to_string().len());
         for replica in replicas_of(&mut self.replicas, shard) {
-            replica.expect(AcknowledgedWrite { sequence, at: now });
+            replica.expect(AcknowledgedWrite { sequence, sent_at, at: now });
         }
     }
 
     /// Updates the writers and the replicas from the result of a discovery.
-    fn apply(&mut self, Topology { members, lag_metric }: Topology, now: Instant) {
+    fn apply(&mut self, Topology { mut members, lag_metric, endpoints }: Topology, now: Instant) {
+        let excluded = members.extract_if(.., |member| member.is_excluded);
+        self.excluded = excluded
+            .filter_map(|member| Some(ExcludedMember { name: member.name, reason: member.role.err()? }))
+            .collect();
+        self.endpoints = endpoints;
         let reachable = || members.iter().filter(|member| member.role.is_ok());
         self.lag_metric = lag_metric;
         self.is_leaderless |= reachable().any(|member| member.role == Ok(MemberRole::Peer));
@@ -304,6 +311,8 @@ impl Measurement {
             lag_metric: self.lag_metric.clone(),
             writes: self.writes.clone(),
             replicas: self.replicas.values().map(ReplicaLag::report).collect(),
+            excluded: self.excluded.clone(),
+            endpoints: self.endpoints.clone(),
         }
     }
 }

@@ -40,6 +40,11 @@ impl Collector for LagCollector {
             "Age of the oldest write that the latest read missed",
             |replica| Some(ConstGauge::new(measurement.behind(replica)?.as_secs_f64())),
         )?;
+        families.by_replica(
+            "resolution_seconds",
+            "Lag that the time of the requests can hide",
+            |replica| Some(ConstGauge::new(replica.resolution()?.as_secs_f64())),
+        )?;
         families.by_replica("reported_seconds", "Lag that the store itself reports", |replica| {
             Some(ConstGauge::new(replica.last_reported?.as_secs_f64()))
         })?;

@@ -10,7 +10,7 @@ use hdrhistogram::Histogram;
 use prometheus_client::metrics::histogram::{Histogram as PrometheusHistogram, exponential_buckets};
 use tokio::time::Instant;
 
-use super::report::{LagQuantiles, LagRange, ReplicaReport, ReportedLag};
+use super::report::{LagQuantiles, LagRange, ReplicaReport, ReportedLag, to_ms};
 use crate::stores::Member;
 
 /// A replica that is behind is read again after this fraction of the age of its oldest missed write.
@@ -28,6 +28,7 @@ const SKIPPED_WRITES_TOLERANCE: u64 = 10;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct AcknowledgedWrite {
     pub(super) sequence: u64,
+    pub(super) sent_at: Instant,
     pub(super) at: Instant,
 }
 
@@ -72,6 +73,8 @@ pub(super) struct ReplicaLag {
     at_most: Histogram<u64>,
     /// The values of `at_most`, in seconds.
     pub(super) visibility: PrometheusHistogram,
+    /// The time from sending each write until the response to its immediate read, in microseconds.
+    round_trips: Histogram<u64>,
     /// The store's own figures in microseconds, and the latest of these figures.
     reported: Histogram<u64>,
     pub(super) last_reported: Option<Duration>,
@@ -101,6 +104,7 @@ impl ReplicaLag {
             at_most: histogram(),
             // The buckets range from 5 ms to 328 s.
             visibility: PrometheusHistogram::new(exponential_buckets(0.005, 2.0, 17)),
+            round_trips: histogram(),
             reported: histogram(),
             last_reported: None,
             immediate_reads: 0,
@@ -209,8 +213,12 @@ impl ReplicaLag {
         id: u64,
         result: Result<u64, String>,
         is_unknown: impl Fn(u64) -> bool,
+        now: Instant,
     ) {
         if let Some(read) = self.reads.iter_mut().find(|read| read.id == id) {
+            if let (Some(write), Ok(_)) = (read.follows, &result) {
+                record(&mut self.round_trips, now - write.sent_at);
+            }
             read.result = Some(result);
         }
         while let Some(PendingRead { sent_at, follows, result: Some(result), .. }) =
@@ -267,6 +275,11 @@ impl ReplicaLag {
         Some(self.missed.front().map(|write| sent_at - write.at).unwrap_or_default())
     }
 
+    /// Returns the lag that the requests' own time can hide, or `None` before the first immediate read.
+    pub(super) fn resolution(&self) -> Option<Duration> {
+        (self.immediate_reads > 0).then(|| Duration::from_micros(self.round_trips.value_at_quantile(0.5)))
+    }
+
     pub(super) fn report(&self) -> ReplicaReport {
         let lag = self.quantiles();
         let writes = self.immediate_reads + self.skipped_writes;
@@ -280,6 +293,7 @@ impl ReplicaLag {
             stale_immediate_reads: self.stale_immediate_reads,
             failed_reads: self.failed_reads,
             lag,
+            resolution_ms: self.resolution().map(to_ms),
             reported_lag: (!self.reported.is_empty()).then(|| ReportedLag {
                 median_ms: from_micros(self.reported.lowest_equivalent(self.reported.value_at_quantile(0.5))),
                 max_ms: from_micros(self.reported.lowest_equivalent(self.reported.max())),

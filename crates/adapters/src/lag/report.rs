@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 /// The results of a [`LagMonitor`](super::LagMonitor).
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -22,6 +22,30 @@ pub struct LagReport {
     pub writes: WriteCounts,
     /// The nodes that were replicas or were unreachable at the latest discovery, by name.
     pub replicas: Vec<ReplicaReport>,
+    /// The members that serve no reads to applications, and do not affect the verdict.
+    pub excluded: Vec<ExcludedMember>,
+    /// The addresses of the URL that lead to several servers.
+    pub endpoints: Vec<BalancedEndpoint>,
+}
+
+/// A member that serves no reads to applications, such as an arbiter.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct ExcludedMember {
+    /// The member's address, or another name if the address is unknown.
+    pub name: String,
+    /// The reason why the member does not count.
+    pub reason: String,
+}
+
+/// An address that leads to several servers, such as the reader endpoint of a cloud service.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BalancedEndpoint {
+    /// The `HOST:PORT` from the URL.
+    pub address: String,
+    /// The number of connections that were opened to find the servers.
+    pub connections: u64,
+    /// The number of distinct servers that these connections have reached, and that still respond.
+    pub servers: usize,
 }
 
 /// The outcomes of the writes to all shards.
@@ -29,6 +53,8 @@ pub struct LagReport {
 pub struct WriteCounts {
     /// The writes that the store acknowledged.
     pub acknowledged: u64,
+    /// The size of the largest value that was acknowledged.
+    pub value_bytes_max: usize,
     /// The writes that failed or timed out, or that were not sent because there was no primary.
     pub failed: u64,
     /// The reason for the latest failure.
@@ -48,6 +74,9 @@ pub struct ReplicaReport {
     pub failed_reads: u64,
     /// The lag of the writes that had a successful immediate read, or `None` if there was no such write.
     pub lag: Option<LagQuantiles>,
+    /// The median time from sending a write until the response to its immediate read. A client that is closer
+    /// to the store may see up to this much more lag. `None` if `lag` is `None`.
+    pub resolution_ms: Option<f64>,
     /// The store's own figures, or `None` if the store gave none.
     pub reported_lag: Option<ReportedLag>,
     /// The reason why the measurement is incomplete. That is the case if the replica was unreachable at the
@@ -87,7 +116,7 @@ pub struct ReportedLag {
 /// The result of comparing a measurement with a limit. Later variants are more severe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LagVerdict {
-    /// Every replica was measured, and no lag exceeded the limit.
+    /// Every replica was measured and showed every write, within the limit less the resolution.
     Within,
     /// No lag certainly exceeded the limit, but some lag is unknown or may have.
     Undecided,
@@ -96,16 +125,16 @@ pub enum LagVerdict {
 }
 
 impl LagReport {
-    /// Returns the time after a write within which every replica showed every write, rounded up to two
-    /// significant digits. Returns `None` unless there are replicas, and all were measured and caught up.
+    /// Returns the largest [`ReplicaReport::visible_within_ms`], or `None` unless there are replicas, and all
+    /// were measured and caught up.
     #[must_use]
-    pub fn read_from_primary_ms(&self) -> Option<f64> {
-        let bounds = self.replicas.iter().map(ReplicaReport::read_from_primary_ms);
+    pub fn visible_within_ms(&self) -> Option<f64> {
+        let bounds = self.replicas.iter().map(ReplicaReport::visible_within_ms);
         bounds.collect::<Option<Vec<_>>>()?.into_iter().reduce(f64::max)
     }
 
     /// Compares the maximum lag of each replica with `limit`. Without a limit, the verdict tells only whether
-    /// there are replicas, and all were measured.
+    /// there are replicas, and all were measured and caught up.
     #[must_use]
     pub fn verdict(&self, limit: Option<Duration>) -> LagVerdict {
         self.replicas.iter().map(|replica| replica.verdict(limit)).max().unwrap_or(LagVerdict::Undecided)
@@ -113,11 +142,18 @@ impl LagReport {
 }
 
 impl ReplicaReport {
-    /// Returns the upper bound of the maximum lag, rounded up to two significant digits and to whole
+    fn upper_bound_ms(&self) -> Option<f64> {
+        if self.error.is_some() {
+            return None;
+        }
+        Some(self.lag?.max.at_most_ms? + self.resolution_ms?)
+    }
+
+    /// Returns the maximum lag plus the resolution, rounded up to two significant digits and to whole
     /// milliseconds, or `None` if the measurement is incomplete or has no upper bound.
     #[must_use]
-    pub fn read_from_primary_ms(&self) -> Option<f64> {
-        let bound = self.lag.filter(|_| self.error.is_none())?.max.at_most_ms?;
+    pub fn visible_within_ms(&self) -> Option<f64> {
+        let bound = self.upper_bound_ms()?;
         let unit = 10f64.powf(bound.log10().floor() - 1.0).max(1.0);
         Some((bound / unit).ceil() * unit)
     }
@@ -129,7 +165,7 @@ impl ReplicaReport {
         let limit_ms = limit.map_or(f64::INFINITY, to_ms);
         if max.at_least_ms > limit_ms {
             LagVerdict::Exceeded
-        } else if self.error.is_some() || max.at_most_ms.unwrap_or(f64::INFINITY) > limit_ms {
+        } else if self.upper_bound_ms().is_none_or(|bound| bound > limit_ms) {
             LagVerdict::Undecided
         } else {
             LagVerdict::Within

@@ -71,10 +71,9 @@ impl ReplicatedStore for ModelStore {
             Member::new(name, self.node(name).map(|_| role).map_err(|outcome| outcome.reason().to_owned()))
         };
         let departed = known.iter().map(String::as_str).filter(|name| !nodes.contains_key(*name));
-        Ok(Topology {
-            members: nodes.keys().map(String::as_str).chain(departed).map(member).collect(),
-            lag_metric: None,
-        })
+        let members = nodes.keys().map(String::as_str).chain(departed).map(member);
+        // Every test has a member that must not affect the results.
+        Ok(Topology::new(members.chain([Member::excluded("arbiter", "has no data")]).collect()))
     }
 
     async fn write(&self, node: &str, _: &str, sequence: u64) -> Result<(), OperationOutcome> {
@@ -166,7 +165,7 @@ async fn planted_delays_are_bracketed_within_a_tenth_or_10_ms() {
         assert_eq!((replica.name.as_str(), replica.stale_immediate_reads), (name, stale));
         assert!(store.0.borrow().reads[name] as f64 <= report.duration_ms / 5.0);
     }
-    assert_eq!(report.read_from_primary_ms(), Some(3200.0));
+    assert_eq!(report.visible_within_ms(), Some(3200.0));
     let verdicts = [None, Some(ms(3300)), Some(ms(3000)), Some(ms(2000))].map(|limit| report.verdict(limit));
     assert_eq!(
         verdicts,
@@ -200,9 +199,29 @@ async fn slow_responses_are_not_lag() {
         store.change("a", |node| node.response_time = ms(400));
         store.change("p", |node| node.response_time = ms(primary_response_time));
         let report = measure(&store).await;
-        assert_eq!(report.read_from_primary_ms(), Some(0.0), "{report:?}");
+        assert_eq!(report.replicas[0].lag.unwrap().max.at_most_ms, Some(0.0), "{report:?}");
+        assert_eq!(report.verdict(None), LagVerdict::Within);
         assert!(report.writes.acknowledged - report.replicas[0].immediate_reads <= 3, "{report:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn limit_below_the_resolution_is_undecided() {
+    let store = ModelStore::new(&[("a", 50)]);
+    store.change("p", |node| node.response_time = ms(100));
+    store.change("a", |node| node.response_time = ms(25));
+    let report = measure(&store).await;
+    let replica = &report.replicas[0];
+    assert_eq!((replica.stale_immediate_reads, replica.resolution_ms.map(f64::round)), (0, Some(125.0)));
+    assert_eq!((report.visible_within_ms(), report.writes.value_bytes_max), (Some(130.0), 3));
+    let verdicts = [10, 120, 130].map(|limit| report.verdict(Some(ms(limit))));
+    assert_eq!(verdicts, [LagVerdict::Undecided, LagVerdict::Undecided, LagVerdict::Within]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn replica_that_shows_no_write_is_undecided_without_a_limit() {
+    let report = measure(&ModelStore::new(&[("a", 3_600_000)])).await;
+    assert_eq!(report.verdict(None), LagVerdict::Undecided);
 }
 
 #[tokio::test(start_paused = true)]
@@ -222,7 +241,7 @@ async fn replica_that_is_down_or_far_behind_has_no_upper_bound() {
     let max = behind.lag.unwrap().max;
     assert!(max.at_most_ms.is_none() && (29_000.0..30_000.0).contains(&max.at_least_ms), "{max:?}");
     assert_eq!((down.lag, down.error.as_deref()), (None, Some("refused")));
-    assert_eq!((fine.read_from_primary_ms(), report.read_from_primary_ms()), (Some(0.0), None));
+    assert_eq!((fine.visible_within_ms(), report.visible_within_ms()), (Some(0.0), None));
     assert_eq!(report.verdict(None), LagVerdict::Undecided);
     assert_eq!(report.verdict(Some(ms(10_000))), LagVerdict::Exceeded);
 }
@@ -236,7 +255,7 @@ async fn store_without_a_readable_replica_is_not_written() {
     store.change("p", |node| node.is_down = true);
     let (monitor, context) = monitor(None);
     let error = monitor.measure(&store, &context).await.unwrap_err();
-    assert_eq!(error.to_string(), "no primary was found:\n  p: refused");
+    assert_eq!(error.to_string(), "no primary was found:\n  p: refused\n  arbiter: has no data");
 }
 
 #[tokio::test(start_paused = true)]
@@ -244,7 +263,7 @@ async fn write_that_is_applied_after_its_timeout_is_not_lag() {
     let store = ModelStore::new(&[("a", 0)]);
     store.0.borrow_mut().late_write = Some(10);
     let report = measure(&store).await;
-    assert_eq!((report.writes.failed, report.read_from_primary_ms()), (1, Some(0.0)));
+    assert_eq!((report.writes.failed, report.visible_within_ms()), (1, Some(0.0)));
 }
 
 #[tokio::test(start_paused = true)]

@@ -89,11 +89,11 @@ pub(super) fn check_url(url: &StoreUrl) -> Result<(), ExternalStoreError> {
 /// Connects to running nodes.
 pub(super) async fn attach(
     url: &StoreUrl,
-    context: &StoreContext,
+    StorePlan { names, context, .. }: &StorePlan,
 ) -> Result<OpenedStore, ExternalStoreError> {
     let gateway = Arc::new(EtcdGateway::new(Some(url))?);
     let node = |address: &String| (address.clone(), EtcdClient::new(address, &gateway, context));
-    let nodes = url.addresses().iter().map(node).collect();
+    let nodes = names.iter().map(node).collect();
     wait_for_leader(&nodes, CONTROL_TIMEOUT).await?;
     Ok(OpenedStore::running(EtcdAdapter { nodes }))
 }

@@ -102,8 +102,8 @@ impl AdapterProgram {
     ) -> Result<(Vec<NodeAddress>, ServerProcesses), ExternalStoreError> {
         hello(connection).await?;
         let mut servers = ServerProcesses::default();
-        if let Some(url) = url {
-            return Ok((NodeAddress::all_of(url), servers));
+        if url.is_some() {
+            return Ok((NodeAddress::all_of(&plan.names), servers));
         }
         let local_nodes = reserve_nodes(&mut servers, plan)
             .await

@@ -4,7 +4,7 @@
 //! are rejected.
 //!
 //! `pool` has the connections. `replicas` serves the measurement of lag, for which `topology` interprets the
-//! servers' reports about each other.
+//! servers' reports about each other, and `endpoint` finds the servers behind a load balancer.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -21,7 +21,7 @@ use chinwag_observer::experiment::{
 };
 use chinwag_observer::workload::value_name;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
-use redis::{FromRedisValue as _, InfoDict, Value, pipe};
+use redis::{FromRedisValue as _, Value, pipe};
 use tokio::time::{Instant, sleep};
 
 use super::adapter::{Adapter, OpenedStore, node_error};
@@ -31,6 +31,7 @@ use super::support::{CONTROL_TIMEOUT, delete_keys, find_program};
 use super::url::StoreUrl;
 use crate::error::ExternalStoreError;
 
+mod endpoint;
 mod pool;
 mod replicas;
 mod topology;
@@ -109,36 +110,25 @@ pub(super) fn check_url(url: &StoreUrl) -> Result<(), ExternalStoreError> {
     RedisTarget::parse(url).map(drop)
 }
 
-/// Connects to running nodes, of which exactly one must be a primary.
+/// Connects to running nodes, of which the first is the primary.
 pub(super) async fn attach(
     url: &StoreUrl,
-    context: &StoreContext,
+    StorePlan { names, context, .. }: &StorePlan,
 ) -> Result<OpenedStore, ExternalStoreError> {
-    let RedisTarget { connector, sentinel: None } = RedisTarget::parse(url)? else {
-        return Err(ExternalStoreError::UnsupportedDeployment("a Sentinel URL"));
-    };
+    let target = RedisTarget::parse(url)?;
     let mut pools = Vec::new();
-    let mut replicas = Vec::new();
-    for address in url.addresses() {
-        let pool = connector.pool(address, address)?;
-        let info = pool.query(pipe().cmd("INFO"), ATTACH_TIMEOUT).await;
-        let (info,): (InfoDict,) =
-            info.map_err(|outcome| node_error(address, format!("cannot be queried: {}", outcome.reason())))?;
-        if info.get("cluster_enabled") == Some(1) {
-            return Err(ExternalStoreError::UnsupportedDeployment("Redis Cluster"));
+    for address in names {
+        let pool = target.connector.pool(address, address)?;
+        // The comparison of the replicas needs these commands, and would otherwise fail after the workload.
+        let checked = pool
+            .query::<Value>(pipe().cmd("PING").cmd("MGET").arg(context.key_prefix()), ATTACH_TIMEOUT)
+            .await;
+        if let Err(outcome) = checked {
+            target.check_denial(outcome.reason())?;
+            return Err(node_error(address, format!("cannot be queried: {}", outcome.reason())));
         }
-        match info.get::<String>("role").as_deref() {
-            Some("master") if pools.is_empty() => pools.push(pool),
-            Some("master") => return Err(ExternalStoreError::UnsupportedDeployment("several primaries")),
-            Some(_) => replicas.push(pool),
-            None => return Err(ExternalStoreError::UnsupportedDeployment("the address of a sentinel")),
-        }
+        pools.push(pool);
     }
-    if pools.is_empty() {
-        let reasons = replicas.iter().map(|pool| format!("{}: is a replica", pool.name));
-        return Err(ExternalStoreError::NoPrimary(reasons.collect()));
-    }
-    pools.extend(replicas);
     Ok(OpenedStore::running(RedisAdapter { nodes: clients(pools, context) }))
 }
 

@@ -10,10 +10,11 @@ use super::tls::StoreTls;
 /// The value of a query parameter is secret if the parameter's name contains one of these words.
 const SECRET_PARAMETERS: [&str; 4] = ["pass", "secret", "token", "properties"];
 /// The schemes in which a login without a colon is a user.
-const SCHEMES_WITH_USER: [&str; 5] = ["postgres", "postgresql", "mongodb", "mysql", "mariadb"];
+const SCHEMES_WITH_USER: [&str; 6] = ["postgres", "postgresql", "mongodb", "mongodb+srv", "mysql", "mariadb"];
 
 /// A URL of the form `SCHEME://[LOGIN@]HOST[:PORT][,HOST[:PORT]...][/PATH][?QUERY]`, in which each address is a
-/// node. The port is optional if the store has a standard port.
+/// node. The port is optional if the store has a standard port. The scheme of an SQL store may name the
+/// application's driver, as in `jdbc:postgresql` or `mysql+pymysql`; parsing removes that name.
 /// `Display` and `Debug` omit passwords, because their output goes into summaries and logs.
 #[derive(Clone, PartialEq, Eq)]
 pub struct StoreUrl {
@@ -46,13 +47,13 @@ pub enum ParseStoreUrlError {
 }
 
 impl StoreUrl {
-    /// Returns the text before `://`.
+    /// Returns the text before `://`, without the name of a driver.
     #[must_use]
     pub fn scheme(&self) -> &str {
         &self.scheme
     }
 
-    /// Returns the `HOST:PORT` of each node. There is at least one.
+    /// Returns the `HOST:PORT` of each node, or the DNS name of a `mongodb+srv` URL. There is at least one.
     #[must_use]
     pub fn addresses(&self) -> &[String] {
         &self.addresses
@@ -115,6 +116,7 @@ impl FromStr for StoreUrl {
 
     fn from_str(text: &str) -> Result<Self, ParseStoreUrlError> {
         let (scheme, rest) = text.split_once("://").ok_or(ParseStoreUrlError::NoScheme)?;
+        let scheme = without_driver(scheme);
         // A password may contain any character except `@`, which must be written as %40.
         let (login, rest) =
             rest.split_once('@').map_or((None, rest), |(login, rest)| (Some(login.to_owned()), rest));
@@ -136,6 +138,15 @@ impl FromStr for StoreUrl {
     }
 }
 
+/// Removes the name of a driver from the scheme of an SQL store.
+fn without_driver(scheme: &str) -> &str {
+    match scheme.trim_start_matches("jdbc:").split('+').next() {
+        Some(store @ ("postgres" | "postgresql" | "mysql" | "mariadb")) => store,
+        Some("mysql2") => "mysql",
+        _ => scheme,
+    }
+}
+
 /// Returns `address` as `HOST:PORT`, with the default port of `scheme` if the address has none. Returns `None` if
 /// the address is invalid.
 fn with_port(address: &str, scheme: &str) -> Option<String> {
@@ -148,6 +159,8 @@ fn with_port(address: &str, scheme: &str) -> Option<String> {
         "couchdbs" => Some(6984),
         "postgres" | "postgresql" => Some(5432),
         "mongodb" => Some(27017),
+        // The DNS records have the ports.
+        "mongodb+srv" if !address.is_empty() && !address.contains(':') => return Some(address.to_owned()),
         "nats" => Some(4222),
         _ => None,
     };
@@ -218,6 +231,21 @@ mod tests {
     fn known_schemes_have_a_default_port() {
         let url: StoreUrl = "postgres://app:hunter2@a,[::1],b:1/db".parse().unwrap();
         assert_eq!(url.addresses(), ["a:5432", "[::1]:5432", "b:1"]);
+    }
+
+    #[test]
+    fn urls_of_applications_are_accepted() {
+        for (text, shown) in [
+            (
+                "jdbc:postgresql://a/db?user=app&password=x",
+                "postgresql://a:5432/db?user=app&password=PASSWORD",
+            ),
+            ("postgresql+psycopg://app@a/db", "postgresql://app@a:5432/db"),
+            ("mysql2://a/db", "mysql://a:3306/db"),
+            ("mongodb+srv://app@a.example.com/db", "mongodb+srv://app@a.example.com/db"),
+        ] {
+            assert_eq!(text.parse::<StoreUrl>().unwrap().to_string(), shown);
+        }
     }
 
     #[test]

@@ -78,7 +78,7 @@ impl ReplicatedStore for ChinwagReplicas {
         if !owners.is_empty() {
             *clients = owners;
         }
-        Ok(Topology { members, lag_metric: None })
+        Ok(Topology::new(members))
     }
 
     async fn write(&self, node: &str, _shard: &str, sequence: u64) -> Result<(), OperationOutcome> {

@@ -54,6 +54,8 @@ struct NodeStatus {
     term: u64,
     /// The client addresses of each member, by ID.
     members: BTreeMap<String, Vec<String>>,
+    /// The IDs of the members that are learners.
+    learners: Vec<String>,
 }
 
 impl EtcdReplicas {
@@ -79,7 +81,8 @@ impl EtcdReplicas {
         let ask = |path| self.gateway.control(address, path, &request, self.timeout);
         let (status, list) = tokio::try_join!(ask("maintenance/status"), ask("cluster/member/list"))
             .map_err(|outcome| outcome.reason().to_owned())?;
-        let members = list["members"].as_array().into_iter().flatten().map(|member| {
+        let listed = || list["members"].as_array().into_iter().flatten();
+        let members = listed().map(|member| {
             let urls = member["clientURLs"].as_array().into_iter().flatten();
             let addresses =
                 urls.filter_map(|url| Some(url.as_str()?.parse::<Uri>().ok()?.authority()?.to_string()));
@@ -91,6 +94,10 @@ impl EtcdReplicas {
             id: text(&status["header"]["member_id"]),
             term: text(&status["raftTerm"]).parse().unwrap_or(0),
             members: members.collect(),
+            learners: listed()
+                .filter(|member| member["isLearner"] == true)
+                .map(|member| text(&member["ID"]))
+                .collect(),
         })
     }
 
@@ -126,7 +133,7 @@ impl ReplicatedStore for EtcdReplicas {
         }
         let members = members(&nodes);
         self.gateway.set_leader(members.iter().find(|it| it.accepts_writes()).map(|it| it.name.clone()));
-        Ok(Topology { members, lag_metric: None })
+        Ok(Topology::new(members))
     }
 
     async fn write(&self, node: &str, _shard: &str, sequence: u64) -> Result<(), OperationOutcome> {
@@ -168,7 +175,13 @@ fn members(nodes: &[(String, Result<NodeStatus, String>)]) -> Vec<Member> {
         return failures().map(to_member).collect();
     };
     let member = |(id, addresses): (&String, &Vec<String>)| {
-        if let Some((address, _)) = reachable().find(|(_, status)| status.id == *id) {
+        if newest.learners.contains(id) {
+            let name = addresses.first().cloned().unwrap_or_else(|| format!("member {id}"));
+            return Member::excluded(&name, "the member is a learner");
+        }
+        // An address that the member does not advertise may belong to a load balancer.
+        let responses = reachable().filter(|(_, status)| status.id == *id);
+        if let Some((address, _)) = responses.min_by_key(|(address, _)| !addresses.contains(address)) {
             let is_leader = newest.is_leader && newest.id == *id;
             return Member::new(
                 address,

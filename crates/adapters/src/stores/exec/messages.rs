@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value as Json};
 
 use crate::error::ExternalStoreError;
-use crate::stores::{MemberRole, StoreTls, StoreUrl};
+use crate::lag::BalancedEndpoint;
+use crate::stores::{MemberRole, StoreTls};
 
 pub(super) const PROTOCOL_VERSION: u32 = 1;
 
@@ -109,12 +110,9 @@ pub(super) struct NodeAddress {
 }
 
 impl NodeAddress {
-    /// Returns the nodes that `url` lists, each of which is named after its address.
-    pub(super) fn all_of(url: &StoreUrl) -> Vec<Self> {
-        url.addresses()
-            .iter()
-            .map(|address| Self { name: address.clone(), address: address.clone() })
-            .collect()
+    /// Returns the nodes of a running store, each of which is named after its address.
+    pub(super) fn all_of(addresses: &[String]) -> Vec<Self> {
+        addresses.iter().map(|address| Self { name: address.clone(), address: address.clone() }).collect()
     }
 }
 
@@ -171,6 +169,8 @@ pub(super) struct OpenResponse {
 pub(super) struct DiscoverResponse {
     pub(super) members: Vec<DiscoveredMember>,
     pub(super) lag_metric: Option<String>,
+    #[serde(default)]
+    pub(super) endpoints: Vec<BalancedEndpoint>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -179,6 +179,8 @@ pub(super) struct DiscoveredMember {
     pub(super) role: Option<MemberRole>,
     pub(super) error: Option<String>,
     pub(super) reported_lag_s: Option<f64>,
+    #[serde(default)]
+    pub(super) excluded: bool,
 }
 
 /// The response to `get`.
@@ -203,7 +205,7 @@ pub(in crate::stores) struct AdapterCapabilities {
     #[serde(default)]
     pub(in crate::stores) tls: bool,
     #[serde(default)]
-    pub(super) discovery: bool,
+    pub(in crate::stores) discovery: bool,
 }
 
 #[derive(Debug, Clone, Deserialize)]

@@ -59,7 +59,7 @@ impl AdapterProgram {
             tls: url.tls.as_ref(),
             managed: false,
             discovery: capabilities.discovery,
-            nodes: &NodeAddress::all_of(url),
+            nodes: &NodeAddress::all_of(url.addresses()),
             namespace: &context.namespace,
             read_levels: slice::from_ref(&read_level),
             write_levels: slice::from_ref(&write_level),
@@ -72,7 +72,7 @@ impl AdapterProgram {
             None => MemberRole::Peer,
         };
         let members = url.addresses().iter().map(|address| Member::new(address, Ok(role(address)))).collect();
-        let fixed_topology = (!capabilities.discovery).then_some(Topology { members, lag_metric: None });
+        let fixed_topology = (!capabilities.discovery).then(|| Topology::new(members));
         let model = capabilities.model();
         Ok(ExecReplicas { connection, url, fixed_topology, model, read_level, write_level, timeout })
     }
@@ -106,8 +106,12 @@ impl ExecReplicas<'_> {
         self.call(AdapterRequest::Get(self.target(node, self.read_level)), self.timeout).await
     }
 
-    fn to_member(&self, DiscoveredMember { name, role, error, reported_lag_s }: DiscoveredMember) -> Member {
+    fn to_member(
+        &self,
+        DiscoveredMember { name, role, error, reported_lag_s, excluded }: DiscoveredMember,
+    ) -> Member {
         let role = match error {
+            Some(reason) if excluded => return Member::excluded(&name, &self.connection.redact(&reason)),
             Some(error) => Err(self.connection.redact(&error)),
             None => role.ok_or_else(|| "the adapter gave no role".to_owned()),
         };
@@ -126,16 +130,14 @@ impl ReplicatedStore for ExecReplicas<'_> {
             listed.iter().chain(known.iter().filter(|it| !listed.contains(it))).cloned().collect();
         let request = AdapterRequest::Discover { known: &known, timeout_ms: self.timeout.as_millis() };
         let response = self.call(request, self.timeout * DISCOVERY_TIMEOUTS).await;
-        let DiscoverResponse { members, lag_metric } =
+        let DiscoverResponse { members, lag_metric, endpoints } =
             response.map_err(|outcome| ExternalStoreError::AdapterRequest {
                 request: "discover",
                 error: outcome.reason().to_owned(),
                 hint: None,
             })?;
-        Ok(Topology {
-            members: members.into_iter().map(|member| self.to_member(member)).collect(),
-            lag_metric,
-        })
+        let members = members.into_iter().map(|member| self.to_member(member)).collect();
+        Ok(Topology { lag_metric, endpoints, ..Topology::new(members) })
     }
 
     async fn write(&self, node: &str, _shard: &str, sequence: u64) -> Result<(), OperationOutcome> {

@@ -20,6 +20,9 @@ use crate::stores::url::decode;
 /// The error codes with which Redis rejects a command or a transaction before executing it.
 const NOT_APPLIED: [&str; 9] =
     ["READONLY", "NOREPLICAS", "NOAUTH", "NOPERM", "OOM", "LOADING", "MASTERDOWN", "MISCONF", "EXECABORT"];
+const SERVER_PRIVILEGES: &str =
+    "~chinwag:* +get +set +del +info +select +cluster|nodes +readonly +mget +ping +multi +exec +wait";
+const SENTINEL_PRIVILEGES: &str = "+sentinel|master +sentinel|replicas +sentinel|sentinels";
 const URL_FORMS: &str = "redis://HOST:PORT[/DATABASE] or redis+sentinel://HOST:PORT/NAME[/DATABASE]; Sentinel \
                          also accepts the parameters sentinel_username and sentinel_password";
 
@@ -83,6 +86,23 @@ impl RedisTarget {
             sentinel: group.map(|name| SentinelGroup { name, connectors }),
         })
     }
+
+    /// Returns an error that lists all privileges if `error` is a server's report of a missing privilege.
+    pub(super) fn check_denial(&self, error: &str) -> Result<(), ExternalStoreError> {
+        // The client library omits the code if the server rejects the `SELECT` of a new connection.
+        if !error.starts_with("NOPERM") && !error.contains("no permissions") {
+            return Ok(());
+        }
+        let grant = |connector: &RedisConnector, privileges, place| {
+            let user = connector.settings.username().unwrap_or("default");
+            format!("`ACL SETUSER {user} {privileges}` on every {place}")
+        };
+        let mut grants = vec![grant(&self.connector, SERVER_PRIVILEGES, "server")];
+        if let Some(connector) = self.sentinel.as_ref().and_then(|group| group.connectors.last()) {
+            grants.push(grant(connector, SENTINEL_PRIVILEGES, "sentinel"));
+        }
+        Err(ExternalStoreError::Privileges { error: error.to_owned(), grants: grants.join(", and ") })
+    }
 }
 
 fn read_certificates(url: &StoreUrl) -> Result<Option<TlsCertificates>, ExternalStoreError> {
@@ -112,7 +132,7 @@ impl RedisConnector {
     pub(super) fn pool(&self, name: &str, address: &str) -> Result<RedisPool, ExternalStoreError> {
         let client = self.client(address);
         let client = client.map_err(|error| node_error(name, format!("cannot be queried: {error}")))?;
-        Ok(RedisPool { name: name.to_owned(), client, idle: Mutex::default() })
+        Ok(RedisPool { name: name.to_owned(), client, idle: Mutex::default(), pinned: None })
     }
 
     fn client(&self, address: &str) -> RedisResult<Client> {
@@ -133,9 +153,17 @@ pub(super) struct RedisPool {
     pub(super) name: String,
     client: Client,
     idle: Mutex<Vec<MultiplexedConnection>>,
+    /// A connection that all requests share instead, because a new connection may reach another server.
+    pinned: Option<MultiplexedConnection>,
 }
 
 impl RedisPool {
+    /// Restricts the pool to the connection of its last successful request.
+    pub(super) fn into_pinned(mut self) -> Self {
+        self.pinned = self.idle.get_mut().pop();
+        self
+    }
+
     /// Sends `request`, and converts the list of its replies.
     pub(super) async fn query<V: FromRedisValue>(
         &self,
@@ -157,7 +185,7 @@ impl RedisPool {
         timeout: Duration,
     ) -> Result<Vec<Value>, OperationOutcome> {
         let deadline = Instant::now() + timeout;
-        let idle = self.idle.lock().pop();
+        let idle = self.pinned.clone().or_else(|| self.idle.lock().pop());
         let mut connection = match idle {
             Some(connection) => connection,
             None => {
@@ -173,7 +201,9 @@ impl RedisPool {
         };
         match timeout_at(deadline, connection.req_packed_commands(request, 0, request.len())).await {
             Ok(Ok(response)) => {
-                self.idle.lock().push(connection);
+                if self.pinned.is_none() {
+                    self.idle.lock().push(connection);
+                }
                 Ok(response)
             }
             Ok(Err(error)) => {

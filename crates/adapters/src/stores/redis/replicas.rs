@@ -5,16 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_history::history::OperationOutcome;
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use redis::{FromRedisValue, InfoDict, Pipeline, Value, pipe};
 
+use super::endpoint::RedisEndpoint;
 use super::pool::{RedisConnector, RedisPool, RedisTarget, SentinelGroup};
-use super::topology::{NodeReport, SentinelReport, ServerReport, members};
+use super::topology::{DeploymentIdentity, NodeReport, SentinelReport, ServerReport, members};
 use crate::error::ExternalStoreError;
+use crate::lag::BalancedEndpoint;
 use crate::stores::adapter::node_error;
-use crate::stores::discovery::{LAG_KEY, highest_sequence};
+use crate::stores::discovery::{LAG_KEY, PINNED_SEPARATOR, highest_sequence};
 use crate::stores::support::{LAG_KEY_TTL, explore};
-use crate::stores::{ReplicatedStore, StoreContext, StoreUrl, Topology};
+use crate::stores::{Member, ReplicatedStore, StoreContext, StoreUrl, Topology};
 
 #[derive(Debug)]
 pub(in crate::stores) struct RedisReplicas {
@@ -28,6 +31,10 @@ pub(in crate::stores) struct RedisReplicas {
 
 #[derive(Debug, Default)]
 struct DeploymentState {
+    identity: DeploymentIdentity,
+    /// The servers behind each address of the URL. Empty if the URL lists sentinels.
+    endpoints: BTreeMap<String, RedisEndpoint>,
+    are_privileges_checked: bool,
     /// The connections to each node, with the login that the node last accepted.
     pools: BTreeMap<String, Arc<RedisPool>>,
     /// The sentinels of the URL, and those that the sentinels have named.
@@ -44,9 +51,13 @@ impl RedisReplicas {
     ) -> Result<Self, ExternalStoreError> {
         let target = RedisTarget::parse(url)?;
         let seeds = url.addresses().to_vec();
-        let sentinels = seeds.iter().filter(|_| target.sentinel.is_some()).cloned().collect();
-        let state = DeploymentState { sentinels, ..DeploymentState::default() }.into();
-        Ok(Self { target, seeds, key: context.key_prefix() + LAG_KEY, timeout, state })
+        let mut state = DeploymentState::default();
+        if target.sentinel.is_some() {
+            state.sentinels.extend(seeds.clone());
+        } else {
+            state.endpoints.extend(seeds.iter().map(|seed| (seed.clone(), RedisEndpoint::default())));
+        }
+        Ok(Self { target, seeds, key: context.key_prefix() + LAG_KEY, timeout, state: state.into() })
     }
 
     /// Sends `request` to the node at `address`. `connector` applies unless the node already has a pool.
@@ -68,7 +79,59 @@ impl RedisReplicas {
         address: &str,
         request: &Pipeline,
     ) -> Result<V, OperationOutcome> {
-        self.query_with(&self.target.connector, address, request).await
+        let Some((endpoint, _)) = address.split_once(PINNED_SEPARATOR) else {
+            return self.query_with(&self.target.connector, address, request).await;
+        };
+        let pool = self
+            .state
+            .lock()
+            .endpoints
+            .get(endpoint)
+            .and_then(|endpoint| endpoint.pinned.get(address).cloned());
+        let lost = || OperationOutcome::Rejected {
+            reason: "the endpoint no longer leads to this server".to_owned(),
+        };
+        pool.ok_or_else(lost)?.query(request, self.timeout).await
+    }
+
+    /// Searches the URL's addresses for further servers, and returns the addresses that lead to several.
+    async fn sample_endpoints(&self) -> Vec<BalancedEndpoint> {
+        let mut endpoints = self.state.lock().endpoints.clone();
+        let connector = &self.target.connector;
+        join_all(
+            endpoints.iter_mut().map(|(address, endpoint)| endpoint.sample(connector, address, self.timeout)),
+        )
+        .await;
+        let balanced =
+            endpoints.iter().filter_map(|(address, endpoint)| endpoint.as_balanced(address)).collect();
+        self.state.lock().endpoints = endpoints;
+        balanced
+    }
+
+    /// Replaces each address that leads to several servers with the names of those servers.
+    fn expand(&self, addresses: &[String]) -> Vec<String> {
+        let state = self.state.lock();
+        let names = |address: &String| match state.endpoints.get(address) {
+            Some(endpoint) if endpoint.pinned.len() > 1 => endpoint.pinned.keys().cloned().collect(),
+            _ => vec![address.clone()],
+        };
+        addresses.iter().flat_map(names).collect()
+    }
+
+    /// Sends each command of a measurement to a primary. The key does not exist yet, so nothing changes.
+    async fn check_privileges(&self, members: &[Member]) -> Result<(), ExternalStoreError> {
+        let Some(Member { name, shard, .. }) = members.iter().find(|member| member.accepts_writes()) else {
+            return members
+                .iter()
+                .filter_map(|member| member.role.as_ref().err())
+                .try_for_each(|error| self.target.check_denial(error));
+        };
+        let key = self.key(shard);
+        let written = self.query::<Value>(name, pipe().set(&key, 0).arg("XX").del(&key)).await;
+        match written.and(self.read(name, shard).await) {
+            Ok(_) => Ok(()),
+            Err(outcome) => self.target.check_denial(outcome.reason()),
+        }
     }
 
     async fn examine(&self, address: &str) -> Result<NodeReport, String> {
@@ -116,17 +179,19 @@ impl RedisReplicas {
     fn key(&self, shard: &str) -> String {
         format!("{}{shard}", self.key)
     }
-}
 
-impl ReplicatedStore for RedisReplicas {
-    async fn discover(&self, known: &[String]) -> Result<Topology, ExternalStoreError> {
+    async fn find_members(&self, known: &[String]) -> Vec<Member> {
         let sentinels = Vec::from_iter(self.state.lock().sentinels.clone());
-        let required = [&self.seeds, known].concat();
+        let seeds = self.expand(&self.seeds);
+        let required = [seeds.clone(), self.expand(known)].concat();
         let addresses = [required.as_slice(), &sentinels].concat();
-        let mut nodes =
-            explore(addresses, async |address| self.examine(address).await, NodeReport::neighbors).await;
+        let neighbors = |report: &NodeReport| self.expand(&report.neighbors());
+        let mut nodes = explore(addresses, async |address| self.examine(address).await, neighbors).await;
 
         let state = &mut *self.state.lock();
+        state.identity.reject_foreign(&mut nodes, &seeds);
+        // A server that also has an address of its own is measured at that address.
+        nodes.sort_by_key(|(address, _)| address.contains(PINNED_SEPARATOR));
         state.pools.retain(|address, _| nodes.iter().any(|(examined, _)| examined == address));
         let named: Vec<_> =
             nodes.iter().filter_map(|(_, report)| report.as_ref().ok()?.as_sentinel()).collect();
@@ -141,8 +206,18 @@ impl ReplicatedStore for RedisReplicas {
         if nodes.iter().any(|(_, report)| report.is_ok()) {
             nodes.retain(|(address, report)| report.is_ok() || !examined_sentinels.contains(address));
         }
-        let members = members(&nodes, &required, state.written.get("").map(String::as_str));
-        Ok(Topology { members, lag_metric: Some("lag".to_owned()) })
+        members(&nodes, &required, state.written.get("").map(String::as_str))
+    }
+}
+
+impl ReplicatedStore for RedisReplicas {
+    async fn discover(&self, known: &[String]) -> Result<Topology, ExternalStoreError> {
+        let endpoints = self.sample_endpoints().await;
+        let members = self.find_members(known).await;
+        if !std::mem::replace(&mut self.state.lock().are_privileges_checked, true) {
+            self.check_privileges(&members).await?;
+        }
+        Ok(Topology { lag_metric: Some("lag".to_owned()), endpoints, ..Topology::new(members) })
     }
 
     async fn write(&self, node: &str, shard: &str, sequence: u64) -> Result<(), OperationOutcome> {
@@ -172,7 +247,7 @@ impl ReplicatedStore for RedisReplicas {
             return Ok(());
         }
         let known = Vec::from_iter(self.state.lock().pools.keys().cloned());
-        let members = self.discover(&known).await?.members;
+        let members = self.find_members(&known).await;
         let mut result = Ok(());
         for (shard, last_node) in &written {
             // The key's slot may have moved to any other shard, and the other primaries reject the command.

@@ -1,7 +1,7 @@
 //! The interpretation of what Redis servers and sentinels report about each other. This module performs no I/O.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -30,6 +30,8 @@ pub(super) struct ServerReport {
     run_id: String,
     /// Identifies the history of writes, which a replica shares with its primary.
     replication_id: String,
+    /// The history that the server continues, if there was a failover.
+    previous_replication_id: String,
     /// The address from which the server replicates, or `None` for a primary.
     upstream: Option<String>,
     is_linked: bool,
@@ -59,6 +61,56 @@ pub(super) struct SentinelReport {
     epoch: u64,
     replicas: Vec<String>,
     pub(super) sentinels: Vec<String>,
+}
+
+/// The replication IDs and the cluster's node IDs of the deployment that the URL names. An address that a server
+/// reports proves nothing, because address translation can make that address lead to any other server.
+#[derive(Debug, Default)]
+pub(super) struct DeploymentIdentity(BTreeSet<String>);
+
+impl DeploymentIdentity {
+    /// Replaces the reports of other deployments with errors. The first of `seeds` that has responded defines
+    /// the deployment.
+    pub(super) fn reject_foreign(&mut self, nodes: &mut ExaminedNodes, seeds: &[String]) {
+        let reports = Reports(nodes);
+        let responses = || {
+            nodes
+                .iter()
+                .filter_map(|(address, report)| Some((address, reports.server_of(report.as_ref().ok()?)?)))
+        };
+        if let Some((_, server)) = responses().find(|(address, _)| seeds.contains(address)) {
+            self.insert(server);
+        }
+        for (_, server) in responses() {
+            if self.contains(server) {
+                self.insert(server);
+            }
+        }
+        // A replica receives the replication ID only with its first synchronization.
+        let is_joining = |server: &ServerReport| {
+            let upstream = server.upstream.as_ref().and_then(|address| reports.server_at(address));
+            !server.is_linked && upstream.is_some_and(|upstream| self.contains(upstream))
+        };
+        let foreign = responses().filter(|(_, server)| !self.contains(server) && !is_joining(server));
+        let foreign: Vec<String> = foreign.map(|(address, _)| address.clone()).collect();
+        for (_, report) in nodes.iter_mut().filter(|(address, _)| foreign.contains(address)) {
+            *report = Err("the server at this address does not replicate the URL's server".to_owned());
+        }
+    }
+
+    fn insert(&mut self, server: &ServerReport) {
+        self.0.insert(server.replication_id.clone());
+        self.0.extend(server.cluster.iter().map(|node| node.id.clone()));
+    }
+
+    fn contains(&self, server: &ServerReport) -> bool {
+        match server.cluster.iter().find(|node| node.is_myself) {
+            Some(node) => self.0.contains(&node.id),
+            None => {
+                self.0.contains(&server.replication_id) || self.0.contains(&server.previous_replication_id)
+            }
+        }
+    }
 }
 
 impl NodeReport {
@@ -103,6 +155,7 @@ impl ServerReport {
         Ok(Self {
             run_id: field("run_id"),
             replication_id: field("master_replid"),
+            previous_replication_id: field("master_replid2"),
             upstream: (field("role") != "master")
                 .then(|| join_address(&field("master_host"), &field("master_port"))),
             is_linked: field("master_link_status") == "up",
@@ -113,10 +166,6 @@ impl ServerReport {
                 .filter_map(ClusterNode::parse)
                 .collect(),
         })
-    }
-
-    fn follows(&self, primary: &Self) -> bool {
-        self.is_linked && self.replication_id == primary.replication_id
     }
 }
 
@@ -217,8 +266,54 @@ impl<'a> Reports<'a> {
         self.0.iter().filter_map(|(address, report)| Some((address, report.as_ref().err()?)))
     }
 
+    fn server_at(self, address: &str) -> Option<&'a ServerReport> {
+        self.responses().find(|(other, _)| *other == address).map(|(_, server)| server)
+    }
+
+    /// Returns the server that gave `report`, or the primary of a sentinel.
+    fn server_of(self, report: &'a NodeReport) -> Option<&'a ServerReport> {
+        match report {
+            NodeReport::Server(server) => Some(server),
+            NodeReport::Sentinel(sentinel) => self.server_at(sentinel.primary.as_ref()?),
+        }
+    }
+
     fn leads_to(self, address: &str, server: &ServerReport) -> bool {
-        self.responses().any(|(other, report)| other == address && report.run_id == server.run_id)
+        self.server_at(address).is_some_and(|other| other.run_id == server.run_id)
+    }
+
+    /// Explains why the node that is listed at `address` was not reached.
+    fn missing_member(self, address: &str) -> Member {
+        let failure = self.failures().find(|(other, _)| *other == address);
+        let error = failure.map_or("the node's address leads to another server", |(_, error)| error);
+        Member::new(address, Err(error.to_owned()))
+    }
+
+    /// Returns a member for each listed replica that no responding server accounts for.
+    fn missing_replicas(self) -> Vec<Member> {
+        let mut unlisted: Vec<_> =
+            self.servers().map(|(_, server)| server).filter(|server| server.upstream.is_some()).collect();
+        let mut members = Vec::new();
+        let mut unmatched = Vec::new();
+        for (address, _) in self.links() {
+            if address.ends_with(":0") {
+                members
+                    .push(Member::excluded(address, "the client copies the data, but has no port for reads"));
+            } else if let Some(index) = unlisted.iter().position(|server| self.leads_to(address, server)) {
+                unlisted.remove(index);
+            } else {
+                unmatched.push(address);
+            }
+        }
+        // Behind address translation, a replica that the URL names is listed under another address.
+        if unmatched.len() <= unlisted.iter().filter(|server| server.is_linked).count() {
+            unmatched.retain(|address| {
+                self.server_at(address).is_none()
+                    && unlisted.iter().any(|server| server.upstream.as_ref() == Some(address))
+            });
+        }
+        members.extend(unmatched.into_iter().map(|address| self.missing_member(address)));
+        members
     }
 
     /// Returns the entries in which servers list their connected replicas.
@@ -239,8 +334,8 @@ impl<'a> Reports<'a> {
                 server.upstream.is_none() && elected.is_none_or(|it| self.leads_to(it, server))
             })
             .min_by_key(|(address, server)| {
-                let followers = self.servers().filter(|(_, other)| other.follows(server)).count();
-                Reverse((followers, last_primary == Some(address.as_str())))
+                // Of equal candidates, the first is chosen, and the URL's addresses come first.
+                Reverse((!server.replicas.is_empty(), last_primary == Some(address.as_str())))
             });
         let mut members = Vec::new();
         for (address, server) in self.servers() {
@@ -252,22 +347,17 @@ impl<'a> Reports<'a> {
             members.push(Member { reported_lag: self.reported_lag(server), ..Member::new(address, role) });
         }
 
-        // Behind address translation, a replica that the URL names is listed under an unreachable address.
-        let is_listed = |address: &String| self.links().any(|(listed, _)| listed == address);
-        let is_unlisted =
-            |server: &ServerReport| !self.links().any(|(listed, _)| self.leads_to(listed, server));
-        let unlisted = self.servers().filter(|(_, server)| server.is_linked && is_unlisted(server)).count();
-        let has_missing_links = self.failures().filter(|(address, _)| is_listed(address)).count() > unlisted;
-        let is_upstream =
-            |address: &String| self.servers().any(|(_, it)| it.upstream.as_ref() == Some(address));
+        members.extend(self.missing_replicas());
         let is_member = |address: &String| {
             primary.is_none()
                 || required.contains(address)
                 || sentinel.is_some_and(|sentinel| sentinel.replicas.contains(address))
-                || is_listed(address) && (has_missing_links || is_upstream(address))
         };
-        let failures = self.failures().filter(|(address, _)| is_member(address));
-        members.extend(failures.map(|(address, error)| Member::new(address, Err(error.clone()))));
+        for (address, _) in self.failures() {
+            if is_member(address) && members.iter().all(|member| member.name != *address) {
+                members.push(self.missing_member(address));
+            }
+        }
         members
     }
 
@@ -278,20 +368,12 @@ impl<'a> Reports<'a> {
             let is_node =
                 |server: &ServerReport| server.cluster.iter().any(|it| it.is_myself && it.id == node.id);
             let Some((address, server)) = self.servers().find(|(_, server)| is_node(server)) else {
-                let error =
-                    self.failures().find(|(address, _)| **address == node.address).map(|(_, error)| error);
-                let error = error.map_or("the node's address leads to another server", String::as_str);
-                return Some(Member::new(&node.address, Err(error.to_owned())));
+                return Some(self.missing_member(&node.address));
             };
             // A shard without slots has no data to read.
             let shard = tags.get(node.primary.as_ref().unwrap_or(&node.id))?.clone();
             let role = if node.primary.is_none() { MemberRole::Primary } else { MemberRole::Replica };
-            Some(Member {
-                name: address.clone(),
-                role: Ok(role),
-                shard,
-                reported_lag: self.reported_lag(server),
-            })
+            Some(Member { shard, reported_lag: self.reported_lag(server), ..Member::new(address, Ok(role)) })
         };
         view.iter().filter_map(member).collect()
     }

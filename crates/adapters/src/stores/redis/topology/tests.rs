@@ -1,6 +1,5 @@
-use std::collections::BTreeSet;
-
 use super::*;
+use crate::stores::Topology;
 
 type Node = (String, Result<NodeReport, String>);
 
@@ -72,6 +71,7 @@ fn unreachable_replica_between_two_reachable_servers_is_reported() {
 fn of_two_primaries_the_elected_or_else_the_followed_or_else_the_last_is_chosen() {
     let mut nodes = vec![primary("a:1", "a", ""), primary("b:1", "b", "")];
     assert_eq!(roles(&nodes, Some("b:1")), ["a:1 Error", "b:1 Primary"]);
+    nodes[0] = primary("a:1", "a", "slave0:ip=c,port=1");
     nodes.push(replica("c:1", "c", "a", "up"));
     assert_eq!(roles(&nodes, Some("b:1"))[..2], ["a:1 Primary", "b:1 Error"]);
     nodes.extend([sentinel(2, "b"), sentinel(1, "a")]);
@@ -90,6 +90,45 @@ fn cluster_follows_the_newest_view_and_has_a_key_in_each_shard() {
     let nodes = [node("a", &old), node("b", &new), node("c", &new), down("d:1")];
     // `CLUSTER KEYSLOT` gives 13907 for "0", 9842 for "1" and 5649 for "2".
     assert_eq!(roles(&nodes, None), ["a:1 Replica{2}", "b:1 Primary{2}", "c:1 Primary{0}", "d:1 Error"]);
+}
+
+#[test]
+fn identity_follows_a_failover_but_no_address_of_another_deployment() {
+    let mut identity = DeploymentIdentity::default();
+    let mut own_roles = |mut nodes: Vec<Node>| {
+        nodes.extend([
+            replica("x:1", "x", "y", "up"),
+            primary("y:1", "y", "slave0:ip=x,port=1"),
+            sentinel(9, "y"),
+        ]);
+        identity.reject_foreign(&mut nodes, &["a:1".to_owned()]);
+        roles(&nodes, None)
+    };
+    assert_eq!(own_roles(vec![primary("a:1", "a", "slave0:ip=x,port=1")]), ["a:1 Primary", "x:1 Error"]);
+    assert!(own_roles(vec![down("a:1")]).iter().all(|role| role.ends_with("Error")));
+    assert_eq!(own_roles(vec![down("a:1"), primary("b:1", "b", "master_replid2:a")]), ["b:1 Primary"]);
+}
+
+#[test]
+fn newer_view_of_another_cluster_is_ignored() {
+    let own = "a a:1@2 myself,master - 0 0 1 connected 0-16383\nb x:1@2 slave a 0 0 1 connected";
+    let other = "x x:1@2 myself,master - 0 0 9 connected 0-16383";
+    let mut nodes = [
+        server("a:1", "run_id:a role:master", Some(own.to_owned())),
+        server("x:1", "run_id:x role:master", Some(other.to_owned())),
+    ];
+    DeploymentIdentity::default().reject_foreign(&mut nodes, &["a:1".to_owned()]);
+    assert_eq!(roles(&nodes, None), ["a:1 Primary{0}", "x:1 Error"]);
+}
+
+#[test]
+fn replicas_that_are_listed_at_the_address_of_another_member_are_reported() {
+    let links = "slave0:ip=b,port=1 slave1:ip=b,port=1 slave2:ip=a,port=1";
+    let nodes = [primary("a:1", "a", links), replica("b:1", "b", "a", "up")];
+    let topology = Topology::new(members(&nodes, &[], None));
+    let found =
+        Vec::from_iter(topology.members.iter().map(|member| (member.name.as_str(), member.role.is_ok())));
+    assert_eq!(found, [("a:1", true), ("b:1", true), ("b:1 (2)", false), ("a:1 (2)", false)]);
 }
 
 #[test]
