@@ -116,7 +116,7 @@ pub struct ReportedLag {
 /// The result of comparing a measurement with a limit. Later variants are more severe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LagVerdict {
-    /// Every replica was measured and showed every write, within the limit less the resolution.
+    /// Every replica was measured and caught up, and its lag plus the resolution was within the limit.
     Within,
     /// No lag certainly exceeded the limit, but some lag is unknown or may have.
     Undecided,

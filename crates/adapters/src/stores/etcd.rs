@@ -86,7 +86,7 @@ pub(super) fn check_url(url: &StoreUrl) -> Result<(), ExternalStoreError> {
     Err(ExternalStoreError::UrlOptions("etcd://[USER:PASSWORD@]HOST:PORT"))
 }
 
-/// Connects to running nodes.
+/// Connects to running nodes, of which the first is the leader.
 pub(super) async fn attach(
     url: &StoreUrl,
     StorePlan { names, context, .. }: &StorePlan,
@@ -94,7 +94,9 @@ pub(super) async fn attach(
     let gateway = Arc::new(EtcdGateway::new(Some(url))?);
     let node = |address: &String| (address.clone(), EtcdClient::new(address, &gateway, context));
     let nodes = names.iter().map(node).collect();
-    wait_for_leader(&nodes, CONTROL_TIMEOUT).await?;
+    // A member that is behind delays logins and linearizable reads, but can still be measured.
+    gateway.set_leader(Some(names[0].clone()));
+    wait_for_leader(&[node(&names[0])].into(), CONTROL_TIMEOUT).await?;
     Ok(OpenedStore::running(EtcdAdapter { nodes }))
 }
 
