@@ -13,7 +13,7 @@ from runner import Run, Runner
 
 
 def experiment(runner: Runner, url: str) -> Run:
-    flags = "--out run --duration 3s --rate 40 --records 4 --clients 6 --timeout 30s"
+    flags = "--out run --duration 3s --rate 40 --records 4 --clients 6 --timeout 10s"
     flags += f" --consistency {runner.store.read_level}"
     return runner.run("experiment", "run", "--store", url, *flags.split())
 
@@ -23,7 +23,9 @@ def shared_discovery(runner: Runner) -> None:
     with planted(runner, store.link, 3):
         run = experiment(runner, store.url())
     if store.others:
-        runner.expect("experiment on several shards, exit code", run.process.returncode, 2)
+        runner.expect(
+            "experiment on several shards is rejected", "do not support Redis Cluster" in run.output(), True
+        )
         return
     runner.expect("experiment with one address, exit code", run.process.returncode, 0)
     runner.expect("  nodes", run.report()["configuration"]["nodes"], 3)
@@ -104,7 +106,7 @@ def reader_endpoint(runner: Runner) -> None:
     runner.expect("  errors of the replicas", errors, [None] * len(store.replicas()))
     found = [(it["address"], it["servers"]) for it in run.report().get("endpoints", [])]
     runner.expect("  endpoints and their servers", found, [(endpoint, 2)])
-    runner.expect("  experiment, exit code", rejected.process.returncode, 2)
+    runner.expect("  experiment is rejected", "experiments do not support" in rejected.output(), True)
 
 
 def balancer_is_bypassed(runner: Runner) -> None:
