@@ -26,14 +26,14 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Measure how far the replicas of a running store are behind
 ///
-/// The command discovers the replicas from the URL that your application uses. It writes one key of its own to
-/// the primary, and reads that key from each replica until the replica shows the write. The report has the lag of
-/// these small writes at each replica, and the resolution of the measurement. The command follows failovers, changes
-/// no setting and no schema, and deletes its data at the end. If the store needs a table or privileges, the command
-/// prints the statements to run once (see docs/how-to/lag.md).
+/// The command discovers the replicas from the URL that your application uses. It writes one key of its own
+/// to the primary, and reads that key from each replica until the replica shows the write. The report has the
+/// lag of these small writes at each replica, and the resolution of the measurement. The command follows
+/// failovers, changes no setting and no schema, and deletes its data at the end. If the store needs a table
+/// or privileges, the command prints the statements to run once (see docs/how-to/lag.md).
 ///
-/// Exits with 4 if no replica was found, if a replica was not measured or did not catch up, or if --max-lag cannot
-/// be decided. Exits with 5 if --max-lag was exceeded.
+/// Exits with 4 if no replica was found, if a replica was not measured or did not catch up, or if --max-lag
+/// cannot be decided. Exits with 5 if --max-lag was exceeded.
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("tls_ca", |arg| arg.hide_short_help(false)))]
 #[command(after_long_help = "Examples:

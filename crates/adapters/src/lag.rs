@@ -1,10 +1,11 @@
 //! The measurement of a running store's replication lag.
 //!
-//! One writer for each shard puts increasing sequence numbers into one key. As soon as a write is acknowledged,
-//! every replica is read, and a replica that missed the write is read again until it shows the write. The lag of
-//! a write is the time from its acknowledgment until a read that is *sent* then shows the write, so slow
-//! responses do not count as lag. Replication continues while the acknowledgment and the read are in transit, so
-//! the time of both requests is the *resolution*: a client that is closer to the store may see that much more lag.
+//! One writer for each shard puts increasing sequence numbers into one key. As soon as a write is
+//! acknowledged, every replica is read, and a replica that missed the write is read again until it shows the
+//! write. The lag of a write is the time from its acknowledgment until a read that is *sent* then shows the
+//! write, so slow responses do not count as lag. Replication continues while the acknowledgment and the read
+//! are in transit, so the time of both requests is the *resolution*: a client that is closer to the store may
+//! see that much more lag.
 //!
 //! This file sends the requests. `measurement` decides which requests are due, `replica` keeps the results of
 //! one replica, and `report` and `metrics` present the results.

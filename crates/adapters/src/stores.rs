@@ -172,8 +172,9 @@ impl ExternalStore {
         self.supported_levels(experiment, node_count).map(drop)
     }
 
-    /// Starts or connects to the store, runs `experiment` in real time, and cleans up. The experiment's cluster
-    /// plan supplies only the names of the servers that the run starts. The nodes of a running store are discovered.
+    /// Starts or connects to the store, runs `experiment` in real time, and cleans up. The experiment's
+    /// cluster plan supplies only the names of the servers that the run starts. The nodes of a running store
+    /// are discovered.
     ///
     /// # Errors
     /// If the store does not support the experiment or cannot be opened, or if the run fails or is

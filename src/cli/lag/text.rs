@@ -143,7 +143,8 @@ fn conclusion(report: &LagReport) -> String {
     let bound = if bound_ms < 1e3 { format!("{bound_ms} ms") } else { format!("{} s", bound_ms / 1e3) };
     format!(
         "Every {scope} showed the measured writes within {bound}, including the resolution.{caveat}\n\
-         The run observed {} of at most {} during {}. Larger writes, other load and backups can cause far more lag.",
+         The run observed {} of at most {} during {}. Larger writes, other load and backups can cause \
+         far more lag.",
         counted(report.writes.acknowledged, "write"),
         counted(report.writes.value_bytes_max, "byte"),
         ms(report.duration_ms),
