@@ -214,6 +214,12 @@ class MySQL(ManagedAdapter, DiscoveringAdapter):
                 with suppress(NotApplied, MySQLError, TimeoutError):
                     hint = await asyncio.wait_for(self.setup_hint(node), SETUP_TIMEOUT_S)
             raise NotApplied(f"cannot find the source: {details}", hint)
+        # Unlike MySQL's UUIDs, MariaDB's numeric IDs are often the same in unrelated deployments.
+        if (
+            isinstance(self.servers[sources[0]].id, int)
+            and endpoint_of(sources[0]) not in self.deployment.nodes
+        ):
+            raise NotApplied(f"cannot verify that {sources[0]} is the source", "list the source in the URL")
         self.source_identity = self.servers[sources[0]].identity
         return sources[0]
 

@@ -78,6 +78,7 @@ STATUS = f"""SELECT json_build_object(
     'host', host(inet_server_addr()),
     'port', current_setting('port'),
     'is_streaming', EXISTS (SELECT FROM pg_stat_wal_receiver),
+    'received_timeline', (SELECT upper(lpad(to_hex(received_tli), 8, '0')) FROM pg_stat_wal_receiver),
     'slot', (SELECT slot_name FROM pg_stat_wal_receiver),
     'upstream', (SELECT json_build_array(sender_host, sender_port) FROM pg_stat_wal_receiver
         WHERE sender_host NOT LIKE '/%%'),
@@ -136,6 +137,7 @@ class Status:
     name: str
     host: str | None
     is_streaming: bool
+    received_timeline: str | None
     slot: str | None
     upstream: str | None
     links: list[Link]
@@ -419,7 +421,11 @@ class Postgres(ManagedAdapter, DiscoveringAdapter):
         if not any(server.timeline for server in servers):
             for server in servers:
                 upstream = self.upstreams.get(server.upstream or "")
-                servers += [it for it in statuses.values() if it.identity == upstream and it not in servers]
+                for other in statuses.values():
+                    # A restored copy at the upstream's address has another timeline, or no standbys.
+                    is_sender = other.links and other.timeline in (None, server.received_timeline)
+                    if other.identity == upstream and is_sender and other not in servers:
+                        servers.append(other)
         return {server.identity for server in servers}
 
     async def examine(self, node: str) -> Status:

@@ -62,7 +62,7 @@ EXPERIMENTS = [
         "concepts/staleness.md",
         [PROBES],
         "probes/*/report.html",
-        {"t-visibility": "Visibility: Reads without a concurrent write"},
+        {"t-visibility": "Visibility"},
     ),
     Experiment(
         "how-to/predict.md", [PROBES], "probes/*/report.html", {"prediction": "Prediction: Without faults"}

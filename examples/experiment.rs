@@ -25,7 +25,7 @@ fn main() -> Result<()> {
     for treatment in spec.treatments() {
         let results = treatment.experiment(SEED)?.simulate(RunOptions::default())?;
         ensure!(results.violations.is_empty(), "invariant violations: {:?}", results.violations);
-        let stale = measure(&results.compact_history, &MetricsSettings::default()).stale.rate;
+        let stale = measure(&results.compact_history, &MetricsSettings::default()).stale;
         println!("{}: {} of {} reads were stale", treatment.treatment_name(), stale.count, stale.n);
     }
     Ok(())

@@ -48,10 +48,7 @@ class Run:
         return sorted({violation["invariant"] for violation in self.summary["violations"]})
 
     def stale_interval(self) -> tuple[float, float]:
-        """Returns a range that covers both the Wilson interval and the block bootstrap interval."""
-        wilson = self.summary["stale"]
-        blocks = wilson["blocks"] or wilson
-        return min(wilson["low"], blocks["low"]), max(wilson["high"], blocks["high"])
+        return self.summary["stale"]["low"], self.summary["stale"]["high"]
 
 
 @dataclass(frozen=True)

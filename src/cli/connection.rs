@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
 use chinwag_client::wire::MemberState;
-use chinwag_client::{Client, Consistency};
+use chinwag_client::{Client, Consistency, Routing};
 
 use super::auth::identity::IdentityArgs;
 use super::failure::{CliError, Diagnostic};
@@ -49,6 +49,10 @@ pub(crate) struct ConnectionArgs {
     /// the client prefers replicas in this zone.
     #[arg(long, value_name = "NAME", env = "CHINWAG_CLIENT_ZONE", hide_short_help = true)]
     zone: Option<String>,
+
+    /// Node that coordinates the gets and puts of a key
+    #[arg(long, value_enum, default_value_t, env = "CHINWAG_ROUTING", hide_short_help = true)]
+    routing: RoutingName,
 }
 
 /// The flag that selects a bucket.
@@ -125,6 +129,19 @@ impl Diagnostic for AddressError {
     }
 }
 
+/// The values of `--routing`.
+#[derive(Debug, Clone, Copy, Default, clap::ValueEnum)]
+#[value(rename_all = "snake_case")]
+enum RoutingName {
+    /// The contacted node for the first requests and if every node has every key, and otherwise the first replica
+    #[default]
+    Automatic,
+    /// The key's first reachable replica, where clients see each other's writes soonest
+    FirstReplica,
+    /// A random connected replica of the key
+    RandomReplica,
+}
+
 impl ConnectionArgs {
     /// Returns a client that may use any of the `--connect` nodes.
     pub(crate) fn client(&self) -> Result<Client, CliError> {
@@ -160,10 +177,15 @@ impl ConnectionArgs {
     }
 
     fn client_at(&self, addresses: &[SocketAddr]) -> Result<Client, CliError> {
-        client_at(&self.identity, addresses, self.timeout).inspect(|client| self.apply_zone(client))
+        client_at(&self.identity, addresses, self.timeout).inspect(|client| self.apply_routing(client))
     }
 
-    fn apply_zone(&self, client: &Client) {
+    fn apply_routing(&self, client: &Client) {
+        client.set_routing(match self.routing {
+            RoutingName::Automatic => Routing::Automatic,
+            RoutingName::FirstReplica => Routing::FirstReplica,
+            RoutingName::RandomReplica => Routing::RandomReplica,
+        });
         if let Some(zone) = &self.zone {
             client.set_zone(zone);
         }
@@ -179,7 +201,7 @@ impl ConnectionArgs {
         resolve_all(names)?;
         let names: Vec<_> = names.iter().filter_map(|name| with_port(name).ok()).collect();
         let client = self.identity.connect(&names)?.with_timeout(self.timeout);
-        self.apply_zone(&client);
+        self.apply_routing(&client);
         Ok(client)
     }
 

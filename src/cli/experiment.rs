@@ -152,8 +152,8 @@ pub(crate) fn exit_for_summaries(summaries: &[RunSummary]) -> Exit {
     summaries.iter().map(exit_for_summary).max().unwrap_or(Exit::Undecided)
 }
 
-/// Returns the exit status of a run: 0 if all invariants held, 5 if not, and 4 if no operation was answered
-/// or the linearizability check was undecided.
+/// Returns the exit status of a run: 0 if all invariants held, 5 if not, and 4 if no operation was answered,
+/// or if the check of the final state or of linearizability was undecided.
 fn exit_for_summary(summary: &RunSummary) -> Exit {
     let invariants_held = summary.violations.is_empty() && !summary.failed_to_converge();
     let answered = summary.operations.saturating_sub(summary.unknown + summary.rejected);
@@ -161,6 +161,10 @@ fn exit_for_summary(summary: &RunSummary) -> Exit {
         (false, _) => Exit::Violation,
         (true, 0) => {
             output::print_stderr("undecided: no operation succeeded, so the invariants were not tested");
+            Exit::Undecided
+        }
+        (true, _) if let Some(reason) = &summary.undecided => {
+            output::print_stderr(&format!("undecided: {reason}"));
             Exit::Undecided
         }
         (true, _) if summary.linearizability.is_some_and(|it| !it.is_decided()) => Exit::Undecided,

@@ -85,8 +85,9 @@ async fn failed_adapter_ends_the_run_and_keeps_the_history() {
 async fn unreadable_replica_is_neither_a_violation_nor_a_success() {
     let check = async |(unreadable, first)| {
         let (output, _directory) = run_toy(&format!("{RUN} --duration 1s --store"), unreadable).await;
-        output.assert_failed(2, &[&format!("the final read of {first} failed: ValueError: unreadable")]);
-        assert!(output.stderr.contains("The history up to the failure"), "{output:?}");
+        let reason = format!("undecided: the final read of {first} failed: ValueError: unreadable");
+        assert!(output.code == Some(4) && output.stderr.contains(&reason), "{output:?}");
+        assert!(output.json()["operations"].as_u64() > Some(0), "{output:?}");
     };
     join_all([("node0 node1 node2", "node0"), ("node2", "node2")].map(check)).await;
 }

@@ -194,6 +194,7 @@ async fn predict_is_deterministic_and_accepts_flags_or_a_history() {
             "predict",
             "--fit",
             "lnkd-ssd",
+            "--coordinator=separate",
             "--r",
             "1",
             "--w",

@@ -78,7 +78,7 @@ async fn assert_delays_make_reads_at_one_stale(store: &str) {
         assert!(after.iter().any(of_leader), "writes go through the leader, too: {after:?}");
         assert_eq!(summary["levels"][0]["stale"]["count"], after.iter().map(stale).sum::<u64>());
         // Many probes read so early that they are stale even without network delays.
-        let bins = summary["levels"][0]["visibility"]["uncontended"]["bins"].as_array().unwrap();
+        let bins = summary["levels"][0]["visibility"]["bins"].as_array().unwrap();
         let later = bins.iter().filter(|bin| bin["mean_ms"].as_f64() > Some(4.0));
         let sum = |field: &str| later.clone().map(|bin| bin["fresh"][field].as_f64().unwrap()).sum::<f64>();
         rates.push(1.0 - sum("count") / sum("n"));
@@ -102,6 +102,9 @@ async fn measuring_a_running_cluster_leaves_its_keys_alone() {
     assert_eq!(summary["configuration"]["store"], store.as_str());
     let answered = |level: usize| summary["levels"][level]["stale"]["n"].as_u64().unwrap();
     assert!(answered(0) > 50 && answered(1) > 50, "{summary}");
+    let run = std::fs::read_dir(directory.path().join("out")).unwrap().next().unwrap().unwrap();
+    let history = std::fs::read_to_string(run.path().join("one/history.jsonl")).unwrap();
+    assert!(history.contains(r#""delete_retention_ns":86400000000000"#));
     // Only tombstones remain of the experiment's writes.
     let stored = client.admin().dump(None).await.unwrap().entries;
     let values = stored.iter().flat_map(|entry| entry.versions.iter().filter_map(|(_, value)| value.clone()));

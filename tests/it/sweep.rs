@@ -134,7 +134,8 @@ async fn advise_picks_the_cheapest_sufficient_configuration_or_exits_with_5() {
     let report = found.json();
     let tried = report["candidates"].as_array().unwrap();
     let (chosen, cheaper) = tried.split_last().unwrap();
-    assert!(!cheaper.is_empty() && cheaper.iter().all(|it| it["verdict"] != "meets"), "{report}");
+    assert_eq!(cheaper[1]["first_replica"], true, "{report}");
+    assert!(cheaper.iter().all(|it| it["first_replica"] == (it["verdict"] == "meets")), "{report}");
     assert_eq!((&chosen["n"], &chosen["verdict"]), (&json!(3), &json!("meets")), "{report}");
     assert!(report["command"].as_str().unwrap().contains("--only 3,"), "{report}");
     assert_eq!(chosen["availability"], json!(1.0), "{report}");

@@ -89,10 +89,9 @@ def test_run_covers_all_seeds_as_the_command_does() -> None:
 def test_one_seed_has_the_figures_of_a_repetition_but_no_intervals() -> None:
     steps = [{"at": "300ms", "crash": "node0"}, {"at": "800ms", "restart": "node0"}]
     single, repeated = (experiments.run("quiet", SMALL | {"r": 3, "step": steps}, repeat=n) for n in (1, 2))
-    intervals = single.runs.filter(regex="_(low|high)$")
+    intervals = single.summary.filter(regex="_(low|high)$")
     assert not intervals.empty and intervals.isna().all(axis=None)
-    figures = single.runs.drop(columns=intervals.columns)
-    pd.testing.assert_frame_equal(figures, repeated.runs[figures.columns].head(1))
+    pd.testing.assert_frame_equal(single.runs, repeated.runs[single.runs.columns].head(1))
     assert set(single.summary) <= set(repeated.summary) and "--repeat" in single.output
 
     failed = single.operations("3").query("measured and outcome in ('rejected', 'unknown')")
@@ -243,3 +242,25 @@ def test_notebook_draws_a_figure_that_supports_its_conclusion() -> None:
     assert both["stale"].sum() == one_side.query("drop == 0")["stale"].sum() == 0
     assert 0 < one_side["stale_rate"].max() < neither["stale_rate"].min() / 2
     assert one_side["mean_ms"].mean() == pytest.approx(both["mean_ms"].mean() / 2, rel=0.1)
+
+
+def test_prediction_is_the_whole_curve() -> None:
+    curve = experiments.predict((10, 10), n=2, trials=20_000).query("r == 1 and w == 1")
+    assert np.allclose(curve["probability"], 1 - np.exp(-curve["t_ms"] / 10), atol=0.015)
+    assert curve["probability"].iloc[[0, -1]].tolist() == [0, 1]
+    with pytest.raises(ExperimentError, match="unknown latency model"):
+        experiments.predict("lan")
+
+
+def test_final_reads_are_not_measured(tmp_path: Path) -> None:
+    result = experiments.run("quiet", {**SMALL, "workload": "counters", "consistency": "one"}, out=tmp_path)
+    operations = result.operations("one")
+    assert operations["measured"].sum() == result.details["one"]["operations"] < len(operations)
+
+
+def test_swept_matrix_stays_text(tmp_path: Path) -> None:
+    regions = [{"name": name, "nodes": 2} for name in "ab"]
+    settings = {"duration": "1s", "rate": 20, "consistency": "one", "regions": regions}
+    matrices = [[[1, rtt], [rtt, 1]] for rtt in (10, 20)]
+    result = experiments.sweep("quiet", settings, over={"rtt_ms": matrices}, seeds=2, out=tmp_path)
+    assert [json.loads(cell) for cell in result.configurations["topology.rtt_ms"]] == matrices

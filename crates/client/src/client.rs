@@ -50,7 +50,7 @@ use crate::ErrorCode;
 use crate::connections::{ConnectionManager, NodeConnection};
 use crate::context::Context;
 use crate::ids::OperationIdGenerator;
-use crate::route::RouteTo;
+use crate::route::Routing;
 use crate::system::ClientIdentity;
 
 /// The default request timeout: 5 s. Override it with [`Client::with_timeout`], or for one request with
@@ -220,6 +220,18 @@ impl Client {
             connections.set_config(quic_config(identity)?);
         }
         Ok(())
+    }
+
+    /// Chooses the node that coordinates the gets and puts of this client and its clones. The default is
+    /// [`Routing::Automatic`].
+    ///
+    /// With another routing, the first requests also wait up to a second each for the ring and for a connection to the
+    /// first replica. Requests at a local level stay in the client's zone, and registers always use their first replica.
+    /// A client from [`Client::with_quic`], [`Client::pinned_to`] or [`Client::in_process`] ignores this call.
+    pub fn set_routing(&self, routing: Routing) {
+        if let Transport::Quic(connections) = &self.transport {
+            connections.set_routing(routing);
+        }
     }
 
     /// Sets the zone of this client and its clones.
@@ -600,12 +612,19 @@ impl Client {
         }
     }
 
+    fn routing(&self) -> Routing {
+        match &self.transport {
+            Transport::Quic(connections) => connections.routing(),
+            Transport::InProcess(_) => Routing::Automatic,
+        }
+    }
+
     /// Returns the connected replicas of `key`. Returns none for a traced request, which must measure the
     /// contact node.
-    fn replicas(&self, key: &[u8], options: &RequestOptions) -> Vec<Arc<NodeConnection>> {
+    async fn replicas(&self, key: &[u8], options: &RequestOptions) -> Vec<Arc<NodeConnection>> {
         match &self.transport {
             Transport::Quic(connections) if options.trace.is_none() => {
-                connections.replicas(&self.bucket, RouteTo::Key(key), self.timeout)
+                connections.routed_replicas(&self.bucket, key, self.timeout).await
             }
             Transport::Quic(_) | Transport::InProcess(_) => Vec::new(),
         }

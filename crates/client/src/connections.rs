@@ -20,8 +20,8 @@ use zone::ClientZone;
 
 use crate::client::{SetupError, quic_config};
 use crate::happy_eyeballs::first_success;
-use crate::route::{RouteTo, RoutingTable};
-use crate::system::ConnectConfig;
+use crate::route::{RouteTo, Routing, RoutingTable};
+use crate::system::{ConnectConfig, random};
 
 /// The handshake timeout. The next address is tried in parallel long before it expires.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -233,10 +233,43 @@ impl ConnectionManager {
         self.route(bucket, to, ring_timeout).0
     }
 
-    /// Prepares the first register operation on `bucket`: connects to the contact node, from which
-    /// [`register_replicas`](Self::register_replicas) then requests the ring. The operation itself reports a
+    pub(crate) fn set_routing(&self, routing: Routing) {
+        if let Some(replicas) = &self.replicas {
+            replicas.lock().routes.routing = routing;
+        }
+    }
+
+    pub(crate) fn routing(&self) -> Routing {
+        self.replicas.as_ref().map(|replicas| replicas.lock().routes.routing).unwrap_or_default()
+    }
+
+    /// Returns the replicas for a get or a put, in the order of the client's [`Routing`]. A chosen routing waits
+    /// for the route, but no longer than `timeout`.
+    pub(crate) async fn routed_replicas(
+        self: &Arc<Self>,
+        bucket: &Option<String>,
+        key: &[u8],
+        timeout: Duration,
+    ) -> Vec<Arc<NodeConnection>> {
+        let routing = self.routing();
+        if routing == Routing::Automatic {
+            return self.replicas(bucket, RouteTo::Key(key), timeout);
+        }
+        let deadline = Instant::now() + timeout;
+        self.announce_bucket(bucket, deadline).await;
+        let mut replicas = self.awaited_replicas(bucket, key, timeout, deadline).await;
+        if routing == Routing::RandomReplica
+            && let Some(first) = usize::from_le_bytes(random()).checked_rem(replicas.len())
+        {
+            replicas.rotate_left(first);
+        }
+        replicas
+    }
+
+    /// Prepares the first operation on `bucket`: connects to the contact node, from which
+    /// [`awaited_replicas`](Self::awaited_replicas) then requests the ring. The operation itself reports a
     /// failure to connect.
-    pub(crate) async fn announce_registers(self: &Arc<Self>, bucket: &Option<String>, deadline: Instant) {
+    pub(crate) async fn announce_bucket(self: &Arc<Self>, bucket: &Option<String>, deadline: Instant) {
         let Some(replicas) = &self.replicas else { return };
         let is_first_use = !replicas.lock().routes.has_requested_ring(bucket);
         if is_first_use && self.contact(deadline).await.is_ok() {
@@ -245,9 +278,9 @@ impl ConnectionManager {
     }
 
     /// Like [`replicas`](Self::replicas), but a new client first waits briefly for the ring and for a connection
-    /// to the register's first replica. Any other node would compete with that replica as a second proposer, and
+    /// to the key's first replica. For a register, any other node would compete as a second proposer, and
     /// could be preempted for hundreds of milliseconds while the register is busy.
-    pub(crate) async fn register_replicas(
+    pub(crate) async fn awaited_replicas(
         self: &Arc<Self>,
         bucket: &Option<String>,
         key: &[u8],
@@ -257,7 +290,9 @@ impl ConnectionManager {
         loop {
             let changed = self.routes_changed.notified();
             match self.route(bucket, RouteTo::Key(key), ring_timeout) {
-                (_, Some(until)) if until < deadline => drop(timeout_at(until, changed).await),
+                (_, Some(until)) if Instant::now() < deadline => {
+                    drop(timeout_at(until.min(deadline), changed).await)
+                }
                 (targets, _) => return targets,
             }
         }

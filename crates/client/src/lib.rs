@@ -62,4 +62,5 @@ pub use client::{
     TIMEOUT_DEFAULT, UpdateError, VersionedValue, Watch, backup,
 };
 pub use context::{Context, ContextError};
+pub use route::Routing;
 pub use system::ClientIdentity;

@@ -18,14 +18,33 @@ const STALE_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// How long register operations wait for a bucket's first ring, and for the first connection to a replica.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_millis(100);
 
+/// How long requests with a chosen [`Routing`] wait for the first ring, and for the first connection to a replica.
+const CHOSEN_ROUTE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The node to which a client sends the gets and puts of a key. See [`Client::set_routing`](crate::Client::set_routing).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Routing {
+    /// The first replica, with a preference for the client's zone, once the client has learned the ring. If every node
+    /// has every key, requests go to the contact node, where they can be batched. This is the default.
+    #[default]
+    Automatic,
+    /// The first reachable replica in the key's preference list, from the first request on. Clients that all choose
+    /// this routing see each other's writes even at level `one`, until that replica fails or the ring changes.
+    FirstReplica,
+    /// A random connected replica, which spreads the requests for a popular key.
+    RandomReplica,
+}
+
 /// A client's routing table, which maps keys to the addresses of their replicas.
 #[derive(Debug, Default)]
 pub(crate) struct RoutingTable {
+    pub(crate) routing: Routing,
     /// The cached ring of each bucket.
     rings: BTreeMap<Option<String>, CachedRing>,
     /// The time of the last connection attempt to each address.
     connect_attempts: BTreeMap<SocketAddr, Instant>,
-    /// For each replica, the time until which register operations wait for the first connection to it.
+    /// For each replica, the time until which requests may wait for the first connection to it.
     awaited_until: BTreeMap<SocketAddr, Instant>,
 }
 
@@ -37,7 +56,7 @@ struct CachedRing {
     requested_at: Option<Instant>,
     /// Whether a replica has failed to serve a request since then.
     may_be_stale: bool,
-    /// The time until which register operations wait for the first ring.
+    /// The time until which requests may wait for the first ring.
     awaited_until: Option<Instant>,
 }
 
@@ -60,7 +79,7 @@ pub(crate) struct Route {
     pub(crate) connect: Vec<SocketAddr>,
     /// Whether to refresh the ring.
     pub(crate) refresh_ring: bool,
-    /// Set if a register's first replica is expected to be known and connected by this time, but is not yet.
+    /// Set if the key's first replica is expected to be known and connected by this time, but is not yet.
     pub(crate) incomplete_until: Option<Instant>,
 }
 
@@ -76,6 +95,8 @@ impl RoutingTable {
         is_open: impl Fn(&SocketAddr) -> bool,
         now: Instant,
     ) -> Route {
+        let is_chosen = self.routing != Routing::Automatic;
+        let discovery_timeout = self.discovery_timeout();
         let Some(cached) = self.rings.get_mut(bucket) else {
             // A client that sends only one request does not need the ring.
             self.rings.insert(bucket.clone(), CachedRing::default());
@@ -87,14 +108,14 @@ impl RoutingTable {
             self.connect_attempts.retain(|_, attempted_at| is_recent(*attempted_at, now));
         }
         let mut replicas = match (&cached.ring, to) {
-            (Some(ring), RouteTo::Key(key)) if ring.benefits_from_routing(nearby) => {
+            (Some(ring), RouteTo::Key(key)) if is_chosen || ring.benefits_from_routing(nearby) => {
                 ring.replicas_of_key(key)
             }
             (Some(ring), RouteTo::Partition(partition)) => ring.replicas(partition),
             (Some(_) | None, _) => Vec::new(),
         };
-        // A register operation can be retried on another replica, so stay connected to all of them.
-        let wants_all = cached.ring.as_ref().is_some_and(|ring| ring.has_registers);
+        // All clients of a register, or of a chosen routing, must turn to the same next replica after a failure.
+        let wants_all = is_chosen || cached.ring.as_ref().is_some_and(|ring| ring.has_registers);
         if !wants_all {
             replicas.sort_by_key(|address| !nearby.contains(address));
             if replicas.iter().any(|address| nearby.contains(address) && is_open(address)) {
@@ -111,7 +132,7 @@ impl RoutingTable {
         let connect: Vec<_> = closed.filter(may_try).copied().collect();
         for &address in &connect {
             self.connect_attempts.insert(address, now);
-            self.awaited_until.entry(address).or_insert(now + DISCOVERY_TIMEOUT);
+            self.awaited_until.entry(address).or_insert(now + discovery_timeout);
         }
         let awaited_until = match replicas.first() {
             Some(first) if wants_all && !is_open(first) => self.awaited_until.get(first).copied(),
@@ -125,16 +146,21 @@ impl RoutingTable {
         }
     }
 
+    fn discovery_timeout(&self) -> Duration {
+        if self.routing == Routing::Automatic { DISCOVERY_TIMEOUT } else { CHOSEN_ROUTE_TIMEOUT }
+    }
+
     /// Returns true if the ring of `bucket` has been requested.
     pub(crate) fn has_requested_ring(&self, bucket: &Option<String>) -> bool {
         self.rings.get(bucket).is_some_and(|cached| cached.requested_at.is_some())
     }
 
-    /// Announces the first register operation on `bucket`, so that its route already asks for the ring.
+    /// Announces the first request on `bucket` that waits for its route, so that its route already asks for the ring.
     pub(crate) fn await_ring(&mut self, bucket: &Option<String>, now: Instant) {
+        let deadline = now + self.discovery_timeout();
         let cached = self.rings.entry(bucket.clone()).or_default();
         if cached.requested_at.is_none() {
-            cached.awaited_until = Some(now + DISCOVERY_TIMEOUT);
+            cached.awaited_until = Some(deadline);
         }
     }
 

@@ -2,10 +2,9 @@
 //! history, and reports each anomaly by name. It does not contact the cluster, and reports when a history
 //! lacks the information that a metric needs.
 //!
-//! The definitions are those of [`crate::metrics`], with two additions. A write to a **register** overwrites
-//! the previous value, so under [`DataModel::Register`] a read misses a write only if that write began after
-//! the write of the returned version had ended, or after a read that returned that version had ended. A
-//! session has one operation in flight at a time, and its operations are ordered by send time.
+//! The definitions are those of [`crate::metrics`]. A session has one operation in flight at a time, and its
+//! operations are ordered by send time. Under [`DataModel::Register`], a guarantee holds only if it holds for
+//! one order of each key's writes.
 
 use std::collections::BTreeSet;
 
@@ -17,6 +16,7 @@ use crate::import::FileInterpretation;
 use crate::metrics::millis;
 
 mod anomaly;
+mod assumed_order;
 mod collection;
 mod counter;
 mod elements;
@@ -33,21 +33,19 @@ mod session_order;
 mod sessions;
 mod text;
 mod verdict;
-mod windows;
 
 pub use anomaly::{ANOMALIES_LISTED_MAX, Anomaly, AnomalyReport};
 pub use elements::ElementCounts;
 pub use imported::check_imported;
 pub use metric::{CheckMetric, ParseMetricError};
 pub use per_read::ReadTable;
-pub use reads::{KtCell, LevelReport, StalenessAges};
+pub use reads::LevelReport;
 #[cfg(test)]
 pub(crate) use register::NoAppends;
 pub use register::{AtomicityDistances, LinearizabilityCounts, RegisterReport};
 pub use sessions::SESSIONS_MAX;
 pub use text::render;
 pub use verdict::{CheckVerdict, UndecidedReason};
-pub use windows::{InconsistencyWindows, WindowQuantile};
 
 /// The metrics to compute and the limits of a check.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -106,11 +104,15 @@ impl CheckSettings {
         }
     }
 
-    /// Returns true if the check computes `metric`. Under the siblings model, linearizability is checked only
-    /// if it is requested explicitly.
+    /// Returns true if the check computes `metric`. The baseline rule, and linearizability under the siblings
+    /// model, are checked only on request.
     #[must_use]
     pub fn wants(&self, metric: CheckMetric) -> bool {
-        let by_default = metric != CheckMetric::Linearizability || self.model != DataModel::Siblings;
+        let by_default = match metric {
+            CheckMetric::Linearizability => self.model != DataModel::Siblings,
+            CheckMetric::BaselineStale => false,
+            _ => true,
+        };
         self.can_compute(metric) && self.only.as_ref().map_or(by_default, |only| only.contains(&metric))
     }
 
@@ -156,6 +158,8 @@ pub struct CheckReport {
     pub operations: u64,
     /// The number of answered reads.
     pub reads: u64,
+    /// The number of answered reads for which the history does not decide whether they were stale.
+    pub uncertain_reads: u64,
     /// The number of writes that were not rejected.
     pub writes: u64,
     /// The acknowledged writes to counters and sets that no final read followed. Their loss cannot be detected.
@@ -183,11 +187,9 @@ pub struct CheckReport {
     pub interpretation: Option<FileInterpretation>,
     /// The read metrics of each consistency level.
     pub levels: Vec<LevelReport>,
-    /// The inconsistency windows: how long reads kept missing acknowledged writes.
-    pub windows: Option<InconsistencyWindows>,
-    /// The rate of lost updates: acknowledged writes that are visible to no read sent after the last write to
-    /// their key ended. Counts only keys whose last two such reads returned the same versions.
-    pub lost: Option<crate::statistics::Rate>,
+    /// The rate of lost updates: writes that were acknowledged or read, but are visible to no read sent after the
+    /// last write to their key ended. Counts only keys whose last two such reads returned the same versions.
+    pub lost: Option<crate::statistics::Proportion>,
     /// The element counts of sets and lists.
     pub elements: Option<ElementCounts>,
     /// The linearizability and atomicity results.
@@ -212,6 +214,7 @@ impl CheckReport {
             model: settings.model,
             operations: history.len() as u64,
             reads: count(|entry| entry.is_answered_read()),
+            uncertain_reads: 0,
             unread_writes: 0,
             unconfirmed_losses: 0,
             writes: count(|entry| entry.is_write() && !entry.is_rejected()),
@@ -224,7 +227,6 @@ impl CheckReport {
             missing_information: settings.missing,
             interpretation: None,
             levels: Vec::new(),
-            windows: None,
             lost: None,
             elements: None,
             registers: RegisterReport::default(),

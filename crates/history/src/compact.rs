@@ -45,6 +45,11 @@ pub struct CompactHistory {
     pub(crate) max_staleness_ns: Option<u64>,
     /// The replication factor: the field `n` of [`HistoryHeader::configuration`].
     pub(crate) n: Option<u64>,
+    /// Whether each read was sent at a planned time after a write: the field `workload` of
+    /// [`HistoryHeader::configuration`] is `probe`.
+    pub(crate) has_probes: bool,
+    /// See [`HistoryHeader::delete_retention_ns`].
+    pub(crate) delete_retention_ns: u64,
     timeout_ns: Option<u64>,
     measured_from_ns: u64,
     keys: StringInterner,
@@ -65,6 +70,8 @@ pub struct CompactHistory {
     session_numbers: BTreeMap<u32, u32>,
     /// The send delays in nanoseconds that are too large for an entry, by entry index.
     large_send_delays: BTreeMap<u32, u64>,
+    /// Pairs of an entry index and its [`Operation::store_order`], sorted.
+    store_orders: Vec<(u32, u64)>,
     /// The line on which each interned value was written.
     written_on: Vec<u32>,
     /// Indexes into `entries`, grouped by key.
@@ -86,6 +93,8 @@ impl CompactHistory {
             regions: header.regions.clone(),
             max_staleness_ns: header.max_staleness_ns,
             n: header.configuration["n"].as_u64(),
+            has_probes: header.configuration["workload"] == "probe",
+            delete_retention_ns: header.delete_retention_ns,
             timeout_ns: header.timeout_ns,
             ..Self::new(header.model)
         }
@@ -164,6 +173,11 @@ impl CompactHistory {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
+    }
+
+    /// Returns true if any operation was rejected or has an unknown outcome.
+    pub fn has_failures(&self) -> bool {
+        self.entries().iter().any(|entry| !entry.is_answered())
     }
 
     /// Sets the start of the measurement, in nanoseconds since the start of the run.
@@ -249,6 +263,9 @@ impl CompactHistory {
             replicas: vec![String::new(); usize::from(entry.replicas)],
             ..Operation::new(entry.id, 0, "", entry.kind(), self.level(entry_index), "")
         };
+        if let Ok(found) = self.store_orders.binary_search_by_key(&entry_index, |&(index, _)| index) {
+            operation.store_order = Some(self.store_orders[found].1);
+        }
         let first = entry.written_or_returned;
         let second = entry.dot_or_context;
         if entry.is_write() {
@@ -343,6 +360,7 @@ impl CompactHistory {
             kind_and_outcome: KindAndOutcome::new(operation.kind, outcome),
             replicas: u8::try_from(operation.replicas.len()).unwrap_or(u8::MAX),
         };
+        self.store_orders.extend(operation.store_order.map(|order| (to_u32(self.entries.len()), order)));
         self.entries.push(entry);
         let region = self.regions.iter().find(|region| region.contains(&operation.node));
         let is_near = |replica: &String| region.map_or(*replica == operation.node, |it| it.contains(replica));

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::history::{ConsistencyLevel, DataModel, History, Operation, OperationKind, ReplicaSpan};
-use crate::metrics::{StalenessChecker, VisibilityEvidence, WriteIndex, WriteOrder, for_each_missed_set};
+use crate::metrics::{StalenessChecker, WriteIndex, WriteOrder, for_each_missed_set};
 
 mod cause;
 mod counterfactual;
@@ -156,7 +156,7 @@ pub fn missed_writes<'a>(history: &'a History, read: &Operation) -> Vec<&'a Oper
 
 fn find_missed_writes<'a>(history: &'a History, read: &Operation) -> (WriteOrder<'a>, Vec<WriteIndex>) {
     let of_key = history.operations.iter().filter(|candidate| candidate.key == read.key);
-    let order = WriteOrder::new(of_key.collect(), VisibilityEvidence::for_model(history.header.model));
+    let order = history.header.write_order(of_key.collect());
     let index = order.operations().iter().position(|it| it.id == read.id && it.is_answered_read());
     let mut missed = Vec::new();
     for_each_read(&order, index.into_iter(), |_, missing| missed = missing);
@@ -198,7 +198,7 @@ type StalenessRank = Reverse<(usize, u64)>;
 /// Returns, for each key, the rank and id of each stale read.
 fn stale_reads(history: &History) -> impl Iterator<Item = Vec<(StalenessRank, u64)>> {
     history.by_key().into_values().map(move |operations| {
-        let order = WriteOrder::new(operations, VisibilityEvidence::for_model(history.header.model));
+        let order = history.header.write_order(operations);
         let reads = (0..order.operations().len()).filter(|&index| {
             let operation = order.operations()[index];
             operation.is_answered_read() && operation.sent >= history.measured_from_ns
@@ -227,7 +227,7 @@ fn for_each_read(
         order,
         reads.into_iter(),
         &StalenessChecker::new(order).acknowledged,
-        |index, missing, _| {
+        |index, missing| {
             let mut missing = missing.to_vec();
             missing.sort_unstable_by_key(|&write_index| {
                 (order.write(write_index).done, order.write(write_index).id)

@@ -68,6 +68,9 @@ pub struct HistoryHeader {
     /// The maximum staleness of all reads in nanoseconds, if they had one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_staleness_ns: Option<u64>,
+    /// The bucket's delete retention in nanoseconds: the time for which every tombstone is kept. The default is 0.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub delete_retention_ns: u64,
 }
 
 /// The data model of a history's keys: how a put combines with the current value.
@@ -135,6 +138,11 @@ pub struct Operation {
     /// For a write, the dot that it was assigned, if the client learned it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dot: Option<RecordedDot>,
+    /// The number by which the store orders the version that was written or returned, if the client learned it: a
+    /// last-writer-wins timestamp, or a revision. Of two overlapping writes to a register, the one with the higher
+    /// number wins, and if the numbers are equal, the one with the higher dot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store_order: Option<u64>,
     /// For a get, the versions returned.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub returned: Vec<RecordedVersion>,
@@ -285,6 +293,7 @@ impl Operation {
             basis: None,
             value: None,
             dot: None,
+            store_order: None,
             returned: Vec::new(),
             seen: None,
             outcome: OperationOutcome::Unknown {

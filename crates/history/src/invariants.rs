@@ -60,7 +60,7 @@ pub enum Invariant {
     MerkleTreesConsistent,
     /// No task of a node keeps running after the node has stopped.
     TasksEnded,
-    /// No bounded queue of a node ever became full.
+    /// No internal queue exceeds its limit.
     QueuesBounded,
     /// All nodes that know an epoch agree on its ring ownership.
     OneRingPerEpoch,
@@ -85,6 +85,24 @@ pub enum Invariant {
     WatchConverged,
     /// A complete listing has every key that a quorum read would find, and no key that was never written.
     ListingComplete,
+}
+
+impl Invariant {
+    /// Returns true if the invariant is checked on the final state, for which the nodes must have finished their work.
+    #[must_use]
+    pub const fn needs_recovery(self) -> bool {
+        matches!(
+            self,
+            Self::AcknowledgedWriteKept
+                | Self::LastWriterWins
+                | Self::Converged
+                | Self::ViewComplete
+                | Self::NoResurrection
+                | Self::HintsDrained
+                | Self::RebalanceComplete
+                | Self::WatchConverged
+        )
+    }
 }
 
 /// One violation of an invariant.

@@ -12,7 +12,7 @@
 //! - [`invariants`]: properties that every run must satisfy.
 //! - [`check`]: checkers for linearizability, session guarantees and other consistency models.
 //! - [`predict`]: staleness prediction with probabilistically bounded staleness (PBS).
-//! - [`pacing`] and [`steady_state`]: whether the load followed its schedule and was in a steady state.
+//! - [`pacing`]: whether the load followed its schedule.
 //!
 //! ```
 //! use chinwag_history::history::{History, OperationKind, ConsistencyLevel, Operation, OperationOutcome};
@@ -27,7 +27,7 @@
 //!
 //! let history = History { operations: vec![put, get], ..History::default() };
 //! let measured = metrics::measure(&CompactHistory::from_history(&history), &MetricsSettings::default());
-//! assert_eq!(measured.stale.rate.count, 1);
+//! assert_eq!(measured.stale.count, 1);
 //! ```
 //!
 //! This crate is internal to chinwag, and has no stable API.
@@ -46,5 +46,4 @@ mod oracle;
 pub mod pacing;
 pub mod predict;
 pub mod statistics;
-pub mod steady_state;
 pub mod text;

@@ -4,21 +4,20 @@
 //!
 //! The definitions, for a read `r` and the writes (puts and deletes) to its key:
 //!
-//! - `D(r)`: the writes acknowledged before `r` was sent. The *observed* variant adds each write with an
-//!   unknown outcome from the time when a read that returned it ended. Equal times are concurrent: a write
-//!   acknowledged at the instant when `r` is sent is still in flight.
+//! - `D(r)`: the writes acknowledged before `r` was sent. Equal times are concurrent: a write acknowledged at the
+//!   instant when `r` is sent is still in flight.
 //! - `w ⊑ r`, or `w` is **visible** to `r`: `r` returned `w`, or the causal context of `r` covers the dot of
 //!   `w`, or `r` returned a write to which `w` is visible. A write inherits the visible writes of the
 //!   operation whose context it supplied.
 //! - `M(r)`: the **missed** writes, which are the writes in `D(r)` that are not visible to `r`. `r` is
-//!   **stale** if it missed any write, even one sibling. It is stale in the **lenient** sense if no maximal
-//!   element of `D(r)` is visible to it.
+//!   **stale** if it missed any write, even one sibling.
 //!
-//! Under [`DataModel::Register`](crate::history::DataModel), every write is visible to a read unless it
-//! certainly came after the returned version: `w ⊑ r` holds unless `w` began after the returned version's
-//! write had ended, or after a read that returned that version had ended.
+//! Under [`DataModel::Register`](crate::history::DataModel), `w ⊑ r` holds unless `w` is ordered after the
+//! returned version: `w` began after that version's write had ended or had been read, or the two writes overlap
+//! and `w` is later in the [store's order](crate::history::Operation::store_order).
 //!
 //! For counters and sets, the returned value decides which writes are visible: see [`VisibilityEvidence`].
+//! If the history does not decide whether a read was stale, the read is [uncertain](Proportion::uncertain).
 //!
 //! A causal context is assumed to be transitively closed, as in a correct store, so a history that records
 //! contexts must also record the dots of acknowledged writes. Unanswered gets are counted but not checked. A
@@ -27,16 +26,13 @@
 
 use std::collections::BTreeMap;
 
-use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
 use crate::compact::{CompactHistory, CompactOperation};
 use crate::history::ConsistencyLevel;
-use crate::statistics::{BlockedTrials, BootstrapBlock, Rate, RateEstimate, supports_quantile};
+use crate::statistics::{BlockedTrials, BootstrapBlock, Proportion, Rate};
 
-mod chain;
 mod coordinators;
-mod frontier;
 mod latency;
 mod order;
 mod reads;
@@ -53,14 +49,14 @@ pub use latency::{LatencyDistribution, LatencyQuantile, LatencySamples, Operatio
 use latency::{response_time_ns, service_time_ns};
 pub(crate) use order::CounterBounds;
 pub use order::{VisibilityEvidence, WriteOrder};
-pub use reads::{DISTRIBUTION_LEN_MAX, KStaleness, SiblingStats};
+pub use reads::{DISTRIBUTION_LEN_MAX, KStaleness, ReadAges, SiblingStats};
 pub(crate) use reads::{SiblingAccumulator, StalenessAccumulator};
 pub use regions::{RegionMetrics, WriterRegionStaleness};
-pub(crate) use staleness::for_each_missed_set;
-pub use staleness::{ReadStaleness, ReadVerdict, StalenessChecker};
+pub use staleness::{ReadVerdict, StalenessChecker};
+pub(crate) use staleness::{for_each_missed_set, is_violated};
 pub use timeline::TimelineBucket;
 pub(crate) use visibility::bin_edges;
-pub use visibility::{TVisibility, VisibilityBin, VisibilityCurve, VisibilitySamples, VisibilityThreshold};
+pub use visibility::{VisibilityBin, VisibilityCurve, VisibilitySamples, VisibilityThreshold};
 pub use write_set::{WriteIndex, WriteSet};
 
 /// The parameters of [`measure`].
@@ -83,12 +79,12 @@ pub struct HistoryMetrics {
     /// The number of rejected operations.
     pub rejected: u64,
     /// The stale read rate over all consistency levels.
-    pub stale: RateEstimate,
+    pub stale: Rate,
     /// The age of the stalest read in milliseconds: the longest time from the acknowledgement of a write to the
     /// start of a read that missed the write. It is 0 if no read was stale, and `None` if no read was answered.
     pub stalest_ms: Option<f64>,
     /// See [`local_reads`].
-    pub local_reads: Rate,
+    pub local_reads: Proportion,
     /// The width of a timeline bucket, in milliseconds.
     pub bucket_ms: f64,
     /// The metrics of each consistency level that occurs, sorted by level.
@@ -120,20 +116,16 @@ pub struct LevelMetrics {
     /// The number of rejected operations.
     pub rejected: u64,
     /// The rate of answered reads that missed at least one acknowledged write.
-    pub stale: RateEstimate,
-    /// The rate of answered reads that missed all of the newest acknowledged writes.
-    pub stale_lenient: RateEstimate,
-    /// The rate of answered reads that missed at least one acknowledged or observed write.
-    pub stale_observed: RateEstimate,
-    /// The rate of answered reads that missed all of the newest acknowledged or observed writes.
-    pub stale_lenient_observed: RateEstimate,
+    pub stale: Rate,
     /// The stale read rate for each pair of the node that received the read and the node that received the
     /// key's newest write.
     pub stale_after: Vec<NodePairStaleness>,
     /// The distribution of the number of acknowledged writes that reads missed.
     pub k_staleness: KStaleness,
-    /// The t-visibility: how soon acknowledged writes became visible.
-    pub visibility: TVisibility,
+    /// The percentiles of the age of reads.
+    pub age: ReadAges,
+    /// The t-visibility: how soon acknowledged writes became visible. `None` unless the reads were probes.
+    pub visibility: Option<VisibilityCurve>,
     /// The distribution of the number of siblings per read.
     pub siblings: SiblingStats,
     /// The response time: from the scheduled send time to completion.
@@ -144,60 +136,47 @@ pub struct LevelMetrics {
     pub timeline: Vec<TimelineBucket>,
 }
 
-/// Returns the fraction of reads that were stale, as in [`HistoryMetrics::stale`]. Unlike [`measure`], the
-/// function computes no bootstrap interval and no other metric.
-#[must_use]
-pub fn stale_rate(history: &CompactHistory) -> Rate {
-    stale_reads(history).0
+/// The staleness of the measured reads of all consistency levels, in a form that can be pooled over runs.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct StalenessSamples {
+    /// The stale reads among the answered reads.
+    pub stale: Proportion,
+    /// The [age](ReadAges) of each stale read, in nanoseconds.
+    pub ages_ns: Vec<u64>,
+    /// The reads for a t-visibility curve. `None` unless the reads were probes.
+    pub visibility: Option<VisibilitySamples>,
 }
 
-/// Returns the [`stale_rate`] together with the [age of the stalest read](HistoryMetrics::stalest_ms).
+/// Samples the staleness of a history. Unlike [`measure`], the function computes no interval and no latency.
 #[must_use]
-pub fn stale_reads(history: &CompactHistory) -> (Rate, Option<f64>) {
-    let mut stale = 0;
-    let mut reads = 0;
-    let mut stalest_ns = None;
-    for verdict in measured_verdicts(history) {
-        stale += u64::from(verdict.acknowledged.missing > 0);
-        reads += 1;
-        stalest_ns = stalest_ns.max(Some(verdict.acknowledged.age_ns.unwrap_or(0)));
+pub fn sample_staleness(history: &CompactHistory) -> StalenessSamples {
+    let end_ns = history.end_ns();
+    let mut samples = StalenessSamples {
+        visibility: history.has_probes.then(VisibilitySamples::default),
+        ..StalenessSamples::default()
+    };
+    for (_, operations) in history.by_key() {
+        let verdicts = StalenessChecker::new(&history.write_order(&operations)).verdicts();
+        for read in verdicts.iter().filter(|read| read.sent_ns >= history.measured_from_ns()) {
+            samples.stale.record(read.is_stale);
+            samples.ages_ns.extend(read.age_ns);
+            if let Some(visibility) = &mut samples.visibility {
+                visibility.add(read, end_ns);
+            }
+        }
     }
-    (Rate::new(stale, reads), stalest_ns.map(millis))
+    samples
 }
 
 /// Returns the fraction of answered reads that were local: all replicas whose responses formed the result were in
 /// the client's region. Without regions, a read is local if the contacted node answered alone. Reads whose
 /// replicas the history does not name are not counted.
 #[must_use]
-pub fn local_reads(history: &CompactHistory) -> Rate {
+pub fn local_reads(history: &CompactHistory) -> Proportion {
     let reads = (0..).zip(history.entries()).filter(|(_, entry)| entry.is_answered_read());
     let measured = reads.filter(|(_, entry)| entry.sent_ns >= history.measured_from_ns());
     let flags = measured.filter_map(|(entry_index, _)| history.is_local(entry_index));
-    Rate::new(count(flags.clone()), flags.count() as u64)
-}
-
-/// Returns the reads of all consistency levels that had no concurrent write, for a t-visibility curve that
-/// [pools](VisibilitySamples::pool) several runs.
-#[must_use]
-pub fn uncontended_reads(history: &CompactHistory) -> VisibilitySamples {
-    let end_ns = history.end_ns();
-    let mut samples = VisibilitySamples::default();
-    for verdict in measured_verdicts(history).filter(|verdict| !verdict.contended) {
-        if let Some(t_ns) = verdict.since_write_ns {
-            samples.add(verdict.sent_ns, end_ns, t_ns, verdict.acknowledged.missing == 0);
-        }
-    }
-    samples
-}
-
-/// Returns the staleness of the answered reads from the start of the measurement on, key by key.
-fn measured_verdicts(history: &CompactHistory) -> impl Iterator<Item = ReadVerdict> {
-    let verdicts = history.by_key().flat_map(|(_, operations)| {
-        let order =
-            WriteOrder::new(operations.iter().collect(), VisibilityEvidence::for_model(history.model()));
-        StalenessChecker::new(&order).verdicts()
-    });
-    verdicts.filter(|verdict| verdict.sent_ns >= history.measured_from_ns())
+    Proportion::new(count(flags.clone()), flags.count() as u64)
 }
 
 /// Computes the metrics of a history. Operations sent before the start of the measurement are not counted,
@@ -220,16 +199,15 @@ pub fn measure(history: &CompactHistory, settings: &MetricsSettings) -> HistoryM
     let mut nodes = CoordinatorAccumulators::new(history, entry_indexes.iter().copied());
     for key in 0..history.key_count() {
         let operations = history.operations(key);
-        let order =
-            WriteOrder::new(operations.iter().collect(), VisibilityEvidence::for_model(history.model()));
+        let order = history.write_order(&operations);
         let checker = StalenessChecker::new(&order);
         let verdicts = checker.verdicts().into_iter().zip(&checker.reads);
         for (verdict, &at) in verdicts.filter(|(verdict, _)| verdict.sent_ns >= from_ns) {
             let block = BootstrapBlock::new(key, verdict.sent_ns, end_ns);
             let bucket_index = verdict.sent_ns / bucket_ns;
-            let is_stale = verdict.acknowledged.missing > 0;
+            let is_stale = verdict.is_stale;
             stale.add(block, is_stale);
-            stalest_ns = stalest_ns.max(Some(verdict.acknowledged.age_ns.unwrap_or(0)));
+            stalest_ns = stalest_ns.max(Some(verdict.age_ns.unwrap_or(0)));
             let node_of = |at: usize| history.node(history.entry_indexes(key)[at]);
             nodes.add_read(node_of(at), bucket_index, is_stale);
             let accumulator = accumulators.entry(verdict.level).or_default();
@@ -271,22 +249,17 @@ const BOOTSTRAP_SEED: u64 = 1;
 struct LevelAccumulator<'a> {
     /// The entry indexes of the level's operations.
     entry_indexes: Vec<u32>,
-    acknowledged: StalenessAccumulator,
-    observed: StalenessAccumulator,
+    staleness: StalenessAccumulator,
     siblings: SiblingAccumulator,
     stale_after: NodePairAccumulator<'a>,
-    /// For each timeline bucket, the number of answered reads and of stale reads.
-    reads_by_bucket: BTreeMap<u64, (u64, u64)>,
+    /// For each timeline bucket, the stale reads.
+    reads_by_bucket: BTreeMap<u64, Proportion>,
 }
 
 impl LevelAccumulator<'_> {
     fn add(&mut self, block: BootstrapBlock, verdict: &ReadVerdict, bucket_index: u64, end_ns: u64) {
-        self.acknowledged.add(block, verdict.acknowledged, verdict.since_write_ns, verdict, end_ns);
-        // A summary has no t-visibility of observed writes.
-        self.observed.add(block, verdict.observed, None, verdict, end_ns);
-        let (reads, stale) = self.reads_by_bucket.entry(bucket_index).or_default();
-        *reads += 1;
-        *stale += u64::from(verdict.acknowledged.missing > 0);
+        self.staleness.add(block, verdict, end_ns);
+        self.reads_by_bucket.entry(bucket_index).or_default().record(verdict.is_stale);
     }
 
     fn metrics(
@@ -304,17 +277,15 @@ impl LevelAccumulator<'_> {
         LevelMetrics {
             level,
             operations: entry_indexes.len() as u64,
-            reads: self.acknowledged.reads(),
+            reads: self.staleness.reads(),
             writes: operations_of(CompactOperation::is_write),
             unknown: operations_of(CompactOperation::is_unknown),
             rejected: operations_of(CompactOperation::is_rejected),
-            stale: self.acknowledged.stale.estimate(BOOTSTRAP_SEED),
-            stale_lenient: self.acknowledged.lenient.estimate(BOOTSTRAP_SEED),
-            stale_observed: self.observed.stale.estimate(BOOTSTRAP_SEED),
-            stale_lenient_observed: self.observed.lenient.estimate(BOOTSTRAP_SEED),
+            stale: self.staleness.stale.estimate(BOOTSTRAP_SEED),
             stale_after: self.stale_after.metrics(),
-            k_staleness: self.acknowledged.k_staleness(),
-            visibility: self.acknowledged.visibility(),
+            k_staleness: self.staleness.k_staleness(),
+            age: self.staleness.ages(),
+            visibility: history.has_probes.then(|| self.staleness.visibility.curve()),
             siblings: self.siblings.stats(),
             latency: OperationLatencies::compute(history, entry_indexes, timeout_ns, response_time_ns),
             service_time: OperationLatencies::compute(history, entry_indexes, timeout_ns, service_time_ns),
@@ -332,11 +303,6 @@ impl LevelAccumulator<'_> {
 /// Counts the flags that are true.
 fn count(flags: impl Iterator<Item = bool>) -> u64 {
     flags.filter(|&flag| flag).count() as u64
-}
-
-/// Returns a quantile of a histogram of nanoseconds, in milliseconds, or `None` with too few values.
-pub(crate) fn quantile_ms(nanoseconds: &Histogram<u64>, quantile: f64) -> Option<f64> {
-    supports_quantile(nanoseconds.len(), quantile).then(|| millis(nanoseconds.value_at_quantile(quantile)))
 }
 
 /// Converts nanoseconds to milliseconds.

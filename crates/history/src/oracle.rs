@@ -21,6 +21,7 @@ mod compare;
 mod definitions;
 mod ground_truth;
 mod store;
+mod write_orders;
 
 /// The number of simulation steps per generated history.
 const STEPS: usize = 100;
@@ -104,8 +105,7 @@ fn summaries_and_checks_have_the_same_json_for_their_shared_metrics() {
     let measured = json!(measure(&history, &MetricsSettings::default()).levels[0]);
     let checked = json!(check(&history, &CheckSettings::new(DataModel::Siblings)).levels[0]);
     assert!(measured["stale"]["count"].as_u64() > Some(0));
-    let rates = ["stale", "stale_observed", "stale_lenient", "stale_lenient_observed"];
-    for key in rates.into_iter().chain(["level", "reads", "k_staleness", "visibility", "siblings"]) {
+    for key in ["level", "reads", "stale", "age", "k_staleness", "siblings"] {
         assert_eq!(checked.get(key), Some(&measured[key]), "{key}");
     }
 }

@@ -8,8 +8,8 @@ use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
 use crate::compact::CompactHistory;
-use crate::metrics::{millis, quantile_ms};
-use crate::steady_state::SteadyStateTest;
+use crate::metrics::millis;
+use crate::statistics::supports_quantile;
 use crate::text::{milliseconds, percent};
 
 /// The delay after which an operation counts as sent late. It is two timer ticks of one millisecond.
@@ -47,7 +47,7 @@ impl PacingStats {
         self.lateness.get_or_insert_with(histogram).saturating_record(nanos);
     }
 
-    /// Summarizes the send delays, and tests `history` for a steady state.
+    /// Summarizes the send delays of the run that recorded `history`.
     #[must_use]
     pub fn summary(&self, history: &CompactHistory) -> LoadSummary {
         let free = self.lateness.as_ref();
@@ -62,7 +62,6 @@ impl PacingStats {
             cpu_share: None,
             writes_stopped: None,
             measured_from_ms: millis(history.measured_from_ns()),
-            steadiness: SteadyStateTest::run(history),
         }
     }
 }
@@ -94,8 +93,6 @@ pub struct LoadSummary {
     pub cpu_share: Option<f64>,
     /// The start of the measurement, in milliseconds since the start of the run.
     pub measured_from_ms: f64,
-    /// Whether the measured part of the run was in a steady state.
-    pub steadiness: SteadyStateTest,
     /// Set if the workload stopped writing while it continued to read.
     pub writes_stopped: Option<EarlyWriteStop>,
 }
@@ -153,6 +150,11 @@ impl LoadSummary {
         let share = self.cpu_share.filter(|&share| share > CPU_MAX)?;
         Some(format!("its process used {:.0} % of a CPU core", share * 100.0))
     }
+}
+
+/// Returns a quantile of a histogram of nanoseconds, in milliseconds, or `None` with too few values.
+fn quantile_ms(nanoseconds: &Histogram<u64>, quantile: f64) -> Option<f64> {
+    supports_quantile(nanoseconds.len(), quantile).then(|| millis(nanoseconds.value_at_quantile(quantile)))
 }
 
 #[cfg(test)]

@@ -10,33 +10,59 @@
 //! therefore fresh from `t* = min(W_i − R_i − w)` on. The probability of a fresh read is the distribution
 //! function of `t*`, so one Monte Carlo pass serves every `t`.
 //!
+//! The paper's coordinator is not a replica, whereas chinwag's usually is: see [`CoordinatorModel`].
+//!
 //! The delays come from a published fit ([`predict`]), or from the traces of a run ([`MeasuredDelays`]). In
 //! the second case the prediction is compared with the measurements of the same run.
 
-use rand::SeedableRng as _;
+use std::fmt;
+
 use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
 
+use crate::metrics::{bin_edges, millis};
 use crate::statistics::supports_quantile;
 
 mod compare;
 mod fits;
 mod measured_delays;
-mod score;
 mod text;
 
 pub use compare::{
-    ComparisonSettings, FreshnessComparison, FreshnessPoint, KStalenessComparison, LatencyComparison,
-    PbsComparison, TimeBinning,
+    ComparisonSettings, FreshnessComparison, FreshnessPoint, LatencyComparison, PbsComparison, TimeBinning,
 };
 pub use fits::{DelayMixture, LatencyFit, MixtureComponent, ParseFitError};
-pub use measured_delays::{ExcludedReads, MISSED_MAX, MeasuredDelays, RealizedDelays};
+pub use measured_delays::{ExcludedReads, MeasuredDelays, RealizedDelays};
 
 /// The largest supported replication factor.
 pub const N_MAX: usize = 15;
 
 /// The probabilities of a fresh read whose times are reported.
 const TARGET_PROBABILITIES: [f64; 3] = [0.9, 0.99, 0.999];
+
+/// The nodes that coordinate the write and the read. A coordinator reaches its own replica without any delay.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CoordinatorModel {
+    /// One replica coordinates the write, and another replica the read, if there is another.
+    OtherReplica,
+    /// Each request is coordinated by a uniformly random replica.
+    RandomReplica,
+    /// The coordinators are not replicas, as in the paper.
+    Separate,
+}
+
+/// Describes the model in a sentence.
+impl fmt::Display for CoordinatorModel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::OtherReplica => "One replica coordinates the write, and another replica the read.",
+            Self::RandomReplica => "A random replica coordinates each request.",
+            Self::Separate => "The coordinators are not replicas, as in the PBS paper.",
+        })
+    }
+}
 
 /// The PBS prediction for one choice of R and W.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -49,6 +75,8 @@ pub struct PbsPrediction {
     pub fresh_immediately: f64,
     /// The times at which the probability of a fresh read reaches 90, 99 and 99.9 %.
     pub fresh_after: Vec<FreshAfter>,
+    /// The probability of a fresh read at 0 ms, and at five times per decade from 0.01 ms until every trial is fresh.
+    pub curve: Vec<FreshAfter>,
     /// For k from 1 to 5, the probability that a read misses all of the last k writes if each stays on only W
     /// random replicas.
     pub misses_last: [f64; 5],
@@ -105,6 +133,7 @@ impl PredictError {
 /// Returns a [`PredictError`] for the first parameter that is out of range.
 pub fn predict(
     fit: &LatencyFit,
+    coordinator: CoordinatorModel,
     n: usize,
     choices: &[(usize, usize)],
     trials: usize,
@@ -124,7 +153,7 @@ pub fn predict(
     let mut rng = StdRng::seed_from_u64(seed);
     let mut samples: Vec<TrialResults> = choices.iter().map(|_| TrialResults::default()).collect();
     for _ in 0..trials {
-        let trial = WarsTrial::draw(fit, n, &mut rng);
+        let trial = WarsTrial::draw(fit, coordinator, n, &mut rng);
         for (&(r, w), samples) in choices.iter().zip(&mut samples) {
             samples.add(&trial, r, w);
         }
@@ -154,10 +183,18 @@ struct WarsTrial {
 }
 
 impl WarsTrial {
-    fn draw(fit: &LatencyFit, n: usize, rng: &mut StdRng) -> Self {
-        let [writer_near, reader_near] = fit.pick_local_replicas(n, rng);
-        let sample_delays = |delay: &DelayMixture, near: Option<usize>, rng: &mut StdRng| -> Vec<f64> {
-            (0..n).map(|replica| delay.draw(rng) + fit.cross_site_delay_ms(near, replica)).collect()
+    fn draw(fit: &LatencyFit, coordinator: CoordinatorModel, n: usize, rng: &mut StdRng) -> Self {
+        // Each coordinator is this replica, or else is at the site of this replica.
+        let writer_near = 0;
+        let reader_near =
+            if coordinator == CoordinatorModel::OtherReplica { n - 1 } else { rng.random_range(0..n) };
+        let sample_delays = |delay: &DelayMixture, near: usize, rng: &mut StdRng| -> Vec<f64> {
+            let sample = |replica| match coordinator {
+                _ if replica != near => delay.draw(rng) + fit.remote_delay_ms.unwrap_or(0.0),
+                CoordinatorModel::Separate => delay.draw(rng),
+                CoordinatorModel::OtherReplica | CoordinatorModel::RandomReplica => 0.0,
+            };
+            (0..n).map(sample).collect()
         };
         let write = sample_delays(&fit.write, writer_near, rng);
         let acknowledgement = sample_delays(&fit.other, writer_near, rng);
@@ -203,12 +240,21 @@ impl TrialResults {
             w,
             fresh_immediately: 0.0,
             fresh_after: fresh_after.to_vec(),
+            curve: Vec::new(),
             misses_last: [1, 2, 3, 4, 5].map(|k| libm::pow(p, f64::from(k))),
             read_p99_9_ms: quantile(&self.reads, 0.999),
             write_p99_9_ms: quantile(&self.writes, 0.999),
             fresh_from: self.fresh_from,
         };
         prediction.fresh_immediately = prediction.fresh_at(0.0);
+        let beyond_edges = (1..=20).map(|doublings| 1e6 * f64::from(1 << doublings));
+        for t_ms in bin_edges().into_iter().map(millis).chain(beyond_edges) {
+            let probability = prediction.fresh_at(t_ms);
+            prediction.curve.push(FreshAfter { probability, t_ms });
+            if probability >= 1.0 {
+                break;
+            }
+        }
         prediction
     }
 }

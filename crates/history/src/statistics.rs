@@ -22,8 +22,9 @@ mod interval;
 mod quantile;
 mod seeds;
 
-pub use block_bootstrap::{BlockedTrials, BootstrapBlock, BootstrapInterval, RateEstimate};
-pub use interval::{Rate, wilson};
-pub(crate) use interval::{isotonic, mean_interval, rank_spread, t_critical_value};
+pub use block_bootstrap::{BlockedTrials, BootstrapBlock};
+pub use interval::{Proportion, Rate};
+pub(crate) use interval::{isotonic, rank_spread, t_critical_value};
+pub(crate) use quantile::nearest_rank_index;
 pub use quantile::{is_among_timeouts, nearest_rank, supports_quantile};
 pub use seeds::{MeanEstimate, PairedDifference, average, pool_over_seeds};

@@ -7,11 +7,15 @@ use comfy_table::presets::NOTHING;
 use comfy_table::{CellAlignment, ColumnConstraint, Table, Width};
 
 use crate::metrics::{VisibilityCurve, VisibilityThreshold};
-use crate::statistics::{PairedDifference, Rate};
+use crate::statistics::{PairedDifference, Proportion, Rate};
 
 /// States what the confidence intervals of a single run cover. The text is wrapped for a terminal.
 pub const WITHIN_RUN_NOTE: &str = "Intervals within one run cover only the randomness of its requests. They do not cover\n\
                                    other faults or another load on the machines, so a second run may fall outside them.";
+
+/// Explains a range of stale reads. The text is wrapped for a terminal.
+pub const UNCERTAIN_NOTE: &str = "The store does not reveal whether some reads missed a concurrent write, so stale reads\n\
+                                  are a range. Ages, missed writes and charts cover only the reads that are known to be stale.";
 
 /// The minimum width of every column except the first.
 const COLUMN_MIN: u16 = 14;
@@ -68,10 +72,29 @@ pub fn interval(rate: &Rate) -> String {
     format!("{} - {} %", percent_digits(rate.low), percent_digits(rate.high))
 }
 
+/// Formats the number of hits, or its range if some trials are uncertain.
+pub fn count_range(proportion: Proportion) -> String {
+    let [lowest, highest] = proportion.extremes().map(|extreme| extreme.count);
+    if lowest == highest { lowest.to_string() } else { format!("{lowest} to {highest}") }
+}
+
+/// Formats the percentage, or its range if some trials are uncertain.
+impl fmt::Display for Proportion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [lowest, highest] = self.extremes().map(|extreme| extreme.rate);
+        if let Some(rate) = lowest
+            && percent(lowest) != percent(highest)
+        {
+            write!(f, "{} to ", percent_digits(rate))?;
+        }
+        f.write_str(&percent(highest))
+    }
+}
+
 /// Formats the rate and its confidence interval.
 impl fmt::Display for Rate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({})", percent(self.rate), interval(self))
+        write!(f, "{} ({})", self.proportion(), interval(self))
     }
 }
 

@@ -7,9 +7,11 @@
 mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use chinwag_history::explain::missed_writes;
 use chinwag_history::history::{DataModel, History, HistoryHeader, Operation, OperationOutcome, RecordedDot};
+use chinwag_node::BucketKind;
 use serde_json::json;
 
 pub(crate) use self::verdict::{HistoryCondition, HistoryProperty};
@@ -28,6 +30,8 @@ pub(crate) const MODELS: [(&str, DataModel); 4] = [
 #[derive(Debug, Default)]
 pub(crate) struct LabHistory {
     requests: Vec<RecordedRequest>,
+    /// The shortest delete retention of any bucket with siblings.
+    delete_retention: Option<Duration>,
 }
 
 /// One request of a client.
@@ -76,6 +80,14 @@ impl RecordedRequest {
 }
 
 impl LabHistory {
+    /// Records a bucket that the clients may use.
+    pub(crate) fn add_bucket(&mut self, kind: BucketKind, delete_retention: Duration) {
+        if kind.has_siblings() {
+            self.delete_retention =
+                Some(delete_retention.min(self.delete_retention.unwrap_or(Duration::MAX)));
+        }
+    }
+
     /// Adds a request that has begun, and assigns its number and its session.
     pub(crate) fn begin(&mut self, request: &mut RecordedRequest) {
         request.operation.id =
@@ -147,7 +159,9 @@ impl LabHistory {
             number_values(&mut operations);
         }
         let configuration = json!({ "clients": self.clients() });
-        let header = HistoryHeader { model, configuration, ..HistoryHeader::default() };
+        let delete_retention_ns =
+            self.delete_retention.unwrap_or_default().as_nanos().try_into().unwrap_or(u64::MAX);
+        let header = HistoryHeader { model, configuration, delete_retention_ns, ..HistoryHeader::default() };
         History { header, operations, ..History::default() }
     }
 
@@ -171,15 +185,7 @@ impl LabHistory {
     pub(crate) fn missed_by(&self, read: &Operation) -> Vec<&RecordedRequest> {
         let Some(&Some(model)) = self.models().get(read.key.as_str()) else { return Vec::new() };
         let history = self.of_model(model, |key| key == read.key);
-        let mut missed = missed_writes(&history, read);
-        if model == DataModel::Counter && !missed.is_empty() {
-            // The total shows only that increments are missing. The read's causal context shows which.
-            let is_unseen = |write: &&Operation| {
-                let is_covered = write.dot.zip(read.seen.as_ref()).is_none_or(|(dot, seen)| seen.covers(dot));
-                write.is_acknowledged_write() && write.done < Some(read.sent) && !is_covered
-            };
-            missed = history.operations.iter().filter(is_unseen).collect();
-        }
+        let missed = missed_writes(&history, read);
         let mut requests = Vec::from_iter(missed.into_iter().map(|write| self.request(write.id)));
         requests.dedup_by_key(|request| request.operation.id);
         requests

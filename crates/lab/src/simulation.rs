@@ -102,6 +102,8 @@ impl Simulation {
     ) -> Result<Self, Failure> {
         let names = Names::new(spec.preset.map_or(KeySpace::Bytes, Preset::key_space));
         let traffic = Traffic { names, log: MessageLog::new(), transit: Transit::default() };
+        let mut history = LabHistory::default();
+        history.add_bucket(spec.kind, spec.delete_retention);
         let mut simulation = Self {
             cluster,
             nodes: BTreeMap::new(),
@@ -110,7 +112,7 @@ impl Simulation {
             traffic: Arc::new(Mutex::new(traffic)),
             lost_disks: BTreeSet::new(),
             erasures_ns: BTreeMap::new(),
-            history: LabHistory::default(),
+            history,
             goals: Vec::new(),
             output: CommandOutput::default(),
             last_text: String::new(),

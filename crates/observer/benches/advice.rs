@@ -12,7 +12,7 @@
 
 use std::time::Duration;
 
-use chinwag_history::metrics::{StalenessChecker, VisibilityEvidence, WriteOrder};
+use chinwag_history::metrics::StalenessChecker;
 use chinwag_history::text::percent;
 use chinwag_observer::advise::{AdviceQuery, AdviceVerdict};
 use chinwag_observer::batch::BatchRunner;
@@ -174,12 +174,11 @@ fn fresh_without_probes(spec: &ExperimentSpec, delay: Duration, seed: u64) -> f6
     let history = spec.experiment(seed).unwrap().simulate(RunOptions::default()).unwrap().compact_history;
     let mut reads = Vec::new();
     for (_, operations) in history.by_key() {
-        let order =
-            WriteOrder::new(operations.iter().collect(), VisibilityEvidence::for_model(history.model()));
+        let order = history.write_order(&operations);
         reads.extend(StalenessChecker::new(&order).verdicts());
     }
     reads.retain(|read| read.since_write_ns.map(Duration::from_nanos) >= Some(delay));
     reads.sort_by_key(|read| read.since_write_ns);
     reads.truncate(CLOSEST_READS);
-    reads.iter().filter(|read| read.acknowledged.missing == 0).count() as f64 / reads.len() as f64
+    reads.iter().filter(|read| read.missing == 0).count() as f64 / reads.len() as f64
 }

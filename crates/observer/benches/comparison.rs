@@ -64,9 +64,7 @@ fn main() {
             verdicts([select(&pool, draw()), select(&pool, draw())]).into_iter().any(is_significant)
         });
         if faults.is_empty() {
-            report("coverage within one run", pool.len(), |run| {
-                covers(pool[run].stale.widest(), truth.stale)
-            });
+            report("coverage within one run", pool.len(), |run| covers(pool[run].stale, truth.stale));
             let slower = simulate(EIGHT_PERCENT, seeds.clone());
             let name = format!("detection of {} stale", percent(select(&slower, 0..slower.len()).stale.rate));
             report(&name, TRIALS, |_| {
@@ -90,7 +88,7 @@ fn simulate(settings: &str, seeds: Range<u64>) -> Vec<RunSummary> {
 /// Pools the runs at `indexes`. The runs lose their seeds, so that they are paired by position.
 fn select(pool: &[RunSummary], indexes: impl IntoIterator<Item = usize>) -> Repetitions {
     let runs = indexes.into_iter().map(|index| Repetition { seed: None, ..Repetition::from(&pool[index]) });
-    Repetitions::new(runs.collect(), LatencyPercentiles::default())
+    Repetitions::new(runs.collect(), [LatencyPercentiles::default(); 2])
 }
 
 fn covers(estimate: Rate, truth: Rate) -> bool {

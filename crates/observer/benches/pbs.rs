@@ -161,7 +161,7 @@ fn curves(comparisons: &Comparisons) {
         let [write_delay, ack_delay, read_delay, response_delay] =
             delays.map(|delay| format!("{:5.2}", delay.unwrap_or(f64::NAN)));
         let (measured, predicted) = initial_freshness(reads);
-        let [rmse, floor] = [reads.rmse, reads.noise_floor].map(|score| 100.0 * score.unwrap_or(f64::NAN));
+        let [rmse, floor] = validation::prediction_error(reads).map(|score| 100.0 * score);
         scores.entry(index).or_default().push((rmse, floor));
         println!(
             "{write_mean:3} {other_mean:5}   {r} {w} {:8}      {write_delay} {ack_delay} {read_delay} {response_delay}   {measured:22.2} \
@@ -191,32 +191,22 @@ fn initial_freshness(reads: &FreshnessComparison) -> (f64, f64) {
 
 fn latencies(comparisons: &Comparisons) {
     println!(
-        "  W A=R=S         level  operations   p50 ms: measured predicted   p99.9 ms: measured predicted  N-RMSE  noise floor"
+        "  W A=R=S         level  operations   p50 ms: measured predicted   p99.9 ms: measured predicted"
     );
-    let mut scores = Vec::new();
     for (&(write_mean, other_mean, _), (comparison, _)) in comparisons {
         for latency in &comparison.latencies {
-            let (Some(score), Some(floor)) = (latency.n_rmse, latency.noise_floor) else { continue };
-            scores.push((100.0 * score, 100.0 * floor));
             let kind = if latency.writes { "W" } else { "R" };
             println!(
-                "{write_mean:3} {other_mean:5}         {kind} = {} {:11} {:18.2} {:9.2} {:20.2} {:9.2} {:7.3} {:12.3}",
+                "{write_mean:3} {other_mean:5}         {kind} = {} {:11} {:18.2} {:9.2} {:20.2} {:9.2}",
                 latency.level,
                 latency.operations,
                 latency.measured_ms[0].unwrap_or(f64::NAN),
                 latency.predicted_ms[0].unwrap_or(f64::NAN),
                 latency.measured_ms[2].unwrap_or(f64::NAN),
                 latency.predicted_ms[2].unwrap_or(f64::NAN),
-                100.0 * score,
-                100.0 * floor
             );
         }
     }
-    let [score, floor] =
-        [|it: &(f64, f64)| it.0, |it: &(f64, f64)| it.1].map(|of| describe_scores(scores.iter().map(of)));
-    println!(
-        "\nlatency: N-RMSE {score} (published: mean 0.48, deviation 0.18, most 0.90); noise floor {floor}"
-    );
 }
 
 /// Formats the mean, standard deviation and maximum of some scores.

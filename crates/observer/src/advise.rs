@@ -23,6 +23,7 @@ use serde::Serialize;
 use crate::conditions::describe_settings;
 use crate::spec::{ExperimentSpec, SamplingPlan, TimeOrOff};
 use crate::sweep::{Measurements, SeedBatch, SweepRun, TrialConfiguration};
+use crate::workload::SessionRouting;
 
 /// The number of runs after which a candidate can first be rejected.
 const SCREENING_RUNS: u64 = 3;
@@ -70,6 +71,8 @@ pub struct QuorumCandidate {
     /// The maximum staleness of reads, if they have one.
     #[serde(with = "humantime_serde")]
     pub max_staleness: Option<Duration>,
+    /// Whether each request goes to its key's first replica, in place of the experiment's routing.
+    pub first_replica: bool,
 }
 
 impl QuorumCandidate {
@@ -84,6 +87,9 @@ impl QuorumCandidate {
 impl fmt::Display for QuorumCandidate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "N={} R={} W={}", self.n, self.r, self.w)?;
+        if self.first_replica {
+            f.write_str(" at the first replica")?;
+        }
         self.max_staleness.map_or(Ok(()), |bound| write!(f, " within {}", TimeOrOff(Some(bound))))
     }
 }
@@ -207,7 +213,8 @@ impl AdviceQuery {
     #[must_use]
     pub fn candidates(&self, n: u8) -> Vec<QuorumCandidate> {
         let quorums = (1..=n).flat_map(|r| (1..=n - r + 1).map(move |w| (r, w)));
-        let candidate = |(r, w), max_staleness| QuorumCandidate { n, r, w, max_staleness };
+        let candidate =
+            |(r, w), max_staleness| QuorumCandidate { n, r, w, max_staleness, first_replica: false };
         if let Some(only) = self.only {
             let chosen = quorums.filter(|&(r, w)| only == [n, r, w]);
             return chosen.map(|quorums| candidate(quorums, self.spec.replication.max_staleness.0)).collect();
@@ -218,6 +225,20 @@ impl AdviceQuery {
         }
         candidates.sort_by_key(|candidate| candidate.cost());
         candidates
+    }
+
+    /// Returns R = W = 1 with routing to the first replica, unless the search would already try or must not try that
+    /// candidate. Only clients that route by key can use it, so it does not end the search.
+    #[must_use]
+    pub fn routed_candidate(&self) -> Option<QuorumCandidate> {
+        let is_new = self.only.is_none() && self.spec.workload.routing != SessionRouting::FirstReplica;
+        is_new.then(|| QuorumCandidate {
+            n: self.min_replication_factor(),
+            r: 1,
+            w: 1,
+            max_staleness: None,
+            first_replica: true,
+        })
     }
 
     /// Returns the number of probe reads to send: enough for the lower bound of the confidence interval to
@@ -236,12 +257,15 @@ impl AdviceQuery {
     /// If `n` is not from 1 to 15.
     #[must_use]
     pub fn configuration(&self, candidate: QuorumCandidate) -> TrialConfiguration {
-        let QuorumCandidate { n, r, w, max_staleness } = candidate;
+        let QuorumCandidate { n, r, w, max_staleness, first_replica } = candidate;
         let mut spec = self.spec.clone();
         spec.replication.n = Some(ReplicationFactor::new(n).expect("a candidate has a valid N"));
         spec.replication.r = NonZeroU8::new(r).map(ConsistencyLevel::Count);
         spec.replication.write_consistency = NonZeroU8::new(w).map(ConsistencyLevel::Count);
         spec.replication.strict = true;
+        if first_replica {
+            spec.workload.routing = SessionRouting::FirstReplica;
+        }
         spec.replication.max_staleness = TimeOrOff(max_staleness);
         TrialConfiguration { label: candidate.to_string(), spec, probe_delay: Some(self.read_delay) }
     }
@@ -260,6 +284,7 @@ impl AdviceQuery {
         let done = runs.len() as u64;
         let total = match rate {
             _ if done == 0 => SCREENING_RUNS,
+            _ if !SweepRun::served_workload(runs) => return None,
             Some(rate) if rate + 2.0 * (high - rate) < self.target_freshness => return None,
             _ if done < min_runs => min_runs,
             None => return None,

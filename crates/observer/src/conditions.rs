@@ -10,7 +10,9 @@ use humantime::format_duration;
 use serde::Deserialize;
 use serde_json::Value;
 
+use crate::spec::ReplicationSpec;
 use crate::summary::RunSummary;
+use crate::workload::SessionRouting;
 
 /// The part of a recorded configuration that describes the nodes. An external store has no such part.
 #[derive(Debug, Deserialize)]
@@ -20,6 +22,7 @@ struct NodeSettings {
     speculative_retry_ms: f64,
     read_repair: ReadRepair,
     hinted_handoff: bool,
+    delete_retention: String,
     preset: Option<String>,
     scenario: Hardware,
 }
@@ -53,6 +56,8 @@ impl NodeSettings {
             (is_nearest || is_blocking)
                 .then(|| format!("a speculative retry after {}ms", self.speculative_retry_ms)),
             (!self.hinted_handoff).then(|| "no hinted handoff".to_owned()),
+            (self.delete_retention != ReplicationSpec::default().delete_retention.to_string())
+                .then(|| format!("delete retention {}", self.delete_retention)),
             self.preset.as_ref().map(|preset| format!("the {preset} preset")),
             (is_simulated && disk.is_none()).then(|| "data in memory".to_owned()),
             disk.filter(|disk| disk.durability == DiskDurability::Fsync)
@@ -87,20 +92,43 @@ pub(crate) fn describe_settings<'a>(
     configurations: impl IntoIterator<Item = &'a Value>,
     is_simulated: bool,
 ) -> String {
-    let all: Result<Vec<_>, _> = configurations.into_iter().map(NodeSettings::deserialize).collect();
-    let Ok([first, others @ ..]) = all.as_deref() else { return String::new() };
-    let shared = |describe: &dyn Fn(&NodeSettings) -> Vec<String>| {
-        let mut phrases = describe(first);
-        for other in others.iter().map(describe) {
-            phrases.retain(|phrase| other.contains(phrase));
-        }
-        phrases
-    };
-    let mut text = line("Unlike a default node", &shared(&|node| node.non_default(is_simulated)));
+    let configurations = Vec::from_iter(configurations);
+    let mut text = line("Clients", &shared(configurations.iter().copied().map(describe_clients)));
+    let nodes: Result<Vec<_>, _> = configurations.into_iter().map(NodeSettings::deserialize).collect();
+    let Ok(nodes) = nodes else { return text };
+    text += &line("Unlike a default node", &shared(nodes.iter().map(|node| node.non_default(is_simulated))));
     if is_simulated {
-        text += &line("Simulation settings", &shared(&NodeSettings::simulated_times));
+        text += &line("Simulation settings", &shared(nodes.iter().map(NodeSettings::simulated_times)));
     }
     text
+}
+
+/// Describes the routing, which decides the stale rate, and the timeout, which decides the failure rate.
+fn describe_clients(configuration: &Value) -> Vec<String> {
+    let name = &configuration["routing"];
+    let routing = SessionRouting::deserialize(name).ok().zip(name.as_str()).map(|(routing, name)| {
+        let target = match routing {
+            SessionRouting::Pinned | SessionRouting::Failover => "one node per client",
+            SessionRouting::Random => "a random node",
+            SessionRouting::Roaming => "each node in turn",
+            SessionRouting::Nearest => "the nearest node",
+            SessionRouting::FirstReplica => "the key's first replica",
+            SessionRouting::RandomReplica => "a random replica",
+        };
+        format!("requests go to {target} (--routing {name})")
+    });
+    let timeout =
+        configuration["timeout_ms"].as_f64().map(|ms| format!("timeout {}", milliseconds(Some(ms))));
+    routing.into_iter().chain(timeout).collect()
+}
+
+/// Returns the phrases that are in all `lists`.
+fn shared(mut lists: impl Iterator<Item = Vec<String>>) -> Vec<String> {
+    let mut phrases = lists.next().unwrap_or_default();
+    for other in lists {
+        phrases.retain(|phrase| other.contains(phrase));
+    }
+    phrases
 }
 
 fn line(label: &str, phrases: &[String]) -> String {
@@ -111,6 +139,9 @@ fn line(label: &str, phrases: &[String]) -> String {
 mod tests {
     use super::*;
     use crate::spec::ExperimentFile;
+
+    const CLIENTS: &str =
+        "Clients: requests go to one node per client (--routing failover), timeout 1.00 s.\n";
 
     fn configuration(settings: &str) -> Value {
         let file = ExperimentFile::parse("x.toml", format!("duration = '1s'\n{settings}")).unwrap();
@@ -136,14 +167,14 @@ mod tests {
         ] {
             let text = describe_settings([&configuration(settings)], true);
             let times = "Simulation settings: client latency 50us, service time 4us, sync time 1ms.";
-            assert_eq!(text, format!("Unlike a default node: {expected}.\n{times}\n"));
+            assert_eq!(text, format!("{CLIENTS}Unlike a default node: {expected}.\n{times}\n"));
         }
     }
 
     #[test]
     fn live_nodes_have_the_default_storage() {
         let text = describe_settings([&configuration("")], false);
-        assert_eq!(text, "Unlike a default node: anti-entropy every 1s (not every 10s).\n");
+        assert_eq!(text, format!("{CLIENTS}Unlike a default node: anti-entropy every 1s (not every 10s).\n"));
     }
 
     #[test]
@@ -151,7 +182,9 @@ mod tests {
         let swept = ["", "replication.anti_entropy = 'off'\nsimulation.sync_time = '5ms'"].map(configuration);
         assert_eq!(
             describe_settings(&swept, true),
-            "Unlike a default node: data in memory.\nSimulation settings: client latency 50us, service time 4us.\n"
+            format!(
+                "{CLIENTS}Unlike a default node: data in memory.\nSimulation settings: client latency 50us, service time 4us.\n"
+            )
         );
         assert_eq!(describe_settings([&serde_json::json!({ "store": "etcd" })], false), "");
     }

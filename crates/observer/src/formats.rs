@@ -3,8 +3,8 @@
 
 use std::fmt::Write as _;
 
-use chinwag_history::metrics::{LatencyDistribution, LevelMetrics};
-use chinwag_history::statistics::{Rate, RateEstimate};
+use chinwag_history::metrics::{LatencyDistribution, LevelMetrics, ReadAges};
+use chinwag_history::statistics::{Proportion, Rate};
 
 use crate::summary::RunSummary;
 
@@ -30,7 +30,7 @@ enum Unit {
 enum Qualifier {
     /// The probability that a read is fresh.
     Probability(f64),
-    /// A latency quantile, from 0 to 1.
+    /// A quantile of latencies or ages, from 0 to 1.
     Quantile(f64),
 }
 
@@ -131,6 +131,7 @@ fn measurements(summary: &RunSummary) -> Vec<Measurement> {
             ..Measurement::new("converged_after", converged_help, Unit::Milliseconds)
         },
         stale("stale", STALE_HELP, &summary.stale),
+        uncertain(&summary.stale),
     ];
     if let Some(seeds) = &summary.repetitions {
         let rate = |name, help, rate| Measurement::new(name, help, Unit::Ratio).with_rate(rate);
@@ -159,50 +160,47 @@ fn measurements(summary: &RunSummary) -> Vec<Measurement> {
 const STALE_HELP: &str = "Fraction of reads that missed a previously acknowledged write.";
 
 fn level_measurements(level: &LevelMetrics) -> Vec<Measurement> {
-    let rejected = Rate::new(level.rejected, level.operations);
-    let unknown = Rate::new(level.unknown, level.operations);
+    let rejected = Proportion::new(level.rejected, level.operations);
+    let unknown = Proportion::new(level.unknown, level.operations);
     let mut all = vec![
         Measurement {
             value: Some(level.operations as f64),
             ..Measurement::new("operations", "Operations sent.", Unit::Count)
         },
         Measurement::new("rejected", "Fraction of operations that were rejected.", Unit::Ratio)
-            .with_rate(&rejected),
+            .with_proportion(rejected),
         Measurement::new("unknown", "Fraction of operations with an unknown outcome.", Unit::Ratio)
-            .with_rate(&unknown),
+            .with_proportion(unknown),
         stale("stale", STALE_HELP, &level.stale),
-        stale(
-            "stale_lenient",
-            "Fraction of reads that missed all of the newest acknowledged writes.",
-            &level.stale_lenient,
-        ),
-        stale(
-            "stale_observed",
-            "Fraction of reads that missed either an acknowledged write or a write that an earlier read had \
-             returned.",
-            &level.stale_observed,
-        ),
-        mean(
-            "writes_missed",
-            "Acknowledged writes missed per read.",
-            level.k_staleness.mean,
-            level.k_staleness.mean_interval,
-            level.reads,
-        ),
+        uncertain(&level.stale),
+        mean("writes_missed", "Acknowledged writes missed per read.", level.k_staleness.mean, level.reads),
         mean(
             "values_returned",
             "Mean number of values per read of an existing key.",
             level.siblings.mean,
-            level.siblings.mean_interval,
             level.siblings.reads_by_count.iter().skip(1).sum(),
         ),
     ];
+    let ReadAges { p50_ms, p90_ms, p99_ms, p99_9_ms, .. } = level.age;
+    all.extend([(0.5, p50_ms), (0.9, p90_ms), (0.99, p99_ms), (0.999, p99_9_ms)].map(|(quantile, value)| {
+        Measurement {
+            qualifier: Some(Qualifier::Quantile(quantile)),
+            value,
+            n: Some(level.reads),
+            ..Measurement::new(
+                "age",
+                "Age of reads, by quantile. A fresh read has the age 0.",
+                Unit::Milliseconds,
+            )
+        }
+    }));
+    let visibility = level.visibility.clone().unwrap_or_default();
     let help = "Time from a write's acknowledgment until the given fraction of reads is fresh.";
-    all.extend(level.visibility.uncontended.reached.iter().map(|reached| Measurement {
+    all.extend(visibility.reached.iter().map(|reached| Measurement {
         qualifier: Some(Qualifier::Probability(reached.probability)),
         value: reached.t_ms,
         interval: reached.low_ms.or_else(|| reached.high_ms.map(|_| 0.0)).map(|low| (low, reached.high_ms)),
-        n: Some(level.visibility.uncontended.bins.iter().map(|bin| bin.fresh.n).sum()),
+        n: Some(visibility.bins.iter().map(|bin| bin.fresh.n).sum()),
         ..Measurement::new("fresh_after", help, Unit::Milliseconds)
     }));
     all.extend(latencies("latency_reads", "Response time of reads, by quantile.", &level.latency.reads));
@@ -213,19 +211,18 @@ fn level_measurements(level: &LevelMetrics) -> Vec<Measurement> {
     all
 }
 
-fn stale(name: &'static str, help: &'static str, estimate: &RateEstimate) -> Measurement {
-    Measurement::new(name, help, Unit::Ratio).with_rate(&estimate.widest())
+fn stale(name: &'static str, help: &'static str, rate: &Rate) -> Measurement {
+    Measurement::new(name, help, Unit::Ratio).with_rate(rate)
 }
 
-fn mean(
-    name: &'static str,
-    help: &'static str,
-    mean: Option<f64>,
-    interval: Option<(f64, f64)>,
-    n: u64,
-) -> Measurement {
-    let interval = interval.map(|(low, high)| (low, Some(high)));
-    Measurement { value: mean, interval, n: Some(n), ..Measurement::new(name, help, Unit::Count) }
+fn uncertain(stale: &Rate) -> Measurement {
+    let help = "Fraction of reads that may also have been stale, which the history does not decide.";
+    Measurement::new("stale_uncertain", help, Unit::Ratio)
+        .with_proportion(Proportion::new(stale.uncertain, stale.n))
+}
+
+fn mean(name: &'static str, help: &'static str, mean: Option<f64>, n: u64) -> Measurement {
+    Measurement { value: mean, n: Some(n), ..Measurement::new(name, help, Unit::Count) }
 }
 
 /// The latency quantiles to export.
@@ -253,6 +250,10 @@ fn latencies(
 impl Measurement {
     fn new(name: &'static str, help: &'static str, unit: Unit) -> Self {
         Self { level: String::new(), name, help, qualifier: None, unit, value: None, interval: None, n: None }
+    }
+
+    fn with_proportion(self, proportion: Proportion) -> Self {
+        Self { value: proportion.rate, n: Some(proportion.n), ..self }
     }
 
     fn with_rate(self, with_rate: &Rate) -> Self {

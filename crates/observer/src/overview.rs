@@ -2,32 +2,35 @@
 //! them, and the caveats. [`table`](crate::table) has all statistics of a single treatment.
 
 use chinwag_history::invariants::bounds_only_note;
-use chinwag_history::statistics::{PairedDifference, Rate};
-use chinwag_history::text::{aligned, interval, milliseconds, percent, threshold_time};
+use chinwag_history::statistics::{PairedDifference, Proportion, Rate};
+use chinwag_history::text::{UNCERTAIN_NOTE, aligned, interval, milliseconds, percent};
 use chinwag_node::membership;
 
 use crate::conditions::describe_runs;
 use crate::regions::RegionTable;
 use crate::summary::{Repetition, Repetitions, RunSummary};
-use crate::table::{INTERVAL_ROW, stalest_cell};
+use crate::table::{INTERVAL_ROW, fresh_after, stalest_cell};
 
 /// Formats one cell from the results of a treatment.
 type TreatmentFormatter = fn(&Repetitions) -> String;
 
-const ROWS: [(&str, TreatmentFormatter); 9] = [
-    ("requests", |seeds| seeds.failed.n.to_string()),
-    ("stale reads", |seeds| percent(seeds.stale.rate)),
+const ROWS: [(&str, TreatmentFormatter); 11] = [
+    (COUNT_ROW, |seeds| seeds.failed.n.to_string()),
+    ("stale reads", |seeds| seeds.stale.proportion().to_string()),
     (INTERVAL_ROW, |seeds| interval(&seeds.stale)),
-    ("stalest read", |seeds| stalest_cell(seeds.stalest_ms)),
+    ("stalest read", |seeds| stalest_cell(seeds.stalest_ms, &seeds.stale)),
     ("failed requests", |seeds| percent(seeds.failed.rate)),
     (INTERVAL_ROW, |seeds| interval(&seeds.failed)),
-    ("latency, median", |seeds| percentile_cell(seeds.latency.p50())),
-    ("latency, p99", |seeds| percentile_cell(seeds.latency.p99())),
+    ("read latency, median", |seeds| percentile_cell(seeds.reads.p50())),
+    ("read latency, p99", |seeds| percentile_cell(seeds.reads.p99())),
+    ("write latency, median", |seeds| percentile_cell(seeds.writes.p50())),
+    ("write latency, p99", |seeds| percentile_cell(seeds.writes.p99())),
     (TRAFFIC_ROW, |seeds| seeds.per_request.cells().join(" / ")),
 ];
+const COUNT_ROW: &str = "requests";
 const TRAFFIC_ROW: &str = "messages / bytes per request";
 
-fn percentile_cell(percentile: Option<(f64, bool)>) -> String {
+pub(crate) fn percentile_cell(percentile: Option<(f64, bool)>) -> String {
     match percentile {
         Some((ms, true)) => format!(">= {}", milliseconds(Some(ms))),
         Some((ms, false)) => milliseconds(Some(ms)),
@@ -35,24 +38,32 @@ fn percentile_cell(percentile: Option<(f64, bool)>) -> String {
     }
 }
 
-/// Formats the summaries of an experiment's treatments. Every line ends with a newline.
-#[must_use]
-pub fn overview(runs: &[RunSummary]) -> String {
-    let mut lines = vec![(String::new(), runs.iter().map(|run| run.treatment.clone()).collect())];
+/// Returns the name of each figure over all seeds, with one cell per run. The terminal and the reports share these rows.
+pub(crate) fn pooled_rows(runs: &[RunSummary]) -> Vec<(String, Vec<String>)> {
     let pooled: Vec<Repetitions> = runs.iter().map(RunSummary::over_seeds).collect();
     let has_intervals = pooled.iter().all(Repetitions::has_enough_seeds);
     let has_traffic = runs.iter().any(|run| run.traffic.is_some());
     let rows = ROWS.into_iter().filter(|(name, _)| match *name {
         INTERVAL_ROW => has_intervals,
+        // Without intervals, only the number of requests indicates the precision.
+        COUNT_ROW => !has_intervals,
         TRAFFIC_ROW => has_traffic,
         _ => true,
     });
-    lines.extend(rows.map(|(name, cell)| (name.to_owned(), pooled.iter().map(cell).collect())));
-    let mut paragraphs = vec![runs.first().map(heading).unwrap_or_default()];
-    paragraphs
-        .extend(trade_off(runs).or_else(|| Some(describe_bounds(runs)).filter(|text| !text.is_empty())));
-    paragraphs.push(aligned(&lines));
-    if !has_intervals {
+    rows.map(|(name, cell)| (name.to_owned(), pooled.iter().map(cell).collect())).collect()
+}
+
+/// Formats the summaries of an experiment's treatments. Every line ends with a newline.
+#[must_use]
+pub fn overview(runs: &[RunSummary]) -> String {
+    let mut lines = vec![(String::new(), runs.iter().map(|run| run.treatment.clone()).collect())];
+    lines.extend(pooled_rows(runs));
+    let conclusion = trade_off(runs).unwrap_or_else(|| describe_bounds(runs));
+    let mut paragraphs = vec![runs.first().map(heading).unwrap_or_default() + &conclusion + &aligned(&lines)];
+    if runs.iter().any(|run| run.over_seeds().stale.uncertain > 0) {
+        paragraphs.push(format!("{UNCERTAIN_NOTE}\n"));
+    }
+    if !runs.iter().all(|run| run.over_seeds().has_enough_seeds()) {
         paragraphs.push(
             "Other seeds may give other results. For confidence intervals, use --repeat 10.\n".to_owned(),
         );
@@ -80,8 +91,8 @@ fn is_bounded(run: &RunSummary) -> bool {
     run.configuration["max_staleness_ms"].is_number()
 }
 
-fn has_probes(run: &RunSummary) -> bool {
-    run.configuration["workload"] == "probe"
+pub(crate) fn has_probes(run: &RunSummary) -> bool {
+    run.levels.iter().any(|level| level.visibility.is_some())
 }
 
 /// Formats the t-visibility of each level, which is what the probe workload measures.
@@ -92,7 +103,7 @@ fn visibility_table(runs: &[RunSummary]) -> Option<String> {
         let levels = Vec::from_iter(run.levels.iter().filter(|level| level.reads > 0));
         for level in &levels {
             let suffix = if levels.len() > 1 { format!(", at {}", level.level) } else { String::new() };
-            let times = (0..shares.len()).map(|index| threshold_time(&level.visibility.uncontended, index));
+            let times = (0..shares.len()).map(|index| fresh_after(level, index));
             lines.push((format!("{}{suffix}", run.treatment), times.collect()));
         }
     }
@@ -108,6 +119,15 @@ fn slow_links_remark(run: &RunSummary) -> Option<String> {
     })
 }
 
+/// Names the seed of a run, or the range of its seeds.
+pub(crate) fn describe_seeds(run: &RunSummary) -> Option<String> {
+    let first = run.seed?;
+    Some(match run.repetitions.as_ref().and_then(|seeds| seeds.runs.last()?.seed) {
+        Some(last) => format!("seeds {first} to {last}"),
+        None => format!("seed {first}"),
+    })
+}
+
 fn heading(run: &RunSummary) -> String {
     let settings = &run.configuration;
     let facts = [
@@ -116,10 +136,7 @@ fn heading(run: &RunSummary) -> String {
         settings["n"].as_u64().map(|n| format!("N = {n}")),
         settings["scenario"]["duration"].as_str().map(str::to_owned),
         (settings["simulated"] == true).then(|| "simulated".to_owned()),
-        run.seed.map(|first| match run.repetitions.as_ref().and_then(|seeds| seeds.runs.last()?.seed) {
-            Some(last) => format!("seeds {first} to {last}"),
-            None => format!("seed {first}"),
-        }),
+        describe_seeds(run),
     ];
     let facts = facts.into_iter().flatten().collect::<Vec<_>>().join(", ");
     let description = settings["scenario"]["description"].as_str().filter(|text| !text.is_empty());
@@ -127,18 +144,19 @@ fn heading(run: &RunSummary) -> String {
     format!("{}: {facts}\n{description}", run.scenario.as_deref().unwrap_or("Experiment"))
 }
 
-/// States what the freshest treatment costs, compared with the fastest one. Returns `None` unless there are
-/// several treatments, all with successful reads.
+/// States what the freshest treatment costs, compared with the treatment whose median read and write together
+/// were fastest. Returns `None` unless there are several treatments, all with successful reads.
 pub(crate) fn trade_off(runs: &[RunSummary]) -> Option<String> {
     if runs.len() < 2 {
         return None;
     }
-    let median = |run: &RunSummary| run.over_seeds().latency.p50_ms;
-    let stale = |run: &RunSummary| run.over_seeds().stale.rate;
+    let median = |run: &RunSummary| run.over_seeds().reads.p50_ms;
+    let latency = |run: &RunSummary| Some(median(run)? + run.over_seeds().writes.p50_ms.unwrap_or(0.0));
+    let stale = |run: &RunSummary| run.over_seeds().stale.proportion();
     let measured =
-        runs.iter().map(|run| Some((median(run)?, stale(run)?, run))).collect::<Option<Vec<_>>>()?;
+        runs.iter().map(|run| Some((latency(run)?, stale(run).rate?, run))).collect::<Option<Vec<_>>>()?;
     // The other figures break a tie, so that the order of the treatments does not matter.
-    let p99 = |run: &RunSummary| run.over_seeds().latency.p99_ms.unwrap_or(f64::INFINITY);
+    let p99 = |run: &RunSummary| run.over_seeds().reads.p99_ms.unwrap_or(f64::INFINITY);
     let (.., fastest) = *measured
         .iter()
         .min_by(|a, b| a.0.total_cmp(&b.0).then(p99(a.2).total_cmp(&p99(b.2))).then(a.1.total_cmp(&b.1)))?;
@@ -155,24 +173,24 @@ pub(crate) fn trade_off(runs: &[RunSummary]) -> Option<String> {
     let mut sentences = vec![format!(
         "The level `{}` was the fastest, but {} of its reads were stale.",
         fastest.treatment,
-        percent(stale(fastest))
+        stale(fastest)
     )];
     let sloppy = runs.iter().find(|run| freshest.treatment.strip_prefix("strict_") == Some(&run.treatment));
     if let Some(sloppy) = sloppy.filter(|run| is_staler(run) && run.treatment != fastest.treatment) {
         sentences.push(format!(
             "With `{}`, {} were still stale, because fallbacks replaced unreachable replicas.",
             sloppy.treatment,
-            percent(stale(sloppy)),
+            stale(sloppy),
         ));
     }
-    let freshness = match freshest.over_seeds().stale.count {
+    let freshness = match stale(freshest).count + stale(freshest).uncertain {
         0 => "no read was stale".to_owned(),
-        _ => format!("{} of reads were stale", percent(stale(freshest))),
+        _ => format!("{} of reads were stale", stale(freshest)),
     };
     let cost = if exceeds(freshest, fastest, |seed| seed.failed) {
         format!("but {} of requests failed", percent(freshest.over_seeds().failed.rate))
     } else {
-        format!("at a median latency of {}", milliseconds(median(freshest)))
+        format!("at a median read latency of {}", milliseconds(median(freshest)))
     };
     sentences.push(format!("With `{}`, {freshness}, {cost}.", freshest.treatment));
     Some(sentences.join("\n") + "\n" + &describe_bounds(runs))
@@ -183,6 +201,7 @@ fn describe_bounds(runs: &[RunSummary]) -> String {
     let describe = |run: &RunSummary| {
         let seeds = run.over_seeds();
         let freshness = match seeds.stale.count {
+            0 if seeds.stale.uncertain > 0 => "none is known to be stale".to_owned(),
             0 => "none was stale".to_owned(),
             _ => format!("the stalest was {} behind", milliseconds(seeds.stalest_ms)),
         };
@@ -202,9 +221,9 @@ fn describe_bounds(runs: &[RunSummary]) -> String {
 
 /// Returns true if a rate was higher in `run` than in `baseline`. If there are enough seeds for a test, the
 /// difference must be significant.
-fn exceeds(run: &RunSummary, baseline: &RunSummary, rate: fn(&Repetition) -> Rate) -> bool {
-    let [run, baseline] =
-        [run, baseline].map(|summary| Vec::from_iter(summary.over_seeds().runs.iter().map(rate)));
+fn exceeds(run: &RunSummary, baseline: &RunSummary, rate: fn(&Repetition) -> Proportion) -> bool {
+    let [run, baseline] = [run, baseline]
+        .map(|summary| Vec::from_iter(summary.over_seeds().runs.iter().map(rate).map(Rate::from)));
     PairedDifference::of(&baseline, &run).is_some_and(|excess| {
         if run.len() < Repetitions::MIN_SEEDS { excess.difference > 0.0 } else { excess.low > 0.0 }
     })
@@ -217,6 +236,7 @@ fn verdicts(runs: &[RunSummary]) -> String {
         let remarks = [
             run.linearizability.map(|verdict| verdict.to_string()),
             bounds_only_note(run.bounds_only_counters),
+            run.describe_undecided(),
             slow_links_remark(run),
             run.failure_detector.as_ref().filter(|it| !it.false_positives.is_empty()).map(|_| {
                 "running nodes were considered down, so requests treated them as unreachable".to_owned()
@@ -230,7 +250,10 @@ fn verdicts(runs: &[RunSummary]) -> String {
         lines.extend(remarks.map(|remark| format!("{}: {remark}", run.treatment)));
     }
     lines.extend(runs.first().and_then(|run| run.load.writes_stopped).map(|stop| format!("Note: {stop}")));
-    if runs.iter().all(|run| run.violations.is_empty() && !run.failed_to_converge()) {
+    if runs
+        .iter()
+        .all(|run| run.violations.is_empty() && run.undecided.is_none() && !run.failed_to_converge())
+    {
         lines.push("No invariant was violated.".to_owned());
     }
     lines.into_iter().map(|line| line + "\n").collect()

@@ -26,7 +26,7 @@ impl RegionTable {
                     sent.iter().enumerate().filter(|(to, _)| *to != index).map(|(_, bytes)| bytes).sum()
                 });
                 let cells = vec![
-                    percent(stale.rate.rate),
+                    stale.proportion().to_string(),
                     percent(Rate::new(unknown + rejected, *operations).rate),
                     quantile_cell(&latency.reads, 0.5),
                     quantile_cell(&latency.writes, 0.5),
@@ -58,7 +58,7 @@ impl RegionTable {
         };
         let tails = regions.iter().map(|RegionMetrics { stale, latency, .. }| {
             let [read, write] = [&latency.reads, &latency.writes].map(|it| quantile_cell(it, 0.99));
-            vec![stale.rate.n.to_string(), interval(&stale.widest()), read, write]
+            vec![stale.n.to_string(), interval(stale), read, write]
         });
         let round_trips = regions
             .iter()
@@ -72,7 +72,7 @@ impl RegionTable {
             },
             matrix(
                 "Reads in the row's region that missed a write made in the column's region",
-                by_writer(|it| percent(it.stale.rate)),
+                by_writer(|it| it.stale.to_string()),
             ),
             matrix(
                 "Age of the oldest write from the column's region that a read in the row's region missed",

@@ -5,14 +5,17 @@ use chinwag_history::history::DataModel;
 use chinwag_history::invariants::InvariantViolation;
 use chinwag_history::metrics::LevelMetrics;
 use chinwag_history::statistics::Rate;
-use chinwag_history::text::{WITHIN_RUN_NOTE, interval, milliseconds, percent, threshold_time};
+use chinwag_history::text::{
+    UNCERTAIN_NOTE, WITHIN_RUN_NOTE, count_range, interval, milliseconds, threshold_time,
+};
 use maud::{Markup, Render as _, html};
 
 use crate::conditions::describe_runs;
+use crate::overview::{describe_seeds, has_probes, pooled_rows};
 use crate::regions::RegionTable;
 use crate::summary::RunSummary;
 use crate::sweep::FRESH_99;
-use crate::table::{load, quantile_cell};
+use crate::table::{age_cell, load, quantile_cell};
 
 mod chart;
 mod comparison;
@@ -51,7 +54,7 @@ pub fn report(summary: &RunSummary) -> String {
         results::registers(summary),
         load_warning,
         Some(over_time::timeline_section(summary)),
-        Some(results::visibility(summary)),
+        has_probes(summary).then(|| results::visibility(summary)),
         Some(results::latency(summary)),
         regions::regions_section(
             "Regions",
@@ -84,33 +87,44 @@ fn facts(summary: &RunSummary) -> String {
     let configured = |name: &str| summary.configuration.get(name).and_then(serde_json::Value::as_u64);
     let on = configured("nodes").map_or_else(String::new, |nodes| format!(" on {nodes} nodes"));
     let n = configured("n").map_or_else(String::new, |n| format!(" · {n} replicas of each key"));
-    let seed = summary.seed.map_or_else(|| "no seed".to_owned(), |seed| format!("seed {seed}"));
+    let seed = describe_seeds(summary).unwrap_or_else(|| "no seed".to_owned());
+    let seeds = summary.over_seeds();
+    let runs = if seeds.runs.len() > 1 { format!("{} runs of ", seeds.runs.len()) } else { String::new() };
     format!(
-        "{} operations in {}{on}{n} · {seed}",
-        group_digits(summary.operations),
+        "{} operations in {runs}{}{on}{n} · {seed}",
+        group_digits(seeds.failed.n),
         milliseconds(Some(summary.duration_ms)),
     )
 }
 
 fn headline(summary: &RunSummary) -> Markup {
-    let stale = summary.stale.widest();
-    let lead = match stale.rate {
-        Some(rate) => format!("{} of reads were stale", percent(Some(rate))),
+    let stale = summary.stale;
+    let pooled = summary.over_seeds().stale.proportion();
+    let lead = match pooled.rate {
+        Some(_) => format!("{pooled} of reads were stale"),
         None => "No read was answered".to_owned(),
     };
     let at_level = summary.levels.iter().filter(|_| summary.levels.len() > 1).map(|level| {
-        let stale = level.stale.widest();
+        let stale = level.stale;
         let label = html! {
             "stale at " code { (level.level) } ": " (typeset(&interval(&stale)))
             " of " (group_digits(stale.n)) " reads"
         };
-        (typeset(&percent(stale.rate)), label)
+        (typeset(&stale.proportion().to_string()), label)
     });
-    let fresh_after = summary.levels.iter().map(|level| {
-        let label = html! { "time until 99 % of reads at " code { (level.level) } " were fresh" };
-        (typeset(&threshold_time(&level.visibility.uncontended, FRESH_99)), label)
-    });
-    let p99 = (typeset(&quantile_cell(&summary.latency.all, 0.99)), "p99 of response time".render());
+    let fresh_after =
+        summary.levels.iter().filter(|level| level.reads > 0).map(|level| match &level.visibility {
+            Some(curve) => (
+                typeset(&threshold_time(curve, FRESH_99)),
+                html! { "time until 99 % of reads at " code { (level.level) } " were fresh" },
+            ),
+            None => (
+                typeset(&age_cell(level.age.p99_ms, &level.stale)),
+                html! { "p99 of the age of reads at " code { (level.level) } },
+            ),
+        });
+    let p99 =
+        (typeset(&quantile_cell(&summary.latency.reads, 0.99)), "p99 of the response time of reads".render());
     let converged = match summary.converged_after_ms {
         Some(after) => (milliseconds(Some(after)), "until all replicas converged, after writes stopped"),
         None => ("not observed".to_owned(), "convergence of all replicas"),
@@ -127,20 +141,23 @@ fn headline(summary: &RunSummary) -> Markup {
         .chain([p99])
         .chain(converged.into_iter().chain(rest).map(|(number, label)| (number, label.render())));
     let meaning = match summary.model {
-        DataModel::Siblings | DataModel::Set | DataModel::List => {
+        DataModel::Siblings | DataModel::Set | DataModel::List | DataModel::Counter => {
             "A read is stale if it missed any write that had been acknowledged before it was sent."
-        }
-        DataModel::Counter => {
-            "A read of a counter is stale if it is below the sum of the increments that had been acknowledged before it was \
-             sent. Concurrent increments can hide a missed one, so the rates are lower bounds."
         }
         DataModel::Register => {
             "The store keeps only the last value of each key (model: register). A read is stale if a newer write had been \
-             acknowledged before the read was sent. A write is newer if it began after the returned write had ended."
+             acknowledged before the read was sent. A write is newer if it began after the returned write had ended, \
+             or if the two overlap and the store ordered it last."
         }
     };
     html! {
         p.lead { (lead) }
+        @if let Some(undecided) = summary.describe_undecided() { p.broken { "Warning: " (undecided) "." } }
+        @if pooled.uncertain > 0 { p.under { (UNCERTAIN_NOTE) } }
+        @if summary.repetitions.is_some() {
+            (page::table("", &["all seeds"], pooled_rows(std::slice::from_ref(summary))))
+            p { b { "The rest of this page shows only the first seed." } }
+        }
         p.under { (with_interval(&stale)) ". " (meaning) " " (WITHIN_RUN_NOTE) }
         (page::cards(cards))
         p { (describe_runs(std::slice::from_ref(summary))) }
@@ -149,7 +166,7 @@ fn headline(summary: &RunSummary) -> Markup {
 
 /// Formats a count of reads and the confidence interval of its fraction.
 fn with_interval(rate: &Rate) -> String {
-    let count = group_digits(rate.count);
+    let count = count_range(rate.proportion());
     let n = group_digits(rate.n);
     format!("{count} of {n} answered reads (95 % confidence interval: {})", typeset(&interval(rate)))
 }

@@ -136,7 +136,10 @@ impl ExperimentSpec {
             max_staleness: treatment.max_staleness,
             ..workload
         };
+        let delete_retention =
+            if self.kind().has_siblings() { self.replication.delete_retention.0 } else { None };
         let cluster = ClusterPlan {
+            delete_retention: delete_retention.unwrap_or_default(),
             anti_entropy: self.replication.anti_entropy.0,
             read_policy: ReadPolicy {
                 fanout: self.replication.read_fanout,
@@ -224,6 +227,7 @@ impl ExperimentSpec {
             "speculative_retry_ms": self.replication.speculative_retry.as_secs_f64() * 1000.0,
             "read_repair": self.replication.read_repair,
             "hinted_handoff": cluster.hinted_handoff,
+            "delete_retention": self.replication.delete_retention.to_string(),
             "anti_entropy_ms": cluster.anti_entropy.map(|interval| interval.as_secs_f64() * 1000.0),
             "scenario": scenario,
         });

@@ -13,7 +13,7 @@ use chinwag_history::metrics::{
 };
 use chinwag_history::pacing::LoadSummary;
 use chinwag_history::predict::{ComparisonSettings, MeasuredDelays, PbsComparison, RealizedDelays};
-use chinwag_history::statistics::{Rate, RateEstimate};
+use chinwag_history::statistics::{Proportion, Rate};
 use chinwag_node::NodeActivity;
 use serde::{Deserialize, Serialize};
 
@@ -28,7 +28,7 @@ pub use repetitions::{LatencyPercentiles, RepeatedRun, Repetition, Repetitions};
 pub use traffic::{Traffic, TrafficPerRequest};
 
 /// The version of the schema. It is incremented when a field changes its meaning or is removed.
-pub const SCHEMA_VERSION: u32 = 2;
+pub const SCHEMA_VERSION: u32 = 3;
 
 /// The complete results of one run. Scripts can rely on `stale.rate`, `unknown` and `converged_after_ms`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -36,11 +36,11 @@ pub struct RunSummary {
     /// The [`SCHEMA_VERSION`] of the program that wrote this summary.
     pub schema_version: u32,
     /// The fraction of successful reads that were stale, over all consistency levels.
-    pub stale: RateEstimate,
+    pub stale: Rate,
     /// See [`HistoryMetrics::stalest_ms`].
     pub stalest_ms: Option<f64>,
     /// The fraction of successful reads that were [local](chinwag_history::metrics::local_reads).
-    pub local_reads: Rate,
+    pub local_reads: Proportion,
     /// The traffic between the nodes. `None` for an external store.
     pub traffic: Option<Traffic>,
     /// The number of operations whose outcome the clients never learned.
@@ -55,6 +55,8 @@ pub struct RunSummary {
     pub converged_after_ms: Option<f64>,
     /// The invariant violations that were found.
     pub violations: Vec<InvariantViolation>,
+    /// The reason why the final state of the replicas could not be checked, such as an overload.
+    pub undecided: Option<String>,
     /// The scenario's name, if there was one.
     pub scenario: Option<String>,
     /// The name of the treatment, such as `strict_quorum`; empty if the run has none.
@@ -307,6 +309,8 @@ pub struct RunDetails {
     pub converged_after_ms: Option<f64>,
     /// The invariant violations that were found.
     pub violations: Vec<InvariantViolation>,
+    /// The reason why the final state of the replicas could not be checked, such as an overload.
+    pub undecided: Option<String>,
     /// The number of planned operations that were not sent.
     pub unsent: u64,
     /// How well the workload kept to its schedule.
@@ -336,8 +340,8 @@ pub struct RunDetails {
 impl RunSummary {
     /// Returns the fraction of requests that were rejected or whose outcome is unknown.
     #[must_use]
-    pub fn failed(&self) -> Rate {
-        Rate::new(self.rejected.saturating_add(self.unknown), self.operations)
+    pub fn failed(&self) -> Proportion {
+        Proportion::new(self.rejected.saturating_add(self.unknown), self.operations)
     }
 
     /// Builds the summary of a history from its metrics. The seed, scenario and configuration come from the
@@ -358,6 +362,7 @@ impl RunSummary {
             load: details.load,
             converged_after_ms: details.converged_after_ms,
             violations: details.violations,
+            undecided: details.undecided,
             scenario: header.scenario.clone(),
             treatment: details.treatment,
             seed: header.seed,
@@ -396,7 +401,12 @@ impl RunSummary {
     /// Returns true if the replicas had to converge but did not. The acceptors of registers need not converge.
     #[must_use]
     pub const fn failed_to_converge(&self) -> bool {
-        self.converged_after_ms.is_none() && self.linearizability.is_none()
+        self.converged_after_ms.is_none() && self.linearizability.is_none() && self.undecided.is_none()
+    }
+
+    /// Says why some invariants are undecided, if they are.
+    pub(crate) fn describe_undecided(&self) -> Option<String> {
+        Some(format!("lost writes and convergence are undecided, because {}", self.undecided.as_ref()?))
     }
 
     /// Serializes the summary as indented JSON with a final newline: the contents of `summary.json`.

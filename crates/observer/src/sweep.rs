@@ -35,7 +35,7 @@ pub use freshness::ProbeResults;
 pub use measurements::{LatencyStats, Measurements, RunSamples, SweepRun};
 pub use results::{PointResult, SweepResults};
 pub use stopping::SeedBatch;
-pub(crate) use text::{FRESH_90, FRESH_99};
+pub(crate) use text::FRESH_99;
 
 #[cfg(test)]
 mod tests;

@@ -6,12 +6,13 @@ use std::collections::BTreeSet;
 use chinwag_history::history::DataModel;
 use chinwag_history::metrics::{LatencyDistribution, LevelMetrics, NodePairStaleness};
 use chinwag_history::pacing::LoadSummary;
-use chinwag_history::statistics::{Rate, is_among_timeouts, wilson};
-use chinwag_history::steady_state::{SteadyStateTest, SteadyStateVerdict};
+use chinwag_history::statistics::{Rate, is_among_timeouts};
 use chinwag_history::text::{
-    WITHIN_RUN_NOTE, aligned, decimal, interval, milliseconds, percent, threshold_interval, threshold_time,
+    WITHIN_RUN_NOTE, aligned, count_range, decimal, interval, milliseconds, percent, threshold_interval,
+    threshold_time,
 };
 
+use crate::overview::has_probes;
 use crate::regions::RegionTable;
 use crate::sessions::SessionResults;
 use crate::summary::{RunSummary, TrafficPerRequest};
@@ -44,62 +45,68 @@ impl MetricRow {
 /// The name of the row that shows the confidence interval of the row above it.
 pub(crate) const INTERVAL_ROW: &str = "  95 % interval";
 
-/// The rows of the table, from top to bottom.
-pub(crate) const ROWS: &[MetricRow] = &[
-    MetricRow::new("stale reads", |level| level.stale.rate.count.to_string()),
-    MetricRow::new("  rate", |level| percent(level.stale.rate.rate))
-        .within(|level| interval(&level.stale.widest())),
-    MetricRow::new(INTERVAL_ROW, |level| interval(&level.stale.widest())),
-    MetricRow::heading("fresh after (no write in flight)"),
-    MetricRow::new("  50 % of reads", |level| threshold_time(&level.visibility.uncontended, 0))
-        .within(|level| threshold_interval(&level.visibility.uncontended, 0)),
-    MetricRow::new(INTERVAL_ROW, |level| threshold_interval(&level.visibility.uncontended, 0)),
-    MetricRow::new("  90 %", |level| threshold_time(&level.visibility.uncontended, 1))
-        .within(|level| threshold_interval(&level.visibility.uncontended, 1)),
-    MetricRow::new(INTERVAL_ROW, |level| threshold_interval(&level.visibility.uncontended, 1)),
-    MetricRow::new("  99 %", |level| threshold_time(&level.visibility.uncontended, 2))
-        .within(|level| threshold_interval(&level.visibility.uncontended, 2)),
-    MetricRow::new(INTERVAL_ROW, |level| threshold_interval(&level.visibility.uncontended, 2)),
-    MetricRow::new("  99.9 %", |level| threshold_time(&level.visibility.uncontended, 3))
-        .within(|level| threshold_interval(&level.visibility.uncontended, 3)),
-    MetricRow::new(INTERVAL_ROW, |level| threshold_interval(&level.visibility.uncontended, 3)),
-    MetricRow::heading("response time (from schedule)"),
-    MetricRow::new("  p50", |level| quantile_cell(&level.latency.all, 0.5))
-        .within(|level| quantile_interval(&level.latency.all, 0.5)),
-    MetricRow::new("  p99", |level| quantile_cell(&level.latency.all, 0.99))
-        .within(|level| quantile_interval(&level.latency.all, 0.99)),
-    MetricRow::new("  p99.9", |level| quantile_cell(&level.latency.all, 0.999))
-        .within(|level| quantile_interval(&level.latency.all, 0.999)),
-    MetricRow::heading("service time (from send)"),
-    MetricRow::new("  p50", |level| quantile_cell(&level.service_time.all, 0.5))
-        .within(|level| quantile_interval(&level.service_time.all, 0.5)),
-    MetricRow::new("  p99", |level| quantile_cell(&level.service_time.all, 0.99))
-        .within(|level| quantile_interval(&level.service_time.all, 0.99)),
-    MetricRow::new("  p99.9", |level| quantile_cell(&level.service_time.all, 0.999))
-        .within(|level| quantile_interval(&level.service_time.all, 0.999)),
+/// Returns the rows of a run's table, from top to bottom.
+pub(crate) fn rows(summary: &RunSummary) -> impl Iterator<Item = &'static MetricRow> + use<> {
+    [STALE_ROWS, if has_probes(summary) { VISIBILITY_ROWS } else { AGE_ROWS }, OTHER_ROWS]
+        .into_iter()
+        .flatten()
+}
+
+const STALE_ROWS: &[MetricRow] = &[
+    MetricRow::new("stale reads", |level| count_range(level.stale.proportion())),
+    MetricRow::new("  rate", |level| level.stale.proportion().to_string())
+        .within(|level| interval(&level.stale)),
+    MetricRow::new(INTERVAL_ROW, |level| interval(&level.stale)),
+];
+
+const AGE_ROWS: &[MetricRow] = &[
+    MetricRow::heading("age of reads (0 if fresh)"),
+    MetricRow::new("  p50", |level| age_cell(level.age.p50_ms, &level.stale)),
+    MetricRow::new("  p90", |level| age_cell(level.age.p90_ms, &level.stale)),
+    MetricRow::new("  p99", |level| age_cell(level.age.p99_ms, &level.stale)),
+    MetricRow::new("  p99.9", |level| age_cell(level.age.p99_9_ms, &level.stale)),
+];
+
+const VISIBILITY_ROWS: &[MetricRow] = &[
+    MetricRow::heading("fresh after"),
+    MetricRow::new("  50 % of reads", |level| fresh_after(level, 0))
+        .within(|level| fresh_after_interval(level, 0)),
+    MetricRow::new(INTERVAL_ROW, |level| fresh_after_interval(level, 0)),
+    MetricRow::new("  90 %", |level| fresh_after(level, 1)).within(|level| fresh_after_interval(level, 1)),
+    MetricRow::new(INTERVAL_ROW, |level| fresh_after_interval(level, 1)),
+    MetricRow::new("  99 %", |level| fresh_after(level, 2)).within(|level| fresh_after_interval(level, 2)),
+    MetricRow::new(INTERVAL_ROW, |level| fresh_after_interval(level, 2)),
+    MetricRow::new("  99.9 %", |level| fresh_after(level, 3)).within(|level| fresh_after_interval(level, 3)),
+    MetricRow::new(INTERVAL_ROW, |level| fresh_after_interval(level, 3)),
+];
+
+const OTHER_ROWS: &[MetricRow] = &[
+    MetricRow::heading("read response time (from schedule)"),
+    MetricRow::new("  p50", |level| quantile_cell(&level.latency.reads, 0.5)),
+    MetricRow::new("  p99", |level| quantile_cell(&level.latency.reads, 0.99)),
+    MetricRow::new("  p99.9", |level| quantile_cell(&level.latency.reads, 0.999)),
+    MetricRow::heading("write response time (from schedule)"),
+    MetricRow::new("  p50", |level| quantile_cell(&level.latency.writes, 0.5)),
+    MetricRow::new("  p99", |level| quantile_cell(&level.latency.writes, 0.99)),
+    MetricRow::new("  p99.9", |level| quantile_cell(&level.latency.writes, 0.999)),
+    MetricRow::heading("read service time (from send)"),
+    MetricRow::new("  p50", |level| quantile_cell(&level.service_time.reads, 0.5)),
+    MetricRow::new("  p99", |level| quantile_cell(&level.service_time.reads, 0.99)),
+    MetricRow::new("  p99.9", |level| quantile_cell(&level.service_time.reads, 0.999)),
+    MetricRow::heading("write service time (from send)"),
+    MetricRow::new("  p50", |level| quantile_cell(&level.service_time.writes, 0.5)),
+    MetricRow::new("  p99", |level| quantile_cell(&level.service_time.writes, 0.99)),
+    MetricRow::new("  p99.9", |level| quantile_cell(&level.service_time.writes, 0.999)),
     MetricRow::new("operations", |level| level.operations.to_string()),
     MetricRow::new("  reads answered", |level| level.reads.to_string()),
     MetricRow::new("  unknown outcomes", |level| level.unknown.to_string()),
     MetricRow::new("  rejected", |level| level.rejected.to_string()),
-    MetricRow::new("writes missed per read", |level| decimal(level.k_staleness.mean, 3))
-        .within(|level| mean_interval(level.k_staleness.mean_interval)),
-    MetricRow::new("  more than 1", |level| percent(missed_more_than_one(level))).within(|level| {
-        let (low, high) = wilson(missed_more_than_one(level).unwrap_or(0.0), level.reads.max(1));
-        interval(&Rate { low, high, ..level.stale.rate })
-    }),
+    MetricRow::new("writes missed per read", |level| decimal(level.k_staleness.mean, 3)),
+    MetricRow::new("  more than 1", |level| percent(missed_more_than_one(level))),
     MetricRow::new("  max", |level| level.k_staleness.max.to_string()),
-    MetricRow::new("values per read", |level| decimal(level.siblings.mean, 3))
-        .within(|level| mean_interval(level.siblings.mean_interval)),
+    MetricRow::new("values per read", |level| decimal(level.siblings.mean, 3)),
     MetricRow::new("  p99", |level| decimal(level.siblings.p99.map(|values| values as f64), 0)),
     MetricRow::new("  max", |level| level.siblings.max.to_string()),
-    MetricRow::heading("stale rate, diagnostics"),
-    MetricRow::new("  with observed writes", |level| percent(level.stale_observed.rate.rate))
-        .within(|level| interval(&level.stale_observed.widest())),
-    MetricRow::new("  lenient", |level| percent(level.stale_lenient.rate.rate))
-        .within(|level| interval(&level.stale_lenient.widest())),
-    MetricRow::new("  design effect", |level| {
-        decimal(level.stale.blocks.map(|blocks| blocks.design_effect), 1)
-    }),
 ];
 
 /// Formats the summary as a table, followed by the results of the whole run, such as convergence and
@@ -108,7 +115,7 @@ pub(crate) const ROWS: &[MetricRow] = &[
 pub fn table(summary: &RunSummary) -> String {
     let mut lines =
         vec![(String::new(), summary.levels.iter().map(|level| level.level.to_string()).collect())];
-    for MetricRow { name, cell, .. } in ROWS {
+    for MetricRow { name, cell, .. } in rows(summary) {
         let cells = summary.levels.iter().filter_map(|level| cell.map(|cell| cell(level))).collect();
         lines.push(((*name).to_owned(), cells));
     }
@@ -120,7 +127,7 @@ pub fn table(summary: &RunSummary) -> String {
         &summary.linearizability.map_or_else(|| describe_replicas(summary), |verdict| format!("{verdict}\n")),
     );
     text.push_str(&match summary.violations.len() {
-        0 => "No invariant was violated.\n".to_owned(),
+        0 => summary.describe_undecided().unwrap_or_else(|| "No invariant was violated.".to_owned()) + "\n",
         count => format!("INVARIANT VIOLATIONS: {count}\n"),
     });
     for violation in summary.violations.iter().take(MAX_VIOLATIONS_SHOWN) {
@@ -140,7 +147,7 @@ pub(crate) fn whole_run_figures(
     let per_request = TrafficPerRequest::of([(summary.traffic, summary.operations)]);
     let [messages, bytes] = per_request.cells();
     let figures = [
-        summary.stalest_ms.map(|age_ms| ("Stalest read", stalest_cell(Some(age_ms)))),
+        summary.stalest_ms.map(|age_ms| ("Stalest read", stalest_cell(Some(age_ms), &summary.stale))),
         summary.local_reads.rate.map(|rate| ("Local reads", percent(Some(rate)))),
         per_request.messages.map(|_| ("Messages per request", messages)),
         per_request.bytes.map(|_| ("Bytes per request", bytes)),
@@ -148,9 +155,27 @@ pub(crate) fn whole_run_figures(
     figures.into_iter().flatten()
 }
 
-/// Formats the age of the stalest read.
-pub(crate) fn stalest_cell(age_ms: Option<f64>) -> String {
-    if age_ms == Some(0.0) { "none".to_owned() } else { milliseconds(age_ms) }
+/// Formats the age of the stalest of the reads that `stale` counts.
+pub(crate) fn stalest_cell(age_ms: Option<f64>, stale: &Rate) -> String {
+    if age_ms == Some(0.0) && stale.uncertain == 0 { "none".to_owned() } else { age_cell(age_ms, stale) }
+}
+
+/// Formats an age of the reads that `stale` counts. Uncertain reads make the age a lower bound.
+pub(crate) fn age_cell(age_ms: Option<f64>, stale: &Rate) -> String {
+    match age_ms {
+        None if stale.n > 0 => "too few reads".to_owned(),
+        Some(_) if stale.uncertain > 0 => format!(">= {}", milliseconds(age_ms)),
+        _ => milliseconds(age_ms),
+    }
+}
+
+/// Formats the time at which a level's probes reach the probability of freshness with the index `target`.
+pub(crate) fn fresh_after(level: &LevelMetrics, target: usize) -> String {
+    level.visibility.as_ref().map(|curve| threshold_time(curve, target)).unwrap_or_default()
+}
+
+fn fresh_after_interval(level: &LevelMetrics, target: usize) -> String {
+    level.visibility.as_ref().map(|curve| threshold_interval(curve, target)).unwrap_or_default()
 }
 
 /// Describes the divergence and the convergence of the replicas.
@@ -188,7 +213,7 @@ fn staleness_by_node(summary: &RunSummary) -> String {
         Some(leader) if leader == name => format!("{name} (leader)"),
         _ => name.to_owned(),
     };
-    for level in summary.levels.iter().filter(|level| level.stale.rate.count > 0) {
+    for level in summary.levels.iter().filter(|level| level.stale.count > 0) {
         // Sort by length first, so that `node2` comes before `node10`.
         let names = |of: fn(&NodePairStaleness) -> &String| {
             level.stale_after.iter().map(of).map(|name| (name.len(), name)).collect::<BTreeSet<_>>()
@@ -205,7 +230,7 @@ fn staleness_by_node(summary: &RunSummary) -> String {
             let rate = |(_, writer): &(usize, &String)| {
                 let mut pairs = level.stale_after.iter();
                 let pair = pairs.find(|pair| pair.node == **reader && pair.writer == **writer);
-                percent(pair.and_then(|it| it.stale.rate))
+                pair.map(|it| it.stale).unwrap_or_default().to_string()
             };
             (format!("  {}", role(reader)), writers.iter().map(rate).collect())
         }));
@@ -214,37 +239,22 @@ fn staleness_by_node(summary: &RunSummary) -> String {
     text
 }
 
-/// Describes how well the workload kept to its schedule: the late operations, whether the measurements were
-/// steady, and whether the load generator was the bottleneck.
+/// Describes how well the workload kept to its schedule: the late operations, and whether the load generator
+/// was the bottleneck.
 pub(crate) fn load(load: &LoadSummary) -> Vec<String> {
-    let LoadSummary { late, measured_from_ms, steadiness, writes_stopped, .. } = load;
+    let LoadSummary { late, measured_from_ms, writes_stopped, .. } = load;
     let mut lines = Vec::from_iter((*late > 0).then(|| format!("Probes that waited for their key: {late}")));
     // On a real clock the workload begins a few microseconds after the history, which is not worth reporting.
     if *measured_from_ms >= 1.0 {
         lines.push(format!("Measurement began at {}", milliseconds(Some(*measured_from_ms))));
     }
     lines.extend(writes_stopped.map(|stop| format!("Note: {stop}")));
-    lines.extend(describe_steadiness(steadiness));
     lines.extend(load.bottleneck().map(|why| {
         format!(
             "Warning: the load generator was the bottleneck: {why}. Use an idle machine or a lower --rate."
         )
     }));
     lines
-}
-
-fn describe_steadiness(
-    SteadyStateTest { verdict, latency_z, throughput_z }: &SteadyStateTest,
-) -> Option<String> {
-    let score = |z: &Option<f64>| z.map_or_else(|| "-".to_owned(), |z| format!("{z:.1}"));
-    let scores =
-        format!("Mann-Kendall z: {} for latency, {} for throughput", score(latency_z), score(throughput_z));
-    match verdict {
-        // The run is too short for a trend test.
-        SteadyStateVerdict::TooShort => None,
-        SteadyStateVerdict::Steady => Some(format!("Steady state: yes ({scores})")),
-        SteadyStateVerdict::NotSteady => Some(format!("Steady state: no ({scores})")),
-    }
 }
 
 /// The maximum number of violations that the table lists. The summary has all of them.
@@ -275,17 +285,6 @@ pub(crate) fn quantile_interval(latency: &LatencyDistribution, quantile: f64) ->
         Some(high) if high == low => "below resolution".to_owned(),
         Some(high) => format!("{low} - {high}"),
     }
-}
-
-/// Formats the confidence interval of a mean.
-fn mean_interval(bounds: Option<(f64, f64)>) -> String {
-    bounds.map_or_else(
-        || "-".to_owned(),
-        |(low, high)| {
-            // Round outwards, so that a narrow interval keeps a width.
-            format!("{:.3} - {:.3}", (low * 1e3).floor() / 1e3, (high * 1e3).ceil() / 1e3)
-        },
-    )
 }
 
 /// Returns the fraction of reads that missed more than one write.

@@ -148,6 +148,18 @@ pub enum SessionRouting {
     /// Sessions use the node with the shortest round-trip time, measured before the run. They are assigned
     /// round-robin to equally near nodes.
     Nearest,
+    /// Each request goes to the first responsive replica of its key, as with the Rust client's routing of that name.
+    /// Sessions retry requests as with failover routing.
+    FirstReplica,
+    /// Each request goes to a random responsive replica of its key. Sessions retry requests as with failover routing.
+    RandomReplica,
+}
+
+impl SessionRouting {
+    /// Returns true if the node of a request depends on the request's key.
+    pub(crate) const fn is_by_key(self) -> bool {
+        matches!(self, Self::FirstReplica | Self::RandomReplica)
+    }
 }
 
 /// One operation to send. `K` is the key's name, or in a plan a [`PlannedKey`] that may still have to be

@@ -101,7 +101,7 @@ fn export_at_level_1(key: &mut ExportedKey) {
     }
 }
 
-/// A [`PutResponse`] without the number of siblings.
+/// A [`PutResponse`] without the number of siblings and the timestamp.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Level1PutResponse {
     context: Bytes,
@@ -119,7 +119,7 @@ impl From<PutResponse> for Level1PutResponse {
 
 impl From<Level1PutResponse> for PutResponse {
     fn from(Level1PutResponse { context, dot, replicas, session, replies }: Level1PutResponse) -> Self {
-        Self { context, dot, replicas, session, replies, sibling_count: None }
+        Self { context, dot, replicas, session, replies, sibling_count: None, timestamp: None }
     }
 }
 

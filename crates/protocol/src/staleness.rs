@@ -111,7 +111,7 @@ impl fmt::Display for FreshnessCounts {
         }
         write!(f, " % of {} stale ({} known", self.reads(), self.stale)?;
         if self.oldest_ms > 0 {
-            write!(f, ", by up to {} ms", self.oldest_ms)?;
+            write!(f, ", the stalest by at least {} ms", self.oldest_ms)?;
         }
         write!(f, "; {} undecided; {} unverified)", self.undecided, self.unverified)
     }

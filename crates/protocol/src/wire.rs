@@ -298,6 +298,9 @@ pub struct PutResponse {
     /// The number of values and conflicting deletes that the coordinator's replica has after the write. `None` in a
     /// bucket without siblings, and at protocol level 1.
     pub sibling_count: Option<usize>,
+    /// The hybrid logical clock timestamp of the version in an LWW bucket. `None` in other buckets, and at protocol
+    /// level 1.
+    pub timestamp: Option<u64>,
 }
 
 /// One entry of a node's member list.

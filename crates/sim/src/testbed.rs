@@ -66,6 +66,7 @@ pub struct Testbed {
     tracer: Option<Arc<dyn RequestTracer>>,
     /// The simulated time that a node needs for one request. `None` if requests take no simulated time.
     service_time: Option<Duration>,
+    longest_busy_period: Arc<parking_lot::Mutex<Duration>>,
     environment_hook: EnvironmentHook,
 }
 
@@ -164,6 +165,12 @@ impl Testbed {
         Self { environment_hook: EnvironmentHook(Box::new(hook)), ..self }
     }
 
+    /// Returns the longest time for which the simulated processor of any node has worked without a pause.
+    #[must_use]
+    pub fn longest_busy_period(&self) -> Duration {
+        *self.longest_busy_period.lock()
+    }
+
     /// Returns true if the network is simulated.
     pub const fn is_simulated(&self) -> bool {
         matches!(self.kind, TestbedKind::Simulated { .. })
@@ -178,6 +185,7 @@ impl Testbed {
             clocks: BTreeMap::new(),
             tracer: None,
             service_time: None,
+            longest_busy_period: Arc::default(),
             environment_hook: EnvironmentHook::default(),
         }
     }
@@ -238,7 +246,9 @@ impl Testbed {
             seed,
             tracer: self.tracer.clone(),
             message_tap: None,
-            processor: self.service_time.map(|time| Arc::new(Processor::new(time)) as _),
+            processor: self
+                .service_time
+                .map(|time| Arc::new(Processor::new(time, self.longest_busy_period.clone())) as _),
             scheduling_delay: if self.is_simulated() {
                 Duration::ZERO
             } else {

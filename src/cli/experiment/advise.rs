@@ -37,6 +37,8 @@ const DEFAULT_EXPERIMENT: &str = "links.latency.log_normal = { median = '250us',
 /// If --within is at least 40ms, one candidate has bounded reads, with that time as their maximum staleness.
 /// It is ranked as if R were 1, and is chosen only if one replica answers most of its reads.
 ///
+/// If R = W = 1 does not suffice, it is also tried with routing to the first replica of each key.
+///
 /// A candidate meets the target if the 95% confidence interval of its fresh probes is at or above --fresh. The
 /// result is inconclusive if the workload's own reads, the prediction from the message delays or some of the
 /// runs disagree. If no candidate meets the target, the command exits with 5, or with 4 if a result was
@@ -168,7 +170,7 @@ impl AdviseCommand {
         let tried = with_progress(|on_event| runner.advise(&query, on_event))?;
         print_totals(&runner);
         let nodes = query.spec.shape().names().len();
-        let chosen = tried.last().filter(|result| result.verdict == AdviceVerdict::Meets);
+        let chosen = tried.iter().rfind(|result| result.verdict == AdviceVerdict::Meets);
         if self.output.json {
             let command = chosen.map(|result| self.replay_command(&query, &result.candidate));
             let meets = chosen.is_some();
@@ -207,12 +209,15 @@ impl AdviseCommand {
 
     /// Returns the command line that repeats the simulation of one candidate.
     fn replay_command(&self, query: &AdviceQuery, candidate: &QuorumCandidate) -> String {
-        let &QuorumCandidate { n, r, w, max_staleness } = candidate;
-        let settings = if max_staleness == query.spec.replication.max_staleness.0 {
+        let &QuorumCandidate { n, r, w, max_staleness, first_replica } = candidate;
+        let mut settings = if max_staleness == query.spec.replication.max_staleness.0 {
             self.settings.clone()
         } else {
             self.settings.with("max-staleness", TimeOrOff(max_staleness))
         };
+        if first_replica {
+            settings = settings.with("routing", "first_replica");
+        }
         let within = TimeOrOff(Some(self.within));
         let source = self
             .experiment
@@ -232,7 +237,7 @@ impl AdviseCommand {
         let Some(CandidateResult { candidate, single_replica_reads, .. }) = chosen else {
             return format!("No choice was shown to keep {target}.\n");
         };
-        let QuorumCandidate { n, r, w, max_staleness } = *candidate;
+        let QuorumCandidate { n, r, w, max_staleness, .. } = *candidate;
         let bounded = max_staleness.map(|bound| {
             let share = percent(*single_replica_reads);
             format!(
@@ -309,11 +314,10 @@ fn results_table(tried: &[CandidateResult], target: f64) -> String {
         "availability",
         "tolerates",
         "probes",
-        "predicted",
         "workload",
     ];
     let row = |result: &CandidateResult| {
-        let QuorumCandidate { n, r, w, max_staleness } = result.candidate;
+        let QuorumCandidate { n, r, w, max_staleness, first_replica } = result.candidate;
         let decimals = if target > 0.9999 { 5 } else { 3 };
         let digits = |fraction| percent_with_decimals(fraction, decimals);
         let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
@@ -331,8 +335,11 @@ fn results_table(tried: &[CandidateResult], target: f64) -> String {
         };
         vec![
             n.to_string(),
-            max_staleness
-                .map_or_else(|| r.to_string(), |bound| format!("{r} within {}", TimeOrOff(Some(bound)))),
+            match max_staleness {
+                Some(bound) => format!("{r} within {}", TimeOrOff(Some(bound))),
+                None if first_replica => format!("{r} first replica"),
+                None => r.to_string(),
+            },
             w.to_string(),
             format!("{verdict}{}", if result.precision_reached == Some(false) { " !" } else { "" }),
             percent(result.fresh),
@@ -342,7 +349,6 @@ fn results_table(tried: &[CandidateResult], target: f64) -> String {
             percent(result.availability),
             format!("{} down", result.tolerated_failures),
             result.probes.to_string(),
-            percent(result.predicted),
             percent(result.workload_fresh),
         ]
     };
@@ -359,6 +365,12 @@ fn legend(tried: &[CandidateResult]) -> String {
             }
             AdviceVerdict::NoGain => {
                 text += &format!("{candidate} gains little: most of its reads needed a quorum.\n")
+            }
+            AdviceVerdict::Meets if candidate.first_replica => {
+                text += &format!(
+                    "{candidate} meets the target only if all clients use --routing first_replica.\n\
+                     Its latencies assume that the clients are equally near to all nodes.\n"
+                );
             }
             AdviceVerdict::Meets | AdviceVerdict::Misses => {}
         }

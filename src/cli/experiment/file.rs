@@ -32,10 +32,12 @@ const BUILT_IN: [(&str, &str); 19] = [
 ];
 
 /// Every sweep in `scenarios/sweeps/`, by file stem.
-const BUILT_IN_SWEEPS: [(&str, &str); 4] = [
+const BUILT_IN_SWEEPS: [(&str, &str); 6] = [
     ("bounds", include_str!("../../../scenarios/sweeps/bounds.toml")),
+    ("clustered-keys", include_str!("../../../scenarios/sweeps/clustered-keys.toml")),
     ("regions", include_str!("../../../scenarios/sweeps/regions.toml")),
     ("replication", include_str!("../../../scenarios/sweeps/replication.toml")),
+    ("routing", include_str!("../../../scenarios/sweeps/routing.toml")),
     ("staleness", include_str!("../../../scenarios/sweeps/staleness.toml")),
 ];
 
@@ -104,7 +106,7 @@ mod tests {
         let slice =
             ["r", "write_consistency"].map(|path| chinwag_observer::spec::Override::new("test", path, 1));
         let size = |(name, _)| load(Path::new(name)).unwrap().grid(&slice).unwrap().points.len();
-        assert_eq!(BUILT_IN_SWEEPS.map(size), [8, 3, 40, 135]);
+        assert_eq!(BUILT_IN_SWEEPS.map(size), [8, 4, 3, 40, 4, 135]);
     }
 
     #[test]

@@ -1,14 +1,16 @@
 //! `chinwag experiment predict`: predicts read staleness from message delays, without running a cluster. Uses the WARS
 //! model of Bailis et al., "Probabilistically Bounded Staleness for Practical Partial Quorums", 2012.
 
+use std::iter::once;
 use std::path::{Path, PathBuf};
 
 use chinwag_history::predict::{
-    ComparisonSettings, FreshAfter, LatencyFit, MeasuredDelays, PbsPrediction, PredictError, predict,
+    ComparisonSettings, CoordinatorModel, FreshAfter, LatencyFit, MeasuredDelays, PbsPrediction,
+    PredictError, predict,
 };
-use chinwag_history::text::fixed_percent;
+use chinwag_history::text::{fixed_percent, percent};
 use chinwag_observer::results::DEFAULT_RUNS_DIRECTORY;
-use clap::Args;
+use clap::{Args, ValueEnum};
 
 use super::check::read_history;
 use crate::cli::failure::{CliError, Diagnostic, Exit};
@@ -42,8 +44,16 @@ pub(crate) struct PredictCommand {
     ///
     /// RUN is a run directory or its history.jsonl. Without a value, --from uses the latest run.
     #[arg(long, value_name = "RUN", num_args = 0..=1, default_missing_value = DEFAULT_RUNS_DIRECTORY)]
-    #[arg(conflicts_with_all = ["fit", "exponential", "r", "n"])]
+    #[arg(conflicts_with_all = ["fit", "exponential", "r", "n", "coordinator", "curve"])]
     from: Option<PathBuf>,
+    /// Nodes that coordinate the write and the read
+    #[arg(long, value_enum, default_value_t)]
+    coordinator: CoordinatorName,
+
+    /// Print the share of fresh reads by the time since the write, instead of the summary
+    #[arg(long)]
+    curve: bool,
+
     /// Replication factor
     #[arg(long, default_value_t = 3)]
     n: usize,
@@ -54,14 +64,27 @@ pub(crate) struct PredictCommand {
     #[arg(long, requires = "r")]
     w: Option<usize>,
     /// Number of Monte Carlo trials, each with one write and one read
-    #[arg(long, default_value_t = 1_000_000)]
+    #[arg(long, default_value_t = 1_000_000, hide_short_help = true)]
     trials: usize,
     /// Random seed for the trials
-    #[arg(long, default_value_t = 1)]
+    #[arg(long, default_value_t = 1, hide_short_help = true)]
     seed: u64,
     /// Print the predictions as JSON
     #[arg(long)]
     json: bool,
+}
+
+/// The values of `--coordinator`.
+#[derive(Debug, Clone, Copy, Default, ValueEnum)]
+#[value(rename_all = "snake_case")]
+enum CoordinatorName {
+    /// Two different replicas, as for the probes of a chinwag cluster with N nodes
+    #[default]
+    OtherReplica,
+    /// A random replica for each request, as with `--routing random_replica`
+    RandomReplica,
+    /// Nodes that are not replicas, as in the paper
+    Separate,
 }
 
 /// The parameters do not allow a prediction.
@@ -99,17 +122,17 @@ impl PredictCommand {
             _ => (1..=self.n).flat_map(|r| (1..=self.n).map(move |w| (r, w))).collect(),
         };
         let mut documents = Vec::new();
-        let mut text = String::new();
+        let coordinator = match self.coordinator {
+            CoordinatorName::OtherReplica => CoordinatorModel::OtherReplica,
+            CoordinatorName::RandomReplica => CoordinatorModel::RandomReplica,
+            CoordinatorName::Separate => CoordinatorModel::Separate,
+        };
+        let render = if self.curve { render_curves } else { render_predictions };
+        let mut text = format!("{coordinator} --coordinator selects another model.\n");
         for fit in self.fits() {
-            let predictions = predict(&fit, self.n, &choices, self.trials, self.seed)?;
-            documents.push(serde_json::json!({ "fit": fit, "n": self.n, "predictions": predictions }));
-            let gap = if text.is_empty() { "" } else { "\n" };
-            text.push_str(&format!(
-                "{gap}{}, {} replicas\n\n{}",
-                fit.name,
-                self.n,
-                render_predictions(&predictions)
-            ));
+            let predictions = predict(&fit, coordinator, self.n, &choices, self.trials, self.seed)?;
+            documents.push(serde_json::json!({ "fit": fit, "n": self.n, "coordinator": coordinator, "predictions": predictions }));
+            text.push_str(&format!("\n{}, {} replicas\n\n{}", fit.name, self.n, render(&predictions)));
         }
         if self.json {
             output::print_json(&documents)?;
@@ -130,17 +153,7 @@ impl PredictCommand {
 
 fn render_predictions(predictions: &[PbsPrediction]) -> String {
     let right = |heading| (heading, Align::Right);
-    let headings = [
-        "R",
-        "W",
-        "fresh at 0 ms",
-        "99 % after",
-        "99.9 % after",
-        "misses last 1",
-        "last 2",
-        "read p99.9",
-        "write p99.9",
-    ];
+    let headings = ["R", "W", "fresh at 0 ms", "99 % after", "99.9 % after", "read p99.9", "write p99.9"];
     let row = |prediction: &PbsPrediction| {
         let after = |at: usize| {
             prediction
@@ -154,13 +167,24 @@ fn render_predictions(predictions: &[PbsPrediction]) -> String {
             fixed_percent(Some(prediction.fresh_immediately)),
             after(1),
             after(2),
-            fixed_percent(Some(prediction.misses_last[0])),
-            fixed_percent(Some(prediction.misses_last[1])),
             format_ms(prediction.read_p99_9_ms),
             format_ms(prediction.write_p99_9_ms),
         ]
     };
     table(&headings.map(right), &predictions.iter().map(row).collect::<Vec<_>>())
+}
+
+/// Tabulates the share of fresh reads, with one row per time and one column per choice of R and W.
+fn render_curves(predictions: &[PbsPrediction]) -> String {
+    let names = Vec::from_iter(predictions.iter().map(|PbsPrediction { r, w, .. }| format!("R={r} W={w}")));
+    let headings =
+        once("fresh after").chain(names.iter().map(String::as_str)).map(|name| (name, Align::Right));
+    let longest = predictions.iter().map(|prediction| &prediction.curve).max_by_key(|curve| curve.len());
+    let rows = longest.into_iter().flatten().map(|&FreshAfter { t_ms, .. }| {
+        let shares = predictions.iter().map(|prediction| percent(Some(prediction.fresh_at(t_ms))));
+        once(format_ms(t_ms)).chain(shares).collect()
+    });
+    table(&Vec::from_iter(headings), &Vec::from_iter(rows))
 }
 
 fn format_ms(milliseconds: f64) -> String {

@@ -39,7 +39,7 @@ const LISTED_MAX: usize = 60;
   # Run the first of four shards
   chinwag experiment sweep staleness --shard 0/4")]
 pub(crate) struct SweepCommand {
-    /// Experiment file, or a built-in sweep: staleness, replication, regions or bounds
+    /// Experiment file, or a built-in sweep: staleness, replication, regions, bounds, routing or clustered-keys
     #[arg(value_name = "EXPERIMENT")]
     sweep: PathBuf,
 
@@ -139,14 +139,14 @@ fn describe(summary: &SweepSummary<'_>) -> String {
     };
     let mut text = summary.conclusion() + "\n\n";
     for condition in &summary.conditions {
-        let figures = |headings: &[&str], cells: fn(&SweepRow<'_>) -> Vec<String>| {
+        let figures = |headings: &[&str], cells: &dyn Fn(&SweepRow<'_>) -> Vec<String>| {
             let headings = headings.iter().map(|&heading| (heading, Align::Right));
             let rows = condition.rows.iter().filter(|row| is_listed(row));
             let rows = rows.map(|row| [vec![row.marked_name()], cells(row)].concat());
             table(&Vec::from_iter([("", Align::Left)].into_iter().chain(headings)), &Vec::from_iter(rows))
         };
-        let main = figures(&SweepRow::HEADINGS, |row| row.cells().into());
-        let reads = figures(&SweepRow::READ_HEADINGS, |row| row.read_cells().into());
+        let main = figures(&summary.headings(), &|row| summary.cells(row).into());
+        let reads = figures(&SweepRow::READ_HEADINGS, &|row| row.read_cells().into());
         text += format!("{}\n{main}\n{reads}\n", condition.name).trim_start_matches('\n');
     }
     if is_abridged {

@@ -10,7 +10,7 @@ use std::time::SystemTime;
 
 use chinwag_adapters::ExternalStoreError;
 use chinwag_observer::batch::{BatchError, BatchRunner, PlannedSimulation};
-use chinwag_observer::experiment::{Experiment, ExperimentError, ExperimentResults, HistoryStorage};
+use chinwag_observer::experiment::{Experiment, ExperimentResults, HistoryStorage};
 use chinwag_observer::overview::overview;
 use chinwag_observer::results::{DEFAULT_RUNS_DIRECTORY, FailingSeed, RunDirectory};
 use chinwag_observer::sessions::GuaranteeOutcome;
@@ -334,10 +334,7 @@ impl<'a> PendingRuns<'a> {
         displays.announce(announcement.as_deref());
         let store = if let RunMode::External(loaded) = *mode { Some(loaded) } else { None };
         let results = run_live(experiment, store, storage.clone(), displays.mode).await;
-        if let Err(ExperimentCommandError::Store(
-            ExternalStoreError::AdapterFailed { .. }
-            | ExternalStoreError::Experiment(ExperimentError::UnreadableReplica { .. }),
-        )) = results
+        if let Err(ExperimentCommandError::Store(ExternalStoreError::AdapterFailed { .. })) = results
             && let HistoryStorage::File(history) = storage
             && history.exists()
         {
@@ -351,7 +348,7 @@ impl<'a> PendingRuns<'a> {
 /// Replaces the chinwag-specific settings in a run's recorded configuration with the name of the external
 /// store.
 fn describe_store(store: &ExternalTarget, configuration: &mut Json) {
-    const CHINWAG_SETTINGS: [&str; 8] = [
+    const CHINWAG_SETTINGS: [&str; 9] = [
         "preset",
         "n",
         "kind",
@@ -359,6 +356,7 @@ fn describe_store(store: &ExternalTarget, configuration: &mut Json) {
         "speculative_retry_ms",
         "read_repair",
         "hinted_handoff",
+        "delete_retention",
         "anti_entropy_ms",
     ];
     if let Json::Object(settings) = configuration {

@@ -102,10 +102,13 @@ class Deployment(ABC):
         finally:
             self.redirect = None
 
-    def route_to_target(self, client: Address) -> Route:
+    def misleading_route(self, client: Address) -> Route | None:
         if self.redirect and not any(server.owns(client) for server in self.lab.servers):
             return Route(self.redirect)
-        return Route(self.target_server, self.replies)
+        return None
+
+    def route_to_target(self, client: Address) -> Route:
+        return self.misleading_route(client) or Route(self.target_server, self.replies)
 
     def replicas(self) -> list[Node]:
         return [self.target, self.spare, *self.others]

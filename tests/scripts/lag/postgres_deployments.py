@@ -88,7 +88,9 @@ class Postgres(Deployment):
         server = self.lab.start("postgres", "-D", host, *flags, stop_signal=signal.SIGINT, **UNPRIVILEGED)
         return Node(host, self.port, server)
 
-    def replication_route(self, standby: str, _: Address) -> Route:
+    def replication_route(self, standby: str, client: Address) -> Route:
+        if route := self.misleading_route(client):
+            return route
         delay = self.link if standby == self.target.host else Delay()
         return Route((self.primary.host, self.port), delay, source_host=standby)
 
@@ -290,6 +292,9 @@ def restored_copy(runner: Runner) -> None:
     wait_until("the copy is promoted", partial(store.admin, copy, "SELECT pg_promote()"), *store.errors)
     with store.redirected((copy.host, copy.port)):
         run = measure(runner)
+        with runner.start("lag", f"postgres://{store.login}@{store.spare.name}/postgres") as from_standby:
+            code = from_standby.process.wait(PATIENCE_SECONDS)
+            runner.expect("standby whose upstream address leads to a copy, exit code", code, 2)
     copy.server.stop()
     runner.expect("primaries beside a restored copy", run.report()["primaries"], [store.primary.name])
 

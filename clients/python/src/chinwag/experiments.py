@@ -34,10 +34,11 @@ from ._binary import find_binary, stop
 from ._errors import Error
 from ._settings import to_arguments
 
-__all__ = ["ExperimentError", "RunResult", "SweepResult", "run", "sweep"]
+__all__ = ["ExperimentError", "RunResult", "SweepResult", "predict", "run", "sweep"]
 
 _UNDECIDED = 4
 _VIOLATION = 5
+_FINAL_READS_SESSION = 2**32 - 1
 
 
 @dataclass(frozen=True, eq=False)
@@ -55,8 +56,9 @@ class RunResult:
     """One row per treatment, over all seeds. The index is the treatment.
 
     `stale_low` and `stale_high` bound the 95 % confidence interval of `stale_rate`, and likewise for
-    `failed_rate`. With one seed, the intervals are NaN. `latency_censored` counts the requests that timed
-    out: a percentile that falls among these requests is only a lower bound.
+    `failed_rate`. With one seed, the intervals are NaN. `stale_uncertain` counts further reads that may
+    have been stale. `reads_censored` and `writes_censored` count the requests that timed out: a percentile
+    that falls among these requests is only a lower bound.
     """
     runs: pd.DataFrame = field(repr=False)
     """One row per `treatment` and `seed`, with that seed's counts and rates."""
@@ -70,8 +72,9 @@ class RunResult:
 
         The index is the operation's `id`, and the columns are those of docs/reference/history.md, with times
         in nanoseconds. `outcome` is "ok", "not_found", "rejected" or "unknown", and `reason` explains a
-        failure. `measured` is false before the end of the warm-up. `stale`, `writes_missed` and `age_ms` are
-        the verdicts of `chinwag experiment check`, and are missing except for successful reads.
+        failure. `measured` is false during the warm-up, and for the final reads of counters and sets.
+        `stale`, `writes_missed` and `age_ms` are the verdicts of `chinwag experiment check` on successful
+        reads. `stale` is also missing if the history does not decide.
 
         Raises:
             KeyError: The experiment has no such treatment.
@@ -189,6 +192,50 @@ def sweep(
     return _execute(["sweep", *arguments, f"--out={directory}"], _read_sweep)
 
 
+def predict(
+    delays: str | tuple[float, float],
+    *,
+    n: int = 3,
+    coordinator: str = "other_replica",
+    trials: int = 100_000,
+    seed: int = 1,
+) -> pd.DataFrame:
+    """Runs `chinwag experiment predict`, the model of probabilistically bounded staleness (Bailis, 2012).
+
+    Args:
+        delays: A published distribution ("lnkd-ssd", "lnkd-disk", "ymmr" or "wan"), or the means of
+            exponential delays in milliseconds: of write requests, and of all other messages.
+        n: The replication factor.
+        coordinator: "other_replica" if two different replicas coordinate the write and the read,
+            "random_replica", or "separate" for the paper's coordinators, which are not replicas.
+        trials: The number of Monte Carlo trials, at least 4,000.
+        seed: The seed of the trials.
+
+    Returns:
+        One row per `r`, `w` and `t_ms`, with the `coordinator` and the `probability` that a read sent `t_ms`
+        after a write's acknowledgment is fresh. Each curve starts at 0 ms, and ends at the probability 1.
+
+    Raises:
+        ExperimentError: An argument is wrong.
+        chinwag.BinaryError: The program is missing or is another version.
+
+    Example:
+        predict((10, 10)).query("r == 1 and w == 1").plot(x="t_ms", y="probability")
+    """
+    fit = [f"--fit={delays}"] if isinstance(delays, str) else ["--exponential", *map(str, delays)]
+    flags = [f"--n={n}", f"--coordinator={coordinator}", f"--trials={trials}", f"--seed={seed}", "--json"]
+    command = [find_binary(), "experiment", "predict", *fit, *flags]
+    process = subprocess.run(command, capture_output=True, encoding="utf-8")
+    if process.returncode != 0:
+        raise _to_error(process.returncode, process.stderr, process.stdout)
+    [document] = json.loads(process.stdout)
+    return pd.DataFrame(
+        {"coordinator": coordinator, "r": prediction["r"], "w": prediction["w"], **point}
+        for prediction in document["predictions"]
+        for point in prediction["curve"]
+    )
+
+
 _Result = TypeVar("_Result", RunResult, SweepResult)
 
 
@@ -256,22 +303,22 @@ def _read_run(report: Path, output: str) -> RunResult:
 def _as_repetitions(summary: dict[str, Any]) -> dict[str, Any]:
     """Gives the figures of a single seed the shape of `repetitions`, which only several seeds have."""
 
-    def rate(count: int, n: int) -> dict[str, float | None]:
-        # The interval of one seed ignores the variation between seeds, so the command's table omits it too.
-        return {"rate": count / n if n else None, "count": count, "n": n, "low": None, "high": None}
-
     def percentiles(kind: str) -> dict[str, Any]:
         return {name: summary["latency"][kind][name] for name in ("n", "censored", "p50_ms", "p99_ms")}
 
+    failed, n = summary["rejected"] + summary["unknown"], summary["operations"]
     shared = {
-        "stale": rate(summary["stale"]["count"], summary["stale"]["n"]),
-        "failed": rate(summary["rejected"] + summary["unknown"], summary["operations"]),
-        "local_reads": rate(summary["local_reads"]["count"], summary["local_reads"]["n"]),
+        "stale": {name: summary["stale"][name] for name in ("rate", "count", "uncertain", "n")},
+        "failed": {"rate": failed / n if n else None, "count": failed, "uncertain": 0, "n": n},
+        "reads": percentiles("reads"),
+        "writes": percentiles("writes"),
+        "local_reads": summary["local_reads"],
         "stalest_ms": summary["stalest_ms"],
     }
     seed = {name: summary[name] for name in ("seed", "traffic", "unsent")}
-    seed |= {**shared, "reads": percentiles("reads"), "writes": percentiles("writes")}
-    return {**shared, "latency": percentiles("all"), "runs": [seed]}
+    # The interval of one seed ignores the variation between seeds, so the command's table omits it too.
+    rates = {name: {**shared[name], "low": None, "high": None} for name in ("stale", "failed")}
+    return {**shared, **rates, "runs": [seed | shared]}
 
 
 def _read_sweep(report: Path, output: str) -> SweepResult:
@@ -280,7 +327,8 @@ def _read_sweep(report: Path, output: str) -> SweepResult:
         dtype={"consistency": "str", "write_consistency": "str", "precision_reached": "boolean"},
     ).rename_axis("configuration")
     for name, column in configurations.items():
-        if re.fullmatch(r"low|high|.*(drop|_rate|_ms|_per_request)", str(name)):
+        is_fraction = re.fullmatch(r"low|high|.*(drop|_rate|_ms|_per_request)", str(name))
+        if is_fraction and pd.api.types.is_numeric_dtype(column):
             # These columns would be integers whenever all their values happen to be whole.
             configurations[name] = column.astype(float)
         elif column.astype(str).str.fullmatch(r"[\d.]+(ns|us|ms|s|m|h)", na=False).all():
@@ -317,7 +365,12 @@ def _read_operations(history: Path) -> pd.DataFrame:
                 if isinstance(outcome, dict):
                     [(outcome, failure)] = outcome.items()
                     reason = failure["reason"]
-                optional = {name: operation.get(name) for name in ("done", "basis")}
+                optional = {name: operation.get(name) for name in ("done", "basis", "store_order")}
                 operations.append({**operation, **optional, "outcome": outcome, "reason": reason})
-    frame = pd.DataFrame(operations).astype({"done": "Int64", "basis": "Int64"}).set_index("id").sort_index()
-    return frame.assign(measured=frame["sent"] >= measured_from)
+    frame = pd.DataFrame(operations).astype({"done": "Int64", "basis": "Int64"})
+    # A timestamp has more digits than the float column that pandas infers.
+    frame["store_order"] = pd.array([operation["store_order"] for operation in operations], dtype="UInt64")
+    frame = frame.set_index("id").sort_index()
+    return frame.assign(
+        measured=(frame["sent"] >= measured_from) & (frame["session"] != _FINAL_READS_SESSION)
+    )

@@ -1,5 +1,7 @@
 //! An opened store as the system under test. [`Adapter`] has the parts that differ between drivers.
 
+use std::time::Duration;
+
 use chinwag_fuzz_net::{FaultTable, Scenario, ScenarioStep, play};
 use chinwag_history::history::{DataModel, HistoryHeader};
 use chinwag_history::invariants::{
@@ -28,6 +30,11 @@ pub(super) trait Adapter {
     /// Returns the store's data model.
     fn model(&self) -> DataModel {
         DataModel::Register
+    }
+
+    /// Returns the time for which the store keeps every tombstone, if the store has siblings.
+    fn delete_retention(&self) -> Duration {
+        Duration::ZERO
     }
 
     /// Returns facts about the store, such as its version, for the run's recorded configuration.
@@ -102,6 +109,20 @@ impl OpenedStore {
         Ok(())
     }
 
+    /// Returns the reason why the final state of `run` proves nothing, if there is one.
+    fn why_undecided(&self, run: &FinishedRun<'_>) -> Option<String> {
+        if let Some(node) =
+            self.adapter.nodes().into_keys().find(|node| !run.state.replicas.contains_key(node))
+        {
+            let reason = self.adapter.inspection_error(&node).map(|reason| format!(": {reason}"));
+            return Some(format!("the final read of {node} failed{}", reason.unwrap_or_default()));
+        }
+        // The replicas of a running store may have any delay.
+        let is_behind =
+            self.servers.is_empty() && !not_converged(&run.state, &owners(run.placements)).is_empty();
+        is_behind.then(|| "a replica had not caught up when the wait ended, and may be further behind than any read shows".to_owned())
+    }
+
     /// Deletes the run's data, and stops the local servers.
     pub(super) async fn close(self, context: &StoreContext) {
         let is_local = !self.servers.is_empty();
@@ -118,6 +139,8 @@ impl SystemUnderTest for &mut OpenedStore {
     fn complete_header(&self, header: &mut HistoryHeader) {
         header.model = self.adapter.model();
         header.compare_and_set = false;
+        header.delete_retention_ns =
+            self.adapter.delete_retention().as_nanos().try_into().unwrap_or(u64::MAX);
         if let Some(configuration) = header.configuration.as_object_mut() {
             configuration.extend(self.adapter.configuration());
         }
@@ -164,16 +187,13 @@ impl SystemUnderTest for &mut OpenedStore {
         self: Box<Self>,
         run: FinishedRun<'a>,
         results: &'a mut ExperimentResults,
-    ) -> LocalBoxFuture<'a, Result<(), ExperimentError>>
+    ) -> LocalBoxFuture<'a, ()>
     where
         Self: 'a,
     {
         Box::pin(async move {
-            if let Some(node) = self.nodes().into_keys().find(|node| !run.state.replicas.contains_key(node)) {
-                let reason = self.adapter.inspection_error(&node);
-                return Err(ExperimentError::UnreadableReplica { node, reason });
-            }
             results.violations = self.adapter.violations(&run, results);
+            results.undecided = self.why_undecided(&run);
             results.sessions = run.workload.guarantee.map(|guarantees| {
                 SessionResults::evaluate(
                     &results.compact_history,
@@ -183,7 +203,6 @@ impl SystemUnderTest for &mut OpenedStore {
                 )
             });
             results.leader = self.leader.take();
-            Ok(())
         })
     }
 }

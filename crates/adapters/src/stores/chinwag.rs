@@ -34,11 +34,12 @@ pub(super) struct PrefixedClient {
     key_prefix: String,
 }
 
-/// The clients of all nodes, and the data model of their bucket.
+/// The clients of all nodes, and the properties of their bucket.
 #[derive(Debug)]
 pub(super) struct ChinwagAdapter {
     nodes: BTreeMap<String, PrefixedClient>,
     model: DataModel,
+    delete_retention: Duration,
 }
 
 /// Rejects the levels of other stores.
@@ -72,7 +73,12 @@ pub(super) async fn attach(
     // In a last-writer-wins bucket a read returns no context, while other buckets return one even for a key
     // that was never written.
     let model = if read.context.is_empty() { DataModel::Register } else { DataModel::Siblings };
-    Ok(OpenedStore::running(ChinwagAdapter { nodes, model }))
+    let settings = node.client.admin().buckets().await;
+    let settings =
+        settings.map_err(|error| node_error(name, format!("failed to list its buckets: {error}")))?;
+    let bucket = settings.iter().find(|bucket| bucket.name == "default");
+    let delete_retention = bucket.and_then(|bucket| bucket.delete_retention).unwrap_or_default();
+    Ok(OpenedStore::running(ChinwagAdapter { nodes, model, delete_retention }))
 }
 
 impl PrefixedClient {
@@ -109,6 +115,10 @@ impl Adapter for ChinwagAdapter {
 
     fn model(&self) -> DataModel {
         self.model
+    }
+
+    fn delete_retention(&self) -> Duration {
+        self.delete_retention
     }
 
     fn violations(&self, run: &FinishedRun<'_>, results: &ExperimentResults) -> Vec<InvariantViolation> {

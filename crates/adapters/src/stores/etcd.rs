@@ -260,6 +260,7 @@ impl StoreClient for EtcdClient {
             let request = json!({ "key": self.key(&operation.key), "serializable": operation.level == ConsistencyLevel::One });
             let response = self.call("kv/range", request, timeout).await.map_err(to_failure)?;
             operation.returned = self.versions(&response).map(|(_, version)| version).collect();
+            operation.store_order = operation.returned.first().map(|version| version.dot.seq);
             operation.outcome =
                 if operation.returned.is_empty() { OperationOutcome::NotFound } else { OperationOutcome::Ok };
             Ok(OpaqueContext::default())
@@ -281,10 +282,15 @@ impl StoreClient for EtcdClient {
                     let request = json!({ "key": key, "value": BASE64_STANDARD.encode(value) });
                     let response = self.call("kv/put", request, timeout).await.map_err(to_failure)?;
                     operation.dot = revision(&response["header"]["revision"]);
+                    operation.store_order = operation.dot.map(|dot| dot.seq);
                 }
-                None => drop(
-                    self.call("kv/deleterange", json!({ "key": key }), timeout).await.map_err(to_failure)?,
-                ),
+                None => {
+                    let response = self
+                        .call("kv/deleterange", json!({ "key": key }), timeout)
+                        .await
+                        .map_err(to_failure)?;
+                    operation.store_order = revision(&response["header"]["revision"]).map(|dot| dot.seq);
+                }
             }
             operation.outcome = OperationOutcome::Ok;
             Ok(OpaqueContext::default())

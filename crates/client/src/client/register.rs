@@ -477,14 +477,12 @@ impl<'a> RegisterAttempts<'a> {
                 return response.inspect_err(|error| self.may_be_applied |= !error.nothing_changed());
             }
         };
-        connections
-            .announce_registers(&client.bucket, Instant::now() + self.time_left() + RESPONSE_GRACE)
-            .await;
+        connections.announce_bucket(&client.bucket, Instant::now() + self.time_left() + RESPONSE_GRACE).await;
         loop {
             // Finding the route leaves at least half of the remaining time for the operation.
             let routed_by = Instant::now() + self.time_left() / 2;
             let replicas =
-                connections.register_replicas(&client.bucket, &self.key, client.timeout, routed_by).await;
+                connections.awaited_replicas(&client.bucket, &self.key, client.timeout, routed_by).await;
             let has_alternative = !replicas.is_empty() || connections.address_count() > 1;
             let attempt_timeout =
                 if has_alternative { ATTEMPT_TIMEOUT + self.started_at.elapsed() / 2 } else { Duration::MAX };

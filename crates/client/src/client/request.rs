@@ -17,6 +17,7 @@ use super::{Client, RequestError, to_timeout_ms, unexpected_response};
 #[cfg(doc)]
 use crate::ErrorCode;
 use crate::context::Context;
+use crate::route::Routing;
 
 pub(super) type ResponseFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, RequestError>> + Send + 'a>>;
 
@@ -177,12 +178,15 @@ pub struct PutResult {
     /// The number of values and conflicting deletes that the coordinator's replica has after the write. The key is in
     /// conflict if the number is above 1. `None` in a bucket without siblings, and from a node of version 0.2.0.
     pub sibling_count: Option<usize>,
+    /// In an `lww` bucket, the version's timestamp: of two concurrent writes, the one with the higher timestamp wins.
+    /// The number has no unit. `None` in other buckets, and from a node of version 0.2.0.
+    pub timestamp: Option<u64>,
 }
 
 impl PutResult {
     /// Returns a result with the given fields, for example for an application's tests.
     pub const fn new(context: Context, dot: WireDot, replicas: Vec<String>) -> Self {
-        Self { context, dot, replicas, sibling_count: None }
+        Self { context, dot, replicas, sibling_count: None, timestamp: None }
     }
 }
 
@@ -303,8 +307,8 @@ impl<'a> Get<'a> {
         self
     }
 
-    /// If true, the result includes causal metadata, for measurements. Such a request always goes to the
-    /// contact node. The default is false.
+    /// If true, the result includes causal metadata, for measurements. With [`Routing::Automatic`], such a
+    /// request goes to the contact node. The default is false.
     pub fn include_metadata(mut self, include_metadata: bool) -> Self {
         self.include_metadata = include_metadata;
         self
@@ -373,12 +377,18 @@ impl<'a> IntoFuture for Get<'a> {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             let timeout = self.coordinator_timeout();
-            let needs_contact_node = self.local || self.include_metadata;
-            let mut replicas =
-                if needs_contact_node { Vec::new() } else { self.client.replicas(&self.key, &self.options) };
+            let is_automatic = self.client.routing() == Routing::Automatic;
+            let needs_contact_node = self.local || self.include_metadata && is_automatic;
+            let mut replicas = if needs_contact_node {
+                Vec::new()
+            } else {
+                self.client.replicas(&self.key, &self.options).await
+            };
             // Any replica can coordinate a read. Prefer one with queued requests, because batched requests
             // cost less.
-            if let Some(busy) = replicas.iter().position(|replica| replica.caller.queued() > 0) {
+            if is_automatic
+                && let Some(busy) = replicas.iter().position(|replica| replica.caller.queued() > 0)
+            {
                 replicas[..=busy].rotate_right(1);
             }
             let request = Request::Get {
@@ -440,7 +450,7 @@ impl<'a> IntoFuture for Put<'a> {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             let timeout = self.coordinator_timeout();
-            let replicas = self.client.replicas(&self.key, &self.options);
+            let replicas = self.client.replicas(&self.key, &self.options).await;
             let context = self.context.as_ref().map(Context::sealed);
             let bucket = self.client.bucket.clone();
             let request = PutRequest {
@@ -456,9 +466,23 @@ impl<'a> IntoFuture for Put<'a> {
                 session: self.session.as_deref().cloned(),
             };
             match self.client.send_with_failover(replicas, Request::Put(request), timeout).await? {
-                Response::Put(PutResponse { context, dot, replicas, session, sibling_count, .. }) => {
+                Response::Put(PutResponse {
+                    context,
+                    dot,
+                    replicas,
+                    session,
+                    sibling_count,
+                    timestamp,
+                    ..
+                }) => {
                     update_session_token(self.session, session);
-                    Ok(PutResult { context: Context::from_sealed(context), dot, replicas, sibling_count })
+                    Ok(PutResult {
+                        context: Context::from_sealed(context),
+                        dot,
+                        replicas,
+                        sibling_count,
+                        timestamp,
+                    })
                 }
                 other => Err(unexpected_response(other)),
             }
@@ -473,7 +497,7 @@ impl<'a> IntoFuture for Apply<'a> {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             let timeout = self.coordinator_timeout();
-            let replicas = self.client.replicas(&self.key, &self.options);
+            let replicas = self.client.replicas(&self.key, &self.options).await;
             let count = self.operations.len();
             let request = PutRequest {
                 bucket: self.client.bucket.clone(),

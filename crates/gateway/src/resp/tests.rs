@@ -56,6 +56,7 @@ impl RequestHandler for FakeNode {
             Request::Put(PutRequest { key, mutation: Mutation::Put { .. }, .. }) if key != "never" => {
                 Some(Response::Put(PutResponse {
                     sibling_count: None,
+                    timestamp: None,
                     context: Bytes::new(),
                     dot: (1, 1),
                     replicas: Vec::new(),

@@ -39,7 +39,11 @@ pub(super) fn check_counter(
             None if !stale_reads.contains(index) => {
                 let inexact = follows_all_writes.then(|| order.describe_inexact_total(read));
                 lacks_exact_total |= matches!(inexact, Some(Err(_)));
-                let Some(Ok(Some(description))) = inexact else { continue };
+                let Some(inexact) = inexact else { continue };
+                let earlier = checker.reads.iter().filter(|read| !final_reads.reads.contains(read));
+                let mut earlier = earlier.map(|&earlier| order.operations()[earlier]);
+                let regression = || earlier.find_map(|earlier| bounds.describe_regression(earlier, read));
+                let Some(description) = inexact.ok().flatten().or_else(regression) else { continue };
                 if !final_reads.is_conclusive {
                     lacks_final_read = true;
                     continue;

@@ -48,9 +48,7 @@ pub fn check_imported(
     report.operations -= imported.initial_writes;
     report.writes -= imported.initial_writes;
     report.sessions -= u64::from(imported.initial_writes > 0);
-    if let keys @ 1.. = imported.interpretation.excluded_keys
-        && report.verdict != CheckVerdict::NotChecked
-    {
+    if let keys @ 1.. = imported.interpretation.excluded_keys {
         report.undecided.push(UndecidedReason::ExcludedKeys(keys));
         report.verdict = CheckVerdict::new(!report.anomalies.is_empty(), true);
     }

@@ -17,7 +17,7 @@ pub(crate) struct KeyCheck<'a> {
     pub(crate) entry_indexes: &'a [u32],
     pub(crate) order: &'a WriteOrder<'a>,
     pub(crate) checker: &'a StalenessChecker<'a>,
-    /// The acknowledged writes that were lost.
+    /// The writes that were lost after they had been acknowledged or read.
     pub(crate) lost: BTreeSet<WriteIndex>,
     /// Whether lost updates can be detected: the key was read after its last write ended, and the last two
     /// such reads returned the same versions. For a set or list: some element is stable, lost or removed.
@@ -93,7 +93,7 @@ impl<'a> KeyCheck<'a> {
         self.last_read = stale.or_else(|| final_reads.last()).map(|&at| self.entry_indexes[at]);
     }
 
-    /// Finds lost updates: acknowledged writes that are visible to no read sent after the last write ended,
+    /// Finds lost updates: acknowledged or read writes that are visible to no read sent after the last write ended,
     /// provided that the last two such reads agree. A delete explains the absence of the writes that it
     /// superseded, and itself counts as preserved if no such read returns any of them.
     ///
@@ -122,13 +122,13 @@ impl<'a> KeyCheck<'a> {
             effective.flat_map(|(write_index, _)| self.order.visible_to_write(write_index).ranges());
         let read_repairs = final_reads.iter().flat_map(|&at| self.order.visible_to(at).ranges());
         let preserved = WriteSet::union(read_repairs.chain(by_deletes).copied().collect());
-        let acknowledged = self.checker.acknowledged.iter().map(|&(_, write_index)| write_index);
+        let applied = self.checker.observed.iter().map(|&(_, write_index)| write_index);
         let is_lost = |&write: &WriteIndex| {
             !preserved.contains(write)
                 || (!selected.has_invocations
                     && final_reads.iter().all(|&read| self.replaces_result(write, read)))
         };
-        self.lost = acknowledged.filter(is_lost).collect();
+        self.lost = applied.filter(is_lost).collect();
     }
 
     /// Returns true if `read` returned a value that the session of `write` had stored earlier in an imported file.
@@ -165,12 +165,14 @@ impl<'a> KeyCheck<'a> {
     /// Returns the acknowledged writes that a read missed. With `max_staleness_ns`, a write counts only if it was
     /// acknowledged more than that time before the read was sent.
     pub(crate) fn overdue_writes(&self, read: usize, max_staleness_ns: Option<u64>) -> Vec<WriteIndex> {
+        self.checker.missed_by(read).filter(|&write| self.is_overdue(write, read, max_staleness_ns)).collect()
+    }
+
+    /// Returns false if `max_staleness_ns` allows `read` to miss the acknowledged `write`.
+    pub(crate) fn is_overdue(&self, write: WriteIndex, read: usize, max_staleness_ns: Option<u64>) -> bool {
         let sent = self.order.operations()[read].sent;
-        let is_overdue = |write: &WriteIndex| {
-            let acknowledged = self.order.write(*write).answered_at();
-            max_staleness_ns.zip(acknowledged).is_none_or(|(bound, at)| at.saturating_add(bound) < sent)
-        };
-        self.checker.missed_by(read).filter(is_overdue).collect()
+        let acknowledged = self.order.write(write).answered_at();
+        max_staleness_ns.zip(acknowledged).is_none_or(|(bound, at)| at.saturating_add(bound) < sent)
     }
 
     /// Picks one of the missed writes to report. Prefers a write that is not lost, because lost writes are
@@ -197,7 +199,7 @@ impl<'a> KeyCheck<'a> {
         let sent = |read: usize| self.order.operations()[read].sent;
         // A session may send a read at the very time its write is acknowledged, so include equal times.
         let reads = self.checker.reads.iter().map(|&read| (sent(read) + 1, read));
-        for_each_missed_set(self.order, reads, &self.checker.acknowledged, |read, missing, _| {
+        for_each_missed_set(self.order, reads, &self.checker.acknowledged, |read, missing| {
             if !missing.is_empty() {
                 missed.insert(read, missing.to_vec());
             }
@@ -206,9 +208,8 @@ impl<'a> KeyCheck<'a> {
             let (session, position) = session_position(self.entry_index(read));
             let writes = own.get(&session)?;
             let earlier = &writes[..writes.partition_point(|&(write, _)| write < position)];
-            let misses = |write_index: &WriteIndex| {
-                let (writer, write) = session_position(self.entry_index_of_write(*write_index));
-                writer == session && write < position
+            let misses = |&write: &WriteIndex| {
+                sessions.precedes(self.entry_index_of_write(write), self.entry_index(read))
             };
             let own: Vec<WriteIndex> =
                 missed.get(&read).into_iter().flatten().copied().filter(misses).collect();
@@ -242,28 +243,40 @@ impl<'a> KeyCheck<'a> {
             self.checker.reads.iter().map(|&at| (done(at).saturating_add(1), at)).collect();
         reads.sort_unstable();
         let readers = self.first_readers(sessions);
-        for_each_missed_set(self.order, reads.into_iter(), &elements, |index, missing, _| {
+        let dependencies = |write_index| {
+            let own = self
+                .order
+                .write(write_index)
+                .is_acknowledged_write()
+                .then(|| self.entry_index_of_write(write_index));
+            own.into_iter().chain(readers.get(&write_index).into_iter().flatten().copied())
+        };
+        for_each_missed_set(self.order, reads.into_iter(), &elements, |index, missing| {
             let mut earliest: BTreeMap<(bool, u32), (u32, ViolationCandidate)> = BTreeMap::new();
             let read = self.entry_index(index);
             for &write_index in missing {
                 let write = self.entry_index_of_write(write_index);
-                let own = self.order.write(write_index).is_acknowledged_write().then_some(write);
-                let by_others = readers.get(&write_index).into_iter().flatten().copied();
-                for (is_read, dependency) in own
-                    .map(|entry_index| (false, entry_index))
-                    .into_iter()
-                    .chain(by_others.map(|entry_index| (true, entry_index)))
-                {
+                for dependency in dependencies(write_index) {
                     let session = sessions.session_of(dependency);
                     let position = sessions.position[dependency as usize];
-                    let candidate = (position, ViolationCandidate { read, write, dependency });
-                    let first = earliest.entry((is_read, session)).or_insert(candidate);
+                    let candidate =
+                        (position, ViolationCandidate { read, write, dependency, is_certain: true });
+                    let first = earliest.entry((dependency != write, session)).or_insert(candidate);
                     if position < first.0 {
                         *first = candidate;
                     }
                 }
             }
             candidates.extend(earliest.into_values().map(|(_, candidate)| candidate));
+            for write_index in self.order.uncertain_for(index) {
+                let write = self.entry_index_of_write(write_index);
+                candidates.extend(dependencies(write_index).map(|dependency| ViolationCandidate {
+                    read,
+                    write,
+                    dependency,
+                    is_certain: false,
+                }));
+            }
         });
     }
 

@@ -13,13 +13,15 @@ pub(super) struct ReadViolation {
     pub(super) name: CheckMetric,
     pub(super) write: u32,
     pub(super) through: Option<u32>,
+    /// If `write` overlaps the returned write, a read that requires `write` to be the later one.
+    pub(super) opposing_read: Option<u32>,
 }
 
 /// Builds the anomaly for a violation: which write the read missed, and which guarantee required the read to
 /// see it.
 pub(super) fn describe(
     history: &CompactHistory,
-    ReadViolation { read, name, write, through }: ReadViolation,
+    ReadViolation { read, name, write, through, opposing_read }: ReadViolation,
     is_timed: bool,
 ) -> Anomaly {
     let entry = |entry_index: u32| &history.entries()[entry_index as usize];
@@ -27,6 +29,15 @@ pub(super) fn describe(
     let write = entry(write);
     let through = through.map(|entry_index| (entry(entry_index).kind(), entry(entry_index).id));
     let missed = format_operation(write.kind(), write.id);
+    let key = history.key(read.key as usize).to_owned();
+    if let Some(opposing) = opposing_read.map(|entry_index| entry(entry_index).id) {
+        let description = format!(
+            "get {} missed {missed} unless the returned write is the later one, but get {opposing} requires the \
+             opposite order",
+            read.id
+        );
+        return Anomaly { name, key, operations: vec![read.id, write.id, opposing], description };
+    }
     let before = millis(read.sent_ns.saturating_sub(write.done_ns));
     let before = if is_timed { format!(" {before} ms") } else { String::new() };
     let because = match (name, through) {
@@ -51,7 +62,7 @@ pub(super) fn describe(
     };
     Anomaly {
         name,
-        key: history.key(read.key as usize).to_owned(),
+        key,
         operations: [read.id, write.id].into_iter().chain(through.map(|(_, id)| id)).collect(),
         description: format!("get {} missed {missed}, {because}", read.id),
     }

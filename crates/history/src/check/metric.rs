@@ -15,7 +15,7 @@ pub enum CheckMetric {
     /// A read returned a value that was never written, whose write was rejected, or that was written only
     /// later.
     UnwrittenValue,
-    /// An acknowledged write is visible to no read sent after the last write to its key ended.
+    /// A write that was acknowledged or read is visible to no read sent after the last write to its key ended.
     LostUpdate,
     /// Two reads that the history marks as final returned different states.
     NotConverged,
@@ -44,16 +44,12 @@ pub enum CheckMetric {
     /// returned neither the last write completed before the read began, nor a write that had not ended when
     /// that write began.
     BaselineStale,
-    /// The number of writes that each read missed, and the longest chain among them.
+    /// The number of writes that each read missed.
     KStaleness,
     /// The time from the acknowledgement of the oldest missed write to the read.
     Age,
-    /// The probability of a fresh read, by time since the last write.
+    /// The probability of a fresh read, by time since the write. Only probes measure this probability.
     TVisibility,
-    /// The fraction of reads that missed all of the last k writes, by time since the oldest of them.
-    KtStaleness,
-    /// The inconsistency window: how long reads kept missing a write.
-    Window,
     /// The number of values per read.
     Siblings,
     /// Γ: how much operations would have to be extended for the key to be atomic.
@@ -66,7 +62,7 @@ pub enum CheckMetric {
 
 impl CheckMetric {
     /// All metrics. The ones that report anomalies come first, from the most to the least specific.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 20] = [
         Self::UnwrittenValue,
         Self::LostUpdate,
         Self::NotConverged,
@@ -83,8 +79,6 @@ impl CheckMetric {
         Self::KStaleness,
         Self::Age,
         Self::TVisibility,
-        Self::KtStaleness,
-        Self::Window,
         Self::Siblings,
         Self::Gamma,
         Self::Delta,
@@ -99,8 +93,8 @@ impl CheckMetric {
 
     /// Returns true if the metric needs timestamps, and not only the order of events.
     pub(crate) fn needs_times(self) -> bool {
-        use CheckMetric::{Age, Delta, Gamma, KtStaleness, TVisibility, Window};
-        matches!(self, Age | TVisibility | KtStaleness | Window | Gamma | Delta)
+        use CheckMetric::{Age, Delta, Gamma, TVisibility};
+        matches!(self, Age | TVisibility | Gamma | Delta)
     }
 
     /// Returns true if the metric needs the real-time order of operations of different sessions. Without that
@@ -118,7 +112,7 @@ impl CheckMetric {
 
     /// Returns true if the metric needs to know which write a read returned.
     pub(crate) fn needs_writers(self) -> bool {
-        matches!(self, Self::BaselineStale | Self::TVisibility | Self::KtStaleness | Self::Window)
+        matches!(self, Self::BaselineStale | Self::TVisibility)
     }
 
     /// Returns true if the metric applies only to keys with siblings.
@@ -170,8 +164,6 @@ impl CheckMetric {
             Self::KStaleness => "k-staleness",
             Self::Age => "age",
             Self::TVisibility => "t-visibility",
-            Self::KtStaleness => "kt-staleness",
-            Self::Window => "window",
             Self::Siblings => "siblings",
             Self::Gamma => "gamma",
             Self::Delta => "delta",

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 
 use super::CheckSettings;
 use crate::compact::CompactHistory;
-use crate::metrics::{ReadStaleness, StalenessChecker, VisibilityEvidence, WriteOrder, millis};
+use crate::metrics::{ReadVerdict, StalenessChecker, WriteOrder, millis};
 
 /// Every answered read of a history and the writes that it missed, in order of send time.
 #[derive(Debug)]
@@ -13,7 +13,7 @@ pub struct ReadTable<'a> {
     history: &'a CompactHistory,
     settings: &'a CheckSettings,
     /// Each read's index in the history, and its staleness.
-    rows: Vec<(u32, ReadStaleness)>,
+    rows: Vec<(u32, ReadVerdict)>,
 }
 
 /// One row of the table. A field is `None` if the history lacks the information.
@@ -35,13 +35,14 @@ impl<'a> ReadTable<'a> {
         let mut rows = Vec::new();
         for key in 0..history.key_count() {
             let operations = history.operations(key);
-            let order =
-                WriteOrder::new(operations.iter().collect(), VisibilityEvidence::for_model(settings.model));
+            let order = WriteOrder::with_all_evidence(
+                operations.iter().collect(),
+                settings.model,
+                history.delete_retention_ns,
+            );
             let checker = StalenessChecker::new(&order);
             let entry_indexes = checker.reads.iter().map(|&index| history.entry_indexes(key)[index]);
-            rows.extend(
-                entry_indexes.zip(checker.verdicts().into_iter().map(|verdict| verdict.acknowledged)),
-            );
+            rows.extend(entry_indexes.zip(checker.verdicts()));
         }
         rows.sort_unstable_by_key(|&(entry_index, _)| {
             (history.entries()[entry_index as usize].sent_ns, entry_index)
@@ -59,7 +60,7 @@ impl<'a> ReadTable<'a> {
                 sent_ms: (!missing.times).then(|| millis(entry.sent_ns)),
                 level: (!missing.levels).then(|| self.history.level(entry_index).to_string()),
                 key: self.history.key(entry.key as usize),
-                stale: staleness.map(|it| it.missing > 0),
+                stale: staleness.and_then(|it| it.is_stale),
                 writes_missed: staleness.map(|it| it.missing),
                 age_ms: staleness.and_then(|it| it.age_ns).filter(|_| !missing.times).map(millis),
             }

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::anomaly::Anomaly;
+use super::assumed_order::{AssumedOrder, OrderConstraint};
 use super::counter::check_counter;
 use super::elements::ElementCounts;
 use super::final_reads::{FinalReads, after_all_writes, agree};
@@ -11,16 +12,15 @@ use super::imported::CallsByKey;
 use super::key::KeyCheck;
 use super::messages::{ReadViolation, describe, format_ids, format_operation};
 use super::metric::CheckMetric;
-use super::reads::{K_MAX, ReadAccumulator, StalenessSample};
+use super::reads::ReadAccumulator;
 use super::register::{NoAppends, RegisterAccumulator, register_calls};
 use super::sessions::{SessionPositions, SessionViolation, ViolationCandidate, find_session_violations};
-use super::windows::{InconsistencyWindows, WriteWindow, write_windows};
 use super::{CheckReport, CheckSettings, DataModel, UndecidedReason, collection};
-use crate::compact::{CompactHistory, CompactOperation};
+use crate::compact::CompactHistory;
 use crate::history::{ConsistencyLevel, Operation, OperationKind};
 use crate::invariants::{InvariantViolation, false_concurrency_on, false_dominance_on};
-use crate::metrics::{StalenessChecker, VisibilityEvidence, WriteIndex, WriteOrder};
-use crate::statistics::{BootstrapBlock, Rate};
+use crate::metrics::{StalenessChecker, VisibilityEvidence, WriteIndex, WriteOrder, is_violated};
+use crate::statistics::{BootstrapBlock, Proportion};
 
 /// Checks a history. For an imported history, `imported` holds the original operations.
 pub(super) fn run(
@@ -44,7 +44,10 @@ struct CheckRun<'a> {
     end_ns: u64,
     report: CheckReport,
     levels: BTreeMap<ConsistencyLevel, ReadAccumulator>,
-    windows: Vec<WriteWindow>,
+    /// For each uncertain read of a register, the write that it returned and that write's completion time.
+    sources: BTreeMap<u32, (u32, u64)>,
+    /// The order of writes that each guarantee requires of each key.
+    assumed_orders: BTreeMap<(CheckMetric, u32), AssumedOrder>,
     lost: (u64, u64),
     /// The history indexes of lost writes. A read that misses a lost write is not reported as another
     /// anomaly.
@@ -74,7 +77,8 @@ impl<'a> CheckRun<'a> {
             end_ns: history.end_ns(),
             report: CheckReport::new(history, settings),
             levels: BTreeMap::new(),
-            windows: Vec::new(),
+            sources: BTreeMap::new(),
+            assumed_orders: BTreeMap::new(),
             lost: (0, 0),
             lost_writes: BTreeSet::new(),
             registers: RegisterAccumulator::default(),
@@ -90,8 +94,11 @@ impl<'a> CheckRun<'a> {
 
     fn check_key(&mut self, number: usize) {
         let operations = self.history.operations(number);
-        let order =
-            WriteOrder::new(operations.iter().collect(), VisibilityEvidence::for_model(self.settings.model));
+        let order = WriteOrder::with_all_evidence(
+            operations.iter().collect(),
+            self.settings.model,
+            self.history.delete_retention_ns,
+        );
         let checker = StalenessChecker::new(&order);
         let final_reads = FinalReads::select(&order, &checker, self.imported);
         let entry_indexes = self.history.entry_indexes(number);
@@ -120,9 +127,6 @@ impl<'a> CheckRun<'a> {
         }
         self.report_stale_reads(&key, &stale_reads);
         self.check_key_sessions(&key);
-        if self.settings.wants(CheckMetric::Window) {
-            self.windows.extend(write_windows(&order, &checker).into_iter().map(|(_, window)| window));
-        }
         key.collect_candidates(&self.sessions, &mut self.candidates);
         for &index in &checker.reads {
             let returned = key.returned(index);
@@ -196,25 +200,29 @@ impl<'a> CheckRun<'a> {
         self.read_violations.len() as u64 + self.report.anomalies.counts.values().sum::<u64>()
     }
 
-    /// Records each read's staleness against acknowledged and against observed writes. Returns the operation
-    /// indexes of the stale reads.
+    /// Records each read's staleness. Returns the operation indexes of the stale reads.
     fn measure_staleness(&mut self, key: &KeyCheck<'_>) -> BTreeSet<usize> {
         let mut stale_reads = BTreeSet::new();
-        let order = key.order;
-        let verdicts = key.checker.verdicts();
-        for (verdict, &index) in verdicts.iter().zip(&key.checker.reads) {
-            let read = order.operations()[index];
-            let sample =
-                |writes: &[(u64, WriteIndex)], staleness| staleness_sample(order, index, writes, staleness);
-            let acknowledged = sample(&key.checker.acknowledged, verdict.acknowledged);
-            let observed = sample(&key.checker.observed, verdict.observed);
+        for (verdict, &index) in key.checker.verdicts().iter().zip(&key.checker.reads) {
+            let read = key.order.operations()[index];
             let block = BootstrapBlock::new(key.number, read.sent, self.end_ns);
             let accumulator = self.levels.entry(read.level).or_default();
-            let is_baseline_stale =
-                self.settings.wants(CheckMetric::BaselineStale) && is_stale_by_baseline(key, index);
-            accumulator.add(block, verdict, &acknowledged, &observed, is_baseline_stale, self.end_ns);
+            if self.settings.wants(CheckMetric::BaselineStale) {
+                accumulator.baseline.add(block, Some(is_stale_by_baseline(key, index)));
+            }
+            accumulator.staleness.add(block, verdict, self.end_ns);
             accumulator.siblings.add(read, self.end_ns);
-            stale_reads.extend((verdict.acknowledged.missing > 0).then_some(index));
+            stale_reads.extend((verdict.missing > 0).then_some(index));
+            self.report.uncertain_reads += u64::from(verdict.is_stale.is_none());
+            if self.settings.model == DataModel::Register
+                && key.order.uncertain_for(index).next().is_some()
+                && let Some(source) = key.order.only_source(read)
+            {
+                self.sources.insert(
+                    key.entry_index(index),
+                    (key.entry_index_of_write(source), key.order.completed_by_ns(source)),
+                );
+            }
         }
         stale_reads
     }
@@ -222,6 +230,17 @@ impl<'a> CheckRun<'a> {
     fn report_stale_reads(&mut self, key: &KeyCheck<'_>, stale_reads: &BTreeSet<usize>) {
         if !self.settings.reports(CheckMetric::Stale) {
             return;
+        }
+        for &read in key.checker.reads.iter().filter(|read| !stale_reads.contains(read)) {
+            for write in key.checker.possibly_missed_by(read) {
+                if key.is_overdue(write, read, self.history.max_staleness_ns) {
+                    self.require_order(
+                        CheckMetric::Stale,
+                        key.entry_index(read),
+                        key.entry_index_of_write(write),
+                    );
+                }
+            }
         }
         for &read in stale_reads {
             if let Some(write) =
@@ -243,36 +262,31 @@ impl<'a> CheckRun<'a> {
             }
             return;
         }
-        for ((first, second), missed_write) in key.consecutive_reads(&self.sessions) {
-            self.record_guarantee_trial(
-                CheckMetric::MonotonicReads,
-                key.entry_index(second),
-                missed_write.is_some(),
-            );
-            if let Some(write_index) = missed_write {
-                let through = Some(key.entry_index(first));
-                self.record_violation(
-                    CheckMetric::MonotonicReads,
-                    key.entry_index(second),
-                    key.entry_index_of_write(write_index),
-                    through,
-                );
-            }
+        let violation = |read, write, through, is_certain| SessionViolation {
+            read: key.entry_index(read),
+            write: key.entry_index_of_write(write),
+            through,
+            is_certain,
+        };
+        for ((first, read), missed) in key.consecutive_reads(&self.sessions) {
+            let through = Some(key.entry_index(first));
+            let uncertain = key.order.uncertain_for(read).filter(|write| key.returned(first).contains(write));
+            let found = match missed {
+                Some(write) => vec![violation(read, write, through, true)],
+                None => uncertain.map(|write| violation(read, write, through, false)).collect(),
+            };
+            self.record_guarantee_trial(CheckMetric::MonotonicReads, key.entry_index(read), &found);
         }
-        for (index, missed_write) in key.reads_after_own_write(&self.sessions) {
-            self.record_guarantee_trial(
-                CheckMetric::ReadYourWrites,
-                key.entry_index(index),
-                missed_write.is_some(),
-            );
-            if let Some(write_index) = missed_write {
-                self.record_violation(
-                    CheckMetric::ReadYourWrites,
-                    key.entry_index(index),
-                    key.entry_index_of_write(write_index),
-                    None,
-                );
-            }
+        for (read, missed) in key.reads_after_own_write(&self.sessions) {
+            let uncertain = key.order.uncertain_for(read).filter(|&write| {
+                key.order.write(write).is_acknowledged_write()
+                    && self.sessions.precedes(key.entry_index_of_write(write), key.entry_index(read))
+            });
+            let found = match missed {
+                Some(write) => vec![violation(read, write, None, true)],
+                None => uncertain.map(|write| violation(read, write, None, false)).collect(),
+            };
+            self.record_guarantee_trial(CheckMetric::ReadYourWrites, key.entry_index(read), &found);
         }
     }
 
@@ -283,7 +297,7 @@ impl<'a> CheckRun<'a> {
         self.lost_writes.extend(key.lost.iter().map(|&write_index| key.entry_index_of_write(write_index)));
         self.lost.0 += key.lost.len() as u64;
         let elements = key.elements.checked();
-        self.lost.1 += if elements > 0 { elements } else { key.checker.acknowledged.len() as u64 };
+        self.lost.1 += if elements > 0 { elements } else { key.checker.observed.len() as u64 };
         for &write_index in &key.lost {
             let write = key.order.write(write_index);
             let element = write.value.as_deref().unwrap_or_default();
@@ -305,8 +319,9 @@ impl<'a> CheckRun<'a> {
                     )
                 } else {
                     format!(
-                        "{} was acknowledged, but every read after the key's last write missed it{}",
+                        "{} was {}, but every read after the key's last write missed it{}",
                         format_operation(write.kind, write.id),
+                        if write.is_answered() { "acknowledged" } else { "read" },
                         read.map_or_else(String::new, |read| format!(" (the last read was get {read})"))
                     )
                 },
@@ -409,27 +424,69 @@ impl<'a> CheckRun<'a> {
         }
     }
 
-    fn record_guarantee_violations(&mut self, metric: CheckMetric, session_violations: &[SessionViolation]) {
-        let mut violated = session_violations.iter().map(|violation| violation.read).collect::<Vec<_>>();
-        violated.sort_unstable();
-        let reads = (0..).zip(self.history.entries()).filter(|(_, entry)| entry.is_answered_read());
-        for (entry_index, _) in reads.collect::<Vec<(u32, &CompactOperation)>>() {
-            self.record_guarantee_trial(metric, entry_index, violated.binary_search(&entry_index).is_ok());
-        }
-        for &SessionViolation { read, write, through } in session_violations {
-            self.record_violation(metric, read, write, through);
+    fn record_guarantee_violations(&mut self, metric: CheckMetric, violations: &[SessionViolation]) {
+        let by_read = violations.chunk_by(|one, next| one.read == next.read);
+        let by_read = BTreeMap::from_iter(by_read.map(|found| (found[0].read, found)));
+        for (read, _) in (0..).zip(self.history.entries()).filter(|(_, entry)| entry.is_answered_read()) {
+            self.record_guarantee_trial(metric, read, by_read.get(&read).copied().unwrap_or_default());
         }
     }
 
-    fn record_guarantee_trial(&mut self, metric: CheckMetric, read: u32, violated: bool) {
+    /// Records a read to which a guarantee applies, with the read's certain or uncertain `violations`.
+    fn record_guarantee_trial(&mut self, metric: CheckMetric, read: u32, violations: &[SessionViolation]) {
         let entry = &self.history.entries()[read as usize];
         let block = BootstrapBlock::new(entry.key as usize, entry.sent_ns, self.end_ns);
-        self.levels.entry(self.history.level(read)).or_default().add_guarantee(metric, block, violated);
+        let result = is_violated(violations.iter().any(|it| it.is_certain), !violations.is_empty());
+        self.levels
+            .entry(self.history.level(read))
+            .or_default()
+            .guarantees
+            .entry(metric)
+            .or_default()
+            .add(block, result);
+        for &SessionViolation { write, through, is_certain, .. } in violations {
+            if is_certain {
+                self.record_violation(metric, read, write, through);
+            } else {
+                self.require_order(metric, read, write);
+            }
+        }
+    }
+
+    /// Records that `metric` holds only if the store ordered `write` before the write that `read` returned.
+    fn require_order(&mut self, metric: CheckMetric, read: u32, write: u32) {
+        let Some(&(later, later_completed_ns)) = self.sources.get(&read) else { return };
+        let entry = &self.history.entries()[write as usize];
+        let constraint = OrderConstraint {
+            read,
+            earlier: write,
+            earlier_sent_ns: entry.sent_ns,
+            later,
+            later_completed_ns,
+        };
+        if self.settings.reports(metric)
+            && let opposing_read @ Some(_) =
+                self.assumed_orders.entry((metric, entry.key)).or_default().require(constraint)
+        {
+            self.read_violations.push(ReadViolation {
+                read,
+                name: metric,
+                write,
+                through: None,
+                opposing_read,
+            });
+        }
     }
 
     fn record_violation(&mut self, flag: CheckMetric, read: u32, write: u32, through: Option<u32>) {
         if self.settings.reports(flag) {
-            self.read_violations.push(ReadViolation { read, name: flag, write, through });
+            self.read_violations.push(ReadViolation {
+                read,
+                name: flag,
+                write,
+                through,
+                opposing_read: None,
+            });
         }
     }
 
@@ -444,14 +501,13 @@ impl<'a> CheckRun<'a> {
         }
         self.report.anomalies.sort();
         let settings = self.settings;
-        let levels = self.levels.iter().filter(|(_, accumulator)| accumulator.has_reads());
-        self.report.levels =
-            levels.map(|(&level, accumulator)| accumulator.report(level, settings)).collect();
-        self.report.windows =
-            settings.wants(CheckMetric::Window).then(|| InconsistencyWindows::estimate(self.windows));
+        let levels = self.levels.iter().filter(|(_, accumulator)| accumulator.staleness.reads() > 0);
+        self.report.levels = levels
+            .map(|(&level, accumulator)| accumulator.report(level, settings, self.history.has_probes))
+            .collect();
         let counts_lost_writes =
             settings.wants(CheckMetric::LostUpdate) && settings.model != DataModel::Counter;
-        self.report.lost = counts_lost_writes.then(|| Rate::new(self.lost.0, self.lost.1));
+        self.report.lost = counts_lost_writes.then(|| Proportion::new(self.lost.0, self.lost.1));
         self.report.registers = self.registers.report(settings);
         if matches!(settings.model, DataModel::Set | DataModel::List) {
             self.report.elements = Some(self.elements);
@@ -470,32 +526,15 @@ impl<'a> CheckRun<'a> {
         {
             self.report.undecided.push(UndecidedReason::MissingInformation(CheckMetric::NotConverged));
         }
+        if settings.requests(CheckMetric::TVisibility) && !self.history.has_probes {
+            self.report.undecided.push(UndecidedReason::NoProbes);
+        }
         self.report.conclude(settings, has_observations);
         if settings.missing.invocations {
             // A key that fits some order may still not be linearizable.
             self.report.registers.linearizable = None;
         }
         self.report
-    }
-}
-
-fn staleness_sample(
-    order: &WriteOrder<'_>,
-    index: usize,
-    writes: &[(u64, WriteIndex)],
-    staleness: crate::metrics::ReadStaleness,
-) -> StalenessSample {
-    let sent = order.operations()[index].sent;
-    let before = &writes[..writes.partition_point(|&(end, _)| end < sent)];
-    let mut misses_all = true;
-    let mut since = |&(end, write_index): &(u64, WriteIndex)| {
-        misses_all &= !order.visible_to(index).contains(write_index);
-        (sent - end, misses_all)
-    };
-    StalenessSample {
-        staleness,
-        since_write_ns: before.last().map(|&(end, _)| sent - end),
-        latest: before.iter().rev().take(K_MAX).map(&mut since).collect(),
     }
 }
 

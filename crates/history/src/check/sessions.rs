@@ -39,6 +39,12 @@ impl<'a> SessionPositions<'a> {
         Self { history, position, count: history.session_count() }
     }
 
+    /// Returns true if the operation `one` precedes `other` in the same session.
+    pub(crate) fn precedes(&self, one: u32, other: u32) -> bool {
+        self.session_of(one) == self.session_of(other)
+            && self.position[one as usize] < self.position[other as usize]
+    }
+
     /// Returns the number of an operation's session, counted from 0.
     pub(crate) fn session_of(&self, entry_index: u32) -> u32 {
         self.history.entries()[entry_index as usize].session
@@ -55,6 +61,8 @@ pub(crate) struct ViolationCandidate {
     pub(crate) write: u32,
     /// The write itself if it was acknowledged, or a read that returned the write.
     pub(crate) dependency: u32,
+    /// False if the history does not decide whether the read missed the write.
+    pub(crate) is_certain: bool,
 }
 
 /// A read that violated a session guarantee, and the write that it missed.
@@ -64,9 +72,11 @@ pub(crate) struct SessionViolation {
     pub(crate) write: u32,
     /// The later write that the reading session had read, and that created the dependency.
     pub(crate) through: Option<u32>,
+    /// False if the history does not decide whether the read missed the write.
+    pub(crate) is_certain: bool,
 }
 
-/// The violations of each guarantee, at most one per read.
+/// The violations of each guarantee. A read has one certain violation, or any number of uncertain ones.
 #[derive(Debug, Default)]
 pub(crate) struct SessionViolations {
     pub(crate) monotonic_writes: Vec<SessionViolation>,
@@ -78,7 +88,7 @@ pub(crate) struct SessionViolations {
 /// Finds the violations of monotonic writes, writes follow reads and causal consistency.
 ///
 /// `returned` pairs each read with each write that it returned, sorted and without duplicates. `candidates`
-/// is sorted by read.
+/// is sorted by read, with each read's certain candidates first.
 pub(crate) fn find_session_violations(
     history: &CompactHistory,
     sessions: &SessionPositions<'_>,
@@ -222,12 +232,15 @@ impl<'a> SessionChecker<'a> {
     }
 
     fn check_candidate(&self, candidate: ViolationCandidate, found: &mut SessionViolations) {
-        let ViolationCandidate { read, write, dependency } = candidate;
+        let ViolationCandidate { read, write, dependency, is_certain } = candidate;
         let (reader, _) = self.session_and_position(read);
         let (session, position) = self.session_and_position(dependency);
         let push = |violations: &mut Vec<SessionViolation>, through| {
-            if violations.last().is_none_or(|last| last.read != read) {
-                violations.push(SessionViolation { read, write, through });
+            if violations
+                .last()
+                .is_none_or(|last| last.read != read || !last.is_certain && last.write != write)
+            {
+                violations.push(SessionViolation { read, write, through, is_certain });
             }
         };
         let later = self.read_from[reader as usize].get(&session).copied();

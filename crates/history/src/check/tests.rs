@@ -80,7 +80,7 @@ fn clean_history_has_no_anomalies_under_either_model() {
 fn stale_rate_includes_reads_reported_as_other_anomalies() {
     let report = check_file("read-your-writes", &CheckSettings::new(DataModel::Siblings));
     let level = report.level("one".parse().unwrap()).unwrap();
-    assert_eq!(level.stale.as_ref().unwrap().rate.count, 1);
+    assert_eq!(level.stale.as_ref().unwrap().count, 1);
     let only =
         CheckSettings { only: Some([CheckMetric::Stale].into()), ..CheckSettings::new(DataModel::Siblings) };
     assert_eq!(listed_anomalies(&check_file("read-your-writes", &only)), [(CheckMetric::Stale, vec![2, 1])]);
@@ -107,7 +107,7 @@ fn stale_read_is_an_anomaly_only_beyond_the_maximum_staleness() {
         let anomalies = [None, Some(499), Some(500)].map(|bound| {
             history.header.max_staleness_ns = bound;
             let report = check(&CompactHistory::from_history(&history), &settings);
-            assert_eq!(report.levels[0].stale.as_ref().unwrap().rate.count, 1);
+            assert_eq!(report.levels[0].stale.as_ref().unwrap().count, 1);
             report.anomalies.listed.len()
         });
         assert_eq!(anomalies, [1, 1, 0], "{model:?}");
@@ -216,7 +216,7 @@ fn with_repeated_values_only_certainly_stale_reads_count() {
     let stale = |operations: &[&str]| {
         let report = check_log(&register_log(operations), &settings);
         assert!(report.missing_information.writers);
-        let stale = report.levels[0].stale.as_ref().unwrap().rate.count;
+        let stale = report.levels[0].stale.as_ref().unwrap().count;
         if stale > 0 {
             assert_eq!(report.registers.linearizable.unwrap().no, 1, "{operations:?}");
         }
@@ -262,7 +262,7 @@ proptest! {
         });
         let history = History { operations: operations.collect(), ..History::default() };
         let report = check(&CompactHistory::from_history(&history), &CheckSettings::new(DataModel::Register));
-        let stale = |level: &LevelReport| level.stale.as_ref().map_or(0, |stale| stale.rate.count);
+        let stale = |level: &LevelReport| level.stale.as_ref().map_or(0, |stale| stale.count);
         if report.levels.iter().map(stale).sum::<u64>() > 0 {
             assert_eq!(report.registers.linearizable.unwrap().no, 1, "{}", render(&report));
         }

@@ -5,12 +5,15 @@ use std::fmt::Write as _;
 
 use super::anomaly::AnomalyReport;
 use super::metric::CheckMetric;
-use super::reads::{LevelReport, StalenessAges};
+use super::reads::LevelReport;
 use super::register::AtomicityDistances;
 use super::{CheckReport, CheckVerdict, DataModel, ElementCounts, MissingInformation};
-use crate::metrics::{KStaleness, VisibilityCurve};
-use crate::statistics::{Rate, RateEstimate};
-use crate::text::{counted, decimal, interval, milliseconds, percent, threshold_interval, threshold_time};
+use crate::metrics::{KStaleness, ReadAges, VisibilityCurve};
+use crate::statistics::Rate;
+use crate::text::{
+    UNCERTAIN_NOTE, count_range, counted, decimal, interval, milliseconds, percent, threshold_interval,
+    threshold_time,
+};
 
 /// The maximum number of anomalies printed per metric.
 pub(super) const SHOWN_MAX: usize = 5;
@@ -73,14 +76,14 @@ pub fn render(report: &CheckReport) -> String {
         let least = "some values were written more than once, so the rates are lower bounds";
         write_line(&mut out, "values", least);
     }
-    if report.model == DataModel::Counter {
-        write_line(&mut out, "values", "a total can hide a missed increment, so the rates are lower bounds");
-    }
     for level in &report.levels {
         render_level(&mut out, level, report.missing_information);
     }
     if !report.levels.is_empty() {
         writeln!(out, "\n{}", crate::text::WITHIN_RUN_NOTE).ok();
+    }
+    if report.uncertain_reads > 0 {
+        writeln!(out, "\n{UNCERTAIN_NOTE}").ok();
     }
     render_history_metrics(&mut out, report);
     format!("{}\n", out.trim())
@@ -94,32 +97,24 @@ fn write_line(out: &mut String, label: &str, text: &str) {
 fn render_level(out: &mut String, level: &LevelReport, missing: MissingInformation) {
     let at = if missing.levels { String::new() } else { format!(" at {}", level.level) };
     writeln!(out, "\nreads{at}: {}", level.reads).ok();
-    let estimate = |value: &RateEstimate| {
-        let least = if missing.writers && value.rate.n > 0 { "at least " } else { "" };
-        format!("{least}{}", estimate(value))
+    let estimate = |value: &Rate| {
+        let least = if missing.writers && value.n > 0 { "at least " } else { "" };
+        format!("{least}{}", rate_text(value))
     };
     let missed = |staleness: &KStaleness| {
         let least = if missing.writers { "at least: " } else { "" };
         format!("{least}{}", missed(staleness))
     };
-    if let Some(seed) = &level.baseline_stale {
-        write_line(out, "  stale (baseline rule)", &estimate(seed));
-    }
-    write_both(out, "  stale", [&level.stale, &level.stale_observed], estimate);
-    write_both(out, "  stale (lenient)", [&level.stale_lenient, &level.stale_lenient_observed], estimate);
-    write_both(out, "  writes missed", [&level.k_staleness, &level.k_staleness_observed], missed);
-    write_both(out, "  longest chain missed", [&level.chain, &level.chain_observed], missed);
-    write_both(out, "  age of oldest missed write", [&level.age, &level.age_observed], ages);
-    let visibility = [&level.visibility, &level.visibility_observed];
-    write_both(out, "  fresh after (no write in flight)", visibility, |it| curve(&it.uncontended));
-    write_both(out, "  fresh after (write in flight)", visibility, |it| curve(&it.contended));
-    if let Some(kt) = &level.kt {
-        for cells in kt.chunk_by(|one, next| one.k == next.k) {
-            let times = cells
-                .iter()
-                .map(|cell| format!("{} at {} ms or later", percent(cell.missed.rate.rate), cell.t_ms));
-            let label = format!("  missed the last {}", cells[0].k);
-            write_line(out, &label, &times.collect::<Vec<_>>().join(", "));
+    let lines = [
+        ("  stale (baseline rule)", level.baseline_stale.as_ref().map(estimate)),
+        ("  stale", level.stale.as_ref().map(estimate)),
+        ("  writes missed", level.k_staleness.as_ref().map(missed)),
+        ("  age of reads", level.age.map(ages)),
+        ("  fresh after", level.visibility.as_ref().map(curve)),
+    ];
+    for (label, text) in lines {
+        if let Some(text) = text {
+            write_line(out, label, &text);
         }
     }
     for (metric, found) in &level.guarantees {
@@ -135,36 +130,11 @@ fn render_level(out: &mut String, level: &LevelReport, missing: MissingInformati
     }
 }
 
-/// Prints the measurement against acknowledged writes, and a second line if the one against observed writes
-/// differs.
-fn write_both<T: PartialEq>(
-    out: &mut String,
-    label: &str,
-    measurements: [&Option<T>; 2],
-    text: impl Fn(&T) -> String,
-) {
-    let [Some(acknowledged), Some(observed)] = measurements else { return };
-    write_line(out, label, &text(acknowledged));
-    if observed != acknowledged {
-        write_line(out, "    with observed writes", &text(observed));
-    }
-}
-
-fn estimate(estimate: &RateEstimate) -> String {
-    let RateEstimate { rate, blocks } = estimate;
-    let mut text = rate_text(rate);
-    if let Some(blocks) = blocks {
-        let wide = Rate { low: blocks.low, high: blocks.high, ..*rate };
-        write!(text, "; block bootstrap {}, design effect {:.1}", interval(&wide), blocks.design_effect).ok();
-    }
-    text
-}
-
 fn rate_text(rate: &Rate) -> String {
     if rate.n == 0 {
         return "no data".to_owned();
     }
-    format!("{} ({} of {}; {})", percent(rate.rate), rate.count, rate.n, interval(rate))
+    format!("{} ({} of {}; {})", rate.proportion(), count_range(rate.proportion()), rate.n, interval(rate))
 }
 
 fn missed(missed: &KStaleness) -> String {
@@ -179,10 +149,9 @@ fn missed(missed: &KStaleness) -> String {
     )
 }
 
-fn ages(ages: &StalenessAges) -> String {
-    let StalenessAges { n, p50_ms, p99_ms, max_ms } = ages;
-    let [p50, p99, max] = [p50_ms, p99_ms, max_ms].map(|age_ms| milliseconds(*age_ms));
-    format!("p50 {p50}, p99 {p99}, max {max} ({})", counted(*n, "stale read"))
+fn ages(ReadAges { p50_ms, p90_ms, p99_ms, p99_9_ms, max_ms }: ReadAges) -> String {
+    let [p50, p90, p99, p99_9, max] = [p50_ms, p90_ms, p99_ms, p99_9_ms, max_ms].map(milliseconds);
+    format!("p50 {p50}, p90 {p90}, p99 {p99}, p99.9 {p99_9}, max {max}")
 }
 
 fn curve(curve: &VisibilityCurve) -> String {
@@ -202,19 +171,6 @@ fn curve(curve: &VisibilityCurve) -> String {
 
 fn render_history_metrics(out: &mut String, report: &CheckReport) {
     out.push('\n');
-    if let Some(windows) = &report.windows {
-        let closed = windows
-            .closed
-            .iter()
-            .map(|closed| format!("p{} {}", closed.share * 100.0, milliseconds(closed.after_ms)));
-        let closed = closed.collect::<Vec<_>>().join(", ");
-        let of = format!("{}, {} of them censored", counted(windows.writes, "write"), windows.censored);
-        write_line(
-            out,
-            "inconsistency windows",
-            &format!("at least: {closed}; longest {} ({of})", milliseconds(Some(windows.longest_ms))),
-        );
-    }
     if let Some(ElementCounts { attempted, stable, stale, lost, never_read, removed, resurrected }) =
         report.elements
     {
@@ -228,7 +184,9 @@ fn render_history_metrics(out: &mut String, report: &CheckReport) {
         write_line(out, "elements", &text);
     }
     if let (Some(lost), None) = (&report.lost, &report.elements) {
-        write_line(out, "acknowledged writes lost", &rate_text(lost));
+        let text =
+            if lost.n == 0 { "no data".to_owned() } else { format!("{lost} ({} of {})", lost.count, lost.n) };
+        write_line(out, "writes lost", &text);
     }
     if !report.causality_checked {
         write_line(out, "causality", "not checked: the history has more than 4096 sessions");
@@ -292,8 +250,7 @@ fn render_anomalies(out: &mut String, anomalies: &AnomalyReport) {
 fn render_verdict(out: &mut String, report: &CheckReport) {
     let reasons: Vec<String> = report.undecided.iter().map(ToString::to_string).collect();
     let reasons = reasons.join("; ");
-    let has_stale_reads =
-        |level: &LevelReport| level.stale.as_ref().is_some_and(|stale| stale.rate.count > 0);
+    let has_stale_reads = |level: &LevelReport| level.stale.as_ref().is_some_and(|stale| stale.count > 0);
     match report.verdict {
         CheckVerdict::NotChecked => Ok(()),
         CheckVerdict::NoAnomaly

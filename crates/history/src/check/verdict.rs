@@ -55,6 +55,10 @@ pub enum UndecidedReason {
     UncertainIncrements(u64),
     /// This many keys returned siblings, so linearizability does not apply to them.
     NoRegisters(u64),
+    /// Γ, Δ or 2-atomicity was requested, but this many keys are not registers with unique values.
+    NoZones(u64),
+    /// The t-visibility was requested, but the reads are not probes.
+    NoProbes,
     /// This many keys have unsupported operations.
     ExcludedKeys(u64),
     /// There are too many sessions to check causal consistency.
@@ -101,6 +105,15 @@ impl fmt::Display for UndecidedReason {
                 keys(n)
             ),
             Self::NoRegisters(n) => write!(f, "linearizability does not apply to {} with siblings", keys(n)),
+            Self::NoZones(n) => write!(
+                f,
+                "gamma, delta and two-atomicity do not cover {} with deletes, siblings, compare-and-sets or repeated \
+                 values (record a history without those, as with `--kind lww --set deletes=0`)",
+                keys(n)
+            ),
+            Self::NoProbes => f.write_str(
+                "t-visibility needs probes (run with `--workload probe`, or use the metric `age`)",
+            ),
             Self::ExcludedKeys(n) => write!(f, "the check skipped {} with unsupported operations", keys(n)),
             Self::Causality => f.write_str(
                 "causal consistency was not checked, because the history has more than 4096 sessions",
@@ -125,8 +138,15 @@ impl CheckReport {
         let unavailable = settings.only.iter().flatten().filter(|metric| !settings.can_compute(**metric));
         let mut undecided: Vec<UndecidedReason> =
             unavailable.map(|metric| UndecidedReason::MissingInformation(*metric)).collect();
+        let zone_metrics = [CheckMetric::Gamma, CheckMetric::Delta, CheckMetric::TwoAtomicity];
+        if zone_metrics.into_iter().any(|metric| settings.requests(metric) && settings.wants(metric))
+            && let skipped @ 1.. = self.registers.keys - self.registers.zoned
+        {
+            undecided.push(UndecidedReason::NoZones(skipped));
+        }
+        let is_complete = has_observations && undecided.is_empty() && self.undecided.is_empty();
         let mut anomaly_metrics = CheckMetric::ALL.into_iter().filter(|metric| metric.reports_anomalies());
-        if undecided.is_empty() && !anomaly_metrics.any(|metric| settings.wants(metric)) {
+        if is_complete && !anomaly_metrics.any(|metric| settings.wants(metric)) {
             return;
         }
         undecided.extend(settings.missing.clocks.then_some(UndecidedReason::Clocks));

@@ -40,11 +40,12 @@ fn lost_to_older_on_key(
     state: &FinalState,
     disks_lost: usize,
 ) -> Vec<InvariantViolation> {
-    let stored: BTreeSet<&str> =
-        state.stored_versions(key).into_iter().filter_map(|version| version.value.as_deref()).collect();
+    let versions = state.stored_versions(key);
+    let stored: BTreeSet<&str> = versions.iter().filter_map(|version| version.value.as_deref()).collect();
     let is_stored = |write: &Operation| match &write.value {
         Some(value) => stored.contains(value.as_str()),
-        None => stored.is_empty(),
+        // A delete has not lost while a replica still has its tombstone.
+        None => stored.is_empty() || versions.iter().any(|version| Some(version.dot) == write.dot),
     };
     let Some(winner) =
         writes.iter().filter(|write| is_stored(write)).max_by_key(|write| versioned_by_ns(write))

@@ -89,7 +89,7 @@ fn missed_among(
     reads.retain(|&read| is_included(read) && operations[read].done <= Some(until_ns));
     let reads = reads.into_iter().map(|read| (operations[read].sent.saturating_sub(bound_ns), read));
     let mut missed = BTreeMap::new();
-    for_each_missed_set(order, reads, &acknowledged, |read, missing, _| {
+    for_each_missed_set(order, reads, &acknowledged, |read, missing| {
         let read = &operations[read];
         // After a tombstone is purged, reads show no trace of the delete or of the versions that it deleted.
         let is_deleted = |write| {

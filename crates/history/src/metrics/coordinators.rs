@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::count;
 use super::timeline::{TimelineBucket, timeline};
 use crate::compact::{CompactHistory, CompactOperation};
-use crate::statistics::Rate;
+use crate::statistics::Proportion;
 
 /// The metrics of the operations that clients sent to one node, over all consistency levels.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -21,7 +21,7 @@ pub struct CoordinatorMetrics {
     /// The number of rejected operations.
     pub rejected: u64,
     /// The stale rate of answered reads.
-    pub stale: Rate,
+    pub stale: Proportion,
     /// The metrics over time, in the same buckets as the timelines of the consistency levels.
     pub timeline: Vec<TimelineBucket>,
 }
@@ -35,25 +35,23 @@ pub struct NodePairStaleness {
     /// The node that received the key's newest acknowledged write.
     pub writer: String,
     /// The stale rate of answered reads.
-    pub stale: Rate,
+    pub stale: Proportion,
 }
 
 /// Counts answered and stale reads per pair of the read's node and the write's node.
 #[derive(Default)]
-pub(super) struct NodePairAccumulator<'a>(BTreeMap<[&'a str; 2], (u64, u64)>);
+pub(super) struct NodePairAccumulator<'a>(BTreeMap<[&'a str; 2], Proportion>);
 
 impl<'a> NodePairAccumulator<'a> {
-    pub(super) fn add(&mut self, reader: &'a str, writer: &'a str, is_stale: bool) {
-        let (reads, stale) = self.0.entry([reader, writer]).or_default();
-        *reads += 1;
-        *stale += u64::from(is_stale);
+    pub(super) fn add(&mut self, reader: &'a str, writer: &'a str, is_stale: Option<bool>) {
+        self.0.entry([reader, writer]).or_default().record(is_stale);
     }
 
     pub(super) fn metrics(self) -> Vec<NodePairStaleness> {
-        let pair = |([reader, writer], (reads, stale)): ([&str; 2], (u64, u64))| NodePairStaleness {
+        let pair = |([reader, writer], stale): ([&str; 2], Proportion)| NodePairStaleness {
             node: reader.to_owned(),
             writer: writer.to_owned(),
-            stale: Rate::new(stale, reads),
+            stale,
         };
         self.0.into_iter().map(pair).collect()
     }
@@ -66,8 +64,8 @@ pub(super) struct CoordinatorAccumulators<'a>(BTreeMap<&'a str, CoordinatorAccum
 #[derive(Default)]
 struct CoordinatorAccumulator {
     entry_indexes: Vec<u32>,
-    /// For each timeline bucket, the number of answered reads and of stale reads.
-    reads_by_bucket: BTreeMap<u64, (u64, u64)>,
+    /// For each timeline bucket, the stale reads.
+    reads_by_bucket: BTreeMap<u64, Proportion>,
 }
 
 impl<'a> CoordinatorAccumulators<'a> {
@@ -81,10 +79,8 @@ impl<'a> CoordinatorAccumulators<'a> {
     }
 
     /// Records an answered read that this node coordinated.
-    pub(super) fn add_read(&mut self, node: &'a str, bucket_index: u64, is_stale: bool) {
-        let (reads, stale) = self.0.entry(node).or_default().reads_by_bucket.entry(bucket_index).or_default();
-        *reads += 1;
-        *stale += u64::from(is_stale);
+    pub(super) fn add_read(&mut self, node: &'a str, bucket_index: u64, is_stale: Option<bool>) {
+        self.0.entry(node).or_default().reads_by_bucket.entry(bucket_index).or_default().record(is_stale);
     }
 
     /// Returns the metrics sorted by name, with `node2` before `node10`.
@@ -103,16 +99,12 @@ impl<'a> CoordinatorAccumulators<'a> {
                 let count_where = |wanted: fn(&CompactOperation) -> bool| {
                     count(accumulator.entry_indexes.iter().map(|entry_index| wanted(entry(entry_index))))
                 };
-                let (reads, stale) = accumulator
-                    .reads_by_bucket
-                    .values()
-                    .fold((0, 0), |sum, slice| (sum.0 + slice.0, sum.1 + slice.1));
                 CoordinatorMetrics {
                     node: node.to_owned(),
                     operations: accumulator.entry_indexes.len() as u64,
                     unknown: count_where(CompactOperation::is_unknown),
                     rejected: count_where(CompactOperation::is_rejected),
-                    stale: Rate::new(stale, reads),
+                    stale: accumulator.reads_by_bucket.values().copied().sum(),
                     timeline: timeline(
                         history,
                         &accumulator.entry_indexes,

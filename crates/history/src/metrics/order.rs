@@ -6,11 +6,14 @@ use std::collections::BTreeMap;
 
 use super::write_set::{WriteIndex, WriteSet};
 use super::writers::WritesByValue;
+use crate::compact::CompactHistory;
 use crate::history::{
-    DataModel, Operation, OperationKind, OperationOutcome, RecordedContext, RecordedDot, RecordedVersion,
+    DataModel, HistoryHeader, Operation, OperationKind, OperationOutcome, RecordedContext, RecordedDot,
+    RecordedVersion,
 };
 
 mod counter;
+mod register;
 mod set;
 
 pub(crate) use counter::CounterBounds;
@@ -21,7 +24,7 @@ pub enum VisibilityEvidence {
     /// A client received the write, or a version that transitively superseded it.
     Returned,
     /// A client received the write or a version that superseded it, or a causal context covered its dot.
-    /// Coverage is the store's own claim. An old delete needs no evidence if only later values are returned.
+    /// Coverage is the store's own claim.
     ReturnedOrCovered,
     /// Real-time order, for registers. A write is visible unless it began after the returned version's write
     /// had ended or had been read.
@@ -62,16 +65,36 @@ pub struct WriteOrder<'a> {
     dots: Vec<RecordedDot>,
     by_value: WritesByValue<'a>,
     by_id: BTreeMap<u64, usize>,
+    deletes_by_dot: BTreeMap<RecordedDot, WriteIndex>,
     /// For each write, the time by which it had certainly taken effect: its acknowledgement, or the end of
     /// the first read that returned it.
     completed_by_ns: Vec<u64>,
     /// The writes visible to each operation. A write is visible to itself.
     visible: Vec<Option<WriteSet>>,
+    /// By the index of a read, the writes that count as visible although the read may have missed them.
+    uncertain: BTreeMap<usize, WriteSet>,
     evidence: VisibilityEvidence,
 }
 
 impl<'a> WriteOrder<'a> {
-    /// Computes the order for the operations of one key.
+    /// Computes the order for one key from everything that the store has revealed, including its causal contexts
+    /// and its order of writes. `delete_retention_ns` is the time for which the store keeps every tombstone.
+    pub(crate) fn with_all_evidence(
+        operations: Vec<&'a Operation>,
+        model: DataModel,
+        delete_retention_ns: u64,
+    ) -> Self {
+        let mut order = Self::new(operations, VisibilityEvidence::for_model(model));
+        match model {
+            DataModel::Siblings => order.reveal_purged_deletes(delete_retention_ns),
+            DataModel::Register => order.refine_register_visibility(),
+            DataModel::Set | DataModel::List => order.refine_element_visibility(),
+            DataModel::Counter => order.refine_counter_visibility(),
+        }
+        order
+    }
+
+    /// Computes the order for the operations of one key from one kind of evidence.
     pub fn new(operations: Vec<&'a Operation>, evidence: VisibilityEvidence) -> Self {
         let learned = dots_of_values(&operations);
         let dot_of = |op: &Operation| op.dot.or_else(|| learned.get(op.value.as_deref()?).copied());
@@ -101,7 +124,13 @@ impl<'a> WriteOrder<'a> {
                 operations[index].kind == OperationKind::Put && evidence != VisibilityEvidence::Total
             })
             .filter_map(|(write_index, &index)| Some((operations[index].value.as_deref()?, write_index)));
+        let deletes_by_dot = (0..)
+            .zip(&writes)
+            .filter(|&(_, &index)| operations[index].kind == OperationKind::Delete)
+            .filter_map(|(write_index, &index)| Some((operations[index].dot?, write_index)));
         let mut order = Self {
+            deletes_by_dot: deletes_by_dot.collect(),
+            uncertain: BTreeMap::new(),
             dots,
             by_value: WritesByValue::new(by_value),
             by_id: operations.iter().enumerate().map(|(index, op)| (op.id, index)).collect(),
@@ -113,10 +142,8 @@ impl<'a> WriteOrder<'a> {
         };
         order.completed_by_ns = order.completion_times();
         match evidence {
-            VisibilityEvidence::Returned => order.compute_causal_visibility(),
-            VisibilityEvidence::ReturnedOrCovered => {
-                order.compute_causal_visibility();
-                order.reveal_purged_deletes();
+            VisibilityEvidence::Returned | VisibilityEvidence::ReturnedOrCovered => {
+                order.compute_causal_visibility()
             }
             VisibilityEvidence::RealTime => order.compute_real_time_visibility(),
             VisibilityEvidence::Elements => order.compute_element_visibility(),
@@ -150,9 +177,7 @@ impl<'a> WriteOrder<'a> {
     pub(crate) fn writer_of(&self, version: &RecordedVersion) -> Option<WriteIndex> {
         match &version.value {
             Some(value) => self.by_value.unique_writer(value),
-            None => self
-                .writes_in_dot_range(version.dot, version.dot)
-                .find(|&write_index| self.write(write_index).kind == OperationKind::Delete),
+            None => self.deletes_by_dot.get(&version.dot).copied(),
         }
     }
 
@@ -180,11 +205,6 @@ impl<'a> WriteOrder<'a> {
             || (write_index as usize) < self.dots.len()
     }
 
-    /// Returns true if the evidence is real-time order.
-    pub(crate) fn is_real_time(&self) -> bool {
-        self.evidence == VisibilityEvidence::RealTime
-    }
-
     /// Returns the time by which a write had certainly taken effect, or [`u64::MAX`].
     pub(crate) fn completed_by_ns(&self, write_index: WriteIndex) -> u64 {
         self.completed_by_ns[write_index as usize]
@@ -205,6 +225,33 @@ impl<'a> WriteOrder<'a> {
     /// Returns the writes visible to the operation at the given index in [`operations`](Self::operations).
     pub fn visible_to(&self, index: usize) -> &WriteSet {
         self.visible[index].as_ref().expect("`close` fills every place")
+    }
+
+    /// Returns the writes that count as visible to the read at `index`, although the read may have missed them.
+    pub(crate) fn uncertain_for(&self, index: usize) -> impl Iterator<Item = WriteIndex> {
+        self.uncertain.get(&index).into_iter().flat_map(WriteSet::iter)
+    }
+
+    /// Records the result of further evidence for writes that counted as visible to the read at `index`. Each
+    /// write comes with true if it is visible, false if it was missed, and `None` if the evidence does not decide.
+    fn refine(&mut self, index: usize, results: &[(WriteIndex, Option<bool>)]) {
+        let [missed, uncertain] = [Some(false), None].map(|wanted| {
+            WriteSet::from_iter(
+                results.iter().filter(|(_, result)| *result == wanted).map(|&(write, _)| write),
+            )
+        });
+        self.visible[index] = Some(self.visible_to(index).without(&missed));
+        if !uncertain.ranges().is_empty() {
+            self.uncertain.insert(index, uncertain);
+        }
+    }
+
+    /// Returns the answered reads with their indexes, in order of send time.
+    fn answered_reads(&self) -> Vec<(usize, &'a Operation)> {
+        let mut reads = Vec::from_iter(self.operations.iter().copied().enumerate());
+        reads.retain(|(_, read)| read.is_answered_read());
+        reads.sort_by_cached_key(|(_, read)| read.sent);
+        reads
     }
 
     /// Returns the writes that the response to the read at `index` proves its replicas to have had. Unlike
@@ -234,35 +281,6 @@ impl<'a> WriteOrder<'a> {
             .collect()
     }
 
-    /// Computes the visible sets under real-time evidence.
-    fn compute_real_time_visibility(&mut self) {
-        let begun_by = |time: u64| -> WriteSet {
-            let until = self.writes.partition_point(|&index| self.operations[index].sent <= time);
-            WriteSet::union(vec![(0, WriteIndex::try_from(until).expect("a key has fewer than 2^32 writes"))])
-        };
-        let deletes = self.writes().filter(|(_, write)| write.kind == OperationKind::Delete);
-        let deletes: Vec<(WriteIndex, u64)> =
-            deletes.map(|(write_index, write)| (write_index, write.sent)).collect();
-        let mut visible: Vec<Option<WriteSet>> =
-            self.operations.iter().map(|_| Some(WriteSet::default())).collect();
-        for (write_index, &index) in (0..).zip(&self.writes) {
-            visible[index] = Some(begun_by(self.completed_by_ns(write_index)));
-        }
-        for (index, read) in self.operations.iter().enumerate().filter(|(_, op)| op.is_answered_read()) {
-            // If several writes have the value, assume the one that completed last, so that only certain
-            // misses are counted.
-            let returned = read.returned.iter().flat_map(|version| self.possible_writers_of(read, version));
-            let mut latest = returned.map(|write_index| self.completed_by_ns(write_index)).max();
-            if read.returned.iter().all(|version| version.value.is_none()) {
-                let possible = deletes.iter().filter(|(_, sent)| read.done.is_none_or(|done| *sent < done));
-                latest =
-                    latest.max(possible.map(|&(write_index, _)| self.completed_by_ns(write_index)).max());
-            }
-            visible[index] = Some(latest.map(begun_by).unwrap_or_default());
-        }
-        self.visible = visible;
-    }
-
     /// Computes the visible sets in dependency order. A recorded history has no dependency cycles. In a
     /// forged one, the dependency that closes a cycle is ignored.
     fn compute_causal_visibility(&mut self) {
@@ -286,8 +304,8 @@ impl<'a> WriteOrder<'a> {
 
     /// Makes old deletes, and the writes that they superseded, visible to the reads that returned only later
     /// values. A key that is written again after its tombstone was purged keeps no trace of the delete.
-    fn reveal_purged_deletes(&mut self) {
-        /// The age from which a tombstone is assumed to have been purged.
+    fn reveal_purged_deletes(&mut self, retention_ns: u64) {
+        /// The age from which a tombstone may have been purged in a bucket without delete retention.
         const PURGE_AGE_NS: u64 = 1_000_000_000;
 
         let mut deletes =
@@ -313,7 +331,7 @@ impl<'a> WriteOrder<'a> {
             let writers = values.flat_map(|version| self.possible_writers_of(read, version));
             let before_ns = writers
                 .map(|writer| self.write(writer).sent)
-                .fold(read.sent.saturating_sub(PURGE_AGE_NS), u64::min);
+                .fold(read.sent.saturating_sub(retention_ns.max(PURGE_AGE_NS)), u64::min);
             let count = deletes.partition_point(|(_, delete)| delete.sent < before_ns);
             self.visible[index] = Some(merged(self.visible_to(index), &deleted[count]));
         }
@@ -340,36 +358,48 @@ impl<'a> WriteOrder<'a> {
         }
         let operation = self.operations[index];
         if self.evidence == VisibilityEvidence::ReturnedOrCovered && operation.is_answered_read() {
-            ranges.extend(operation.seen.iter().flat_map(|context| self.covered(context)));
+            ranges.extend(operation.seen.iter().flat_map(|context| covered_ranges(&self.dots, context)));
         }
         WriteSet::union(ranges)
     }
 
     /// Returns the writes whose dots a causal context covers.
     pub(crate) fn covered_by(&self, context: &RecordedContext) -> WriteSet {
-        WriteSet::union(self.covered(context).collect())
+        WriteSet::union(covered_ranges(&self.dots, context).collect())
     }
+}
 
-    fn covered(&self, context: &RecordedContext) -> impl Iterator<Item = (WriteIndex, WriteIndex)> {
-        let runs = context
-            .vv
-            .iter()
-            .map(|&(actor, seq)| (RecordedDot { actor, seq: 0 }, RecordedDot { actor, seq }));
-        let single = context.dots.iter().map(|&dot| (dot, dot));
-        runs.chain(single).map(|(from, to)| {
-            let range = self.writes_in_dot_range(from, to);
-            (range.start, range.end)
-        })
+impl CompactHistory {
+    /// Returns the order by which the staleness of reads is measured, for the `operations` of one key.
+    pub fn write_order<'a>(&self, operations: &'a [Operation]) -> WriteOrder<'a> {
+        WriteOrder::with_all_evidence(operations.iter().collect(), self.model(), self.delete_retention_ns)
     }
+}
 
-    fn writes_in_dot_range(&self, from: RecordedDot, to: RecordedDot) -> std::ops::Range<WriteIndex> {
-        let before = |bound: usize| {
-            WriteIndex::try_from(bound).expect("a key has fewer than 2^32 writes in one history")
-        };
-        let start = self.dots.partition_point(|&dot| dot < from);
-        let end = self.dots.partition_point(|&dot| dot <= to);
-        before(start)..before(end)
+impl HistoryHeader {
+    /// Returns the order by which the staleness of reads is measured, for the `operations` of one key.
+    pub fn write_order<'a>(&self, operations: Vec<&'a Operation>) -> WriteOrder<'a> {
+        WriteOrder::with_all_evidence(operations, self.model, self.delete_retention_ns)
     }
+}
+
+/// Returns the half-open ranges of the indexes into the sorted `dots` that `context` covers.
+fn covered_ranges(
+    dots: &[RecordedDot],
+    context: &RecordedContext,
+) -> impl Iterator<Item = (WriteIndex, WriteIndex)> {
+    let runs =
+        context.vv.iter().map(|&(actor, seq)| (RecordedDot { actor, seq: 0 }, RecordedDot { actor, seq }));
+    let single = context.dots.iter().map(|&dot| (dot, dot));
+    runs.chain(single).map(|(from, to)| {
+        let bounds = [dots.partition_point(|&dot| dot < from), dots.partition_point(|&dot| dot <= to)];
+        bounds.map(|bound| WriteIndex::try_from(bound).expect("a key has fewer than 2^32 writes")).into()
+    })
+}
+
+/// Returns whether the causal context of `read` covers `write`, or `None` without a context or a dot.
+fn covers(read: &Operation, write: &Operation) -> Option<bool> {
+    Some(read.seen.as_ref()?.covers(write.dot?))
 }
 
 /// Returns the dot of each value, as reported by reads.

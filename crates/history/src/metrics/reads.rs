@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ReadStaleness, ReadVerdict, TVisibility, VisibilitySamples};
+use super::{ReadVerdict, VisibilitySamples, millis};
 use crate::history::Operation;
-use crate::statistics::{BlockedTrials, BootstrapBlock, mean_interval, supports_quantile};
+use crate::statistics::{BlockedTrials, BootstrapBlock, nearest_rank_index, supports_quantile};
 
 /// The maximum length of `KStaleness::exceeding` and of `SiblingStats::reads_by_count`. The last entry of the
 /// latter also counts all larger numbers.
@@ -21,9 +21,6 @@ const TENTHS: usize = 10;
 pub struct KStaleness {
     /// The mean; `None` without reads.
     pub mean: Option<f64>,
-    /// The 95 % confidence interval of the mean, assuming independent reads; `None` with fewer than two
-    /// distinct observations.
-    pub mean_interval: Option<(f64, f64)>,
     /// The largest number of writes that one read missed.
     pub max: u64,
     /// At index `j`, the fraction of reads that missed more than `j` writes. The list ends when the fraction
@@ -37,9 +34,6 @@ pub struct KStaleness {
 pub struct SiblingStats {
     /// The mean; `None` if no read returned a value.
     pub mean: Option<f64>,
-    /// The 95 % confidence interval of the mean, assuming independent reads; `None` with fewer than two
-    /// distinct observations.
-    pub mean_interval: Option<(f64, f64)>,
     /// The 99th percentile; `None` with [too few reads](supports_quantile).
     pub p99: Option<u64>,
     /// The largest number of values that one read returned.
@@ -51,38 +45,54 @@ pub struct SiblingStats {
     pub mean_by_tenth: Vec<Option<f64>>,
 }
 
-/// Accumulates the staleness of reads against one set of writes: acknowledged, or acknowledged and observed.
+/// Percentiles of the age of all answered reads, in milliseconds. A read's age is the time from the acknowledgement of
+/// the oldest write that the read missed to the start of the read, and 0 for a fresh read. A percentile is `None`
+/// with [too few reads](supports_quantile).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub struct ReadAges {
+    /// The median.
+    pub p50_ms: Option<f64>,
+    /// The 90th percentile.
+    pub p90_ms: Option<f64>,
+    /// The 99th percentile.
+    pub p99_ms: Option<f64>,
+    /// The 99.9th percentile.
+    pub p99_9_ms: Option<f64>,
+    /// The age of the stalest read.
+    pub max_ms: Option<f64>,
+}
+
+impl ReadAges {
+    /// Computes the percentiles of `reads` reads from the ages of the stale ones, in nanoseconds and in any order.
+    #[must_use]
+    pub fn new(mut stale_ages_ns: Vec<u64>, reads: u64) -> Self {
+        stale_ages_ns.sort_unstable();
+        let reads = usize::try_from(reads).unwrap_or(usize::MAX);
+        let fresh = reads.saturating_sub(stale_ages_ns.len());
+        let [p50_ms, p90_ms, p99_ms, p99_9_ms, max_ms] = [500, 900, 990, 999, 1000].map(|thousandths| {
+            let index = nearest_rank_index(reads, thousandths)?;
+            Some(index.checked_sub(fresh).map_or(0.0, |stale| millis(stale_ages_ns[stale])))
+        });
+        Self { p50_ms, p90_ms, p99_ms, p99_9_ms, max_ms }
+    }
+}
+
+/// Accumulates the staleness of reads.
 #[derive(Debug, Default)]
 pub(crate) struct StalenessAccumulator {
     pub(crate) stale: BlockedTrials,
-    pub(crate) lenient: BlockedTrials,
     reads_by_missing: BTreeMap<u64, u64>,
-    /// The reads without and with a concurrent write.
-    visibility: [VisibilitySamples; 2],
+    stale_ages_ns: Vec<u64>,
+    pub(crate) visibility: VisibilitySamples,
 }
 
 impl StalenessAccumulator {
-    /// Records a read. `since_write_ns` is the time since the end of the key's latest write. A read without
-    /// that time does not count towards t-visibility. The history ends at `end_ns`.
-    pub(crate) fn add(
-        &mut self,
-        block: BootstrapBlock,
-        read: ReadStaleness,
-        since_write_ns: Option<u64>,
-        verdict: &ReadVerdict,
-        end_ns: u64,
-    ) {
-        self.stale.add(block, read.missing > 0);
-        self.lenient.add(block, read.missed_all_newest);
+    /// Records a read of a history that ends at `end_ns`.
+    pub(crate) fn add(&mut self, block: BootstrapBlock, read: &ReadVerdict, end_ns: u64) {
+        self.stale.add(block, read.is_stale);
         *self.reads_by_missing.entry(read.missing).or_default() += 1;
-        if let Some(t) = since_write_ns {
-            self.visibility[usize::from(verdict.contended)].add(
-                verdict.sent_ns,
-                end_ns,
-                t,
-                read.missing == 0,
-            );
-        }
+        self.stale_ages_ns.extend(read.age_ns);
+        self.visibility.add(read, end_ns);
     }
 
     pub(crate) fn reads(&self) -> u64 {
@@ -93,9 +103,8 @@ impl StalenessAccumulator {
         KStaleness::from_histogram(&self.reads_by_missing)
     }
 
-    pub(crate) fn visibility(&self) -> TVisibility {
-        let [uncontended, contended] = &self.visibility;
-        TVisibility { uncontended: uncontended.curve(), contended: contended.curve() }
+    pub(crate) fn ages(&self) -> ReadAges {
+        ReadAges::new(self.stale_ages_ns.clone(), self.reads())
     }
 }
 
@@ -108,7 +117,6 @@ impl KStaleness {
         let all = reads_by_missing.iter().map(|(missing, reads)| missing * reads).sum();
         Self {
             mean: fraction(all, reads),
-            mean_interval: mean_interval(reads_by_missing.iter().map(|(&missing, &reads)| (missing, reads))),
             max,
             exceeding: (0..=max)
                 .take(DISTRIBUTION_LEN_MAX)
@@ -156,7 +164,6 @@ impl SiblingAccumulator {
         });
         SiblingStats {
             mean: fraction(returned, reads),
-            mean_interval: mean_interval(non_empty().map(|(&values, &reads)| (values as u64, reads))),
             p99: p99.filter(|_| supports_quantile(reads, 0.99)).map(|values| values as u64),
             max: max as u64,
             reads_by_count,

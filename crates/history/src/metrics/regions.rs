@@ -5,12 +5,11 @@ use serde::{Deserialize, Serialize};
 
 use super::latency::response_time_ns;
 use super::{
-    BOOTSTRAP_SEED, OperationLatencies, StalenessChecker, VisibilityEvidence, WriteOrder, count,
-    for_each_missed_set, millis,
+    BOOTSTRAP_SEED, OperationLatencies, StalenessChecker, count, for_each_missed_set, is_violated, millis,
 };
 use crate::compact::{CompactHistory, CompactOperation};
 use crate::history::Region;
-use crate::statistics::{BlockedTrials, BootstrapBlock, Rate, RateEstimate};
+use crate::statistics::{BlockedTrials, BootstrapBlock, Proportion, Rate};
 
 /// The metrics of the clients in one region, over all consistency levels.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -25,7 +24,7 @@ pub struct RegionMetrics {
     /// The number of rejected operations.
     pub rejected: u64,
     /// The rate of answered reads that missed at least one acknowledged write.
-    pub stale: RateEstimate,
+    pub stale: Rate,
     /// The latency from the scheduled send time to completion.
     pub latency: OperationLatencies,
     /// The staleness with respect to the writes of each region, in the order of the regions.
@@ -39,7 +38,7 @@ pub struct WriterRegionStaleness {
     pub writer: String,
     /// The rate of answered reads that missed at least one of those writes. A read that missed writes of
     /// several regions counts for each of them.
-    pub stale: Rate,
+    pub stale: Proportion,
     /// The longest time from the acknowledgement of such a write to the start of a read that missed it, in
     /// milliseconds. `None` if no write was missed.
     pub max_age_ms: Option<f64>,
@@ -48,8 +47,8 @@ pub struct WriterRegionStaleness {
 /// Accumulates the reads of one region.
 struct RegionReads {
     stale: BlockedTrials,
-    /// For each writer region, the number of reads that missed a write, and the greatest age in nanoseconds.
-    missed: Vec<(u64, Option<u64>)>,
+    /// For each writer region, the reads that missed a write, and the greatest age in nanoseconds.
+    missed: Vec<(Proportion, Option<u64>)>,
 }
 
 /// Computes the metrics of each region in the history's header.
@@ -66,7 +65,7 @@ pub(super) fn measure_regions(history: &CompactHistory, timeout_ns: u64) -> Vec<
         let by_writer =
             history.regions.iter().zip(missed).map(|(writer, (reads, age_ns))| WriterRegionStaleness {
                 writer: writer.name.clone(),
-                stale: Rate::new(reads, stale.rate.n),
+                stale: reads,
                 max_age_ms: age_ns.map(millis),
             });
         RegionMetrics {
@@ -83,27 +82,33 @@ pub(super) fn measure_regions(history: &CompactHistory, timeout_ns: u64) -> Vec<
 }
 
 fn reads_by_region(history: &CompactHistory) -> Vec<RegionReads> {
-    let no_reads =
-        |_| RegionReads { stale: BlockedTrials::default(), missed: vec![(0, None); history.regions.len()] };
+    let no_reads = |_| RegionReads {
+        stale: BlockedTrials::default(),
+        missed: vec![(Proportion::default(), None); history.regions.len()],
+    };
     let mut regions: Vec<RegionReads> = history.regions.iter().map(no_reads).collect();
     let end_ns = history.end_ns();
     for key in 0..history.key_count() {
         let operations = history.operations(key);
         let region_of = history.regions_of_operations(key);
-        let order =
-            WriteOrder::new(operations.iter().collect(), VisibilityEvidence::for_model(history.model()));
+        let order = history.write_order(&operations);
         let checker = StalenessChecker::new(&order);
         let reads = checker.reads.iter().map(|&read| (operations[read].sent, read));
         let measured = reads.filter(|&(sent_ns, _)| sent_ns >= history.measured_from_ns());
-        for_each_missed_set(&order, measured, &checker.acknowledged, |read, missing, _| {
+        for_each_missed_set(&order, measured, &checker.acknowledged, |read, missing| {
             let Some(reader) = region_of[read] else { return };
             let sent_ns = operations[read].sent;
-            regions[reader].stale.add(BootstrapBlock::new(key, sent_ns, end_ns), !missing.is_empty());
+            let is_stale =
+                is_violated(!missing.is_empty(), checker.possibly_missed_by(read).next().is_some());
+            regions[reader].stale.add(BootstrapBlock::new(key, sent_ns, end_ns), is_stale);
             for (writer, (reads, max_age_ns)) in regions[reader].missed.iter_mut().enumerate() {
-                let writes =
-                    missing.iter().filter(|&&write| region_of[order.operation_index(write)] == Some(writer));
+                let is_of_writer = |write| region_of[order.operation_index(write)] == Some(writer);
+                let writes = missing.iter().filter(|&&write| is_of_writer(write));
                 let age_ns = writes.filter_map(|&write| Some(sent_ns - order.write(write).done?)).max();
-                *reads += u64::from(age_ns.is_some());
+                reads.record(is_violated(
+                    age_ns.is_some(),
+                    checker.possibly_missed_by(read).any(is_of_writer),
+                ));
                 *max_age_ns = age_ns.max(*max_age_ns);
             }
         });

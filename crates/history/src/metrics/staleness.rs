@@ -1,15 +1,14 @@
-//! Computes the staleness of every answered read, with one sweep over time per key that maintains the
-//! frontier `F` of maximal acknowledged writes. A key with `n` operations takes `O(n log n + n·|F|·log n)`
-//! time, plus the number of writes that each stale read missed.
+//! Computes the staleness of every answered read, with one sweep over time per key. A read takes one search for
+//! each range of its visible writes, plus one step for each write that it missed.
 
-use super::chain::longest_chain;
-use super::frontier::Frontier;
+use std::collections::BTreeSet;
+
 use super::order::WriteOrder;
 use super::write_set::WriteIndex;
 use crate::history::{ConsistencyLevel, Operation, OperationOutcome};
 
 /// The staleness of one answered read.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReadVerdict {
     /// The read's operation id.
     pub operation: u64,
@@ -17,10 +16,12 @@ pub struct ReadVerdict {
     pub level: ConsistencyLevel,
     /// The read's send time, in nanoseconds.
     pub sent_ns: u64,
-    /// The staleness with respect to acknowledged writes.
-    pub acknowledged: ReadStaleness,
-    /// The staleness with respect to acknowledged or observed writes.
-    pub observed: ReadStaleness,
+    /// The number of acknowledged writes that the read is known to have missed, `|M|`.
+    pub missing: u64,
+    /// Nanoseconds from the acknowledgement of the oldest missed write to the read; `None` if no write was missed.
+    pub age_ns: Option<u64>,
+    /// Whether the read missed an acknowledged write; `None` if the history does not decide.
+    pub is_stale: Option<bool>,
     /// Nanoseconds from the end of the key's latest acknowledged write to the read; `None` if there was no
     /// such write.
     pub since_write_ns: Option<u64>,
@@ -28,21 +29,6 @@ pub struct ReadVerdict {
     /// flight only until its client timed out. Otherwise one lost response would mark its key as contended
     /// for the rest of the run.
     pub contended: bool,
-}
-
-/// The staleness of a read with respect to one definition of `D`, the writes that the read is expected to
-/// see.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct ReadStaleness {
-    /// The number of missed writes, `|M|`.
-    pub missing: u64,
-    /// The length of the longest chain of missed writes in which each supersedes the previous one.
-    pub chain: u64,
-    /// Nanoseconds from when the oldest missed write entered `D` to the read; `None` if no write was missed.
-    pub age_ns: Option<u64>,
-    /// Whether the read is stale in the lenient sense: `D` is not empty, and none of its maximal writes is
-    /// visible.
-    pub missed_all_newest: bool,
 }
 
 /// Computes the staleness of the reads of one key.
@@ -77,28 +63,31 @@ impl<'a> StalenessChecker<'a> {
     /// Returns the staleness of each answered read, in order of send time.
     pub fn verdicts(&self) -> Vec<ReadVerdict> {
         let order = self.order;
-        let by_acknowledged = self.staleness_per_read(&self.acknowledged);
-        let by_observed = if self.observed.len() == self.acknowledged.len() {
-            by_acknowledged.clone()
-        } else {
-            self.staleness_per_read(&self.observed)
-        };
         let intervals = WriteIntervals::new(order);
-        let combined = self.reads.iter().zip(by_acknowledged).zip(by_observed);
-        combined
-            .map(|((&index, acknowledged), observed)| {
-                let read = order.operations()[index];
-                ReadVerdict {
-                    operation: read.id,
-                    level: read.level,
-                    sent_ns: read.sent,
-                    acknowledged,
-                    observed,
-                    since_write_ns: self.newest_before(read.sent).map(|(end, _)| read.sent - end),
-                    contended: intervals.overlaps(read),
-                }
-            })
-            .collect()
+        let mut verdicts = Vec::with_capacity(self.reads.len());
+        let reads = self.reads.iter().map(|&index| (order.operations()[index].sent, index));
+        for_each_missed_set(order, reads, &self.acknowledged, |index, missing| {
+            let read = order.operations()[index];
+            verdicts.push(ReadVerdict {
+                operation: read.id,
+                level: read.level,
+                sent_ns: read.sent,
+                missing: missing.len() as u64,
+                age_ns: missing.iter().filter_map(|&write| Some(read.sent - order.write(write).done?)).max(),
+                is_stale: is_violated(!missing.is_empty(), self.possibly_missed_by(index).next().is_some()),
+                since_write_ns: self.newest_before(read.sent).map(|(end, _)| read.sent - end),
+                contended: intervals.overlaps(read),
+            });
+        });
+        verdicts
+    }
+
+    /// Returns the acknowledged writes that the read with the operation index `read` may or may not have missed.
+    pub(crate) fn possibly_missed_by(&self, read: usize) -> impl Iterator<Item = WriteIndex> {
+        let sent = self.order.operations()[read].sent;
+        self.order
+            .uncertain_for(read)
+            .filter(move |&write| self.order.write(write).answered_at().is_some_and(|time_ns| time_ns < sent))
     }
 
     /// Returns the end time and the index of the last write acknowledged before `time_ns`.
@@ -113,45 +102,31 @@ impl<'a> StalenessChecker<'a> {
         let before = self.acknowledged.iter().take_while(move |(end, _)| *end < sent);
         before.map(|&(_, write)| write).filter(move |&write| !self.order.visible_to(read).contains(write))
     }
+}
 
-    fn staleness_per_read(&self, writes: &TimedWrites) -> Vec<ReadStaleness> {
-        let mut entered = vec![0; self.order.writes().count()];
-        for &(time_ns, write_index) in writes {
-            entered[write_index as usize] = time_ns;
-        }
-        let mut staleness_per_read = Vec::with_capacity(self.reads.len());
-        let reads = self.reads.iter().map(|&index| (self.order.operations()[index].sent, index));
-        for_each_missed_set(self.order, reads, writes, |index, missing, missed_all_newest| {
-            let sent = self.order.operations()[index].sent;
-            staleness_per_read.push(ReadStaleness {
-                missing: missing.len() as u64,
-                chain: longest_chain(self.order, missing),
-                age_ns: missing.iter().map(|&write_index| sent - entered[write_index as usize]).max(),
-                missed_all_newest,
-            });
-        });
-        staleness_per_read
-    }
+/// Returns whether a read violated a rule, or `None` if a violation is possible but not proven.
+pub(crate) fn is_violated(is_proven: bool, is_possible: bool) -> Option<bool> {
+    (is_proven || !is_possible).then_some(is_proven)
 }
 
 /// Sweeps over `reads`, which are `(time_ns, operation index)` pairs sorted by time. For each, calls `visit`
-/// with the read's index, the missed writes among those that entered `D` before that time, and whether the
-/// read missed all maximal writes.
+/// with the read's index and the missed writes among those that entered `D` before that time.
 pub(crate) fn for_each_missed_set(
     order: &WriteOrder<'_>,
     reads: impl Iterator<Item = (u64, usize)>,
     writes: &TimedWrites,
-    mut visit: impl FnMut(usize, &[WriteIndex], bool),
+    mut visit: impl FnMut(usize, &[WriteIndex]),
 ) {
     let mut writes = writes.iter().peekable();
-    let mut frontier = Frontier::new(order);
+    let mut expected = BTreeSet::new();
     let mut missing = Vec::new();
     for (time_ns, index) in reads {
-        while let Some(&(entered, write_index)) = writes.next_if(|(entered, _)| *entered < time_ns) {
-            frontier.insert(entered, write_index);
+        while let Some(&(_, write_index)) = writes.next_if(|(entered, _)| *entered < time_ns) {
+            expected.insert(write_index);
         }
-        let missed_all_newest = frontier.missing(order.visible_to(index), &mut missing);
-        visit(index, &missing, missed_all_newest);
+        missing.clear();
+        missing.extend(order.visible_to(index).gaps().flat_map(|(from, to)| expected.range(from..to)));
+        visit(index, &missing);
     }
 }
 

@@ -1,10 +1,7 @@
 //! Tests of the metrics on hand-written histories. [`crate::oracle`] compares random histories with the
 //! definitions.
 
-use super::{
-    HistoryMetrics, LevelMetrics, MetricsSettings, ReadVerdict, StalenessChecker, VisibilityEvidence,
-    WriteOrder, measure,
-};
+use super::{HistoryMetrics, LevelMetrics, MetricsSettings, ReadVerdict, StalenessChecker, measure};
 use crate::compact::CompactHistory;
 use crate::history::{
     ConsistencyLevel, DataModel, History, HistoryHeader, Operation, OperationKind, OperationOutcome,
@@ -16,6 +13,7 @@ use crate::history::{
 struct HistoryBuilder {
     operations: Vec<Operation>,
     model: DataModel,
+    delete_retention_ns: u64,
 }
 
 impl HistoryBuilder {
@@ -51,7 +49,12 @@ impl HistoryBuilder {
     }
 
     fn history(&self) -> History {
-        let header = HistoryHeader { model: self.model, ..HistoryHeader::default() };
+        let header = HistoryHeader {
+            model: self.model,
+            delete_retention_ns: self.delete_retention_ns,
+            configuration: serde_json::json!({ "workload": "probe" }),
+            ..HistoryHeader::default()
+        };
         History { header, operations: self.operations.clone(), ..History::default() }
     }
 
@@ -61,26 +64,15 @@ impl HistoryBuilder {
 
     fn verdict(&self, read: u64) -> ReadVerdict {
         let compact = CompactHistory::from_history(&self.history());
-        let mut verdicts = compact.by_key().flat_map(|(_, operations)| {
-            StalenessChecker::new(&WriteOrder::new(
-                operations.iter().collect(),
-                VisibilityEvidence::for_model(compact.model()),
-            ))
-            .verdicts()
-        });
+        let mut verdicts = compact
+            .by_key()
+            .flat_map(|(_, operations)| StalenessChecker::new(&compact.write_order(&operations)).verdicts());
         verdicts.find(|verdict| verdict.operation == read).unwrap()
     }
 
-    /// Returns the number of acknowledged writes that a read missed, and whether the read is stale in the
-    /// lenient sense.
-    fn staleness(&self, read: u64) -> (u64, bool) {
-        let result = self.verdict(read).acknowledged;
-        (result.missing, result.missed_all_newest)
-    }
-
-    fn staleness_with_observed(&self, read: u64) -> (u64, bool) {
-        let result = self.verdict(read).observed;
-        (result.missing, result.missed_all_newest)
+    /// Returns the number of acknowledged writes that a read missed.
+    fn staleness(&self, read: u64) -> u64 {
+        self.verdict(read).missing
     }
 }
 
@@ -100,7 +92,7 @@ fn unknown() -> OperationOutcome {
     OperationOutcome::Unknown { reason: "timeout".to_owned() }
 }
 
-const FRESH: (u64, bool) = (0, false);
+const FRESH: u64 = 0;
 
 #[test]
 fn read_of_last_write_is_fresh_and_empty_read_is_stale() {
@@ -109,20 +101,20 @@ fn read_of_last_write_is_fresh_and_empty_read_is_stale() {
     builder.put(1, (10, 20));
     builder.get(11, (30, 40), &[1]);
     builder.get(12, (50, 60), &[]);
-    assert_eq!([10, 11, 12].map(|read| builder.staleness(read)), [FRESH, FRESH, (1, true)]);
-    let stale = builder.measure().stale.rate;
+    assert_eq!([10, 11, 12].map(|read| builder.staleness(read)), [FRESH, FRESH, 1]);
+    let stale = builder.measure().stale;
     assert_eq!((stale.count, stale.n), (1, 3));
 }
 
 #[test]
-fn a_missing_sibling_is_stale_but_not_leniently() {
+fn a_missing_sibling_is_stale() {
     let mut builder = HistoryBuilder::default();
     builder.put(1, (10, 20));
     builder.put(2, (10, 20));
     builder.get(10, (30, 40), &[1]);
     builder.get(11, (30, 40), &[2, 1]);
     builder.get(12, (30, 40), &[]);
-    assert_eq!([10, 11, 12].map(|read| builder.staleness(read)), [(1, false), FRESH, (2, true)]);
+    assert_eq!([10, 11, 12].map(|read| builder.staleness(read)), [1, FRESH, 2]);
 }
 
 #[test]
@@ -133,12 +125,12 @@ fn a_write_in_flight_is_not_missed() {
     // A write acknowledged at the instant when a read is sent is concurrent with the read.
     builder.get(11, (35, 40), &[]);
     builder.get(12, (36, 40), &[]);
-    assert_eq!([10, 11, 12].map(|read| builder.staleness(read)), [FRESH, FRESH, (1, true)]);
+    assert_eq!([10, 11, 12].map(|read| builder.staleness(read)), [FRESH, FRESH, 1]);
     assert_eq!([10, 11, 12].map(|read| builder.verdict(read).contended), [true, true, false]);
 }
 
 #[test]
-fn an_unknown_write_counts_once_a_read_that_returned_it_ended() {
+fn an_unknown_write_is_never_missed() {
     let mut builder = HistoryBuilder::default();
     builder.put(1, (10, 20)).outcome = unknown();
     builder.get(10, (30, 40), &[]);
@@ -146,13 +138,8 @@ fn an_unknown_write_counts_once_a_read_that_returned_it_ended() {
     builder.get(12, (50, 70), &[]);
     builder.get(13, (61, 70), &[]);
     assert_eq!([10, 11, 12, 13].map(|read| builder.staleness(read)), [FRESH; 4]);
-    let observed = [10, 11, 12, 13].map(|read| builder.staleness_with_observed(read));
-    assert_eq!(observed, [FRESH, FRESH, FRESH, (1, true)]);
     let level = &builder.measure().levels[0];
-    assert_eq!(
-        (level.stale.rate.count, level.stale_observed.rate.count, level.stale_lenient_observed.rate.count),
-        (0, 1, 1)
-    );
+    assert_eq!(level.stale.count, 0);
     assert_eq!(level.unknown, 1);
 }
 
@@ -162,7 +149,7 @@ fn unobserved_unknown_write_and_rejected_write_are_not_missed() {
     builder.put(1, (10, 20)).outcome = unknown();
     builder.put(2, (10, 20)).outcome = OperationOutcome::Rejected { reason: "too few replicas".to_owned() };
     builder.get(10, (30, 40), &[]);
-    assert_eq!((builder.staleness(10), builder.staleness_with_observed(10)), (FRESH, FRESH));
+    assert_eq!(builder.staleness(10), FRESH);
     builder.get(11, (15, 18), &[]).key = "other".to_owned();
     let rejected = builder.put(3, (10, 20));
     (rejected.key, rejected.outcome) =
@@ -186,7 +173,7 @@ fn write_superseded_by_returned_version_is_not_missed() {
     builder.get(14, (100, 110), &[1]);
     assert_eq!(
         [11, 12, 13, 14].map(|read| builder.staleness(read)),
-        [FRESH, (1, true), FRESH, (2, true)],
+        [FRESH, 1, FRESH, 2],
         "by what clients were given alone: no read has a clock"
     );
 }
@@ -201,7 +188,6 @@ fn returned_unknown_write_makes_superseded_write_visible() {
     builder.get(11, (60, 70), &[2]);
     builder.get(12, (80, 90), &[1]);
     assert_eq!([11, 12].map(|read| builder.staleness(read)), [FRESH, FRESH]);
-    assert_eq!([11, 12].map(|read| builder.staleness_with_observed(read)), [FRESH, (1, true)]);
 }
 
 #[test]
@@ -212,7 +198,7 @@ fn a_write_acknowledged_after_its_overwrite_is_still_missed() {
     builder.put(2, (50, 60)).basis = Some(10);
     builder.get(11, (110, 120), &[]);
     builder.get(12, (110, 120), &[2]);
-    assert_eq!([11, 12].map(|read| builder.staleness(read)), [(2, true), FRESH]);
+    assert_eq!([11, 12].map(|read| builder.staleness(read)), [2, FRESH]);
 }
 
 #[test]
@@ -225,8 +211,8 @@ fn context_passes_only_from_answered_operation_to_write() {
     builder.put(4, (60, 65)).basis = Some(3);
     builder.get(11, (70, 80), &[2, 3, 4]);
     builder.get(12, (90, 95), &[2, 4]).basis = Some(1);
-    assert_eq!(builder.staleness(11), (1, false), "nobody was given 1");
-    assert_eq!(builder.staleness_with_observed(12), (2, false), "nobody was given 1, and 4 was not given 3");
+    assert_eq!(builder.staleness(11), 1, "nobody was given 1");
+    assert_eq!(builder.staleness(12), 1, "a read has no basis");
 }
 
 #[test]
@@ -234,11 +220,7 @@ fn tombstone_matches_only_dot_of_delete() {
     let mut builder = HistoryBuilder::default();
     builder.put(1, (10, 20));
     builder.get(10, (30, 40), &[]).returned = vec![RecordedVersion { value: None, dot: dot(1) }];
-    assert_eq!(
-        builder.staleness(10),
-        (1, true),
-        "a tombstone under the dot of a put does not make the put known"
-    );
+    assert_eq!(builder.staleness(10), 1, "a tombstone under the dot of a put does not make the put known");
 }
 
 #[test]
@@ -251,7 +233,7 @@ fn write_covered_by_context_is_visible() {
     builder.get(12, (30, 40), &[2]).seen = Some(RecordedContext { vv: vec![(1, 2)], dots: Vec::new() });
     builder.get(13, (30, 40), &[2]).seen =
         Some(RecordedContext { vv: vec![(2, 9), (1, 0)], dots: Vec::new() });
-    assert_eq!([10, 11, 12, 13].map(|read| builder.staleness(read)), [FRESH, (1, false), FRESH, (1, false)]);
+    assert_eq!([10, 11, 12, 13].map(|read| builder.staleness(read)), [FRESH, 1, FRESH, 1]);
     // A write that supplies this context supersedes everything that the context covers.
     builder.put(3, (50, 60)).basis = Some(10);
     builder.get(14, (70, 80), &[3]);
@@ -265,7 +247,7 @@ fn dot_can_be_learned_from_read() {
     builder.get(10, (30, 40), &[1]);
     builder.put(2, (50, 60)).basis = Some(10);
     builder.get(11, (70, 80), &[]).seen = covering(&[1]);
-    assert_eq!(builder.staleness(11), (1, true), "it knows 1 by its dot, and not 2");
+    assert_eq!(builder.staleness(11), 1, "it knows 1 by its dot, and not 2");
 }
 
 #[test]
@@ -280,7 +262,7 @@ fn a_delete_is_a_write() {
     builder.get(12, (70, 80), &[]).seen = covering(&[1, 2]);
     builder.get(13, (70, 80), &[1]);
     builder.get(14, (70, 80), &[]);
-    assert_eq!([11, 12, 13, 14].map(|read| builder.staleness(read)), [FRESH, FRESH, (1, true), (2, true)]);
+    assert_eq!([11, 12, 13, 14].map(|read| builder.staleness(read)), [FRESH, FRESH, 1, 2]);
 }
 
 #[test]
@@ -294,7 +276,7 @@ fn purged_delete_is_not_missed_by_reads_of_later_values() {
     builder.get(11, (90, 100), &[3]);
     builder.get(12, LATER, &[3]);
     builder.get(13, LATER, &[1, 3]);
-    assert_eq!([11, 12, 13].map(|read| builder.staleness(read).0), [2, 0, 1]);
+    assert_eq!([11, 12, 13].map(|read| builder.staleness(read)), [2, 0, 1]);
 }
 
 #[test]
@@ -316,10 +298,10 @@ fn keys_and_levels_are_measured_separately() {
     let summary: Vec<_> = metrics
         .levels
         .iter()
-        .map(|level| (level.level, level.operations, level.reads, level.stale.rate.count))
+        .map(|level| (level.level, level.operations, level.reads, level.stale.count))
         .collect();
     assert_eq!(summary, [(ConsistencyLevel::One, 2, 1, 0), (ConsistencyLevel::Quorum, 1, 1, 1)]);
-    assert_eq!((metrics.stale.rate.count, metrics.stale.rate.n, metrics.operations), (1, 2, 3));
+    assert_eq!((metrics.stale.count, metrics.stale.n, metrics.operations), (1, 2, 3));
 }
 
 #[test]
@@ -329,8 +311,8 @@ fn unanswered_gets_are_counted_but_not_checked() {
     builder.get(10, (30, 40), &[]).outcome = unknown();
     builder.get(11, (30, 40), &[]).outcome = OperationOutcome::Rejected { reason: "no".to_owned() };
     let level = &builder.measure().levels[0];
-    assert_eq!((level.reads, level.stale.rate.n, level.unknown, level.rejected), (0, 0, 1, 1));
-    assert_eq!((level.stale.rate.rate, level.k_staleness.mean, level.siblings.mean), (None, None, None));
+    assert_eq!((level.reads, level.stale.n, level.unknown, level.rejected), (0, 0, 1, 1));
+    assert_eq!((level.stale.rate, level.k_staleness.mean, level.siblings.mean), (None, None, None));
 }
 
 #[test]
@@ -362,7 +344,7 @@ fn visibility_bins_reads_by_their_distance_from_the_last_write() {
             id += 1;
         }
     }
-    let settled = builder.measure().levels.remove(0).visibility.uncontended;
+    let settled = builder.measure().levels.remove(0).visibility.unwrap();
     let bins: Vec<_> = settled.bins.iter().map(|bin| (bin.mean_ms, bin.fresh.count, bin.fit)).collect();
     assert_eq!(bins, [(2.0, 2, 0.5), (20.0, 3, 0.75), (200.0, 4, 1.0)]);
     let reached: Vec<_> = settled.reached.iter().map(|r| (r.probability, r.t_ms, r.low_ms)).collect();
@@ -379,7 +361,19 @@ fn fresh_after_is_reported_only_where_reads_determine_it() {
         let mut samples = super::VisibilitySamples::default();
         for &(t_ms, reads, stale) in bins {
             let t_ns = t_ms * 1_000_000;
-            (0..reads).for_each(|read| samples.add(read + t_ns, u64::MAX, t_ns, read >= stale));
+            for read in 0..reads {
+                let verdict = ReadVerdict {
+                    operation: read,
+                    level: ConsistencyLevel::One,
+                    sent_ns: read + t_ns,
+                    missing: (read < stale).into(),
+                    age_ns: None,
+                    is_stale: Some(read < stale),
+                    since_write_ns: Some(t_ns),
+                    contended: false,
+                };
+                samples.add(&verdict, u64::MAX);
+            }
         }
         [0, 1, 2, 3].map(|target| crate::text::threshold_time(&samples.curve(), target))
     };
@@ -397,10 +391,10 @@ fn fresh_after_is_reported_only_where_reads_determine_it() {
 fn visibility_is_never_reached_without_reads_or_freshness() {
     let mut builder = HistoryBuilder::default();
     builder.put(1, (0, 10));
-    let settled = builder.measure().levels.remove(0).visibility.uncontended;
+    let settled = builder.measure().levels.remove(0).visibility.unwrap();
     assert!(settled.bins.is_empty() && settled.reached.iter().all(|reached| reached.t_ms.is_none()));
     builder.get(10, (20, 30), &[]);
-    let settled = builder.measure().levels.remove(0).visibility.uncontended;
+    let settled = builder.measure().levels.remove(0).visibility.unwrap();
     assert_eq!(settled.bins.len(), 1);
     assert!(settled.reached.iter().all(|reached| reached.t_ms.is_none()));
 }
@@ -494,7 +488,7 @@ fn timeline_has_equal_buckets_that_cover_all_operations() {
 #[test]
 fn an_empty_history_measures_nothing() {
     let metrics = measure(&CompactHistory::default(), &MetricsSettings::default());
-    assert_eq!((metrics.operations, metrics.stale.rate.rate, metrics.levels.len()), (0, None, 0));
+    assert_eq!((metrics.operations, metrics.stale.rate, metrics.levels.len()), (0, None, 0));
 }
 
 #[test]
@@ -506,7 +500,7 @@ fn cyclic_contexts_terminate() {
     builder.put(3, (5, 15)).basis = Some(10);
     builder.get(11, (200, 300), &[1]);
     builder.put(4, (1, 2)).basis = Some(4);
-    assert!(builder.staleness(11).0 <= 4);
+    assert!(builder.staleness(11) <= 4);
 }
 
 /// Returns a builder for the register model, which uses neither dots nor contexts.
@@ -524,10 +518,10 @@ fn register_read_does_not_miss_overwritten_writes() {
     builder.get(12, (50, 60), &[1]);
     builder.get(13, (50, 60), &[]);
     let staleness = |builder: &HistoryBuilder| [10, 11, 12, 13].map(|read| builder.staleness(read));
-    assert_eq!(staleness(&builder), [FRESH, (1, false), (1, false), (2, true)], "siblings: both are due");
+    assert_eq!(staleness(&builder), [FRESH, 1, 1, 2], "siblings: both are due");
     builder.model = DataModel::Register;
-    assert_eq!(staleness(&builder), [FRESH, FRESH, (1, true), (2, true)], "registers: the last one is");
-    let stale = builder.measure().stale.rate;
+    assert_eq!(staleness(&builder), [FRESH, FRESH, 1, 2], "registers: the last one is");
+    let stale = builder.measure().stale;
     assert_eq!((stale.count, stale.n), (2, 4));
 }
 
@@ -543,8 +537,8 @@ fn either_concurrent_register_write_may_win() {
         builder.get(read, (45, 48), &[returned]);
         builder.get(read + 10, (60, 70), &[returned]);
     }
-    assert_eq!([10, 11, 12, 13].map(|read| builder.staleness(read)), [(1, false), FRESH, FRESH, FRESH]);
-    assert_eq!([20, 21, 22, 23].map(|read| builder.staleness(read)), [(2, true), (1, false), FRESH, FRESH]);
+    assert_eq!([10, 11, 12, 13].map(|read| builder.staleness(read)), [1, FRESH, FRESH, FRESH]);
+    assert_eq!([20, 21, 22, 23].map(|read| builder.staleness(read)), [2, 1, FRESH, FRESH]);
 }
 
 #[test]
@@ -562,10 +556,9 @@ fn unknown_register_write_completes_when_read() {
     let reads = [10, 11, 12, 13, 14];
     assert_eq!(
         reads.map(|read| builder.staleness(read)),
-        [FRESH, FRESH, (1, true), FRESH, (1, true)],
+        [FRESH, FRESH, 1, FRESH, 1],
         "it may have been applied at any time until a read of it was over: after the third write, not the fourth"
     );
-    assert_eq!(builder.staleness_with_observed(12), (2, true));
 }
 
 #[test]
@@ -578,7 +571,7 @@ fn an_empty_register_was_never_written_or_deleted_since() {
     builder.put(3, (60, 70));
     builder.get(12, (80, 90), &[]);
     builder.get(13, (80, 90), &[3]);
-    assert_eq!([10, 11, 12, 13].map(|read| builder.staleness(read)), [FRESH, (1, true), (1, true), FRESH]);
+    assert_eq!([10, 11, 12, 13].map(|read| builder.staleness(read)), [FRESH, 1, 1, FRESH]);
 }
 
 #[test]
@@ -596,4 +589,47 @@ fn stale_reads_are_grouped_by_read_node_and_write_node() {
     let expected =
         [("replica0", "replica0", 0, 1), ("replica0", "replica1", 1, 1), ("replica1", "replica1", 0, 1)];
     assert_eq!(pairs.collect::<Vec<_>>(), expected, "and a read before any write is after none");
+}
+
+#[test]
+fn missed_delete_is_stale_throughout_the_retention() {
+    const MINUTE: u64 = 60_000_000_000;
+    for (delete_retention_ns, expected) in [(0, [0, 0]), (2 * MINUTE, [1, 0])] {
+        let mut builder = HistoryBuilder { delete_retention_ns, ..HistoryBuilder::default() };
+        builder.delete(1, (10, 20));
+        builder.put(2, (30, 40));
+        builder.get(10, (MINUTE, MINUTE + 1), &[2]);
+        builder.get(11, (3 * MINUTE, 3 * MINUTE + 1), &[2]);
+        assert_eq!([10, 11].map(|read| builder.staleness(read)), expected);
+    }
+}
+
+#[test]
+fn overlapping_writes_give_a_range_unless_the_store_reveals_their_order() {
+    for (orders, expected) in
+        [([None, None], "0 to 100.0 %"), ([Some(5), Some(6)], "100.0 %"), ([Some(6), Some(5)], "0 %")]
+    {
+        let mut builder = registers();
+        builder.put(1, (10, 30)).store_order = orders[0];
+        builder.put(2, (20, 40)).store_order = orders[1];
+        builder.get(10, (50, 60), &[1]);
+        assert_eq!(builder.measure().stale.proportion().to_string(), expected);
+    }
+}
+
+#[test]
+fn age_counts_from_the_oldest_missed_write_and_only_probes_have_a_visibility() {
+    const MS: u64 = 1_000_000;
+    let mut builder = HistoryBuilder::default();
+    for step in 1..=1000 {
+        builder.put(step, (step * MS - 2, step * MS - 1)).basis = Some(step - 1);
+        // The replica receives no write after the 800th.
+        builder.get(1000 + step, (step * MS, step * MS + 1), &[step.min(800)]);
+    }
+    let history = History { operations: builder.operations, ..History::default() };
+    let level =
+        measure(&CompactHistory::from_history(&history), &MetricsSettings::default()).levels.remove(0);
+    let ages = [level.age.p50_ms, level.age.p90_ms, level.age.p99_ms, level.age.max_ms];
+    assert_eq!(ages.map(|age| age.unwrap().round()), [0.0, 99.0, 189.0, 199.0]);
+    assert_eq!((level.age.p99_9_ms, level.visibility), (None, None));
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{count, millis, response_time_ns};
 use crate::compact::CompactHistory;
-use crate::statistics::{Rate, nearest_rank};
+use crate::statistics::{Proportion, nearest_rank};
 
 /// The maximum number of buckets that [`bucket_width`] divides a run into.
 const BUCKETS_MAX: u64 = 120;
@@ -29,12 +29,9 @@ pub struct TimelineBucket {
     /// The number of rejected operations.
     pub rejected: u64,
     /// The stale rate of answered reads.
-    pub stale: Rate,
+    pub stale: Proportion,
     /// The median response time, in milliseconds; `None` with too few operations.
     pub p50_ms: Option<f64>,
-    /// The 99th percentile of the response time, in milliseconds; `None` with too few operations, which is
-    /// usual for a bucket.
-    pub p99_ms: Option<f64>,
     /// The longest response time, in milliseconds.
     pub max_ms: Option<f64>,
 }
@@ -42,8 +39,8 @@ pub struct TimelineBucket {
 impl TimelineBucket {
     /// Returns the rate of operations that were rejected or whose outcome is unknown.
     #[must_use]
-    pub fn failed(&self) -> Rate {
-        Rate::new(self.rejected.saturating_add(self.unknown), self.operations)
+    pub fn failed(&self) -> Proportion {
+        Proportion::new(self.rejected.saturating_add(self.unknown), self.operations)
     }
 }
 
@@ -57,11 +54,11 @@ pub(super) fn bucket_width(end_ns: u64) -> u64 {
 }
 
 /// Builds the timeline of the operations with the given entry indexes, which must be sorted by send time.
-/// `reads` holds the number of answered reads and of stale reads per bucket.
+/// `reads` holds the stale reads of each bucket.
 pub(super) fn timeline(
     history: &CompactHistory,
     mut entry_indexes: &[u32],
-    reads: &BTreeMap<u64, (u64, u64)>,
+    reads: &BTreeMap<u64, Proportion>,
     width_ns: u64,
     timeout_ns: u64,
 ) -> Vec<TimelineBucket> {
@@ -70,7 +67,6 @@ pub(super) fn timeline(
         let until = (index + 1).saturating_mul(width_ns);
         let len = entry_indexes.partition_point(|entry_index| entry(entry_index).sent_ns < until);
         let sent = entry_indexes.split_off(..len).unwrap_or_default();
-        let (read, stale) = reads.get(&index).copied().unwrap_or_default();
         let mut latencies: Vec<u64> = sent
             .iter()
             .filter_map(|&entry_index| response_time_ns(history, entry_index, timeout_ns))
@@ -81,9 +77,8 @@ pub(super) fn timeline(
             operations: sent.len() as u64,
             unknown: count(sent.iter().map(|entry_index| entry(entry_index).is_unknown())),
             rejected: count(sent.iter().map(|entry_index| entry(entry_index).is_rejected())),
-            stale: Rate::new(stale, read),
+            stale: reads.get(&index).copied().unwrap_or_default(),
             p50_ms: nearest_rank(&latencies, 500).copied().map(millis),
-            p99_ms: nearest_rank(&latencies, 990).copied().map(millis),
             max_ms: latencies.last().copied().map(millis),
         }
     };

@@ -1,6 +1,8 @@
 //! t-visibility (Bailis et al., "Probabilistically Bounded Staleness for Practical Partial Quorums", 2012):
-//! the probability that a read sent `t` after the key's latest acknowledged write is fresh. Reads that are
-//! concurrent with a write to their key are reported separately, because an overwrite shortens the wait.
+//! the probability that a read sent `t` after a write's acknowledgement is fresh.
+//!
+//! The curve is valid only for probes, whose key is not written again before their read. In other workloads, each
+//! overwrite would restart `t`, so that a replica which is a minute behind would appear only at short times.
 //!
 //! Each read shows only whether a write was visible at one time. The maximum likelihood estimate of the curve
 //! from such data is the isotonic regression of the individual reads (Ayer et al., "An Empirical Distribution
@@ -8,7 +10,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{count, millis};
+use super::{ReadVerdict, count, millis};
 use crate::statistics::{Rate, isotonic, supports_quantile};
 
 mod interval;
@@ -27,15 +29,6 @@ const BINS_PER_DECADE: i32 = 5;
 /// The decades of `t` in seconds. The first bin holds every `t` below 10 µs, and the last every `t` from 1000
 /// s on.
 const DECADES: std::ops::Range<i32> = -5..3;
-
-/// The t-visibility curves of one consistency level.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct TVisibility {
-    /// The curve of reads without a concurrent write to their key.
-    pub uncontended: VisibilityCurve,
-    /// The curve of reads with a concurrent write to their key.
-    pub contended: VisibilityCurve,
-}
 
 /// The probability of a fresh read as a function of `t`, the time since the last write.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -110,12 +103,13 @@ impl PackedRead {
 }
 
 impl VisibilitySamples {
-    /// Records a read that was sent at `sent_ns`, `t_ns` after a write, in a history that ends at `end_ns`.
-    /// The reads that follow one write must be recorded consecutively.
-    pub(crate) fn add(&mut self, sent_ns: u64, end_ns: u64, t_ns: u64, is_fresh: bool) {
-        let write_ns = sent_ns.saturating_sub(t_ns);
+    /// Records a read of a history that ends at `end_ns`, if the read followed a write and overlapped none. The
+    /// reads that follow one write must be recorded consecutively.
+    pub(crate) fn add(&mut self, read: &ReadVerdict, end_ns: u64) {
+        let (Some(t_ns), false) = (read.since_write_ns, read.contended) else { return };
+        let write_ns = read.sent_ns.saturating_sub(t_ns);
         self.writes += u64::from(self.last_write_ns.replace(write_ns) != Some(write_ns));
-        self.reads.push(PackedRead::new(t_ns, write_ns / (end_ns / BATCHES as u64 + 1), is_fresh));
+        self.reads.push(PackedRead::new(t_ns, write_ns / (end_ns / BATCHES as u64 + 1), read.missing == 0));
     }
 
     /// Pools runs with different seeds. The intervals of the pool allow for the variation between its runs.

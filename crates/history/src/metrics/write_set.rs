@@ -22,6 +22,28 @@ impl WriteSet {
         Self(merged)
     }
 
+    /// Returns the set of the first `count` writes.
+    pub(super) fn first(count: usize) -> Self {
+        Self::union(vec![(0, WriteIndex::try_from(count).expect("a key has fewer than 2^32 writes"))])
+    }
+
+    /// Iterates over the writes in ascending order.
+    pub(super) fn iter(&self) -> impl Iterator<Item = WriteIndex> {
+        self.0.iter().flat_map(|&(from, to)| from..to)
+    }
+
+    /// Iterates over the half-open ranges of the indexes that are not in the set. A range may be empty.
+    pub(super) fn gaps(&self) -> impl Iterator<Item = (WriteIndex, WriteIndex)> {
+        let ends = std::iter::once(0).chain(self.0.iter().map(|&(_, end)| end));
+        ends.zip(self.0.iter().map(|&(start, _)| start).chain([WriteIndex::MAX]))
+    }
+
+    /// Returns the set without the writes in `other`.
+    pub(super) fn without(&self, other: &Self) -> Self {
+        let excluded = Self::union(self.gaps().chain(other.0.iter().copied()).collect());
+        Self::union(excluded.gaps().collect())
+    }
+
     /// Returns true if the set contains the write.
     pub fn contains(&self, write_index: WriteIndex) -> bool {
         let after = self.0.partition_point(|&(from, _)| from <= write_index);
@@ -78,6 +100,7 @@ mod tests {
             let first = WriteSet::union(first);
             let second = WriteSet::union(second);
             let expected = (0..70).filter(|&write_index| first.contains(write_index) && !second.contains(write_index));
+            assert_eq!(first.without(&second), expected.clone().collect());
             assert_eq!(first.difference(&second).collect::<Vec<_>>(), expected.collect::<Vec<_>>());
         }
     }

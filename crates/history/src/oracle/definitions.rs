@@ -7,7 +7,7 @@ use super::store::SimulatedRun;
 use crate::history::{
     Operation, OperationKind, OperationOutcome, RecordedContext, RecordedDot, RecordedVersion,
 };
-use crate::metrics::{ReadStaleness, ReadVerdict};
+use crate::metrics::ReadVerdict;
 
 mod sessions;
 
@@ -21,6 +21,8 @@ pub(crate) enum OracleEvidence<'a> {
     /// Real-time order, for registers: a write is visible unless it certainly came after the returned
     /// version.
     RealTime,
+    /// One order of the writes to a register, given by their ids.
+    TotalOrder(&'a [u64]),
     /// The ground truth of the simulated store.
     GroundTruth(&'a SimulatedRun),
 }
@@ -82,6 +84,10 @@ impl<'a> ReferenceChecker<'a> {
             }
             OracleEvidence::Returned => self.sees_causally(operation, write),
             OracleEvidence::RealTime => !self.follows(write, operation),
+            OracleEvidence::TotalOrder(ids) => {
+                let rank = |write: Op<'a>| ids.iter().position(|&id| id == write.id);
+                self.writers(operation).any(|returned| rank(write) <= rank(returned))
+            }
             OracleEvidence::GroundTruth(run) => {
                 let seen = run.seen.get(&operation.id);
                 operation.id == write.id
@@ -121,7 +127,7 @@ impl<'a> ReferenceChecker<'a> {
     }
 
     /// Returns the time by which a write had certainly taken effect.
-    fn completed_by_ns(&self, write: Op<'a>) -> u64 {
+    pub(crate) fn completed_by_ns(&self, write: Op<'a>) -> u64 {
         let reads = self.of_key(&write.key).filter(|read| self.returns(read, write));
         let end = write.done.filter(|_| write.is_answered());
         let completed_ns = reads.filter_map(|read| read.done).chain(end).min().unwrap_or(u64::MAX);
@@ -156,53 +162,16 @@ impl<'a> ReferenceChecker<'a> {
         write.is_acknowledged_write() && self.is_identifiable(write)
     }
 
-    /// Returns when a write entered `D`: at its acknowledgement or, if `by_observation`, when a read first
-    /// returned it.
-    pub(crate) fn entered(&self, write: Op<'a>, by_observation: bool) -> Option<u64> {
-        if self.is_acknowledged(write) {
-            return write.done;
-        }
-        let reads = self.of_key(&write.key).filter(|read| self.returns(read, write));
-        let is_unknown = matches!(write.outcome, OperationOutcome::Unknown { .. });
-        reads.filter_map(|read| read.done).min().filter(|_| by_observation && is_unknown)
-    }
-
-    fn expected_writes(&self, read: Op<'a>, by_observation: bool) -> Vec<Op<'a>> {
-        let writes = self.of_key(&read.key).filter(|op| op.is_write());
-        writes
-            .filter(|write| self.entered(write, by_observation).is_some_and(|end| end < read.sent))
+    fn expected_writes(&self, read: Op<'a>) -> Vec<Op<'a>> {
+        self.of_key(&read.key)
+            .filter(|write| self.is_acknowledged(write) && write.done < Some(read.sent))
             .collect()
     }
 
-    fn precedes(&self, one: Op<'a>, other: Op<'a>) -> bool {
-        match self.evidence {
-            OracleEvidence::RealTime => self.completed_by_ns(one) < other.sent,
-            _ => one.id != other.id && self.sees(other, one),
-        }
-    }
-
-    fn chain_up_to(&self, top: Op<'a>, of: &[Op<'a>]) -> u64 {
-        let before = of.iter().filter(|write| self.precedes(write, top));
-        1 + before.map(|write| self.chain_up_to(write, of)).max().unwrap_or(0)
-    }
-
-    fn staleness(&self, read: Op<'a>, by_observation: bool) -> ReadStaleness {
-        let expected = self.expected_writes(read, by_observation);
-        let missing: Vec<Op<'a>> = expected.iter().copied().filter(|write| !self.sees(read, write)).collect();
-        let chain = missing.iter().map(|write| self.chain_up_to(write, &missing)).max().unwrap_or(0);
-        let entered = |write: &Op<'a>| self.entered(write, by_observation).unwrap_or(read.sent);
-        let is_maximal = |w: &&Op<'a>| !expected.iter().any(|other| self.precedes(w, other));
-        let maximal: Vec<_> = expected.iter().filter(is_maximal).collect();
-        ReadStaleness {
-            missing: missing.len() as u64,
-            chain,
-            age_ns: missing.iter().map(|write| read.sent - entered(write)).max(),
-            missed_all_newest: !maximal.is_empty() && maximal.iter().all(|write| !self.sees(read, write)),
-        }
-    }
-
     pub(crate) fn verdict(&self, read: Op<'a>) -> ReadVerdict {
-        let ends = self.expected_writes(read, false).into_iter().filter_map(|write| write.done);
+        let ends = self.expected_writes(read).into_iter().filter_map(|write| write.done);
+        let mut missed = self.expected_writes(read);
+        missed.retain(|write| !self.sees(read, write));
         let in_flight = |op: Op<'a>| {
             may_have_happened(op)
                 && op.is_write()
@@ -213,31 +182,17 @@ impl<'a> ReferenceChecker<'a> {
             operation: read.id,
             level: read.level,
             sent_ns: read.sent,
-            acknowledged: self.staleness(read, false),
-            observed: self.staleness(read, true),
+            missing: missed.len() as u64,
+            age_ns: missed.iter().map(|write| read.sent - write.done.unwrap()).max(),
+            is_stale: Some(!missed.is_empty()),
             since_write_ns: ends.max().map(|last| read.sent - last),
             contended: self.of_key(&read.key).any(in_flight),
         }
     }
 
-    /// Returns the time since the k-th latest write entered `D`, and whether the read missed all of the last
-    /// `k` writes. Returns `None` if `D` has fewer than `k` writes.
-    pub(crate) fn misses_last(&self, read: Op<'a>, k: usize) -> Option<(u64, bool)> {
-        let mut expected: Vec<(u64, Op<'a>)> = self
-            .expected_writes(read, false)
-            .into_iter()
-            .filter_map(|write| Some((write.done?, write)))
-            .collect();
-        // The order of writes that ended at the same time is arbitrary; ties are broken by id.
-        expected.sort_by_cached_key(|&(end, write)| (end, write.id));
-        let first = expected.len().checked_sub(k)?;
-        let last = &expected[first..];
-        Some((read.sent - last[0].0, last.iter().all(|(_, write)| !self.sees(read, write))))
-    }
-
     /// Returns true if a read is stale under the baseline rule.
     pub(crate) fn is_stale_by_baseline(&self, read: Op<'a>) -> bool {
-        let Some(last) = self.expected_writes(read, false).into_iter().max_by_key(|write| write.done) else {
+        let Some(last) = self.expected_writes(read).into_iter().max_by_key(|write| write.done) else {
             return false;
         };
         let is_acceptable = |write: Op<'a>| {
@@ -251,30 +206,7 @@ impl<'a> ReferenceChecker<'a> {
         !deletes.any(is_acceptable)
     }
 
-    /// Returns the length of a write's inconsistency window, and whether it is censored.
-    pub(crate) fn window(&self, write: Op<'a>) -> (u64, bool) {
-        let end = write.done.unwrap_or(0);
-        let others = self.of_key(&write.key).filter(|op| op.is_write() && may_have_happened(op));
-        let overwrites = others.filter(|other| match self.evidence {
-            OracleEvidence::RealTime => self.completed_by_ns(write) < other.sent,
-            _ => other.id != write.id && self.sees(other, write),
-        });
-        let until = overwrites.map(|other| other.sent).min().unwrap_or(u64::MAX);
-        let reads = self.reads().filter(|read| read.key == write.key && end < read.sent && read.sent < until);
-        let reads: Vec<Op<'a>> = reads.collect();
-        let old = reads.iter().filter(|read| !self.sees(read, write)).map(|read| read.sent).max();
-        let closed = reads.iter().any(|read| read.sent > old.unwrap_or(end));
-        (old.map_or(0, |old| old - end), !closed)
-    }
-
-    /// Returns the time from a write's acknowledgement to the last read that missed it, or 0 if no read did.
-    pub(crate) fn missed_for_ns(&self, write: Op<'a>) -> u64 {
-        let end = write.done.unwrap_or(0);
-        let later = self.reads().filter(|read| read.key == write.key && end < read.sent);
-        later.filter(|read| !self.sees(read, write)).map(|read| read.sent - end).max().unwrap_or(0)
-    }
-
-    /// Returns the number of acknowledged writes to a key, and the ids of the lost ones. Returns `None`
+    /// Returns the number of acknowledged or read writes to a key, and the ids of the lost ones. Returns `None`
     /// unless the last two reads were sent after all writes had ended and returned the same versions.
     pub(crate) fn lost(&self, key: &'a str) -> Option<(usize, BTreeSet<u64>)> {
         let writes: Vec<Op<'a>> =
@@ -302,8 +234,11 @@ impl<'a> ReferenceChecker<'a> {
             final_reads.iter().any(|read| self.sees(read, write))
                 || effective.iter().any(|delete| self.sees(delete, write))
         };
-        let acknowledged: Vec<Op<'a>> =
-            writes.iter().copied().filter(|write| self.is_acknowledged(write)).collect();
+        let acknowledged: Vec<Op<'a>> = writes
+            .iter()
+            .copied()
+            .filter(|write| self.is_acknowledged(write) || self.reads().any(|read| self.returns(read, write)))
+            .collect();
         let lost: BTreeSet<u64> =
             acknowledged.iter().filter(|write| !is_preserved(write)).map(|write| write.id).collect();
         let is_later_attempt =

@@ -90,19 +90,24 @@ fn count_errors(run: &SimulatedRun, metric: CheckMetric, counts: &mut AccuracyCo
     }
 }
 
-/// Returns the ids of the operations that violate a guarantee according to the ground truth.
-fn actual_violations(run: &SimulatedRun, metric: CheckMetric) -> BTreeSet<u64> {
-    let operations = &run.history.operations;
-    let truth = ReferenceChecker::new(operations, OracleEvidence::GroundTruth(run));
-    let is_violation = |read| match metric {
-        CheckMetric::Stale => truth.verdict(read).acknowledged.missing > 0,
+/// Returns true if `read` is stale, or violates a session guarantee.
+pub(super) fn violates<'a>(truth: &ReferenceChecker<'a>, metric: CheckMetric, read: &'a Operation) -> bool {
+    match metric {
+        CheckMetric::Stale => truth.verdict(read).missing > 0,
         CheckMetric::ReadYourWrites => truth.violates_read_your_writes(read) == Some(true),
         CheckMetric::MonotonicReads => truth.violates_monotonic_reads(read) == Some(true),
         CheckMetric::MonotonicWrites => truth.violates_monotonic_writes(read),
         CheckMetric::WritesFollowReads => truth.violates_writes_follow_reads(read),
         CheckMetric::Causal => truth.violates_causality(read),
         _ => false,
-    };
+    }
+}
+
+/// Returns the ids of the operations that violate a guarantee according to the ground truth.
+fn actual_violations(run: &SimulatedRun, metric: CheckMetric) -> BTreeSet<u64> {
+    let operations = &run.history.operations;
+    let truth = ReferenceChecker::new(operations, OracleEvidence::GroundTruth(run));
+    let is_violation = |read| violates(&truth, metric, read);
     let was_superseded = |writers: &[OperationKind], write: u64| {
         let others = operations.iter().filter(|op| writers.contains(&op.kind) && op.id != write);
         let mut contexts = others.filter_map(|op| run.writers.get(&op.id));

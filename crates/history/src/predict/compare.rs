@@ -17,12 +17,12 @@ use rand::{RngExt as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
 
 use super::measured_delays::{
-    ExcludedReads, MISSED_MAX, MeasuredDelays, MeasuredRead, OperationTiming, PoolPosition, SamplePool,
+    ExcludedReads, MeasuredDelays, MeasuredRead, OperationTiming, PoolPosition, SamplePool,
 };
-use super::score::{normalized_rmse, quantile, root_mean_square, standard_error};
+use super::quantile;
 use crate::history::ConsistencyLevel;
 use crate::metrics::{bin_edges, millis};
-use crate::statistics::{Rate, supports_quantile};
+use crate::statistics::{Proportion, supports_quantile};
 
 /// The values of `t*` for a read that is never fresh and for one that is always fresh.
 const NEVER: i64 = i64::MAX;
@@ -75,18 +75,12 @@ pub struct FreshnessComparison {
     pub faults: bool,
     /// The consistency level of the reads.
     pub level: ConsistencyLevel,
-    /// The measured rate of fresh reads.
-    pub fresh: Rate,
+    /// The measured rate of reads that reflect their key's latest write.
+    pub fresh: Proportion,
     /// The predicted probability of a fresh read.
     pub predicted: f64,
     /// The probability of a fresh read, by time since the last write completed.
     pub curve: Vec<FreshnessPoint>,
-    /// The root mean square error of the prediction over the points of the curve.
-    pub rmse: Option<f64>,
-    /// The RMSE expected from sampling noise alone, if the prediction were exact.
-    pub noise_floor: Option<f64>,
-    /// The rate of reads that missed the last k writes, for each k from 1.
-    pub missed: Vec<KStalenessComparison>,
 }
 
 /// The predicted and measured freshness in one bin of the time since the last write.
@@ -96,20 +90,9 @@ pub struct FreshnessPoint {
     pub from_ms: f64,
     /// The mean time of the reads in the bin, in milliseconds.
     pub mean_ms: f64,
-    /// The measured rate of fresh reads.
-    pub fresh: Rate,
+    /// The measured rate of reads that reflect their key's latest write.
+    pub fresh: Proportion,
     /// The predicted probability of a fresh read, averaged over the exact times of these reads.
-    pub predicted: f64,
-}
-
-/// The predicted and measured rate of reads that missed all of the last k writes.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct KStalenessComparison {
-    /// The number of writes.
-    pub k: usize,
-    /// The measured rate of reads that missed at least k writes.
-    pub measured: Rate,
-    /// The predicted probability, assuming that writes propagate independently.
     pub predicted: f64,
 }
 
@@ -131,11 +114,6 @@ pub struct LatencyComparison {
     /// The predicted percentiles, in milliseconds; `None` with too few operations to resample, and where lost
     /// responses make the percentile infinite.
     pub predicted_ms: [Option<f64>; 3],
-    /// The root mean square error over the percentiles from 1 to 99.9, divided by the range of the measured
-    /// percentiles. `None` if that range is 0 or a percentile is infinite.
-    pub n_rmse: Option<f64>,
-    /// The normalized RMSE expected from sampling noise alone.
-    pub noise_floor: Option<f64>,
 }
 
 impl MeasuredDelays {
@@ -225,11 +203,10 @@ impl MeasuredDelays {
             predicted.sort_unstable_by(f64::total_cmp);
             let percentiles = |samples: &[f64]| {
                 [0.5, 0.99, 0.999].map(|share| {
-                    quantile(samples, share)
+                    Some(quantile(samples, share))
                         .filter(|latency| latency.is_finite() && supports_quantile(operations as u64, share))
                 })
             };
-            let score = normalized_rmse(&measured, &predicted);
             Some(LatencyComparison {
                 faults,
                 writes,
@@ -237,8 +214,6 @@ impl MeasuredDelays {
                 operations: operations as u64,
                 measured_ms: percentiles(&measured),
                 predicted_ms: percentiles(&predicted),
-                n_rmse: score.map(|(error, _)| error).filter(|score| score.is_finite()),
-                noise_floor: score.map(|(_, noise_floor)| noise_floor).filter(|score| score.is_finite()),
             })
         });
         latencies.collect()
@@ -299,39 +274,22 @@ fn compare_freshness(
     let edges = bins.edges();
     let mut filled = vec![FreshnessBin::default(); edges.len()];
     let mut all = FreshnessBin::default();
-    let mut missed = [(0u64, 0.0); MISSED_MAX];
     for read in measured {
-        let Some(since) = read.since_writes_ns[0] else { continue };
-        let fresh = read.missing == 0;
+        let since = read.since_write_ns;
+        let fresh = read.is_fresh;
         let predicted = curve.at(since);
         all.add(since, fresh, predicted);
         if let Some(at) = bins.bin_of(&edges, since) {
             filled[at].add(since, fresh, predicted);
         }
-        let mut chance = 1.0;
-        for ((k, missed), since) in (1..).zip(&mut missed).zip(read.since_writes_ns) {
-            chance *= since.map_or(0.0, |since| 1.0 - curve.at(since));
-            missed.0 += u64::from(read.missing >= k);
-            missed.1 += chance;
-        }
     }
     let points = edges.iter().zip(filled).filter(|(_, bin)| bin.reads > 0);
     let points: Vec<FreshnessPoint> = points.map(|(&from, bin)| bin.point(from)).collect();
-    let error = points.iter().map(|point| point.predicted - point.fresh.rate.unwrap_or(0.0));
-    let noise = points.iter().map(|point| standard_error(point.predicted, point.fresh.n));
-    let missed = (1..).zip(missed).map(|(k, (count, chances))| KStalenessComparison {
-        k,
-        measured: Rate::new(count, all.reads),
-        predicted: chances / all.reads as f64,
-    });
     FreshnessComparison {
         faults,
         level,
-        fresh: Rate::new(all.fresh, all.reads),
+        fresh: Proportion::new(all.fresh, all.reads),
         predicted: all.predicted / all.reads as f64,
-        rmse: root_mean_square(error),
-        noise_floor: root_mean_square(noise),
-        missed: missed.collect(),
         curve: points,
     }
 }
@@ -357,7 +315,7 @@ impl FreshnessBin {
         FreshnessPoint {
             from_ms: millis(from),
             mean_ms: self.total_ms / self.reads as f64,
-            fresh: Rate::new(self.fresh, self.reads),
+            fresh: Proportion::new(self.fresh, self.reads),
             predicted: self.predicted / self.reads as f64,
         }
     }

@@ -96,21 +96,6 @@ impl LatencyFit {
         );
         Self { name, write: delay(write_mean), other: delay(other_mean), remote_delay_ms: None }
     }
-
-    /// Picks the replica at the site of the write's coordinator and the one at the site of the read's
-    /// coordinator, if there are several sites. Each site has one replica, and requests arrive at all sites
-    /// uniformly.
-    pub(super) fn pick_local_replicas(&self, n: usize, rng: &mut StdRng) -> [Option<usize>; 2] {
-        [(); 2].map(|()| self.remote_delay_ms.map(|_| rng.random_range(0..n)))
-    }
-
-    /// Returns the additional one-way delay between a coordinator at the site `near` and a replica.
-    pub(super) fn cross_site_delay_ms(&self, near: Option<usize>, replica: usize) -> f64 {
-        match (near, self.remote_delay_ms) {
-            (Some(near), Some(remote_delay_ms)) if near != replica => remote_delay_ms,
-            _ => 0.0,
-        }
-    }
 }
 
 impl FromStr for LatencyFit {

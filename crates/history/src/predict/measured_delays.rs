@@ -7,10 +7,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::history::{ConsistencyLevel, History, Operation, OperationKind, ScenarioEvent};
-use crate::metrics::{ReadVerdict, StalenessChecker, VisibilityEvidence, WriteOrder};
-
-/// The largest k for which the rate of reads that miss the last k writes is predicted.
-pub const MISSED_MAX: usize = 5;
+use crate::metrics::{ReadVerdict, StalenessChecker};
 
 /// The replica delays and the read freshness measured in one or more histories.
 #[derive(Debug, Default)]
@@ -95,11 +92,10 @@ pub(super) struct MeasuredRead {
     /// The key's last write, and the read itself.
     pub(super) write: PoolPosition,
     pub(super) read: PoolPosition,
-    /// Nanoseconds since each of the key's last writes completed, latest first. `None` where there are fewer
-    /// writes.
-    pub(super) since_writes_ns: [Option<i64>; MISSED_MAX],
-    /// The number of acknowledged writes that the read missed.
-    pub(super) missing: u64,
+    /// Nanoseconds since the key's last write completed.
+    pub(super) since_write_ns: i64,
+    /// Whether the read reflects `write`. The model predicts nothing about earlier, concurrent writes.
+    pub(super) is_fresh: bool,
 }
 
 /// The location of an operation: its pool, and its index in that pool.
@@ -143,14 +139,14 @@ impl MeasuredDelays {
         }
         let writes = acknowledged_writes(history);
         for (key, operations) in history.by_key() {
-            let order = WriteOrder::new(operations, VisibilityEvidence::for_model(history.header.model));
+            let order = history.header.write_order(operations);
             let before = writes.get(key).map_or(&[][..], Vec::as_slice);
-            for verdict in StalenessChecker::new(&order)
-                .verdicts()
-                .into_iter()
-                .filter(|verdict| verdict.sent_ns >= from_ns)
-            {
-                self.record_read(&verdict, before, &locations);
+            let checker = StalenessChecker::new(&order);
+            for (verdict, &read) in checker.verdicts().iter().zip(&checker.reads) {
+                if verdict.sent_ns >= from_ns {
+                    let has_write = |id| checker.missed_by(read).all(|write| order.write(write).id != id);
+                    self.record_read(verdict, has_write, before, &locations);
+                }
             }
         }
     }
@@ -255,11 +251,12 @@ impl MeasuredDelays {
     fn record_read(
         &mut self,
         read: &ReadVerdict,
+        has_write: impl Fn(u64) -> bool,
         writes: &[(u64, u64)],
         locations: &BTreeMap<u64, PoolPosition>,
     ) {
         let before = &writes[..writes.partition_point(|&(done, _)| done < read.sent_ns)];
-        let Some(&(_, last)) = before.last() else {
+        let Some(&(done, last)) = before.last() else {
             self.excluded.before_any_write += 1;
             return;
         };
@@ -273,17 +270,13 @@ impl MeasuredDelays {
             self.excluded.not_traced += 1;
             return;
         };
-        let mut since = [None; MISSED_MAX];
-        for (since, &(done, _)) in since.iter_mut().zip(before.iter().rev()) {
-            *since = Some(difference(read.sent_ns, done));
-        }
         self.measured.push(MeasuredRead {
             faults: [write, location].iter().any(|position| self.pools[position.pool].group.faults),
             level: read.level,
             write,
             read: location,
-            since_writes_ns: since,
-            missing: read.acknowledged.missing,
+            since_write_ns: difference(read.sent_ns, done),
+            is_fresh: has_write(last),
         });
     }
 

@@ -1,5 +1,7 @@
-//! Confidence intervals for independent observations (Wilson, normal and Student's t), and isotonic
+//! Confidence intervals for independent observations (Wilson and Student's t), and isotonic
 //! regression.
+
+use std::iter::Sum;
 
 use serde::{Deserialize, Serialize};
 use statrs::distribution::{ContinuousCDF as _, StudentsT};
@@ -7,15 +9,59 @@ use statrs::distribution::{ContinuousCDF as _, StudentsT};
 /// The standard normal quantile of a two-sided 95 % interval.
 const Z_95: f64 = 1.959_963_984_540_054;
 
-/// A proportion of `n` trials with its 95 % Wilson score interval. The interval assumes independent trials.
-/// Reads of the same key at the same time are correlated, so the interval is a lower bound on the
-/// uncertainty.
+/// The number of hits among `n` trials, without a confidence interval.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub struct Proportion {
+    /// `count / n`; `None` if there were no trials.
+    pub rate: Option<f64>,
+    /// The number of trials that are known to be hits.
+    pub count: u64,
+    /// The number of further trials that may be hits. Unless it is 0, `rate` and `count` are lower bounds.
+    pub uncertain: u64,
+    /// The number of trials.
+    pub n: u64,
+}
+
+impl Proportion {
+    /// Creates the proportion of `count` hits in `n` trials. `count` is clamped to `n`.
+    #[must_use]
+    pub fn new(count: u64, n: u64) -> Self {
+        let count = count.min(n);
+        Self { rate: (n > 0).then(|| count as f64 / n as f64), count, uncertain: 0, n }
+    }
+
+    /// Records one trial. `is_hit` is `None` if the trial's result is unknown.
+    pub fn record(&mut self, is_hit: Option<bool>) {
+        let trial =
+            Self { uncertain: is_hit.is_none().into(), ..Self::new((is_hit == Some(true)).into(), 1) };
+        *self = [*self, trial].into_iter().sum();
+    }
+
+    /// Returns the proportions in which none and in which all of the uncertain trials are hits.
+    #[must_use]
+    pub fn extremes(self) -> [Self; 2] {
+        [self.count, self.count.saturating_add(self.uncertain)].map(|count| Self::new(count, self.n))
+    }
+}
+
+impl Sum for Proportion {
+    fn sum<I: Iterator<Item = Self>>(parts: I) -> Self {
+        parts.fold(Self::default(), |sum, part| Self {
+            uncertain: sum.uncertain.saturating_add(part.uncertain),
+            ..Self::new(sum.count.saturating_add(part.count), sum.n.saturating_add(part.n))
+        })
+    }
+}
+
+/// A [`Proportion`] with a 95 % confidence interval, which holds for any results of the uncertain trials.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Rate {
     /// `count / n`; `None` if there were no trials.
     pub rate: Option<f64>,
-    /// The number of hits.
+    /// The number of trials that are known to be hits.
     pub count: u64,
+    /// The number of further trials that may be hits. Unless it is 0, `rate` and `count` are lower bounds.
+    pub uncertain: u64,
     /// The number of trials.
     pub n: u64,
     /// The lower bound of the interval.
@@ -25,16 +71,25 @@ pub struct Rate {
 }
 
 impl Rate {
-    /// Creates the rate of `count` hits in `n` trials. `count` is clamped to `n`.
+    /// Creates the rate of `count` hits in `n` independent trials. `count` is clamped to `n`.
     #[must_use]
     pub fn new(count: u64, n: u64) -> Self {
-        let count = count.min(n);
-        if n == 0 {
-            return Self { rate: None, count, n, low: 0.0, high: 1.0 };
-        }
-        let proportion = count as f64 / n as f64;
-        let (low, high) = wilson(proportion, n);
-        Self { rate: Some(proportion), count, n, low, high }
+        Proportion::new(count, n).into()
+    }
+
+    /// Returns the counts without the interval.
+    #[must_use]
+    pub const fn proportion(&self) -> Proportion {
+        Proportion { rate: self.rate, count: self.count, uncertain: self.uncertain, n: self.n }
+    }
+}
+
+/// Adds the Wilson score interval, which assumes independent trials.
+impl From<Proportion> for Rate {
+    fn from(proportion @ Proportion { rate, count, uncertain, n }: Proportion) -> Self {
+        let [(low, _), (_, high)] =
+            proportion.extremes().map(|extreme| extreme.rate.map_or((0.0, 1.0), |rate| wilson(rate, n)));
+        Self { rate, count, uncertain, n, low, high }
     }
 }
 
@@ -79,7 +134,7 @@ pub(crate) fn t_critical_value(alpha: f64, degrees_of_freedom: usize) -> Option<
 
 /// Returns the 95 % Wilson score interval of the proportion `proportion` in `n` trials. `n` must be at least
 /// 1.
-pub fn wilson(proportion: f64, n: u64) -> (f64, f64) {
+fn wilson(proportion: f64, n: u64) -> (f64, f64) {
     score_interval(proportion, n as f64, Z_95)
 }
 
@@ -95,20 +150,6 @@ pub(super) fn score_interval(proportion: f64, trials: f64, critical_value: f64) 
     let low = if proportion <= 0.0 { 0.0 } else { (centre - spread) / (1.0 + square) };
     let high = if proportion >= 1.0 { 1.0 } else { (centre + spread) / (1.0 + square) };
     (low, high)
-}
-
-/// Returns the 95 % normal-approximation interval of the mean of a histogram of `(value, count)` pairs, or
-/// `None` with fewer than two distinct values, which give no estimate of the variance.
-pub(crate) fn mean_interval(counts: impl Iterator<Item = (u64, u64)> + Clone) -> Option<(f64, f64)> {
-    let sum = |of: fn(f64) -> f64| counts.clone().map(|(value, n)| of(value as f64) * n as f64).sum::<f64>();
-    let n = sum(|_| 1.0);
-    if counts.clone().count() < 2 {
-        return None;
-    }
-    let mean = sum(|value| value) / n;
-    let variance = (sum(|value| value * value) - n * mean * mean).max(0.0) / (n - 1.0);
-    let spread = Z_95 * libm::sqrt(variance / n);
-    Some(((mean - spread).max(0.0), mean + spread))
 }
 
 /// Returns the half-width of the 95 % interval of a quantile's rank, as a fraction of the `n` samples.

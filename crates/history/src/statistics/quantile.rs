@@ -15,9 +15,13 @@ pub fn supports_quantile(samples: u64, quantile: f64) -> bool {
 /// Returns the nearest-rank quantile of a sorted slice: the smallest value that at least `thousandths` per
 /// mille of the values do not exceed. Returns `None` with [too few values](supports_quantile).
 pub fn nearest_rank<T>(ascending: &[T], thousandths: usize) -> Option<&T> {
-    let rank = (ascending.len() * thousandths).div_ceil(1000);
-    let is_supported = supports_quantile(ascending.len() as u64, thousandths as f64 / 1000.0);
-    ascending.get(rank.saturating_sub(1)).filter(|_| is_supported)
+    ascending.get(nearest_rank_index(ascending.len(), thousandths)?)
+}
+
+/// Returns the index of the [`nearest_rank`] quantile among `len` sorted values.
+pub(crate) fn nearest_rank_index(len: usize, thousandths: usize) -> Option<usize> {
+    let rank = len.saturating_mul(thousandths).div_ceil(1000);
+    supports_quantile(len as u64, thousandths as f64 / 1000.0).then(|| rank.saturating_sub(1))
 }
 
 /// Returns true if the latency that the fraction `tail` of requests exceed is that of a timeout, and therefore

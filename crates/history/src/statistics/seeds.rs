@@ -3,7 +3,7 @@
 
 use statrs::distribution::{ContinuousCDF as _, Normal};
 
-use super::interval::{IntervalEstimate, Rate, score_interval, t_critical_value};
+use super::interval::{IntervalEstimate, Proportion, Rate, score_interval, t_critical_value};
 
 /// The probability that an interval misses.
 const ALPHA: f64 = 0.05;
@@ -60,6 +60,15 @@ impl PairedDifference {
     /// interval from -1 to 1.
     #[must_use]
     pub fn of_rates(baseline: &[Rate], other: &[Rate], alpha: f64) -> Option<Self> {
+        let [[baseline_min, baseline_max], [other_min, other_max]] = [baseline, other].map(extremes);
+        Some(Self {
+            difference: sum(other).rate? - sum(baseline).rate?,
+            low: Self::of_exact_rates(&baseline_max, &other_min, alpha)?.low,
+            high: Self::of_exact_rates(&baseline_min, &other_max, alpha)?.high,
+        })
+    }
+
+    fn of_exact_rates(baseline: &[Rate], other: &[Rate], alpha: f64) -> Option<Self> {
         let critical_value = Normal::standard().inverse_cdf(1.0 - alpha.clamp(0.0, 1.0) / 2.0);
         let estimate = |runs| {
             let Rate { rate, n, .. } = sum(runs);
@@ -117,6 +126,16 @@ fn paired_margin(baseline: &[f64], other: &[f64], alpha: f64) -> f64 {
 /// (Hall, "The Bootstrap and Edgeworth Expansion", 1992). It is never narrower than for independent trials.
 #[must_use]
 pub fn pool_over_seeds(runs: &[Rate]) -> Rate {
+    let [lowest, highest] = extremes(runs).map(|runs| pool_exact_rates(&runs));
+    Rate { low: lowest.low, high: highest.high, ..sum(runs) }
+}
+
+/// Returns the runs with none and with all of their uncertain trials as hits.
+fn extremes(runs: &[Rate]) -> [Vec<Rate>; 2] {
+    [0, 1].map(|side| runs.iter().map(|run| run.proportion().extremes()[side].into()).collect())
+}
+
+fn pool_exact_rates(runs: &[Rate]) -> Rate {
     let pooled = sum(runs);
     let (Some(rate), Some(errors)) = (pooled.rate, rate_errors(runs)) else { return pooled };
     let sampled = runs.iter().filter(|run| run.n > 0).count();
@@ -140,8 +159,7 @@ pub fn pool_over_seeds(runs: &[Rate]) -> Rate {
 }
 
 fn sum(runs: &[Rate]) -> Rate {
-    let total = |count: fn(&Rate) -> u64| runs.iter().map(count).fold(0, u64::saturating_add);
-    Rate::new(total(|run| run.count), total(|run| run.n))
+    runs.iter().map(Rate::proportion).sum::<Proportion>().into()
 }
 
 /// Returns the arithmetic mean, or `None` without values.

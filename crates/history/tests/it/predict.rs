@@ -1,14 +1,14 @@
 //! Tests of the predictions against the published results, and against longer runs of the same model where
 //! those are known to be more accurate.
 
-use chinwag_history::predict::{LatencyFit, PbsPrediction, PredictError, predict};
+use chinwag_history::predict::{CoordinatorModel, LatencyFit, PbsPrediction, PredictError, predict};
 
 /// Enough trials for the heavy tails of the `lnkd-disk` and `ymmr` fits: the 99.9th percentile then has an
 /// error of about 1 %.
 const HEAVY_TAIL_TRIALS: usize = 4_000_000;
 
 fn published(name: &str, choices: &[(usize, usize)], trials: usize) -> Vec<PbsPrediction> {
-    predict(&name.parse().unwrap(), 3, choices, trials, 1).unwrap()
+    predict(&name.parse().unwrap(), CoordinatorModel::Separate, 3, choices, trials, 1).unwrap()
 }
 
 fn near(what: &str, found: f64, expected: f64, within: f64) {
@@ -57,17 +57,23 @@ fn latencies_match_paper() {
 #[cfg(feature = "long")]
 #[test]
 fn exponential_delays_match_known_results() {
-    let slow = &predict(&LatencyFit::exponential(10.0, 1.0), 3, &[(1, 1)], 200_000, 3).unwrap()[0];
+    let slow =
+        &predict(&LatencyFit::exponential(10.0, 1.0), CoordinatorModel::Separate, 3, &[(1, 1)], 200_000, 3)
+            .unwrap()[0];
     near("slow writes at once", slow.fresh_immediately, 0.419, 0.01);
     near("slow writes, three nines", slow.fresh_after[2].t_ms, 63.9, 0.05 * 63.9);
-    let fast = &predict(&LatencyFit::exponential(0.25, 1.0), 3, &[(1, 1)], 200_000, 3).unwrap()[0];
+    let fast =
+        &predict(&LatencyFit::exponential(0.25, 1.0), CoordinatorModel::Separate, 3, &[(1, 1)], 200_000, 3)
+            .unwrap()[0];
     near("fast writes at once", fast.fresh_immediately, 0.943, 0.01);
 }
 
 #[test]
 fn strict_quorums_are_fresh_and_partial_quorums_match_overlap_probability() {
     let choices = [(2, 2), (1, 3), (3, 1), (1, 1), (1, 2)];
-    let found = predict(&LatencyFit::exponential(5.0, 2.0), 3, &choices, 20_000, 1).unwrap();
+    let found =
+        predict(&LatencyFit::exponential(5.0, 2.0), CoordinatorModel::Separate, 3, &choices, 20_000, 1)
+            .unwrap();
     for strict in &found[..3] {
         assert_eq!((strict.fresh_immediately, strict.misses_last[0]), (1.0, 0.0), "{strict:?}");
     }
@@ -80,9 +86,15 @@ fn strict_quorums_are_fresh_and_partial_quorums_match_overlap_probability() {
 #[test]
 fn invalid_parameters_are_rejected() {
     let fit = LatencyFit::exponential(1.0, 1.0);
-    assert_eq!(predict(&fit, 16, &[], 1, 1).unwrap_err(), PredictError::Replicas(16));
-    let error = predict(&fit, 3, &[(1, 4)], 1, 1).unwrap_err();
+    assert_eq!(
+        predict(&fit, CoordinatorModel::Separate, 16, &[], 1, 1).unwrap_err(),
+        PredictError::Replicas(16)
+    );
+    let error = predict(&fit, CoordinatorModel::Separate, 3, &[(1, 4)], 1, 1).unwrap_err();
     assert_eq!(error.to_string(), "W is 4, but must be from 1 to N (3)");
-    assert_eq!(predict(&fit, 3, &[(1, 1)], 300, 1).unwrap_err(), PredictError::TooFewTrials(300));
+    assert_eq!(
+        predict(&fit, CoordinatorModel::Separate, 3, &[(1, 1)], 300, 1).unwrap_err(),
+        PredictError::TooFewTrials(300)
+    );
     assert!("lnkd".parse::<LatencyFit>().is_err());
 }

@@ -9,7 +9,7 @@ use chinwag_history::history::{
     ScenarioEvent,
 };
 use chinwag_history::predict::{
-    ComparisonSettings, LatencyFit, MeasuredDelays, PbsComparison, TimeBinning, predict,
+    ComparisonSettings, CoordinatorModel, LatencyFit, MeasuredDelays, PbsComparison, TimeBinning, predict,
 };
 
 const MS: u64 = 1_000_000;
@@ -101,7 +101,6 @@ fn small_history_matches_hand_calculation() {
     // once. The first write and the first read meet at `a`, which gives 2 − 1 = 1 ms. Both times are below 8
     // ms.
     assert_eq!((reads.fresh.count, reads.fresh.n, reads.predicted), (2, 2, 1.0));
-    assert_eq!((reads.rmse, reads.noise_floor), (Some(0.0), Some(0.0)));
     assert_eq!(found.latencies.len(), 2);
 
     // Swap the first read's replicas: it now reaches `b` after 1 ms, and `b` gets the first write only after
@@ -122,12 +121,7 @@ fn small_history_matches_hand_calculation() {
     assert_eq!(reads.fresh.count, 1);
     // Half of the samples are fresh 19 ms after the write, and half at once. The reads were sent after 8 ms.
     assert_eq!(reads.predicted, 0.5);
-    assert_eq!((reads.curve.len(), reads.curve[0].predicted, reads.rmse), (1, 0.5, Some(0.0)));
-    assert!((reads.noise_floor.unwrap() - 0.5f64.sqrt() / 2.0).abs() < 1e-12);
-    assert_eq!((reads.missed[0].measured.count, reads.missed[0].predicted), (1, 0.5));
-    // Only the second read has two earlier writes, 8 and 108 ms before it, and every sample is fresh after
-    // 108 ms.
-    assert_eq!((reads.missed[1].measured.count, reads.missed[1].predicted), (0, 0.0));
+    assert_eq!((reads.curve.len(), reads.curve[0].predicted), (1, 0.5));
 }
 
 #[test]
@@ -190,7 +184,7 @@ fn sampled_history(fit: &LatencyFit, pairs: u64, seed: u64) -> History {
 fn prediction_from_history_matches_model_and_measurement() {
     for (write, other, seed) in [(10.0, 1.0, 1), (5.0, 5.0, 2), (20.0, 2.0, 3)] {
         let fit = LatencyFit::exponential(write, other);
-        let model = &predict(&fit, 3, &[(1, 1)], 400_000, 9).unwrap()[0];
+        let model = &predict(&fit, CoordinatorModel::Separate, 3, &[(1, 1)], 400_000, 9).unwrap()[0];
         let settings =
             ComparisonSettings { bins: TimeBinning::Milliseconds(0..=39), ..ComparisonSettings::default() };
         let found = compare(&sampled_history(&fit, 20_000, seed), &settings);
@@ -199,15 +193,12 @@ fn prediction_from_history_matches_model_and_measurement() {
             let given = model.fresh_at(point.from_ms);
             assert!((point.predicted - given).abs() < 0.01, "{write}/{other}: {point:?} is not {given}");
         }
-        let rmse = reads.rmse.unwrap();
-        let floor = reads.noise_floor.unwrap();
-        assert!(rmse < 1.4 * floor, "{write}/{other}: {rmse} is more than chance would have, {floor}");
+        assert!((reads.predicted - reads.fresh.rate.unwrap()).abs() < 0.01, "{write}/{other}: {reads:?}");
         // Writes are skipped: a real write's coordinator is a replica, but here it is inferred from the
         // delays, which biases the result.
         for latencies in found.latencies.iter().filter(|it| !it.writes) {
-            let n_rmse = latencies.n_rmse.unwrap();
-            let floor = latencies.noise_floor.unwrap();
-            assert!(n_rmse < 2.0 * floor, "{write}/{other}: {latencies:?}");
+            let ratio = latencies.predicted_ms[0].unwrap() / latencies.measured_ms[0].unwrap();
+            assert!((ratio - 1.0).abs() < 0.02, "{write}/{other}: {latencies:?}");
         }
     }
 }

@@ -217,7 +217,10 @@ impl Simulation {
                 .with_hint("give the bucket its own `n=`"));
         }
         self.traffic.lock().names.add_bucket(&name);
-        let read_repair = self.spec.read_repair_of(settings.kind.unwrap_or_default());
+        let kind = settings.kind.unwrap_or_default();
+        self.history
+            .add_bucket(kind, settings.delete_retention.unwrap_or_else(|| kind.default_delete_retention()));
+        let read_repair = self.spec.read_repair_of(kind);
         self.operator_client()?.admin().create_bucket(BucketSettings { read_repair, ..settings }).await?;
         self.await_ring(&format!("the announcement of bucket {name}")).await?;
         Ok(format!("created bucket {name}"))

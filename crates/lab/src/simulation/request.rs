@@ -209,6 +209,7 @@ impl KeyRequest {
             put = put.ttl(ttl);
         }
         let written = put.trace(self.record.operation.id).await?;
+        self.record.operation.store_order = written.timestamp;
         self.record_write(written.dot, written.replicas);
         self.keep_context(written.context);
         Ok(Reply::Done("ok".to_owned()))
@@ -287,6 +288,7 @@ impl KeyRequest {
             self.record_register(current.as_ref());
         }
         let version = result.map_err(|error| Failure::of_register(self.name(), error))?;
+        self.record.operation.store_order = Some(version);
         self.record_write((0, version), Vec::new());
         Ok(Reply::Done("ok".to_owned()))
     }

@@ -150,6 +150,7 @@ pub(super) struct WrittenVersion {
     pub(super) replies: Vec<TypedResult>,
     /// The number of siblings that the write has left on the local replica, in a bucket with siblings.
     pub(super) sibling_count: Option<usize>,
+    pub(super) timestamp: Option<u64>,
     /// The entry for the acknowledgement log, or `None` for an import, whose dots this node did not issue.
     pub(super) logged: Option<LoggedWrite>,
 }

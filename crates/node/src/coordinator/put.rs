@@ -368,6 +368,7 @@ impl Coordinator {
             session: Bytes::new(),
             replies: Vec::new(),
             sibling_count: None,
+            timestamp: None,
             logged: None,
         };
         self.restart_put(location, state, written, options, deadline(timeout_ms), responder);
@@ -532,6 +533,7 @@ impl Coordinator {
             session,
             replies,
             sibling_count,
+            timestamp: written.state.timestamp().map(u64::from),
             logged,
         };
         let client = WaitingClient::new(responder, options, self.is_sloppy(options));
@@ -563,8 +565,8 @@ impl Coordinator {
 /// Builds the response to a put.
 pub(super) fn build_put_response(
     view: &ClusterView,
-    WrittenVersion { dot, context, session, replies, sibling_count, .. }: WrittenVersion,
+    WrittenVersion { dot, context, session, replies, sibling_count, timestamp, .. }: WrittenVersion,
     replicas: PerReplica<NodeId>,
 ) -> PutResponse {
-    PutResponse { context, dot, replicas: names(view, replicas), session, replies, sibling_count }
+    PutResponse { context, dot, replicas: names(view, replicas), session, replies, sibling_count, timestamp }
 }

@@ -53,7 +53,8 @@ impl AdviceError {
 
 impl BatchRunner {
     /// Simulates the candidates of `query`, cheapest first, until one meets the target. Returns the results
-    /// of the candidates that were tried, of which only the last can meet the target.
+    /// of the candidates that were tried, of which only the last and the
+    /// [routed one](AdviceQuery::routed_candidate) can meet the target.
     ///
     /// The search tries a higher replication factor only if every candidate so far missed the target.
     ///
@@ -87,21 +88,26 @@ impl BatchRunner {
         on_event: &mut dyn FnMut(BatchEvent),
     ) -> Result<Vec<CandidateResult>, AdviceError> {
         validate(query)?;
-        let mut tried = Vec::new();
+        let mut evaluate = |candidate| -> Result<_, BatchError> {
+            let configuration = query.configuration(candidate);
+            let measured = self.measure(vec![configuration], &|runs| query.next_batch(runs), on_event)?;
+            Ok(query.evaluate(candidate, &measured[0]))
+        };
+        let mut tried: Vec<CandidateResult> = Vec::new();
         for n in query.min_replication_factor()..=query.max_replication_factor() {
             for candidate in query.candidates(n) {
-                let configuration = query.configuration(candidate);
-                let measured = self.measure(vec![configuration], &|runs| query.next_batch(runs), on_event)?;
-                let result = query.evaluate(candidate, &measured[0]);
-                let is_last = result.verdict == AdviceVerdict::Meets;
-                tried.push(result);
-                if is_last {
-                    return Ok(tried);
+                if tried.push_mut(evaluate(candidate)?).verdict == AdviceVerdict::Meets {
+                    break;
                 }
             }
             if tried.iter().any(|result| result.verdict != AdviceVerdict::Misses) {
                 break;
             }
+        }
+        if tried.len() > 1
+            && let Some(routed) = query.routed_candidate()
+        {
+            tried.insert(1, evaluate(routed)?);
         }
         Ok(tried)
     }

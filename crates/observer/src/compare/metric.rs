@@ -1,10 +1,10 @@
 //! The metrics of a comparison, and the confidence intervals of their differences.
 
-use chinwag_history::statistics::{PairedDifference, Rate, average};
+use chinwag_history::statistics::{PairedDifference, Proportion, Rate, average};
 use serde::Serialize;
 
 use super::ComparedRun;
-use crate::summary::{Repetition, Repetitions, RunSummary};
+use crate::summary::{LatencyPercentiles, Repetition, Repetitions, RunSummary};
 
 /// The relative precision of a run's latency percentiles. Smaller differences may be rounding errors.
 const LATENCY_PRECISION: f64 = 0.001;
@@ -38,15 +38,15 @@ impl ComparedMetric {
         Self::WriteP99Ms,
     ];
 
-    /// Returns the metric's value over all seeds of a run: the pooled rate, or the mean of the seeds'
-    /// percentiles. Returns `None` if there are too few operations.
+    /// Returns the metric's value over the requests of all seeds of a run. Returns `None` if there are too few
+    /// requests.
     #[must_use]
     pub fn value(self, summary: &RunSummary) -> Option<f64> {
         let seeds = summary.over_seeds();
         match self {
             Self::StaleRate => seeds.stale.rate,
             Self::FailureRate => seeds.failed.rate,
-            _ => average(&self.percentiles(&seeds.runs)?),
+            _ => Some(self.percentile(&seeds.reads, &seeds.writes)?.0),
         }
     }
 
@@ -56,21 +56,29 @@ impl ComparedMetric {
 
     /// Returns true if the metric is a percentile that falls among timeouts with any seed.
     pub(super) fn is_lower_bound(self, summary: &RunSummary) -> bool {
-        summary.over_seeds().runs.iter().any(|run| matches!(self.percentile(run), Some((_, true))))
+        summary
+            .over_seeds()
+            .runs
+            .iter()
+            .any(|run| matches!(self.percentile(&run.reads, &run.writes), Some((_, true))))
     }
 
-    fn percentile(self, run: &Repetition) -> Option<(f64, bool)> {
+    pub(super) fn percentile(
+        self,
+        reads: &LatencyPercentiles,
+        writes: &LatencyPercentiles,
+    ) -> Option<(f64, bool)> {
         match self {
             Self::StaleRate | Self::FailureRate => None,
-            Self::ReadP50Ms => run.reads.p50(),
-            Self::ReadP99Ms => run.reads.p99(),
-            Self::WriteP50Ms => run.writes.p50(),
-            Self::WriteP99Ms => run.writes.p99(),
+            Self::ReadP50Ms => reads.p50(),
+            Self::ReadP99Ms => reads.p99(),
+            Self::WriteP50Ms => writes.p50(),
+            Self::WriteP99Ms => writes.p99(),
         }
     }
 
     fn percentiles(self, runs: &[Repetition]) -> Option<Vec<f64>> {
-        runs.iter().map(|run| Some(self.percentile(run)?.0)).collect()
+        runs.iter().map(|run| Some(self.percentile(&run.reads, &run.writes)?.0)).collect()
     }
 
     /// Computes `other` minus `baseline`, with an interval that misses with the probability `alpha`.
@@ -80,8 +88,9 @@ impl ComparedMetric {
         other: &[Repetition],
         alpha: f64,
     ) -> Option<PairedDifference> {
-        let of_rates = |rate: fn(&Repetition) -> Rate| {
-            let [baseline, other] = [baseline, other].map(|runs| Vec::from_iter(runs.iter().map(rate)));
+        let of_rates = |rate: fn(&Repetition) -> Proportion| {
+            let [baseline, other] =
+                [baseline, other].map(|runs| Vec::from_iter(runs.iter().map(rate).map(Rate::from)));
             PairedDifference::of_rates(&baseline, &other, alpha)
         };
         match self {
@@ -118,7 +127,8 @@ pub struct MetricDifference {
     pub baseline: Option<f64>,
     /// The run's value; `None` if it has too few operations.
     pub value: Option<f64>,
-    /// `value - baseline`; `None` if either is missing, or is only a lower bound because of timeouts.
+    /// `value - baseline` for a rate, and the mean difference between single seeds for a percentile. `None` if a seed
+    /// has too few requests, or if a percentile is only a lower bound because of timeouts.
     pub difference: Option<f64>,
     /// The lower confidence bound of the difference; `None` if the data gives no bound.
     pub low: Option<f64>,
@@ -148,12 +158,12 @@ impl MetricDifference {
     /// Compares `run` with the baseline `first`. The interval misses with the probability `alpha`.
     pub(super) fn new(metric: ComparedMetric, first: &RunSummary, run: &ComparedRun, alpha: f64) -> Self {
         let [baseline, value] = [first, &run.summary].map(|summary| metric.value(summary));
-        let difference = value.zip(baseline).map(|(value, baseline)| value - baseline);
         let [is_baseline_exact, is_value_exact] =
             [first, &run.summary].map(|summary| !metric.is_lower_bound(summary));
         let [before, after] = pair_by_seed([first, &run.summary]);
         let has_enough_seeds = before.len().min(after.len()) >= Repetitions::MIN_SEEDS;
-        let interval = metric.difference(&before, &after, alpha).filter(|_| has_enough_seeds);
+        let paired = metric.difference(&before, &after, alpha);
+        let interval = if has_enough_seeds { paired } else { None };
         let low = interval.map(|it| it.low).filter(|_| is_baseline_exact);
         let high = interval.map(|it| it.high).filter(|_| is_value_exact);
         let verdict = match (low, high) {
@@ -163,7 +173,8 @@ impl MetricDifference {
             (Some(_), Some(_)) => DifferenceVerdict::NotSignificant,
             _ => DifferenceVerdict::TooLittleData,
         };
-        let difference = difference.filter(|_| is_baseline_exact && is_value_exact);
+        let difference =
+            if is_baseline_exact && is_value_exact { paired.map(|it| it.difference) } else { None };
         Self { run: run.label.clone(), metric, baseline, value, difference, low, high, verdict }
     }
 }

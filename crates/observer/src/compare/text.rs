@@ -8,6 +8,7 @@ use comfy_table::{CellAlignment, Table, presets};
 use super::{
     ComparedMetric, Comparison, ComparisonGroup, DifferenceVerdict, MetricDifference, display_setting,
 };
+use crate::overview::percentile_cell;
 use crate::summary::{Repetitions, RunSummary};
 
 /// The maximum number of differing settings that the terminal lists for one group.
@@ -27,10 +28,11 @@ impl ComparedMetric {
 
     /// Formats the metric's value in a run. A percentile that falls among timeouts is marked with `>=`.
     pub(crate) fn cell(self, summary: &RunSummary) -> String {
-        match self.value(summary) {
-            value if self.is_rate() => percent(value),
-            value @ Some(_) if self.is_lower_bound(summary) => format!(">= {}", milliseconds(value)),
-            value => milliseconds(value),
+        let seeds = summary.over_seeds();
+        match self {
+            Self::StaleRate => seeds.stale.proportion().to_string(),
+            Self::FailureRate => percent(seeds.failed.rate),
+            _ => percentile_cell(self.percentile(&seeds.reads, &seeds.writes)),
         }
     }
 
@@ -109,7 +111,8 @@ impl Comparison {
         let method = format!(
             "A difference is significant if its interval excludes zero; \"no\" does not mean that the values are\n\
              equal. The intervals come from the variation between seeds, and are corrected for {} comparisons.\n\
-             p50 and p99 are percentiles of response time, averaged over the seeds; pp means percentage points.",
+             p50 and p99 are percentiles of response time over all seeds, and their differences are averaged seed\n\
+             by seed; pp means percentage points.",
             self.comparisons
         );
         let mut differences = self.groups.iter().flat_map(|group| &group.differences);

@@ -190,6 +190,17 @@ impl Cluster {
         activity
     }
 
+    /// Describes the evidence that the workload exceeded the capacity of the nodes, if there is any.
+    pub(super) fn overload(&self, has_failures: bool) -> Option<String> {
+        let busy_s = self.nodes.testbed().longest_busy_period().as_secs();
+        if has_failures && busy_s > 0 {
+            return Some(format!("a node's processor was saturated for {busy_s} s"));
+        }
+        let QueuePeak { name, bound, node, .. } =
+            self.queues().into_iter().find(|queue| queue.high_water == queue.bound)?;
+        Some(format!("the queue \"{name}\" of {node} reached its limit of {bound}"))
+    }
+
     /// Returns the highest high-water mark of each kind of queue, over all nodes and all their runs.
     pub(super) fn queues(&self) -> Vec<QueuePeak> {
         let mut queues = self.queues.clone();

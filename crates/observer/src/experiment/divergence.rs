@@ -104,10 +104,8 @@ impl InspectorState {
 
     /// Sets the primaries of all partitions from `configuration`.
     fn place(&mut self, configuration: &ClusterConfiguration) {
-        let n = configuration.parameters().n.get();
         for (&partition, watched) in &mut self.partitions {
-            let owners = configuration.placement(ReplicaGroup { partition, n }).read_replicas();
-            watched.owners = owners.iter().map(|id| configuration.members()[id].name.to_string()).collect();
+            watched.owners = primaries(configuration, partition);
         }
     }
 
@@ -130,6 +128,17 @@ impl InspectorState {
             }
         }
     }
+}
+
+/// Returns the names of the nodes that serve the reads of a partition of the default bucket.
+fn primaries(configuration: &ClusterConfiguration, partition: u16) -> Vec<String> {
+    let group = ReplicaGroup { partition, n: configuration.parameters().n.get() };
+    configuration
+        .placement(group)
+        .read_replicas()
+        .iter()
+        .map(|id| configuration.members()[id].name.to_string())
+        .collect()
 }
 
 /// The observable state of a node.
@@ -207,6 +216,14 @@ impl ReplicaInspector {
             Some((key.to_owned(), KeyPlacement { partition, owners: watched.owners.clone() }))
         };
         BTreeSet::from_iter(keys).into_iter().filter_map(place).collect()
+    }
+
+    /// Returns the primaries of any `key` in the newest configuration, in the order of the key's preference list.
+    pub(super) fn preference_list(&self, key: &str) -> Vec<String> {
+        let mut state = self.0.lock();
+        state.refresh_placements();
+        let placed = state.configurations.values().next_back().zip(state.partition_of(key));
+        placed.map(|(newest, partition)| primaries(newest, partition)).unwrap_or_default()
     }
 
     /// Returns the inspected keys that have a primary for which `is_selected` returns true.

@@ -19,7 +19,7 @@ use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until};
 
 use super::recorder::Recorder;
-use super::routing::SessionPlacement;
+use super::routing::{KeyLocator, SessionPlacement};
 use super::session::{ClientSession, ContextsByKey};
 use super::session_pool::{LOADERS, PooledSession, SessionPool};
 use super::store_client::{NodeClient, SessionHandle, StoreClients};
@@ -39,6 +39,8 @@ const PING_COUNT: usize = 5;
 /// The timing and outputs of the workload driver.
 #[derive(Debug, Clone)]
 pub(super) struct DriverConfig {
+    /// `None` unless requests are routed by their keys.
+    pub(super) locator: Option<KeyLocator>,
     /// The history's time zero.
     pub(super) zero: Instant,
     /// The plan's time zero, which is not before the history's.
@@ -132,8 +134,15 @@ pub(super) async fn preload(
         let mut session = ClientSession::pinned(client.clone(), config.zero, config.unmeasured_timeout());
         let recorder = config.recorder.clone();
         loaders.spawn(async move {
-            for (id, put) in puts {
-                recorder.operation(session.perform(2 * id + 1, put, Instant::now()).await);
+            let mut has_failed = false;
+            for (id, mut put) in puts {
+                // Otherwise each record would wait for a replica that is behind.
+                if has_failed && level == ConsistencyLevel::All {
+                    put.level = ConsistencyLevel::One;
+                }
+                let operation = session.perform(2 * id + 1, put, Instant::now()).await;
+                has_failed |= !operation.is_answered();
+                recorder.operation(operation);
             }
             session.into_contexts()
         });
@@ -155,7 +164,8 @@ pub(super) async fn drive(
     let PreloadedRecords { records: first, contexts: known } = loaded;
     let workload = plan.workload();
     let count = workload.clients;
-    let mut placement = SessionPlacement::new(clients, &config.recorder.regions(), workload);
+    let mut placement =
+        SessionPlacement::new(clients, &config.recorder.regions(), workload, config.locator.as_ref());
     // With probes, each client that writes is followed by a client that reads.
     let per_placement = if workload.probe.is_some() { 2 } else { 1 };
     let routers = (0..count).flat_map(|_| placement.place().into_iter().take(per_placement));

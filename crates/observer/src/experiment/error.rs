@@ -28,17 +28,9 @@ pub enum ExperimentError {
     /// The scenario has simulated disks, and the experiment is not a simulation. Nothing was started.
     #[error("disk faults and the [disk] table work only in a simulation")]
     NeedsSimulation,
-    /// A node's data could not be read after the workload. The history is complete.
-    #[error(
-        "cannot check for lost writes, because the final read of {node} failed{}",
-        reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default()
-    )]
-    UnreadableReplica {
-        /// The node's name.
-        node: String,
-        /// The error of the read, if the driver reports one.
-        reason: Option<String>,
-    },
+    /// A search for violations is inconclusive, for the given reason.
+    #[error("the final state was not checked, because {0}")]
+    Undecided(String),
     /// The history could not be written.
     #[error("cannot write the history: {0}")]
     History(#[source] io::Error),
@@ -61,10 +53,7 @@ impl ExperimentError {
             Self::Play { hint, .. } => return hint.clone(),
             Self::Workload(error) => return error.hint(),
             Self::NeedsSimulation => "run without --live or --store",
-            Self::UnreadableReplica { .. } => {
-                "check that every node is running and can be read at the end of the run"
-            }
-            Self::History(_) => return None,
+            Self::History(_) | Self::Undecided(_) => return None,
         };
         Some(hint.to_owned())
     }

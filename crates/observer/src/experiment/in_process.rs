@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use chinwag_client::Client;
 use chinwag_fuzz_net::{DiskFault, FaultTable, Scenario, ScenarioAction, ScenarioStep, play};
-use chinwag_history::history::ConsistencyLevel;
+use chinwag_history::history::{ConsistencyLevel, HistoryHeader};
 use chinwag_history::invariants::{
     Invariant, InvariantViolation, check_data_type_invariants, missed_by_quorums,
 };
@@ -44,6 +44,10 @@ pub(super) struct InProcessSystem {
 }
 
 impl SystemUnderTest for InProcessSystem {
+    fn complete_header(&self, header: &mut HistoryHeader) {
+        header.delete_retention_ns = nanos(self.cluster.plan().delete_retention);
+    }
+
     fn begin_history<'a>(
         &'a mut self,
         scenario: &'a Scenario,
@@ -92,13 +96,12 @@ impl SystemUnderTest for InProcessSystem {
         self: Box<Self>,
         run: FinishedRun<'a>,
         results: &'a mut ExperimentResults,
-    ) -> LocalBoxFuture<'a, Result<(), ExperimentError>>
+    ) -> LocalBoxFuture<'a, ()>
     where
         Self: 'a,
     {
         Box::pin(async move {
             self.check_and_shut_down(run, results).await;
-            Ok(())
         })
     }
 }
@@ -151,6 +154,9 @@ impl InProcessSystem {
         cluster.wait_for_verdicts().await;
         results.activity = cluster.activity();
         results.queues = cluster.queues();
+        results.undecided = cluster
+            .overload(results.compact_history.has_failures())
+            .map(|evidence| format!("the nodes were overloaded ({evidence}); lower --rate"));
         results.failure_detector = FailureDetectorStats::new(&cluster.node_runs(run.start), run.scenario);
         results.exchanges = cluster.exchanges(run.zero);
         results.tombstones = cluster.tombstones();
@@ -273,9 +279,10 @@ fn quorums_intact_until(scenario: &Scenario, plan: &ClusterPlan, workload: &Work
 }
 
 fn queue_violations(queues: &[QueuePeak]) -> impl Iterator<Item = InvariantViolation> {
-    let full = queues.iter().filter(|queue| queue.high_water >= queue.bound);
+    let full = queues.iter().filter(|queue| queue.high_water > queue.bound);
     full.map(|QueuePeak { name, high_water, bound, node }| {
-        let description = format!("{name}: this queue of {node} filled up ({high_water} of {bound})");
+        let description =
+            format!("{name}: this queue of {node} exceeded its limit ({high_water} of {bound})");
         violation(Invariant::QueuesBounded, description)
     })
 }

@@ -56,14 +56,17 @@ impl Experiment {
     /// invariant is repeated with traces, for its report.
     ///
     /// # Errors
-    /// See [`simulate`](Self::simulate).
+    /// [`ExperimentError::Undecided`] if some invariants are undecided, and the errors of [`simulate`](Self::simulate).
     ///
     /// # Panics
     /// See [`simulate`](Self::simulate).
     pub fn verify(self) -> Result<ExperimentResults, ExperimentError> {
         let untraced = self.clone().simulate(RunOptions { traces: false, ..RunOptions::default() })?;
         if untraced.violations.is_empty() {
-            return Ok(untraced);
+            return match untraced.undecided {
+                Some(reason) => Err(ExperimentError::Undecided(reason)),
+                None => Ok(untraced),
+            };
         }
         let traced = self.simulate(RunOptions::default())?;
         // A violation is never dropped, even if a bug makes the repeated run differ.
@@ -150,6 +153,8 @@ impl Experiment {
             regions: self.cluster.regions.clone(),
             timeout_ns: Some(nanos(self.workload.timeout)),
             max_staleness_ns: self.workload.max_staleness.map(nanos),
+            // Only the started system knows its retention.
+            delete_retention_ns: 0,
         }
     }
 }

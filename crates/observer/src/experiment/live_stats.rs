@@ -43,8 +43,9 @@ pub(super) struct LiveStats {
     /// The numbers of successful reads and of stale reads, by level.
     reads: BTreeMap<ConsistencyLevel, (u64, u64)>,
     recent: VecDeque<FinishedOperation>,
-    /// The latest acknowledged writes of each key, with their acknowledgement times in nanoseconds.
-    writes: BTreeMap<String, VecDeque<(u64, RecordedDot)>>,
+    /// The latest acknowledged writes of each key, with their acknowledgement times in nanoseconds and the
+    /// store's order.
+    writes: BTreeMap<String, VecDeque<(u64, RecordedDot, Option<u64>)>>,
     /// When the first recorded operation finished.
     since_ns: Option<u64>,
 }
@@ -69,7 +70,7 @@ impl LiveStats {
             *stale += u64::from(is_stale);
         }
         if let Some(dot) = operation.dot.filter(|_| operation.is_acknowledged_write()) {
-            self.record_write(&operation.key, done_ns, dot);
+            self.record_write(&operation.key, done_ns, dot, operation.store_order);
         }
         let is_served = !matches!(operation.outcome, OperationOutcome::Rejected { .. });
         if is_served {
@@ -89,7 +90,7 @@ impl LiveStats {
         }
     }
 
-    fn record_write(&mut self, key: &str, done_ns: u64, dot: RecordedDot) {
+    fn record_write(&mut self, key: &str, done_ns: u64, dot: RecordedDot, store_order: Option<u64>) {
         if !self.writes.contains_key(key) {
             if self.writes.len() == MAX_KEYS {
                 self.writes.pop_first();
@@ -97,7 +98,7 @@ impl LiveStats {
             self.writes.insert(key.to_owned(), VecDeque::new());
         }
         let Some(writes) = self.writes.get_mut(key) else { return };
-        writes.push_back((done_ns, dot));
+        writes.push_back((done_ns, dot, store_order));
         if writes.len() > MAX_WRITES_PER_KEY {
             writes.pop_front();
         }
@@ -111,7 +112,14 @@ impl LiveStats {
                 || read.seen.as_ref().is_some_and(|seen| seen.covers(dot))
         };
         let mut writes = self.writes.get(&read.key).into_iter().flatten();
-        writes.any(|&(done, dot)| done < read.sent && !has_seen(dot))
+        let seen_order = writes
+            .clone()
+            .filter(|(_, dot, _)| has_seen(*dot))
+            .map(|&(.., order)| order)
+            .fold(read.store_order, Ord::max);
+        writes.any(|&(done, dot, order)| {
+            done < read.sent && !has_seen(dot) && (order.is_none() || order > seen_order)
+        })
     }
 
     /// Returns the statistics of each level at `now_ns`, in nanoseconds since the start of the run.

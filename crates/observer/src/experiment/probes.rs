@@ -1,9 +1,10 @@
 //! Probes that accompany any workload. A probe is an additional read of a key, a fixed time after one of the
-//! workload's writes to that key was acknowledged. Each probe goes to the node of a recent read, so the probes
-//! follow the workload's keys, routing and regions.
+//! workload's writes to that key was acknowledged. Each probe is routed by its key if the workload is, and
+//! otherwise goes to the node of a recent read, so the probes follow the workload's keys, routing and regions.
 
 use std::collections::VecDeque;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_history::history::{ConsistencyLevel, Operation, OperationKind};
@@ -13,6 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep_until;
 
 use super::driver::DriverConfig;
+use super::routing::SessionPlacement;
 use super::session::ClientSession;
 use super::store_client::NodeClient;
 use crate::workload::{PlannedOperation, Workload};
@@ -39,6 +41,8 @@ pub(super) struct ProbeSender<'a> {
     acknowledged_writes: u64,
     /// The nodes of the most recent reads.
     recent_readers: VecDeque<&'a NodeClient>,
+    /// `None` unless requests are routed by their keys.
+    placement: Option<SessionPlacement>,
     in_flight: JoinSet<()>,
 }
 
@@ -59,6 +63,9 @@ impl<'a> ProbeSender<'a> {
             requests: 0,
             acknowledged_writes: 0,
             recent_readers: VecDeque::new(),
+            placement: config.locator.as_ref().map(|locator| {
+                SessionPlacement::new(clients, &config.recorder.regions(), workload, Some(locator))
+            }),
             in_flight: JoinSet::new(),
         }
     }
@@ -94,12 +101,20 @@ impl<'a> ProbeSender<'a> {
         }
     }
 
-    fn schedule_probe(&mut self, write: Operation, done_ns: u64) {
+    fn new_session(&mut self) -> ClientSession {
+        if let Some(placement) = &mut self.placement {
+            let [router, _] = placement.place();
+            return ClientSession::new(router, self.config.zero, self.config.timeout, Arc::default());
+        }
         let client = match self.recent_readers.len() {
             0 => &self.clients[self.rng.random_range(0..self.clients.len())],
             count => self.recent_readers[self.rng.random_range(0..count)],
         };
-        let mut session = ClientSession::pinned(client.clone(), self.config.zero, self.config.timeout);
+        ClientSession::pinned(client.clone(), self.config.zero, self.config.timeout)
+    }
+
+    fn schedule_probe(&mut self, write: Operation, done_ns: u64) {
+        let mut session = self.new_session();
         session.not_before_ns = done_ns + 1;
         let due = self.config.zero + Duration::from_nanos(done_ns) + self.delay;
         let id = ID_OFFSET + write.id;

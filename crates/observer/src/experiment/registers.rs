@@ -54,6 +54,7 @@ impl StoreClient for RegisterClient {
                 Ok(version) => {
                     (operation.outcome, operation.dot) =
                         (OperationOutcome::Ok, Some(RecordedDot::from((0, version))));
+                    operation.store_order = Some(version);
                     let expect = if deletes { Expectation::Absent } else { Expectation::Version(version) };
                     Ok(OpaqueContext::new(expect))
                 }
@@ -95,5 +96,6 @@ fn record_read(operation: &mut Operation, found: Option<VersionedValue>) -> Expe
     operation.outcome = OperationOutcome::Ok;
     operation.returned =
         vec![RecordedVersion { value: Some(value_name(&value)), dot: RecordedDot::from((0, version)) }];
+    operation.store_order = Some(version);
     if version % 2 == 0 { Expectation::Version(version) } else { Expectation::Value(value) }
 }

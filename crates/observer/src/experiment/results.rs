@@ -6,7 +6,7 @@ use std::time::Duration;
 use chinwag_fuzz_net::LinkReport;
 use chinwag_history::compact::CompactHistory;
 use chinwag_history::history::History;
-use chinwag_history::invariants::InvariantViolation;
+use chinwag_history::invariants::{Invariant, InvariantViolation};
 use chinwag_history::pacing::LoadSummary;
 use chinwag_node::{NodeActivity, QueueLoad};
 use chinwag_protocol::staleness::FreshnessCounts;
@@ -90,6 +90,9 @@ pub struct ExperimentResults {
     pub converged_after: Option<Duration>,
     /// The invariant violations that were found.
     pub violations: Vec<InvariantViolation>,
+    /// The reason why the final state is not meaningful, such as an overload. The invariants that
+    /// [need a recovered cluster](Invariant::needs_recovery) are then undecided.
+    pub undecided: Option<String>,
     /// The number of operations that were not sent because their session was still waiting when the run
     /// ended.
     pub unsent: u64,
@@ -127,6 +130,17 @@ pub struct ExperimentResults {
 }
 
 impl ExperimentResults {
+    /// Records the time of convergence unless the final state contradicts it, and drops the violations that are
+    /// undecided.
+    pub(super) fn conclude(&mut self, converged_after: Option<Duration>) {
+        if self.violations.iter().all(|violation| violation.invariant != Invariant::Converged) {
+            self.converged_after = converged_after;
+        }
+        if self.undecided.is_some() {
+            self.violations.retain(|violation| !violation.invariant.needs_recovery());
+        }
+    }
+
     /// Returns the nodes' own staleness verdicts on their responses, summed over all nodes.
     pub fn verdicts(&self) -> FreshnessCounts {
         let mut sum = FreshnessCounts::default();

@@ -12,6 +12,8 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use super::divergence::ReplicaInspector;
+use super::placement::Placements;
 use super::store_client::NodeClient;
 use crate::workload::{SessionRouting, Workload};
 
@@ -20,12 +22,33 @@ const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Selects a separate random stream for routing, so that the routing does not change the planned operations.
 const ROUTING_STREAM: u64 = 0x72_6f75_7465;
 
+/// The source from which sessions learn the replicas of a key.
+#[derive(Debug, Clone)]
+pub(super) enum KeyLocator {
+    /// The newest ring of a cluster in this process.
+    Ring(ReplicaInspector),
+    /// The placement that an external store had at the start.
+    Fixed(Arc<Placements>),
+}
+
+impl KeyLocator {
+    /// Returns the names of the key's replicas, in the order of its preference list.
+    fn replicas(&self, key: &str) -> Vec<String> {
+        match self {
+            Self::Ring(inspector) => inspector.preference_list(key),
+            Self::Fixed(placements) => placements.get(key).map(|it| it.owners.clone()).unwrap_or_default(),
+        }
+    }
+}
+
 /// A set of nodes and their health. Sessions share a pool as the tasks of one application share a client: when
 /// one session finds a node unreachable, all avoid it. Nodes are identified by their index in the pool.
 #[derive(Debug)]
 struct NodePool {
     clients: Vec<NodeClient>,
     health: Mutex<PoolHealth>,
+    /// `None` unless requests are routed by their keys.
+    locator: Option<KeyLocator>,
 }
 
 #[derive(Debug, Default)]
@@ -38,8 +61,14 @@ struct PoolHealth {
 
 impl NodePool {
     /// Creates a pool in which all nodes count as reachable. `clients` must not be empty.
-    fn new(clients: Vec<NodeClient>) -> Arc<Self> {
-        Arc::new(Self { clients, health: Mutex::default() })
+    fn new(clients: Vec<NodeClient>, locator: Option<KeyLocator>) -> Arc<Self> {
+        Arc::new(Self { clients, health: Mutex::default(), locator })
+    }
+
+    /// Returns the replicas of `key` that are in this pool, or none without a locator.
+    fn replicas(&self, key: &str) -> Vec<usize> {
+        let names = self.locator.iter().flat_map(|locator| locator.replicas(key));
+        names.filter_map(|name| self.clients.iter().position(|client| client.node == name)).collect()
     }
 
     fn is_reachable(&self, node: usize) -> bool {
@@ -86,9 +115,17 @@ struct ClientRegion {
 
 impl SessionPlacement {
     /// Creates a placement for the sessions of `workload`. `clients` must not be empty.
-    pub(super) fn new(clients: &[NodeClient], regions: &[Region], workload: &Workload) -> Self {
-        let client_region =
-            |clients, share| ClientRegion { pool: NodePool::new(clients), share, sessions: 0 };
+    pub(super) fn new(
+        clients: &[NodeClient],
+        regions: &[Region],
+        workload: &Workload,
+        locator: Option<&KeyLocator>,
+    ) -> Self {
+        let client_region = |clients, share| ClientRegion {
+            pool: NodePool::new(clients, locator.cloned()),
+            share,
+            sessions: 0,
+        };
         let with_clients = regions.iter().filter_map(|region| {
             let local: Vec<_> = clients.iter().filter(|it| region.contains(&it.node)).cloned().collect();
             (region.client_share > 0.0 && !local.is_empty())
@@ -125,8 +162,10 @@ pub(super) fn coordinators(
     regions: &[Region],
     workload: &Workload,
 ) -> BTreeSet<String> {
-    let mut placement = SessionPlacement::new(clients, regions, workload);
-    if matches!(workload.routing, SessionRouting::Roaming | SessionRouting::Random) {
+    let mut placement = SessionPlacement::new(clients, regions, workload, None);
+    if workload.routing.is_by_key()
+        || matches!(workload.routing, SessionRouting::Roaming | SessionRouting::Random)
+    {
         let clients = placement.regions.iter().flat_map(|region| &region.pool.clients);
         return clients.map(|client| client.node.clone()).collect();
     }
@@ -134,10 +173,7 @@ pub(super) fn coordinators(
     std::iter::repeat_with(|| placement.place())
         .flat_map(|routers| routers.into_iter().take(sessions_per_placement))
         .take(workload.clients as usize)
-        .map(|mut router| {
-            let node = router.route();
-            router.client(node).node.clone()
-        })
+        .map(|router| router.client(router.preferred_node()).node.clone())
         .collect()
 }
 
@@ -168,7 +204,7 @@ impl Router {
 
     /// Creates a router that sends every request to one node.
     pub(super) fn pinned(client: NodeClient) -> Self {
-        Self::new(NodePool::new(vec![client]), SessionRouting::Pinned, 0, 0)
+        Self::new(NodePool::new(vec![client], None), SessionRouting::Pinned, 0, 0)
     }
 
     /// Creates the router of another session of the same client, which prefers the same node unless it roams.
@@ -182,35 +218,42 @@ impl Router {
         &self.pool.clients[node]
     }
 
+    fn preferred_node(&self) -> usize {
+        self.preferred % self.pool.clients.len()
+    }
+
     /// Returns the node for a new request. If all nodes are unreachable, that is the preferred node.
-    pub(super) fn route(&mut self) -> usize {
+    pub(super) fn route(&mut self, key: &str) -> usize {
         self.tried.clear();
-        let node = self.choose_reachable().unwrap_or(self.preferred % self.pool.clients.len());
+        let node = self.choose_reachable(key).unwrap_or_else(|| self.preferred_node());
         self.preferred += usize::from(self.routing == SessionRouting::Roaming);
         node
     }
 
     /// Records that `node` did not respond, and returns the node to try next. Returns `None` if the session
     /// does not fail over, or if no node is left.
-    pub(super) fn fail_over(&mut self, node: usize) -> Option<usize> {
-        if !matches!(self.routing, SessionRouting::Failover | SessionRouting::Random) {
+    pub(super) fn fail_over(&mut self, node: usize, key: &str) -> Option<usize> {
+        if matches!(self.routing, SessionRouting::Pinned | SessionRouting::Roaming | SessionRouting::Nearest)
+        {
             return None;
         }
         self.pool.mark_unreachable(node);
         self.tried.push(node);
-        self.choose_reachable()
+        self.choose_reachable(key)
     }
 
-    fn choose_reachable(&mut self) -> Option<usize> {
+    /// Chooses a reachable node. Routing by key turns to other nodes only if no replica is left.
+    fn choose_reachable(&mut self, key: &str) -> Option<usize> {
+        let is_usable = |node: &usize| !self.tried.contains(node) && self.pool.is_reachable(*node);
         let count = self.pool.clients.len();
-        let in_order = (self.preferred..).take(count).map(|node| node % count);
-        let mut reachable =
-            in_order.filter(|node| !self.tried.contains(node) && self.pool.is_reachable(*node));
-        if self.routing == SessionRouting::Random {
-            reachable.collect::<Vec<_>>().choose(&mut self.rng).copied()
-        } else {
-            reachable.next()
-        }
+        let mut nodes = (self.preferred..).take(count).map(|node| node % count).filter(is_usable);
+        let mut replicas = self.pool.replicas(key).into_iter().filter(is_usable);
+        let chosen = match self.routing {
+            SessionRouting::Random => Vec::from_iter(&mut nodes).choose(&mut self.rng).copied(),
+            SessionRouting::RandomReplica => Vec::from_iter(replicas).choose(&mut self.rng).copied(),
+            _ => replicas.next(),
+        };
+        chosen.or_else(|| nodes.next())
     }
 }
 

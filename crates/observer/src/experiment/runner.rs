@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use chinwag_fuzz_net::{FaultTable, PreciseTimer, Scenario, ScenarioStep};
 use chinwag_history::history::{HistoryHeader, ScenarioEvent};
-use chinwag_history::invariants::Invariant;
 use chinwag_history::pacing::{EarlyWriteStop, LoadSummary};
 use futures_util::future::{LocalBoxFuture, OptionFuture};
 use tokio::time::{Instant, sleep_until};
@@ -24,6 +23,7 @@ use super::probes::ProbeSender;
 use super::recorder::{HistoryStorage, Recorder};
 use super::regions::bytes_between;
 use super::results::{ExperimentProgress, ExperimentResults};
+use super::routing::KeyLocator;
 use super::store_client::NodeClient;
 use super::system::{FinishedRun, SystemUnderTest};
 use super::time::nanos;
@@ -134,7 +134,8 @@ impl Runner<'_> {
         let recorder = Recorder::new(&options.storage, header).map_err(ExperimentError::History)?;
         let (clients, zero) = system.begin_history(&scenario, plan.workload(), &recorder).await;
         let writes_until = options.probe_delay.map_or(duration, |_| plan.workload().last_write(&scenario));
-        let (loaded, config) = prepare(&mut plan, &clients, &recorder, zero, duration, writes_until).await;
+        let (loaded, config) =
+            prepare(&*system, &mut plan, &clients, &recorder, zero, duration, writes_until).await;
         let probing = OptionFuture::from(
             options
                 .probe_delay
@@ -171,7 +172,8 @@ impl Runner<'_> {
             .clone()
             .filter(|_| samples_divergence && key_count > 0)
             .map(|inspector| DivergenceSampler::new(inspector, zero));
-        let (loaded, config) = prepare(&mut plan, &clients, &recorder, zero, duration, writes_until).await;
+        let (loaded, config) =
+            prepare(&*system, &mut plan, &clients, &recorder, zero, duration, writes_until).await;
         let start = config.start;
         let policy = system.convergence_policy();
         let deadline = start + duration + policy.timeout;
@@ -251,10 +253,8 @@ impl Runner<'_> {
             final_reads,
             session_counts,
         };
-        system.finish(run, &mut results).await?;
-        if results.violations.iter().all(|violation| violation.invariant != Invariant::Converged) {
-            results.converged_after = converged.all.map(after_writes);
-        }
+        system.finish(run, &mut results).await;
+        results.conclude(converged.all.map(after_writes));
         results.links = table.stats();
         Ok(results)
     }
@@ -301,6 +301,7 @@ fn progress(
 /// Preloads the plan's records, and returns the driver configuration for a workload that lasts `duration` and
 /// writes until `writes_until`.
 async fn prepare(
+    system: &dyn SystemUnderTest,
     plan: &mut WorkloadPlan,
     clients: &[NodeClient],
     recorder: &Recorder,
@@ -308,7 +309,12 @@ async fn prepare(
     duration: Duration,
     writes_until: Duration,
 ) -> (PreloadedRecords, DriverConfig) {
+    let locator = plan.workload().routing.is_by_key().then(|| match system.inspector() {
+        Some(inspector) => KeyLocator::Ring(inspector),
+        None => KeyLocator::Fixed(system.placements().clone().into()),
+    });
     let mut config = DriverConfig {
+        locator,
         timer: PreciseTimer::current(),
         zero,
         start: zero,

@@ -105,7 +105,7 @@ impl ClientSession {
         };
         let level = if kind == OperationKind::Get { planned.level } else { planned.write_level };
         let sent = self.since_zero(Instant::now()).max(self.not_before_ns);
-        let mut target = self.router.route();
+        let mut target = self.router.route(&planned.key);
         loop {
             let NodeClient { node, client } = self.router.client(target);
             let mut operation = Operation::new(id, planned.session, node, kind, level, &planned.key);
@@ -135,7 +135,8 @@ impl ClientSession {
                 Err(failure) => failure,
             };
             operation.outcome = failure.outcome;
-            let next = failure.should_fail_over.then(|| self.router.fail_over(target)).flatten();
+            let next =
+                failure.should_fail_over.then(|| self.router.fail_over(target, &planned.key)).flatten();
             let is_safe_to_resend =
                 kind == OperationKind::Get || matches!(operation.outcome, OperationOutcome::Rejected { .. });
             match next {

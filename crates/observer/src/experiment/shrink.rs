@@ -35,7 +35,8 @@ impl ExperimentResults {
     /// convergence, even if they were equal a moment later.
     #[must_use]
     pub fn violated_invariants(&self) -> BTreeSet<Invariant> {
-        let not_converged = self.converged_after.is_none().then_some(Invariant::Converged);
+        let not_converged =
+            (self.converged_after.is_none() && self.undecided.is_none()).then_some(Invariant::Converged);
         self.violations.iter().map(|it| it.invariant).chain(not_converged).collect()
     }
 }

@@ -227,6 +227,7 @@ impl StoreClient for Client {
             }
             operation.outcome = OperationOutcome::Ok;
             operation.dot = Some(RecordedDot::from(result.dot));
+            operation.store_order = result.timestamp;
             operation.replicas = result.replicas;
             Ok(OpaqueContext::new(result.context))
         })

@@ -71,14 +71,11 @@ pub trait SystemUnderTest {
 
     /// Checks the system's invariants, adds the violations and the system's own measurements to `results`,
     /// and shuts down a system in this process. `results` already holds the history.
-    ///
-    /// # Errors
-    /// [`ExperimentError::UnreadableReplica`] if the checks need a replica that could not be read.
     fn finish<'a>(
         self: Box<Self>,
         run: FinishedRun<'a>,
         results: &'a mut ExperimentResults,
-    ) -> LocalBoxFuture<'a, Result<(), ExperimentError>>
+    ) -> LocalBoxFuture<'a, ()>
     where
         Self: 'a;
 }

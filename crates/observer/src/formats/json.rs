@@ -3,7 +3,7 @@
 use chinwag_history::history::{DataModel, ScenarioEvent};
 use chinwag_history::invariants::InvariantViolation;
 use chinwag_history::metrics::LevelMetrics;
-use chinwag_history::statistics::Rate;
+use chinwag_history::statistics::Proportion;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -13,7 +13,7 @@ use crate::summary::{RunSummary, SCHEMA_VERSION};
 #[derive(Serialize)]
 struct ExperimentSummary<'a> {
     schema_version: u32,
-    stale: Rate,
+    stale: Proportion,
     operations: u64,
     unknown: u64,
     rejected: u64,
@@ -37,19 +37,12 @@ pub fn json(runs: &[RunSummary]) -> String {
         return run.to_json();
     }
     let sum = |count: fn(&RunSummary) -> u64| runs.iter().map(count).sum();
-    let mut stale = Rate::new(sum(|run| run.stale.rate.count), sum(|run| run.stale.rate.n));
-    if stale.n > 0 {
-        // The treatments share their faults, so their errors are not assumed to cancel out.
-        let rates = runs.iter().map(|run| run.stale.widest());
-        stale.low = rates.clone().map(|rate| rate.low * rate.n as f64).sum::<f64>() / stale.n as f64;
-        stale.high = rates.map(|rate| rate.high * rate.n as f64).sum::<f64>() / stale.n as f64;
-    }
     let mut configuration =
         runs.first().and_then(|run| run.configuration.as_object().cloned()).unwrap_or_default();
     configuration.retain(|name, value| runs.iter().all(|run| run.configuration[name] == *value));
     let summary = ExperimentSummary {
         schema_version: SCHEMA_VERSION,
-        stale,
+        stale: runs.iter().map(|run| run.stale.proportion()).sum(),
         operations: sum(|run| run.operations),
         unknown: sum(|run| run.unknown),
         rejected: sum(|run| run.rejected),

@@ -1,5 +1,6 @@
 //! The comparison page: the results of several runs or treatments side by side, and their differences.
 
+use chinwag_history::text::UNCERTAIN_NOTE;
 use maud::{Markup, Render, html};
 use serde_json::json;
 
@@ -11,10 +12,10 @@ use super::{Series, distributions, over_time};
 use crate::compare::{
     ComparedMetric, ComparedRun, Comparison, ComparisonGroup, DifferenceVerdict, display_setting,
 };
-use crate::overview::trade_off;
+use crate::conditions::describe_runs;
+use crate::overview::{describe_seeds, pooled_rows, trade_off};
 use crate::regions::RegionTable;
 use crate::summary::RunSummary;
-use crate::table::format_quantile;
 
 /// Renders a comparison as a self-contained HTML page. `title` is plain text.
 #[must_use]
@@ -25,13 +26,15 @@ pub fn comparison_report(title: &str, comparison: &Comparison) -> String {
 
     let summaries = || comparison.groups.iter().flat_map(|group| &group.runs).map(|run| &run.summary);
     let first = summaries().next();
-    let seed =
-        first.and_then(|it| it.seed).filter(|seed| summaries().all(|summary| summary.seed == Some(*seed)));
-    let seed = seed.map(|seed| format!(" · seed {seed}")).unwrap_or_default();
+    let seeds = first
+        .and_then(describe_seeds)
+        .filter(|seeds| summaries().all(|summary| describe_seeds(summary).as_ref() == Some(seeds)));
+    let seeds = seeds.map(|seeds| format!(" · {seeds}")).unwrap_or_default();
+    let runs: usize = summaries().map(|summary| summary.over_seeds().runs.len()).sum();
     let page = Page {
         kind: "Comparison",
         title,
-        facts: format!("{} runs{seed}", summaries().count()),
+        facts: format!("{runs} runs{seeds}"),
         headline: None,
         sections,
         program: first.map_or("chinwag", |it| &it.program),
@@ -101,8 +104,10 @@ fn results(ComparisonGroup { runs, warnings, .. }: &ComparisonGroup) -> Markup {
         (ComparedMetric::FailureRate, "Failed requests", " were rejected, or got no response in time."),
         (ComparedMetric::ReadP50Ms, "Read latency", " is the median response time of reads."),
     ];
-    let rows = ComparedMetric::ALL
-        .map(|metric| (metric.name(), runs.iter().map(|run| result_cell(metric, &run.summary)).collect()));
+    let summaries = Vec::from_iter(runs.iter().map(|run| run.summary.clone()));
+    let rows = pooled_rows(&summaries)
+        .into_iter()
+        .map(|(name, cells)| (name, cells.iter().map(|cell| typeset(cell)).collect()));
     let has_links = runs.iter().any(|run| run.link.is_some());
     html! {
         @for warning in warnings { p.broken { (warning) } }
@@ -111,29 +116,15 @@ fn results(ComparisonGroup { runs, warnings, .. }: &ComparisonGroup) -> Markup {
         }
         (table_by_run(runs, rows))
         p.note {
-            "p50 and p99 are the median and the 99th percentile of response time, with the service time in \
-             small type. A dash means that there were too few requests, and ≥ marks a percentile that falls \
-             among timeouts."
+            "Latencies are response times, and ≥ marks a lower bound."
+            @if summaries.iter().any(|run| run.over_seeds().stale.uncertain > 0) { " " (UNCERTAIN_NOTE) }
             @if runs.iter().any(|run| run.summary.repetitions.is_some()) {
-                " These results and the differences cover all seeds. Service times and the other sections show the first seed."
+                " These results and the differences cover all seeds. The other sections show the first seed."
             }
             @if has_links { " Each column heading links to the full report of its run." }
         }
+        p.note { (describe_runs(&summaries)) }
     }
-}
-
-/// Renders the value of a metric. A response time has the corresponding service time below it.
-fn result_cell(metric: ComparedMetric, summary: &RunSummary) -> Markup {
-    let value = typeset(&metric.cell(summary));
-    let (latency, quantile) = match metric {
-        ComparedMetric::StaleRate | ComparedMetric::FailureRate => return value.render(),
-        ComparedMetric::ReadP50Ms => (&summary.service_time.reads, 0.5),
-        ComparedMetric::ReadP99Ms => (&summary.service_time.reads, 0.99),
-        ComparedMetric::WriteP50Ms => (&summary.service_time.writes, 0.5),
-        ComparedMetric::WriteP99Ms => (&summary.service_time.writes, 0.99),
-    };
-    let service_time = format_quantile(latency, latency.at(quantile).map(|point| point.ms), 1.0 - quantile);
-    html! { (value) small { (typeset(&service_time)) } }
 }
 
 /// Draws one bar per run, below a label with the run's name and value.

@@ -1,9 +1,9 @@
 //! Charts of distributions: t-visibility, latency percentiles, missed writes, siblings and convergence time.
 
 use chinwag_history::metrics::{LatencyDistribution, LevelMetrics, OperationLatencies};
-use chinwag_history::statistics::{Rate, wilson};
+use chinwag_history::statistics::Rate;
 use maud::{Markup, html};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::Series;
 use super::chart::{chart, dashes, fitted, hoverable_line, interval_band, linear, merged, percentage};
@@ -138,34 +138,25 @@ fn percentiles(
     chart(name, &columns, rows, spec)
 }
 
-/// Draws the share of reads for each count from 0, with its confidence interval. `name` says what is counted.
+/// Draws the share of reads for each count from 0. `name` says what is counted.
 pub(super) fn read_shares(
     name: &str,
     series: &[Series<'_>],
     shares_of: fn(&LevelMetrics) -> Vec<f64>,
 ) -> Markup {
-    let columns @ [.., share, low, high] = ["series", name, "reads (%)", "low (%)", "high (%)"];
-    let mut rows: Vec<Value> = Vec::new();
-    let mut bounds = Vec::new();
-    for Series { name, metrics, .. } in series {
-        for (count, share) in shares_of(metrics).into_iter().enumerate() {
-            let (low, high) = wilson(share, metrics.reads.max(1));
-            let [share, low, high] = [share, low, high].map(percentage);
-            rows.push(json!([name, count, share, low, high]));
-            bounds.extend([low, high]);
-        }
-    }
+    let columns @ [.., share] = ["series", name, "reads (%)"];
+    let shares = |series: &Series<'_>| shares_of(series.metrics).into_iter().map(percentage);
+    let rows = series.iter().flat_map(|series| {
+        shares(series).enumerate().map(|(count, share)| json!([series.name, count, share]))
+    });
     let spec = json!({
         "encoding": {
             "x": { "field": name, "type": "ordinal", "axis": { "labelAngle": 0, "labelOverlap": true } },
             "xOffset": { "field": "series" },
-            "y": fitted(share, share, bounds),
+            "y": fitted(share, share, series.iter().flat_map(shares)),
             "color": Series::color(series),
         },
-        "layer": [
-            { "mark": "rule", "encoding": { "y": { "field": low }, "y2": { "field": high } } },
-            { "mark": { "type": "circle", "size": 45, "opacity": 1 } },
-        ],
+        "mark": { "type": "circle", "size": 45, "opacity": 1 },
     });
     chart(name, &columns, rows, spec)
 }

@@ -3,7 +3,7 @@
 
 use chinwag_history::history::ScenarioEvent;
 use chinwag_history::metrics::CoordinatorMetrics;
-use chinwag_history::text::{interval, milliseconds, percent};
+use chinwag_history::text::milliseconds;
 use maud::{Markup, html};
 
 use super::chart::percentage;
@@ -63,11 +63,10 @@ pub(super) fn coordinators_section(summary: &RunSummary) -> Option<Section> {
         .heat_map(summary, "stale reads (%)", [0, 1, 10, 100], |bucket| bucket.stale.rate.map(percentage));
     let slow =
         timeline.heat_map(summary, "maximum response time (ms)", [0, 10, 100, 1000], |bucket| bucket.max_ms);
-    let headers = ["operations", "rejected", "unknown", "reads answered", "stale", "95 % interval"];
+    let headers = ["operations", "rejected", "unknown", "reads answered", "stale"];
     let row = |node: &CoordinatorMetrics| {
         let counts = [node.operations, node.rejected, node.unknown, node.stale.n].map(group_digits);
-        let rate = [percent(node.stale.rate), interval(&node.stale)].map(|cell| typeset(&cell));
-        (node.node.clone(), counts.into_iter().chain(rate).collect())
+        (node.node.clone(), counts.into_iter().chain([typeset(&node.stale.to_string())]).collect())
     };
     let rows = summary.nodes.iter().take(MAX_LISTED).map(row);
     let caption = |reason| format!(" by coordinator. A cell is blank if the node {reason}.");

@@ -30,12 +30,7 @@ pub(super) fn definitions() -> Section {
         dt { "Stale read" }
         dd {
             "A read is stale if it missed a write that was acknowledged before the read was sent: it \
-             returned neither that write nor a version that supersedes it. A missing sibling counts. The "
-            em { "lenient" }
-            " rate counts only reads that missed all of the newest writes. The rate "
-            em { "with observed writes" }
-            " also counts a read as stale if it missed a write with an unknown outcome that an earlier read \
-             had already returned."
+             returned neither that write nor a version that supersedes it. A missing sibling counts."
         }
         dt { "Confidence intervals" }
         dd {
@@ -43,22 +38,12 @@ pub(super) fn definitions() -> Section {
              keys and time. The other intervals assume independent requests, so they can understate the \
              uncertainty. No interval includes the variation between seeds."
         }
-        dt { "Design effect" }
-        dd { "How many correlated reads it takes to give as much information as one independent read." }
+        dt { "Age of a read" }
+        dd { "The time from the acknowledgment of the oldest missed write to the read. A fresh read has the age 0." }
         dt { "Fresh after" }
         dd {
             "The time after a write's acknowledgment at which the monotone fit reaches the given share of \
              fresh reads."
-        }
-        dt { "RMSE and noise floor" }
-        dd {
-            "The RMSE is the root mean square difference between the predicted and measured points. The \
-             noise floor is the RMSE that sampling error would cause even if the prediction were exact."
-        }
-        dt { "Steady" }
-        dd {
-            "A run is steady if the Mann-Kendall test at the 1 % level finds no trend in median latency or \
-             throughput over 20 time windows. A run with faults is rarely steady."
         }
         dt { "Unknown outcome" }
         dd {

@@ -1,16 +1,17 @@
 //! The report sections on the results per consistency level: the table, measured and predicted t-visibility,
 //! latency, and the distributions of missed writes and siblings.
 
-use chinwag_history::metrics::{LatencyDistribution, LevelMetrics, VisibilityCurve};
+use chinwag_history::metrics::{LatencyDistribution, LevelMetrics};
 use chinwag_history::predict::FreshnessComparison;
-use chinwag_history::text::{interval, percent};
+use chinwag_history::text::percent;
 use maud::{Markup, Render as _, html};
 
 use super::Series;
 use super::distributions::{freshness, latency_figures, latency_measures, read_shares};
 use super::page::{Section, group_digits, table, titled_figure, typeset};
+use crate::overview::has_probes;
 use crate::summary::RunSummary;
-use crate::table::{INTERVAL_ROW, MetricRow, ROWS, format_quantile, quantile_interval, whole_run_figures};
+use crate::table::{INTERVAL_ROW, MetricRow, format_quantile, quantile_interval, rows, whole_run_figures};
 
 /// The latency quantiles that the table lists, with their column headers.
 const QUANTILES: [(f64, &str); 5] =
@@ -19,7 +20,7 @@ const QUANTILES: [(f64, &str); 5] =
 /// Renders the table of results per level, with a confidence interval next to each number.
 pub(super) fn levels(summary: &RunSummary) -> Section {
     let rows = html! {
-        @for MetricRow { name, cell, within } in ROWS.iter().filter(|row| row.name != INTERVAL_ROW) {
+        @for MetricRow { name, cell, within } in rows(summary).filter(|row| row.name != INTERVAL_ROW) {
             tr class=[name.starts_with(' ').then_some("sub")] {
                 th scope="row" { (name.trim()) }
                 @for level in &summary.levels {
@@ -55,24 +56,17 @@ pub(super) fn sessions(summary: &RunSummary) -> Option<Section> {
 }
 
 pub(super) fn visibility(summary: &RunSummary) -> Section {
-    let plot = |caption: &str, curve_of: fn(&LevelMetrics) -> &VisibilityCurve| {
-        let points = |level: &LevelMetrics| {
-            curve_of(level).bins.iter().map(|bin| (bin.mean_ms, bin.fresh, bin.fit)).collect()
-        };
-        let chart =
-            freshness(&format!("Visibility: {caption}"), "fit (%)", &Series::by_level(summary), points);
-        titled_figure(caption, "", chart)
+    let points = |level: &LevelMetrics| {
+        let bins = level.visibility.iter().flat_map(|curve| &curve.bins);
+        bins.map(|bin| (bin.mean_ms, bin.fresh, bin.fit)).collect()
     };
     let body = html! {
         p {
-            "These charts show the share of fresh reads by the time since the last write of their key was \
+            "The chart shows the share of fresh probes by the time since their write was \
              acknowledged (t-visibility). The points are measurements, the vertical bars are 95 % \
              confidence intervals, and the line is a monotone fit."
         }
-        div.pair {
-            (plot("Reads without a concurrent write", |level| &level.visibility.uncontended))
-            (plot("Reads with a concurrent write", |level| &level.visibility.contended))
-        }
+        (titled_figure("Fresh probes", "", freshness("Visibility", "fit (%)", &Series::by_level(summary), points)))
     };
     Section::new("Write visibility", body)
 }
@@ -89,34 +83,28 @@ pub(super) fn predictions(summary: &RunSummary) -> Option<Section> {
                 predictions.reads.iter().filter(|reads| reads.faults == faults && reads.level == level.level);
             curves
                 .flat_map(|reads| &reads.curve)
-                .map(|point| (point.mean_ms, point.fresh, point.predicted))
+                .map(|point| (point.mean_ms, point.fresh.into(), point.predicted))
                 .collect()
         };
         let chart =
             freshness(&format!("Prediction: {caption}"), "predicted (%)", &Series::by_level(summary), points);
         titled_figure(caption, "", chart)
     };
-    let headers = ["reads", "fresh", "95 % interval", "predicted", "RMSE", "noise floor"];
+    let headers = ["reads", "fresh", "predicted"];
     let row = |reads: &FreshnessComparison| {
         let faults = if reads.faults { ", during faults" } else { "" };
-        let cells = [
-            percent(reads.fresh.rate),
-            interval(&reads.fresh),
-            percent(Some(reads.predicted)),
-            percent(reads.rmse),
-            percent(reads.noise_floor),
-        ];
+        let cells = [percent(reads.fresh.rate), percent(Some(reads.predicted))];
         let cells = cells.map(|cell| typeset(&cell));
         (format!("{}{faults}", reads.level), [group_digits(reads.fresh.n)].into_iter().chain(cells).collect())
     };
     let excluded = &predictions.excluded;
     let body = html! {
         p {
-            "The lines are predictions by the model of probabilistically bounded staleness (PBS), from the \
+            "The predictions come from the model of probabilistically bounded staleness (PBS) and the \
              message delays of this run. The model ignores crashes, network partitions and repair, so the \
-             measured points can differ from it."
+             measurements can differ from it."
         }
-        div.pair { (plot("Without faults", false)) (plot("During faults", true)) }
+        @if has_probes(summary) { div.pair { (plot("Without faults", false)) (plot("During faults", true)) } }
         (table("reads at", &headers, predictions.reads.iter().map(row)))
         p.note {
             "The comparison excludes " (group_digits(excluded.contended)) " reads with a concurrent write, "
@@ -170,11 +158,7 @@ pub(super) fn distributions(summary: &RunSummary) -> Section {
     let siblings = read_shares("values returned", &series, |level| {
         level.siblings.reads_by_count.iter().map(|&reads| reads as f64 / level.reads.max(1) as f64).collect()
     });
-    let missed = titled_figure(
-        "Reads that missed more than k writes",
-        " (k-staleness), with 95 % confidence intervals.",
-        missed,
-    );
+    let missed = titled_figure("Reads that missed more than k writes", " (k-staleness).", missed);
     let siblings = titled_figure(
         "Reads by the number of values returned.",
         " Two or more values are siblings, or the members of a set.",

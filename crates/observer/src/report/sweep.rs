@@ -1,5 +1,5 @@
-//! The HTML report of a sweep: curves over each swept setting, the trade-off between staleness and latency under
-//! each condition, and a table of all configurations. Every point and row is a single configuration.
+//! The HTML report of a sweep: the trade-off between staleness and latency, a table of all configurations, and
+//! curves over the swept settings that have an effect. Every point and row is a single configuration.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,12 +12,15 @@ use serde_json::{Value, json};
 use super::chart::{categories, chart, fitted, merged, percentage};
 use super::page::{Page, Section, figure, table, typeset};
 use crate::sweep::{
-    FRESH_90, FRESH_99, LatencyStats, SweepCondition, SweepResults, SweepRow, SweepSummary, axis_name,
-    group_by, is_choice,
+    FRESH_99, LatencyStats, SweepCondition, SweepResults, SweepRow, SweepSummary, axis_name, group_by,
+    is_choice,
 };
 
 /// The number of conditions whose panels are expanded when the page opens.
 const EXPANDED_MAX: usize = 8;
+
+/// The factor by which a figure must change along a setting, beyond its intervals, to get a chart.
+const EFFECT_RATIO_MIN: f64 = 1.25;
 
 /// A chart of one figure over a swept setting.
 struct CurveMetric {
@@ -28,13 +31,14 @@ struct CurveMetric {
     figures: fn(&SweepRow<'_>) -> [Option<f64>; 3],
 }
 
-const CURVES: [CurveMetric; 8] = [
+const CURVES: [CurveMetric; 6] = [
     CurveMetric { title: "Stale reads", column: "stale (%)", figures: |row| rate_figures(&row.point.stale) },
     CurveMetric {
         title: "Time until 99 % of reads are fresh",
         column: "t-visibility (ms)",
-        figures: |row| visibility_figures(row, FRESH_99),
+        figures: visibility_figures,
     },
+    CurveMetric { title: "Age of reads, p99", column: "age (ms)", figures: age_figures },
     CurveMetric {
         title: "Read latency, p99",
         column: "response time (ms)",
@@ -46,21 +50,6 @@ const CURVES: [CurveMetric; 8] = [
         figures: |row| p99_figures(&row.point.measured.write),
     },
     CurveMetric { title: "Failed requests", column: "failed (%)", figures: |row| rate_figures(&row.failed) },
-    CurveMetric {
-        title: "Time until 90 % of reads are fresh",
-        column: "t-visibility (ms)",
-        figures: |row| visibility_figures(row, FRESH_90),
-    },
-    CurveMetric {
-        title: "Read latency, mean",
-        column: "response time (ms)",
-        figures: |row| [row.point.measured.read.mean_ms, None, None],
-    },
-    CurveMetric {
-        title: "Write latency, mean",
-        column: "response time (ms)",
-        figures: |row| [row.point.measured.write.mean_ms, None, None],
-    },
 ];
 
 /// The metadata that a sweep's report shows next to the results.
@@ -84,20 +73,16 @@ pub fn sweep_report(summary: &SweepSummary<'_>, info: SweepInfo<'_>) -> String {
     axes.sort_by_key(|&axis| NumericAxis::of(sweep, axis).is_none());
     let configurations = html! {
         p { (summary.legend().join(" ").replace(">=", "≥")) }
-        div.dense { (panels(summary, results)) }
+        div.dense { (panels(summary)) }
     };
     let reproduction = html! {
         pre { code { (info.command) } }
         h3 { "The experiment file" }
         pre { code { (info.file) } }
     };
-    let mut sections = Vec::from_iter(axes.into_iter().map(|axis| curves(summary, axis)));
-    sections.extend(summary.has_choices.then(|| trade_off(summary)));
-    sections.extend([
-        Section::new("All configurations", configurations),
-        Section::new("Reproducing this sweep", reproduction),
-        definitions(),
-    ]);
+    let mut sections = vec![trade_off(summary), Section::new("All configurations", configurations)];
+    sections.extend(axes.into_iter().filter_map(|axis| curves(summary, axis)));
+    sections.extend([Section::new("Reproducing this sweep", reproduction), definitions()]);
     let page = Page {
         kind: "Sweep",
         title: info.name,
@@ -113,13 +98,13 @@ pub fn sweep_report(summary: &SweepSummary<'_>, info: SweepInfo<'_>) -> String {
 }
 
 /// Renders one collapsible panel for each condition.
-fn panels(summary: &SweepSummary<'_>, body: impl Fn(&SweepCondition<'_>) -> Markup) -> Markup {
+fn panels(summary: &SweepSummary<'_>) -> Markup {
     html! {
         @for (index, condition) in summary.conditions.iter().enumerate() {
             @if condition.name.is_empty() {
-                (body(condition))
+                (results(summary, condition))
             } @else {
-                details open[index < EXPANDED_MAX] { summary { (condition.name) } (body(condition)) }
+                details open[index < EXPANDED_MAX] { summary { (condition.name) } (results(summary, condition)) }
             }
         }
     }
@@ -128,29 +113,37 @@ fn panels(summary: &SweepSummary<'_>, body: impl Fn(&SweepCondition<'_>) -> Mark
 fn trade_off(summary: &SweepSummary<'_>) -> Section {
     let body = html! {
         p {
-            "Each point is one choice of replication settings, with the 95\u{a0}% interval of its stale \
-             reads. The Pareto-optimal choices are labeled where there is room, and tooltips name all \
-             choices. Each panel has its own scales."
+            "Each point is one configuration, with the 95\u{a0}% interval of its stale reads. The Pareto-optimal \
+             choices are labeled where there is room, and tooltips name all points."
         }
-        (panels(summary, pareto_chart))
+        (pareto_chart(summary))
     };
     Section::new("Staleness and latency", body)
 }
 
-fn pareto_chart(condition: &SweepCondition<'_>) -> Markup {
+fn pareto_chart(summary: &SweepSummary<'_>) -> Markup {
     const STATUSES: [&str; 2] = ["Pareto-optimal", "other"];
     let points = || {
-        condition.rows.iter().filter_map(|row| Some((row, row.mean_ms?.mean, estimate(&row.point.stale)?)))
+        summary
+            .conditions
+            .iter()
+            .flat_map(|condition| condition.rows.iter().map(|row| (row, &condition.name)))
+            .filter_map(|(row, condition)| {
+                Some((row, condition, row.mean_ms?.mean, estimate(&row.point.stale)?))
+            })
     };
-    let rows = points().map(|(row, latency, [stale, low, high])| {
+    let rows = points().map(|(row, condition, latency, [stale, low, high])| {
         let status = STATUSES[usize::from(!row.is_pareto_optimal)];
-        json!([row.name, status, latency, stale, low, high, row.failed.rate.map(percentage)])
+        json!([row.name, condition, status, latency, stale, low, high, row.failed.rate.map(percentage)])
     });
-    let x = fitted("latency (ms)", "mean latency per request (ms)", points().map(|(_, latency, _)| latency));
+    let x = fitted("latency (ms)", "mean latency per request (ms)", points().map(|(.., latency, _)| latency));
     // The axis reaches down to a single stale read, so that small rates are not drawn on top of zero.
     let resolutions = points().map(|(row, ..)| 100.0 / row.point.stale.n as f64);
     let y = fitted("stale (%)", "stale reads (%)", points().flat_map(|(.., stale)| stale).chain(resolutions));
-    let status = categories("status", &STATUSES);
+    let mut status = categories("status", &STATUSES);
+    if !summary.has_choices {
+        status["legend"] = Value::Null;
+    }
     let color = merged(status.clone(), json!({ "scale": { "range": ["#d55e00", "#8a8f98"] } }));
 
     // The area to the left of a Pareto-optimal point is empty, so a label goes there if it fits and does not
@@ -163,9 +156,10 @@ fn pareto_chart(condition: &SweepCondition<'_>) -> Markup {
     let is_right =
         format!("({} || scale('x', datum['latency (ms)']) < 7 * length(datum.choice) + 10)", touches("lag"));
     let neighbors = ["lag", "lead"].map(|op| json!({ "op": op, "field": "stale (%)", "as": op }));
+    let labeled = if summary.has_choices && points().count() > 5 { &STATUSES[..1] } else { &STATUSES };
     let labels = json!({
         "transform": [
-            { "filter": { "field": "status", "equal": STATUSES[0] } },
+            { "filter": { "field": "status", "oneOf": labeled } },
             { "window": neighbors, "sort": [{ "field": "latency (ms)" }] },
         ],
         "mark": {
@@ -181,12 +175,30 @@ fn pareto_chart(condition: &SweepCondition<'_>) -> Markup {
         "mark": { "type": "point", "filled": true, "size": 60, "opacity": 1 },
         "encoding": { "color": color, "shape": status, "order": { "field": "status", "sort": "descending" } },
     });
-    chart(
-        format!("Trade-off {}", condition.name).trim_end(),
-        &["choice", "status", "latency (ms)", "stale (%)", "low (%)", "high (%)", "failed (%)"],
-        rows,
-        json!({ "height": 300, "encoding": { "x": x, "y": y }, "layer": [error_bars("low (%)", "high (%)"), dots, labels] }),
-    )
+    let layers = [error_bars("low (%)", "high (%)"), dots, labels];
+    let mut spec = json!({ "height": 300, "encoding": { "x": x, "y": y }, "layer": layers });
+    if let names @ [first, _, ..] = &Vec::from_iter(summary.conditions.iter().map(|it| it.name.clone()))[..] {
+        spec = merged(spec, menu(names, first));
+    }
+    let columns = [
+        "choice",
+        "other settings",
+        "status",
+        "latency (ms)",
+        "stale (%)",
+        "low (%)",
+        "high (%)",
+        "failed (%)",
+    ];
+    chart("Trade-off", &columns, rows, spec)
+}
+
+/// Returns the part of a chart that lets the reader select one value of the column `other settings`.
+fn menu(options: &[String], selected: &str) -> Value {
+    json!({
+        "params": [{ "name": "slice", "value": selected, "bind": { "input": "select", "options": options, "name": "with" } }],
+        "transform": [{ "filter": "datum['other settings'] === slice" }],
+    })
 }
 
 /// Returns a rate and the bounds of its interval in percent, or `None` without trials.
@@ -202,10 +214,25 @@ fn rate_figures(rate: &Rate) -> [Option<f64>; 3] {
     estimate(rate).map_or([None; 3], |figures| figures.map(Some))
 }
 
-/// Returns the t-visibility at the threshold with this index. An interval with only an upper bound begins at 0.
-fn visibility_figures(row: &SweepRow<'_>, threshold: usize) -> [Option<f64>; 3] {
-    let Some(reached) = row.point.measured.visibility.reached.get(threshold) else { return [None; 3] };
+/// Returns the time until 99 % of probes were fresh. An interval with only an upper bound begins at 0.
+fn visibility_figures(row: &SweepRow<'_>) -> [Option<f64>; 3] {
+    let curve = row.point.measured.visibility.as_ref();
+    let Some(reached) = curve.and_then(|curve| curve.reached.get(FRESH_99)) else { return [None; 3] };
     [reached.t_ms, reached.low_ms.or_else(|| reached.high_ms.map(|_| 0.0)), reached.high_ms]
+}
+
+/// Returns the 99th percentile of the age of reads, except for probes, whose ages depend on their planned delays.
+fn age_figures(row: &SweepRow<'_>) -> [Option<f64>; 3] {
+    let measured = &row.point.measured;
+    if measured.visibility.is_some() { [None; 3] } else { [measured.age.p99_ms, None, None] }
+}
+
+/// Returns true if a line has at least three points, two of which clearly differ. The table suffices for others.
+fn shows_an_effect(points: impl Iterator<Item = [Option<f64>; 3]>) -> bool {
+    let known = Vec::from_iter(points.filter(|point| *point != [None; 3]));
+    let highest = known.iter().filter_map(|&[figure, low, _]| low.or(figure)).fold(0.0, f64::max);
+    let lowest = known.iter().filter_map(|&[figure, _, high]| high.or(figure)).fold(f64::INFINITY, f64::min);
+    known.len() >= 3 && highest > lowest * EFFECT_RATIO_MIN
 }
 
 fn error_bars(low: &str, high: &str) -> Value {
@@ -254,9 +281,9 @@ impl<'a> NumericAxis<'a> {
     }
 }
 
-/// Plots each metric over the values of one axis. Another replication setting distinguishes the lines, and the
+/// Plots the metrics that one axis affects, if any. Another replication setting distinguishes the lines, and the
 /// reader selects the values of the remaining settings.
-fn curves(summary: &SweepSummary<'_>, axis: usize) -> Section {
+fn curves(summary: &SweepSummary<'_>, axis: usize) -> Option<Section> {
     let sweep = summary.results;
     let name = axis_name(&sweep.axes[axis]);
     let mut fixed: Vec<usize> = (0..sweep.axes.len()).filter(|&other| other != axis).collect();
@@ -269,6 +296,16 @@ fn curves(summary: &SweepSummary<'_>, axis: usize) -> Section {
     let line = |row: &SweepRow<'_>| sweep.label(row.point, series.as_slice());
     let slice = |row: &SweepRow<'_>| sweep.label(row.point, &fixed);
 
+    let lines = group_by(summary.rows(), |row| {
+        sweep.label(row.point, &Vec::from_iter(fixed.iter().copied().chain(series)))
+    });
+    let mut metrics = Vec::from(CURVES);
+    metrics.retain(|metric| {
+        lines.iter().any(|(_, rows)| shows_an_effect(rows.iter().map(|row| (metric.figures)(row))))
+    });
+    if metrics.is_empty() {
+        return None;
+    }
     let numeric = NumericAxis::of(sweep, axis);
     let x = match &numeric {
         Some(numeric) => numeric.encoding(name),
@@ -286,14 +323,11 @@ fn curves(summary: &SweepSummary<'_>, axis: usize) -> Section {
         let fullest = group_by(summary.rows(), |row| slice(row))
             .into_iter()
             .min_by_key(|(_, rows)| Reverse(rows.len()));
-        let menu = json!({ "input": "select", "options": names(&slice), "name": "with" });
-        base["params"] = json!([{ "name": "slice", "value": fullest.map(|(name, _)| name), "bind": menu }]);
-        base["transform"] = json!([{ "filter": "datum['other settings'] === slice" }]);
+        base = merged(base, menu(&names(&slice), &fullest.map(|(name, _)| name).unwrap_or_default()));
     }
     let plot = |CurveMetric { title, column, figures }| {
         let known = || summary.rows().flat_map(figures).flatten();
-        let has_figures = known().next().is_some();
-        let rows = summary.rows().filter(|_| has_figures).map(|row| {
+        let rows = summary.rows().map(|row| {
             let value = value(row);
             let x =
                 numeric.as_ref().map_or_else(|| json!(value), |numeric| json!(numeric.positions[&*value]));
@@ -315,27 +349,30 @@ fn curves(summary: &SweepSummary<'_>, axis: usize) -> Section {
         figure(title, chart(&format!("{title} by {name}"), &columns, rows, spec))
     };
     let body = html! {
-        div.pair { @for metric in CURVES { (plot(metric)) } }
+        div.pair { @for metric in metrics { (plot(metric)) } }
         p.note {
             "Vertical bars are 95\u{a0}% intervals. A bar without a point gives only an upper bound, and a \
              triangle is a lower bound. A figure is missing if there were too few requests."
         }
     };
-    Section::new(&format!("Effect of {name}"), body)
+    Some(Section::new(&format!("Effect of {name}"), body))
 }
 
-fn results(condition: &SweepCondition<'_>) -> Markup {
+fn results(summary: &SweepSummary<'_>, condition: &SweepCondition<'_>) -> Markup {
     let rows = condition.rows.iter().map(|row| {
         let margin =
             row.mean_ms.and_then(|it| it.margin).map(|margin| format!(" ± {}", milliseconds(Some(margin))));
         let mean = milliseconds(row.mean_ms.map(|it| it.mean)) + &margin.unwrap_or_default();
         let increase = row.increase.map_or_else(|| "-".to_owned(), |it| it.to_string());
-        (row.marked_name(), row.cells().iter().chain([&mean, &increase]).map(|cell| typeset(cell)).collect())
+        (
+            row.marked_name(),
+            summary.cells(row).iter().chain([&mean, &increase]).map(|cell| typeset(cell)).collect(),
+        )
     });
     let read_rows =
         condition.rows.iter().map(|row| (row.marked_name(), row.read_cells().map(|it| typeset(&it)).into()));
     html! {
-        (table("", &[&SweepRow::HEADINGS[..], &["mean latency", "change in stale reads"]].concat(), rows))
+        (table("", &[&summary.headings()[..], &["mean latency", "change in stale reads"]].concat(), rows))
         (table("", &SweepRow::READ_HEADINGS, read_rows))
     }
 }
@@ -348,8 +385,12 @@ fn definitions() -> Section {
         ),
         (
             "Fresh after (t-visibility)",
-            "The time after a write's acknowledgment from which the given share of reads see that write. Reads \
-             with a concurrent write are excluded.",
+            "The time after a write's acknowledgment from which the given share of reads see that write. Only \
+             probes measure this time.",
+        ),
+        (
+            "Age",
+            "The time from the acknowledgment of the oldest missed write to the read. A fresh read has the age 0.",
         ),
         (
             "Failed request",

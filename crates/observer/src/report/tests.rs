@@ -13,8 +13,9 @@ use serde_json::{Value, json};
 use super::chart::{fitted, scripts};
 use super::{comparison_report, group_digits, report};
 use crate::compare::{ComparedRun, Comparison};
+use crate::overview::overview;
 use crate::summary::tests::small_summary;
-use crate::summary::{Convergence, Divergence, FaultKind, FaultPeriod, RunDetails, RunSummary};
+use crate::summary::{Convergence, Divergence, FaultKind, FaultPeriod, Repetition, RunDetails, RunSummary};
 
 /// HTML elements that have no end tag.
 const VOID: [&str; 1] = ["meta"];
@@ -55,15 +56,12 @@ fn chart(page: &str, name: &str) -> Value {
 fn report_is_well_formed_and_lists_its_sections() {
     let page = markup(&report(&small_summary()));
     tags(&page);
-    for expected in
-        ["50.0 % of reads were stale", "1 of 2 answered reads", "no data for this chart", "seed 7", "812 ms"]
-    {
+    for expected in ["50.0 % of reads were stale", "1 of 2 answered reads", "seed 7", "812 ms"] {
         assert!(page.contains(expected), "{expected}");
     }
     let values_after =
         |start| page.split(start).skip(1).map(|rest| rest.split('"').next()).collect::<Vec<_>>();
     assert_eq!(values_after("href=\"#"), values_after("<h2 id=\""));
-    assert!(page.find("id=\"latency\"").unwrap() < page.find("design effect").unwrap());
     assert!(page.contains("<a href=\"#over-time\">Over time</a>"));
 }
 
@@ -86,6 +84,22 @@ fn comparison_page_escapes_labels_and_accepts_any_number_of_runs() {
         let page = markup(&comparison_report("<img>", &Comparison::new(vec![run.clone(); count])));
         assert!(!tags(&page).contains(&"img".to_owned()));
         assert_eq!(page.contains("href=\"a&quot;b\""), count > 0);
+    }
+}
+
+#[test]
+fn comparison_page_shows_the_pooled_figures_of_the_terminal() {
+    let mut summary = small_summary();
+    let mut seeds = summary.over_seeds();
+    seeds.runs.push(Repetition { seed: Some(8), ..seeds.runs[0].clone() });
+    seeds.writes.p99_ms = Some(123.0);
+    summary.repetitions = Some(seeds);
+    let runs =
+        ["a", "b"].map(|label| ComparedRun { label: label.to_owned(), summary: summary.clone(), link: None });
+    let page = markup(&comparison_report("", &Comparison::new(runs.into())));
+    assert!(page.contains("4 runs · seeds 7 to 8"), "{page}");
+    for output in [page.replace('\u{a0}', " "), overview(&[summary])] {
+        assert!(output.contains("123 ms"), "{output}");
     }
 }
 
@@ -147,7 +161,7 @@ fn long_lists_of_steps_are_truncated() {
 #[test]
 fn time_buckets_without_reads_have_no_rate() {
     let chart = chart(&report(&small_summary()), "stale reads over time");
-    assert_eq!(chart["rows"][0], json!(["one", 0.005, null, null, null, 0, 0]));
+    assert_eq!(chart["rows"][0], json!(["one", 0.005, null, 0, 0]));
     assert_eq!(chart["rows"][2][2], 100.0);
 }
 

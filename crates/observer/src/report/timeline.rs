@@ -3,13 +3,11 @@
 use std::collections::BTreeSet;
 
 use chinwag_history::metrics::TimelineBucket;
-use chinwag_history::statistics::Rate;
+use chinwag_history::statistics::Proportion;
 use maud::{Markup, html};
 use serde_json::{Value, json};
 
-use super::chart::{
-    categories, chart, dashes, fitted, hoverable_line, interval_band, linear, merged, percentage,
-};
+use super::chart::{categories, chart, dashes, fitted, hoverable_line, linear, merged, percentage};
 use super::page::titled_figure;
 use super::{MAX_LISTED, Series};
 use crate::summary::{FaultKind, FaultPeriod, RunSummary};
@@ -42,7 +40,7 @@ impl Timeline {
         let figures = [
             (
                 "Stale reads",
-                " as a share of answered reads. Point at a line to see its value and 95 % confidence interval.",
+                " as a share of answered reads. Point at a line to see its counts.",
                 self.rates("stale reads", series, |bucket| bucket.stale),
             ),
             (
@@ -59,23 +57,18 @@ impl Timeline {
         html! { @for (subject, rest, chart) in figures { (titled_figure(subject, rest, chart)) } }
     }
 
-    fn rates(&self, name: &str, series: &[Series<'_>], rate_of: fn(&TimelineBucket) -> Rate) -> Markup {
+    fn rates(&self, name: &str, series: &[Series<'_>], rate_of: fn(&TimelineBucket) -> Proportion) -> Markup {
         let column = format!("{name} (%)");
         let rows = buckets(series).map(|(name, time, bucket)| {
-            let Rate { rate, count, n, low, high } = rate_of(bucket);
-            let [rate, low, high] =
-                [rate, rate.and(Some(low)), rate.and(Some(high))].map(|it| it.map(percentage));
-            json!([name, time, rate, low, high, count, n])
+            let Proportion { rate, count, n, .. } = rate_of(bucket);
+            json!([name, time, rate.map(percentage), count, n])
         });
-        // The wide interval of a nearly empty bucket must not determine the scale.
         let highest = buckets(series).filter_map(|(.., bucket)| rate_of(bucket).rate).fold(0.01, f64::max);
         let scale = json!({ "scale": { "domain": [0, percentage(highest * 1.1).min(100.0)], "nice": true } });
         let y = merged(linear(&column, &column), scale);
-        // The bands of several series would hide each other, so their intervals are only in the tooltips.
-        let band = (series.len() == 1).then(|| interval_band(&y, "low (%)", "high (%)"));
-        let layers: Value = band.into_iter().chain([hoverable_line()]).collect();
-        let view = json!({ "encoding": { "y": y, "color": Series::color(series) }, "layer": layers });
-        let columns = ["series", TIME, &column, "low (%)", "high (%)", "count", "out of"];
+        let view =
+            json!({ "encoding": { "y": y, "color": Series::color(series) }, "layer": [hoverable_line()] });
+        let columns = ["series", TIME, &column, "count", "out of"];
         chart(&format!("{name} over time"), &columns, rows, self.with_faults(view))
     }
 
@@ -103,7 +96,7 @@ impl Timeline {
         let divergence = &summary.divergence;
         self.end_ms = divergence.samples.iter().map(|it| it.at_ms).fold(self.end_ms, f64::max);
         let samples = divergence.samples.iter().map(|sample| {
-            let share = Rate::new(sample.differing, divergence.keys).rate.map(percentage);
+            let share = Proportion::new(sample.differing, divergence.keys).rate.map(percentage);
             json!([names[0], sample.at_ms / 1e3, share, sample.differing])
         });
         let exchanges = summary

@@ -140,14 +140,21 @@ pub fn locate(location: &Path, file: RunFile) -> Result<LocatedFile, LocateRunEr
     }
     let summary = location.join(RunFile::Summary.name());
     if summary.is_file() {
-        let summaries = read_summaries(&summary).unwrap_or_default();
-        let [first, _, ..] = &summaries[..] else { return Ok(found(inside)) };
-        let treatments = summaries.iter().map(|summary| summary.treatment.clone()).collect();
-        return Ok(LocatedFile { treatments, ..found(location.join(&first.treatment).join(file.name())) });
+        let treatments = treatment_names(&summary).unwrap_or_default();
+        let [first, _, ..] = &treatments[..] else { return Ok(found(inside)) };
+        let path = location.join(first).join(file.name());
+        return Ok(LocatedFile { treatments, ..found(path) });
     }
     let latest = latest_run(location)?.ok_or_else(|| LocateRunError::Missing(location.to_owned()))?;
     let located = locate(&latest, file)?;
     Ok(LocatedFile { latest_run: Some(latest), ..located })
+}
+
+/// Returns the treatments that a summary of any schema version lists, because the histories of an older run
+/// remain readable.
+fn treatment_names(summary: &Path) -> Option<Vec<String>> {
+    let summary: serde_json::Value = serde_json::from_slice(&fs::read(summary).ok()?).ok()?;
+    summary["treatments"].as_array()?.iter().map(|run| Some(run["treatment"].as_str()?.to_owned())).collect()
 }
 
 /// Returns the completed run in `directory` that started last. Runs are named after their start time.
@@ -227,6 +234,6 @@ mod tests {
     fn older_summary_is_rejected_by_its_version() {
         let text = r#"{ "schema_version": 1, "errors": 0 }"#;
         let error = parse_summaries(Path::new("old"), text.as_bytes()).unwrap_err();
-        assert_eq!(error.to_string(), "old has schema version 1, but this chinwag reads only version 2");
+        assert_eq!(error.to_string(), "old has schema version 1, but this chinwag reads only version 3");
     }
 }

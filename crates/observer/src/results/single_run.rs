@@ -54,6 +54,7 @@ impl ExperimentResults {
             leader: self.leader.clone(),
             converged_after_ms: converged_after.map(|it| it.as_secs_f64() * 1000.0),
             violations: self.violations.clone(),
+            undecided: self.undecided.clone(),
             unsent: self.unsent,
             load: self.load,
             repairs: has_inspected_nodes.then(|| RepairTotals::of(self.activity.values())),

@@ -46,6 +46,9 @@ pub enum SpecProblem {
     /// Invalid TOML, an unknown key, or an invalid value. Holds the parser's message.
     #[error("{0}")]
     Malformed(String),
+    /// The file is a YCSB workload file.
+    #[error("this is a YCSB workload file, not an experiment file")]
+    YcsbFile,
     /// The faults are invalid.
     #[error(transparent)]
     Scenario(ScenarioProblem),
@@ -162,6 +165,9 @@ impl SpecProblem {
             Self::UnknownSetting { key, .. } if key == "scenario" => "omit `scenario.` from the name",
             Self::UnknownSetting { key, .. } if key.ends_with("_ms") => {
                 "omit `_ms` from the name, and give the value a unit, such as `100ms`"
+            }
+            Self::YcsbFile => {
+                "pass the file with --workload, as in `chinwag experiment run quiet --workload FILE`"
             }
             Self::NoSuchPath(_) => "the entries of a list are numbered from 0",
             Self::Exclusive(..) => "remove one of the two settings",

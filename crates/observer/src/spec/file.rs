@@ -13,7 +13,7 @@ use super::{ExperimentSpec, ycsb};
 const DEFAULT_DURATION: &str = "20s";
 
 /// The settings that an experiment cannot apply to another store, or to a cluster that is already running.
-const IN_PROCESS_ONLY: [&str; 10] = [
+const IN_PROCESS_ONLY: [&str; 11] = [
     "topology.regions",
     "topology.rtt_ms",
     "replication.n",
@@ -22,6 +22,7 @@ const IN_PROCESS_ONLY: [&str; 10] = [
     "replication.speculative_retry",
     "replication.read_repair",
     "replication.hinted_handoff",
+    "replication.delete_retention",
     "replication.anti_entropy",
     "workload.pattern",
 ];
@@ -48,6 +49,12 @@ impl ExperimentFile {
             defaults: Vec::new(),
             traces: TraceCache::default(),
         };
+        if ycsb::is_workload_file(&file.text) {
+            return Err(SpecError {
+                location: file.path.display().to_string(),
+                problem: SpecProblem::YcsbFile,
+            });
+        }
         let document = file.document()?;
         for [one, other] in ALTERNATIVES {
             if document.get(one).is_some() && document.get(other).is_some() {

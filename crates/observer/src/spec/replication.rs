@@ -65,6 +65,10 @@ pub struct ReplicationSpec {
     /// With `register`, a write that is based on an earlier read is a compare-and-set, and the history must be
     /// linearizable.
     pub kind: BucketKind,
+    /// Time for which a bucket with siblings keeps each delete, or `off`. Other kinds ignore it. Default: 24h.
+    #[serde(serialize_with = "displayed", deserialize_with = "parsed")]
+    #[schemars(with = "String")]
+    pub delete_retention: TimeOrOff,
     /// Replicas to which a get is sent: all or nearest. Default: all.
     ///
     /// With `nearest`, a get is sent to the R replicas with the shortest round trips, as in Cassandra. Another
@@ -100,6 +104,7 @@ impl Default for ReplicationSpec {
             strict: false,
             max_staleness: TimeOrOff(None),
             kind: BucketKind::Siblings,
+            delete_retention: TimeOrOff(Some(BucketKind::Siblings.default_delete_retention())),
             read_fanout: ReadPolicy::DEFAULT.fanout,
             speculative_retry: ReadPolicy::DEFAULT.speculative_retry,
             read_repair: ReadRepair::Background,

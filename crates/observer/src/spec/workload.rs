@@ -104,7 +104,8 @@ pub struct WorkloadSpec {
     #[serde(deserialize_with = "integer::<_, _, 1, 1_000_000>")]
     #[schemars(range(min = 1, max = 1_000_000))]
     pub clients: u32,
-    /// How a client chooses its node: failover, pinned, roaming, random or nearest. Default: failover.
+    /// How a client chooses its node: failover, pinned, roaming, random, nearest, first_replica or
+    /// random_replica. Default: failover.
     ///
     /// `failover` uses one node until that node fails. `pinned` uses one node even while that node is down.
     /// `roaming` uses each node in turn, `random` chooses a random node for each request, and `nearest` uses

@@ -44,6 +44,12 @@ impl YcsbSettings {
     }
 }
 
+/// Returns true if `text` sets a property that only a YCSB workload file has.
+pub(super) fn is_workload_file(text: &str) -> bool {
+    let mut names = text.lines().filter_map(|line| Some(line.split_once('=')?.0.trim()));
+    names.any(|name| ["recordcount", "operationcount", "readproportion", "updateproportion"].contains(&name))
+}
+
 /// If the setting `workload` names a file, replaces that name with `ycsb`, sets the default duration, and returns
 /// the file's settings that `document` does not have itself.
 pub(super) fn load(document: &mut Document<'_>) -> Result<Option<YcsbSettings>, SpecError> {
@@ -285,6 +291,13 @@ mod tests {
             }] += 1;
         }
         assert_eq!(counts.map(|count| (count + 500) / 1000), [8, 2, 6, 3, 1], "{counts:?}");
+    }
+
+    #[test]
+    fn workload_file_in_place_of_an_experiment_file_gets_a_hint() {
+        let error =
+            ExperimentFile::parse("workloada", "recordcount=1000\nrequestdistribution=zipfian").unwrap_err();
+        assert!(error.hint().unwrap().contains("--workload FILE"), "{error}");
     }
 
     #[test]

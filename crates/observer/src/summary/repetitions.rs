@@ -2,8 +2,8 @@
 //! from run to run, so comparisons are based on them.
 
 use chinwag_history::compact::CompactHistory;
-use chinwag_history::metrics::{LatencyDistribution, latencies};
-use chinwag_history::statistics::{Rate, is_among_timeouts, nearest_rank, pool_over_seeds};
+use chinwag_history::metrics::{LatencyDistribution, LatencySamples, latencies};
+use chinwag_history::statistics::{Proportion, Rate, is_among_timeouts, nearest_rank, pool_over_seeds};
 use serde::{Deserialize, Serialize};
 
 use super::{RunSummary, Traffic, TrafficPerRequest};
@@ -18,12 +18,14 @@ pub struct Repetitions {
     pub stale: Rate,
     /// The fraction of requests that failed, with the interval of [`pool_over_seeds`].
     pub failed: Rate,
-    /// The response time of the requests of all seeds together.
-    pub latency: LatencyPercentiles,
+    /// The response time of the reads of all seeds together.
+    pub reads: LatencyPercentiles,
+    /// The response time of the writes of all seeds together.
+    pub writes: LatencyPercentiles,
     /// The highest [`RunSummary::stalest_ms`] of any seed.
     pub stalest_ms: Option<f64>,
-    /// The fraction of successful reads that were local, with the interval of [`pool_over_seeds`].
-    pub local_reads: Rate,
+    /// The fraction of successful reads that were local.
+    pub local_reads: Proportion,
     /// The traffic between the nodes per request.
     pub per_request: TrafficPerRequest,
     /// The results of each seed.
@@ -36,13 +38,13 @@ pub struct Repetition {
     /// The seed, if the run had one.
     pub seed: Option<u64>,
     /// The fraction of successful reads that were stale.
-    pub stale: Rate,
+    pub stale: Proportion,
     /// The fraction of requests that were rejected or whose outcome is unknown.
-    pub failed: Rate,
+    pub failed: Proportion,
     /// See [`RunSummary::stalest_ms`].
     pub stalest_ms: Option<f64>,
     /// See [`RunSummary::local_reads`].
-    pub local_reads: Rate,
+    pub local_reads: Proportion,
     /// See [`RunSummary::traffic`].
     pub traffic: Option<Traffic>,
     /// The response time of reads.
@@ -76,6 +78,14 @@ impl From<&LatencyDistribution> for LatencyPercentiles {
     }
 }
 
+impl From<LatencySamples> for LatencyPercentiles {
+    fn from(LatencySamples { mut response_ms, timeouts, .. }: LatencySamples) -> Self {
+        response_ms.sort_unstable_by(f64::total_cmp);
+        let [p50_ms, p99_ms] = [500, 990].map(|rank| nearest_rank(&response_ms, rank).copied());
+        Self { n: response_ms.len() as u64, censored: timeouts, p50_ms, p99_ms }
+    }
+}
+
 impl LatencyPercentiles {
     /// Returns the median, and whether it is only a lower bound.
     pub(crate) fn p50(&self) -> Option<(f64, bool)> {
@@ -92,7 +102,7 @@ impl From<&RunSummary> for Repetition {
     fn from(summary: &RunSummary) -> Self {
         Self {
             seed: summary.seed,
-            stale: summary.stale.rate,
+            stale: summary.stale.proportion(),
             failed: summary.failed(),
             stalest_ms: summary.stalest_ms,
             local_reads: summary.local_reads,
@@ -111,16 +121,19 @@ impl Repetitions {
     /// too often, and otherwise give intervals that hide even large differences.
     pub const MIN_SEEDS: usize = 5;
 
-    /// Pools `runs`. `latency` is the response time of all their requests.
+    /// Pools `runs`. `reads` and `writes` are the response times of all their requests.
     #[must_use]
-    pub fn new(runs: Vec<Repetition>, latency: LatencyPercentiles) -> Self {
-        let pool = |rate: fn(&Repetition) -> Rate| pool_over_seeds(&Vec::from_iter(runs.iter().map(rate)));
+    pub fn new(runs: Vec<Repetition>, [reads, writes]: [LatencyPercentiles; 2]) -> Self {
+        let pool = |rate: fn(&Repetition) -> Proportion| {
+            pool_over_seeds(&Vec::from_iter(runs.iter().map(rate).map(Rate::from)))
+        };
         Self {
             stale: pool(|run| run.stale),
             failed: pool(|run| run.failed),
-            latency,
+            reads,
+            writes,
             stalest_ms: runs.iter().filter_map(|run| run.stalest_ms).reduce(f64::max),
-            local_reads: pool(|run| run.local_reads),
+            local_reads: runs.iter().map(|run| run.local_reads).sum(),
             per_request: TrafficPerRequest::of(runs.iter().map(|run| (run.traffic, run.failed.n))),
             runs,
         }
@@ -152,9 +165,9 @@ impl RunSummary {
     /// Returns the results of all seeds. A run that was not repeated has one seed.
     #[must_use]
     pub fn over_seeds(&self) -> Repetitions {
-        self.repetitions
-            .clone()
-            .unwrap_or_else(|| Repetitions::new(vec![self.into()], (&self.latency.all).into()))
+        self.repetitions.clone().unwrap_or_else(|| {
+            Repetitions::new(vec![self.into()], [&self.latency.reads, &self.latency.writes].map(Into::into))
+        })
     }
 }
 
@@ -178,17 +191,17 @@ impl RunSummary {
 pub struct RepeatedRun {
     first: Option<RunSummary>,
     runs: Vec<Repetition>,
-    response_ms: Vec<f64>,
-    timeouts: u64,
+    /// The response times of the reads and of the writes.
+    latencies: [LatencySamples; 2],
 }
 
 impl RepeatedRun {
     /// Adds the summary and the history of the next seed.
     pub fn add(&mut self, summary: RunSummary, history: &CompactHistory) {
         self.runs.push((&summary).into());
-        for samples in latencies(history, history.measured_from_ns()) {
-            self.response_ms.extend(samples.response_ms);
-            self.timeouts += samples.timeouts;
+        for (all, samples) in self.latencies.iter_mut().zip(latencies(history, history.measured_from_ns())) {
+            all.response_ms.extend(samples.response_ms);
+            all.timeouts += samples.timeouts;
         }
         let Some(first) = &mut self.first else {
             self.first = Some(summary);
@@ -199,6 +212,7 @@ impl RepeatedRun {
             first.violations.push(violation);
         }
         first.converged_after_ms = summary.converged_after_ms.and(first.converged_after_ms);
+        first.undecided = first.undecided.take().or(summary.undecided);
         first.bounds_only_counters += summary.bounds_only_counters;
         if let Some(verdict) = summary.linearizability {
             *first.linearizability.get_or_insert_default() += verdict;
@@ -208,13 +222,9 @@ impl RepeatedRun {
     /// Returns the first seed's summary, with the [`repetitions`](RunSummary::repetitions) and the verdicts of
     /// all seeds. Returns `None` if no run was added.
     #[must_use]
-    pub fn finish(mut self) -> Option<RunSummary> {
-        let repetitions = (self.runs.len() > 1).then(|| {
-            self.response_ms.sort_unstable_by(f64::total_cmp);
-            let [p50_ms, p99_ms] = [500, 990].map(|rank| nearest_rank(&self.response_ms, rank).copied());
-            let n = self.response_ms.len() as u64;
-            Repetitions::new(self.runs, LatencyPercentiles { n, censored: self.timeouts, p50_ms, p99_ms })
-        });
+    pub fn finish(self) -> Option<RunSummary> {
+        let repetitions =
+            (self.runs.len() > 1).then(|| Repetitions::new(self.runs, self.latencies.map(Into::into)));
         Some(RunSummary { repetitions, ..self.first? })
     }
 }

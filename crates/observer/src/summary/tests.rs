@@ -52,6 +52,7 @@ pub(crate) fn small_summary() -> RunSummary {
         ..History::default()
     };
     let details = RunDetails {
+        undecided: None,
         region_bytes: Vec::new(),
         traffic: None,
         treatment: String::new(),

@@ -126,7 +126,8 @@ fn label<'a>(settings: impl Iterator<Item = (&'a String, &'a String)>) -> String
 
 /// Returns true if the axis with this path is a replication setting.
 pub(crate) fn is_choice(path: &str) -> bool {
-    path == SweepGrid::TREATMENT_AXIS || path.split('.').next() == Some("replication")
+    [SweepGrid::TREATMENT_AXIS, "workload.routing"].contains(&path)
+        || path.split('.').next() == Some("replication")
 }
 
 /// Returns the short name of the axis with this path.

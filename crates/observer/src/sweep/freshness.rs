@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use chinwag_history::history::{History, Operation};
-use chinwag_history::metrics::{StalenessChecker, VisibilityEvidence, WriteOrder};
+use chinwag_history::metrics::StalenessChecker;
 use chinwag_history::predict::MeasuredDelays;
 use serde::{Deserialize, Serialize};
 
@@ -12,7 +12,8 @@ use crate::experiment::PROBE_SESSION;
 use crate::spec::{OperationMix, WorkloadSpec};
 
 /// The freshness of one simulation's reads. Only a missed write that is at least as old as the
-/// [probe delay](super::TrialConfiguration::probe_delay) makes a read stale.
+/// [probe delay](super::TrialConfiguration::probe_delay) makes a read stale. A read counts as stale if the
+/// history does not decide.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct ProbeResults {
     /// The number of successful probes. Session guarantees turn a stale read into an error, so the failed
@@ -37,13 +38,12 @@ impl ProbeResults {
         let is_added = |read: &Operation| read.session == PROBE_SESSION;
         let mut results = Self::default();
         for operations in history.by_key().into_values() {
-            let order =
-                WriteOrder::new(operations.clone(), VisibilityEvidence::for_model(history.header.model));
+            let order = history.header.write_order(operations.clone());
             let is_old = |age_ns| Duration::from_nanos(age_ns) >= delay;
             let stale: BTreeSet<u64> = StalenessChecker::new(&order)
                 .verdicts()
                 .iter()
-                .filter(|verdict| verdict.acknowledged.age_ns.is_some_and(is_old))
+                .filter(|verdict| verdict.is_stale.is_none() || verdict.age_ns.is_some_and(is_old))
                 .map(|verdict| verdict.operation)
                 .collect();
             let is_measured_read =

@@ -1,11 +1,11 @@
 //! Reduces the simulations of one configuration, one per seed, to staleness, failure and latency figures.
 
 use chinwag_history::metrics::{
-    LatencySamples, VisibilityCurve, VisibilitySamples, latencies, local_reads, stale_reads,
-    uncontended_reads,
+    LatencySamples, ReadAges, StalenessSamples, VisibilityCurve, VisibilitySamples, latencies, local_reads,
+    millis, sample_staleness,
 };
 use chinwag_history::statistics::{
-    MeanEstimate, Rate, average, is_among_timeouts, nearest_rank, pool_over_seeds,
+    MeanEstimate, Proportion, Rate, average, is_among_timeouts, nearest_rank, pool_over_seeds,
 };
 use serde::{Deserialize, Serialize};
 
@@ -26,8 +26,10 @@ pub struct Measurements {
     pub read_service: LatencyStats,
     /// The service time of writes.
     pub write_service: LatencyStats,
-    /// The t-visibility of the reads without a concurrent write, pooled over the seeds.
-    pub visibility: VisibilityCurve,
+    /// The percentiles of the age of the reads of all seeds.
+    pub age: ReadAges,
+    /// The t-visibility, pooled over the seeds. `None` unless the reads were probes.
+    pub visibility: Option<VisibilityCurve>,
 }
 
 /// The results of one configuration with one seed.
@@ -39,6 +41,8 @@ pub struct SweepRun {
     pub reads: u64,
     /// The number of successful reads that missed an acknowledged write.
     pub stale: u64,
+    /// The number of further reads that may have been stale, which the history does not decide.
+    pub uncertain: u64,
     /// The [age of the stalest read](crate::summary::RunSummary::stalest_ms) in milliseconds.
     pub stalest_ms: Option<f64>,
     /// The number of successful reads that were [local](local_reads).
@@ -83,7 +87,8 @@ pub struct RunSamples {
     pub counts: SweepRun,
     reads: RequestTimes,
     writes: RequestTimes,
-    visibility: VisibilitySamples,
+    stale_ages_ns: Vec<u64>,
+    visibility: Option<VisibilitySamples>,
 }
 
 /// The latencies of the reads or the writes of one simulation, rounded to microseconds.
@@ -119,10 +124,12 @@ impl LatencyStats {
 
 impl From<ExperimentResults> for RunSamples {
     fn from(ExperimentResults { history, compact_history, unsent, traffic, .. }: ExperimentResults) -> Self {
-        let (stale, stalest_ms) = stale_reads(&compact_history);
+        let StalenessSamples { stale, ages_ns, visibility } = sample_staleness(&compact_history);
+        let stalest_ms = (stale.n > 0).then(|| millis(ages_ns.iter().copied().max().unwrap_or(0)));
         let mut counts = SweepRun {
             seed: history.header.seed.unwrap_or_default(),
             stale: stale.count,
+            uncertain: stale.uncertain,
             stalest_ms,
             local_reads: local_reads(&compact_history).count,
             traffic,
@@ -144,7 +151,8 @@ impl From<ExperimentResults> for RunSamples {
             counts,
             reads: RequestTimes::new(reads),
             writes: RequestTimes::new(writes),
-            visibility: uncontended_reads(&compact_history),
+            stale_ages_ns: ages_ns,
+            visibility,
         }
     }
 }
@@ -161,13 +169,15 @@ impl FromIterator<RunSamples> for Measurements {
         };
         let (read, read_service) = stats(|run| &run.reads);
         let (write, write_service) = stats(|run| &run.writes);
+        let stale_ages_ns = runs.iter().flat_map(|run| &run.stale_ages_ns).copied().collect();
+        let probes: Option<Vec<_>> = runs.iter().map(|run| run.visibility.as_ref()).collect();
         Self {
             read,
             write,
             read_service,
             write_service,
-            visibility: VisibilitySamples::pool(&Vec::from_iter(runs.iter().map(|run| &run.visibility)))
-                .curve(),
+            age: ReadAges::new(stale_ages_ns, runs.iter().map(|run| run.counts.reads).sum()),
+            visibility: probes.map(|probes| VisibilitySamples::pool(&probes).curve()),
             runs: runs.into_iter().map(|run| run.counts).collect(),
         }
     }
@@ -219,9 +229,7 @@ impl Measurements {
     /// Returns false if most reads or most writes failed, or if most operations were never sent. Staleness and
     /// latency then describe a much lighter workload than the one that was requested.
     pub(crate) fn served_workload(&self) -> bool {
-        self.total(|run| run.failed_reads) <= self.total(|run| run.reads)
-            && self.total(|run| run.failed_writes) <= self.total(|run| run.writes)
-            && self.total(|run| run.unsent) <= self.failed().n
+        SweepRun::served_workload(&self.runs)
     }
 
     /// Returns true if there are stale reads, and several seeds all gave the same counts.
@@ -241,10 +249,19 @@ impl Measurements {
 }
 
 impl SweepRun {
+    /// See [`Measurements::served_workload`].
+    pub(crate) fn served_workload(runs: &[Self]) -> bool {
+        let total = |count: fn(&Self) -> u64| runs.iter().map(count).sum::<u64>();
+        total(|run| run.failed_reads) <= total(|run| run.reads)
+            && total(|run| run.failed_writes) <= total(|run| run.writes)
+            && total(|run| run.unsent)
+                <= total(|run| run.reads + run.writes + run.failed_reads + run.failed_writes)
+    }
+
     /// Returns the fraction of successful reads that were stale.
     #[must_use]
     pub fn stale_rate(&self) -> Rate {
-        Rate::new(self.stale, self.reads)
+        Proportion { uncertain: self.uncertain, ..Proportion::new(self.stale, self.reads) }.into()
     }
 
     const fn requests(&self) -> u64 {

@@ -86,7 +86,7 @@ impl PointResult {
     /// Returns the name and the text of each CSV column.
     fn csv_cells<'a>(&'a self, axes: &'a [String]) -> Vec<(&'a str, String)> {
         let Self { measured, stale, .. } = self;
-        let fresh_after = measured.visibility.reached.get(FRESH_99);
+        let fresh_after = measured.visibility.as_ref().and_then(|curve| curve.reached.get(FRESH_99));
         let figures = [
             ("reads", json!(stale.n)),
             ("stale", json!(stale.count)),
@@ -123,6 +123,8 @@ impl PointResult {
             ("messages_per_request", json!(measured.per_request().messages)),
             ("bytes_per_request", json!(measured.per_request().bytes)),
             ("unreliable", json!(!measured.served_workload())),
+            ("uncertain", json!(stale.uncertain)),
+            ("age_p99_ms", json!(measured.age.p99_ms)),
         ];
         let cell = |(name, value): (&'a str, Value)| match value {
             _ if name == "latency" => (name, self.latency.clone()),

@@ -44,7 +44,8 @@ fn percentiles_among_timeouts_are_marked_as_lower_bounds() {
     let stats = LatencyStats::new([vec![2.0; 490], vec![1000.0; 10]].concat(), 10);
     let measured = Measurements { read: stats, read_service: stats, ..Measurements::default() };
     let results = SweepResults::new(&grid(""), [(0, measured)]);
-    let cells = SweepSummary::of(&results).conditions[0].rows[0].cells();
+    let summary = SweepSummary::of(&results);
+    let cells = summary.cells(&summary.conditions[0].rows[0]);
     assert_eq!(cells[3..5], ["2.0 / 2.0", ">= 1000 / 1000"]);
 }
 
@@ -82,13 +83,7 @@ fn choices_compete_only_within_a_condition_and_cannot_win_by_failing() {
 
     let info = SweepInfo { name: "a & b", command: "chinwag sweep <x>", file: "", program: "chinwag" };
     let page = sweep_report(&summary, info);
-    for text in [
-        "a &amp; b",
-        "&lt;x&gt;",
-        "Trade-off links.drop=0\"",
-        "Trade-off links.drop=0.1\"",
-        "Stale reads by R",
-    ] {
+    for text in ["a &amp; b", "&lt;x&gt;", "Staleness and latency", "Stale reads by R"] {
         assert!(page.contains(text), "{text}");
     }
 }

@@ -1,31 +1,16 @@
 //! The table cells of a sweep's results, for the terminal and the report.
 
-use chinwag_history::text::{decimal, interval, percent, threshold_time};
+use chinwag_history::text::{UNCERTAIN_NOTE, decimal, interval, percent, threshold_time};
 
 use super::{Measurements, PointResult, SweepResults, SweepRow, SweepSummary};
 use crate::conditions::describe_settings;
 use crate::spec::Precision;
-use crate::table::stalest_cell;
+use crate::table::{age_cell, stalest_cell};
 
-/// The indexes of the probabilities 90 % and 99 % among the thresholds of a t-visibility curve.
-pub(crate) const FRESH_90: usize = 1;
+/// The index of the probability 99 % among the thresholds of a t-visibility curve.
 pub(crate) const FRESH_99: usize = 2;
 
 impl SweepRow<'_> {
-    /// The headings of [`cells`](Self::cells).
-    pub const HEADINGS: [&'static str; 10] = [
-        "stale",
-        "95 % interval",
-        "99 % fresh after",
-        "read p50",
-        "read p99",
-        "write p50",
-        "write p99",
-        "failed",
-        "unsent",
-        "reads",
-    ];
-
     /// The headings of [`read_cells`](Self::read_cells).
     pub const READ_HEADINGS: [&'static str; 5] =
         ["stalest read", "local reads", "failed reads", "messages / request", "bytes / request"];
@@ -37,7 +22,7 @@ impl SweepRow<'_> {
         let [messages, bytes] = measured.per_request().cells();
         let [local, failed] =
             [measured.local_reads(), measured.failed_reads()].map(|share| percent(share.rate));
-        [stalest_cell(measured.stalest_ms()), local, failed, messages, bytes]
+        [stalest_cell(measured.stalest_ms(), &self.point.stale), local, failed, messages, bytes]
     }
 
     /// Returns the row's name, followed by the marks that [`SweepSummary::legend`] explains.
@@ -48,11 +33,36 @@ impl SweepRow<'_> {
         let unreliable = if self.point.measured.served_workload() { "" } else { " ?" };
         format!("{}{optimal}{unreliable}{imprecise}", self.name)
     }
+}
 
-    /// Formats the row's figures.
+impl SweepSummary<'_> {
+    /// Returns the headings of a row's [`cells`](Self::cells).
     #[must_use]
-    pub fn cells(&self) -> [String; 10] {
-        let PointResult { measured, stale, .. } = self.point;
+    pub fn headings(&self) -> [&'static str; 10] {
+        let delay = if self.has_probes() { "99 % fresh after" } else { "age p99" };
+        [
+            "stale",
+            "95 % interval",
+            delay,
+            "read p50",
+            "read p99",
+            "write p50",
+            "write p99",
+            "failed",
+            "unsent",
+            "reads",
+        ]
+    }
+
+    /// Returns true if the reads of all configurations were probes.
+    pub(crate) fn has_probes(&self) -> bool {
+        self.results.points.iter().all(|point| point.measured.visibility.is_some())
+    }
+
+    /// Formats a row's figures.
+    #[must_use]
+    pub fn cells(&self, row: &SweepRow<'_>) -> [String; 10] {
+        let PointResult { measured, stale, .. } = row.point;
         let Measurements { read, write, read_service, write_service, .. } = measured;
         let times = |response: Option<f64>, service, is_lower_bound| {
             let Some(response) = response else { return "-".to_owned() };
@@ -61,21 +71,22 @@ impl SweepRow<'_> {
             format!("{mark}{response:.digits$} / {}", decimal(service, digits))
         };
         [
-            percent(stale.rate),
+            stale.proportion().to_string(),
             interval(stale),
-            threshold_time(&measured.visibility, FRESH_99),
+            match &measured.visibility {
+                Some(curve) if self.has_probes() => threshold_time(curve, FRESH_99),
+                _ => age_cell(measured.age.p99_ms, stale),
+            },
             times(read.p50_ms, read_service.p50_ms, read.p50_is_lower_bound),
             times(read.p99_ms, read_service.p99_ms, read.p99_is_lower_bound),
             times(write.p50_ms, write_service.p50_ms, write.p50_is_lower_bound),
             times(write.p99_ms, write_service.p99_ms, write.p99_is_lower_bound),
-            percent(self.failed.rate),
+            percent(row.failed.rate),
             measured.total(|run| run.unsent).to_string(),
             stale.n.to_string(),
         ]
     }
-}
 
-impl SweepSummary<'_> {
     /// Returns the sentence that opens a report: the lowest and the highest stale rate, with their settings.
     /// Configurations in which most requests failed or were never sent do not count.
     #[must_use]
@@ -84,14 +95,15 @@ impl SweepSummary<'_> {
         let mut rates = Vec::from_iter(served.filter_map(|point| Some((point.stale.rate?, point))));
         rates.sort_by(|one, other| one.0.total_cmp(&other.0));
         let axes = Vec::from_iter(0..self.results.axes.len());
-        let describe =
-            |(rate, point)| format!("{} at {}", percent(Some(rate)), self.results.label(point, &axes));
+        let describe = |(_, point): (f64, &PointResult)| {
+            format!("{} at {}", point.stale.proportion(), self.results.label(point, &axes))
+        };
         let range = match rates[..] {
             [] => return "No configuration served enough requests to measure stale reads.".to_owned(),
             [lowest, .., highest] if lowest.0 < highest.0 => {
                 format!("Stale reads range from {} to {}.", describe(lowest), describe(highest))
             }
-            [(rate, _), ..] => format!("{} of reads were stale.", percent(Some(rate))),
+            [(_, point), ..] => format!("{} of reads were stale.", point.stale.proportion()),
         };
         match self.results.points.len() - rates.len() {
             0 => range,
@@ -102,7 +114,8 @@ impl SweepSummary<'_> {
     /// Returns the sentences that explain the notation of the rows.
     #[must_use]
     pub fn legend(&self) -> Vec<&'static str> {
-        let has_cell = |prefix| self.rows().flat_map(SweepRow::cells).any(|cell| cell.starts_with(prefix));
+        let has_cell =
+            |prefix| self.rows().flat_map(|row| self.cells(row)).any(|cell| cell.starts_with(prefix));
         let sentences = [
             (true, "Latencies are response time / service time in ms."),
             (
@@ -121,10 +134,8 @@ impl SweepSummary<'_> {
                 self.results.imprecise_count() > 0,
                 "! marks the configurations that did not reach the precision.",
             ),
-            (
-                has_cell(">="),
-                ">= marks a percentile that falls among timeouts, so both times are lower bounds.",
-            ),
+            (has_cell(">="), ">= marks a lower bound, such as a percentile that falls among timeouts."),
+            (self.rows().any(|row| row.point.stale.uncertain > 0), UNCERTAIN_NOTE),
             (has_cell("-"), "A dash means that there were too few requests."),
         ];
         sentences.into_iter().filter_map(|(applies, sentence)| applies.then_some(sentence)).collect()

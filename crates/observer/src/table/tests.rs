@@ -4,8 +4,7 @@ use chinwag_history::history::DataModel;
 use chinwag_history::invariants::{Invariant, InvariantViolation};
 use chinwag_history::metrics::NodePairStaleness;
 use chinwag_history::pacing::LoadSummary;
-use chinwag_history::statistics::Rate;
-use chinwag_history::steady_state::{SteadyStateTest, SteadyStateVerdict};
+use chinwag_history::statistics::{Proportion, Rate};
 
 use super::{interval, milliseconds, percent, table};
 use crate::summary::tests::small_summary;
@@ -25,7 +24,7 @@ fn one_column_per_level() {
         ["stale reads", "1", "0"],
         ["rate", "100.0 %", "0 %"],
         ["95 % interval", "20.7 - 100.0 %", "0 - 79.3 %"],
-        ["99 %", "> 18.0 ms", "no stale read"],
+        ["p99", "too few reads", "too few reads"],
         ["p99.9", "too few ops", "too few ops"],
     ] {
         assert!(rows.iter().any(|row| *row == expected), "{expected:?} is missing in\n{text}");
@@ -50,24 +49,12 @@ fn table_reports_load_pacing() {
         "{text}"
     );
     assert!(
-        !text.contains("Measurement began")
-            && !text.contains("Steady state")
-            && crate::report::report(&summary).contains("the load generator")
+        !text.contains("Measurement began") && crate::report::report(&summary).contains("the load generator")
     );
 
-    let steadiness = SteadyStateTest {
-        verdict: SteadyStateVerdict::NotSteady,
-        latency_z: Some(3.21),
-        throughput_z: Some(-0.5),
-    };
-    summary.load = LoadSummary { measured_from_ms: 1500.0, steadiness, ..LoadSummary::default() };
+    summary.load = LoadSummary { measured_from_ms: 1500.0, ..LoadSummary::default() };
     let text = table(&summary);
-    assert!(
-        text.contains(
-            "\nMeasurement began at 1.50 s\nSteady state: no (Mann-Kendall z: 3.2 for latency, -0.5 for"
-        ),
-        "{text}"
-    );
+    assert!(text.contains("\nMeasurement began at 1.50 s\n"), "{text}");
     assert!(!text.contains("bottleneck"), "{text}");
 }
 
@@ -110,7 +97,7 @@ fn leader_based_store_shows_staleness_by_node() {
     let after = |member: &str, writer: &str, stale| NodePairStaleness {
         node: member.to_owned(),
         writer: writer.to_owned(),
-        stale: Rate::new(stale, 4),
+        stale: Proportion::new(stale, 4),
     };
     summary.levels[0].stale_after = vec![
         after("replica0", "replica0", 0),

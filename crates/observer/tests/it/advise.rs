@@ -12,7 +12,8 @@ use chinwag_observer::spec::{ExperimentFile, SamplingPlan};
 use chinwag_observer::sweep::{Measurements, ProbeResults, SweepRun};
 
 const SLOW_LINKS: &str = "duration = '500ms'\ntopology.nodes = 3\nlinks.latency = '20ms'";
-const R1_W1: QuorumCandidate = QuorumCandidate { n: 3, r: 1, w: 1, max_staleness: None };
+const R1_W1: QuorumCandidate =
+    QuorumCandidate { n: 3, r: 1, w: 1, first_replica: false, max_staleness: None };
 
 /// Returns a query on the experiment file `text`.
 pub(crate) fn query(text: &str, target_freshness: f64, within_ms: u64) -> AdviceQuery {
@@ -27,7 +28,7 @@ pub(crate) fn query(text: &str, target_freshness: f64, within_ms: u64) -> Advice
 
 /// Evaluates a candidate from five runs.
 pub(crate) fn probe(query: &AdviceQuery, [n, r, w]: [u8; 3]) -> (CandidateResult, Measurements) {
-    let candidate = QuorumCandidate { n, r, w, max_staleness: None };
+    let candidate = QuorumCandidate { n, r, w, first_replica: false, max_staleness: None };
     let measured = (1..=5).map(|seed| query.configuration(candidate).sample(seed).unwrap()).collect();
     (query.evaluate(candidate, &measured), measured)
 }
@@ -152,6 +153,8 @@ fn failed_reads_and_writes_lower_availability() {
 
 #[test]
 fn only_candidates_near_the_target_get_more_seeds() {
+    let overloaded = vec![SweepRun { failed_reads: 1_000_000, ..run(0, 0, 1.0) }; 3];
+    assert!(query("duration = '1s'", 0.999, 1).next_batch(&overloaded).is_none());
     let mut query = query("", 0.99, 0);
     query.sampling.precision = "0.3%".parse().ok();
     let needs_more = |stale| query.next_batch(&vec![run(stale, 0, 1.0); 20]).is_some();

@@ -11,8 +11,10 @@ mod load;
 mod network;
 mod node_metrics;
 mod reads;
+mod recount;
 mod staleness;
 mod table;
+mod true_states;
 
 use chinwag_observer::experiment::{ExperimentResults, RunOptions};
 use chinwag_observer::spec::ExperimentFile;

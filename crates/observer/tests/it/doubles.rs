@@ -2,7 +2,7 @@
 //! defective engine, seed, runtime or socket, and asserts that exactly the corresponding invariants are
 //! violated.
 
-mod engine;
+pub(crate) mod engine;
 mod runtime;
 mod socket;
 
@@ -113,6 +113,7 @@ fn correct_components_violate_nothing() {
         let results = simulate(experiment(nodes, scenario), |_, environment| environment);
         assert_violates(&results, []);
         assert!(results.history.operations.iter().any(|op| op.returned.len() > 1), "siblings were read");
+        assert_eq!(results.undecided, None);
         assert!(results.queues.iter().any(|queue| queue.high_water > 0), "{:?}", results.queues);
     }
 }
@@ -229,11 +230,11 @@ fn leaked_unowned_tasks_are_detected() {
 
 #[cfg(feature = "long")]
 #[test]
-fn full_queue_is_detected() {
+fn full_queue_is_an_overload_and_no_violation() {
     let mut experiment = experiment(1, NO_FAULTS);
     let Workload { clients, rate, reads, context_share, .. } = &mut experiment.workload;
     (*clients, *rate, *reads, *context_share) = (1000, 1000.0, 0.0, 1.0);
     let results = simulate(experiment, with_defect("node0", CommitsLate));
-    assert_violates(&results, [Invariant::QueuesBounded]);
-    assert!(results.violations[0].description.starts_with("requests in flight"), "{:?}", results.violations);
+    assert_eq!(results.violations, []);
+    assert!(results.undecided.unwrap().contains("requests in flight"));
 }

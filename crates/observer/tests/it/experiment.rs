@@ -170,7 +170,7 @@ fn primary_quorums_intersect_across_a_network_partition() {
         });
         assert_eq!(results.violations, []);
         let report = check(&results.compact_history, &CheckSettings::new(DataModel::Siblings));
-        report.levels[0].stale.as_ref().unwrap().rate
+        report.levels[0].stale.unwrap()
     };
     assert!(stale(false).count > 0, "{:?}", stale(false));
     assert!(stale(true).count == 0 && stale(true).n > 50, "{:?}", stale(true));

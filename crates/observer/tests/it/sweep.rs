@@ -45,25 +45,33 @@ fn configurations_share_the_requests_and_crashes_of_a_seed() {
 }
 
 #[test]
-fn report_opens_with_the_swept_setting_on_a_numeric_axis() {
+fn report_opens_with_the_trade_off_and_plots_only_the_figures_that_change() {
     for (axis, positions) in [
-        ("rate = [0.25, 1.5]", ["0.25", "1.5"]),
-        ("links.latency = ['250us', '1s 500ms']", ["0.25", "1500.0"]),
+        ("rate = [0.25, 1, 1.5]", ["0.25", "1.5"]),
+        ("links.latency = ['250us', '5ms', '1s 500ms']", ["0.25", "1500.0"]),
         (
-            "links.latency.exponential = [{ mean = '2ms', cap = '9s' }, { mean = '1s', cap = '9s' }]",
+            "links.latency.exponential = [{ mean = '2ms', cap = '9s' }, { mean = '5ms', cap = '9s' }, \
+             { mean = '1s', cap = '9s' }]",
             ["2.0", "1000.0"],
         ),
     ] {
         let grid = grid(&format!("[sweep]\nseeds = 2\nr = ['one', 'all']\n{axis}"));
-        let runs = [9, 20, 0, 1].map(|stale| vec![SweepRun { reads: 100, stale, ..SweepRun::default() }]);
+        let runs =
+            [2, 9, 20, 0, 1, 1].map(|stale| vec![SweepRun { reads: 100, stale, ..SweepRun::default() }; 10]);
         let measured = runs.map(|runs| Measurements { runs, ..Measurements::default() });
         let results = SweepResults::new(&grid, measured.into_iter().enumerate());
         let info = SweepInfo { name: "", command: "", file: "", program: "" };
         let page = sweep_report(&SweepSummary::of(&results), info);
-        let (opening, _) = page.split_once("<main>").unwrap().1.split_once("</script>").unwrap();
-        assert!(opening.contains("range from 0 % at R=all") && opening.contains("to 20.0 % at R=one"));
-        assert!(positions.iter().all(|x| opening.contains(&format!("[{x},\"R=one\""))), "{opening}");
-        assert!(!opening.contains("ordinal"), "{opening}");
+        let body = page.split_once("<main>").unwrap().1.split_once("</main>").unwrap().0;
+        let sections = Vec::from_iter(body.split("<h2"));
+        assert!(
+            sections[0].contains("range from 0 % at R=all") && sections[0].contains("to 20.0 % at R=one")
+        );
+        assert!(sections[1].contains("Staleness and latency"), "{body}");
+        let curves = sections[3];
+        assert_eq!(curves.matches("</script>").count(), 1, "{curves}");
+        assert!(positions.iter().all(|x| curves.contains(&format!("[{x},\"R=one\""))), "{curves}");
+        assert!(!curves.contains("ordinal"), "{curves}");
     }
 }
 

@@ -18,6 +18,7 @@ use std::time::Duration;
 use chinwag_client::RequestError;
 use chinwag_fuzz_net::{FaultTable, Latency, LinkFaults, NodeSelector};
 use chinwag_history::history::{ConsistencyLevel, History, HistoryHeader, Operation, OperationKind};
+use chinwag_history::predict::{FreshnessComparison, FreshnessPoint};
 use chinwag_node::{ReadPolicy, ReadRepair};
 use chinwag_observer::experiment::{
     ClientSession, Cluster, ClusterPlan, ClusterShape, ExperimentError, NodeClient,
@@ -190,6 +191,17 @@ impl ModelValidation {
             then_read: None,
         }
     }
+}
+
+/// Returns the root mean square error of the predicted curve, and the error that sampling noise alone would cause.
+pub(crate) fn prediction_error(reads: &FreshnessComparison) -> [f64; 2] {
+    let root_mean = |square: fn(&FreshnessPoint) -> f64| {
+        libm::sqrt(reads.curve.iter().map(square).sum::<f64>() / reads.curve.len() as f64)
+    };
+    [
+        root_mean(|point| libm::pow(point.predicted - point.fresh.rate.unwrap_or(f64::NAN), 2.0)),
+        root_mean(|point| point.predicted * (1.0 - point.predicted) / point.fresh.n as f64),
+    ]
 }
 
 /// The key, and the role of each node.

@@ -81,6 +81,13 @@ impl HlcTimestamp {
     }
 }
 
+/// Converts a timestamp to a number that sorts in the same order.
+impl From<HlcTimestamp> for u64 {
+    fn from(timestamp: HlcTimestamp) -> Self {
+        timestamp.0
+    }
+}
+
 impl fmt::Debug for HlcTimestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}ms+{}", self.millis(), self.0 & ((1 << COUNTER_BITS) - 1))?;

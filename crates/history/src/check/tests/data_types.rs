@@ -42,7 +42,11 @@ fn counter_anomalies_are_found() {
     assert_anomalies(&[
         ("read nil, add 2, add 2, read 4", None),
         ("inc nil, increment 5, decrement 2, read 4", None),
-        ("add 2, add:info 3, read 5, read 2", None),
+        ("add 2, add:info 3, read 5, read 2, read 5", None),
+        ("add 1, add:info 1, read 2, read:final 1", Some(LostUpdate)),
+        ("add:info 1, read 1, add 5, read:final 5", Some(LostUpdate)),
+        ("add:info -1, read -1, read:final 0", Some(LostUpdate)),
+        ("add:info 1, read 1, add:info -1, read:final 0", None),
         ("add 2, read 0, read 2", Some(Stale)),
         ("add 2, add -3, read 2, read -1", Some(Stale)),
         ("add 2, read 4, add 2, read 4", Some(UnwrittenValue)),

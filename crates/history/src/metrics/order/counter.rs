@@ -2,9 +2,10 @@
 //! the earliest acknowledged increments, as many as its value allows. The read is then stale exactly if it is
 //! outside the bounds of Jepsen's `counter` checker, extended to negative increments.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use super::{WriteIndex, WriteOrder, WriteSet};
+use super::{WriteOrder, WriteSet, covered_ranges};
 use crate::history::Operation;
 
 /// The number of partial sums that the search for a total may compute for each half of the amounts.
@@ -17,6 +18,8 @@ pub(crate) struct CounterBounds {
     attempted: RunningSums,
     /// The acknowledged increments, by the time of the acknowledgment.
     acknowledged: RunningSums,
+    /// The acknowledged increments, by send time.
+    acknowledged_by_start: RunningSums,
 }
 
 /// The separate sums of positive and of negative increments.
@@ -55,6 +58,9 @@ impl CounterBounds {
         let writes = || order.writes().map(|(_, write)| write);
         Self {
             attempted: RunningSums::new(writes().map(|write| (write.sent, write))),
+            acknowledged_by_start: RunningSums::new(
+                writes().filter(|write| write.is_acknowledged_write()).map(|write| (write.sent, write)),
+            ),
             acknowledged: RunningSums::new(writes().filter_map(|write| Some((write.answered_at()?, write)))),
         }
     }
@@ -68,14 +74,39 @@ impl CounterBounds {
     /// Describes a stale read: its value, and the values that would have been fresh.
     pub(crate) fn describe_stale(&self, read: &Operation) -> String {
         let fresh = self.range(read, self.acknowledged.before(read.sent));
+        if is_within(read, &fresh) {
+            return format!("get {} has a causal context that lacks an acknowledged increment", read.id);
+        }
         describe(read, "the acknowledged increments require", &fresh)
+    }
+
+    /// Describes `last`, a final read, if it cannot contain both the increments that the `earlier` read contained
+    /// and the increments that were acknowledged since. An increment whose outcome is unknown has taken effect once
+    /// a read has shown it.
+    pub(crate) fn describe_regression(&self, earlier: &Operation, last: &Operation) -> Option<String> {
+        let done = earlier.done.filter(|&done| done < last.sent)?;
+        if self.describe_impossible(earlier).is_some() {
+            return None;
+        }
+        let shown = i128::from(earlier.counter_value()?);
+        let [before, all] = [done + 1, u64::MAX].map(|end_ns| self.acknowledged_by_start.before(end_ns));
+        let since =
+            SignedSums { positive: all.positive - before.positive, negative: all.negative - before.negative };
+        let (low, high) = self.range(last, since).into_inner();
+        (!is_within(last, &(shown + low..=shown + high))).then(|| {
+format!("the final get {} returned {}, and lacks an increment that get {} had shown with the total {shown}", last.id, last.counter_value().unwrap_or(0), earlier.id)
+})
     }
 
     /// Returns the range of totals that contain the increments `included`, and any other increments that were
     /// sent before `read` ended.
     fn range(&self, read: &Operation, included: SignedSums) -> RangeInclusive<i128> {
-        let attempted = self.attempted.before(read.done.map_or(u64::MAX, |done| done.saturating_add(1)));
+        let attempted = self.attempted_by_end_of(read);
         included.positive + attempted.negative..=included.negative + attempted.positive
+    }
+
+    fn attempted_by_end_of(&self, read: &Operation) -> SignedSums {
+        self.attempted.before(read.done.map_or(u64::MAX, |done| done.saturating_add(1)))
     }
 
     /// Returns how many of the earliest acknowledged increments `read` may include. An impossible value is an
@@ -160,12 +191,42 @@ impl WriteOrder<'_> {
         }))
     }
 
+    /// Finds the missed increments from causal contexts, because a concurrent increment can hide a missed one in a
+    /// total. Without a context, a read is certainly fresh only if it returned the sum of all attempted increments.
+    pub(super) fn refine_counter_visibility(&mut self) {
+        let bounds = CounterBounds::new(self);
+        let mut dots = Vec::from_iter(self.writes().filter_map(|(_, write)| write.dot));
+        dots.sort_unstable();
+        let dot_indexes = BTreeMap::from_iter(dots.iter().zip(0..));
+        let mut pending = Vec::from_iter(self.writes()).into_iter().peekable();
+        // The increments that were acknowledged before the current read, by the index of their dot.
+        let mut due = BTreeMap::new();
+        for (index, read) in self.answered_reads() {
+            while let Some((write_index, write)) =
+                pending.next_if(|(_, write)| write.answered_at().is_some_and(|time_ns| time_ns < read.sent))
+            {
+                due.extend(write.dot.map(|dot| (dot_indexes[&dot], write_index)));
+            }
+            let Some(context) = &read.seen else {
+                let SignedSums { positive, negative } = bounds.attempted_by_end_of(read);
+                if read.counter_value().map(i128::from) != Some(positive + negative) {
+                    self.uncertain.insert(index, self.visible_to(index).clone());
+                }
+                continue;
+            };
+            let covered = WriteSet::union(covered_ranges(&dots, context).collect());
+            let uncovered = covered.gaps().flat_map(|(from, to)| due.range(from..to));
+            let missed = WriteSet::from_iter(uncovered.map(|(_, &write)| write));
+            // A total that proves a miss takes precedence over a context that claims none.
+            if !missed.ranges().is_empty() {
+                self.visible[index] = Some(WriteSet::first(self.writes.len()).without(&missed));
+            }
+        }
+    }
+
     /// Computes the visible sets of a counter, whose writes are sorted by the time of their acknowledgment.
     pub(super) fn compute_counter_visibility(&mut self) {
-        let first = |count: usize| {
-            let end = WriteIndex::try_from(count).expect("a key has fewer than 2^32 writes");
-            Some(WriteSet::union(vec![(0, end)]))
-        };
+        let first = |count| Some(WriteSet::first(count));
         let bounds = CounterBounds::new(self);
         for (visible, operation) in self.visible.iter_mut().zip(&self.operations) {
             *visible = first(if operation.is_answered_read() { bounds.visible_count(operation) } else { 0 });

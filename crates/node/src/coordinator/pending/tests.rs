@@ -111,6 +111,7 @@ impl Fixture {
             session: Bytes::new(),
             replies: Vec::new(),
             sibling_count: None,
+            timestamp: None,
             logged: None,
         };
         Self::begin(|view| {

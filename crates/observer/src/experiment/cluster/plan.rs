@@ -26,6 +26,8 @@ pub struct ClusterPlan {
     pub hinted_handoff: bool,
     /// The kind of the default bucket, which determines how concurrent writes are resolved.
     pub kind: BucketKind,
+    /// The delete retention of the default bucket, which must be 0 unless that bucket has siblings. The default is 0.
+    pub delete_retention: Duration,
     /// The type of the keys if the bucket is typed. The default is a counter.
     pub data_type: WorkloadDataType,
     /// The regions, each of which becomes the zone of its nodes. Either every node is in one region, or the
@@ -49,6 +51,7 @@ impl ClusterPlan {
             read_policy: ReadPolicy::with_repair(ReadRepair::Background),
             hinted_handoff: true,
             kind: BucketKind::Siblings,
+            delete_retention: Duration::ZERO,
             data_type: WorkloadDataType::Counter,
             regions: Vec::new(),
         }
@@ -72,8 +75,13 @@ impl ClusterPlan {
     /// Returns the nodes' bucket table.
     pub(super) fn buckets(&self) -> Buckets {
         let read_policy = self.read_policy.for_kind(self.kind);
-        Buckets::new([Bucket { kind: self.kind, read_policy, ..Bucket::new(buckets::DEFAULT) }])
-            .expect("the delay of a speculative retry is in its range")
+        Buckets::new([Bucket {
+            kind: self.kind,
+            read_policy,
+            delete_retention: self.delete_retention,
+            ..Bucket::new(buckets::DEFAULT)
+        }])
+        .expect("the delay of a speculative retry is in its range")
     }
 }
 

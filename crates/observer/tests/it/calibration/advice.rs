@@ -3,14 +3,14 @@
 use chinwag_history::history::{
     ConsistencyLevel, History, Operation, OperationKind, OperationOutcome, RecordedVersion, ReplicaSpan,
 };
-use chinwag_history::predict::{ComparisonSettings, LatencyFit, MeasuredDelays, predict};
+use chinwag_history::predict::{ComparisonSettings, CoordinatorModel, LatencyFit, MeasuredDelays, predict};
 use chinwag_observer::advise::AdviceVerdict;
 use chinwag_observer::batch::BatchRunner;
 use chinwag_observer::results::Shard;
 use chinwag_observer::spec::ExperimentFile;
 use serde_json::{Value, json};
 
-use super::table::Known::{self, Between, Exactly, WithinPercent};
+use super::table::Known::{self, Exactly, WithinPercent};
 use super::table::Table;
 use super::{simulate, summarize};
 use crate::advise::{probe, query};
@@ -23,7 +23,7 @@ const THREE_NODES: &str = "topology.nodes = 3\nlinks.latency = '100ms'\n\
 fn add_rows(table: &mut Table, prefix: &str, output: &Value, case: &str, rows: &[(&str, Known)]) {
     for &(path, known) in rows {
         let measured = output.pointer(&format!("/{}", path.replace('.', "/")));
-        let measured = measured.and_then(|value| value.get("rate").unwrap_or(value).as_f64());
+        let measured = measured.and_then(Value::as_f64);
         let name = Vec::from_iter(path.split('.').filter(|part| part.parse::<u8>().is_err())).join(".");
         table.row(&format!("{prefix}{name}"), case, known, measured.unwrap_or(f64::NAN));
     }
@@ -94,7 +94,7 @@ fn sweep_matches_closed_forms() {
         ("reads", poisson(4000.0)),
         ("writes", poisson(4000.0)),
         ("stale_rate", binomial(1.0 - libm::exp(-250.0 / 40.0 * 0.1 * 2.0 / 3.0), 2000.0)),
-        ("fresh_99_ms", WithinPercent(100.0, 5.0)),
+        ("age_p99_ms", WithinPercent(100.0 + 240.0 * libm::log(0.99), 2.0)),
         ("failed_rate", Exactly(0.0)),
         ("unsent", Exactly(0.0)),
     ];
@@ -120,7 +120,7 @@ fn sweep_matches_closed_forms() {
 fn predict_matches_closed_forms_and_the_paper() {
     let mut table = Table::default();
     let mut check = |fit: LatencyFit, n, case: &str, rows: &[_]| {
-        let predictions = predict(&fit, n, &[(1, 1)], 200_000, 1).unwrap();
+        let predictions = predict(&fit, CoordinatorModel::Separate, n, &[(1, 1)], 200_000, 1).unwrap();
         add_rows(&mut table, "predict: predictions.", &json!(predictions[0]), case, rows);
     };
     let rows = [
@@ -141,6 +141,39 @@ fn predict_matches_closed_forms_and_the_paper() {
             ("write_p99_9_ms", WithinPercent(write_ms, 10.0)),
         ];
         check(fit, 3, &case, &rows);
+    }
+    let fit = LatencyFit::exponential(10.0, 10.0);
+    for (model, routing, same_node) in [
+        (CoordinatorModel::OtherReplica, "pinned", 0.0),
+        (CoordinatorModel::RandomReplica, "random_replica", 1.0 / 3.0),
+    ] {
+        let fresh_at = |t_ms: f64| 1.0 - (1.0 - same_node) * libm::exp(-t_ms / 10.0);
+        let prediction = json!(predict(&fit, model, 3, &[(1, 1)], 200_000, 1).unwrap()[0]);
+        let rows = [
+            ("fresh_immediately", WithinPercent(same_node, 2.0)),
+            ("curve.16.t_ms", Exactly(10.0)),
+            ("curve.16.probability", WithinPercent(fresh_at(10.0), 1.0)),
+        ];
+        add_rows(
+            &mut table,
+            "predict: predictions.",
+            &prediction,
+            &format!("Exponential delays of 10 ms. {model}"),
+            &rows,
+        );
+        let text = format!(
+            "duration = '100s'\ntopology.nodes = 3\n\
+             links.latency.exponential = {{ mean = '10ms', cap = '200ms' }}\n\
+             workload = {{ workload = 'probe', rate = 5, routing = '{routing}' }}"
+        );
+        let (result, _) = probe(&query(&text, 0.99, 10), [3, 1, 1]);
+        let case = format!("The same delays in a simulation with `{routing}` routing, after 10 ms");
+        table.row(
+            "advise: candidates.fresh",
+            case,
+            binomial(fresh_at(10.0), result.probes as f64),
+            result.fresh.unwrap(),
+        );
     }
     table.verify("predict");
 }
@@ -194,18 +227,12 @@ fn predictions_of_a_run_match_planted_delays() {
     let mut delays = MeasuredDelays::default();
     delays.add_history(&planted_history());
     let output = json!(delays.compare(&ComparisonSettings::default()));
+    let quarter = json!({ "rate": 0.25, "count": 250, "uncertain": 0, "n": 1000 });
+    let known = json!({ "reads": [{ "fresh": quarter, "curve": [{ "fresh": quarter }] }] });
+    table.recount("predictions.", "A quarter of the reads see their write", &known, &output);
     let mut check = |case, rows: &[_]| add_rows(&mut table, "predictions.", &output, case, rows);
-    let predicted = ["reads.0.predicted", "reads.0.curve.0.predicted", "reads.0.missed.0.predicted"];
+    let predicted = ["reads.0.predicted", "reads.0.curve.0.predicted"];
     check("Half of the writes arrive in time", &predicted.map(|path| (path, WithinPercent(0.5, 2.0))));
-    let rows = [
-        ("reads.0.fresh", Exactly(0.25)),
-        ("reads.0.curve.0.fresh", Exactly(0.25)),
-        ("reads.0.missed.0.k", Exactly(1.0)),
-        ("reads.0.missed.0.measured", Exactly(0.75)),
-        ("reads.0.rmse", WithinPercent(0.25, 4.0)),
-    ];
-    check("A quarter of the reads see their write", &rows);
-    check("√(0.25 / 1000)", &[("reads.0.noise_floor", WithinPercent(libm::sqrt(0.25e-3), 1.0))]);
     let rows =
         [("reads.0.curve.0.mean_ms", Exactly(50.0)), ("reads.0.curve.0.from_ms", WithinPercent(39.81, 0.1))];
     check("Reads after 50 ms, in the bin from 10^1.6 ms", &rows);
@@ -213,10 +240,8 @@ fn predictions_of_a_run_match_planted_delays() {
         ("latencies.0.operations", Exactly(1000.0)),
         ("latencies.0.measured_ms.0", Exactly(5.0)),
         ("latencies.0.predicted_ms.0", WithinPercent(5.0, 2.0)),
-        ("latencies.0.n_rmse", Between(0.0, 0.005)),
     ];
     check("Uniform latencies up to 10 ms; the median", &rows);
-    check("√(1/6 / 1000)", &[("latencies.0.noise_floor", WithinPercent(libm::sqrt(1.0 / 6000.0), 5.0))]);
     let rows =
         [("excluded.before_any_write", 3.0), ("excluded.contended", 2.0), ("excluded.not_traced", 1.0)];
     check("Planted reads", &rows.map(|(path, count)| (path, Exactly(count))));

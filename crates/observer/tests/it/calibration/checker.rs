@@ -1,8 +1,8 @@
 //! Calibrates the history checker: its figures against counts by hand, and its verdicts near unknown outcomes.
 
-use chinwag_history::check::{CheckSettings, check, check_imported};
+use chinwag_history::check::{CheckMetric, CheckSettings, CheckVerdict, check, check_imported};
 use chinwag_history::compact::CompactHistory;
-use chinwag_history::history::{DataModel, History, Operation, OperationOutcome};
+use chinwag_history::history::{DataModel, History, Operation, OperationKind, OperationOutcome};
 use chinwag_history::import;
 use chinwag_history::invariants::check_data_type_invariants;
 use chinwag_observer::experiment::ExperimentResults;
@@ -10,13 +10,15 @@ use serde_json::{Value, json};
 
 use super::staleness::{SHARED_ROWS, add_rows, get, put, scripted_history};
 use super::summarize;
-use super::table::Known::{Between, Exactly, WithinPercent};
+use super::table::Known::Exactly;
 use super::table::Table;
 
 const COMMAND: &str = "check: ";
 
-fn check_history(history: &History) -> Value {
-    json!(check(&CompactHistory::from_history(history), &CheckSettings::new(history.header.model)))
+pub(super) fn check_history(history: &History) -> Value {
+    let settings =
+        CheckSettings { only: Some(CheckMetric::ALL.into()), ..CheckSettings::new(history.header.model) };
+    json!(check(&CompactHistory::from_history(history), &settings))
 }
 
 fn check_text(text: &str, metric: Option<&str>) -> Value {
@@ -113,6 +115,7 @@ fn unknown_writes_excuse_only_what_they_can_explain() {
             ("0 write:info 1, 1 write 2, 2 read 1, 3 read 1", "no-anomaly"),
             ("0 write:info 1, 1 write 2, 2 read nil, 3 read nil", "lost-update"),
             ("0 write 1, 1 read 1, 2 read! nil", "lost-update"),
+            ("0 write 1, 0 write:info 2, 1 read 2, 2 read! 1", "lost-update"),
             ("0 write 1, 0 write:info nil, 1 read nil, 2 read nil", "no-anomaly"),
             ("0 write 1, 0 write:info 2, 1 read 2, 2 read 1", "linearizability"),
             ("0 write 1, 0 cas:info [5 2], 1 read 2", "linearizability"),
@@ -150,6 +153,21 @@ fn histories_without_invocations_are_judged_without_real_time() {
 }
 
 #[test]
+fn requested_measurement_that_skips_keys_is_undecided() {
+    let history = |kind| {
+        let operations =
+            vec![put(0, 0, "a", 0), Operation { kind, ..put(1, 0, "a", 0) }, get(2, 0, "a", 5_000_000, [0])];
+        CompactHistory::from_history(&History { operations, ..History::default() })
+    };
+    for metric in [CheckMetric::Gamma, CheckMetric::Delta, CheckMetric::TwoAtomicity] {
+        let settings =
+            CheckSettings { only: Some([metric].into()), ..CheckSettings::new(DataModel::Register) };
+        assert_eq!(check(&history(OperationKind::Put), &settings).verdict, CheckVerdict::NotChecked);
+        assert_eq!(check(&history(OperationKind::Delete), &settings).verdict, CheckVerdict::Undecided);
+    }
+}
+
+#[test]
 fn check_matches_counts_by_hand() {
     let rows = [
         ("reads", "6 per key", Exactly(600.0)),
@@ -158,19 +176,14 @@ fn check_matches_counts_by_hand() {
         ("rejected", "Put 5", Exactly(100.0)),
         ("keys", "One per repetition", Exactly(100.0)),
         ("sessions", "One per operation", Exactly(1100.0)),
-        ("levels.0.baseline_stale/rate", "Get 6", Exactly(1.0 / 6.0)),
-        ("levels.0.k_staleness_observed/mean", "Mean of 3, 2, 1, 1, 0, 0", Exactly(7.0 / 6.0)),
-        ("levels.0.chain/mean", "Mean of 2, 2, 1, 0, 0, 0", Exactly(5.0 / 6.0)),
-        ("levels.0.chain_observed/mean", "Mean of 2, 2, 1, 1, 0, 0", Exactly(1.0)),
-        ("levels.0.age/p50_ms", "Median of 9, 11, 9", WithinPercent(9.0, 0.1)),
-        ("levels.0.age_observed/p99_ms", "p99 of 9, 11, 9, 1", WithinPercent(11.0, 0.1)),
-        ("levels.0.visibility_observed/uncontended.bins.0.mean_ms", "From get 8 to get 9", Exactly(1.0)),
-        ("levels.0.kt/0.missed.rate", "k = 1, t = 0: gets 6 and 8", Exactly(2.0 / 6.0)),
-        ("levels.0.kt_observed/0.missed.rate", "k = 1, t = 0: gets 6, 8 and 9", Exactly(0.5)),
-        ("windows.writes", "Puts 1 to 3", Exactly(300.0)),
-        ("windows.censored", "Put 1", Exactly(100.0)),
-        ("windows.longest_ms", "From put 1 to get 7", Exactly(11.0)),
-        ("anomalies.counts/stale", "Gets 6 to 8", Exactly(300.0)),
+        ("levels.0.baseline_stale.rate", "Get 6", Exactly(1.0 / 6.0)),
+        ("levels.0.baseline_stale.count", "Get 6", Exactly(100.0)),
+        ("levels.0.baseline_stale.n", "6 per key", Exactly(600.0)),
+        ("levels.0.baseline_stale.uncertain", "The rule decides every read", Exactly(0.0)),
+        ("anomalies.counts.stale", "Gets 6 to 8", Exactly(300.0)),
+        ("undecided.0.no-zones", "Every key has siblings", Exactly(100.0)),
+        ("undecided.1.no-registers", "Every key has siblings", Exactly(100.0)),
+        ("missing_information.operations", "No operation was skipped", Exactly(0.0)),
     ];
     let report = check_history(&scripted_history());
     let mut table = Table::default();
@@ -182,26 +195,36 @@ fn check_matches_counts_by_hand() {
 #[test]
 fn check_counts_planted_anomalies() {
     let mut table = Table::default();
-    let polled = |key: u64| {
-        let id = 100 * key;
-        let read = move |ms: u64| get(id + ms, key, "b", (1 + ms) * 1_000_000, (ms >= 30).then_some(id));
-        (1..40).map(read).chain([put(id, key, "a", 0)])
-    };
-    let history = History { operations: (0..10).flat_map(polled).collect(), ..History::default() };
-    let row = ("windows.closed/0.after_ms", "Delay of 30 ms, a read every 1 ms", Between(29.0, 30.0));
-    add_rows(&mut table, COMMAND, &check_history(&history), &[row]);
-
     let elements = "0 add 1, 0 add 2, 1 read #{}, 0 add 3, 0 add 4, 0 remove 4, 1 read #{1 3 4}, 0 add 5";
     let counts = json!({ "attempted": 5, "stable": 2, "stale": 1, "lost": 1, "never_read": 1, "removed": 1, "resurrected": 1 });
-    assert_eq!(check_text(&jepsen_events(elements, true), None)["elements"], counts);
+    table.recount(
+        "check: elements.",
+        &format!("`{elements}`"),
+        &counts,
+        &check_text(&jepsen_events(elements, true), None)["elements"],
+    );
     for (path, script, known) in [
-        ("levels.0.guarantees.read-your-writes/rate", "0 add 1, 0 read [], 0 read [1]", 0.5),
-        ("levels.0.guarantees.monotonic-reads/rate", "0 add 1, 1 read [1], 1 read [], 1 read [1]", 0.5),
-        ("levels.0.guarantees.monotonic-writes/rate", "0 add 1, 0 add 2, 1 read [2], 1 read [1 2]", 0.5),
-        ("levels.0.guarantees.writes-follow-reads/rate", "0 add 1, 1 read [1], 1 add 2, 2 read [2]", 0.5),
-        ("levels.0.guarantees.causal/rate", "0 add 1, 1 read [1], 1 add 2, 2 read [2]", 0.5),
-        ("lost/rate", "0 write 1, 0 write 2, 1 read 1, 2 read 1", 0.5),
-        ("elements.lost", elements, 1.0),
+        ("levels.0.guarantees.read-your-writes.rate", "0 add 1, 0 read [], 0 read [1]", 0.5),
+        ("levels.0.guarantees.monotonic-reads.rate", "0 add 1, 1 read [1], 1 read [], 1 read [1]", 0.5),
+        ("levels.0.guarantees.monotonic-writes.rate", "0 add 1, 0 add 2, 1 read [2], 1 read [1 2]", 0.5),
+        ("levels.0.guarantees.writes-follow-reads.rate", "0 add 1, 1 read [1], 1 add 2, 2 read [2]", 0.5),
+        ("levels.0.guarantees.causal.rate", "0 add 1, 1 read [1], 1 add 2, 2 read [2]", 0.5),
+        ("lost.rate", "0 write 1, 0 write 2, 1 read 1, 2 read 1", 0.5),
+        ("lost.count", "0 write 1, 0 write 2, 1 read 1, 2 read 1", 1.0),
+        ("lost.n", "0 write 1, 0 write:info 2, 0 write 3, 1 read 1, 2 read 1", 2.0),
+        ("lost.uncertain", "0 write 1, 0 write 2, 1 read 1, 2 read 1", 0.0),
+        ("unconfirmed_losses", "0 write 1, 0 write 2, 1 read 1, 2 read 1", 1.0),
+        ("uncertain_reads", "0 add 1, 0 add:info 1, 1 read 1, 1 read 2", 1.0),
+        ("registers.linearizable.unknown", "0 append 1, 0 append 1, 1 read [1 1]", 1.0),
+        ("anomalies.counts.read-your-writes", "0 write 1, 0 read nil, 0 read 1", 1.0),
+        ("anomalies.counts.monotonic-reads", "0 write 1, 1 read 1, 1 read nil, 1 read 1", 1.0),
+        ("anomalies.counts.monotonic-writes", "0 append 1, 0 append 2, 1 read [2], 1 read [1 2]", 1.0),
+        (
+            "anomalies.counts.writes-follow-reads",
+            "0 append 1, 1 read [1], 1 append 2, 2 read [2], 2 read [1 2]",
+            1.0,
+        ),
+        ("anomalies.counts.causal", "0 write 1, 1 read 1, 1 read nil, 1 read nil, 1 read 1", 1.0),
         ("unread_writes", "0 add 1, 1 read [1], 0 add 2", 1.0),
     ] {
         let report = check_text(&jepsen_events(script, true), None);
@@ -216,14 +239,18 @@ fn check_counts_planted_anomalies() {
         ("registers.keys", "Six keys", 6.0),
         ("registers.registers", "No siblings", 6.0),
         ("registers.zoned", "Unique values", 6.0),
-        ("registers.gamma/p50_ms", "Median: the gap between two puts", 9.0),
+        ("registers.gamma.p50_ms", "Median: the gap between two puts", 9.0),
         ("registers.gamma.max_ms", "From put x to put z, or from put z to the get", 19.0),
-        ("registers.delta/p50_ms", "Median: from put z to the get", 19.0),
+        ("registers.delta.p50_ms", "Median: from put z to the get", 19.0),
         ("registers.delta.max_ms", "From put y to the get", 29.0),
         ("registers.delta.zero", "The get of z", 1.0),
         ("registers.delta.infinite", "The unwritten value", 1.0),
         ("registers.two_atomic", "The gets of y and z", 4.0),
-        ("registers.linearizable/yes", "The get of z", 1.0),
+        ("registers.linearizable.yes", "The get of z", 1.0),
+        ("registers.linearizable.no", "The other gets", 5.0),
+        ("registers.linearizable.too_long", "No appends", 0.0),
+        ("registers.gamma.zero", "The get of z", 1.0),
+        ("registers.gamma.infinite", "The unwritten value", 1.0),
     ];
     let rows = rows.map(|(path, case, known)| (path, case, Exactly(known)));
     add_rows(&mut table, COMMAND, &check_text(&csv, None), &rows);

@@ -1,19 +1,29 @@
 //! Calibrates intervals and comparisons on published examples, and on random runs whose true rates are known.
 //! `benches/comparison.rs` repeats the random checks with simulated clusters.
 
+use std::collections::BTreeMap;
+
 use chinwag_history::compact::CompactHistory;
 use chinwag_history::history::{ConsistencyLevel, History, Operation, OperationKind, OperationOutcome};
 use chinwag_history::metrics::{MetricsSettings, measure};
-use chinwag_history::statistics::{BlockedTrials, BootstrapBlock, PairedDifference, Rate};
+use chinwag_history::statistics::{
+    BlockedTrials, BootstrapBlock, MeanEstimate, PairedDifference, Proportion, Rate,
+};
 use chinwag_observer::compare::{ComparedRun, Comparison, DifferenceVerdict};
 use chinwag_observer::experiment::ExperimentResults;
 use chinwag_observer::summary::{LatencyPercentiles, Repetition, Repetitions, RunSummary};
+use chinwag_observer::sweep::{Measurements, ProbeResults, SweepRun};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
+use serde_json::{Value, json};
 
+use super::checker::check_history;
+use super::recount::sweep_output;
+use super::staleness::{get, put, scripted_history};
 use super::summarize;
 use super::table::Known::{Between, WithinPercent};
 use super::table::Table;
+use crate::advise::query;
 
 const TRIALS: u32 = 200;
 const READS: u64 = 400;
@@ -56,8 +66,8 @@ fn draw(rng: &mut StdRng, base: f64, effects: [f64; 10]) -> Repetitions {
             p50_ms: Some(1.0 + rng.random::<f64>()),
             p99_ms: Some(2.0 + exponential(rng) + 1000.0 * effect),
         });
-        let failed = Rate::new(stale / 2, 2 * READS);
-        let stale = Rate::new(stale, READS);
+        let failed = Proportion::new(stale, READS);
+        let stale = Proportion::new(stale, READS);
         Repetition {
             seed: Some(seed),
             stale,
@@ -68,11 +78,11 @@ fn draw(rng: &mut StdRng, base: f64, effects: [f64; 10]) -> Repetitions {
             unsent: 0,
             bottleneck: None,
             stalest_ms: None,
-            local_reads: Rate::new(0, READS),
+            local_reads: Proportion::new(0, READS),
             traffic: None,
         }
     });
-    Repetitions::new(runs.collect(), LatencyPercentiles::default())
+    Repetitions::new(runs.collect(), [LatencyPercentiles::default(); 2])
 }
 
 fn covers(rate: Rate, truth: f64) -> bool {
@@ -121,12 +131,18 @@ fn intervals_and_verdicts_have_their_stated_error_rates() {
         let mut trials = BlockedTrials::default();
         for burst in 0..60 {
             let is_stale = rng.random_bool(0.3);
-            (0..10)
-                .for_each(|_| trials.add(BootstrapBlock::new(burst / 20, burst as u64 % 20, 19), is_stale));
+            (0..10).for_each(|_| {
+                trials.add(BootstrapBlock::new(burst / 20, burst as u64 % 20, 19), Some(is_stale))
+            });
         }
-        covers(trials.estimate(1).widest(), 0.3)
+        covers(trials.estimate(1), 0.3)
     });
-    table.row("stale.blocks", "coverage; one run with bursts of ten reads", Between(90.0, 99.0), within_run);
+    table.row(
+        "{stale, levels.stale, regions.stale}.{low, high}",
+        "coverage; one run with bursts of ten reads",
+        Between(90.0, 99.0),
+        within_run,
+    );
 
     let empty = summarize(&ExperimentResults::default());
     let verdicts = |runs: [Repetitions; 2]| {
@@ -142,7 +158,19 @@ fn intervals_and_verdicts_have_their_stated_error_rates() {
             draw(rng, 0.05, effects)
         };
         let coverage = percentage(|rng| covers(independent(rng).stale, 0.05 + faults * FAULT_EFFECT));
-        table.row("repetitions.stale", format!("coverage; {case}"), Between(90.0, 99.5), coverage);
+        table.row(
+            "repetitions.stale.{low, high}",
+            format!("coverage; {case}"),
+            Between(90.0, 99.5),
+            coverage,
+        );
+        let coverage = percentage(|rng| covers(independent(rng).failed, 0.05 + faults * FAULT_EFFECT));
+        table.row(
+            "repetitions.failed.{low, high}",
+            format!("coverage; {case}"),
+            Between(90.0, 100.0),
+            coverage,
+        );
         let false_positives = percentage(|rng| {
             verdicts([independent(rng), independent(rng)]) != [DifferenceVerdict::NotSignificant; 6]
         });
@@ -169,4 +197,129 @@ fn intervals_and_verdicts_have_their_stated_error_rates() {
         power,
     );
     table.verify("error rates");
+}
+
+/// Counts how often the intervals in JSON outputs contain the true values.
+#[derive(Default)]
+struct Coverage(BTreeMap<String, Vec<bool>>);
+
+impl Coverage {
+    /// Records the interval in the fields `bounds` of `object`. A missing bound counts as a miss.
+    fn add(&mut self, prefix: &str, object: &Value, bounds: [&str; 2], truth: f64) {
+        let [low, high] = bounds.map(|name| object[name].as_f64().unwrap_or(f64::NAN));
+        self.0
+            .entry(format!("{prefix}{{{}}}", bounds.join(", ")))
+            .or_default()
+            .push((low..=high).contains(&truth));
+    }
+}
+
+/// Returns the history of 200 clients that each write and read two keys, and read the first again. The last
+/// read misses its write with the probability `stale`, and then violates every guarantee. Every request takes a
+/// uniform time of up to 1 ms.
+fn random_history(rng: &mut StdRng, stale: f64) -> History {
+    let mut history = scripted_history();
+    history.operations.clear();
+    for session in 0..200 {
+        let id = 5 * u64::from(session);
+        let sent = |step: u64| (id + step) * 2_000_000;
+        let script = [
+            put(id, id, "a", sent(0)),
+            get(id + 1, id, "a", sent(1), [id]),
+            put(id + 2, id + 2, "a", sent(2)),
+            get(id + 3, id + 2, "a", sent(3), [id + 2]),
+            get(id + 4, id, "a", sent(4), (!rng.random_bool(stale)).then_some(id)),
+        ];
+        history.operations.extend(script.map(|operation| Operation {
+            session,
+            done: Some(operation.sent + rng.random_range(0..1_000_000)),
+            ..operation
+        }));
+    }
+    history
+}
+
+#[test]
+fn intervals_in_every_output_cover_the_true_values() {
+    const BOUNDS: [&str; 2] = ["low", "high"];
+    let mut rng = StdRng::seed_from_u64(1);
+    let mut coverage = Coverage::default();
+    let query = query("", 0.99, 10);
+    for _ in 0..TRIALS {
+        let history = random_history(&mut rng, 0.3);
+        let summary = json!(measure(&CompactHistory::from_history(&history), &MetricsSettings::default()));
+        for (prefix, part) in
+            [("", &summary), ("levels.", &summary["levels"][0]), ("regions.", &summary["regions"][0])]
+        {
+            coverage.add(&format!("{prefix}stale."), &part["stale"], BOUNDS, 0.1);
+            for name in ["latency", "service_time"] {
+                for (kind, latency) in part[name].as_object().into_iter().flatten() {
+                    coverage.add(
+                        &format!("{prefix}{name}.{kind}.spectrum."),
+                        &latency["spectrum"][10],
+                        ["low_ms", "high_ms"],
+                        0.9,
+                    );
+                }
+            }
+        }
+        let check = &check_history(&history)["levels"][0];
+        for name in ["stale", "baseline_stale"] {
+            coverage.add(&format!("check: levels.{name}."), &check[name], BOUNDS, 0.1);
+        }
+        for (name, rate) in check["guarantees"].as_object().unwrap() {
+            coverage.add(
+                &format!("check: levels.guarantees.{name}."),
+                rate,
+                BOUNDS,
+                if name == "monotonic-reads" { 0.3 } else { 0.1 },
+            );
+        }
+        let last_reads = summary["levels"][0]["visibility"]["bins"].as_array().unwrap().last().unwrap();
+        coverage.add("levels.visibility.bins.fresh.", &last_reads["fresh"], BOUNDS, 0.7);
+
+        let effects = fault_effects(&mut rng, 2.0);
+        let [seeds, staler] = [0.05, 0.08].map(|base| {
+            let runs = draw(&mut rng, base, effects).runs.into_iter().map(|run| SweepRun {
+                reads: READS,
+                stale: run.stale.count,
+                mean_ms: run.reads.p50_ms,
+                freshness: Some(ProbeResults {
+                    probes: READS,
+                    fresh_probes: run.stale.count,
+                    ..ProbeResults::default()
+                }),
+                ..SweepRun::default()
+            });
+            Measurements { runs: runs.collect(), ..Measurements::default() }
+        });
+        let truth = 0.05 + 2.0 * FAULT_EFFECT;
+        coverage.add(
+            "advise: candidates.",
+            &json!(query.evaluate(query.candidates(3)[0], &seeds)),
+            BOUNDS,
+            truth,
+        );
+        let change = PairedDifference::of(&seeds.stale_by_seed(), &staler.stale_by_seed()).unwrap();
+        coverage.add(
+            "sweep: change in stale reads, ",
+            &json!({ "low": change.low, "high": change.high }),
+            BOUNDS,
+            0.03,
+        );
+        let MeanEstimate { mean, margin } = seeds.mean_ms().unwrap();
+        coverage.add(
+            "sweep: mean latency, ",
+            &json!({ "low": mean - margin.unwrap(), "high": mean + margin.unwrap() }),
+            BOUNDS,
+            1.5,
+        );
+        coverage.add("sweep: ", &sweep_output("", seeds), BOUNDS, truth);
+    }
+    let mut table = Table::default();
+    for (figure, trials) in coverage.0 {
+        let covered = trials.iter().filter(|&&is_covered| is_covered).count();
+        table.row(&figure, "coverage", Between(90.0, 100.0), 100.0 * covered as f64 / trials.len() as f64);
+    }
+    table.verify("coverage");
 }

@@ -7,15 +7,14 @@ use std::time::Duration;
 
 use chinwag_fuzz_net::{FaultTable, Scenario, ScenarioStep};
 use chinwag_history::history::{Operation, OperationOutcome};
-use chinwag_history::metrics::{MetricsSettings, measure};
-use chinwag_history::steady_state::SteadyStateVerdict;
 use chinwag_observer::experiment::{
     ExperimentError, ExperimentResults, FinishedRun, NodeClient, OpaqueContext, OperationFailure,
     OperationFuture, Placements, Recorder, ReplicaDump, RunOptions, SessionHandle, StoreClient, StoreClients,
     SystemUnderTest,
 };
 use chinwag_observer::spec::ExperimentFile;
-use chinwag_observer::summary::{RepeatedRun, RunSummary};
+use chinwag_observer::summary::RunSummary;
+use chinwag_observer::sweep::RunSamples;
 use chinwag_observer::workload::Workload;
 use chinwag_sim::virtual_time_runtime;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
@@ -117,15 +116,11 @@ impl SystemUnderTest for PlantedStore {
         Box::pin(async { Ok(()) })
     }
 
-    fn finish<'a>(
-        self: Box<Self>,
-        _: FinishedRun<'a>,
-        _: &'a mut ExperimentResults,
-    ) -> LocalBoxFuture<'a, Result<(), ExperimentError>>
+    fn finish<'a>(self: Box<Self>, _: FinishedRun<'a>, _: &'a mut ExperimentResults) -> LocalBoxFuture<'a, ()>
     where
         Self: 'a,
     {
-        Box::pin(async { Ok(()) })
+        Box::pin(async {})
     }
 }
 
@@ -153,9 +148,7 @@ fn add_rows(table: &mut Table, summary: &RunSummary, case: &str, figures: &[(&st
     let summary = json!(summary);
     for &(path, known) in figures {
         let value = path.split('.').fold(&summary, |value: &Value, key| &value.get(0).unwrap_or(value)[key]);
-        // A distribution is represented by its mean.
-        let number = value.get("all").unwrap_or(value).get("mean_ms").unwrap_or(value);
-        table.row(path, case, known, number.as_f64().unwrap_or(f64::NAN));
+        table.row(path, case, known, value.as_f64().unwrap_or(f64::NAN));
     }
 }
 
@@ -172,15 +165,6 @@ fn cycle(operation: &Operation) -> Response {
         5..9 => Reject,
         ms => Answer(ms),
     }
-}
-
-/// Returns the mean planted latency of the operations that were not rejected.
-fn mean_latency<'a>(operations: impl Iterator<Item = &'a Operation>) -> Known {
-    let times = Vec::from_iter(operations.filter_map(|operation| match cycle(operation) {
-        Answer(ms) | Fail(ms) => Some(ms as f64),
-        Reject | StallGenerator(_) => None,
-    }));
-    latency(times.iter().sum::<f64>() / times.len() as f64)
 }
 
 #[test]
@@ -202,15 +186,12 @@ fn open_loop_reports_the_planted_responses() {
         ("latency.all.p99_ms", latency(1000.0)),
         ("latency.all.p99_9_ms", latency(1000.0)),
         ("latency.all.max_ms", latency(1000.0)),
-        ("latency.all.spectrum.ms", latency(2.0)),
         ("latency.all.deviation_ms", latency((square - mean * mean).sqrt())),
-        ("latency.all", latency(mean)),
-        ("service_time", latency(mean)),
+        ("latency.all.mean_ms", latency(mean)),
+        ("service_time.all.mean_ms", latency(mean)),
         ("levels.operations", Exactly(6000.0)),
         ("levels.unknown", Exactly(300.0)),
         ("levels.rejected", Exactly(240.0)),
-        ("levels.latency", latency(mean)),
-        ("levels.service_time", latency(mean)),
     ];
     add_rows(&mut table, &summary, "60 cycles", &whole_run);
     let first_bucket = [
@@ -222,69 +203,7 @@ fn open_loop_reports_the_planted_responses() {
         ("levels.timeline.max_ms", latency(1000.0)),
     ];
     add_rows(&mut table, &summary, "the first cycle", &first_bucket);
-    let by_second = MetricsSettings { bucket_ns: Some(1_000_000_000) };
-    let bucket = &measure(&results.compact_history, &by_second).levels[0].timeline[2];
-    table.row("levels.timeline.at_ms", "the third second", Exactly(2000.0), bucket.at_ms);
-    table.row("levels.timeline.p99_ms", "the third second", latency(1000.0), bucket.p99_ms.unwrap());
-
-    let operations = || results.history.operations.iter();
-    let count = |wanted: fn(&&Operation) -> bool| Exactly(operations().filter(wanted).count() as f64);
-    let by_kind = [
-        ("levels.reads", count(|it| !it.is_write() && matches!(cycle(it), Answer(_)))),
-        ("levels.writes", count(|it| it.is_write())),
-        ("latency.reads", mean_latency(operations().filter(|it| !it.is_write()))),
-        ("latency.writes", mean_latency(operations().filter(|it| it.is_write()))),
-    ];
-    add_rows(&mut table, &summary, "recount", &by_kind);
-    // The first client has the even sessions, and is the only one to use the first node and region.
-    let sent = count(|it| it.session % 2 == 0);
-    let unknown = count(|it| it.session % 2 == 0 && matches!(cycle(it), Fail(_)));
-    let rejected = count(|it| it.session % 2 == 0 && matches!(cycle(it), Reject));
-    let first_client = [
-        ("nodes.operations", sent),
-        ("nodes.unknown", unknown),
-        ("nodes.rejected", rejected),
-        ("regions.operations", sent),
-        ("regions.unknown", unknown),
-        ("regions.rejected", rejected),
-        ("regions.latency", mean_latency(operations().filter(|it| it.session % 2 == 0))),
-    ];
-    add_rows(&mut table, &summary, "recount for the first client", &first_client);
-    let early = count(|it| it.session % 2 == 0 && it.id / 2 < 100);
-    table.row(
-        "nodes.timeline",
-        "the first client's requests in the first cycle",
-        early,
-        summary.nodes[0].timeline[0].operations as f64,
-    );
     table.verify("latency");
-}
-
-#[test]
-fn repetitions_pool_the_planted_responses() {
-    let text = "duration = '1s'\nworkload = { rate = 1000, reads = 1 }";
-    let mut repeated = RepeatedRun::default();
-    for results in [run(text, cycle), run(text, |_| Answer(200))] {
-        repeated.add(summarize(&results), &results.compact_history);
-    }
-    let summary = repeated.finish().unwrap();
-    let seeds = summary.over_seeds();
-    let mut table = Table::default();
-    let figures = [
-        ("repetitions.latency.n", Exactly(1960.0)),
-        ("repetitions.latency.censored", Exactly(20.0)),
-        ("repetitions.latency.p50_ms", latency(200.0)),
-        ("repetitions.latency.p99_ms", latency(1000.0)),
-    ];
-    add_rows(&mut table, &summary, "both runs", &figures);
-    table.row("repetitions.failed", "both runs", Exactly(0.045), seeds.failed.rate.unwrap());
-    table.row(
-        "repetitions.runs",
-        "the first run's median",
-        latency(53.0),
-        seeds.runs[0].reads.p50_ms.unwrap(),
-    );
-    table.verify("repetitions");
 }
 
 #[test]
@@ -322,31 +241,13 @@ fn pacing_reports_the_planted_delays() {
         &[("load.late", Exactly(0.0)), ("operations", Exactly(40.0))],
     );
     assert_eq!([stalled, one_key, two_keys].map(|load| load.bottleneck().is_some()), [true, true, false]);
+
     add(
-        "5,000 concurrent requests with guarantees, which allow 4,079 sessions",
-        "duration = '1s'\nworkload = { rate = 5000, reads = 1, guarantee = 'causal' }",
-        |_| Answer(2000),
-        &[("unsent", Exactly(921.0))],
-    );
-    let steady = add(
         "a closed loop of 4 clients at 30 ms, for 3 s after a warm-up of 1 s",
         "duration = '4s'\nworkload = { arrivals = 'closed', think = '0s', clients = 4, warm_up = '1s', reads = 1 }",
         |_| Answer(30),
         &[("operations", Exactly(400.0)), ("load.measured_from_ms", Exactly(1000.0))],
     );
-    // In a monotonic series of 20 values, Kendall's S is 190, and its variance is 950.
-    let monotonic_z = 189.0 / 950.0_f64.sqrt();
-    let slowing = add(
-        "a closed loop that slows down in each of 20 windows",
-        "duration = '20s'\nworkload = { arrivals = 'closed', think = '0s', clients = 1, reads = 1 }",
-        |operation| Answer(10 + operation.sent / 1_000_000_000),
-        &[
-            ("load.steadiness.latency_z", Exactly(monotonic_z)),
-            ("load.steadiness.throughput_z", WithinPercent(-monotonic_z, 2.0)),
-        ],
-    );
-    let verdicts = [steady, slowing].map(|load| load.steadiness.verdict);
-    assert_eq!(verdicts, [SteadyStateVerdict::Steady, SteadyStateVerdict::NotSteady]);
     add(
         "the last fault ends after 1 s of 4 s",
         "duration = '4s'\nstep = [{ at = '500ms', crash = 'node0' }, { at = '1s', restart = 'node0' }]",
@@ -363,5 +264,32 @@ fn pacing_reports_the_planted_delays() {
         |_| Answer(100),
         &[("operations", Between(1820.0, 2180.0))],
     );
+    let results =
+        run("duration = '1s'\nworkload = { rate = 5000, reads = 1, guarantee = 'causal' }", |_| Answer(2000));
+    let summary = summarize(&results);
+    for (figure, unsent) in [
+        ("unsent", summary.unsent),
+        ("repetitions.runs.unsent", summary.over_seeds().runs[0].unsent),
+        ("sweep: runs.unsent", RunSamples::from(results).counts.unsent),
+    ] {
+        table.row(
+            figure,
+            "5,000 concurrent requests with guarantees, which allow 4,079 sessions",
+            Exactly(921.0),
+            unsent as f64,
+        );
+    }
     table.verify("pacing");
+}
+
+#[test]
+fn run_is_undecided_only_beyond_the_capacity_of_the_processors() {
+    // Each request is served three times, so the three nodes can serve 100 requests per second.
+    for (rate, is_overloaded) in [(40, false), (200, true)] {
+        let text = format!(
+            "duration = '5s'\ntopology.nodes = 3\nsimulation.service_time = '10ms'\nworkload.rate = {rate}"
+        );
+        let results = super::simulate(&text, 1);
+        assert_eq!((results.undecided.is_some(), results.violations.len()), (is_overloaded, 0));
+    }
 }

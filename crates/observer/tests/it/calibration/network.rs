@@ -67,7 +67,7 @@ fn stale_rate_in_a_data_center_matches_the_closed_form() {
         let window = f64::from(link_us - 2 * 50).max(0.0) / 1e6;
         let known =
             if window == 0.0 { Exactly(0.0) } else { WithinPercent(1.0 - (-500.0 * window).exp(), 10.0) };
-        table.row("stale.rate", format!("Links of {link_us} µs"), known, summary.stale.rate.rate.unwrap());
+        table.row("stale.rate", format!("Links of {link_us} µs"), known, summary.stale.rate.unwrap());
     }
     table.verify("data center");
 }

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use chinwag_history::compact::CompactHistory;
 use chinwag_history::history::{
-    ConsistencyLevel, History, Operation, OperationKind, OperationOutcome, RecordedVersion, Region,
+    ConsistencyLevel, History, HistoryHeader, Operation, OperationKind, OperationOutcome, RecordedVersion,
+    Region,
 };
-use chinwag_history::metrics::{MetricsSettings, VisibilitySamples, measure, millis, uncontended_reads};
+use chinwag_history::metrics::{MetricsSettings, VisibilitySamples, measure, millis, sample_staleness};
 use chinwag_observer::experiment::ExperimentResults;
 use chinwag_observer::sessions::GuaranteeOutcome;
 use chinwag_observer::summary::{RunDetails, RunSummary};
@@ -21,7 +22,7 @@ use super::table::Table;
 use super::{simulate, summarize};
 
 const MS: u64 = 1_000_000;
-const FRESH_AFTER: &str = "levels.visibility.uncontended.reached";
+const FRESH_AFTER: &str = "levels.visibility.reached.t_ms";
 
 /// Returns a put of the value `id` that takes 1 ms, in a session of its own.
 pub(super) fn put(id: u64, key: u64, node: &str, sent: u64) -> Operation {
@@ -49,12 +50,11 @@ pub(super) fn get(
     Operation { kind: OperationKind::Get, value: None, returned, ..put(id, key, node, sent) }
 }
 
-/// Adds a row for each path in `output`, such as `levels.0.stale/rate`. The part before the slash names the
-/// figure.
+/// Adds a row for each path in `output`, such as `levels.0.stale.rate`.
 pub(super) fn add_rows(table: &mut Table, command: &str, output: &Value, rows: &[(&str, &str, Known)]) {
     for &(path, case, known) in rows {
         let measured = output.pointer(&format!("/{}", path.replace('.', "/"))).and_then(Value::as_f64);
-        let names = path.split('/').next().unwrap().split('.').filter(|name| name.parse::<u8>().is_err());
+        let names = path.split('.').filter(|name| name.parse::<u8>().is_err());
         let figure = format!("{command}{}", Vec::from_iter(names).join("."));
         table.row(&figure, case, known, measured.unwrap_or(f64::NAN));
     }
@@ -73,7 +73,11 @@ fn probe_model(until_ms: u64, probes: u64, seed: u64, mut lag_ms: impl FnMut(u64
         let returned = (millis(delay_ns) >= lag_ms(probe)).then_some(write.id);
         [get(2 * probe + 1, probe, "b", write.done.unwrap() + delay_ns, returned), write]
     });
-    History { operations: operations.collect(), ..History::default() }
+    History { header: probe_header(), operations: operations.collect(), ..History::default() }
+}
+
+fn probe_header() -> HistoryHeader {
+    HistoryHeader { configuration: json!({ "workload": "probe" }), ..HistoryHeader::default() }
 }
 
 fn summary_json(history: &History) -> Value {
@@ -87,7 +91,7 @@ fn probes_resolve_planted_delays() {
     for lag_ms in [0.2, 2.0, 30.0, 100.0, 3000.0] {
         let history = CompactHistory::from_history(&probe_model(5000, 10_000, 1, |_| lag_ms));
         let level = measure(&history, &MetricsSettings::default()).levels.remove(0);
-        let reached = level.visibility.uncontended.reached;
+        let reached = level.visibility.unwrap().reached;
         for threshold in &reached[..3] {
             assert_eq!(threshold.t_ms, reached[0].t_ms);
             assert!((threshold.low_ms.unwrap()..=threshold.high_ms.unwrap()).contains(&lag_ms));
@@ -96,18 +100,6 @@ fn probes_resolve_planted_delays() {
         table.row(FRESH_AFTER, case, WithinPercent(lag_ms, 5.0), reached[0].t_ms.unwrap());
     }
 
-    let mut history = probe_model(200, 1000, 1, |_| 30.0);
-    history.operations.extend((0..1000).map(|key| Operation {
-        done: None,
-        outcome: OperationOutcome::Unknown { reason: String::new() },
-        ..put(2000 + key, key, "a", 0)
-    }));
-    let row = (
-        "levels.0.visibility.contended/reached.0.t_ms",
-        "Model, delay of 30 ms, with a write that never ends",
-        WithinPercent(30.0, 5.0),
-    );
-    add_rows(&mut table, "", &summary_json(&history), &[row]);
     table.verify("planted-delays");
 }
 
@@ -136,13 +128,23 @@ fn probes_resolve_simulated_links() {
         let known = WithinPercent(link_ms - client_round_trip_ms(&runs[0]), 5.0);
         let case = format!("Links of {link_ms} ms");
         let summary = summarize(&runs[0]);
-        let reached = &summary.levels[0].visibility.uncontended.reached;
+        let reached = &summary.levels[0].visibility.as_ref().unwrap().reached;
         table.row(FRESH_AFTER, &case, known, reached[1].t_ms.unwrap());
         let worst = &summary.worst_reads[0];
         let age_ms = millis(worst.read.sent - worst.write.done);
-        table.row("worst_reads", format!("{case}: age of the missed write"), known, age_ms);
-        let pooled = Measurements::from_iter(runs.map(RunSamples::from)).visibility.reached;
-        table.row("sweep: visibility", format!("{case}, two seeds"), known, pooled[1].t_ms.unwrap());
+        table.row(
+            "worst_reads.{read.sent, write.done}",
+            format!("{case}: age of the missed write"),
+            known,
+            age_ms,
+        );
+        let pooled = Measurements::from_iter(runs.map(RunSamples::from)).visibility.unwrap().reached;
+        table.row(
+            "sweep: visibility.reached.t_ms",
+            format!("{case}, two seeds"),
+            known,
+            pooled[1].t_ms.unwrap(),
+        );
     }
     table.verify("simulated-delays");
 }
@@ -150,7 +152,7 @@ fn probes_resolve_simulated_links() {
 #[test]
 fn overview_of_probes_shows_the_visibility_and_names_links_that_are_too_slow() {
     let mut summary = summarize(&probe_cluster(30.0, "probe_until = '60ms'", 1));
-    let median = summary.levels[0].visibility.uncontended.reached[0].to_string();
+    let median = summary.levels[0].visibility.as_ref().unwrap().reached[0].to_string();
     for (link_ms, is_too_slow) in [(490.0, false), (510.0, true)] {
         summary.delays.link_ms = Some(link_ms);
         let text = chinwag_observer::overview::overview(std::slice::from_ref(&summary));
@@ -164,9 +166,9 @@ fn overview_of_probes_shows_the_visibility_and_names_links_that_are_too_slow() {
 
 #[test]
 fn no_strict_read_is_stale_although_tombstones_are_purged() {
-    let text = "duration = '60s'\ntopology.nodes = 3\nreplication.consistency = 'strict_quorum'\n\
+    let text = "duration = '60s'\ntopology.nodes = 3\nreplication = { consistency = 'strict_quorum', delete_retention = 'off' }\n\
                 workload = { rate = 40, records = 60, keys = 'uniform', deletes = 0.3 }";
-    let stale = summarize(&simulate(text, 1)).stale.rate;
+    let stale = summarize(&simulate(text, 1)).stale;
     assert!(stale.n > 1000 && stale.count == 0, "{stale:?}");
 }
 
@@ -191,7 +193,7 @@ fn intervals_of_fresh_after_cover_the_true_times() {
                     }
                     offset_ms - 20.0 * libm::log(1.0 - rng.random::<f64>())
                 });
-                uncontended_reads(&CompactHistory::from_history(&history))
+                sample_staleness(&CompactHistory::from_history(&history)).visibility.unwrap()
             }));
             let curve = VisibilitySamples::pool(&Vec::from_iter(&samples)).curve();
             for (covered, threshold) in covered.iter_mut().zip(curve.reached) {
@@ -203,7 +205,12 @@ fn intervals_of_fresh_after_cover_the_true_times() {
         }
         for (covered, percent) in covered.into_iter().zip([50, 90]) {
             let share = f64::from(covered) / f64::from(REPETITIONS);
-            table.row(FRESH_AFTER, format!("{percent} % fresh, {case}"), Between(0.9, 1.0), share);
+            table.row(
+                "levels.visibility.reached.{low_ms, high_ms}",
+                format!("{percent} % fresh, {case}"),
+                Between(0.9, 1.0),
+                share,
+            );
         }
     }
     table.verify("visibility-coverage");
@@ -213,7 +220,7 @@ fn intervals_of_fresh_after_cover_the_true_times() {
 #[test]
 fn intervals_widen_if_periods_or_seeds_disagree() {
     let lag_ms = |batch: u64| if batch % 5 < 3 { 10.0 } else { 50.0 };
-    let samples = |history| uncontended_reads(&CompactHistory::from_history(&history));
+    let samples = |history| sample_staleness(&CompactHistory::from_history(&history)).visibility.unwrap();
     let high_ms = |samples: VisibilitySamples| samples.curve().reached[0].high_ms.unwrap();
     let seeds = Vec::from_iter((0..5).map(|seed| samples(probe_model(200, 2000, seed, |_| lag_ms(seed)))));
     assert!(high_ms(VisibilitySamples::pool(&Vec::from_iter(&seeds))) > 50.0);
@@ -249,7 +256,11 @@ pub(super) fn scripted_history() -> History {
         client_share: 0.5,
         rtt_ms: vec![1.0; 2],
     };
-    let mut history = History { operations: (0..100).flat_map(script).collect(), ..History::default() };
+    let mut history = History {
+        header: probe_header(),
+        operations: (0..100).flat_map(script).collect(),
+        ..History::default()
+    };
     history.header.regions = vec![region("a"), region("b")];
     history
 }
@@ -259,48 +270,24 @@ pub(super) const SHARED_ROWS: &[(&str, &str, Known)] = &[
     ("duration_ms", "The end of the last get", Exactly(9921.0)),
     ("operations", "11 per key", Exactly(1100.0)),
     ("levels.0.reads", "6 per key", Exactly(600.0)),
-    ("levels.0.stale/rate", "Gets 6 to 8", Exactly(0.5)),
-    ("levels.0.stale_observed/rate", "Gets 6 to 9", Exactly(4.0 / 6.0)),
-    ("levels.0.stale_lenient/rate", "Get 6", Exactly(1.0 / 6.0)),
-    ("levels.0.stale_lenient_observed/rate", "Get 6", Exactly(1.0 / 6.0)),
-    ("levels.0.k_staleness/mean", "Mean of 3, 2, 1, 0, 0, 0", Exactly(1.0)),
-    ("levels.0.siblings/mean", "Mean of 1, 2, 2, 3, 3", Exactly(2.2)),
-    ("levels.0.visibility/uncontended.reached.0.t_ms", "Stale after 9 ms, fresh after 11", Exactly(10.0)),
+    ("levels.0.stale.rate", "Gets 6 to 8", Exactly(0.5)),
+    ("levels.0.age.p90_ms", "p90 of 9, 11, 9, 0, 0, 0", Exactly(11.0)),
+    ("levels.0.k_staleness.mean", "Mean of 3, 2, 1, 0, 0, 0", Exactly(1.0)),
+    ("levels.0.siblings.mean", "Mean of 1, 2, 2, 3, 3", Exactly(2.2)),
+    ("levels.0.visibility.reached.0.t_ms", "Stale after 9 ms, fresh after 11", Exactly(10.0)),
 ];
 
 #[test]
 fn summary_matches_counts_by_hand() {
     let rows = [
-        ("stale/rate", "Gets 6 to 8", 0.5),
-        ("levels.0.operations", "11 per key", 1100.0),
-        ("levels.0.writes", "5 per key", 500.0),
-        ("levels.0.k_staleness.max", "Get 6", 3.0),
-        ("levels.0.k_staleness.exceeding.1", "More than 1: gets 6 and 7", 2.0 / 6.0),
-        ("levels.0.siblings.p99", "Gets 10 and 11", 3.0),
-        ("levels.0.siblings.max", "Gets 10 and 11", 3.0),
-        ("levels.0.siblings.reads_by_count.2", "Two values: gets 8 and 9", 200.0),
-        ("levels.0.siblings.mean_by_tenth.9", "The last 10 keys", 2.2),
-        ("levels.0.visibility.uncontended.bins.1.mean_ms", "Gets 7 and 8", 8.0),
-        ("levels.0.visibility.uncontended.bins.2.fresh/count", "Gets 9 to 11", 300.0),
-        ("levels.0.visibility.uncontended.bins.2.fit", "Gets 9 to 11", 1.0),
-        ("levels.0.stale_after.0.stale/rate", "Gets at a after a put at b", 0.25),
+        ("levels.0.visibility.bins.1.mean_ms", "Gets 7 and 8", 8.0),
+        ("levels.0.visibility.bins.2.fresh.count", "Gets 9 to 11", 300.0),
+        ("levels.0.visibility.bins.2.fresh.n", "Gets 9 to 11", 300.0),
+        ("levels.0.visibility.bins.2.fresh.rate", "Gets 9 to 11", 1.0),
+        ("levels.0.visibility.bins.2.fresh.uncertain", "None", 0.0),
+        ("levels.0.visibility.bins.2.fit", "Gets 9 to 11", 1.0),
+        ("levels.0.visibility.reached.0.probability", "The first threshold", 0.5),
         ("bucket_ms", "10 s in at most 120 round periods", 100.0),
-        ("levels.0.timeline.7.at_ms", "The eighth key", 700.0),
-        ("levels.0.timeline.7.operations", "One key", 11.0),
-        ("levels.0.timeline.7.unknown", "Put 4", 1.0),
-        ("levels.0.timeline.7.rejected", "Put 5", 1.0),
-        ("levels.0.timeline.7.stale/count", "Gets 6 to 8", 3.0),
-        ("nodes.0.operations", "Node a", 700.0),
-        ("nodes.0.unknown", "Node a: put 4", 100.0),
-        ("nodes.1.rejected", "Node b: put 5", 100.0),
-        ("nodes.0.stale/rate", "Node a: get 8", 0.25),
-        ("nodes.1.timeline.7/stale.count", "Node b, one key: gets 6 and 7 are stale", 2.0),
-        ("regions.1.operations", "Region b", 400.0),
-        ("regions.0.unknown", "Region a: put 4", 100.0),
-        ("regions.1.rejected", "Region b: put 5", 100.0),
-        ("regions.0.stale/rate", "Region a: get 8", 0.25),
-        ("regions.1.stale_by_writer.1.stale/rate", "Region b: get 6 misses put 3", 0.5),
-        ("regions.1.stale_by_writer.0.max_age_ms", "Region b: get 7 misses put 1", 11.0),
     ];
     let summary = summary_json(&scripted_history());
     let mut table = Table::default();
@@ -335,7 +322,7 @@ fn session_figures_match_the_links_and_recounts() {
         ("sessions.wait_p99_ms", "A round trip between nodes", WithinPercent(60.0, 5.0)),
         ("sessions.with.latency_ms.0.1.0", "Median read: the wait and the client's round trip", read_ms),
         ("sessions.with.violations", "None", Exactly(0.0)),
-        ("sessions.without/violations", "Model with 50 planted violations", Exactly(50.0)),
+        ("sessions.without.violations", "Model with 50 planted violations", Exactly(50.0)),
     ];
     add_rows(&mut table, "", &json!(summarize(&results)), &rows);
 

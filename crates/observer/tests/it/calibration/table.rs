@@ -1,9 +1,11 @@
 //! A table of known and measured values, which is both an assertion and a part of the manual.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display};
 
+use chinwag_history::text::counted;
 use parking_lot::Mutex;
+use serde_json::Value;
 
 pub(super) const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/calibration.md");
 const END_MARKER: &str = "<!-- end -->";
@@ -49,12 +51,43 @@ fn rounded(value: f64) -> f64 {
     if value.abs() >= 1000.0 { value.round() } else { format!("{value:.3e}").parse().unwrap() }
 }
 
-/// Returns the first cell of each table row in `markdown`.
+/// Returns the figures that the first cells of the table rows in `markdown` name.
 pub(super) fn figures(markdown: &str) -> BTreeSet<String> {
     markdown
         .lines()
-        .filter_map(|line| Some(line.strip_prefix("| `")?.split_once('`')?.0.to_owned()))
+        .filter_map(|line| Some(line.strip_prefix("| `")?.split_once('`')?.0))
+        .flat_map(expand)
         .collect()
+}
+
+/// Expands lists in braces, as a shell does: `a.{b, c}` names `a.b` and `a.c`.
+fn expand(pattern: &str) -> Vec<String> {
+    let Some((before, rest)) = pattern.split_once('{') else { return vec![pattern.to_owned()] };
+    let (names, after) = rest.split_once('}').unwrap();
+    names.split(", ").flat_map(|name| expand(&format!("{before}{name}{after}"))).collect()
+}
+
+/// Calls `visit` with each number in `value`, its path without indexes, and the value at the same place in `other`.
+pub(super) fn visit_numbers(
+    value: &Value,
+    other: &Value,
+    path: &str,
+    visit: &mut dyn FnMut(&str, f64, &Value),
+) {
+    match value {
+        Value::Number(number) => visit(path.trim_end_matches('.'), number.as_f64().unwrap(), other),
+        Value::Array(items) => {
+            assert_eq!(other.as_array().map(Vec::len), Some(items.len()), "the length of {path}");
+            items
+                .iter()
+                .enumerate()
+                .for_each(|(index, item)| visit_numbers(item, &other[index], path, visit));
+        }
+        Value::Object(fields) => fields
+            .iter()
+            .for_each(|(name, field)| visit_numbers(field, &other[name], &format!("{path}{name}."), visit)),
+        _ => assert_eq!(value, other, "{path}"),
+    }
 }
 
 /// The rows of one table.
@@ -73,6 +106,28 @@ impl Table {
             self.wrong_rows.push(row.clone());
         }
         self.rows.push(row);
+    }
+
+    /// Compares every number in `known` with the number at the same place in `output`, and adds one row for the
+    /// fields of each object. The names of the figures begin with `prefix`. Times may differ by the 0.1 % of a
+    /// histogram and by a microsecond.
+    pub(super) fn recount(&mut self, prefix: &str, case: &str, known: &Value, output: &Value) {
+        let mut objects: BTreeMap<String, (BTreeSet<String>, usize)> = BTreeMap::new();
+        visit_numbers(known, output, prefix, &mut |path, known, measured| {
+            let tolerance = if path.ends_with("ms") { known * 1e-3 + 1e-3 } else { 1e-9 };
+            if !measured.as_f64().is_some_and(|measured| (measured - known).abs() <= tolerance) {
+                self.wrong_rows.push(format!("{path} is {measured}, not {known} ({case})\n"));
+            }
+            let (parent, name) = path.split_at(path.rfind(['.', ' ']).map_or(0, |end| end + 1));
+            let (names, count) = objects.entry(parent.to_owned()).or_default();
+            names.insert(name.to_owned());
+            *count += 1;
+        });
+        for (parent, (names, count)) in objects {
+            let names = Vec::from_iter(names).join(", ");
+            self.rows
+                .push(format!("| `{parent}{{{names}}}` | {case} | {} | equal |\n", counted(count, "value")));
+        }
     }
 
     /// Asserts that every measured value agrees with its known answer, and that the manual lists the same

@@ -184,7 +184,7 @@ fn concurrent_state(siblings: &[StoredSibling]) -> KeyState {
 }
 
 /// Decodes a record of the keys column family. Only a store can decode records, so this uses a temporary one.
-fn decode_record(raw_key: &Bytes, record: &Bytes) -> (StoreKey, KeyState) {
+pub(crate) fn decode_record(raw_key: &Bytes, record: &Bytes) -> (StoreKey, KeyState) {
     let engine = MemoryEngine::new();
     let mut batch = WriteBatch::default();
     batch.put(ColumnFamily::Keys, raw_key.clone(), record.clone());

@@ -26,7 +26,7 @@ fn bounded_reads_in_three_regions_are_local_and_as_fast_as_reads_at_one() {
         results.summarize(String::new(), String::new())
     });
     assert!(bounded.local_reads.rate >= Some(0.99), "{:?}", bounded.local_reads);
-    assert!(bounded.stale.rate.count > 0 && bounded.stalest_ms <= Some(500.0), "{:?}", bounded.stalest_ms);
+    assert!(bounded.stale.count > 0 && bounded.stalest_ms <= Some(500.0), "{:?}", bounded.stalest_ms);
     let [one, strict, bounded] = [one, strict, bounded].map(|run| run.latency.reads.p50_ms.unwrap());
     assert!(bounded <= 1.2 * one && 10.0 * bounded <= strict, "{one}, {strict}, {bounded}");
 }

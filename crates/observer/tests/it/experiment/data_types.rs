@@ -4,7 +4,7 @@ use chinwag_history::check::{CheckMetric, CheckSettings, CheckVerdict, check, re
 use chinwag_history::compact::CompactHistory;
 use chinwag_history::history::{History, Operation};
 use chinwag_history::invariants::{Invariant, check_data_type_invariants};
-use chinwag_history::metrics::stale_rate;
+use chinwag_history::metrics::sample_staleness;
 use chinwag_observer::experiment::RunOptions;
 use chinwag_observer::spec::{ExperimentFile, Override};
 
@@ -33,7 +33,11 @@ fn reads_are_stale_only_below_strict_quorum_and_nothing_is_lost() {
         for (consistency, is_stale) in [("one", true), ("strict_quorum", false)] {
             let results = simulate(PARTITION, mix, consistency);
             assert_eq!(results.violations, [], "{mix} at {consistency}");
-            assert_eq!(stale_rate(&results.compact_history).count > 0, is_stale, "{mix} at {consistency}");
+            assert_eq!(
+                sample_staleness(&results.compact_history).stale.count > 0,
+                is_stale,
+                "{mix} at {consistency}"
+            );
 
             let file = CompactHistory::read(&results.history.write(Vec::new()).unwrap()[..]).unwrap();
             let report = check(&file, &CheckSettings::new(file.model()));

@@ -105,5 +105,6 @@ fn measured_staleness_matches_prediction_from_delays() {
     assert_eq!((reads.faults, reads.fresh.n, comparison.excluded.before_any_write), (false, 150 * 13, 0));
     assert!(reads.fresh.rate.unwrap() < 0.95, "{reads:?}");
     assert!((reads.fresh.rate.unwrap() - reads.predicted).abs() < 0.02, "{reads:?}");
-    assert!(reads.rmse.unwrap() < 1.5 * reads.noise_floor.unwrap(), "{reads:?}");
+    let [error, noise] = crate::validation::prediction_error(reads);
+    assert!(error < 1.5 * noise, "{reads:?}");
 }

@@ -31,10 +31,7 @@ fn fault_explanations(history: &History) -> Vec<StaleReadExplanation> {
         let operations = compact_history.operations(key);
         let order = WriteOrder::new(operations.iter().collect(), VisibilityEvidence::ReturnedOrCovered);
         let verdicts = StalenessChecker::new(&order).verdicts().into_iter();
-        verdicts
-            .filter(|verdict| verdict.acknowledged.missing > 0)
-            .map(|verdict| verdict.operation)
-            .collect::<Vec<_>>()
+        verdicts.filter(|verdict| verdict.missing > 0).map(|verdict| verdict.operation).collect::<Vec<_>>()
     });
     stale
         .map(|id| explain(history, id).unwrap())

@@ -1,6 +1,9 @@
 //! Tests of the sessions that fail over.
 
 use chinwag_history::history::OperationOutcome;
+use chinwag_history::metrics::{MetricsSettings, measure};
+use chinwag_observer::overview::overview;
+use chinwag_observer::spec::ExperimentFile;
 
 use super::*;
 
@@ -27,7 +30,12 @@ fn operations(scenario: &str, routing: SessionRouting, level: ConsistencyLevel) 
 #[cfg(feature = "long")]
 #[test]
 fn sessions_leave_a_crashed_node_and_return_to_it() {
-    for routing in [SessionRouting::Failover, SessionRouting::Random] {
+    for routing in [
+        SessionRouting::Failover,
+        SessionRouting::Random,
+        SessionRouting::FirstReplica,
+        SessionRouting::RandomReplica,
+    ] {
         let operations = operations(CRASH, routing, ConsistencyLevel::Quorum);
         let failed: Vec<_> = operations.iter().filter(|it| !it.is_answered()).collect();
         assert!(!failed.is_empty(), "a write with an unknown outcome is not sent again");
@@ -68,4 +76,31 @@ fn random_routing_is_uniform_and_reproducible() {
         assert!((0.25..0.42).contains(&share), "{share}");
     }
     assert_eq!(operations, run());
+}
+
+fn simulate_file(text: &str) -> ExperimentResults {
+    let spec = ExperimentFile::parse("x.toml", text).unwrap().resolve(&[]).unwrap();
+    spec.experiment(1).unwrap().simulate(RunOptions::default()).unwrap()
+}
+
+#[test]
+fn immediate_reads_are_fresh_at_the_first_replica_and_at_one_of_three_random_replicas() {
+    for (routing, expected) in [("first_replica", 0.0..=0.0), ("random_replica", 0.5..=0.83)] {
+        let results = simulate_file(&format!(
+            "duration = '1s'\nlinks.latency = '50ms'\nreplication = {{ r = 1, anti_entropy = 'off' }}\n\
+             workload = {{ workload = 'probe', probe_until = '0s', rate = 100, routing = '{routing}' }}"
+        ));
+        let metrics = measure(&results.compact_history, &MetricsSettings::default());
+        assert!(expected.contains(&metrics.stale.rate.unwrap()), "{routing}: {:?}", metrics.stale);
+        assert_eq!((metrics.local_reads.rate, metrics.nodes.len()), (Some(1.0), 4));
+    }
+}
+
+#[cfg(feature = "long")]
+#[test]
+fn overloaded_nodes_violate_no_invariant() {
+    let results = simulate_file("duration = '5s'\nsimulation.service_time = '100ms'\nworkload.rate = 1000");
+    assert_eq!((results.converged_after, results.describe_violation()), (None, None));
+    let text = overview(&[results.summarize(String::new(), String::new())]);
+    assert!(text.contains("overloaded") && !text.contains("No invariant"), "{text}");
 }

@@ -1,6 +1,6 @@
 //! Runs without traces must equal runs with traces, or a failing seed could not be replayed.
 
-use chinwag_history::metrics::{MetricsSettings, measure, stale_rate};
+use chinwag_history::metrics::{MetricsSettings, measure, sample_staleness};
 use chinwag_observer::spec::ExperimentFile;
 
 use super::*;
@@ -24,9 +24,9 @@ fn verification_sends_the_same_packets_and_finds_the_same_stale_reads() {
     let verified = lossy_experiment().verify().unwrap();
     assert!(verified.history.operations.iter().all(|operation| operation.spans.is_empty()));
     assert_eq!(verified.trace, traced.trace);
-    let stale = stale_rate(&verified.compact_history);
+    let stale = sample_staleness(&verified.compact_history).stale;
     assert!(stale.count > 0);
-    assert_eq!(stale, measure(&traced.compact_history, &MetricsSettings::default()).stale.rate);
+    assert_eq!(stale, measure(&traced.compact_history, &MetricsSettings::default()).stale.proportion());
 }
 
 #[cfg(feature = "long")]

@@ -1,8 +1,9 @@
 //! The retries and the failover of the Rust client.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use chinwag_client::{Expectation, KeySelector, RegisterError, RequestError};
+use chinwag_client::{Consistency, Expectation, KeySelector, RegisterError, RequestError, Routing};
 use chinwag_fuzz_net::NodeSelector;
 use tokio::time::{Instant, sleep};
 
@@ -122,4 +123,30 @@ async fn watch_continues_on_another_node_when_its_contact_is_isolated() {
     client(&cluster.nodes[&'b']).put("key", "value").await.unwrap();
     let changes = watch.poll(LONG_TIMEOUT).await.unwrap();
     assert!(matches!(&changes.entries[..], [entry] if entry.exists()), "{changes:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn chosen_routing_applies_from_the_first_request_although_every_node_has_every_key() {
+    let cluster = start_cluster("abc").await;
+    let owners = cluster.client().locate("key").await.unwrap().owners;
+    let contact = cluster.nodes[&owners[2].parse::<char>().unwrap()].address();
+    let coordinators = async |routing, requests| {
+        let application = cluster.net.routing_client(&[contact]).consistency(Consistency::One);
+        application.set_routing(routing);
+        let mut names = BTreeSet::new();
+        for other_key in 0..requests {
+            // The request for another key must not attract the read to its own connection.
+            let (_, read) = tokio::join!(
+                application.get(format!("{other_key}")),
+                application.get("key").include_metadata(true)
+            );
+            names.extend(read.unwrap().metadata.unwrap().replicas);
+        }
+        Vec::from_iter(names)
+    };
+    assert_eq!(coordinators(Routing::Automatic, 10).await, owners[2..]);
+    assert_eq!(coordinators(Routing::FirstReplica, 10).await, owners[..1]);
+    assert_eq!(coordinators(Routing::RandomReplica, 100).await, ["a", "b", "c"]);
+    cluster.drop_responses(&owners[0]);
+    assert_eq!(coordinators(Routing::FirstReplica, 10).await, owners[1..2]);
 }

@@ -38,7 +38,7 @@ fn count(nodes: usize, replication: &str, steps: &[&str]) -> StaleCounts {
          workload = {{ records = 2, rate = 80, clients = 15, routing = 'pinned' }}"
     );
     let results = simulate(&text, 1);
-    let history = measure(&results.compact_history, &MetricsSettings::default()).stale.rate;
+    let history = measure(&results.compact_history, &MetricsSettings::default()).stale;
     let verdicts = results.verdicts();
     assert!(history.n > 100 && verdicts.reads() >= history.n, "{verdicts} for {} reads", history.n);
     StaleCounts {
