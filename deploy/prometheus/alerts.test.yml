@@ -4,6 +4,7 @@ tests:
   - interval: 1m
     input_series:
       - { series: 'chinwag_ring_members_unreachable{job="a member was shut down"}', values: 1+0x70 }
+      - { series: 'chinwag_links{job="a link is cut",state="failing"}', values: 1+0x70 }
       - { series: 'chinwag_http_connections{job="the only node is down"}', values: 1 stale }
       - { series: 'up{job="the only node is down"}', values: 1 0+0x70 }
       - { series: 'chinwag_http_connections{job="all targets have disappeared"}', values: 1 stale }
@@ -40,6 +41,7 @@ tests:
           - { labels: '{job="a replica is slow",alertname="ChinwagReadsAreStale"}', value: 1 }
           - { labels: '{job="a replica is silent",alertname="ChinwagReadsAreUnverified"}', value: 1 }
           - { labels: '{job="a member was shut down",alertname="ChinwagMemberDown"}', value: 1 }
+          - { labels: '{job="a link is cut",alertname="ChinwagLinkIsFailing"}', value: 1 }
           - { labels: '{job="the only node is down",alertname="ChinwagMetricsAreMissing"}', value: 1 }
           - { labels: '{job="all targets have disappeared",alertname="ChinwagMetricsAreMissing"}', value: 1 }
           - { labels: '{job="a node is not ready",alertname="ChinwagNodeIsNotReady"}', value: 1 }

@@ -9,6 +9,13 @@ groups:
         annotations:
           summary: "A chinwag node is down"
           description: "Run `chinwag cluster status` to identify the node. Restart the node, or remove it if it is permanently lost."
+      - alert: ChinwagLinkIsFailing
+        expr: sum by (job) (chinwag_links{state=~"failing|lossy"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A link between two running chinwag nodes is failing or loses packets"
+          description: "Run `chinwag cluster status` to identify the link. Check the network and the firewalls before you stop any node."
       # This rule applies to the jobs that have reported metrics of chinwag within the last day.
       - alert: ChinwagMetricsAreMissing
         expr: (up == 0 and on (job) count by (job) (count_over_time(chinwag_http_connections[1d]))) or (count by (job) (count_over_time(chinwag_http_connections[1d])) unless on (job) up)

@@ -55,6 +55,11 @@ pub(crate) enum BucketCommand {
   # Read as Cassandra does
   chinwag bucket set cache --read-fanout nearest --read-repair blocking")]
     Set {
+        // These flags exist only so that the error can name the procedure.
+        #[arg(long, hide = true)]
+        n: Option<String>,
+        #[arg(long, hide = true)]
+        kind: Option<String>,
         #[command(flatten)]
         options: BucketOptions,
         #[command(flatten)]
@@ -92,6 +97,27 @@ struct UnconfirmedDeleteError(String);
 impl Diagnostic for UnconfirmedDeleteError {
     fn hint(&self) -> Option<String> {
         Some("pass --yes to confirm".to_owned())
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+enum FixedSettingError {
+    #[error("the replication factor of a bucket cannot be changed")]
+    ReplicationFactor,
+    #[error("the kind of a bucket cannot be changed")]
+    Kind,
+}
+
+impl Diagnostic for FixedSettingError {
+    fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::ReplicationFactor => {
+                "create another bucket with --n, stop the writes, and run `chinwag bucket copy`; \
+                 docs/how-to/buckets.md#change-the-replication-factor has all steps"
+            }
+            Self::Kind => "create another bucket with --kind, and let the application write its keys there",
+        };
+        Some(hint.to_owned())
     }
 }
 
@@ -232,7 +258,9 @@ impl BucketCommand {
                 let settings = BucketSettings { kind, n, ..options.settings() };
                 request.send(async |client| client.admin().create_bucket(settings).await).await
             }
-            Self::Set { options, request } => {
+            Self::Set { n: Some(_), .. } => Err(FixedSettingError::ReplicationFactor.into()),
+            Self::Set { kind: Some(_), .. } => Err(FixedSettingError::Kind.into()),
+            Self::Set { options, request, .. } => {
                 request.send(async |client| client.admin().set_bucket(options.settings()).await).await
             }
             Self::List(request) => request.send(async |client| client.admin().buckets().await).await,

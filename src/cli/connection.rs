@@ -1,13 +1,14 @@
 //! The flags shared by all client commands (nodes, secret, timeout, bucket, consistency level), and the
 //! clients built from them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
 use chinwag_client::wire::MemberState;
 use chinwag_client::{Client, Consistency, Routing};
+use futures_util::future::join_all;
 
 use super::auth::identity::IdentityArgs;
 use super::failure::{CliError, Diagnostic};
@@ -148,24 +149,17 @@ impl ConnectionArgs {
         self.client_for_names(&self.connect)
     }
 
-    /// Returns one client for each live member of the cluster. Prints a warning for each member that is not
-    /// alive.
-    pub(crate) async fn client_per_live_node(&self) -> Result<Vec<Client>, CliError> {
-        let seed_client = self.client()?;
-        let members = seed_client.members().await;
-        seed_client.close().await;
-        let mut clients = Vec::new();
-        for member in members.map_err(read_failed)? {
-            if member.state == MemberState::Alive {
-                clients.push(self.client_at(&[member.address])?);
-            } else {
-                output::print_stderr(&format!(
-                    "warning: skipping node {}, whose state is {}",
-                    member.name, member.state
-                ));
-            }
+    /// Returns `count` clients for each live member that this machine can reach, and warns of the other members.
+    pub(crate) async fn clients_of_live_nodes(&self, count: usize) -> Result<Vec<Client>, CliError> {
+        let nodes = LiveNodes::find(&self.identity, &self.connect, self.timeout).await?;
+        for node in &nodes.unreachable {
+            output::print_stderr(&format!("warning: skipping node {node}, which this machine cannot reach"));
         }
-        Ok(clients)
+        let mut contacts = Vec::from_iter(nodes.reachable.into_values().map(|address| vec![address]));
+        if contacts.is_empty() {
+            contacts.push(resolve_all(&self.connect)?);
+        }
+        (0..count).flat_map(|_| &contacts).map(|addresses| self.client_at(addresses)).collect()
     }
 
     /// Returns a client that tries the `--connect` nodes first, and then `others`.
@@ -218,6 +212,55 @@ impl ConnectionArgs {
     }
 }
 
+/// The live members of a cluster, as this machine sees them.
+#[derive(Debug)]
+pub(crate) struct LiveNodes {
+    /// The address at which each member responds, by name.
+    pub(crate) reachable: BTreeMap<String, SocketAddr>,
+    /// The other members, each as `NAME at ADDRESS`.
+    pub(crate) unreachable: Vec<String>,
+}
+
+impl LiveNodes {
+    /// Tries each member at its advertised address, and then at the `given` addresses, which may be forwarded ports.
+    /// Prints a warning for each member that is not alive.
+    pub(crate) async fn find(
+        identity: &IdentityArgs,
+        given: &[String],
+        timeout: Duration,
+    ) -> Result<Self, CliError> {
+        let given = resolve_all(given)?;
+        let client = client_at(identity, &given, timeout)?;
+        let members = client.members().await;
+        client.close().await;
+        let mut members = members.map_err(read_failed)?;
+        for member in members.extract_if(.., |member| member.state != MemberState::Alive) {
+            output::print_stderr(&format!(
+                "warning: skipping node {}, whose state is {}",
+                member.name, member.state
+            ));
+        }
+        let advertised = members.iter().map(async |member| {
+            client_at(identity, &[member.address], timeout).ok()?.members().await.ok()?;
+            Some((member.name.clone(), member.address))
+        });
+        let mut reachable = BTreeMap::from_iter(join_all(advertised).await.into_iter().flatten());
+        if reachable.len() < members.len() {
+            let forwarded = given.into_iter().map(async |address| {
+                Some((
+                    client_at(identity, &[address], timeout).ok()?.admin().status().await.ok()?.node,
+                    address,
+                ))
+            });
+            reachable.extend(join_all(forwarded).await.into_iter().flatten());
+        }
+        members.retain(|member| !reachable.contains_key(&member.name));
+        let unreachable =
+            members.iter().map(|member| format!("{} at {}", member.name, member.address)).collect();
+        Ok(Self { reachable, unreachable })
+    }
+}
+
 /// Returns a client of the nodes at `addresses`.
 pub(crate) fn client_at(
     identity: &IdentityArgs,
@@ -229,7 +272,7 @@ pub(crate) fn client_at(
 
 /// Resolves `names` in order. Skips names that do not resolve, warning about the first; fails only if none
 /// resolves.
-pub(crate) fn resolve_all(names: &[String]) -> Result<Vec<SocketAddr>, AddressError> {
+fn resolve_all(names: &[String]) -> Result<Vec<SocketAddr>, AddressError> {
     let mut addresses = Vec::new();
     let mut first_error = None;
     for name in names {

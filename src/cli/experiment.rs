@@ -65,6 +65,10 @@ pub(crate) enum ExperimentCommandError {
     UrlAsExperiment,
     #[error("the cluster reports no live node")]
     NoLiveNodes,
+    #[error(
+        "this command needs a connection to every node, but cannot reach these advertised addresses: {0}"
+    )]
+    UnreachableNodes(String),
     #[error("cannot generate a name for the run's data: {0}")]
     Random(getrandom::Error),
     #[error(transparent)]
@@ -80,6 +84,10 @@ impl Diagnostic for ExperimentCommandError {
         let hint = match self {
             Self::Settings(error) => return error.hint(),
             Self::Store(error) => return error.hint(),
+            Self::UnreachableNodes(_) => {
+                "run the command in the cluster's network, or forward a UDP port to each node and list all of them, \
+                 as in chinwag://HOST:PORT,HOST:PORT"
+            }
             Self::StoreMembers => "remove --nodes; the URL of --store determines the nodes",
             Self::UrlAsExperiment => "pass the URL of a running store to --store",
             Self::NoLiveNodes => "check the nodes with `chinwag cluster members`",

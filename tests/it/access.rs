@@ -191,6 +191,7 @@ fn quic_samples() -> Vec<(Need, Request)> {
         (Nothing, Request::RespAddresses),
         (Monitor, Request::ReportRefusals(BTreeMap::new())),
         (Monitor, Request::Status),
+        (Monitor, Request::Links),
         (Monitor, Request::Metrics),
         (Monitor, Request::AntiEntropy { partition: None }),
         (Monitor, Request::WatchMembers { after: None, wait_ms: 0 }),
@@ -205,6 +206,7 @@ fn quic_samples() -> Vec<(Need, Request)> {
         (Admin, bulk(BulkRequest::Catalog)),
         (ReadBucket, bulk(BulkRequest::Export(export))),
         (Admin, bulk(BulkRequest::Prepare { bucket: Bucket::new("lww"), nonce: 1 })),
+        (Admin, bulk(BulkRequest::CheckBuckets(Vec::new()))),
         (Admin, bulk(BulkRequest::Finish { bucket: bucket(), nonce: 1 })),
         (Admin, bulk(BulkRequest::Import(ImportRequest { bucket: bucket(), actor: 1, keys: Vec::new() }))),
         (Admin, Request::Dump { after: None }),
@@ -248,7 +250,9 @@ fn http_samples(operation: &str, path: &str) -> Vec<(Need, &'static str, Value)>
     let plain = |need, query| (need, query, json!({}));
     match operation {
         "live" | "ready" | "openapi" => vec![plain(Nothing, "")],
-        "buckets" | "members" | "ring" | "status" | "metrics" | "activity" => vec![plain(Monitor, "")],
+        "buckets" | "members" | "ring" | "status" | "links" | "metrics" | "activity" => {
+            vec![plain(Monitor, "")]
+        }
         "get" | "get_raw" => vec![plain(ReadKey, "")],
         "put" | "delete" => vec![plain(WriteKey, "")],
         "get_by_query" | "replicas" => vec![plain(ReadKey, "key=eu/k")],

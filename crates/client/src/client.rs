@@ -41,7 +41,7 @@ pub use multi_key::{KeyContents, KeyEntry, KeyPage, List};
 pub use register::{RegisterChange, RegisterError, VersionedValue};
 pub use request::{Apply, ApplyResult, ConflictingDelete, Get, GetResult, Put, PutResult, Sibling};
 pub use session::{Session, SessionToken, SessionTokenError};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 pub use update::{DeletePolicy, MergeError, UpdateError};
 pub use watch::{ChangeBatch, ChangeCursor, CursorError, Watch};
 
@@ -61,6 +61,8 @@ pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 const TIMEOUT_MAX: Duration = Duration::from_millis(u32::MAX as u64);
 /// How long the client waits for a response after the coordinator's own timeout has expired.
 const RESPONSE_GRACE: Duration = Duration::from_millis(500);
+/// The pause before a read is sent again, after every node has lost its connection.
+const RESEND_PAUSE: Duration = Duration::from_millis(250);
 
 /// A client of a chinwag cluster. Clones share their connections, and requests on one connection run
 /// concurrently.
@@ -511,7 +513,8 @@ impl Client {
     }
 
     /// Sends a request to each of `replicas` in order and then to the contact node, until one of them serves
-    /// it. A put that may have reached a node is not sent again.
+    /// it. A put that may have reached a node is not sent again. A read is repeated for as long as a new connection
+    /// succeeds before the timeout.
     ///
     /// The future is boxed, because each calling crate would otherwise compile the transport and the codec again.
     fn send_with_failover(
@@ -538,9 +541,10 @@ impl Client {
         timeout: Duration,
     ) -> Result<Response, RequestError> {
         let is_write = matches!(request, Request::Put(_));
+        let is_read = matches!(request, Request::Get { .. } | Request::List(_) | Request::ListConflicts(_));
         let stays_in_zone = connections.must_stay_in_zone(request);
         let mut replicas = replicas.into_iter();
-        let mut replica_error = None;
+        let mut earlier_error = None;
         // The zone's other members are possible contacts, even if the client was given only one address.
         let mut attempts_left = connections.address_count() + usize::from(stays_in_zone);
         let deadline = Instant::now() + timeout + RESPONSE_GRACE;
@@ -557,36 +561,45 @@ impl Client {
                         let contact = connections.contact(deadline).await;
                         contact.map_err(|(address, reason)| RequestError::from_dial(address, reason))
                     };
-                    contact.map_err(|error| replica_error.take().unwrap_or(error))?
+                    contact.map_err(|error| earlier_error.take().unwrap_or(error))?
                 }
             };
-            let &NodeConnection { address, ref connection, ref caller, level } = &*node;
+            let &NodeConnection { address, ref connection, ref caller, ref transfers, level } = &*node;
             let converted = if level == Some(1) { request.to_level_1(address)? } else { None };
-            let error =
-                match timeout_at(deadline, caller.request(converted.as_ref().unwrap_or(request))).await {
-                    Ok(Ok(response)) => match decode_response(&response) {
-                        Err(error) if is_replica && error.code().is_unavailable() => {
-                            connections.mark_rings_stale();
-                            replica_error = Some(error);
-                            continue;
-                        }
-                        response => {
-                            if lacks_coverage(request, &response)
-                                && (stays_in_zone || connections.address_count() > 1)
-                            {
-                                connections.rotate_contact(caller);
-                            }
-                            return response;
-                        }
-                    },
-                    Ok(Err(CallError::TooLong)) => {
-                        return Err(ErrorResponse::invalid(CallError::TooLong.to_string()).into());
+            // A node of version 0.2.0 sends no keepalives.
+            let result = if request.is_transfer() && level > Some(1) {
+                Ok(transfers.request(request).await)
+            } else {
+                timeout_at(deadline, caller.request(converted.as_ref().unwrap_or(request))).await
+            };
+            let error = match result {
+                Ok(Ok(response)) => match decode_response(&response) {
+                    Err(error) if is_replica && error.code().is_unavailable() => {
+                        connections.mark_rings_stale();
+                        earlier_error = Some(error);
+                        continue;
                     }
-                    Ok(Err(error)) => error,
-                    Err(_elapsed) => {
-                        return Err(RequestError::TimedOut(address));
+                    Ok(Response::Status(mut status)) if level == Some(1) => {
+                        status
+                            .stop_warnings
+                            .push("no links were checked, because the node runs version 0.2.0".to_owned());
+                        return Ok(Response::Status(status));
                     }
-                };
+                    response => {
+                        if lacks_coverage(request, &response)
+                            && (stays_in_zone || connections.address_count() > 1)
+                        {
+                            connections.rotate_contact(caller);
+                        }
+                        return response;
+                    }
+                },
+                Ok(Err(CallError::TooLong)) => {
+                    return Err(ErrorResponse::invalid(CallError::TooLong.to_string()).into());
+                }
+                Ok(Err(CallError::Stalled)) | Err(_) => return Err(RequestError::TimedOut(address)),
+                Ok(Err(error)) => error,
+            };
             if is_replica {
                 connections.mark_rings_stale();
             }
@@ -598,7 +611,13 @@ impl Client {
                 continue;
             }
             match error {
-                CallError::Lost if is_write || attempts_left == 0 => {
+                CallError::Lost
+                    if is_read && attempts_left == 0 && Instant::now() + RESEND_PAUSE < deadline =>
+                {
+                    earlier_error = Some(RequestError::ConnectionLost(address));
+                    sleep(RESEND_PAUSE).await;
+                }
+                CallError::Lost if is_write || attempts_left == 0 || Instant::now() >= deadline => {
                     return Err(RequestError::ConnectionLost(address));
                 }
                 error if attempts_left == 0 => {

@@ -28,6 +28,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// After all nodes were unreachable, requests fail immediately for this long instead of queueing behind new
 /// attempts.
 const RECONNECT_DELAY: Duration = Duration::from_millis(250);
+/// A transfer fails after this long without a byte or a keepalive from the node.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The last address that could not be reached, and the cause.
 type ConnectFailure = (SocketAddr, DialError);
@@ -78,6 +80,8 @@ pub(crate) struct NodeConnection {
     pub(crate) address: SocketAddr,
     pub(crate) connection: quinn::Connection,
     pub(crate) caller: Caller,
+    /// The stream for [transfers](Request::is_transfer).
+    pub(crate) transfers: Caller,
     /// The protocol level of the connection.
     pub(crate) level: Option<u16>,
 }
@@ -390,8 +394,8 @@ impl ConnectionManager {
         }
     }
 
-    /// Connects to the node at `address` and opens the request stream. The caller must spawn the returned
-    /// future, which drives the stream.
+    /// Connects to the node at `address` and opens the streams. The caller must spawn the returned future, which
+    /// drives the streams.
     async fn connect(
         self: Arc<Self>,
         address: SocketAddr,
@@ -405,9 +409,20 @@ impl ConnectionManager {
             let connection = connecting.await?;
             let (send, recv) = connection.open_bi().await?;
             let (caller, driver) = Caller::new(connection.clone(), send, recv, None);
+            let (send, recv) = connection.open_bi().await?;
+            let (transfers, transfer_driver) = Caller::new(connection.clone(), send, recv, None);
+            let transfers = transfers.with_stall_timeout(STALL_TIMEOUT);
             Ok((
-                Arc::new(NodeConnection { level: protocol_level(&connection), address, connection, caller }),
-                driver,
+                Arc::new(NodeConnection {
+                    level: protocol_level(&connection),
+                    address,
+                    connection,
+                    caller,
+                    transfers,
+                }),
+                async {
+                    tokio::join!(biased; driver, transfer_driver);
+                },
             ))
         };
         match timeout_at(deadline.min(Instant::now() + CONNECT_TIMEOUT), handshake).await {

@@ -3,8 +3,8 @@
 //!
 //! - [`Peers`] holds the current `view`, the snapshot from which preference lists are computed, and the
 //!   connections. `rpc` sends the requests that `wire` defines. `gossip` updates the view's liveness
-//!   information, `changes` logs membership changes for watchers, and `full_disks` tracks peers that reject
-//!   writes.
+//!   information, `changes` logs membership changes for watchers, `links` probes the connections, and
+//!   `full_disks` tracks peers that reject writes.
 //! - [`Topology`] takes part in deciding the cluster configuration, and publishes each decision in the view.
 //!   `replica_rpc` sends the requests that are valid under one configuration only.
 //!
@@ -17,6 +17,7 @@ pub(crate) mod compat;
 mod full_disks;
 pub(crate) mod gossip;
 pub(crate) mod levels;
+pub(crate) mod links;
 mod peers;
 mod replica_rpc;
 mod rpc;
@@ -29,5 +30,7 @@ pub(crate) mod wire;
 pub(crate) use access::AccessControl;
 pub(crate) use peers::Peers;
 pub(crate) use replica_rpc::RootComparison;
-pub(crate) use rpc::{PEER_TIMEOUT, ResponseHandler, RpcError};
+pub(crate) use rpc::{PEER_TIMEOUT, RESEND_PAUSE, ResponseHandler, RpcError};
 pub(crate) use topology::{NotServingError, Topology};
+
+pub(crate) use crate::transport::data::CallKind;

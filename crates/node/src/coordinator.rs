@@ -52,12 +52,12 @@ use session_tokens::SessionTokens;
 use staleness::StalenessChecks;
 pub(crate) use staleness::StalenessCounts;
 use tokio::sync::{Notify, Semaphore};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::cluster::levels::{check_zone_has_replicas, in_zone};
 use crate::cluster::view::{ClusterView, PerReplica, PreferenceList, ReplicaTarget};
 use crate::cluster::wire::{PeerRequest, PeerResponse};
-use crate::cluster::{PEER_TIMEOUT, Peers, ResponseHandler, RpcError, Topology};
+use crate::cluster::{PEER_TIMEOUT, Peers, RESEND_PAUSE, ResponseHandler, RpcError, Topology};
 use crate::cluster_time::DISAGREEMENT_MAX_MS;
 use crate::config::Config;
 use crate::context::NodeContext;
@@ -207,6 +207,7 @@ impl Coordinator {
                         Some(state) => self.send_write(&replica_request, state, own, others),
                     }
                 }
+                CoordinatorAction::ResendLater { tag, replica } => self.resend_later(tag, replica),
                 CoordinatorAction::Restart(request) => self.restart(*request),
                 CoordinatorAction::WaitForReplicas { id, since } => self.wait_for_replicas(id, since),
                 CoordinatorAction::RetryLater(request) => self.retry_later(*request),
@@ -262,6 +263,19 @@ impl Coordinator {
                 self.repair_before_response(view, blocked.outcome, blocked.progress);
             }
         }
+    }
+
+    /// Sends a request to `replica` again after a pause, unless gossip has declared the replica down by then.
+    fn resend_later(&self, tag: u64, replica: NodeId) {
+        let Some(this) = self.this.upgrade() else { return };
+        self.context.tasks.spawn(async move {
+            let Some(()) = this.context.run_until_cancelled(sleep(RESEND_PAUSE)).await else { return };
+            if this.peers.view().is_reachable(replica) {
+                this.handle_event(|pending, _, actions| pending.resend(tag, actions));
+            } else {
+                this.record_response(tag, Err(ReplicaError::TimedOut));
+            }
+        });
     }
 
     /// Syncs configurations with a replica that reported an epoch mismatch. Meanwhile the request continues
@@ -364,7 +378,13 @@ impl Coordinator {
     ) {
         self.replica.trace_message(replica_request.message_trace, target.replica, TraceEvent::RequestSent);
         match replica_request.view.address(target.replica) {
-            Some(address) => self.peers.send_request(address, tag, replica_request.deadline, request),
+            Some(address) => self.peers.send_request(
+                address,
+                replica_request.call_kind,
+                tag,
+                replica_request.deadline,
+                request,
+            ),
             None => self.record_response(tag, Err(ReplicaError::UnknownAddress(target.replica))),
         }
     }
@@ -509,6 +529,6 @@ pub(crate) fn deadline(timeout_ms: u32) -> Instant {
 }
 
 /// Returns the time until `deadline` as a request timeout, which is at least 1 ms.
-fn remaining_ms(deadline: Instant) -> u32 {
+pub(crate) fn remaining_ms(deadline: Instant) -> u32 {
     u32::try_from(deadline.saturating_duration_since(Instant::now()).as_millis()).unwrap_or(u32::MAX).max(1)
 }

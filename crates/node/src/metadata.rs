@@ -24,6 +24,8 @@ pub(crate) const ACCEPTOR_STATUSES: &str = "own/seats";
 pub(crate) const VOTE_WATERMARKS: &str = "own/marks";
 /// The nodes that hold data of an earlier cluster to which this node belonged.
 pub(crate) const SURVIVORS: &str = "own/survivors";
+/// The time at which the cluster got its second member.
+pub(crate) const ESTABLISHED: &str = "established";
 /// The lost session dependencies that sessions no longer wait for.
 pub(crate) const ABANDONED_DEPENDENCIES: &str = "given-up";
 /// The roles and credentials.

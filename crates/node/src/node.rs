@@ -18,8 +18,8 @@ use chinwag_protocol::wire::{MemberInfo, RequestHandler};
 use chinwag_protocol::{ClusterSecret, TlsError};
 use chinwag_safety::without_rule;
 use chinwag_storage::{
-    AdmissionError, CloseError, CommitError, ContextKey, Engine, EngineHealth, ReadError, StoreOpenError,
-    WriteError,
+    AdmissionError, CloseError, CommitError, ContextKey, Engine, EngineHealth, ReadError, Store,
+    StoreOpenError, WriteError,
 };
 use futures_util::future::BoxFuture;
 pub use introspection::NodeActivity;
@@ -33,7 +33,7 @@ use tracing::Instrument;
 use crate::cluster::gossip::{self, GossipTask};
 use crate::cluster::topology::survivors;
 use crate::cluster::view::ClusterView;
-use crate::cluster::{AccessControl, Peers, Topology, time_sync, topology};
+use crate::cluster::{AccessControl, Peers, Topology, links, time_sync, topology};
 use crate::config::{Config, ConfigError};
 use crate::context::{NodeContext, NodeFailure, TaskGroup};
 use crate::coordinator::Coordinator;
@@ -360,8 +360,15 @@ fn run(opened: OpenedNode, secret: &ClusterSecret) -> Node {
         .with_membership(&membership)
         .with_survivors(Arc::new(survivors));
     let peers = Arc::new(Peers::new(&config, context.clone(), connections, inputs, view));
-    let topology =
-        Arc::new(Topology::new(config.clone(), context.clone(), peers.clone(), store.clone(), voter_state));
+    let topology = Arc::new(Topology::new(
+        config.clone(),
+        context.clone(),
+        peers.clone(),
+        store.clone(),
+        voter_state,
+        endpoints.clone(),
+    ));
+    topology.name_cluster_in_handshakes();
     let access = Arc::new(AccessControl::load(topology.clone(), store.clone(), context.cluster_time.clone()));
     if is_formed {
         topology.skip_startup_checks();
@@ -369,21 +376,7 @@ fn run(opened: OpenedNode, secret: &ClusterSecret) -> Node {
     }
     let tracer = environment.tracer.clone();
     let replica = Arc::new(Replica::new(peers.me, context.clone(), store.clone(), hlc, tracer));
-    let coordinator = Coordinator::new(
-        config.clone(),
-        context.clone(),
-        topology.clone(),
-        replica.clone(),
-        ContextKey::new(stable_key(secret, "context")),
-        SessionTokens::new(
-            ContextKey::new(stable_key(secret, "session")),
-            peers.clone(),
-            topology.clone(),
-            store.clone(),
-            replica.stable_versions.clone(),
-        ),
-        SafeTimes::new(context.clone(), topology.clone(), replica.clone(), store.clone()),
-    );
+    let coordinator = new_coordinator(&config, &context, &topology, &replica, &store, secret);
     let registers = RegisterService::new(
         config.clone(),
         context.clone(),
@@ -439,6 +432,31 @@ fn run(opened: OpenedNode, secret: &ClusterSecret) -> Node {
     Node { service, address, gossip_address, gossip, failures: tokio::sync::Mutex::new(failures) }
 }
 
+fn new_coordinator(
+    config: &Arc<Config>,
+    context: &Arc<NodeContext>,
+    topology: &Arc<Topology>,
+    replica: &Arc<Replica>,
+    store: &Arc<Store>,
+    secret: &ClusterSecret,
+) -> Arc<Coordinator> {
+    Coordinator::new(
+        config.clone(),
+        context.clone(),
+        topology.clone(),
+        replica.clone(),
+        ContextKey::new(stable_key(secret, "context")),
+        SessionTokens::new(
+            ContextKey::new(stable_key(secret, "session")),
+            topology.peers.clone(),
+            topology.clone(),
+            store.clone(),
+            replica.stable_versions.clone(),
+        ),
+        SafeTimes::new(context.clone(), topology.clone(), replica.clone(), store.clone()),
+    )
+}
+
 fn start_tasks(
     service: &Arc<NodeService>,
     gossip_task: impl Future<Output = ()> + Send + 'static,
@@ -459,6 +477,7 @@ fn start_tasks(
         detect_stalls(service.context.clone(), environment.idle_timer.clone()).instrument(span.clone()),
     );
     tasks.spawn(time_sync::run(service.context.clone(), service.peers.clone()).instrument(span.clone()));
+    tasks.spawn(links::run(service.peers.clone()).instrument(span.clone()));
     tasks.spawn(topology::run(service.topology.clone()).instrument(span.clone()));
     tasks.spawn(handoff::run(service.repair.clone()).instrument(span.clone()));
     tasks.spawn(hints::run(service.repair.clone()).instrument(span.clone()));

@@ -12,7 +12,7 @@
 //! - `bulk` exports and imports registers.
 
 mod acceptor;
-mod bulk;
+pub(crate) mod bulk;
 pub(crate) mod gc;
 mod paxos;
 mod requests;

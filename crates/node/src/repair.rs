@@ -6,16 +6,17 @@
 //! - `anti_entropy` finds the replica groups that differ, and `exchange` repairs one of them. `session`
 //!   transfers the keys of an exchange, and `collisions` handles many keys at one ring position.
 //! - `handoff` streams partitions during a rebalance.
-//! - `hints` implements hinted handoff.
+//! - `hints` implements hinted handoff, and `large_values` keeps hints and exchanges from sending the same value.
 //! - `recovery` handles disk corruption, and `scrubber` verifies records and Merkle trees.
 //! - `deleted_buckets` removes the records of deleted buckets, and `reclamation` removes expired versions.
 //! - `subtotals` shrinks counters after a restart.
 //! - `on_demand` repairs the replica groups that sessions are waiting for.
-//! - `exchange_status`, `log` and `progress` track this work, and `bandwidth` limits its traffic.
+//! - `exchange_status`, `log` and `progress` track this work, and `bandwidth` and `backoff` limit its traffic.
 //!
 //! All of this work runs in steps of the [background budget](crate::background).
 
 pub(crate) mod anti_entropy;
+mod backoff;
 mod bandwidth;
 mod collisions;
 pub(crate) mod deleted_buckets;
@@ -23,6 +24,7 @@ mod exchange;
 mod exchange_status;
 pub(crate) mod handoff;
 pub(crate) mod hints;
+mod large_values;
 pub(crate) mod log;
 pub(crate) mod on_demand;
 pub(crate) mod page;
@@ -34,21 +36,26 @@ mod session;
 mod stream;
 pub(crate) mod subtotals;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use backoff::TransferBackoff;
 use bandwidth::BandwidthLimit;
 use bytes::Bytes;
 use chinwag_membership::{NodeId, ProcessId};
 use chinwag_merkle::{Cutoff, ReplicaGroup, TreeKey};
+use chinwag_protocol::codec;
 use chinwag_protocol::frame::{FrameReader, FrameSender};
 use chinwag_safety::without_rule;
 use chinwag_storage::{DotSet, NodeGeneration, Store};
 use exchange::{ExchangeContext, ExchangeError, ExchangeOutcome};
 use exchange_status::ExchangeStatus;
 use log::RepairLog;
+use parking_lot::Mutex;
 use progress::TransferMeter;
-use tokio::sync::Semaphore;
+use stream::ExchangeStream;
 
+use crate::cluster::wire::ExchangeFrame;
 use crate::cluster::{Peers, Topology};
 use crate::config::Config;
 use crate::context::NodeContext;
@@ -68,8 +75,9 @@ pub(crate) struct RepairService {
     replica: Arc<Replica>,
     store: Arc<Store>,
     exchanges: ExchangeContext,
-    /// Limits this node to starting one anti-entropy round at a time.
-    round_permit: Semaphore,
+    backoff: TransferBackoff,
+    /// For each peer, a lock that is held during a round of anti-entropy that this node has started.
+    round_locks: Mutex<BTreeMap<NodeId, Arc<tokio::sync::Mutex<()>>>>,
 }
 
 /// Repair counters since the node started.
@@ -109,7 +117,6 @@ impl RepairService {
             config.limits.repair_bandwidth,
         );
         let exchange_status = ExchangeStatus::default();
-        let round_permit = Semaphore::new(1);
         Self {
             counters,
             exchange_status,
@@ -120,7 +127,8 @@ impl RepairService {
             replica,
             store,
             exchanges,
-            round_permit,
+            backoff: TransferBackoff::default(),
+            round_locks: Mutex::default(),
         }
     }
 
@@ -153,19 +161,26 @@ impl RepairService {
         let opening = self.exchanges.prepare(group, cutoff).await?;
         let frame = opening.opening_frame(epoch_tag);
         let opening_bytes = frame.len() as u64;
-        let (reader, writer) = self.peers.open_exchange(peer, frame).await?;
+        let stream = self.open_stream(peer, frame).await?;
         let on_clock = |clock: &DotSet| self.record_peer_clock(group, peer, clock);
-        let outcome =
-            self.exchanges.initiate(peer, opening, stream::frames(reader), writer, start, on_clock).await?;
+        let outcome = self.exchanges.initiate(peer, opening, stream, start, on_clock).await?;
         Ok(ExchangeOutcome { bytes: opening_bytes + outcome.bytes, ..outcome })
     }
 
-    /// Serves an exchange that a peer started with the frame `opening`. Returns `None` on a protocol error.
+    async fn open_stream(&self, peer: NodeId, opening: Bytes) -> Result<ExchangeStream<'_>, ExchangeError> {
+        let (reader, writer) = self.peers.open_exchange(peer, opening).await?;
+        let level = self.peers.level_of(&self.peers.view(), peer);
+        Ok(ExchangeStream::new(self.bandwidth(), stream::frames(reader), writer, level))
+    }
+
+    /// Serves the exchange or the hint that a peer with protocol `level` has started with the frame `opening`.
+    /// Returns `None` on a protocol error.
     pub(crate) async fn respond(
         &self,
         opening: &Bytes,
         reader: FrameReader,
         writer: FrameSender,
+        level: Option<u16>,
     ) -> Option<()> {
         let on_clock = |group, epoch_tag, peer, clock: &DotSet| {
             let agree = self.peers.view().epoch_tag(group) == epoch_tag;
@@ -175,7 +190,13 @@ impl RepairService {
             }
             agree
         };
-        let served = self.exchanges.respond(opening, stream::frames(reader), writer, on_clock).await;
+        let stream = ExchangeStream::new(self.bandwidth(), stream::frames(reader), writer, level);
+        let served = match codec::decode(opening).ok()? {
+            ExchangeFrame::Hint { from, epoch_tag } => {
+                hints::receive_large(self, from, epoch_tag, stream).await
+            }
+            opening => self.exchanges.respond(opening, stream, on_clock).await,
+        };
         if let Err(error) = &served {
             tracing::debug!(%error, "anti-entropy exchange failed");
         }

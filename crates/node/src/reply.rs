@@ -1,6 +1,7 @@
 //! Handles for sending a response: over the stream on which the request arrived, or to a client in this
 //! process.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -12,7 +13,7 @@ use chinwag_protocol::frame::{EnqueueError, FrameSender};
 use chinwag_protocol::wire::{ErrorResponse, Response};
 use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::context::TaskGroup;
@@ -188,6 +189,16 @@ impl ClientReply {
                 reply.stream.connection.closed().await;
             }
             Recipient::InProcess { sender, .. } => sender.closed().await,
+        }
+    }
+
+    /// Tells the client regularly that its request is still being served.
+    pub(crate) async fn send_keepalives(&self) -> Infallible {
+        loop {
+            sleep(Duration::from_secs(5)).await;
+            if let Recipient::Stream(reply) = &self.to {
+                reply.stream.frames.push_keepalive();
+            }
         }
     }
 

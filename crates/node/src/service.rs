@@ -25,7 +25,7 @@ use std::vec::Drain;
 
 use bytes::Bytes;
 use chinwag_membership::KeySpace;
-use chinwag_protocol::frame::{Frame, FrameReader, FrameSender};
+use chinwag_protocol::frame::{Frame, FrameReader};
 use chinwag_protocol::register::OperationId;
 use chinwag_protocol::wire::{
     ErrorResponse, LocateResponse, MemberInfo, Request, RequestHandler, Response, RingInfo, ZoneInfo,
@@ -48,7 +48,7 @@ use crate::coordinator::{ClientGet, Coordinator};
 use crate::registers::{RegisterService, is_paxos_tag};
 use crate::repair::{RepairService, anti_entropy};
 use crate::replica::{Replica, ReplicaHandler};
-use crate::reply::{ClientReply, ReplyBatch, ReplyHandle};
+use crate::reply::{ClientReply, ReplyBatch, ReplyHandle, ResponseStream};
 use crate::transport::endpoint::Endpoint;
 use crate::transport::gossip::DatagramCounters;
 use crate::transport::serve::StreamService;
@@ -133,8 +133,13 @@ impl StreamService for NodeService {
         self.coordinator.outcomes.reject(request, reply.into(), error);
     }
 
-    async fn serve_exchange(&self, opening: Bytes, reader: FrameReader, writer: FrameSender) -> Option<()> {
-        self.repair.respond(&opening, reader, writer).await
+    async fn serve_exchange(
+        &self,
+        opening: Bytes,
+        reader: FrameReader,
+        stream: &ResponseStream,
+    ) -> Option<()> {
+        self.repair.respond(&opening, reader, stream.frames.clone(), stream.level).await
     }
 }
 
@@ -216,10 +221,12 @@ impl NodeService {
             request => {
                 let this = self.clone();
                 let task = async move {
-                    if let Some(response) =
-                        this.context.run_until_cancelled(this.handle_admin_request(request)).await
-                    {
-                        reply.send(response);
+                    let is_transfer = request.is_transfer();
+                    tokio::select! {
+                        biased;
+                        () = this.context.stop.cancelled() => {}
+                        response = this.handle_admin_request(request) => reply.send(response),
+                        never = reply.send_keepalives(), if is_transfer => match never {},
                     }
                 };
                 self.context.tasks.spawn(task.in_current_span());
@@ -249,6 +256,7 @@ impl NodeService {
             Request::ListConflicts(request) => self.list_conflicts(request).await.map(Response::List),
             Request::Access(request) => self.access.handle_request(request).await.map(Response::Access),
             Request::Status => Ok(self.status().await),
+            Request::Links => Ok(Response::Links(self.cluster_links().await)),
             Request::ChangeRing(change) => self.change_ring(&change).await.map(Response::Plan),
             Request::Recover { dry_run } => {
                 self.topology.recover(dry_run).await?;

@@ -1,5 +1,6 @@
 //! The message types for cluster administration: status, ring changes and bucket settings.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -20,9 +21,9 @@ pub struct ClusterStatus {
     pub epoch: u64,
     /// All members, and all running nodes that are not members, sorted by name.
     pub members: Vec<MemberStatus>,
-    /// The number of partition replicas in the current move.
+    /// The number of partitions that get a new replica in the current move.
     pub moving: u64,
-    /// The number of moving replicas that have been streamed to their new node.
+    /// The number of moving partitions that have been streamed to all their new replicas.
     pub moved: u64,
     /// The number of partitions for which fewer than N complete replicas respond.
     pub under_replicated: u64,
@@ -34,11 +35,54 @@ pub struct ClusterStatus {
     /// The reasons why the node that served the request should not be stopped now. Empty if it is safe to
     /// stop.
     pub unsafe_to_stop: Vec<String>,
-    /// The zone-aware requests that can fail whenever the node that served the request is stopped, because its
-    /// zone has too few replicas. Waiting does not help, so these warnings do not make the node unsafe to stop.
+    /// The risks of stopping the node that served the request, against which waiting does not help: its zone has too
+    /// few replicas, or some links lose packets or cannot be checked. They do not make the node unsafe to stop.
     pub stop_warnings: Vec<String>,
     /// Statistics of stale reads, summed over all nodes that responded. Each node counts from its own start.
     pub staleness: Vec<StaleReads>,
+}
+
+/// The state of the data connections between all members.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ClusterLinks {
+    /// For the name of each member, its link to each other member.
+    pub links: BTreeMap<String, BTreeMap<String, LinkStatus>>,
+}
+
+/// One node's measurement of its data connection to a peer.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct LinkStatus {
+    /// Whether the peer acknowledges the node's packets.
+    pub state: LinkState,
+    /// QUIC's smoothed round-trip time in microseconds. Not set if the link is failing or unknown.
+    pub round_trip_us: Option<u64>,
+    /// The percentage of the node's recent packets that were lost. Not set if the link is failing or unknown.
+    pub loss_percent: Option<u64>,
+}
+
+/// The condition of a link.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub enum LinkState {
+    /// The node has not reported the link, or has not finished its measurement.
+    #[default]
+    Unknown,
+    /// The peer acknowledges packets, and few are lost.
+    Healthy,
+    /// The peer acknowledges packets, but at least a tenth are lost.
+    Lossy,
+    /// The node cannot connect, loses at least half of its packets, or considers the peer down.
+    Failing,
+}
+
+impl LinkState {
+    /// Returns true if the link is known to carry requests.
+    pub const fn works(self) -> bool {
+        matches!(self, Self::Healthy | Self::Lossy)
+    }
 }
 
 /// The status of one node of a cluster.

@@ -41,6 +41,9 @@ pub enum BulkRequest {
         /// The nonce of the `Prepare` request.
         nonce: u64,
     },
+    /// Fails unless all these buckets could be created or given these settings, and returns the catalog. Changes
+    /// nothing. This request needs protocol level 2.
+    CheckBuckets(Vec<Bucket>),
 }
 
 /// The response to a [`BulkRequest`].

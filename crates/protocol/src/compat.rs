@@ -67,6 +67,7 @@ impl Request {
         };
         Ok(Some(match self {
             Self::ListConflicts(_) => return unsupported("listing conflicts"),
+            Self::Links => return unsupported("reports of links"),
             Self::CreateBucket(settings) | Self::SetBucket(settings)
                 if settings.delete_retention > Some(Duration::ZERO) =>
             {
@@ -81,6 +82,7 @@ impl Request {
                     BulkRequest::Import(import) => {
                         import.keys.iter_mut().for_each(|(_, key)| export_at_level_1(key))
                     }
+                    BulkRequest::CheckBuckets(_) => *request = BulkRequest::Catalog,
                     BulkRequest::Catalog | BulkRequest::Export(_) | BulkRequest::Finish { .. } => {}
                 }
                 Self::Bulk(request)

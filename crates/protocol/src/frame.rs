@@ -16,14 +16,16 @@ mod tap;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::Notify;
 use tokio::task::yield_now;
+use tokio::time::{Instant, timeout};
 
 use crate::codec::{self, MESSAGE_BYTES_MAX};
 use crate::socket::JUMBO_BYTES;
@@ -48,9 +50,12 @@ const SPARE_BYTES_MAX: usize = 64 << 10;
 /// The usual maximum size of one read from a stream.
 const PACKET_BYTES: usize = JUMBO_BYTES as usize;
 
-/// The call id of keepalive frames. They are empty, only elicit a QUIC acknowledgement, and are skipped by
-/// readers.
+/// The call id of keepalive frames. They are empty, and readers skip them. A keepalive elicits a QUIC
+/// acknowledgement, and counts as progress of its stream.
 const KEEPALIVE: u64 = u64::MAX;
+/// While one frame keeps arriving, its reader sends a keepalive this often. QUIC does not tell a sender how much of a
+/// stream has arrived.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The call id of the last frame that a node sends before it stops. Requests that have no response by then
 /// were not read.
@@ -74,6 +79,9 @@ pub enum FrameError {
     /// A frame header declared a length above [`MESSAGE_BYTES_MAX`].
     #[error("a frame of {0} bytes exceeds the limit of {MESSAGE_BYTES_MAX} bytes")]
     TooLong(usize),
+    /// Nothing has arrived on the stream for this long.
+    #[error("the transfer made no progress for {} s", .0.as_secs())]
+    Stalled(Duration),
 }
 
 /// Reads frames from a stream.
@@ -83,13 +91,27 @@ pub struct FrameReader {
     buffer: BytesMut,
     /// The bytes of frames that were returned since the last yield.
     bytes_since_yield: usize,
+    /// The number of chunks that were read from the stream.
+    chunks_read: Arc<AtomicUsize>,
+    /// The time since which the current frame has been arriving without a report to its sender.
+    unreported_since: Option<Instant>,
+    /// The other direction of the stream.
+    sender: Weak<SenderHandle>,
     tap: Option<Arc<dyn StreamTap>>,
 }
 
 impl FrameReader {
     /// Creates a reader at the start of `stream`.
     pub fn new(stream: quinn::RecvStream) -> Self {
-        Self { stream, buffer: BytesMut::new(), bytes_since_yield: 0, tap: None }
+        Self {
+            stream,
+            buffer: BytesMut::new(),
+            bytes_since_yield: 0,
+            chunks_read: Arc::default(),
+            unreported_since: None,
+            sender: Weak::new(),
+            tap: None,
+        }
     }
 
     /// Returns the next frame, or `None` at the end of the stream. This method is cancel-safe.
@@ -103,6 +125,7 @@ impl FrameReader {
         }
         loop {
             if let Some(frame) = self.next_buffered()? {
+                self.unreported_since = None;
                 return Ok(Some(frame));
             }
             let size = next_read_size(&self.buffer);
@@ -115,10 +138,39 @@ impl FrameReader {
                     }
                 }
             };
-            match chunk? {
-                Some(chunk) => append(&mut self.buffer, &chunk.bytes),
-                None => return Ok(None),
+            let Some(chunk) = chunk? else { return Ok(None) };
+            self.record_progress();
+            append(&mut self.buffer, &chunk.bytes);
+        }
+    }
+
+    /// Like [`next`](Self::next), but waits only while the other side sends bytes or reports that it receives some.
+    ///
+    /// # Errors
+    /// Also returns [`FrameError::Stalled`], after one to two times `stall_timeout` without progress.
+    pub async fn next_unless_stalled(
+        &mut self,
+        stall_timeout: Duration,
+    ) -> Result<Option<Frame>, FrameError> {
+        loop {
+            let chunks_read = self.chunks_read.load(Relaxed);
+            if let Ok(result) = timeout(stall_timeout, self.next()).await {
+                return result;
             }
+            if self.chunks_read.load(Relaxed) == chunks_read {
+                return Err(FrameError::Stalled(stall_timeout));
+            }
+        }
+    }
+
+    fn record_progress(&mut self) {
+        self.chunks_read.fetch_add(1, Relaxed);
+        if !self.buffer.is_empty()
+            && self.unreported_since.get_or_insert_with(Instant::now).elapsed() >= PROGRESS_INTERVAL
+            && let Some(sender) = self.sender.upgrade()
+        {
+            self.unreported_since = None;
+            FrameSender(sender).push_keepalive();
         }
     }
 
@@ -342,6 +394,11 @@ impl FrameSender {
         self.add(|queue| queue.add(call, write))
     }
 
+    /// Queues a frame that the reader skips, but that counts as progress. Does nothing if the writer has stopped.
+    pub fn push_keepalive(&self) {
+        self.push_bytes(KEEPALIVE, &[]).ok();
+    }
+
     /// Queues an encoded message that is also sent on other streams. A large body is shared instead of
     /// copied.
     fn push_shared(&self, call: u64, body: &Bytes) -> Result<usize, EnqueueError> {
@@ -457,7 +514,9 @@ pub fn framed(
     tap: Option<Arc<dyn StreamTap>>,
 ) -> (FrameReader, FrameSender, impl Future<Output = ()> + Send + 'static) {
     let (sender, queue) = frame_queue();
-    (FrameReader { tap: tap.clone(), ..FrameReader::new(recv) }, sender, write_frames(send, queue, tap))
+    let reader =
+        FrameReader { tap: tap.clone(), sender: Arc::downgrade(&sender.0), ..FrameReader::new(recv) };
+    (reader, sender, write_frames(send, queue, tap))
 }
 
 async fn write_frames(mut stream: quinn::SendStream, mut queue: FrameQueue, tap: Option<Arc<dyn StreamTap>>) {

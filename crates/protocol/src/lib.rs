@@ -38,7 +38,7 @@ pub mod tls;
 pub mod typed;
 pub mod wire;
 
-pub use level::{PROTOCOL_LEVEL, protocol_level};
+pub use level::{PROTOCOL_LEVEL, PeerCluster, protocol_level};
 pub use secret::{ClusterSecret, SecretError};
 pub use session::{Guarantees, GuaranteesError};
 pub use tls::{DialError, EndpointKind, HandshakeMismatch, TlsEnvironment, TlsError, TlsIdentity};

@@ -31,7 +31,7 @@ pub use self::rejection::{
 pub use self::remote::RemoteParty;
 pub use self::x509::earliest_expiry;
 use crate::auth::AccessToken;
-use crate::level::{PROTOCOL_LEVEL, alpn_names};
+use crate::level::{PROTOCOL_LEVEL, alpn_names, alpn_names_in};
 use crate::secret::ClusterSecret;
 
 /// The ALPN protocol names for request streams and for gossip datagrams, without the version.
@@ -105,6 +105,7 @@ pub struct TlsIdentity {
     tls: TlsEnvironment,
     kind: EndpointKind,
     protocol: &'static str,
+    cluster: Option<u64>,
     certificates: TlsCertificates,
 }
 
@@ -201,7 +202,13 @@ impl TlsIdentity {
             key: private_key(&key),
             authorities: authorities.iter().map(|it| it.der().clone()).collect(),
         };
-        Ok(Self { tls: TlsEnvironment::default(), kind, protocol: ALPN_REQUESTS, certificates })
+        Ok(Self {
+            tls: TlsEnvironment::default(),
+            kind,
+            protocol: ALPN_REQUESTS,
+            cluster: None,
+            certificates,
+        })
     }
 
     /// Returns the identity of a client that has a certificate from the operator's authority.
@@ -210,6 +217,7 @@ impl TlsIdentity {
             tls: TlsEnvironment::default(),
             kind: EndpointKind::Client,
             protocol: ALPN_CLIENT,
+            cluster: None,
             certificates,
         }
     }
@@ -266,6 +274,12 @@ impl TlsIdentity {
         self
     }
 
+    /// Sets the id of the cluster to which the node belongs; see [`PeerCluster`](crate::PeerCluster).
+    pub fn in_cluster(mut self, cluster: Option<u64>) -> Self {
+        self.cluster = cluster;
+        self
+    }
+
     /// Returns the kind of endpoint that this identity belongs to.
     pub fn kind(&self) -> EndpointKind {
         self.kind
@@ -282,7 +296,7 @@ impl TlsIdentity {
                 .with_protocol_versions(&[&version::TLS13])?
                 .with_root_certificates(root_store(&self.certificates.authorities)?)
                 .with_client_auth_cert(self.certificates.chain.clone(), self.certificates.key.clone_key())?;
-        config.alpn_protocols = alpn_names(self.protocol, self.tls.protocol_level);
+        config.alpn_protocols = alpn_names_in(self.cluster, self.protocol, self.tls.protocol_level);
         config.resumption = rustls::client::Resumption::disabled();
         Ok(config.try_into()?)
     }
@@ -294,7 +308,7 @@ impl TlsIdentity {
     /// Returns a [`TlsError`] if the TLS library rejects the certificate.
     pub fn quic_server(&self) -> Result<quinn::crypto::rustls::QuicServerConfig, TlsError> {
         let mut verifier = self.client_verifier()?;
-        let mut protocols = alpn_names(self.protocol, self.tls.protocol_level);
+        let mut protocols = alpn_names_in(self.cluster, self.protocol, self.tls.protocol_level);
         if self.protocol == ALPN_REQUESTS {
             verifier = Arc::new(remote::TokenCertificateVerifier(verifier));
             protocols.extend(alpn_names(ALPN_CLIENT, self.tls.protocol_level));

@@ -12,7 +12,7 @@ pub use chinwag_membership::{MemberState, N_MAX};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
-use crate::admin::{BucketSettings, ClusterStatus, RebalancePlan, RingChange};
+use crate::admin::{BucketSettings, ClusterLinks, ClusterStatus, RebalancePlan, RingChange};
 use crate::auth::{AccessRequest, AccessResponse};
 use crate::bulk::{BulkRequest, BulkResponse};
 use crate::compat::Level1PutResponse;
@@ -166,6 +166,16 @@ pub enum Request {
     ReportRefusals(BTreeMap<String, u64>),
     /// Returns one page of the keys that are in conflict. This request needs protocol level 2.
     ListConflicts(ListRequest),
+    /// Returns the state of the links between all members. This request needs protocol level 2.
+    Links,
+}
+
+impl Request {
+    /// Returns true if the request takes a time that depends on the amount of data. Such a request has no deadline.
+    /// The node sends keepalives until it responds, and the client waits for as long as they arrive.
+    pub const fn is_transfer(&self) -> bool {
+        matches!(self, Self::Bulk(_) | Self::Repair(_))
+    }
 }
 
 /// A coordinator's response.
@@ -224,6 +234,8 @@ pub enum Response {
     RefusalsReported,
     /// The response to a put or delete.
     Put(PutResponse),
+    /// The response to `Links`.
+    Links(ClusterLinks),
 }
 
 /// A dot, which identifies a version: the actor id of the replica that coordinated the write, and that

@@ -114,6 +114,10 @@ pub enum SafetyRule {
     // Late writes and retries (`docs/concepts/siblings.md`).
     /// A node that has stalled rejects the waiting writes that could replace newer ones.
     StallRejectsWaitingWrites,
+    /// A background transfer times out only if it makes no progress, and keeps the parts that have arrived.
+    TransfersWaitForProgress,
+    /// A node is safe to stop only if the links among the remaining nodes allow quorums.
+    StopNeedsWorkingLinks,
     /// A tombstone is not purged within its bucket's delete retention.
     RetainDeletes,
     /// Versions that no reader sees do not accumulate, and do not count towards a key's limits.

@@ -2,10 +2,12 @@
 //! them. This module applies no defaults.
 
 use std::io::{self, Write};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+
+use crate::reachability::is_local;
 
 /// The file's name within the data directory.
 const ADDRESSES_FILE: &str = "addresses.toml";
@@ -20,6 +22,28 @@ pub struct PersistedAddresses {
     pub advertise: Option<String>,
     /// The local address for gossip.
     pub gossip_listen: Option<SocketAddr>,
+    /// The address that `advertise` had at the last start. No flag sets this field.
+    pub resolved: Option<LastResolution>,
+}
+
+/// The address of the advertised name, which a node uses while DNS is down.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct LastResolution {
+    ip: IpAddr,
+    is_local: bool,
+}
+
+impl LastResolution {
+    /// Records that the advertised name has the address `ip` now.
+    pub fn new(ip: IpAddr) -> Self {
+        Self { ip, is_local: is_local(ip) }
+    }
+
+    /// Returns the address, unless this machine has lost it. Another node may have the address by now.
+    pub(crate) fn usable_ip(self) -> Option<IpAddr> {
+        (self == Self::new(self.ip)).then_some(self.ip)
+    }
 }
 
 /// The persisted addresses cannot be read or parsed. The node was not started.
@@ -73,6 +97,7 @@ mod tests {
             listen: "0.0.0.0:7002".parse().ok(),
             advertise: "192.0.2.10:7002".parse().ok(),
             gossip_listen: None,
+            resolved: Some(LastResolution::new([192, 0, 2, 10].into())),
         };
         for addresses in [before, after] {
             addresses.write(directory.path()).unwrap();

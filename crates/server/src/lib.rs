@@ -8,13 +8,15 @@
 mod addresses;
 mod gateway;
 pub mod kubernetes;
+mod reachability;
 mod resolver;
 mod secret;
 mod server;
 mod tls;
 
-pub use addresses::{AddressesError, PersistedAddresses};
+pub use addresses::{AddressesError, LastResolution, PersistedAddresses};
 pub use gateway::{GatewayOptions, NodeGateway, NodeGatewayError, reload_gateway_certificate};
+pub use reachability::{UnreachableError, check_addresses};
 pub use resolver::AddressResolver;
 pub use secret::{ReloadableSecret, SecretFileError, read_secret};
 pub use server::{Server, ShutdownError};

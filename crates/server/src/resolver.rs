@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use chinwag_node::Node;
@@ -13,12 +13,17 @@ use tokio::net::lookup_host;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use crate::addresses::LastResolution;
+use crate::reachability::{is_local, source_address};
+
 /// The timeout for one DNS lookup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval between lookups while all seeds resolve.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval between lookups while a seed, or at startup the advertised name, has no address.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// An address that only the default route matches (RFC 5737).
+const REMOTE_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1));
 
 /// The seeds and the advertised name, each as `HOST:PORT`, with the addresses that they resolve to.
 #[derive(Debug)]
@@ -35,16 +40,22 @@ pub struct AddressResolver {
 }
 
 impl AddressResolver {
-    /// Resolves the names for a node that listens at `listen`. Retries until `advertised`, the name to
-    /// advertise, has an address.
-    pub async fn resolve(seeds: Vec<String>, advertised: Option<String>, listen: SocketAddr) -> Self {
+    /// Resolves the names for a node that listens at `listen`. If `advertised`, the name to advertise, does not
+    /// resolve, the node uses its `last` address, or else waits.
+    pub async fn resolve(
+        seeds: Vec<String>,
+        advertised: Option<String>,
+        listen: SocketAddr,
+        last: Option<LastResolution>,
+    ) -> Self {
+        let port = advertised.as_ref().and_then(|name| name.rsplit_once(':')?.1.parse().ok());
         let mut resolver = Self {
             seeds,
             advertised,
             listen,
             resolved: BTreeMap::new(),
             applied_seeds: None,
-            applied_advertised: None,
+            applied_advertised: last.and_then(LastResolution::usable_ip).zip(port).map(SocketAddr::from),
         };
         resolver.refresh().await;
         while resolver.advertised.is_some() && resolver.advertised().is_none() {
@@ -63,9 +74,15 @@ impl AddressResolver {
         seeds
     }
 
-    /// Returns the address to advertise to peers.
+    /// Returns the address to advertise to peers. Of several addresses, this machine's own is preferred.
     pub fn advertised(&self) -> Option<SocketAddr> {
-        self.resolved.get(self.advertised.as_ref()?)?.first().copied()
+        let found = self.resolved.get(self.advertised.as_ref()?)?;
+        found
+            .iter()
+            .find(|address| is_local(address.ip()))
+            .or_else(|| found.first())
+            .copied()
+            .or(self.applied_advertised)
     }
 
     /// Resolves the names periodically, and passes changed addresses to `node`. Never returns.
@@ -111,6 +128,38 @@ impl AddressResolver {
             }
             self.resolved.insert(name, found.unwrap_or_default());
         }
+        self.replace_own_loopback();
+    }
+
+    /// Returns the address of the advertised host name if it is a loopback address, although the node listens for other
+    /// machines.
+    pub fn unintended_loopback(&self) -> Option<IpAddr> {
+        let name = self.advertised.as_ref()?;
+        let is_intended = self.listen.ip().is_loopback()
+            || name.parse::<SocketAddr>().is_ok()
+            || name.starts_with("localhost:");
+        Some(self.advertised()?.ip()).filter(|ip| ip.is_loopback() && !is_intended)
+    }
+
+    /// Debian's hosts file maps the machine's own name to 127.0.1.1, which means nothing to other machines. Replaces
+    /// that address, also among the seeds, with the address from which this machine reaches the other seeds.
+    fn replace_own_loopback(&mut self) {
+        let Some(loopback) = self.unintended_loopback() else { return };
+        let seeds = self.seeds().into_iter().flatten().map(|seed| seed.ip()).filter(|ip| !ip.is_loopback());
+        let own = Some(self.listen.ip())
+            .filter(|ip| !ip.is_unspecified())
+            .into_iter()
+            .chain(seeds.filter_map(source_address))
+            .chain(self.applied_advertised.map(|address| address.ip()))
+            .chain(source_address(REMOTE_ADDRESS))
+            .next()
+            .unwrap_or(loopback);
+        for addresses in self.resolved.values_mut() {
+            let replace = |address: &SocketAddr| {
+                if address.ip() == loopback { (own, address.port()).into() } else { *address }
+            };
+            *addresses = addresses.iter().map(replace).collect();
+        }
     }
 }
 
@@ -121,4 +170,28 @@ async fn addresses_of(name: &str, own: SocketAddr) -> io::Result<BTreeSet<Socket
         .await??
         .partition(|address| address.is_ipv4() == own.is_ipv4());
     Ok(if same_version.is_empty() { others } else { same_version })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn last_address_stands_in_for_a_missing_record_and_for_the_hosts_file() {
+        let name = "a.invalid:7001".to_owned();
+        let own: SocketAddr = "203.0.113.7:7001".parse().unwrap();
+        let last = Some(LastResolution::new(own.ip()));
+        let mut resolver = AddressResolver::resolve(
+            vec![name.clone()],
+            Some(name.clone()),
+            "0.0.0.0:7001".parse().unwrap(),
+            last,
+        )
+        .await;
+        assert_eq!(resolver.advertised(), Some(own));
+
+        resolver.resolved.insert(name, ["127.0.1.1:7001".parse().unwrap()].into());
+        resolver.replace_own_loopback();
+        assert_eq!((resolver.advertised(), resolver.seeds()), (Some(own), vec![Some(own)]));
+    }
 }

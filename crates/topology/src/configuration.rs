@@ -153,17 +153,17 @@ impl ClusterConfiguration {
         Self { id: self.id.next(), ..self.clone() }
     }
 
-    /// Returns true if node `me`, whose current configuration is `current`, should adopt this one.
+    /// Returns true if a node whose configuration is `current` should adopt this one.
     ///
     /// A node adopts every descendant of its configuration. It adopts a configuration of another cluster only
-    /// if `current` is at epoch 0, has a single member, or does not list `me`. For example, the first node of
+    /// if `current` is not [established](Self::established_cluster). For example, the first node of
     /// a cluster may lose its disk and bootstrap a new single-node cluster. That node returns to the original
     /// cluster when it hears of it.
     ///
     /// The other cluster must also rank higher: a decided configuration ranks above epoch 0, then several
     /// members rank above one, and then the lower cluster id wins. So when two single-node clusters meet,
     /// exactly one adopts the other's configuration.
-    pub fn supersedes(&self, current: &Self, me: NodeId) -> bool {
+    pub fn supersedes(&self, current: &Self) -> bool {
         let rank = |configuration: &Self| {
             (
                 configuration.id.epoch() > 0,
@@ -171,13 +171,18 @@ impl ClusterConfiguration {
                 Reverse(configuration.id.cluster_id()),
             )
         };
-        let may_switch_cluster =
-            current.id.epoch() == 0 || current.members.len() == 1 || !current.members.contains_key(&me);
+        let may_switch_cluster = current.established_cluster().is_none();
         let is_other_cluster =
             self.id.cluster_id().is_some() && self.id.cluster_id() != current.id.cluster_id();
         self.parameters == current.parameters
             && (self.id.descends_from(&current.id)
                 || is_other_cluster && may_switch_cluster && rank(self) > rank(current))
+    }
+
+    /// Returns the cluster's id, once the cluster has had a second member. A node that has learned such a
+    /// configuration belongs to that cluster for as long as the node keeps its data directory.
+    pub fn established_cluster(&self) -> Option<u64> {
+        self.id.cluster_id().filter(|_| self.members.len() > 1)
     }
 
     /// Returns the id of this configuration, which includes its epoch.

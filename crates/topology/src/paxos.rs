@@ -53,7 +53,7 @@ impl VoterState {
         let storage_id = self.storage_id;
         let before = &self.configuration;
         let acceptor_statuses = decided
-            .supersedes(before, me)
+            .supersedes(before)
             .then(|| self.acceptor_statuses.after_reconfiguration(before, decided, me, storage_id))?;
         Some(Self { configuration: decided.clone(), acceptor, storage_id, acceptor_statuses })
     }

@@ -232,8 +232,8 @@ fn single_node_cluster_yields_to_larger_cluster_and_ties_are_broken() {
     let a = single_node(0);
     let b = single_node(1);
     let three = TestCluster::uniform(3).configuration;
-    assert_ne!(a.supersedes(&b, name(1).id()), b.supersedes(&a, name(0).id()));
-    assert!(three.supersedes(&a, name(0).id()) && !a.supersedes(&three, name(1).id()));
+    assert_ne!(a.supersedes(&b), b.supersedes(&a));
+    assert!(three.supersedes(&a) && !a.supersedes(&three));
 }
 
 /// Asserts that `is_violated` returns false with `rule` enabled and true with it disabled.
@@ -251,7 +251,7 @@ fn nodes_adopt_only_configurations_of_their_own_lineage() {
     assert_rule_is_needed(SafetyRule::IgnoreOtherClusters, || {
         let rebootstrapped =
             ClusterConfiguration::bootstrap(parameters(256, 3), Vec::new(), (name(0), Tokens::default()), 99);
-        later(rebootstrapped).supersedes(&TestCluster::uniform(3).configuration, b)
+        later(rebootstrapped).supersedes(&TestCluster::uniform(3).configuration)
     });
     assert_rule_is_needed(SafetyRule::RandomGeneration, || {
         let lost = TestCluster::uniform(3).configuration;
@@ -260,10 +260,10 @@ fn nodes_adopt_only_configurations_of_their_own_lineage() {
     assert_rule_is_needed(SafetyRule::RejectStaleRecovery, || {
         let mut cluster = TestCluster::uniform(4);
         let recovered = cluster.configuration.recovered(a, 0, 11);
-        assert!(recovered.supersedes(&cluster.configuration, b));
+        assert!(recovered.supersedes(&cluster.configuration));
         cluster.decide(&leave(0)).unwrap();
         cluster.run_until_stable();
-        later(recovered).supersedes(&cluster.configuration, b)
+        later(recovered).supersedes(&cluster.configuration)
     });
 }
 

@@ -157,13 +157,8 @@ impl BenchCommand {
 
     /// Returns `--connections` clients for each live node.
     async fn connect(&self) -> Result<Vec<Client>, CliError> {
-        let mut clients = Vec::new();
-        for _ in 0..self.connections {
-            for client in self.connection.client_per_live_node().await? {
-                clients.push(self.bucket.apply_to(client).strict(self.level.strict));
-            }
-        }
-        Ok(clients)
+        let clients = self.connection.clients_of_live_nodes(self.connections.into()).await?;
+        Ok(clients.into_iter().map(|client| self.bucket.apply_to(client).strict(self.level.strict)).collect())
     }
 
     /// Preloads the keys, and then runs the load.

@@ -13,7 +13,6 @@ use chinwag_adapters::{
     AdapterProgram, BuiltInDriver, ExternalStore, ExternalStoreError, ParseStoreUrlError, StoreContext,
     StoreUrl,
 };
-use chinwag_client::wire::MemberState;
 use clap::builder::{StringValueParser, TypedValueParser};
 use clap::error::ErrorKind;
 use tempfile::TempDir;
@@ -23,10 +22,9 @@ use super::bundled_adapters::{BundledAdapter, python};
 use super::settings::quote;
 use super::{ExperimentCommandError, data_directory};
 use crate::cli::auth::identity::{IdentityArgs, StoreAccessArgs};
-use crate::cli::connection::{client_at, resolve_all};
+use crate::cli::connection::{LiveNodes, client_at};
 use crate::cli::failure::{CliError, Diagnostic};
 use crate::cli::output;
-use crate::cli::request::read_failed;
 use crate::cli::signals::shutdown_signal;
 
 const CHINWAG_PREFIX: &str = "chinwag://";
@@ -229,14 +227,13 @@ impl ExternalTarget {
 
 /// Creates a client for each live node of a running chinwag cluster.
 async fn discover_cluster(identity: &IdentityArgs, addresses: &[String]) -> Result<ExternalStore, CliError> {
-    let addresses = resolve_all(addresses)?;
+    let nodes = LiveNodes::find(identity, addresses, TIMEOUT).await?;
+    if !nodes.unreachable.is_empty() {
+        return Err(ExperimentCommandError::UnreachableNodes(nodes.unreachable.join(", ")).into());
+    }
     let mut clients = BTreeMap::new();
-    for member in client_at(identity, &addresses, TIMEOUT)?.members().await.map_err(read_failed)? {
-        if member.state == MemberState::Alive {
-            clients.insert(member.name, client_at(identity, &[member.address], TIMEOUT)?);
-        } else {
-            warn(&format!("skipping node {}, which is {}", member.name, member.state));
-        }
+    for (name, address) in nodes.reachable {
+        clients.insert(name, client_at(identity, &[address], TIMEOUT)?);
     }
     if clients.is_empty() {
         return Err(ExperimentCommandError::NoLiveNodes.into());

@@ -21,8 +21,8 @@ use chinwag_node::storage::{DiskEngine, DiskOptions, EngineOpenError, WalAppende
 use chinwag_node::{Config, ConfigError, EndpointError, Node, NodeFailure, StartError};
 use chinwag_server::kubernetes::KubernetesError;
 use chinwag_server::{
-    AddressesError, NodeGateway, NodeGatewayError, PersistedAddresses, ReloadableSecret, Server,
-    ShutdownError,
+    AddressesError, LastResolution, NodeGateway, NodeGatewayError, PersistedAddresses, ReloadableSecret,
+    Server, ShutdownError, UnreachableError,
 };
 
 use self::buckets::BucketTableError;
@@ -122,6 +122,8 @@ pub(crate) enum NodeCommandError {
     #[error(transparent)]
     Addresses(#[from] AddressesError),
     #[error(transparent)]
+    Unreachable(#[from] UnreachableError),
+    #[error(transparent)]
     Kubernetes(#[from] KubernetesError),
     #[error(transparent)]
     Open(#[from] EngineOpenError),
@@ -145,6 +147,7 @@ impl Diagnostic for NodeCommandError {
     fn hint(&self) -> Option<String> {
         let hint = match self {
             Self::Seed(error) => return error.hint(),
+            Self::Unreachable(error) => return error.hint(),
             Self::Kubernetes(error) => return error.hint(),
             Self::Start(StartError::Endpoint(EndpointError::Bind { channel, source, .. })) => {
                 let flag = if *channel == "gossip" { "--gossip-listen" } else { "--listen" };
@@ -240,7 +243,7 @@ impl NodeCommand {
         }
         let tls = settings.tls()?;
         config.tls = tls.as_ref().map(|tls| tls.current.clone());
-        let resolver = settings.resolve_addresses(&mut config).await?;
+        let resolver = settings.resolve_addresses(&mut config, &directory).await?;
         let pod = settings.apply_kubernetes(&mut config).await.map_err(NodeCommandError::from)?;
         // Validate before the data directory is created.
         config.validate().map_err(NodeCommandError::from)?;
@@ -266,7 +269,7 @@ impl NodeCommand {
         // stop the node at once, and the shutdown must be clean.
         let signals = ServerSignals::new().map_err(NodeCommandError::Signal)?;
         persist_addresses(&directory, &startup_config, settings.advertise, &node);
-        announce(&startup_config.name, &node, listener.as_ref(), &directory, is_new);
+        announce(&startup_config, &node, listener.as_ref(), &directory, is_new);
         let address = listen_address(&startup_config, &node);
         let serve = |listener| {
             NodeGateway::start(
@@ -301,6 +304,7 @@ fn persist_addresses(directory: &Path, config: &Config, advertise: Option<String
         listen: Some(listen_address(config, node)),
         advertise,
         gossip_listen: config.gossip_listen,
+        resolved: config.advertise.map(|address| LastResolution::new(address.ip())),
     };
     if let Err(error) = addresses.write(directory) {
         tracing::warn!(
@@ -328,10 +332,13 @@ fn log_if_alone(config: &Config, node: &Node) {
 
 /// Prints that the node accepts requests, for operators and for scripts that wait for it. The line marks a
 /// newly created data directory, which exposes a mistyped path.
-fn announce(name: &Name, node: &Node, gateway: Option<&GatewayListener>, directory: &Path, is_new: bool) {
+fn announce(config: &Config, node: &Node, gateway: Option<&GatewayListener>, directory: &Path, is_new: bool) {
+    let listen = listen_address(config, node);
+    let advertised =
+        if listen == node.address() { String::new() } else { format!("advertised as {}, ", node.address()) };
     let line = format!(
-        "node {name} listens on {} (gossip on {}){}, data in {}{}",
-        node.address(),
+        "node {} listens on {listen} ({advertised}gossip on {}){}, data in {}{}",
+        config.name,
         node.gossip_address(),
         gateway.map(|listener| format!(", serves {}", listener.urls().join(", "))).unwrap_or_default(),
         directory.display(),

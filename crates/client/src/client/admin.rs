@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_protocol::admin::{BucketSettings, ClusterStatus, RebalancePlan, RingChange};
+use chinwag_protocol::admin::{BucketSettings, ClusterLinks, ClusterStatus, RebalancePlan, RingChange};
 use chinwag_protocol::wire::{AntiEntropyStatus, DumpPage, RepairReport, RepairScope, Request, Response};
 
 use super::{Client, RequestError, unexpected_response};
@@ -50,6 +50,19 @@ impl AdminClient<'_> {
     /// changed.
     pub async fn status(self) -> Result<ClusterStatus, RequestError> {
         self.request_status(Request::Status, self.client.timeout).await
+    }
+
+    /// Returns the state, the round-trip time and the loss of the links between all members. Each member probes its
+    /// links for this request, which takes up to two seconds if a link or a member does not respond.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Invalid`] if the contact node runs version 0.2.0, or another [`RequestError`] if no node responds
+    /// within the client's timeout (5 s by default). Nothing was changed.
+    pub async fn links(self) -> Result<ClusterLinks, RequestError> {
+        match self.client.send(Request::Links, self.client.timeout).await? {
+            Response::Links(links) => Ok(links),
+            other => Err(unexpected_response(other)),
+        }
     }
 
     /// Checks that the contact node has joined the cluster and has confirmed that its configuration is
@@ -194,7 +207,8 @@ impl AdminClient<'_> {
     }
 
     /// Runs a [repair](Self::repair) that is limited to one peer or to a range of partitions. The default
-    /// scope covers all peers and partitions. The timeout is 10 minutes.
+    /// scope covers all peers and partitions. The repair has no timeout while it makes progress, except for 10
+    /// minutes on a node of version 0.2.0.
     ///
     /// # Errors
     /// The errors of [`repair`](Self::repair), and [`ErrorCode::Invalid`] if `scope` names an unknown peer

@@ -536,7 +536,7 @@ async fn call_node(
     };
     Err(match (certificate_rejection(&node.connection), error) {
         (Some(reason), _) => RequestError::from_dial(address, reason),
-        (None, CallError::Lost) => RequestError::ConnectionLost(address),
+        (None, CallError::Lost | CallError::Stalled) => RequestError::ConnectionLost(address),
         (None, CallError::TooLong) => ErrorResponse::invalid(error.to_string()).into(),
         (None, CallError::NotSent | CallError::Busy) => {
             RequestError::Connect { address, reason: DialError::Failed(error.to_string()) }

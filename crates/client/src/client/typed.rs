@@ -176,6 +176,7 @@ mod tests {
 
     use super::*;
     use crate::client::quic_config;
+    use crate::client::{RESEND_PAUSE, RESPONSE_GRACE};
     use crate::{ClusterSecret, EndpointKind, TlsIdentity};
 
     /// Counts each request, and closes its connection without a response.
@@ -212,6 +213,9 @@ mod tests {
         assert!(matches!(outcome, Err(RequestError::ConnectionLost(_))), "{outcome:?}");
         assert_eq!(requests.swap(0, Relaxed), 1);
         client.get("key").await.unwrap_err();
-        assert_eq!(requests.load(Relaxed), 2, "a get fails over to the other node");
+        // A get fails over to the other node, and is then sent again after each pause.
+        let pauses = (client.timeout + RESPONSE_GRACE).div_duration_f64(RESEND_PAUSE);
+        let gets = requests.load(Relaxed);
+        assert!((2.0..=2.0 + pauses).contains(&(gets as f64)), "{gets}");
     }
 }

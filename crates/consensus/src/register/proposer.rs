@@ -23,8 +23,11 @@ use crate::{Ballot, Proposal, ProposalEvent};
 
 /// The maximum number of operations in one round.
 const BATCH_MAX: usize = 128;
-/// How long a round waits for acceptors that do not respond.
-const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
+/// The shortest time for which a round waits for acceptors that do not respond.
+const ROUND_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+/// The longest time for which a round waits. Within the two limits, a round may take a third of the time that its
+/// operations have left, because a repeated round would only lengthen the queue of a slow link.
+pub const ROUND_TIMEOUT_MAX: Duration = Duration::from_secs(20);
 /// The base of the randomized backoff after a failed round. It doubles with each consecutive failure, at most
 /// `BACKOFF_DOUBLINGS_MAX` times.
 const BACKOFF_BASE: Duration = Duration::from_millis(2);
@@ -269,8 +272,11 @@ impl<K: Ord + Clone + AsRef<[u8]>, A> Proposer<K, A> {
     ) {
         self.last_call += 1;
         (register.call, register.phase, register.responded, register.failed) = (self.last_call, phase, 0, 0);
-        (register.acceptors, register.phase_deadline) =
-            (driver.acceptors(&register.key), driver.now() + ROUND_TIMEOUT);
+        let now = driver.now();
+        let time_left = register.waiting.iter().map(|pending| pending.deadline.saturating_sub(now)).min();
+        register.phase_deadline =
+            now + (time_left.unwrap_or_default() / 3).clamp(ROUND_TIMEOUT_MIN, ROUND_TIMEOUT_MAX);
+        register.acceptors = driver.acceptors(&register.key);
         self.calls.insert(register.key.clone(), register.call);
         driver.broadcast(&register.key, register.call, request);
     }

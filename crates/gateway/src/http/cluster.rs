@@ -31,6 +31,10 @@ pub(crate) async fn status(call: ApiCall) -> HandlerResult {
     Ok(json(&call.client().admin().status().await.map_err(Problem::from_read_error)?))
 }
 
+pub(crate) async fn links(call: ApiCall) -> HandlerResult {
+    Ok(json(&call.client().admin().links().await.map_err(Problem::from_read_error)?))
+}
+
 pub(crate) async fn metrics(call: ApiCall) -> HandlerResult {
     let mut metrics =
         call.gateway.metrics.collect(call.gateway.certificate.lock().as_ref().map(|it| it.expires_secs));
@@ -62,6 +66,7 @@ pub(crate) const DASHBOARD: &[(&str, &str, &str)] = &[
     ("/chart.js", JAVASCRIPT, include_str!("dashboard/chart.js")),
     ("/common.js", JAVASCRIPT, include_str!("dashboard/common.js")),
     ("/health.js", JAVASCRIPT, include_str!("dashboard/health.js")),
+    ("/links.js", JAVASCRIPT, include_str!("dashboard/links.js")),
     ("/keys.js", JAVASCRIPT, include_str!("dashboard/keys.js")),
 ];
 const CSS: &str = "text/css; charset=utf-8";

@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 
 use axum_core::extract::Request;
 use axum_core::response::IntoResponse;
-use chinwag_client::admin::ClusterStatus;
+use chinwag_client::admin::{ClusterLinks, ClusterStatus};
 use hyper::http::Method;
 use hyper::http::header::ALLOW;
 use tokio::time::Instant;
@@ -235,6 +235,13 @@ pub(crate) static ROUTES: &[Route] = &[
         Access::Cluster,
         &[ResponseSpec(200, "The cluster's status and warnings", &[json_of::<ClusterStatus>()], &[])],
         |call| Box::pin(cluster::status(call)),
+    ),
+    simple_get(
+        "links",
+        "/v1/links",
+        Access::Cluster,
+        &[ResponseSpec(200, "The state of the links between all members", &[json_of::<ClusterLinks>()], &[])],
+        |call| Box::pin(cluster::links(call)),
     ),
     simple_get(
         "activity",

@@ -139,6 +139,8 @@ fn peer_request(request: PeerRequest, names: &Names) -> (MessageTopic, String) {
         | PeerRequest::StorageUsage
         | PeerRequest::Staleness
         | PeerRequest::RespReport
+        | PeerRequest::Links
+        | PeerRequest::Origin { .. }
         | PeerRequest::Settings => (Cluster, "request the node's status".to_owned()),
         PeerRequest::AccessPolicy { .. } => (Cluster, "exchange roles and credentials".to_owned()),
     }
@@ -204,6 +206,8 @@ fn peer_response(response: PeerResponse, names: &Names) -> String {
         | PeerResponse::Staleness(_)
         | PeerResponse::Settings(_)
         | PeerResponse::RespReport(_)
+        | PeerResponse::Links(_)
+        | PeerResponse::Origin(_)
         | PeerResponse::AccessPolicy(_) => "report the node's status".to_owned(),
     }
 }
@@ -215,6 +219,11 @@ fn exchange_frame(frame: ExchangeFrame, names: &Names) -> String {
         ExchangeFrame::Busy => "busy with another exchange".to_owned(),
         ExchangeFrame::Tree(_) | ExchangeFrame::Collision(_) => "compare hashes within the tree".to_owned(),
         ExchangeFrame::Working => "still working".to_owned(),
+        ExchangeFrame::Hint { .. } => "begin to deliver a large hint".to_owned(),
+        ExchangeFrame::LargeStates(keys) => {
+            format!("announce {}", join(keys.iter().map(|(key, _)| store_key(key, names)), ", "))
+        }
+        ExchangeFrame::Wanted { .. } => "request the missing ones of these values".to_owned(),
         ExchangeFrame::StatesPart(_) => "send a part of a large key".to_owned(),
         ExchangeFrame::States(page) => {
             format!("send {}", key_states(&decode_state_page(&page).unwrap_or_default(), names))

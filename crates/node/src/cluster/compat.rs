@@ -46,7 +46,7 @@ impl Peers {
         request: &PeerRequest,
     ) -> Result<(), RpcError> {
         let needed = match request {
-            PeerRequest::Scan { scan: ScanRequest::Versions(_), .. } => 2,
+            PeerRequest::Scan { scan: ScanRequest::Versions(_), .. } | PeerRequest::Links => 2,
             PeerRequest::SyncConfiguration { configuration: Some(configuration), .. } => {
                 configuration.protocol_level()
             }
@@ -62,6 +62,13 @@ impl Peers {
     /// Returns the protocol level that `node` had when this node last connected to it.
     pub(crate) fn level_of(&self, view: &ClusterView, node: NodeId) -> Option<u16> {
         if node == self.me { Some(PROTOCOL_LEVEL) } else { self.connections.level(view.address(node)?) }
+    }
+
+    /// Connects to `node` if necessary, and returns its protocol level.
+    pub(crate) async fn current_level(&self, node: NodeId) -> Result<Option<u16>, RpcError> {
+        let address = self.address(node)?;
+        self.connections.ready(address).await?;
+        Ok(self.connections.level(address))
     }
 
     /// Returns the members that are not known to have protocol level 2.

@@ -235,7 +235,9 @@ impl GossipTask {
                     GossipTrigger::Input
                 }
                 Some((from, bytes)) = received.recv() => {
-                    if self.feed(SwimInput::Datagram { from, bytes: &bytes }).is_malformed() {
+                    if !self.topology.is_foreign_gossip(from)
+                        && self.feed(SwimInput::Datagram { from, bytes: &bytes }).is_malformed()
+                    {
                         self.gossip.close_for_protocol_error(from);
                     }
                     GossipTrigger::Input
@@ -405,8 +407,13 @@ impl GossipTask {
     /// Runs one push/pull over a data connection. The result comes back as an input.
     fn start_push_pull(&self, exchange: ExchangeId, to: SocketAddr, bytes: Bytes) {
         let peers = self.peers.clone();
+        let topology = self.topology.clone();
         let call = async move {
-            let input = match timeout(PEER_TIMEOUT, peers.push_pull(to, bytes)).await {
+            let push_pull = async {
+                topology.check_gossip_peer(to).await?;
+                peers.push_pull(to, bytes).await
+            };
+            let input = match timeout(PEER_TIMEOUT, push_pull).await {
                 Ok(Ok(bytes)) => GossipInput::PushPullResponse { exchange, response: Some(bytes) },
                 Err(_elapsed) => GossipInput::PushPullResponse { exchange, response: None },
                 Ok(Err(RpcError::Rejected(reason))) => {

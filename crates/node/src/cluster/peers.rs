@@ -13,6 +13,7 @@ use tokio::sync::{Notify, mpsc};
 use super::changes::MembershipChanges;
 use super::full_disks::FullPeers;
 use super::gossip::GossipInput;
+use super::links::Links;
 use super::view::ClusterView;
 use crate::config::Config;
 use crate::context::NodeContext;
@@ -41,6 +42,7 @@ pub(crate) struct Peers {
     view: Mutex<Arc<ClusterView>>,
     /// The peers whose disks are full.
     pub(super) full_peers: FullPeers,
+    pub(super) links: Links,
     /// The seed addresses known so far. `None` stands for a host name that has not been resolved.
     seeds: Mutex<Vec<Option<SocketAddr>>>,
 }
@@ -70,6 +72,7 @@ impl Peers {
             gossip,
             view: Mutex::new(Arc::new(view)),
             full_peers: FullPeers::default(),
+            links: Links::default(),
         }
     }
 

@@ -26,7 +26,7 @@ pub(crate) enum RootComparison {
 }
 
 /// The client for RPCs that carry an epoch tag. Each method waits as long as the connection lives, so callers
-/// add a timeout.
+/// add a timeout. Hints, pages of registers and scans of a partition instead fail if they make no progress.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ReplicaRpc<'a> {
     peers: &'a Peers,

@@ -17,15 +17,18 @@ use chinwag_topology::{Epoch, ReplicaGroup};
 use tokio::time::{Instant, timeout_at};
 
 use super::Peers;
+use super::links::LinkReport;
 use super::wire::{
     AcknowledgementReport, ClockReading, MissedWrites, NodeSettings, PeerRequest, PeerResponse, RespReport,
-    StorageUsage,
+    ScanRequest, StorageUsage,
 };
 use crate::cluster_time::TimeResponse;
-use crate::transport::data::{CONNECT_TIMEOUT, PeerConnectionError, RawResponseHandler};
+use crate::transport::data::{CONNECT_TIMEOUT, CallKind, PeerConnectionError, RawResponseHandler};
 
 /// The timeout of RPCs that have no client deadline.
 pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause before a request whose connection has failed is sent again.
+pub(crate) const RESEND_PAUSE: Duration = Duration::from_millis(100);
 
 /// A failed RPC to a peer.
 #[derive(Debug, thiserror::Error)]
@@ -33,7 +36,7 @@ pub(crate) enum RpcError {
     /// The request was not sent, so it is safe to try another peer.
     #[error("{0}")]
     NotSent(String),
-    /// The handshake was rejected because the two nodes belong to different clusters.
+    /// The request was not sent, and a retry will not help, for example because the handshake was rejected.
     #[error("{0}")]
     Rejected(String),
     /// No valid response arrived. The peer may have executed the request.
@@ -53,6 +56,11 @@ pub(crate) enum RpcError {
 impl RpcError {
     pub(crate) fn is_not_sent(&self) -> bool {
         matches!(self, Self::NotSent(_) | Self::Rejected(_))
+    }
+
+    /// Returns true if the connection has failed, so that the request may succeed on a new connection.
+    pub(crate) const fn is_connection_failure(&self) -> bool {
+        matches!(self, Self::NotSent(_) | Self::NoResponse(_))
     }
 
     /// Converts a `response` that is not of the expected kind into an error.
@@ -90,6 +98,8 @@ impl RpcError {
             | PeerResponse::GroupClock(_)
             | PeerResponse::BoundedState(_)
             | PeerResponse::ChangedClocks(_)
+            | PeerResponse::Links(_)
+            | PeerResponse::Origin(_)
             | PeerResponse::Time(_) => Self::NoResponse("unexpected response type from the peer".to_owned()),
         }
     }
@@ -139,9 +149,16 @@ impl Peers {
 
     /// Sends an encoded [`PeerRequest`] to `address` without waiting. The response handler receives the
     /// result, unless it arrives after `deadline`.
-    pub(crate) fn send_request(&self, address: SocketAddr, tag: u64, deadline: Instant, request: &Bytes) {
+    pub(crate) fn send_request(
+        &self,
+        address: SocketAddr,
+        kind: CallKind,
+        tag: u64,
+        deadline: Instant,
+        request: &Bytes,
+    ) {
         self.rpcs_sent.increment();
-        self.connections.send(address, tag, deadline, request);
+        self.connections.send(address, kind, tag, deadline, request);
     }
 
     /// Asks a peer whose disk was full whether it accepts writes again.
@@ -188,6 +205,14 @@ impl Peers {
     pub(crate) async fn resp_report(&self, node: NodeId) -> Result<RespReport, RpcError> {
         match self.send_and_wait(node, &PeerRequest::RespReport).await? {
             PeerResponse::RespReport(report) => Ok(report),
+            other => Err(RpcError::from_response(other)),
+        }
+    }
+
+    /// Fetches the state of a peer's links.
+    pub(crate) async fn links_of(&self, node: NodeId) -> Result<LinkReport, RpcError> {
+        match self.send_and_wait(node, &PeerRequest::Links).await? {
+            PeerResponse::Links(links) => Ok(links),
             other => Err(RpcError::from_response(other)),
         }
     }
@@ -285,7 +310,23 @@ impl Peers {
         request: &PeerRequest,
     ) -> Result<PeerResponse, RpcError> {
         self.check_level(address, request).await?;
+        let kind = match request {
+            PeerRequest::DeliverHints { .. }
+            | PeerRequest::FetchRegisters { .. }
+            | PeerRequest::Scan { scan: ScanRequest::Partition { .. }, .. } => CallKind::Transfer,
+            _ => CallKind::Request,
+        };
+        self.call_as(kind, address, request).await
+    }
+
+    /// Like [`call`](Self::call), but the caller chooses the `kind` and checks the protocol level.
+    pub(super) async fn call_as(
+        &self,
+        kind: CallKind,
+        address: SocketAddr,
+        request: &PeerRequest,
+    ) -> Result<PeerResponse, RpcError> {
         self.rpcs_sent.increment();
-        decode_response(&self.connections.call(address, request).await?)
+        decode_response(&self.connections.call(address, kind, request).await?)
     }
 }

@@ -8,12 +8,13 @@
 //! Reading order: the `chinwag-topology` crate (the rules), this module, `propose`, `lifecycle` (bootstrap
 //! and decommission), and `controller` (automatic joins and rebalancing). `acceptors` decides when this node
 //! may vote on registers, `rollback` detects a rolled-back data directory, and `survivors` detects a cluster
-//! that was bootstrapped twice.
+//! that was bootstrapped twice. `other_clusters` keeps clusters with the same secret apart.
 
 mod acceptors;
 mod controller;
 mod dissemination;
 mod lifecycle;
+pub(crate) mod other_clusters;
 mod persist;
 mod propose;
 mod rollback;
@@ -39,6 +40,7 @@ use chinwag_topology::{
 use dissemination::Dissemination;
 use futures_util::future::join_all;
 pub(crate) use lifecycle::run;
+use other_clusters::OtherClusters;
 use parking_lot::Mutex;
 pub(crate) use persist::{check_buckets, persist_configuration};
 pub(crate) use propose::{ProposalFn, explain_no_majority};
@@ -52,6 +54,7 @@ use super::view::ClusterView;
 use super::wire::{PeerRequest, PeerResponse};
 use crate::config::Config;
 use crate::context::{NodeContext, NodeFailure};
+use crate::transport::endpoint::Endpoint;
 
 /// The timeout of configuration sync and vote requests.
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
@@ -100,8 +103,9 @@ pub(crate) struct Topology {
     move_blocker: Mutex<Option<String>>,
     acceptors: AcceptorTracker,
     rollback: RollbackDetector,
-    /// Notified when a peer turns out to follow another cluster.
-    other_cluster_seen: Notify,
+    other_clusters: OtherClusters,
+    endpoints: [Endpoint; 2],
+    survivors_changed: Notify,
     dissemination: Dissemination,
     reconcile_due: Notify,
 }
@@ -114,6 +118,7 @@ impl Topology {
         peers: Arc<Peers>,
         store: Arc<Store>,
         voter_state: VoterState,
+        endpoints: [Endpoint; 2],
     ) -> Self {
         let me = peers.me;
         let is_confirmed = AtomicBool::new(voter_state.configuration.current_members().eq([me]));
@@ -128,7 +133,9 @@ impl Topology {
             move_blocker: Mutex::default(),
             acceptors: AcceptorTracker::new(&store),
             rollback: RollbackDetector::new(&store),
-            other_cluster_seen: Notify::new(),
+            other_clusters: OtherClusters::default(),
+            endpoints,
+            survivors_changed: Notify::new(),
             dissemination: Dissemination::default(),
             reconcile_due: Notify::new(),
             peers,
@@ -227,7 +234,8 @@ impl Topology {
             joins_manually: placement.joins_manually,
             incoming: self.incoming_groups(&view),
             acceptor_statuses: self.reported_statuses(&voter_state),
-            outgoing: self.outgoing_groups(&view).len() as u64,
+            outgoing: BTreeSet::from_iter(self.outgoing_groups(&view).iter().map(|group| group.partition))
+                .len() as u64,
             keys: self.store.len(),
             hints: self.store.backlogs().iter().map(|it| it.hints).sum(),
             problem: self.problem(),
@@ -274,6 +282,9 @@ impl Topology {
         persist_configuration(&self.store, self.me, &before, &learned)?;
         *voter_state = learned;
         self.update_view(|view| view.with_configuration(decided.clone()));
+        if before.established_cluster() != decided.established_cluster() {
+            self.on_cluster_established();
+        }
         self.disseminate();
         log_changes(&before, decided);
         Ok(())
@@ -288,7 +299,6 @@ impl Topology {
         if let Some(Err(error)) = configuration.map(|it| self.learn(&it)) {
             return PeerResponse::Failed(error.to_string());
         }
-        self.notice_other_cluster(theirs);
         let report = Box::new(self.own_report());
         let own = self.peers.view().configuration.clone();
         let configuration = Some(own).filter(|own| may_be_newer(own.id(), theirs));
@@ -318,8 +328,10 @@ impl Topology {
                 return None;
             };
             configuration.as_ref().map(|it| self.learn(it)).transpose().ok()?;
-            self.check_for_survivor(node, &report, configuration.as_deref());
             let own = self.peers.view().configuration.clone();
+            if report.configuration_id.cluster_id() == own.id().cluster_id() {
+                self.set_survivor(node, None);
+            }
             if is_last || !may_be_newer(own.id(), &report.configuration_id) {
                 if has_diverged(own.id(), &report.configuration_id) && self.diverged_peers.lock().insert(node)
                 {

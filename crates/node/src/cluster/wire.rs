@@ -8,6 +8,7 @@ use bytes::Bytes;
 use chinwag_consensus::{PaxosRequest, PaxosResponse, register};
 use chinwag_membership::NodeId;
 use chinwag_merkle::{Cutoff, EntryHash, MerkleMessage, RootHashes};
+use chinwag_protocol::admin::LinkStatus;
 use chinwag_protocol::auth::{AccessPolicy, Fingerprint};
 use chinwag_protocol::codec::{self, DecodeError};
 use chinwag_protocol::compat::Level1PutResponse;
@@ -114,6 +115,10 @@ pub enum PeerRequest {
     BoundedRead { epoch_tag: EpochTag, read: BoundedRead },
     /// Requests the replica clocks that have changed.
     ChangedClocks(ClockRequest),
+    /// Requests the state of the peer's links. This request needs protocol level 2.
+    Links,
+    /// Asks about the origin of the peer's cluster, which may be another one. This request needs protocol level 2.
+    Origin { from: NodeId },
 }
 
 impl PeerRequest {
@@ -371,6 +376,20 @@ pub enum PeerResponse {
     ChangedClocks(ChangedClocks),
     /// The result of a forwarded put.
     Coordinated(Result<PutResponse, ErrorResponse>),
+    /// The state of the links to the other members.
+    Links(BTreeMap<NodeId, LinkStatus>),
+    /// The response to `Origin`.
+    Origin(ClusterOrigin),
+}
+
+/// The facts that tell whether one cluster can have replaced another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterOrigin {
+    /// The time at which the cluster got its second member, in milliseconds since 1970. The time is 0 for a cluster
+    /// that version 0.2.0 has created.
+    pub established_ms: u64,
+    /// Whether a member with the requester's name is running in the responder's cluster.
+    pub has_namesake: bool,
 }
 
 /// The writes that the result of one read lacked, according to the replicas that responded later.
@@ -505,6 +524,15 @@ pub enum ExchangeFrame {
     /// The sender needs more time for its next frame, because it has much to read or little background
     /// budget.
     Working,
+    /// Announces large key states by their entry hashes. This frame and the following ones need protocol level 2.
+    LargeStates(Vec<(StoreKey, u128)>),
+    /// For each announced state, whether the receiver lacks it. A `States` frame with those states follows,
+    /// without the `received_bytes` that an interrupted transfer has delivered. The sender ends the stream instead if
+    /// its page does not begin with bytes that have the `received_hash`.
+    Wanted { is_wanted: Vec<bool>, received_bytes: usize, received_hash: u128 },
+    /// Opens a stream that delivers one large hint, in place of an exchange. The target responds with `Finished`,
+    /// which says whether the hint is durable.
+    Hint { from: NodeId, epoch_tag: EpochTag },
 }
 
 #[cfg(test)]

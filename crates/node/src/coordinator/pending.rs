@@ -36,6 +36,7 @@ use super::error::ReplicaError;
 use super::read_policy::SpareReplicas;
 use super::session::SessionRead;
 use super::staleness::{LoggedWrite, StalenessCounts, SuspectRead};
+use crate::cluster::CallKind;
 use crate::cluster::view::{ClusterView, PerReplica, ReplicaTarget};
 use crate::cluster::wire::ReadOptions;
 use crate::key_location::KeyLocation;
@@ -57,6 +58,14 @@ pub(super) struct CoordinatedRequest<A> {
 }
 
 impl<A> CoordinatedRequest<A> {
+    /// Returns the kind of the calls to the replicas. An import is a transfer, which its client repeats if necessary.
+    const fn call_kind(&self) -> CallKind {
+        match &self.kind {
+            RequestKind::Put(put) if put.written.logged.is_none() => CallKind::Transfer,
+            _ => CallKind::Request,
+        }
+    }
+
     /// Returns the trace id under which the coordinator reports its messages. A read repair has none, because
     /// its writes would be mistaken for the reads of its get.
     fn message_trace(&self) -> Option<u64> {
@@ -173,6 +182,12 @@ pub(super) enum ReplicaResponse {
 #[derive(Debug)]
 pub(super) enum CoordinatorAction<A> {
     Send(ReplicaRequest),
+    /// The connection to a replica has failed. Call [`PendingRequests::resend`] after a pause. Reads and merges of
+    /// a key's state are safe to repeat.
+    ResendLater {
+        tag: u64,
+        replica: NodeId,
+    },
     /// Restart the request, because its key now has other primaries.
     Restart(Box<CoordinatedRequest<A>>),
     /// The responses so far do not satisfy a session. Call [`PendingRequests::end_attempt`] after a delay.
@@ -239,6 +254,7 @@ pub(super) struct ReplicaRequest {
     /// See [`CoordinatedRequest::message_trace`].
     pub(super) message_trace: Option<u64>,
     pub(super) deadline: Instant,
+    pub(super) call_kind: CallKind,
     /// The options of a read. Ignored for a write.
     pub(super) read_options: ReadOptions,
     /// The state to write, or `None` for a read.

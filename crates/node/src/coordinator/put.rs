@@ -2,6 +2,7 @@
 //! sends the state to the other primaries, and waits for the write quorum. A hint is stored for each primary
 //! that cannot be reached.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use chinwag_protocol::wire::{
 };
 use chinwag_storage::{ClientContext, Dot, KeyState, NewVersion, StorePutResult};
 use chinwag_topology::QuorumRule;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tracing::Instrument;
 
 use super::outcomes::Responder;
@@ -24,9 +25,9 @@ use super::session_tokens::check_token_size;
 use super::staleness::LoggedWrite;
 use super::{Coordinator, deadline, names, quorum_unavailable, remaining_ms};
 use crate::buckets::{BucketKind, content, may_set_expiry};
-use crate::cluster::RpcError;
 use crate::cluster::levels::{check_zone_has_replicas, in_zone};
 use crate::cluster::view::{ClusterView, PerReplica, ReplicaTarget};
+use crate::cluster::{RESEND_PAUSE, RpcError};
 use crate::key_location::KeyLocation;
 use crate::replica::{ReplicaWriteError, write_rejection};
 use crate::tracer::TraceEvent;
@@ -217,9 +218,17 @@ impl Coordinator {
         let is_local = put.options.consistency.is_local() && view.configuration.uses_zones();
         let mut primaries = peers.primaries_by_responsiveness(&view, location.group, zone);
         primaries.retain(|&primary| !is_local || view.configuration.zone_of(primary) == zone);
-        for primary in primaries {
-            let is_candidate = primary != peers.me && !peers.is_full(primary);
-            if !is_candidate || !peers.wait_for_connection(primary, deadline).await {
+        let mut primaries = VecDeque::from(primaries);
+        while let Some(primary) = primaries.pop_front() {
+            if primary == peers.me || peers.is_full(primary) {
+                continue;
+            }
+            let next_attempt = Instant::now() + RESEND_PAUSE;
+            if !peers.wait_for_connection(primary, deadline).await {
+                if last_error.is_none() && next_attempt < deadline && peers.view().is_reachable(primary) {
+                    sleep_until(next_attempt).await;
+                    primaries.push_back(primary);
+                }
                 continue;
             }
             if let Err(error) = self.check_stall(location, began) {
@@ -352,14 +361,9 @@ impl Coordinator {
 
     /// Writes an imported key state, whose first version has the dot `dot`, to a strict quorum. This node need
     /// not be a primary, because it assigns no dot.
-    pub(crate) fn import(
-        &self,
-        location: KeyLocation,
-        state: Arc<KeyState>,
-        dot: Dot,
-        timeout_ms: u32,
-        responder: Responder,
-    ) {
+    pub(crate) fn import(&self, location: KeyLocation, state: Arc<KeyState>, dot: Dot, responder: Responder) {
+        // The writes are transfers, which fail if they stall.
+        let timeout_ms = u32::MAX;
         let consistency = Consistency::Quorum;
         let options = RequestOptions { consistency, strict: true, timeout_ms, trace: None, staleness: false };
         let written = WrittenVersion {

@@ -72,10 +72,13 @@ impl WriteQuorum {
     /// Records one replica's result.
     pub(super) fn record(&mut self, ReplicaResult { target, result }: ReplicaResult<()>) {
         match (result, target.hint_for) {
-            (Ok(()), None) => self.primaries.push(target),
-            (Ok(()), Some(primary)) => {
-                self.fallbacks.push(target);
-                self.missed.retain(|&node| node != primary);
+            (Ok(()), hint_for) => {
+                if hint_for.is_some() {
+                    self.fallbacks.push(target)
+                } else {
+                    self.primaries.push(target)
+                }
+                self.missed.retain(|&node| node != target.primary());
             }
             (Err(reason), hint_for) => {
                 tracing::debug!(%reason, "a replica missed a write");

@@ -46,7 +46,8 @@ impl OpenedNode {
         let mut rng = StdRng::from_seed(environment.seed);
         // Bind first, so that a port conflict is reported before the store is touched.
         let name = config.name.as_str();
-        let sources = CertificateSources { secret: secret.clone(), node_tls: config.tls.clone() };
+        let sources =
+            CertificateSources { secret: secret.clone(), node_tls: config.tls.clone(), cluster: None };
         let mut bind =
             |channel, address| Endpoint::open(channel, name, address, &sources, &environment, &mut rng);
         let endpoints = [bind(Channel::Data, config.listen)?, bind(Channel::Gossip, config.gossip_bind())?];
@@ -134,7 +135,8 @@ async fn load(
     };
     let store = Store::open(environment.engine.clone(), &options)?;
     let settings = chinwag_membership::Config::default().validate()?;
-    let dial_timeout = settings.probe_timeout;
+    // The handshake with a distant peer, or on a full link, outlasts the probe that starts it.
+    let dial_timeout = 4 * settings.probe_timeout;
     let identity = store.identity();
     let record = MemberRecord {
         name: config.name.clone(),

@@ -17,6 +17,10 @@ use super::RegisterService;
 use super::requests::no_majority;
 use crate::key_location::KeyLocation;
 
+/// The size of the values that one export or import has in flight, unless a single value is larger. Each operation has
+/// a deadline, which must also hold on a slow link.
+pub(crate) const BULK_BYTES_MAX: usize = 16 << 10;
+
 impl RegisterService {
     /// Returns a page of the keys after `after` for which this acceptor has a record, with or without a value.
     pub(crate) fn stored_keys(
@@ -38,8 +42,16 @@ impl RegisterService {
             partition: group.partition,
             expires_at_ms: accepted_value(record).and_then(|value| value.expires_at_ms),
         };
-        let keys: Vec<_> = in_bucket.map(indexed).collect();
-        let has_more = page.next.is_some() && keys.len() == page.records.len();
+        let mut keys = Vec::new();
+        let mut bytes = 0;
+        for entry in in_bucket {
+            keys.push(indexed(entry));
+            bytes += accepted_value(&entry.1).map_or(0, |register| register.value.len());
+            if bytes >= BULK_BYTES_MAX {
+                break;
+            }
+        }
+        let has_more = bytes >= BULK_BYTES_MAX || page.next.is_some() && keys.len() == page.records.len();
         let next = keys.last().filter(|_| has_more).map(|last| last.key.clone());
         Ok(IndexPage { keys, next })
     }
@@ -72,6 +84,7 @@ impl RegisterService {
             ))
             .with_hint("check that this cluster's clocks are not behind the source cluster's clocks"));
         }
+        self.check_majority(&self.peers.view(), location)?;
         let id = OperationId {
             created_at_us: self.context.cluster_time.high_water_us(),
             client: self.context.with_rng(|rng| rng.random()),

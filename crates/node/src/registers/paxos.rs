@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_consensus::register::{
-    AcceptorRequest, AcceptorSet, Proposer, ProposerDriver, ProposerResult, RegisterOperation,
-    RegisterVersion,
+    AcceptorRequest, AcceptorSet, Proposer, ProposerDriver, ProposerResult, ROUND_TIMEOUT_MAX,
+    RegisterOperation, RegisterVersion,
 };
 use chinwag_protocol::codec;
 use chinwag_storage::{ReadError, RegisterKey, WriteError};
@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout_at};
 use super::acceptor::RegisterAcceptor;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{PeerRequest, PeerResponse};
-use crate::cluster::{PEER_TIMEOUT, Peers, Topology};
+use crate::cluster::{CallKind, Peers, Topology};
 use crate::context::NodeContext;
 use crate::counters::Counter;
 use crate::replica::Replica;
@@ -214,7 +214,7 @@ impl PaxosDriver {
         drop(locked);
         step.completions.into_iter().for_each(|(completion, result)| completion.0(result));
         for (key, call, request) in step.requests {
-            self.broadcast(&step.view, &key, call, &request, self.origin + now + PEER_TIMEOUT);
+            self.broadcast(&step.view, &key, call, &request, self.origin + now + ROUND_TIMEOUT_MAX);
         }
     }
 
@@ -239,7 +239,7 @@ impl PaxosDriver {
                     this.handle_response(tag, Some(response))
                 });
             } else if let Some(address) = self.peers.voting_address(view, acceptor) {
-                self.peers.send_request(address, tag, deadline, &encoded);
+                self.peers.send_request(address, CallKind::Request, tag, deadline, &encoded);
             } else {
                 self.handle_response(tag, None);
             }

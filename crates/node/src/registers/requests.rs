@@ -11,13 +11,14 @@ use chinwag_protocol::register::{
 use chinwag_protocol::typed::Expiry;
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse, Response};
 use chinwag_storage::RegisterKey;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::RegisterService;
+use crate::cluster::RESEND_PAUSE;
 use crate::cluster::view::ClusterView;
 use crate::coordinator::session::ActiveSession;
 use crate::coordinator::session_tokens::check_token_size;
-use crate::coordinator::{deadline, names};
+use crate::coordinator::{deadline, names, remaining_ms};
 use crate::key_location::KeyLocation;
 use crate::reply::ClientReply;
 
@@ -33,8 +34,38 @@ pub(super) fn no_majority(code: ErrorCode) -> ErrorResponse {
 }
 
 impl RegisterService {
-    /// Runs an operation on a register as its proposer.
+    /// Runs an operation on a register as its proposer. If only failed connections prevent a majority, first waits for
+    /// up to half of the timeout. The other half leaves the client time to try another node.
     pub(crate) fn handle_client_request(self: &Arc<Self>, mut request: RegisterRequest, reply: ClientReply) {
+        if !self.lacks_only_connections(&request) {
+            return self.propose(request, reply);
+        }
+        let this = self.clone();
+        let [wait_end, end] = [request.timeout_ms / 2, request.timeout_ms].map(deadline);
+        self.context.tasks.spawn(async move {
+            while Instant::now() < wait_end && this.lacks_only_connections(&request) {
+                let Some(()) = this.context.run_until_cancelled(sleep(RESEND_PAUSE)).await else { return };
+            }
+            request.timeout_ms = remaining_ms(end);
+            this.propose(request, reply);
+        });
+    }
+
+    /// Returns true if this node cannot reach a majority of the acceptors, although gossip considers a majority alive.
+    fn lacks_only_connections(&self, request: &RegisterRequest) -> bool {
+        let view = self.peers.view();
+        view.locate(request.bucket.as_deref(), &request.key).is_ok_and(|location| {
+            let alive = view
+                .placement(location.group)
+                .read_replicas()
+                .iter()
+                .filter(|&&node| view.is_reachable(node));
+            self.check_majority(&view, &location).is_err()
+                && alive.count() > usize::from(location.group.n / 2)
+        })
+    }
+
+    fn propose(self: &Arc<Self>, mut request: RegisterRequest, reply: ClientReply) {
         let is_read = request.operation == RegisterOperation::Read;
         let validated = self.validate(&mut request, reply.began);
         let respond = move |this: &Self, decided: Result<RegisterResponse, ErrorResponse>| {
@@ -109,7 +140,11 @@ impl RegisterService {
 
     /// Rejects a request early if no majority of acceptors is reachable. Its outcome is then certain, and the
     /// client can safely retry on another node.
-    fn check_majority(&self, view: &ClusterView, location: &KeyLocation) -> Result<(), ErrorResponse> {
+    pub(super) fn check_majority(
+        &self,
+        view: &ClusterView,
+        location: &KeyLocation,
+    ) -> Result<(), ErrorResponse> {
         let acceptors = view.placement(location.group).read_replicas();
         let needed = usize::from(location.group.n / 2 + 1);
         let unreachable: Vec<_> = acceptors

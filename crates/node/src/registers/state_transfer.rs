@@ -30,8 +30,6 @@ const PAUSE_FIRST: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The maximum number of replica groups that are transferred concurrently.
 const CONCURRENT_TRANSFERS_MAX: usize = 32;
-/// The timeout for fetching one page, which competes with the pages of the other groups.
-const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest pause before partial copies that were not enough are fetched again.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
@@ -276,15 +274,9 @@ async fn fetch_page(
     source: NodeId,
     after: Option<Bytes>,
 ) -> Result<FetchRegistersResponse, StateTransferError> {
-    match timeout(
-        PAGE_TIMEOUT,
-        registers.topology.replica_rpc().fetch_registers(source, pending.group, pending.epoch_tag, after),
-    )
-    .await
-    {
-        Ok(fetched) => fetched.map_err(|error| StateTransferError::Source(source, error.to_string())),
-        Err(elapsed) => Err(StateTransferError::Source(source, elapsed.to_string())),
-    }
+    let fetched =
+        registers.topology.replica_rpc().fetch_registers(source, pending.group, pending.epoch_tag, after);
+    fetched.await.map_err(|error| StateTransferError::Source(source, error.to_string()))
 }
 
 /// Converts a page to the form that peers see. A range with lost votes is reported as having no state, and an

@@ -19,7 +19,9 @@ use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
+use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
+use tracing::Instrument as _;
 
 use super::exchange::{ExchangeError, ExchangeOutcome};
 use super::{RepairService, reclamation, scrubber};
@@ -29,9 +31,11 @@ use crate::cluster::{PEER_TIMEOUT, RootComparison, RpcError};
 
 /// The maximum number of concurrent exchanges with the peer of a round, each for a different replica group.
 pub(crate) const CONCURRENT_EXCHANGES_MAX: usize = 8;
-/// The mean pause before retrying an exchange that the peer rejected as busy.
+/// After this long, a background round no longer delays the rounds with other peers.
+const SLOW_ROUND: Duration = Duration::from_secs(30);
+/// The mean pause before retrying an exchange that the peer rejected as busy. The pause grows with each retry.
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
-const BUSY_RETRIES: u32 = 50;
+const BUSY_RETRIES: u32 = 10;
 
 /// How long a repair started by an operator waits for a peer to respond to a ping.
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
@@ -57,8 +61,6 @@ pub(super) enum RoundError {
     /// The peer asked for an earlier cutoff twice in a row.
     #[error("the peer's clock moved backward")]
     CutoffMovedBack,
-    #[error("the node is shutting down")]
-    Stopping,
     #[error(transparent)]
     Commit(#[from] CommitError),
     #[error(transparent)]
@@ -76,12 +78,23 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
         let Some(()) = context.run_until_cancelled(sleep(pause)).await else { return };
         let mut peers = repair_peers(&repair);
         let view = repair.peers.view();
-        peers.retain(|&peer| !repair.peers.is_connection_failing(&view, peer));
+        peers.retain(|&peer| {
+            !repair.peers.is_connection_failing(&view, peer)
+                && !repair.backoff.is_paused(peer)
+                && repair.round_lock(peer).try_lock().is_ok()
+        });
         let behind = repair.replica.first_with_missed_writes(&peers);
         let peer = behind.or_else(|| context.with_rng(|rng| peers.choose(rng).copied()));
         let round = async {
             if let Some(peer) = peer {
-                background_round(&repair, peer).await;
+                let shared = repair.clone();
+                let (running, finished) = oneshot::channel::<()>();
+                let task = async move {
+                    shared.context.run_until_cancelled(background_round(&shared, peer)).await;
+                    drop(running);
+                };
+                context.tasks.spawn(task.in_current_span());
+                timeout(SLOW_ROUND, finished).await.ok();
             }
             purge_tombstones(&repair).await;
         };
@@ -272,7 +285,7 @@ pub(super) fn background_cutoff(repair: &RepairService) -> Cutoff {
     Cutoff::at(repair.context.cluster_time.now_ms(), IN_FLIGHT_GRACE_MS)
 }
 
-/// Runs one round, after waiting for any other round that this node has started.
+/// Runs one round, after waiting for any other round that this node has started with `peer`.
 async fn run_round(
     repair: &RepairService,
     peer: NodeId,
@@ -280,7 +293,7 @@ async fn run_round(
     groups: &[ReplicaGroup],
     report: &mut RepairReport,
 ) -> Result<(), RoundError> {
-    let _permit = repair.round_permit.acquire().await.map_err(|_closed| RoundError::Stopping)?;
+    let _lock = repair.round_lock(peer).lock_owned().await;
     report.exchanges += 1;
     repair.counters.rounds.increment();
     reconcile(repair, peer, cutoff, groups, report, &mut Vec::new()).await
@@ -317,10 +330,14 @@ pub(super) async fn reconcile(
             report.keys_sent += outcome.sent;
             report.keys_received += outcome.received;
             // A failure in one replica group does not stop the repair of the others.
-            if let Err(error) = result {
-                first_error.get_or_insert(error);
+            match result {
+                Ok(()) => repair.backoff.record_success(peer),
+                Err(error) => first_error = first_error.or(Some(error)),
             }
         }
+    }
+    if let Some(error) = first_error.as_ref().filter(|error| error.is_interruption()) {
+        repair.backoff.record_interruption(peer, &repair.peers.view().name(peer), error);
     }
     first_error.map_or(Ok(()), |error| Err(error.into()))
 }
@@ -383,7 +400,11 @@ async fn exchange_group(
             }
             Err(ExchangeError::Busy) if busy_retries < BUSY_RETRIES => {
                 busy_retries += 1;
-                sleep(repair.context.with_rng(|rng| BUSY_PAUSE.mul_f64(rng.random_range(0.5..1.5)))).await;
+                sleep(
+                    repair.context.with_rng(|rng| BUSY_PAUSE.mul_f64(rng.random_range(0.5..1.5)))
+                        * busy_retries,
+                )
+                .await;
             }
             Err(error) => return (total, Err(error)),
         }
@@ -441,6 +462,10 @@ impl ComparedClocks {
 }
 
 impl RepairService {
+    fn round_lock(&self, peer: NodeId) -> Arc<tokio::sync::Mutex<()>> {
+        self.round_locks.lock().entry(peer).or_default().clone()
+    }
+
     /// Returns the root digest that replicas compare. It covers all keys of the group, and the replica clock
     /// as one more entry, because exchanges also reconcile the clocks.
     fn root(

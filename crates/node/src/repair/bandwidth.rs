@@ -1,5 +1,5 @@
-//! The limit on the bytes per second that a node sends in anti-entropy exchanges, including ownership
-//! handoff.
+//! The limit on the bytes per second that a node sends in hints and in anti-entropy exchanges, including
+//! ownership handoff.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;

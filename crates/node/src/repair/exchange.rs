@@ -17,7 +17,7 @@ use chinwag_merkle::{
     Cutoff, LEAF_KEYS_MAX, MerkleAction, MerkleDiffResult, MerkleEvent, MerkleExchange, ReplicaGroup, TreeKey,
 };
 use chinwag_protocol::codec::{self, DecodeError};
-use chinwag_protocol::frame::{FrameError, FrameSender, StreamClosed};
+use chinwag_protocol::frame::{FrameError, StreamClosed};
 use chinwag_storage::{
     CommitError, DotSet, ExchangeSnapshot, ReadError, StateExchange, StateExchangeError, Store, WriteError,
 };
@@ -31,9 +31,10 @@ use super::RepairCounters;
 use super::anti_entropy::CONCURRENT_EXCHANGES_MAX;
 use super::bandwidth::BandwidthLimit;
 use super::collisions::CollisionSet;
+use super::large_values::IncomingValues;
 use super::log::RepairLog;
 use super::session::ExchangeSession;
-use super::stream::{ExchangeStream, InboundFrames};
+use super::stream::ExchangeStream;
 use crate::cluster::RpcError;
 use crate::cluster::wire::ExchangeFrame;
 use crate::context::NodeContext;
@@ -59,8 +60,8 @@ pub(crate) enum ExchangeError {
     Closed(#[from] StreamClosed),
     #[error("the stream ended unexpectedly")]
     Ended,
-    #[error("request timed out")]
-    Timeout,
+    #[error("the values have changed since their transfer was interrupted")]
+    PageChanged,
     #[error("cannot repair the key \"{}\" until a client deletes it or merges its siblings: it has about {bytes} bytes", .key.escape_ascii())]
     KeyTooLarge { key: Bytes, bytes: usize },
     #[error("a message of {0} bytes exceeds the size limit")]
@@ -71,6 +72,8 @@ pub(crate) enum ExchangeError {
     MalformedPage,
     #[error("the peer sent an unexpected message")]
     UnexpectedFrame,
+    #[error("the first frame does not open an exchange")]
+    UnexpectedOpening,
     #[error(transparent)]
     Tree(#[from] chinwag_merkle::ExchangeError),
     #[error(transparent)]
@@ -84,7 +87,18 @@ pub(crate) enum ExchangeError {
 impl ExchangeError {
     /// Returns true if the peer sent malformed data, so that its connection should be closed.
     pub(super) fn is_protocol_error(&self) -> bool {
-        matches!(self, Self::Decode(_) | Self::MalformedPage | Self::Frame(FrameError::TooLong(_)))
+        matches!(
+            self,
+            Self::Decode(_)
+                | Self::UnexpectedOpening
+                | Self::MalformedPage
+                | Self::Frame(FrameError::TooLong(_))
+        )
+    }
+
+    /// Returns true if the exchange had begun, and then stalled or lost its connection.
+    pub(super) const fn is_interruption(&self) -> bool {
+        matches!(self, Self::Frame(FrameError::Stalled(_) | FrameError::Read(_)))
     }
 
     /// Returns true if a merge failed because cluster time is in doubt, and may succeed once it is confirmed.
@@ -135,6 +149,7 @@ pub(super) struct ExchangeContext {
     pub(super) store: Arc<Store>,
     pub(super) counters: Arc<RepairCounters>,
     pub(super) bandwidth: BandwidthLimit,
+    pub(super) incoming: IncomingValues,
     /// Limits the exchanges being served to the number that one peer's round starts.
     serving_permits: Semaphore,
     /// The replica groups whose initial copy is being streamed to this node.
@@ -192,6 +207,7 @@ impl ExchangeContext {
             counters,
             bandwidth,
             serving_permits,
+            incoming: IncomingValues::default(),
             initial_copies: Mutex::default(),
         }
     }
@@ -227,13 +243,11 @@ impl ExchangeContext {
         &self,
         peer: NodeId,
         opening: PreparedExchange,
-        frames: InboundFrames,
-        writer: FrameSender,
+        mut stream: ExchangeStream<'_>,
         start: Option<u128>,
         on_clock: impl FnOnce(&DotSet) + Send,
     ) -> Result<ExchangeOutcome, ExchangeError> {
         let PreparedExchange { group, cutoff, snapshot, .. } = opening;
-        let mut stream = ExchangeStream::new(&self.bandwidth, frames, writer);
         let (clock, recent_dots, peer_keys) = match stream.next().await? {
             ExchangeFrame::Accepted { clock, recent_dots, keys } => (clock, recent_dots, keys),
             ExchangeFrame::Busy => return Err(ExchangeError::Busy),
@@ -305,17 +319,13 @@ impl ExchangeContext {
     /// returns whether the peer's epoch tag matches this node's.
     pub(super) async fn respond(
         &self,
-        opening: &Bytes,
-        frames: InboundFrames,
-        writer: FrameSender,
+        opening: ExchangeFrame,
+        mut stream: ExchangeStream<'_>,
         on_clock: impl FnOnce(ReplicaGroup, EpochTag, NodeId, &DotSet) -> bool + Send,
     ) -> Result<(), ExchangeError> {
-        let ExchangeFrame::Open { from, group, epoch_tag, cutoff, clock, recent_dots } =
-            codec::decode(opening)?
-        else {
-            return Err(ExchangeError::UnexpectedFrame);
+        let ExchangeFrame::Open { from, group, epoch_tag, cutoff, clock, recent_dots } = opening else {
+            return Err(ExchangeError::UnexpectedOpening);
         };
-        let mut stream = ExchangeStream::new(&self.bandwidth, frames, writer);
         if !on_clock(group, epoch_tag, from, &clock) {
             return Err(RpcError::EpochMismatch.into());
         }
@@ -342,6 +352,7 @@ impl ExchangeContext {
                     comparison.execute_actions(&mut session, &mut exchange).await?;
                 }
                 ExchangeFrame::States(page) => session.merge_page(&page).await?,
+                ExchangeFrame::LargeStates(announced) => session.merge_large(announced).await?,
                 ExchangeFrame::EndOfOffer => session.respond_to_offer().await?,
                 ExchangeFrame::Collision(position) => session.serve_collisions(position).await?,
                 ExchangeFrame::EndOfTurn { everything } => {
@@ -362,6 +373,8 @@ impl ExchangeContext {
                 | ExchangeFrame::Working
                 | ExchangeFrame::StatesPart(_)
                 | ExchangeFrame::Purged(_)
+                | ExchangeFrame::Wanted { .. }
+                | ExchangeFrame::Hint { .. }
                 | ExchangeFrame::EndOfResponse => return Err(ExchangeError::UnexpectedFrame),
             }
         }

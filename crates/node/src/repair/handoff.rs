@@ -154,6 +154,9 @@ impl OwnershipHandoff<'_> {
     /// Exchanges the given groups with each peer, unless the peer has failed in this pass.
     async fn exchange_concurrently(&mut self, mut groups_by_peer: BTreeMap<NodeId, Vec<ReplicaGroup>>) {
         let repair = self.repair;
+        let paused = groups_by_peer.keys().filter(|&&peer| repair.backoff.is_paused(peer));
+        self.failed
+            .extend(paused.map(|&peer| (peer, "the transfers stall or lose their connection".to_owned())));
         groups_by_peer
             .retain(|&peer, _| repair.peers.view().is_reachable(peer) && !self.failed.contains_key(&peer));
         let exchanges = stream::iter(groups_by_peer).map(|(peer, groups)| async move {

@@ -1,6 +1,7 @@
 //! Hinted handoff (DeCandia et al., "Dynamo: Amazon's Highly Available Key-value Store", 2007, section 4.6):
 //! delivers the hints stored for a peer once it is alive again, and deletes each hint only after its
-//! delivery. The hints of one replica group travel together, a page at a time.
+//! delivery. The hints of one replica group travel together, a page at a time. A [large](super::large_values) hint
+//! has a stream of its own.
 //!
 //! No cursor is stored: hints are sorted by target and key, and each is deleted once its target has made it
 //! durable. A hint whose target no longer owns the key still counts as one replica of a write, so it is never
@@ -13,34 +14,40 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::{NodeId, PartitionId, Position};
+use chinwag_protocol::codec;
 use chinwag_protocol::wire::MemberState;
 use chinwag_safety::without_rule;
 use chinwag_storage::{CommitError, KeyState, ReadError, StoreKey, WriteError};
 use chinwag_topology::EpochTag;
 use futures_util::future::join_all;
 use rand::RngExt;
-use tokio::sync::oneshot;
-use tokio::time::{sleep, timeout};
+use tokio::sync::{Mutex, oneshot};
+use tokio::time::sleep;
+use tracing::Instrument as _;
 
 use super::RepairService;
+use super::exchange::ExchangeError;
+use super::large_values::{is_large, value_bytes};
+use super::stream::ExchangeStream;
 use crate::background::{KEYS_PER_PAGE, KEYS_PER_STEP};
+use crate::cluster::RpcError;
 use crate::cluster::view::ClusterView;
-use crate::cluster::wire::{PeerRequest, PeerResponse};
-use crate::cluster::{PEER_TIMEOUT, RpcError};
+use crate::cluster::wire::{ExchangeFrame, PeerRequest, PeerResponse};
 use crate::replica::ReplicaHandler;
 
 /// The mean interval between delivery attempts when no peer has come back. A peer can miss a write without
 /// ever being suspected.
 const RETRY: Duration = Duration::from_secs(1);
+/// The typical size of a hint's ring position, dot and causal context.
+const HINT_OVERHEAD_BYTES: usize = 64;
 
 /// A key, and the state that is stored for an unavailable primary of that key.
 type Hint = (StoreKey, Arc<KeyState>);
 
 /// Delivers hints until the node stops.
 pub(crate) async fn run(repair: Arc<RepairService>) {
-    // For each unavailable target, the configuration under which its hints were last checked for keys that it
-    // no longer owns.
-    let mut rerouted = BTreeMap::new();
+    // Each target has a task of its own, so that a slow link delays no other target. The task holds the lock.
+    let mut deliveries = BTreeMap::<u64, Arc<Mutex<Option<EpochTag>>>>::new();
     let context = &repair.context;
     let peers = &repair.peers;
     loop {
@@ -52,7 +59,18 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
             () = sleep(pause) => {}
         }
         let Some(()) = context.run_until_cancelled(peers.poll_full_peers()).await else { return };
-        let Some(()) = context.run_until_cancelled(deliver_all(&repair, &mut rerouted)).await else { return };
+        let backlogs = repair.store.backlogs();
+        deliveries.retain(|&target, _| backlogs.iter().any(|backlog| backlog.target == target));
+        for target in backlogs.iter().map(|backlog| backlog.target) {
+            let Ok(mut rerouted) = deliveries.entry(target).or_default().clone().try_lock_owned() else {
+                continue;
+            };
+            let repair = repair.clone();
+            let task = async move {
+                repair.context.run_until_cancelled(deliver_all(&repair, NodeId(target), &mut rerouted)).await;
+            };
+            context.tasks.spawn(task.in_current_span());
+        }
     }
 }
 
@@ -87,31 +105,30 @@ impl RepairService {
     }
 }
 
-async fn deliver_all(repair: &RepairService, rerouted: &mut BTreeMap<NodeId, EpochTag>) {
-    let backlogs = repair.store.backlogs();
-    rerouted.retain(|target, _| backlogs.iter().any(|backlog| backlog.target == target.0));
-    for backlog in backlogs {
-        let target = NodeId(backlog.target);
-        let view = repair.peers.view();
-        let is_alive = repair.accepts_hints(&view, target);
-        if !is_alive && rerouted.get(&target) == Some(&view.configuration.id().epoch_tag()) {
-            continue;
-        }
-        let mut delivery = HintDelivery { repair, target, is_alive };
-        match delivery.run().await {
-            Ok(DeliveryOutcome { hints, stuck }) => {
-                if hints > 0 {
-                    tracing::info!(member = %view.name(target), hints, "delivered hints");
-                }
-                if !delivery.is_alive && !stuck {
-                    rerouted.insert(target, view.configuration.id().epoch_tag());
-                }
+/// Makes one pass over the hints for `target`. `rerouted` is the configuration under which the hints of an
+/// unavailable target were last checked for keys that it no longer owns.
+async fn deliver_all(repair: &RepairService, target: NodeId, rerouted: &mut Option<EpochTag>) {
+    let view = repair.peers.view();
+    let epoch_tag = Some(view.configuration.id().epoch_tag());
+    let is_alive = repair.accepts_hints(&view, target);
+    if !is_alive && *rerouted == epoch_tag || repair.backoff.is_paused(target) {
+        return;
+    }
+    let member = view.name(target);
+    let mut delivery = HintDelivery { repair, target, is_alive };
+    match delivery.run().await {
+        Ok(DeliveryOutcome { hints, stuck }) => {
+            if hints > 0 {
+                tracing::info!(%member, hints, "delivered hints");
             }
-            Err(reason) => {
-                tracing::debug!(member = %view.name(target), %reason, "hinted handoff failed; keeping the \
-                    hints");
+            if !delivery.is_alive && !stuck {
+                *rerouted = epoch_tag;
             }
         }
+        Err(reason) if reason.is_interruption() => {
+            repair.backoff.record_interruption(target, &member, &reason)
+        }
+        Err(reason) => tracing::debug!(%member, %reason, "hinted handoff failed; keeping the hints"),
     }
 }
 
@@ -130,13 +147,23 @@ enum DeliveryError {
     Read(#[from] ReadError),
     #[error(transparent)]
     Rpc(#[from] RpcError),
-    #[error("request timed out")]
-    TimedOut,
+    #[error(transparent)]
+    Stream(#[from] ExchangeError),
     /// A delivered hint could not be deleted.
     #[error(transparent)]
     Delete(#[from] WriteError),
     #[error(transparent)]
     Commit(#[from] CommitError),
+}
+
+impl DeliveryError {
+    /// Returns true if a transfer had begun, and then stalled or lost its connection.
+    const fn is_interruption(&self) -> bool {
+        match self {
+            Self::Stream(error) => error.is_interruption(),
+            _ => matches!(self, Self::Rpc(RpcError::NoResponse(_))),
+        }
+    }
 }
 
 /// One pass over a target's hints, in key order.
@@ -162,8 +189,11 @@ impl HintDelivery<'_> {
                 after = None;
             }
             let page = self.repair.step(|| store.hints(self.target.0, after.as_ref(), KEYS_PER_PAGE)).await?;
-            let groups = page.states.chunk_by(|(a, _), (b, _)| {
-                a.bucket == b.bucket && self.partition_of(a) == self.partition_of(b)
+            let groups = page.states.chunk_by(|(a, a_state), (b, b_state)| {
+                !is_large(a_state)
+                    && !is_large(b_state)
+                    && a.bucket == b.bucket
+                    && self.partition_of(a) == self.partition_of(b)
             });
             let mut last_group_waits = false;
             for outcome in join_all(groups.map(|hints| self.deliver(hints))).await {
@@ -217,6 +247,7 @@ impl HintDelivery<'_> {
             delivered.retain(|_| is_stored.next() == Some(true));
         }
         self.delete(&delivered).await?;
+        self.repair.backoff.record_success(self.target);
         self.repair.counters.hints_delivered.add(delivered.len() as u64);
         Ok(Some(DeliveryOutcome { hints: delivered.len() as u64, stuck: delivered.len() < hints.len() }))
     }
@@ -228,17 +259,46 @@ impl HintDelivery<'_> {
         epoch_tag: EpochTag,
         hints: Vec<Hint>,
     ) -> Result<Vec<bool>, DeliveryError> {
-        let response = if primary == self.repair.peers.me {
+        let RepairService { peers, topology, .. } = self.repair;
+        let response = if primary == peers.me {
             handle_delivery(self.repair, epoch_tag, &hints).await
+        } else if let [(_, state)] = &hints[..]
+            && is_large(state)
+            && peers.current_level(primary).await? > Some(1)
+        {
+            return Ok(vec![self.send_large(primary, epoch_tag, hints).await?]);
         } else {
-            let request = PeerRequest::DeliverHints { epoch_tag, hints };
-            let response = self.repair.topology.replica_rpc().request_write(primary, &request);
-            timeout(PEER_TIMEOUT, response).await.map_err(|_elapsed| DeliveryError::TimedOut)??
+            let bytes =
+                hints.iter().map(|(key, state)| HINT_OVERHEAD_BYTES + key.key.len() + value_bytes(state));
+            self.repair.bandwidth().acquire(bytes.sum()).await;
+            topology
+                .replica_rpc()
+                .request_write(primary, &PeerRequest::DeliverHints { epoch_tag, hints })
+                .await?
         };
         match response {
             PeerResponse::HintsStored(is_stored) => Ok(is_stored),
             other => Err(RpcError::from_response(other).into()),
         }
+    }
+
+    /// Sends `hint` on a stream of its own, and returns whether the hint is durable on `primary`.
+    async fn send_large(
+        &self,
+        primary: NodeId,
+        epoch_tag: EpochTag,
+        hint: Vec<Hint>,
+    ) -> Result<bool, ExchangeError> {
+        let opening = codec::encode(&ExchangeFrame::Hint { from: self.repair.peers.me, epoch_tag });
+        let mut stream = self.repair.open_stream(primary, opening).await?;
+        self.repair.exchanges.send_large(&mut stream, hint).await?;
+        let ExchangeFrame::Finished { is_complete } = stream.next().await? else {
+            return Err(ExchangeError::UnexpectedFrame);
+        };
+        if !is_complete {
+            self.repair.topology.catch_up(primary).await;
+        }
+        Ok(is_complete)
     }
 
     /// Deletes `hints`. A hint that a concurrent put has updated is kept for the next pass.
@@ -248,6 +308,25 @@ impl HintDelivery<'_> {
         }
         Ok(())
     }
+}
+
+/// Serves a stream that `peer` has opened with [`ExchangeFrame::Hint`].
+pub(super) async fn receive_large(
+    repair: &RepairService,
+    peer: NodeId,
+    epoch_tag: EpochTag,
+    mut stream: ExchangeStream<'_>,
+) -> Result<(), ExchangeError> {
+    let ExchangeFrame::LargeStates(announced) = stream.next().await? else {
+        return Err(ExchangeError::UnexpectedFrame);
+    };
+    if !repair.accepts_writes(repair.peers.me) {
+        return stream.send(&ExchangeFrame::Busy).await;
+    }
+    let (hints, _reservation) = repair.exchanges.receive_large(&mut stream, peer, announced).await?;
+    let response = handle_delivery(repair, epoch_tag, &hints).await;
+    let is_complete = matches!(response, PeerResponse::HintsStored(is_stored) if is_stored == [true]);
+    stream.send(&ExchangeFrame::Finished { is_complete }).await
 }
 
 /// Stores the hints that a fallback delivers, as replicated writes. Responds once all of them are durable or

@@ -13,6 +13,7 @@ use chinwag_storage::{
 };
 
 use super::exchange::{ExchangeContext, ExchangeError, ExchangeOutcome};
+use super::large_values::is_large;
 use super::log::RepairLogPosition;
 use super::page::{self, KeyStates};
 use super::stream::ExchangeStream;
@@ -122,14 +123,12 @@ impl<'a> ExchangeSession<'a> {
     ) -> Result<Option<StoreKey>, ExchangeError> {
         let read_and_pack = || {
             let StatePage { states, next } = read(&self.state_exchange, &self.shared.store)?;
-            Ok::<_, ExchangeError>((PackedPage::new(states)?, next))
+            Ok::<_, ExchangeError>((PackedPage::new(states, self.stream.announces_large_values)?, next))
         };
         let (page, next) = self.shared.context.background.run(read_and_pack).await?;
-        if let Some(page) = page {
-            self.offered.keys += page.keys;
-            self.offered.bytes += page.bytes.len();
-            self.send_page(page).await?;
-        }
+        self.offered.keys += page.keys;
+        self.offered.bytes += page.small.as_ref().map_or(0, Bytes::len);
+        self.send_page(page).await?;
         self.stream.keep_alive().await?;
         if self.offered.keys >= OFFER_KEYS_MAX || self.offered.bytes >= OFFER_BYTES_MAX {
             self.end_offer().await?;
@@ -139,7 +138,13 @@ impl<'a> ExchangeSession<'a> {
 
     async fn send_page(&mut self, page: PackedPage) -> Result<(), ExchangeError> {
         self.outcome.sent += page.keys as u64;
-        self.stream.send_states(page.bytes).await
+        if let Some(packed) = page.small {
+            self.stream.send_states(packed).await?;
+        }
+        if !page.large.is_empty() {
+            self.shared.send_large(&mut self.stream, page.large).await?;
+        }
+        Ok(())
     }
 
     /// Ends the current offer unless it is empty, and merges the peer's response.
@@ -151,6 +156,7 @@ impl<'a> ExchangeSession<'a> {
         loop {
             match self.stream.next().await? {
                 ExchangeFrame::States(page) => self.merge_page(&page).await?,
+                ExchangeFrame::LargeStates(announced) => self.merge_large(announced).await?,
                 ExchangeFrame::Purged(keys) => self.apply_purged(&keys).await?,
                 ExchangeFrame::EndOfResponse => return Ok(()),
                 _ => return Err(ExchangeError::UnexpectedFrame),
@@ -165,6 +171,7 @@ impl<'a> ExchangeSession<'a> {
         loop {
             match self.stream.next().await? {
                 ExchangeFrame::States(page) => self.merge_page(&page).await?,
+                ExchangeFrame::LargeStates(announced) => self.merge_large(announced).await?,
                 ExchangeFrame::EndOfOffer => self.respond_to_offer().await?,
                 ExchangeFrame::Collision(position) => self.serve_collisions(position).await?,
                 ExchangeFrame::EndOfTurn { .. } => return Ok(()),
@@ -180,15 +187,18 @@ impl<'a> ExchangeSession<'a> {
             let read_and_pack = || {
                 let response = self.state_exchange.next_response(store, KEYS_PER_STEP)?;
                 response
-                    .map(|it| Ok::<_, ExchangeError>((PackedPage::new(it.states)?, it.absent)))
+                    .map(|it| {
+                        Ok::<_, ExchangeError>((
+                            PackedPage::new(it.states, self.stream.announces_large_values)?,
+                            it.absent,
+                        ))
+                    })
                     .transpose()
             };
             let Some((page, absent)) = context.background.run(read_and_pack).await? else {
                 return self.stream.send(&ExchangeFrame::EndOfResponse).await;
             };
-            if let Some(page) = page {
-                self.send_page(page).await?;
-            }
+            self.send_page(page).await?;
             if !absent.is_empty() {
                 self.stream.send(&ExchangeFrame::Purged(absent)).await?;
             }
@@ -197,8 +207,22 @@ impl<'a> ExchangeSession<'a> {
 
     /// Merges a page of the peer's states.
     pub(super) async fn merge_page(&mut self, packed: &[u8]) -> Result<(), ExchangeError> {
+        let states = self.shared.context.background.run(|| page::unpack(packed)).await?;
+        self.merge_states(&states).await
+    }
+
+    /// Receives and merges the large states that the peer has announced.
+    pub(super) async fn merge_large(
+        &mut self,
+        announced: Vec<(StoreKey, u128)>,
+    ) -> Result<(), ExchangeError> {
+        let (states, _reservation) =
+            self.shared.receive_large(&mut self.stream, self.peer_and_group.0, announced).await?;
+        self.merge_states(&states).await
+    }
+
+    async fn merge_states(&mut self, states: &KeyStates) -> Result<(), ExchangeError> {
         let ExchangeContext { context, store, replica, .. } = self.shared;
-        let states = context.background.run(|| page::unpack(packed)).await?;
         let mut rest = &states[..];
         let mut may_retry = true;
         while !rest.is_empty() {
@@ -269,13 +293,15 @@ impl<'a> ExchangeSession<'a> {
 /// A page of key states that is ready to be sent.
 struct PackedPage {
     keys: usize,
-    bytes: Bytes,
+    small: Option<Bytes>,
+    /// The states that are [announced](super::large_values) first.
+    large: KeyStates,
 }
 
 impl PackedPage {
-    /// Returns `None` if there are no states.
-    fn new(states: KeyStates) -> Result<Option<Self>, ExchangeError> {
+    fn new(mut states: KeyStates, announces: bool) -> Result<Self, ExchangeError> {
         let keys = states.len();
-        (keys > 0).then(|| Ok(Self { keys, bytes: page::pack(states)? })).transpose()
+        let large = states.extract_if(.., |(_, state)| announces && is_large(state)).collect();
+        Ok(Self { keys, large, small: (!states.is_empty()).then(|| page::pack(states)).transpose()? })
     }
 }

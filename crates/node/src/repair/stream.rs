@@ -6,28 +6,40 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::{Frame, FrameError, FrameReader, FrameSender};
+use chinwag_safety::without_rule;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 
 use super::bandwidth::BandwidthLimit;
 use super::exchange::ExchangeError;
 use super::page::PAGE_BYTES_LIMIT;
 use crate::cluster::wire::ExchangeFrame;
 
-/// The timeout for the peer's next frame.
-const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+/// An exchange fails after this long without progress in either direction.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// A side that is working or waiting for bandwidth sends a frame at least this often.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// The call number of all frames after the opening one.
 const CALL: u64 = 1;
-/// The most bytes of a page that one frame carries.
-const PART_BYTES: usize = 4 << 20;
+/// The most bytes of a page that one frame carries. An interruption loses only the incomplete frame of a large value.
+const PART_BYTES: usize = 64 << 10;
 
 pub(super) type InboundFrames = BoxStream<'static, Result<Frame, FrameError>>;
 
 /// Returns the frames of `reader` as a stream.
 pub(super) fn frames(reader: FrameReader) -> InboundFrames {
-    let next = async |mut reader: FrameReader| reader.next().await.transpose().map(|frame| (frame, reader));
+    let next = async |mut reader: FrameReader| {
+        let frame = async {
+            without_rule!(
+                TransfersWaitForProgress,
+                return tokio::time::timeout(STALL_TIMEOUT, reader.next())
+                    .await
+                    .unwrap_or(Err(FrameError::Stalled(STALL_TIMEOUT)))
+            );
+            reader.next_unless_stalled(STALL_TIMEOUT).await
+        };
+        Some((frame.await.transpose()?, reader))
+    };
     stream::unfold(reader, next).boxed()
 }
 
@@ -36,6 +48,8 @@ pub(super) struct ExchangeStream<'a> {
     bandwidth: &'a BandwidthLimit,
     frames: InboundFrames,
     writer: FrameSender,
+    /// Whether the peer's protocol level has announcements of large values.
+    pub(super) announces_large_values: bool,
     pub(super) bytes: u64,
     /// The number of times that the direction of traffic has changed.
     pub(super) turns: u64,
@@ -45,12 +59,27 @@ pub(super) struct ExchangeStream<'a> {
 
 impl<'a> ExchangeStream<'a> {
     /// Wraps a stream on which the initiator has sent the opening frame.
-    pub(super) fn new(bandwidth: &'a BandwidthLimit, frames: InboundFrames, writer: FrameSender) -> Self {
-        Self { bandwidth, frames, writer, bytes: 0, turns: 1, sent_last: true, last_send: Instant::now() }
+    pub(super) fn new(
+        bandwidth: &'a BandwidthLimit,
+        frames: InboundFrames,
+        writer: FrameSender,
+        level: Option<u16>,
+    ) -> Self {
+        Self {
+            bandwidth,
+            frames,
+            writer,
+            announces_large_values: level > Some(1),
+            bytes: 0,
+            turns: 1,
+            sent_last: true,
+            last_send: Instant::now(),
+        }
     }
 
     /// Sends a [packed](super::page::pack) page of key states.
     pub(super) async fn send_states(&mut self, mut page: Bytes) -> Result<(), ExchangeError> {
+        without_rule!(TransfersWaitForProgress, return self.send(&ExchangeFrame::States(page)).await);
         while page.len() > PART_BYTES {
             self.send(&ExchangeFrame::StatesPart(page.split_to(PART_BYTES))).await?;
         }
@@ -63,10 +92,15 @@ impl<'a> ExchangeStream<'a> {
         if body.len() > codec::MESSAGE_BYTES_MAX {
             return Err(ExchangeError::TooLong(body.len()));
         }
-        let bandwidth = self.bandwidth;
+        self.wait_for(self.bandwidth.acquire(body.len())).await?;
+        self.write(frame, body).await
+    }
+
+    /// Awaits `event`, and keeps the peer from timing out meanwhile.
+    pub(super) async fn wait_for<T>(&mut self, event: impl Future<Output = T>) -> Result<T, ExchangeError> {
         tokio::select! {
             biased;
-            () = bandwidth.acquire(body.len()) => self.write(frame, body).await,
+            result = event => Ok(result),
             error = self.keep_alive_until_error() => Err(error),
         }
     }
@@ -97,15 +131,22 @@ impl<'a> ExchangeStream<'a> {
 
     /// Receives the next frame. The parts of a long page are returned as one `States` frame.
     pub(super) async fn next(&mut self) -> Result<ExchangeFrame, ExchangeError> {
-        let mut page = Vec::new();
+        self.next_after(&mut Vec::new()).await
+    }
+
+    /// Like [`next`](Self::next), but continues a `page` that has begun. After an error, `page` has all parts so far.
+    pub(super) async fn next_after(&mut self, page: &mut Vec<u8>) -> Result<ExchangeFrame, ExchangeError> {
         while page.len() <= PAGE_BYTES_LIMIT {
             match self.receive().await? {
                 ExchangeFrame::Working => {}
-                ExchangeFrame::StatesPart(part) => page.extend_from_slice(&part),
+                ExchangeFrame::StatesPart(part) => {
+                    page.extend_from_slice(&part);
+                    self.keep_alive().await?;
+                }
                 frame if page.is_empty() => return Ok(frame),
                 ExchangeFrame::States(end) => {
                     page.extend_from_slice(&end);
-                    return Ok(ExchangeFrame::States(page.into()));
+                    return Ok(ExchangeFrame::States(std::mem::take(page).into()));
                 }
                 _ => return Err(ExchangeError::UnexpectedFrame),
             }
@@ -114,15 +155,10 @@ impl<'a> ExchangeStream<'a> {
     }
 
     async fn receive(&mut self) -> Result<ExchangeFrame, ExchangeError> {
-        match timeout(STEP_TIMEOUT, self.frames.next()).await {
-            Ok(frame) => {
-                let body = frame.ok_or(ExchangeError::Ended)??.body;
-                let frame = codec::decode(&body)?;
-                self.count(&frame, body.len(), false);
-                Ok(frame)
-            }
-            Err(_elapsed) => Err(ExchangeError::Timeout),
-        }
+        let body = self.frames.next().await.ok_or(ExchangeError::Ended)??.body;
+        let frame = codec::decode(&body)?;
+        self.count(&frame, body.len(), false);
+        Ok(frame)
     }
 
     fn count(&mut self, frame: &ExchangeFrame, bytes: usize, sent: bool) {

@@ -219,18 +219,20 @@ fn plan_moves(next: &ClusterConfiguration, usage: impl Iterator<Item = StorageUs
         }
     }
     let mut moves: BTreeMap<&Name, MemberMove> = BTreeMap::new();
+    // A partition has one replica group for each replication factor, but counts once.
+    let mut gained = BTreeSet::new();
+    let mut lost = BTreeSet::new();
     for (group, placement) in next.placements() {
         let (keys, bytes) = largest.get(&group).copied().unwrap_or_default();
         for (id, member) in placement.write_replicas().filter_map(|id| next.members().get_key_value(&id)) {
             if !placement.replicas().contains(id) {
-                moves.entry(&member.name).or_default().partitions_out += 1;
+                moves.entry(&member.name).or_default().partitions_out +=
+                    u64::from(lost.insert((id, group.partition)));
             } else if !placement.read_replicas().contains(id) {
                 let entry = moves.entry(&member.name).or_default();
-                (entry.partitions_in, entry.keys, entry.bytes) = (
-                    entry.partitions_in + 1,
-                    entry.keys.saturating_add(keys),
-                    entry.bytes.saturating_add(bytes),
-                );
+                entry.partitions_in += u64::from(gained.insert((id, group.partition)));
+                entry.keys = entry.keys.saturating_add(keys);
+                entry.bytes = entry.bytes.saturating_add(bytes);
             }
         }
     }

@@ -10,8 +10,8 @@ use chinwag_topology::{BucketLifecycle, ConfigurationChange, NodeReports};
 use super::NodeService;
 use super::admin::with_bucket;
 use super::bulk::check_bucket;
-use crate::buckets::{Bucket, DEFAULT, bucket_id};
-use crate::cluster::topology::ProposalFn;
+use crate::buckets::{Bucket, Buckets, BucketsError, DEFAULT, bucket_id};
+use crate::cluster::topology::{ProposalFn, explain_no_majority};
 use crate::cluster::view::ClusterView;
 
 const UNREPORTED_QUORUM_HINT: &str = "start or reconnect these nodes, or remove them with `chinwag cluster \
@@ -91,6 +91,39 @@ impl NodeService {
         } else {
             self.topology.decide(&mut proposal_fn).await
         }
+    }
+
+    /// Serves [`BulkRequest::CheckBuckets`](chinwag_protocol::bulk::BulkRequest::CheckBuckets).
+    pub(super) async fn check_buckets_for_import(
+        &self,
+        mut buckets: Vec<Bucket>,
+    ) -> Result<(), ErrorResponse> {
+        let (view, reports) = self.topology.collect_all_reports().await;
+        if let Some(error) = explain_no_majority(&view, &reports) {
+            return Err(error);
+        }
+        for bucket in &mut buckets {
+            *bucket = match view.buckets()?.by_name(&bucket.name) {
+                Some(known) => Bucket { n: known.n, lifecycle: known.lifecycle, ..bucket.clone() },
+                None => self.new_incarnation(&view, &reports, bucket.clone())?,
+            };
+        }
+        let kept = view
+            .configuration
+            .buckets()
+            .iter()
+            .filter(|known| buckets.iter().all(|new| new.name != known.name));
+        Buckets::new(kept.chain(&buckets).cloned()).map_err(|error| {
+            let hint = match &error {
+                BucketsError::DuplicateDb(existing, ..) => Some(format!(
+                    "stop the Redis clients, and then delete the bucket {existing:?} if you do not need it, or run \
+                     `chinwag bucket set {existing} --db NUMBER` with an unused number"
+                )),
+                other => other.hint(),
+            };
+            ErrorResponse::invalid(error.to_string()).with_optional_hint(hint)
+        })?;
+        buckets.into_iter().try_for_each(|bucket| with_bucket(&view, &reports, bucket).map(drop))
     }
 
     /// Serves [`BulkRequest::Finish`](chinwag_protocol::bulk::BulkRequest::Finish).

@@ -21,9 +21,9 @@ use chinwag_storage::{
     Actor, Content, Dot, HlcTimestamp, IndexPage, KeyState, PartitionPage, ReadError, RegisterKey, StoreKey,
     StoredSibling,
 };
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::try_join_all;
 use rand::RngExt;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 
 use super::NodeService;
 use crate::background::KEYS_PER_PAGE;
@@ -33,10 +33,11 @@ use crate::cluster::wire::{ScanRequest, ScanResponse};
 use crate::coordinator::deadline;
 use crate::coordinator::outcomes::Responder;
 use crate::key_location::KeyLocation;
+use crate::registers::bulk::BULK_BYTES_MAX;
 use crate::reply::ClientReply;
 
-/// How long replicas have to respond, in milliseconds. A replica may have to wait for its background budget.
-const REPLICA_TIMEOUT_MS: u32 = 8_000;
+/// The timeout of an operation on one register, in milliseconds.
+const REGISTER_TIMEOUT_MS: u32 = 60_000;
 /// An exported page ends once it has this many bytes.
 const PAGE_BYTES: usize = 4 << 20;
 /// The dot of the first sibling of an exported key. The source's dots would only take space.
@@ -49,6 +50,10 @@ impl NodeService {
             BulkRequest::Export(request) => self.export(request).await.map(BulkResponse::Exported),
             BulkRequest::Prepare { bucket, nonce } => {
                 self.prepare_bucket_for_import(&bucket, nonce).await?;
+                self.catalog().await.map(BulkResponse::Catalog)
+            }
+            BulkRequest::CheckBuckets(buckets) => {
+                self.check_buckets_for_import(buckets).await?;
                 self.catalog().await.map(BulkResponse::Catalog)
             }
             BulkRequest::Import(request) => self.import(request).await.map(|()| BulkResponse::Imported),
@@ -76,7 +81,8 @@ impl NodeService {
         if !self.config.parameters.partitions.contains(PartitionId(partition)) {
             return Err(ErrorResponse::invalid(format!("partition {partition} does not exist")));
         }
-        let coverage = Coverage { bucket: Some(bucket.name), consistency, timeout_ms: REPLICA_TIMEOUT_MS };
+        // The scans are transfers, which fail if they stall.
+        let coverage = Coverage { bucket: Some(bucket.name), consistency, timeout_ms: u32::MAX };
         // Level `one` is the last resort after a disaster, and saves the data of any replica that responds.
         let is_strict = consistency != Consistency::One;
         let scan =
@@ -138,7 +144,7 @@ impl NodeService {
         let (keys, next) = common_range(all_keys, pages.iter().filter_map(|page| page.next.as_ref()));
         let reads = keys.iter().map(|key| {
             self.registers
-                .export(RegisterKey::of(group, bucket_id(bucket), key), deadline(REPLICA_TIMEOUT_MS))
+                .export(RegisterKey::of(group, bucket_id(bucket), key), deadline(REGISTER_TIMEOUT_MS))
         });
         let values = try_join_all(reads).await?;
         let exported = keys.into_iter().zip(values).filter_map(|(key, value)| {
@@ -190,10 +196,18 @@ impl NodeService {
             )));
         }
         let name = bucket.name.as_str();
+        let register_bytes = &Semaphore::new(BULK_BYTES_MAX);
         let writes = keys.into_iter().map(|(seq, ExportedKey { key, data })| async move {
+            let _permits = match &data {
+                ExportedData::Register(register) => {
+                    let bytes = register.value.len().min(BULK_BYTES_MAX).try_into().unwrap_or_default();
+                    register_bytes.acquire_many(bytes).await.ok()
+                }
+                _ => None,
+            };
             self.import_key(view.locate(Some(name), &key)?, Dot::new(Actor(actor), seq), data).await
         });
-        join_all(writes).await.into_iter().collect()
+        try_join_all(writes).await.map(drop)
     }
 
     async fn import_key(
@@ -205,7 +219,7 @@ impl NodeService {
         let kind = location.bucket.kind;
         let state = match data {
             ExportedData::Register(value) if kind.has_registers() => {
-                return self.registers.import(&location, value, deadline(REPLICA_TIMEOUT_MS)).await;
+                return self.registers.import(&location, value, deadline(REGISTER_TIMEOUT_MS)).await;
             }
             ExportedData::Siblings { count, state } | ExportedData::RetainedDelete { count, state }
                 if !kind.has_registers() =>
@@ -227,7 +241,7 @@ impl NodeService {
         let (sender, receiver) = oneshot::channel();
         let reply = ClientReply::in_process(sender, self.listeners.request_tasks.token());
         let responder = Responder::Put { reply, is_delete: false };
-        self.coordinator.import(location, Arc::new(state), first_dot, REPLICA_TIMEOUT_MS, responder);
+        self.coordinator.import(location, Arc::new(state), first_dot, responder);
         match receiver.await {
             Ok(Response::Error(error)) => Err(error),
             Ok(_) => Ok(()),

@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::{KeySpace, NodeId};
@@ -13,14 +12,15 @@ use chinwag_protocol::wire::{Consistency, ErrorResponse};
 use chinwag_storage::{PartitionPage, ReadError};
 use chinwag_topology::{EpochTag, Placement, QuorumRule};
 use futures_util::future::join_all;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::NodeService;
 use crate::buckets::{Bucket, BucketKind, bucket_id};
-use crate::cluster::RpcError;
 use crate::cluster::levels::in_zone;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{PeerResponse, ScanRequest, ScanResponse};
+use crate::cluster::{RESEND_PAUSE, RpcError};
+use crate::coordinator::deadline;
 use crate::replica::DurabilityError;
 
 /// The reason why a primary contributed nothing to a coverage query.
@@ -58,6 +58,15 @@ impl CoverageResult {
             Ok((ScanResponse::States(page), _)) => Some(page),
             Ok(_) | Err(_) => None,
         }
+    }
+
+    /// Returns the primaries that might respond on a new connection.
+    fn disconnected(&self) -> Vec<NodeId> {
+        let failed = self.responses.iter().filter(|(_, response)| match response {
+            Err(ScanError::Rpc(error)) => error.is_connection_failure(),
+            _ => matches!(response, Err(ScanError::Unreachable)),
+        });
+        failed.map(|(&primary, _)| primary).collect()
     }
 
     /// Returns, for each partition, the primaries whose responses count.
@@ -147,11 +156,11 @@ impl NodeService {
             let requirement = view.configuration.read_requirement(group, &rule);
             primaries.extend(requirement.quorums().iter().flat_map(|quorum| quorum.replicas.iter()));
         }
-        let scan_timeout = Duration::from_millis(coverage.timeout_ms.into());
+        let deadline = deadline(coverage.timeout_ms);
         let mut result =
             CoverageResult { view: view.clone(), bucket: bucket.clone(), rule, responses: BTreeMap::new() };
         let run = async |primary, scan| {
-            let response = timeout(scan_timeout, self.scan_at(&view, primary, &bucket.name, scan)).await;
+            let response = timeout_at(deadline, self.scan_at(&view, primary, &bucket.name, scan)).await;
             (primary, response.unwrap_or(Err(ScanError::TimedOut)))
         };
         let me = self.peers.me;
@@ -162,6 +171,21 @@ impl NodeService {
         let scans =
             primaries.into_iter().map(|primary| run(primary, scan(primary).with_known_hash(own_hash)));
         result.responses.extend(join_all(scans).await);
+        // The clients of watches and exports repeat their requests themselves.
+        while matches!(scan(me), ScanRequest::Index { .. } | ScanRequest::Versions(_)) {
+            let mut failed = result.disconnected();
+            failed.retain(|&primary| self.peers.view().is_reachable(primary));
+            if failed.is_empty()
+                || result.shortfall(only).is_none()
+                || Instant::now() + RESEND_PAUSE >= deadline
+            {
+                break;
+            }
+            sleep(RESEND_PAUSE).await;
+            result
+                .responses
+                .extend(join_all(failed.into_iter().map(|primary| run(primary, scan(primary)))).await);
+        }
         Ok(result)
     }
 

@@ -5,6 +5,7 @@ pub(crate) mod catalog;
 use std::collections::BTreeSet;
 
 use chinwag_membership::NodeId;
+use chinwag_protocol::admin::LinkState;
 use chinwag_protocol::auth::CredentialStatus;
 use chinwag_protocol::metrics::{Metric, sample};
 use chinwag_protocol::wire::{MemberChangeKind, MemberState};
@@ -214,6 +215,17 @@ fn ring(service: &NodeService, metrics: &mut Vec<Metric>) {
     let view = service.peers.view();
     let unreachable = view.configuration.current_members().filter(|&member| !view.is_reachable(member));
     metrics.push(catalog::RING_MEMBERS_UNREACHABLE.with_value(unreachable.count() as u64));
+    let links = service.peers.last_link_measurements();
+    let states = [
+        ("healthy", LinkState::Healthy),
+        ("lossy", LinkState::Lossy),
+        ("failing", LinkState::Failing),
+        ("unknown", LinkState::Unknown),
+    ];
+    let count = |(name, state)| {
+        sample(&[("state", name)], links.iter().filter(|link| link.state == state).count() as u64)
+    };
+    metrics.push(catalog::LINKS.with_samples(states.map(count).into()));
     let report = service.topology.own_report();
     metrics.push(catalog::RING_EPOCH.with_value(report.configuration_id.epoch()));
     metrics.push(catalog::RING_PARTITIONS_INCOMING.with_value(count_partitions(report.incoming.into_keys())));

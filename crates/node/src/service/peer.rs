@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
+use chinwag_protocol::socket::canonical;
 use chinwag_protocol::wire::PutRequest;
 use chinwag_topology::EpochTag;
 use tokio::time::Instant;
@@ -18,11 +19,12 @@ use crate::coordinator::StalenessCounts;
 use crate::coordinator::outcomes::Responder;
 use crate::registers::state_transfer;
 use crate::repair::{anti_entropy, hints, reclamation};
-use crate::reply::{ReplyBatch, ReplyHandle};
+use crate::reply::{ReplyBatch, ReplyHandle, ResponseStream};
 
 impl NodeService {
     /// Serves the peer request with the number `call`. A read or a short query is served immediately. Other data
     /// requests are completed by the commit queue or the coordinator. Every remaining request gets its own task.
+    #[expect(clippy::too_many_lines, reason = "the function is one table with a row for each request")]
     pub(super) fn dispatch_peer_request(
         self: &Arc<Self>,
         request: PeerRequest,
@@ -56,7 +58,7 @@ impl NodeService {
                 .spawn_handler(reply(), async move |node| {
                     hints::handle_delivery(&node.repair, epoch_tag, &hints).await
                 }),
-            PeerRequest::Membership(bytes) => self.handle_push_pull(bytes, reply()),
+            PeerRequest::Membership(bytes) => self.handle_push_pull(bytes, stream, reply()),
             PeerRequest::Time => self.spawn_handler(reply(), async |node| node.time_response()),
             PeerRequest::CheckWritable => self.spawn_handler(reply(), async |node| {
                 node.replica_handler.write_rejection().unwrap_or(PeerResponse::Stored)
@@ -66,10 +68,12 @@ impl NodeService {
                     anti_entropy::handle_compare_roots(&node.repair, from, epoch_tag, &roots).await
                 })
             }
-            PeerRequest::SyncConfiguration { version, configuration } => self
-                .spawn_handler(reply(), async move |node| {
+            PeerRequest::SyncConfiguration { version, configuration } => {
+                self.topology.notice_other_cluster(canonical(stream.connection.remote_address()), &version);
+                self.spawn_handler(reply(), async move |node| {
                     node.topology.handle_sync_configuration(&version, configuration).await
-                }),
+                });
+            }
             PeerRequest::Vote { voter, after, request } => {
                 self.spawn_handler_as(voter, reply(), async move |node| {
                     node.topology.vote(&after, request).await
@@ -125,6 +129,12 @@ impl NodeService {
             }),
             PeerRequest::Acknowledgements(reads) => self
                 .spawn_handler(reply(), async move |node| node.coordinator.report_acknowledgements(&reads)),
+            PeerRequest::Links => {
+                self.spawn_handler(reply(), async |node| PeerResponse::Links(node.peers.report_links().await))
+            }
+            PeerRequest::Origin { from } => self.spawn_handler(reply(), async move |node| {
+                PeerResponse::Origin(node.topology.origin_for(from).await)
+            }),
             PeerRequest::Settings => send(PeerResponse::Settings(compat::settings_to_wire(self.settings()))),
             PeerRequest::RespReport => send(PeerResponse::RespReport(self.resp_report())),
             PeerRequest::StorageUsage => send(PeerResponse::StorageUsage(self.storage_usage())),
@@ -184,9 +194,16 @@ impl NodeService {
     }
 
     /// Serves a membership push/pull in a task of its own. A malformed message closes the connection.
-    fn handle_push_pull(self: &Arc<Self>, bytes: Bytes, reply: ReplyHandle) {
+    fn handle_push_pull(self: &Arc<Self>, bytes: Bytes, stream: &ResponseStream, reply: ReplyHandle) {
         let this = self.clone();
+        // A node of a later version has compared the clusters itself.
+        let unchecked = (stream.level == Some(1)).then(|| canonical(stream.connection.remote_address()));
         let task = async move {
+            if let Some(address) = unchecked
+                && this.topology.is_in_other_cluster(address).await
+            {
+                return respond(reply, &PeerResponse::failed("the node belongs to another cluster"));
+            }
             match this.peers.handle_push_pull(bytes).await {
                 PushPullOutcome::Reply(bytes) => respond(reply, &PeerResponse::Membership(bytes)),
                 PushPullOutcome::NoReply => {

@@ -1,6 +1,7 @@
 //! Cluster status, assembled from the reports of all nodes. A node that does not respond is treated as
 //! holding no data.
 
+mod links;
 mod transfers;
 mod warnings;
 
@@ -21,11 +22,13 @@ use chinwag_topology::{
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
+use self::links::LinkReports;
 use super::NodeService;
 use super::metrics::count_partitions;
 use crate::cluster::compat;
 use crate::cluster::levels::in_zone;
 use crate::cluster::topology::has_diverged;
+use crate::cluster::topology::other_clusters::ForeignNode;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::NodeSettings;
 use crate::coordinator::StalenessCounts;
@@ -37,14 +40,23 @@ impl NodeService {
     pub(super) async fn status(&self) -> Response {
         let (view, reports) = self.topology.collect_all_reports().await;
         let newest = &*view.configuration;
-        let (diverged, reports) =
+        let (mut diverged, reports): (NodeReports, NodeReports) =
             reports.into_iter().partition(|(_, report)| has_diverged(newest.id(), &report.configuration_id));
-        let (staleness, settings, transfers, refusals) = tokio::join!(
+        let mut foreign = self.topology.foreign_nodes();
+        foreign.retain(|node| reports.keys().all(|&member| view.address(member) != Some(node.address)));
+        diverged.extend(
+            foreign
+                .iter()
+                .filter(|node| node.may_be_recreated)
+                .map(|node| (node.name.id(), node.report.clone())),
+        );
+        let (staleness, settings, transfers, refusals, links) = tokio::join!(
             biased;
             self.staleness(&reports),
             self.settings_of(&reports),
             self.transfers(&view, &reports),
             self.refusals_of(reports.keys().copied()),
+            self.collect_links(reports.keys().copied().collect()),
         );
         let clock_offsets_ms = self.context.cluster_time.skewed_offsets_ms(self.peers.me);
         let is_too_old =
@@ -59,6 +71,8 @@ impl NodeService {
             transfers,
             clock_offsets_ms,
             refusals,
+            links,
+            foreign,
         };
         Response::Status(Box::new(snapshot.status(self.peers.me, staleness)))
     }
@@ -144,6 +158,14 @@ impl NodeService {
     }
 }
 
+/// Returns the nodes that the current move adds to a replica group.
+fn new_replicas(placement: &Placement) -> impl Iterator<Item = &NodeId> {
+    placement
+        .replicas()
+        .iter()
+        .filter(|node| placement.phase() != MovePhase::Stable && !placement.old_replicas().contains(node))
+}
+
 fn format_fingerprints<'a>(fingerprints: impl IntoIterator<Item = &'a u32>) -> String {
     Vec::from_iter(fingerprints.into_iter().map(|fingerprint| format!("{fingerprint:08x}"))).join("+")
 }
@@ -163,6 +185,8 @@ struct StatusSnapshot<'a> {
     clock_offsets_ms: BTreeMap<NodeId, i64>,
     /// The number of recent refusals of each Redis command.
     refusals: BTreeMap<String, u64>,
+    links: LinkReports,
+    foreign: Vec<ForeignNode>,
 }
 
 /// The reason why a zone cannot form a quorum without one of its nodes.
@@ -183,31 +207,29 @@ impl StatusSnapshot<'_> {
         let mut members: Vec<MemberStatus> =
             all.into_iter().map(|node| self.member(node, joining.contains(&node))).collect();
         members.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-        let mut moving = 0;
-        let mut moved = 0;
-        for (group, placement) in self.newest.placements().filter(|(_, it)| it.phase() != MovePhase::Stable) {
-            for new_replica in placement.replicas().iter().filter(|it| !placement.old_replicas().contains(it))
-            {
-                moving += 1;
-                moved += u64::from(
-                    self.reports.get(new_replica).is_some_and(|it| !it.incoming.contains_key(&group)),
-                );
-            }
-        }
+        let moving = self.partitions(|_, placement| new_replicas(placement).next().is_some());
+        let unfinished = self.partitions(|group, placement| {
+            new_replicas(placement)
+                .any(|node| self.reports.get(node).is_none_or(|it| it.incoming.contains_key(&group)))
+        });
         ClusterStatus {
             node: self.view.name(me),
             cluster: self.newest.id().cluster_id().map(|it| format!("{it:016x}")),
             epoch: self.newest.id().epoch(),
             members,
             moving,
-            moved,
+            moved: moving - unfinished,
             under_replicated: self.partitions(|group, placement| {
                 self.serving_replicas(group, placement).count() < usize::from(group.n)
             }),
             in_progress: self.in_progress(),
             warnings: self.warnings(),
             unsafe_to_stop: self.unsafe_to_stop(me),
-            stop_warnings: self.lost_zone_quorums(me, ZoneShortage::Permanent),
+            stop_warnings: [
+                self.lost_zone_quorums(me, &BTreeSet::new(), ZoneShortage::Permanent),
+                self.link_stop_warnings(me),
+            ]
+            .concat(),
             staleness,
         }
     }
@@ -227,7 +249,7 @@ impl StatusSnapshot<'_> {
             None => NodeStatus::Waiting,
         };
         MemberStatus {
-            name: self.view.name(id),
+            name: self.name(id),
             status,
             is_voter: self.newest.voters().any(|it| it == id),
             zone: member
@@ -241,6 +263,14 @@ impl StatusSnapshot<'_> {
                 .map(|it| NodeUsage { keys: it.keys, hints: it.hints }),
             transfer: self.transfers.get(&id).cloned(),
         }
+    }
+
+    /// Returns the name of a node of this or another cluster.
+    fn name(&self, id: NodeId) -> String {
+        self.foreign
+            .iter()
+            .find(|node| node.name.id() == id)
+            .map_or_else(|| self.view.name(id), |node| node.name.to_string())
     }
 
     /// Returns the nodes that gossip considers alive and that have never been in the configuration.
@@ -304,8 +334,13 @@ impl StatusSnapshot<'_> {
         in_progress
     }
 
-    /// Describes the zone-aware consistency levels that lack replicas without `me` because of `shortage`.
-    fn lost_zone_quorums(&self, me: NodeId, shortage: ZoneShortage) -> Vec<String> {
+    /// Describes the zone-aware consistency levels that lack replicas without `me` and `cut_off`, because of `shortage`.
+    fn lost_zone_quorums(
+        &self,
+        me: NodeId,
+        cut_off: &BTreeSet<NodeId>,
+        shortage: ZoneShortage,
+    ) -> Vec<String> {
         if !self.newest.uses_zones() {
             return Vec::new();
         }
@@ -313,9 +348,9 @@ impl StatusSnapshot<'_> {
         let describe = |(levels, rule)| {
             let count = self.partitions(|group, placement| {
                 self.newest.read_requirement(group, &rule).quorums().iter().any(|quorum| {
-                    let others = self
-                        .serving_replicas(group, placement)
-                        .filter(|node| *node != me && quorum.replicas.contains(node));
+                    let others = self.serving_replicas(group, placement).filter(|node| {
+                        *node != me && !cut_off.contains(node) && quorum.replicas.contains(node)
+                    });
                     let needs_all = quorum.needed == quorum.replicas.len();
                     quorum.replicas.contains(&me)
                         && others.count() < quorum.needed
@@ -343,26 +378,39 @@ impl StatusSnapshot<'_> {
         })
     }
 
-    fn unsafe_to_stop(&self, me: NodeId) -> Vec<String> {
+    /// Describes the quorums that need `me`, for a coordinator that does not reach the nodes in `cut_off`.
+    fn lost_quorums(&self, me: NodeId, cut_off: &BTreeSet<NodeId>) -> Vec<String> {
         let mut reasons = Vec::new();
         let needs_me = |group: ReplicaGroup, placement: &Placement| {
             placement.read_replicas().contains(&me)
-                && self.serving_replicas(group, placement).filter(|&it| it != me).count()
+                && self
+                    .serving_replicas(group, placement)
+                    .filter(|it| *it != me && !cut_off.contains(it))
+                    .count()
                     <= usize::from(group.n / 2)
         };
         if let count @ 1.. = self.partitions(needs_me) {
             reasons.push(format!("{count} partitions would have no quorum without this node"));
         }
-        reasons.extend(self.lost_zone_quorums(me, ZoneShortage::Temporary));
+        reasons.extend(self.lost_zone_quorums(me, cut_off, ZoneShortage::Temporary));
         let mut others = self.reports.clone();
-        let own = others.remove(&me);
+        others.retain(|node, _| *node != me && !cut_off.contains(node));
         if self.newest.voters().any(|it| it == me) && !self.newest.has_majority(&others) {
             reasons.push("the voters would have no majority without this node".to_owned());
+        }
+        reasons
+    }
+
+    fn unsafe_to_stop(&self, me: NodeId) -> Vec<String> {
+        let mut reasons = self.lost_quorums(me, &BTreeSet::new());
+        if reasons.is_empty() {
+            reasons.extend(self.quorum_lost_to_links(me));
         }
         if self.has_incompatible_secret(me) {
             reasons.push("this node could not reconnect to peers with another cluster secret".to_owned());
         }
-        let takes_part = self.newest.is_current_member(me) || own.is_some_and(|it| it.outgoing > 0);
+        let takes_part =
+            self.newest.is_current_member(me) || self.reports.get(&me).is_some_and(|it| it.outgoing > 0);
         if takes_part && !self.in_progress().is_empty() {
             reasons.push("a cluster change is in progress and would stall without this node".to_owned());
         }

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_protocol::frame::{CallError, Caller, Frame, FrameReader, FrameSender, ResponseListener, framed};
-use chinwag_protocol::protocol_level;
+use chinwag_protocol::socket::canonical;
 use chinwag_protocol::tls::{DialError, certificate_rejection};
+use chinwag_protocol::{PeerCluster, protocol_level};
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::oneshot;
@@ -21,7 +22,7 @@ use crate::counters::QueueHighWaterMarks;
 use crate::transport::endpoint::Endpoint;
 use crate::transport::serve::OPENING_CALL;
 
-/// The number of framed streams per connection. With several, one lost packet does not block every request.
+/// The number of streams for requests per connection. With several, one lost packet does not block every request.
 const STREAMS: usize = 4;
 /// The handshake timeout. Without it, dialling a closed port would take 30 s to fail.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -31,13 +32,28 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// After a failed dial, requests fail immediately for this long instead of queueing behind new dials.
 const REDIAL_PAUSE: Duration = Duration::from_millis(200);
 
+/// A transfer fails after this long without progress. The peer may have to wait for its background budget.
+const STALL_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// The purpose of a call, which determines its stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CallKind {
+    /// A call with a deadline.
+    Request,
+    /// A call of any size, which fails only if it stalls. Transfers have their own stream, so they delay no request.
+    Transfer,
+    /// A call that compares two clusters. No other call is sent to a node of another cluster.
+    Identification,
+}
+
 /// A request to a peer that received no response.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(crate) enum PeerConnectionError {
     /// The request was not sent, so it had no effect.
     #[error("cannot reach {address}: {reason}")]
     NotSent { address: SocketAddr, reason: String },
-    /// One side rejected the other's certificate. The request had no effect, and a retry will not help.
+    /// One side rejected the other's certificate, or the request is too long. The request had no effect, and a retry
+    /// will not help.
     #[error("{address}: {reason}")]
     Rejected { address: SocketAddr, reason: String },
     /// The request was sent but no response arrived. The peer may have executed it.
@@ -104,6 +120,8 @@ enum ConnectionState {
 struct OpenConnection {
     connection: quinn::Connection,
     callers: Vec<Caller>,
+    transfers: Caller,
+    cluster: PeerCluster,
     /// The index of the stream that carried the last request.
     current: usize,
 }
@@ -128,23 +146,32 @@ impl OpenConnection {
         self.callers[self.current].queued() > 0
     }
 
-    /// Returns the stream for the next request, in round-robin order.
-    fn next(&mut self) -> &Caller {
+    /// Returns the stream for the next call of `kind`. Requests use their streams in round-robin order.
+    fn next(&mut self, kind: CallKind) -> Result<&Caller, PeerConnectionError> {
+        if self.cluster == PeerCluster::Other && kind != CallKind::Identification {
+            return Err(PeerConnectionError::NotSent {
+                address: canonical(self.connection.remote_address()),
+                reason: "the node at this address belongs to another cluster".to_owned(),
+            });
+        }
+        if kind == CallKind::Transfer {
+            return Ok(&self.transfers);
+        }
         if !self.is_batching() {
             self.current = (self.current + 1) % self.callers.len();
         }
-        &self.callers[self.current]
+        Ok(&self.callers[self.current])
     }
 
-    /// Returns handles to the connection and to the stream for the next request.
-    fn handles(&mut self) -> (quinn::Connection, Caller) {
-        (self.connection.clone(), self.next().clone())
+    /// Returns handles to the connection and to the stream for the next call of `kind`.
+    fn handles(&mut self, kind: CallKind) -> Result<(quinn::Connection, Caller), PeerConnectionError> {
+        Ok((self.connection.clone(), self.next(kind)?.clone()))
     }
 
     fn is_usable(&self) -> bool {
         // Querying the connection takes QUIC's lock, so do it only once per batch.
         let is_open = self.is_batching() || self.connection.close_reason().is_none();
-        is_open && !self.callers.iter().any(Caller::is_closed)
+        is_open && !self.callers.iter().chain([&self.transfers]).any(Caller::is_closed)
     }
 }
 
@@ -168,19 +195,27 @@ impl ConnectionPool {
 
     /// Sends a request to the peer at `address` without waiting, and dials the peer if necessary. The handler
     /// receives the result, unless it arrives after `deadline`.
-    pub(crate) fn send(&self, address: SocketAddr, tag: u64, deadline: Instant, body: &Bytes) {
+    pub(crate) fn send(
+        &self,
+        address: SocketAddr,
+        kind: CallKind,
+        tag: u64,
+        deadline: Instant,
+        body: &Bytes,
+    ) {
         let enqueue = |open: &mut OpenConnection| {
-            let caller = open.next();
-            caller.send_tagged(tag, deadline, body).map(|()| caller.queued())
+            let caller = open.next(kind).ok()?;
+            caller.send_tagged(tag, deadline, body).ok().map(|()| caller.queued())
         };
-        if let Some(Ok(queued)) = self.if_open(address, enqueue) {
+        if let Some(Some(queued)) = self.if_open(address, enqueue) {
             self.queues.request_frames.record(queued);
             return;
         }
         let pool = self.clone();
         let body = body.clone();
         let sending = async move {
-            let sent = match pool.open(address).await {
+            let sent = match pool.open(address, kind).await {
+                Ok(_) if Instant::now() >= deadline => return,
                 Ok((connection, caller)) => {
                     let sent = caller.send_tagged(tag, deadline, &body);
                     sent.map_err(|error| from_call_error(address, &connection, &error))
@@ -220,7 +255,17 @@ impl ConnectionPool {
 
     /// Ensures that there is a connection to the peer at `address`. No request has been sent if this fails.
     pub(crate) async fn ready(&self, address: SocketAddr) -> Result<(), PeerConnectionError> {
-        self.open(address).await.map(drop)
+        self.open(address, CallKind::Request).await.map(drop)
+    }
+
+    /// Returns the cluster of the node at `address`, as far as an open connection shows it.
+    pub(crate) fn cluster_at(&self, address: SocketAddr) -> PeerCluster {
+        self.if_open(address, |open| open.cluster).unwrap_or(PeerCluster::Unknown)
+    }
+
+    /// Records the cluster of the node at `address`, for as long as the current connection is open.
+    pub(crate) fn set_cluster_at(&self, address: SocketAddr, cluster: PeerCluster) {
+        self.if_open(address, |open| open.cluster = cluster);
     }
 
     /// Returns true if attempts to connect to `address` have been failing for a while. Each such call starts
@@ -232,7 +277,7 @@ impl ConnectionPool {
         // If the lock is held, a dial is already in progress.
         if peer.state.try_lock().is_ok_and(|state| !state.just_failed()) {
             let pool = self.clone();
-            let dialling = async move { drop(pool.open_or_dial(address, &peer).await) };
+            let dialling = async move { drop(pool.open_or_dial(address, CallKind::Request, &peer).await) };
             self.tasks.spawn(dialling.in_current_span());
         }
         true
@@ -252,9 +297,10 @@ impl ConnectionPool {
     pub(crate) async fn call(
         &self,
         address: SocketAddr,
+        kind: CallKind,
         request: &(impl Serialize + Sync),
     ) -> Result<Bytes, PeerConnectionError> {
-        let (connection, caller) = self.open(address).await?;
+        let (connection, caller) = self.open(address, kind).await?;
         self.queues.request_frames.record(caller.queued() + 1);
         caller.request(request).await.map_err(|error| from_call_error(address, &connection, &error))
     }
@@ -266,7 +312,7 @@ impl ConnectionPool {
         opening: Bytes,
     ) -> Result<(FrameReader, FrameSender), PeerConnectionError> {
         let not_sent = |reason: String| PeerConnectionError::NotSent { address, reason };
-        let (connection, _) = self.open(address).await?;
+        let (connection, _) = self.open(address, CallKind::Transfer).await?;
         let (send, recv) = connection.open_bi().await.map_err(|error| not_sent(error.to_string()))?;
         let tap = self.endpoint.message_tap.as_ref().map(|tap| tap.on_stream(&connection, send.id()));
         let (reader, writer, writing) = framed(send, recv, tap);
@@ -290,15 +336,19 @@ impl ConnectionPool {
 
     /// Returns the connection to `address` and the stream for the next request, and dials if necessary. The
     /// dial continues if the caller is cancelled, so that the next caller finds it finished.
-    async fn open(&self, address: SocketAddr) -> Result<(quinn::Connection, Caller), PeerConnectionError> {
-        if let Some(opened) = self.if_open(address, OpenConnection::handles) {
-            return Ok(opened);
+    pub(crate) async fn open(
+        &self,
+        address: SocketAddr,
+        kind: CallKind,
+    ) -> Result<(quinn::Connection, Caller), PeerConnectionError> {
+        if let Some(opened) = self.if_open(address, |open| open.handles(kind)) {
+            return opened;
         }
         let peer = self.peers.lock().entry(address).or_default().clone();
         let pool = self.clone();
         let (sender, opened) = oneshot::channel();
         // The caller may have been cancelled.
-        let opening = async move { drop(sender.send(pool.open_or_dial(address, &peer).await)) };
+        let opening = async move { drop(sender.send(pool.open_or_dial(address, kind, &peer).await)) };
         self.tasks.spawn(opening.in_current_span());
         match opened.await {
             Ok(opened) => opened,
@@ -311,6 +361,7 @@ impl ConnectionPool {
     async fn open_or_dial(
         &self,
         address: SocketAddr,
+        kind: CallKind,
         peer: &PeerConnection,
     ) -> Result<(quinn::Connection, Caller), PeerConnectionError> {
         let mut state = peer.state.lock().await;
@@ -331,7 +382,7 @@ impl ConnectionPool {
             }
         }
         match &mut *state {
-            ConnectionState::Open(open) => Ok(open.handles()),
+            ConnectionState::Open(open) => open.handles(kind),
             ConnectionState::Failed { error, .. } => Err(from_dial_error(address, error)),
             ConnectionState::Closed => unreachable!("a connection attempt either succeeds or fails"),
         }
@@ -353,15 +404,22 @@ impl ConnectionPool {
             |handler| ConnectionHandler { address, connection: connection.clone(), handler };
         let listener =
             handler.map(|handler| Arc::new(connection_handler(handler)) as Arc<dyn ResponseListener>);
-        let mut callers = Vec::with_capacity(STREAMS);
-        for _ in 0..STREAMS {
+        let mut callers = Vec::new();
+        for _ in 0..=STREAMS {
             let (send, recv) = connection.open_bi().await?;
             let tap = self.endpoint.message_tap.as_ref().map(|tap| tap.on_stream(&connection, send.id()));
             let (caller, driver) = Caller::with_tap(connection.clone(), send, recv, listener.clone(), tap);
             self.tasks.spawn(driver.in_current_span());
             callers.push(caller);
         }
-        Ok(OpenConnection { connection, callers, current: 0 })
+        let transfers = callers.remove(STREAMS).with_stall_timeout(STALL_TIMEOUT);
+        Ok(OpenConnection {
+            cluster: PeerCluster::of(&connection),
+            connection,
+            callers,
+            transfers,
+            current: 0,
+        })
     }
 }
 
@@ -384,9 +442,8 @@ fn from_call_error(
     }
     let reason = error.to_string();
     match error {
-        CallError::NotSent | CallError::Busy | CallError::TooLong => {
-            PeerConnectionError::NotSent { address, reason }
-        }
-        CallError::Lost => PeerConnectionError::NoResponse { address, reason },
+        CallError::TooLong => PeerConnectionError::Rejected { address, reason },
+        CallError::NotSent | CallError::Busy => PeerConnectionError::NotSent { address, reason },
+        CallError::Lost | CallError::Stalled => PeerConnectionError::NoResponse { address, reason },
     }
 }

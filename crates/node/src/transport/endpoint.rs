@@ -43,6 +43,8 @@ pub(crate) enum Channel {
 pub(crate) struct CertificateSources {
     pub(crate) secret: ClusterSecret,
     pub(crate) node_tls: Option<NodeTls>,
+    /// The id of the cluster that the node names in its handshakes.
+    pub(crate) cluster: Option<u64>,
 }
 
 impl CertificateSources {
@@ -63,6 +65,7 @@ impl Channel {
     ) -> Result<TlsIdentity, TlsError> {
         let identity = TlsIdentity::mint(&sources.secret, EndpointKind::Member, rng.random(), now)?
             .with_node_tls(sources.node_tls.as_ref())
+            .in_cluster(sources.cluster)
             .with_tls(tls.clone());
         Ok(match self {
             Self::Gossip => identity.for_gossip(),

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use chinwag_protocol::PeerCluster;
 use chinwag_protocol::socket::canonical;
 use chinwag_protocol::tls::RemoteParty;
 use parking_lot::Mutex;
@@ -50,8 +51,7 @@ pub(crate) struct DatagramCounters {
 pub(crate) struct GossipTransport {
     endpoint: Endpoint,
     me: SocketAddr,
-    /// The timeout of a dial. A dial that outlasts a probe is of no use to the probe, and dialling a closed
-    /// port would take 30 s.
+    /// The timeout of a dial. Without it, dialling a closed port would take 30 s to fail.
     dial_timeout: Duration,
     context: Arc<NodeContext>,
     received: mpsc::Sender<ReceivedDatagram>,
@@ -96,7 +96,9 @@ impl GossipTransport {
             move |party, connection| {
                 let gossip = accepting.clone();
                 async move {
-                    if party == RemoteParty::Member {
+                    if PeerCluster::of(&connection) == PeerCluster::Other {
+                        connection.close(0u32.into(), b"other cluster");
+                    } else if party == RemoteParty::Member {
                         gossip.adopt(connection.clone(), false);
                         gossip.receive(connection).await;
                     } else {
@@ -179,7 +181,10 @@ impl GossipTransport {
 
     async fn dial(&self, to: SocketAddr) {
         match timeout(self.dial_timeout, self.endpoint.dial(to)).await {
-            Ok(Ok(connection)) if RemoteParty::of(&connection) == RemoteParty::Member => {
+            Ok(Ok(connection))
+                if RemoteParty::of(&connection) == RemoteParty::Member
+                    && PeerCluster::of(&connection) != PeerCluster::Other =>
+            {
                 self.adopt(connection.clone(), true);
                 self.receive(connection).await;
             }

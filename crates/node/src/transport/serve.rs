@@ -63,7 +63,7 @@ pub(crate) trait StreamService: Send + Sync + 'static {
         &self,
         opening: Bytes,
         reader: FrameReader,
-        writer: FrameSender,
+        stream: &ResponseStream,
     ) -> impl Future<Output = Option<()>> + Send;
 }
 
@@ -224,7 +224,7 @@ async fn serve_stream<S: StreamService>(
         Some(Some(_)) if matches!(requester, Requester::Client(_)) => stream.close_for_protocol_error(),
         Some(Some(opening)) => {
             // Boxed, so that the task of a request stream does not reserve the large state of an exchange.
-            let exchange = Box::pin(service.serve_exchange(opening, reader, stream.frames.clone()));
+            let exchange = Box::pin(service.serve_exchange(opening, reader, &stream));
             if context.closing.run_until_cancelled(exchange).await == Some(None) {
                 stream.close_for_protocol_error();
             }

@@ -6,12 +6,14 @@
 //!
 //! `plan` draws the subset, and `faults` injects the faults. Each function in `features` is a *case*: it uses one
 //! feature on a key of its own, waits until the faults have ended, and checks the result against the responses that
-//! it received. `case` gives the cases their clients.
+//! it received. `case` gives the cases their clients. Afterwards, `links` checks the invariants that need a faulty
+//! link as the only fault.
 
 mod case;
 mod coverage;
 mod faults;
 mod features;
+mod links;
 mod plan;
 
 use std::time::Duration;
@@ -99,7 +101,10 @@ async fn run(cluster: &mut Cluster, state: &SwarmState, mut rng: StdRng) -> Resu
         }
     }
     let faults = async {
-        FaultInjector::new(cluster, state, rng).run().await.map_err(SwarmViolation::of_cluster)?;
+        FaultInjector::new(cluster, state, StdRng::from_rng(&mut rng))
+            .run()
+            .await
+            .map_err(SwarmViolation::of_cluster)?;
         wait_for(cluster, unfinished_recovery).await?;
         state.announce_recovery();
         Ok(())
@@ -110,6 +115,7 @@ async fn run(cluster: &mut Cluster, state: &SwarmState, mut rng: StdRng) -> Resu
     if !state.plan.can_lose_a_replica() {
         wait_for(cluster, unreclaimed_space).await?;
     }
+    Box::pin(links::check(cluster, state, &mut rng)).await.map_err(SwarmViolation::of_cluster)?;
     let mut problems = cluster.failures();
     problems.extend(cluster.unjustified_rejections());
     problems.extend(

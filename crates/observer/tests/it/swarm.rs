@@ -36,13 +36,13 @@ fn a_seed_repeats_its_run() {
 #[cfg(feature = "long")]
 #[test]
 fn reclamation_by_a_lagging_replica_is_found() {
-    assert_found_without(SafetyRule::ReplicasConfirmExpiry, 229);
+    assert_found_without(SafetyRule::ReplicasConfirmExpiry, 246);
 }
 
 #[cfg(feature = "long")]
 #[test]
 fn reclamation_by_a_fast_clock_is_found() {
-    assert_found_without(SafetyRule::ReclaimInClusterTime, 5);
+    assert_found_without(SafetyRule::ReclaimInClusterTime, 9);
 }
 
 #[cfg(feature = "long")]
@@ -66,23 +66,35 @@ fn a_bound_that_misses_quorum_writes_is_found() {
 #[cfg(feature = "long")]
 #[test]
 fn a_write_that_waited_in_a_paused_node_is_found() {
-    assert_found_without(SafetyRule::StallRejectsWaitingWrites, 35);
+    assert_found_without(SafetyRule::StallRejectsWaitingWrites, 97);
 }
 
 #[cfg(feature = "long")]
 #[test]
 fn a_forgotten_delete_is_found() {
-    assert_found_without(SafetyRule::RetainDeletes, 26);
+    assert_found_without(SafetyRule::RetainDeletes, 97);
 }
 
 #[cfg(feature = "long")]
 #[test]
 fn a_rejection_for_invisible_siblings_is_found() {
-    assert_found_without(SafetyRule::LimitsIgnoreInvisibleState, 2);
+    assert_found_without(SafetyRule::LimitsIgnoreInvisibleState, 9);
 }
 
 #[cfg(feature = "long")]
 #[test]
 fn an_attempt_that_survives_its_replacement_is_found() {
-    assert_found_without(SafetyRule::ContextCoversAllAttempts, 78);
+    assert_found_without(SafetyRule::ContextCoversAllAttempts, 83);
+}
+
+#[cfg(feature = "long")]
+#[test]
+fn a_fixed_deadline_on_a_transfer_is_found() {
+    assert_found_without(SafetyRule::TransfersWaitForProgress, 5);
+}
+
+#[cfg(feature = "long")]
+#[test]
+fn a_stop_beside_a_broken_link_is_found() {
+    assert_found_without(SafetyRule::StopNeedsWorkingLinks, 8);
 }

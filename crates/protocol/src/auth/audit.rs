@@ -37,7 +37,7 @@ pub(super) fn log_administrative(principal: &str, remote: IpAddr, request: &Requ
             BulkRequest::Finish { bucket, .. } => Some(format!("bucket {}", bucket.name)),
             // Like other writes of keys, the pages of an import are too many to log.
             BulkRequest::Import(_) => return,
-            BulkRequest::Catalog | BulkRequest::Export(_) => None,
+            BulkRequest::Catalog | BulkRequest::CheckBuckets(_) | BulkRequest::Export(_) => None,
         },
         (_, Permission::Keys { bucket, .. }) => Some(format!("bucket {bucket}")),
         _ => None,

@@ -131,6 +131,7 @@ impl Request {
             Self::Ready => ("ready", Authenticated),
             Self::FirstId => ("operation-id", Authenticated),
             Self::Status => ("status", Monitor),
+            Self::Links => ("links", Monitor),
             Self::Metrics => ("metrics", Monitor),
             Self::AntiEntropy { .. } => ("anti-entropy-status", Monitor),
             Self::WatchMembers { .. } => ("watch-members", Monitor),
@@ -147,6 +148,7 @@ impl Request {
                     ("export", Permission::Keys { level: Read, bucket: &export.bucket.name, prefix: &[] })
                 }
                 BulkRequest::Prepare { .. } => ("prepare-import", Admin),
+                BulkRequest::CheckBuckets(_) => ("check-import", Admin),
                 BulkRequest::Finish { .. } => ("finish-import", Admin),
                 // The importer chooses the dots, which other buckets share through their replica groups.
                 BulkRequest::Import(_) => ("import", Admin),

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -13,9 +13,7 @@ use serde::Serialize;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until};
 
-use super::{
-    EnqueueError, Frame, FrameReader, FrameSender, GOODBYE, KEEPALIVE, SenderHandle, StreamTap, framed,
-};
+use super::{EnqueueError, Frame, FrameReader, FrameSender, GOODBYE, SenderHandle, StreamTap, framed};
 use crate::codec::MESSAGE_BYTES_MAX;
 
 /// If more bytes than this are queued, calls that cannot wait are rejected.
@@ -47,6 +45,10 @@ pub enum CallError {
     /// The stream failed after the request was sent. The request may have been executed.
     #[error("the connection was lost before the response arrived")]
     Lost,
+    /// The stream has made no progress for its [stall timeout](Caller::with_stall_timeout). The request may have been
+    /// executed.
+    #[error("the transfer made no progress")]
+    Stalled,
     /// The request is longer than [`MESSAGE_BYTES_MAX`], and was not sent.
     #[error("the request exceeds the limit of {MESSAGE_BYTES_MAX} bytes")]
     TooLong,
@@ -90,6 +92,7 @@ struct CallState {
 struct PendingCalls {
     last_call: u64,
     waiting: BTreeMap<u64, ResponseTarget>,
+    stall_timeout: Option<Duration>,
 }
 
 /// The recipient of a call's response.
@@ -139,6 +142,7 @@ impl Caller {
         // A weak reference, so that the writer ends when the last caller is dropped.
         let keepalive_sender = Arc::downgrade(&frames.0);
         let driven = calls.clone();
+        let chunks_read = reader.chunks_read.clone();
         let driver = async move {
             // The writer ends when all callers are dropped. That also ends the reader, because no call is
             // left to wait.
@@ -146,7 +150,7 @@ impl Caller {
                 biased;
                 () = writer => CallError::Lost,
                 error = read_responses(reader, &driven) => error,
-                () = detect_silence(&connection, &driven, &keepalive_sender) => {
+                () = detect_silence(&connection, &driven, &chunks_read, &keepalive_sender) => {
                     connection.close(0u32.into(), b"silent");
                     CallError::Lost
                 }
@@ -154,6 +158,19 @@ impl Caller {
             driven.close(error);
         };
         (Self { frames, calls }, driver)
+    }
+
+    /// Makes all calls fail with [`CallError::Stalled`] once they have waited for `timeout` while nothing arrived on
+    /// the stream. A long request or response, or a long queue, does not cause that error however slow the link is.
+    #[must_use]
+    pub fn with_stall_timeout(self, timeout: Duration) -> Self {
+        self.calls.pending.lock().stall_timeout = Some(timeout);
+        self
+    }
+
+    /// Sends a frame that has no effect, except that QUIC acknowledges it.
+    pub fn send_keepalive(&self) {
+        self.frames.push_keepalive();
     }
 
     /// Sends an encoded request and waits for its response. Dropping the future abandons the call.
@@ -253,10 +270,14 @@ impl CallState {
 
     /// Fails all calls in flight with `error`, and rejects new ones.
     fn close(&self, error: CallError) {
-        let mut pending = self.pending.lock();
+        let pending = self.pending.lock();
         self.is_closed.store(true, Relaxed);
-        let waiting = std::mem::take(&mut pending.waiting);
         drop(pending);
+        self.fail_all(error);
+    }
+
+    fn fail_all(&self, error: CallError) {
+        let waiting = std::mem::take(&mut self.pending.lock().waiting);
         for waiting in waiting.into_values() {
             self.deliver(waiting, Err(error));
         }
@@ -291,22 +312,27 @@ async fn read_responses(mut reader: FrameReader, calls: &CallState) -> CallError
 }
 
 /// Returns when nothing has arrived on `connection` for several checks, although a call was in flight and a
-/// keepalive was sent.
+/// keepalive was sent. Meanwhile enforces the stall timeout.
 async fn detect_silence(
     connection: &quinn::Connection,
     calls: &CallState,
+    chunks_read: &AtomicUsize,
     keepalive_sender: &Weak<SenderHandle>,
 ) {
     let datagrams_received = || connection.stats().udp_rx.datagrams;
     let mut silent_checks = 0;
+    let mut stalled_for = Duration::ZERO;
     loop {
         while calls.pending.lock().waiting.is_empty() {
             silent_checks = 0;
+            stalled_for = Duration::ZERO;
             calls.busy.notified().await;
         }
         let before = datagrams_received();
         let last_call = calls.pending.lock().last_call;
-        let due = Instant::now() + LIVENESS_CHECK_INTERVAL + 4 * connection.rtt().min(ROUND_TRIP_MAX);
+        let chunks_before = chunks_read.load(Relaxed);
+        let interval = LIVENESS_CHECK_INTERVAL + 4 * connection.rtt().min(ROUND_TRIP_MAX);
+        let due = Instant::now() + interval;
         sleep_until(due).await;
         let is_late = due.elapsed() > CHECK_DELAY_MAX;
         let mut pending = calls.pending.lock();
@@ -315,7 +341,14 @@ async fn detect_silence(
             |_, target| !matches!(target, ResponseTarget::Listener { deadline, .. } if *deadline <= now),
         );
         let waited = pending.waiting.first_key_value().is_some_and(|(&call, _)| call <= last_call);
+        let is_stalled = waited && chunks_read.load(Relaxed) == chunks_before;
+        stalled_for = if is_stalled { stalled_for + interval } else { Duration::ZERO };
+        let has_timed_out = pending.stall_timeout.is_some_and(|timeout| stalled_for >= timeout);
         drop(pending);
+        if has_timed_out {
+            stalled_for = Duration::ZERO;
+            calls.fail_all(CallError::Stalled);
+        }
         if !waited || is_late || datagrams_received() != before {
             silent_checks = 0;
             continue;
@@ -328,7 +361,7 @@ async fn detect_silence(
             return;
         }
         if silent_checks == 1 {
-            sender.push_bytes(KEEPALIVE, &[]).ok();
+            sender.push_keepalive();
         }
     }
 }

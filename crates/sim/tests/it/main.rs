@@ -8,6 +8,7 @@
 )]
 
 mod failover;
+mod networks;
 mod replication;
 mod rules;
 mod support;

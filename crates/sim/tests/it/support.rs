@@ -36,7 +36,7 @@ pub(crate) const CLIENT_HOST: &str = "client";
 pub(crate) struct TestNet {
     testbed: RefCell<Testbed>,
     rng: RefCell<StdRng>,
-    /// The number of node starts so far. Each start gets a new address.
+    /// The number of node starts so far. Each start without a port gets a new address.
     starts: Cell<u16>,
 }
 
@@ -71,7 +71,9 @@ impl TestNet {
         engine: Arc<dyn Engine>,
         manual: Arc<ManualClock>,
     ) -> Result<TestNode, StartError> {
-        config.listen = self.testbed.borrow().listen_address(self.starts.replace(self.starts.get() + 1));
+        if config.listen.port() == 0 {
+            config.listen = self.testbed.borrow().listen_address(self.starts.replace(self.starts.get() + 1));
+        }
         let base =
             self.testbed.borrow_mut().environment(config.name.as_str(), &mut self.rng.borrow_mut()).unwrap();
         let clock = manual.applied_to(base.clock);

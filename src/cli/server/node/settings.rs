@@ -15,9 +15,10 @@ use chinwag_node::membership::{
 use chinwag_node::storage::Durability;
 use chinwag_node::{BucketKind, Config, ReadRepair};
 use chinwag_protocol::tls::{TlsFiles, TlsMode};
-use chinwag_server::GatewayOptions;
 use chinwag_server::kubernetes::{self, KubernetesError, StatefulPod};
-use chinwag_server::{AddressResolver, PersistedAddresses, ReloadableTls};
+use chinwag_server::{
+    AddressResolver, GatewayOptions, PersistedAddresses, ReloadableTls, UnreachableError, check_addresses,
+};
 use serde::Deserialize;
 use std::net::IpAddr;
 use toml::de::{DeTable, Deserializer};
@@ -196,8 +197,8 @@ pub(super) struct NodeSettings {
     anti_entropy: Option<String>,
     /// Maximum bytes per second that background repair sends [default: 67108864]
     ///
-    /// The limit covers anti-entropy, rebuilds and rebalancing. A busy node also limits the CPU time of this
-    /// work.
+    /// The limit covers hints, anti-entropy, rebuilds and rebalancing. A busy node also limits the CPU time of
+    /// this work.
     #[arg(long, env = "CHINWAG_REPAIR_BANDWIDTH", value_name = "BYTES")]
     #[arg(help_heading = "Repair", hide_short_help = true)]
     repair_bandwidth: Option<u64>,
@@ -453,18 +454,26 @@ impl NodeSettings {
         Ok(self.seed_node.iter().map(|seed| with_port(seed)).chain(listed).collect::<Result<_, _>>()?)
     }
 
-    /// Resolves the seeds and the advertised name, and stores their addresses in `config`.
+    /// Resolves the seeds and the advertised name, stores their addresses in `config`, and checks them.
     pub(super) async fn resolve_addresses(
         &self,
         config: &mut Config,
+        directory: &Path,
     ) -> Result<AddressResolver, NodeCommandError> {
         let seeds = self.seeds(config)?;
         let port = NonZeroU16::new(config.listen.port()).map_or(DEFAULT_PORT, NonZeroU16::get);
         let advertised = self.advertise.as_deref().map(|name| with_port_or(name, port)).transpose()?;
-        let resolver = AddressResolver::resolve(seeds, advertised, config.listen).await;
+        let saved =
+            PersistedAddresses::read(directory).ok().filter(|saved| saved.advertise == self.advertise);
+        let last = saved.and_then(|saved| saved.resolved);
+        let resolver = AddressResolver::resolve(seeds, advertised, config.listen, last).await;
         config.advertise = resolver.advertised();
         config.more_seeds = resolver.seeds().contains(&None);
         config.seeds = resolver.seeds().into_iter().flatten().collect();
+        if let Some(ip) = resolver.unintended_loopback() {
+            return Err(UnreachableError::LoopbackName(ip).into());
+        }
+        check_addresses(config)?;
         Ok(resolver)
     }
 

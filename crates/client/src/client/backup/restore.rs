@@ -91,7 +91,7 @@ pub struct SupersededCredentials {
 }
 
 impl<'a> AdminClient<'a> {
-    /// Checks that `backup` can be restored into this cluster: each of its buckets must either not exist, or be
+    /// Checks that `backup` can be restored into this cluster: each of its buckets must be possible to create, or be
     /// empty and of the same kind, and its roles must not conflict with the cluster's. See the [module
     /// documentation](super) for an example.
     ///
@@ -142,6 +142,11 @@ impl<'a> AdminClient<'a> {
             }
             targets.insert(index, target);
         }
+        let is_configured = |target: &&Bucket| {
+            catalog.bucket(&target.name).is_none()
+                || default_settings.as_ref().is_some_and(|settings| settings.name == target.name)
+        };
+        self.client.check_buckets(targets.values().filter(is_configured).cloned().collect()).await?;
         let policy =
             backup.header().access_policy.clone().ok().filter(|policy| only.is_none() && !policy.is_empty());
         let superseded = match &policy {

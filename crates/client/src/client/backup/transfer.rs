@@ -18,13 +18,19 @@ use crate::client::{Client, RequestError, Transport, unexpected_response};
 use crate::connections::NodeConnection;
 use crate::route::RouteTo;
 
-/// The timeout of one request. It exceeds the time that a node waits for replicas or for the voters.
+/// The timeout of one request to a node of version 0.2.0. It exceeds the time that a node waits for replicas or
+/// for the voters.
 const BULK_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 impl Client {
     pub(super) async fn catalog(&self) -> Result<BucketCatalog, RequestError> {
         self.request_catalog(BulkRequest::Catalog, Duration::ZERO).await
+    }
+
+    /// Fails unless the cluster would accept all these new or changed buckets.
+    pub(super) async fn check_buckets(&self, buckets: Vec<Bucket>) -> Result<(), RequestError> {
+        self.request_catalog(BulkRequest::CheckBuckets(buckets), self.timeout).await.map(drop)
     }
 
     /// Returns true if `bucket` was deleted, even if another bucket has its name now.

@@ -9,7 +9,7 @@ export function element(tag, properties, ...children) {
 }
 
 export function svgElement(tag, attributes, ...children) {
-  const created = document.createElementNS($("ring").namespaceURI, tag);
+  const created = document.createElementNS($("links").namespaceURI, tag);
   for (const [name, value] of Object.entries(attributes)) created.setAttribute(name, value);
   created.append(...children);
   return created;

@@ -4,6 +4,7 @@ import { drawCharts, recordActivity } from "./activity.js";
 import { $, getJson, isSignedOut } from "./common.js";
 import { assess, showCluster, showVerdict } from "./health.js";
 import { showBuckets } from "./keys.js";
+import { showLinks } from "./links.js";
 
 const REFRESH_MS = 2000;
 
@@ -11,11 +12,15 @@ async function refresh() {
   const { token } = sessionStorage;
   try {
     const time = Date.now();
+    // A node of version 0.2.0 reports no links.
+    const pendingLinks = getJson("v1/links").catch(() => ({ links: {} }));
     const [status, ring, { members }, { buckets }, { nodes }] =
       await Promise.all(["status", "ring", "members", "buckets", "activity"].map((name) => getJson(`v1/${name}`)));
-    showCluster(status, ring, members);
+    const links = await pendingLinks;
+    showCluster(status, members);
+    showLinks(links);
     showBuckets(buckets);
-    showVerdict(...assess(status, ring, recordActivity({ time, nodes }, status)));
+    showVerdict(...assess(status, ring, links, recordActivity({ time, nodes }, status)));
     document.body.classList.remove("outdated");
   } catch (error) {
     if (token !== sessionStorage.token) return;

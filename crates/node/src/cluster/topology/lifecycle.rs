@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Topology;
 use super::controller::TopologyController;
-use super::{RPC_TIMEOUT, dissemination, rollback, survivors};
+use super::{RPC_TIMEOUT, dissemination, other_clusters, rollback, survivors};
 
 /// The initial pause between reconciliation passes while work is pending. The pause doubles up to
 /// `PAUSE_MAX`.
@@ -33,6 +33,7 @@ pub(crate) async fn run(topology: Arc<Topology>) {
             run_lifecycle(&topology),
             rollback::run_detector(&topology),
             survivors::watch(&topology),
+            other_clusters::learn_age(&topology),
         )
     };
     topology.context.run_until_cancelled(tasks).await;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use chinwag_membership::NodeId;
 use chinwag_storage::Store;
-use chinwag_topology::{ClusterConfiguration, ConfigurationId, NodeReport};
+use chinwag_topology::ClusterConfiguration;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -20,7 +20,7 @@ use super::Topology;
 use crate::cluster::view::ClusterView;
 use crate::metadata;
 
-/// The pause between two polls of all nodes, while some of them follow another cluster.
+/// The pause between two polls of all nodes, while a survivor is known.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A node that holds data of an earlier cluster to which this node belonged.
@@ -28,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) struct Survivor {
     pub(crate) name: String,
     /// The id of the earlier cluster.
-    cluster: u64,
+    pub(super) cluster: u64,
     /// The number of keys that the node last reported.
     pub(crate) keys: u64,
 }
@@ -62,11 +62,11 @@ fn save(topology: &Topology) {
     }
 }
 
-/// Polls all nodes whenever another cluster was seen, and for as long as a survivor is known.
+/// Polls all nodes for as long as a survivor is known, to notice when the survivor has joined this cluster.
 pub(super) async fn watch(topology: &Topology) {
     loop {
         if load(&topology.store).is_empty() && topology.peers.view().survivors.is_empty() {
-            topology.other_cluster_seen.notified().await;
+            topology.survivors_changed.notified().await;
         }
         topology.collect_reports(topology.peers.view().reachable().collect()).await;
         save(topology);
@@ -75,31 +75,9 @@ pub(super) async fn watch(topology: &Topology) {
 }
 
 impl Topology {
-    /// Starts a poll of all nodes if `theirs`, a peer's version, belongs to another cluster.
-    pub(super) fn notice_other_cluster(&self, theirs: &ConfigurationId) {
-        let own = self.peers.view().configuration.id().cluster_id();
-        if own.zip(theirs.cluster_id()).is_some_and(|(own, theirs)| own != theirs) {
-            self.other_cluster_seen.notify_one();
-        }
-    }
-
-    /// Records whether `peer` is a survivor, from its response to a configuration sync. A peer in another
-    /// cluster always sends its configuration.
-    pub(super) fn check_for_survivor(
-        &self,
-        peer: NodeId,
-        report: &NodeReport,
-        theirs: Option<&ClusterConfiguration>,
-    ) {
-        self.notice_other_cluster(&report.configuration_id);
-        let storage_id = self.voter_state.lock().storage_id;
+    /// Records whether `peer` is a survivor.
+    pub(super) fn set_survivor(&self, peer: NodeId, survivor: Option<Survivor>) {
         let view = self.peers.view();
-        let earlier = theirs.filter(|theirs| {
-            let may_have_data = report.keys > 0 || theirs.register_placements().next().is_some();
-            may_have_data && theirs.has_other_storage_id(self.me, storage_id)
-        });
-        let cluster = earlier.and_then(|earlier| earlier.id().cluster_id());
-        let survivor = cluster.map(|cluster| Survivor { name: view.name(peer), cluster, keys: report.keys });
         let with_peer = |view: &ClusterView| {
             let mut survivors = Survivors::clone(&view.survivors);
             survivors.remove(&peer);
@@ -111,6 +89,7 @@ impl Topology {
         }
         let updated = self.update_view(|view| view.with_survivors(Arc::new(with_peer(view))));
         save(self);
+        self.survivors_changed.notify_one();
         match updated.check_no_survivors() {
             Err(error) if view.survivors.is_empty() => {
                 tracing::error!(hint = error.hint, "{error}")

@@ -237,6 +237,9 @@ impl<A> PendingGet<A> {
                 return NextStep::Contact(fallbacks);
             }
         }
+        if request.resending().next().is_some() {
+            return NextStep::Wait;
+        }
         self.client.reject(self.quorum_error(view), actions);
         NextStep::Finish
     }

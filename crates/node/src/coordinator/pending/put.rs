@@ -79,11 +79,13 @@ impl<A> PendingPut<A> {
             });
         }
         // A put at a local level tries fallbacks, or fails, without waiting for the other zones.
-        let counts = |target| self.is_local(target) || self.write_quorum.requirement.counts(target.primary());
-        if self.client.is_waiting() && !request.awaited().any(counts) {
+        if self.client.is_waiting() && !request.awaited().any(|target| self.counts(target)) {
             let fallbacks = self.choose_fallbacks(request, context);
             if !fallbacks.is_empty() {
                 return NextStep::Contact(fallbacks);
+            }
+            if request.resending().any(|target| self.counts(target)) {
+                return NextStep::Wait;
             }
             self.client.reject(self.quorum_error(request.view), actions);
         }
@@ -99,6 +101,11 @@ impl<A> PendingPut<A> {
             });
         }
         NextStep::Finish
+    }
+
+    /// Returns true if the response of `target` matters to the client.
+    fn counts(&self, target: ReplicaTarget) -> bool {
+        self.is_local(target) || self.write_quorum.requirement.counts(target.primary())
     }
 
     /// Returns true once the version is durable on the replica that created it.

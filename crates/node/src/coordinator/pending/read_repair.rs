@@ -77,7 +77,7 @@ impl<A> BlockedGet<A> {
 }
 
 impl<A> PendingRepair<A> {
-    /// Records one replica's result. A failed write is not repeated.
+    /// Records one replica's result.
     pub(super) fn record_response(
         &mut self,
         target: ReplicaTarget,
@@ -111,9 +111,10 @@ impl<A> PendingRepair<A> {
             }
         }
         let is_decided = |blocked: &mut Box<BlockedGet<A>>| {
-            request.all_responded || blocked.progress.shortfall(&blocked.requirement).is_none()
+            request.all_responded && request.resending().next().is_none()
+                || blocked.progress.shortfall(&blocked.requirement).is_none()
         };
         actions.extend(self.blocked.take_if(is_decided).map(|blocked| blocked.finish()));
-        request.wait_or_finish()
+        if self.blocked.is_some() { NextStep::Wait } else { request.wait_or_finish() }
     }
 }

@@ -10,6 +10,7 @@ use super::{
     CoordinatedRequest, CoordinatorAction, CoordinatorActions, CoordinatorContext, REPLICA_INDEX_BITS,
     ReplicaRequest, ReplicaResponse, RequestKind,
 };
+use crate::cluster::CallKind;
 use crate::cluster::view::{ClusterView, PerReplica, ReplicaTarget};
 use crate::cluster::wire::ReadOptions;
 use crate::coordinator::error::ReplicaError;
@@ -27,6 +28,9 @@ pub(super) struct PendingRequest<A> {
     waiting: u64,
     /// A bit mask of the replicas in `contacted` that had not responded at the last speculative retry.
     overdue: u64,
+    /// A bit mask of the replicas in `contacted` whose connections have failed, and to which the request is sent again
+    /// while a client waits. They count as failed, so that other replicas take their place at once.
+    resending: u64,
     /// The instant of the next speculative retry, or else the deadline.
     pub(super) timer: Instant,
 }
@@ -45,6 +49,7 @@ pub(super) struct RequestInfo<'a> {
     waiting: u64,
     /// A bit mask of the replicas in `contacted` that a speculative retry replaces.
     overdue: u64,
+    resending: u64,
 }
 
 /// A handler's decision on how its request continues.
@@ -60,6 +65,11 @@ impl RequestInfo<'_> {
     /// Returns the contacted replicas that have not responded.
     pub(super) fn awaited(&self) -> impl Iterator<Item = ReplicaTarget> {
         self.selected(self.waiting)
+    }
+
+    /// Returns the replicas that have failed, but may yet respond on a new connection.
+    pub(super) fn resending(&self) -> impl Iterator<Item = ReplicaTarget> {
+        self.selected(self.resending)
     }
 
     /// Returns the primaries whose responses are awaited and not overdue.
@@ -80,7 +90,15 @@ impl RequestInfo<'_> {
 
 impl<A> PendingRequest<A> {
     pub(super) fn new(id: u64, request: CoordinatedRequest<A>) -> Self {
-        Self { id, timer: request.deadline, request, contacted: PerReplica::new(), waiting: 0, overdue: 0 }
+        Self {
+            id,
+            timer: request.deadline,
+            request,
+            contacted: PerReplica::new(),
+            waiting: 0,
+            overdue: 0,
+            resending: 0,
+        }
     }
 
     /// Sets and returns [`timer`](Self::timer).
@@ -107,7 +125,7 @@ impl<A> PendingRequest<A> {
 
     /// Returns the replica that was contacted at position `index`, unless it has responded.
     pub(super) fn awaited_target(&self, index: usize) -> Option<ReplicaTarget> {
-        self.contacted.get(index).copied().filter(|_| self.waiting >> index & 1 == 1)
+        self.contacted.get(index).copied().filter(|_| (self.waiting | self.resending) >> index & 1 == 1)
     }
 
     /// Adds `targets` to the awaited replicas, and returns the action that sends the request to them.
@@ -139,6 +157,7 @@ impl<A> PendingRequest<A> {
             message_trace: self.request.message_trace(),
             deadline: *deadline,
             read_options,
+            call_kind: self.request.call_kind(),
             state,
             new_dot,
             targets,
@@ -154,7 +173,19 @@ impl<A> PendingRequest<A> {
         actions: &mut CoordinatorActions<A>,
     ) {
         let Some(target) = self.awaited_target(index) else { return };
+        let has_failed_before = self.resending >> index & 1 == 1;
         self.waiting &= !(1 << index);
+        self.resending &= !(1 << index);
+        let is_connection_failure =
+            matches!(&result, Err(ReplicaError::Rpc(error)) if error.is_connection_failure());
+        if is_connection_failure && self.is_awaited() && self.request.call_kind() == CallKind::Request {
+            self.resending |= 1 << index;
+            let tag = self.id << REPLICA_INDEX_BITS | index as u64;
+            actions.push(CoordinatorAction::ResendLater { tag, replica: target.replica });
+        }
+        if has_failed_before && result.is_err() {
+            return;
+        }
         match &mut self.request.kind {
             RequestKind::Get(get) => get.record_response(target, result),
             RequestKind::Put(put) => put.record_response(target, result, actions),
@@ -194,6 +225,7 @@ impl<A> PendingRequest<A> {
             all_responded: self.waiting == 0,
             waiting: self.waiting,
             overdue: self.overdue,
+            resending: self.resending,
         };
         let next_step = match kind {
             RequestKind::Get(get) => get.advance(&request, context, actions),

@@ -19,6 +19,7 @@ use super::*;
 use crate::cluster_time::ClusterTime;
 use crate::context::TaskGroup;
 use crate::environment::WallClock;
+use crate::repair::stream::InboundFrames;
 use crate::replica::hlc::HybridLogicalClock;
 
 const GROUP: ReplicaGroup = ReplicaGroup { partition: 0, n: 3 };
@@ -74,8 +75,18 @@ async fn run_exchange(a: &ExchangeContext, b: &ExchangeContext) -> Result<Exchan
     let (to_b, from_a) = frame_queue();
     let (to_a, from_b) = frame_queue();
     let (opened, served) = tokio::join!(
-        a.initiate(b.me, opening, frames_of(from_b), to_b, None, |_| {}),
-        b.respond(&message, frames_of(from_a), to_a, |_, _, _, _| true),
+        a.initiate(
+            b.me,
+            opening,
+            ExchangeStream::new(&a.bandwidth, frames_of(from_b), to_b, Some(2)),
+            None,
+            |_| {}
+        ),
+        b.respond(
+            codec::decode(&message).unwrap(),
+            ExchangeStream::new(&b.bandwidth, frames_of(from_a), to_a, Some(2)),
+            |_, _, _, _| true
+        ),
     );
     served?;
     opened
@@ -213,9 +224,15 @@ async fn protocol_error_is_distinguished_from_a_closed_stream() {
     let respond = async |opening: Bytes| {
         let (_, nothing) = frame_queue();
         let (writer, _) = frame_queue();
-        b.respond(&opening, frames_of(nothing), writer, |_, _, _, _| true).await.unwrap_err()
+        b.respond(
+            codec::decode(&opening).unwrap(),
+            ExchangeStream::new(&b.bandwidth, frames_of(nothing), writer, Some(2)),
+            |_, _, _, _| true,
+        )
+        .await
+        .unwrap_err()
     };
-    assert!(respond(Bytes::from_static(b"garbage")).await.is_protocol_error());
+    assert!(respond(codec::encode(&ExchangeFrame::Working)).await.is_protocol_error());
     let opening =
         new_replica(1).prepare(GROUP, Cutoff::NONE).await.unwrap().opening_frame(EpochTag::default());
     let error = respond(opening).await;

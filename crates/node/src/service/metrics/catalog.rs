@@ -78,6 +78,9 @@ chinwag_protocol::describe_metrics! {
         "1 if this node passes its readiness check, or 0 if it does not.";
     RING_MEMBERS_UNREACHABLE = Gauge("chinwag_ring_members_unreachable", []),
         "Members of the ring that are down or were shut down. Decommissioned and removed nodes do not count.";
+    LINKS = Gauge("chinwag_links", ["state"]),
+        "Data connections from this node to the members that gossip considers alive, by the result of their last \
+         probe: `healthy`, `lossy` (at least a tenth of the packets are lost), `failing` or `unknown`.";
     RING_EPOCH = Gauge("chinwag_ring_epoch", []),
         "Epoch of the latest cluster configuration known to this node.";
     RING_PARTITIONS_INCOMING = Gauge("chinwag_ring_partitions_incoming", []),

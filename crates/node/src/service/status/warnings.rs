@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chinwag_membership::NodeId;
+use chinwag_membership::{Name, NodeId};
 use chinwag_topology::{NodeReport, NodeReports};
 
-use super::{StatusSnapshot, format_fingerprints};
+use super::{StatusSnapshot, count_partitions, format_fingerprints};
 use crate::cluster::topology::explain_no_majority;
 
 /// The names of the nodes that follow one cluster, each with its number of keys.
@@ -37,6 +37,7 @@ impl StatusSnapshot<'_> {
             return vec![format!("no seed node has reported an existing cluster. {how}")];
         }
         let mut warnings = Vec::from_iter(self.conflicting_configurations());
+        warnings.extend(self.foreign.iter().map(ToString::to_string));
         warnings.extend(self.split_cluster());
         if let Some(error) = explain_no_majority(self.view, &self.reports) {
             let remedy = error.hint.map(|hint| format!(". To fix this, {hint}")).unwrap_or_default();
@@ -46,7 +47,8 @@ impl StatusSnapshot<'_> {
             format!("{} runs version 0.2.0, which cannot use a cluster that has a delete retention. Upgrade the node", self.view.name(node))
         }));
         warnings.extend(self.unresponsive_members());
-        if let count @ 1.. = self.newest.lost_registers(&self.reports).len() {
+        warnings.extend(self.link_warnings());
+        if let count @ 1.. = count_partitions(self.newest.lost_registers(&self.reports)) {
             warnings.push(format!(
                 "the registers of {count} partitions have too few complete replicas, and are unavailable \
                  until the nodes have combined the partial replicas. If this warning persists, recent \
@@ -82,7 +84,7 @@ impl StatusSnapshot<'_> {
             && !self.too_old.contains(&node)
     }
 
-    fn names(&self, nodes: impl IntoIterator<Item = NodeId>) -> String {
+    pub(super) fn names(&self, nodes: impl IntoIterator<Item = NodeId>) -> String {
         let names: BTreeSet<_> = nodes.into_iter().map(|node| self.view.name(node)).collect();
         Vec::from_iter(names).join(", ")
     }
@@ -92,7 +94,12 @@ impl StatusSnapshot<'_> {
         let unresponsive = self.newest.current_members().filter(|&id| self.is_unresponsive(id));
         let unresponsive: Vec<_> = unresponsive.map(|id| self.newest.members()[&id].name.clone()).collect();
         let endangered = self.newest.partitions_at_risk(&unresponsive, &self.reports).len();
-        let warning = |name| {
+        let warning = |name: &Name| {
+            if self.links.any_reaches(name.id()) {
+                return format!(
+                    "{name} is not responding to this node, but other nodes reach it. Do not remove the node"
+                );
+            }
             let remedy = match endangered {
                 0 => format!(
                     "Start the node or, if it is permanently lost, run `chinwag cluster remove {name}` or \
@@ -103,7 +110,16 @@ impl StatusSnapshot<'_> {
                      partitions may exist only on unresponsive nodes"
                 ),
             };
-            format!("{name} is not responding, so its partitions cannot be rebalanced. {remedy}")
+            let alive_at = self.view.address(name.id()).filter(|_| self.view.is_reachable(name.id()));
+            let firewall = alive_at.map(|address| {
+                format!(
+                    "Gossip still considers the node alive, so first check that UDP packets reach {address}. "
+                )
+            });
+            format!(
+                "{name} is not responding, so its partitions cannot be rebalanced. {}{remedy}",
+                firewall.unwrap_or_default()
+            )
         };
         unresponsive.iter().map(warning).collect()
     }
@@ -121,7 +137,7 @@ impl StatusSnapshot<'_> {
     /// Compares this cluster with the nodes that follow another, and says how to reunite them.
     fn split_cluster(&self) -> Vec<String> {
         let side = |reports: &NodeReports| {
-            ClusterSide(reports.iter().map(|(&id, report)| (self.view.name(id), report.keys)).collect())
+            ClusterSide(reports.iter().map(|(&id, report)| (self.name(id), report.keys)).collect())
         };
         let here = side(&self.reports);
         let mut there = side(&self.diverged);
@@ -152,7 +168,10 @@ impl StatusSnapshot<'_> {
                     .to_owned()
             }
         };
-        let mut warnings = vec![comparison, advice];
+        let may_be_unrelated = !self.foreign.is_empty() && here.has_keys() && there.has_keys();
+        let condition =
+            if may_be_unrelated { "do nothing if the clusters are unrelated. Otherwise, " } else { "" };
+        let mut warnings = vec![comparison, format!("{condition}{advice}")];
         if !self.view.survivors.is_empty() {
             let survivors =
                 Vec::from_iter(self.view.survivors.values().map(|survivor| survivor.name.as_str()));

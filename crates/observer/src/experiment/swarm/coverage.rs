@@ -93,6 +93,7 @@ impl SwarmFeature {
             | Request::AntiEntropy { .. }
             | Request::Metrics
             | Request::Status
+            | Request::Links
             | Request::Buckets
             | Request::SetBucket(_)
             | Request::Ready => Ok(Self::Administration),

@@ -12,9 +12,9 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use tokio::time::Instant;
 
-use super::SwarmFault;
 use super::case::SwarmState;
 use super::plan::{LONG_OUTAGE, START_PERIOD, pick};
+use super::{SwarmFault, links};
 use crate::experiment::cluster::Cluster;
 
 /// The most episodes at one time.
@@ -43,8 +43,10 @@ enum FaultScope<'a> {
 impl FaultEpisode {
     fn scope(&self) -> FaultScope<'_> {
         match self.fault {
-            SwarmFault::NetworkPartition | SwarmFault::OneWayLinks => FaultScope::Connectivity,
-            SwarmFault::PacketLoss => FaultScope::LinkQuality,
+            SwarmFault::NetworkPartition | SwarmFault::OneWayLinks | SwarmFault::BrokenLink => {
+                FaultScope::Connectivity
+            }
+            SwarmFault::PacketLoss | SwarmFault::SlowLinks => FaultScope::LinkQuality,
             SwarmFault::ClockSkew | SwarmFault::ClockCorrection => FaultScope::Clocks,
             _ => FaultScope::Process(&self.node),
         }
@@ -150,6 +152,10 @@ impl<'a> FaultInjector<'a> {
                     LinkFaults { drop: 0.15, duplicate: 0.05, reorder: 0.1, ..LinkFaults::default() };
                 self.cluster.network().set_links(&NodeSelector::All, &NodeSelector::All, faults);
             }
+            SwarmFault::BrokenLink => links::cut_one(self.cluster, self.state, node, &mut self.rng),
+            SwarmFault::SlowLinks => {
+                links::limit(self.cluster, self.state, node, pick(&mut self.rng, &links::BYTES_PER_SECOND))
+            }
             SwarmFault::ClockSkew => {
                 let minutes = pick(&mut self.rng, &[-60, 60]);
                 self.set_clock(node, minutes).await?;
@@ -214,8 +220,10 @@ impl<'a> FaultInjector<'a> {
             | SwarmFault::DiskLoss
             | SwarmFault::PowerLoss
             | SwarmFault::Corruption => self.cluster.restart(node).await?,
-            SwarmFault::NetworkPartition | SwarmFault::OneWayLinks => self.cluster.network().heal(),
-            SwarmFault::PacketLoss => self.cluster.network().clear_links(),
+            SwarmFault::NetworkPartition | SwarmFault::OneWayLinks | SwarmFault::BrokenLink => {
+                self.cluster.network().heal()
+            }
+            SwarmFault::PacketLoss | SwarmFault::SlowLinks => self.cluster.network().clear_links(),
             SwarmFault::ClockSkew => self.set_clock(node, 0).await?,
             SwarmFault::Rollback => {
                 self.kill_with(node, DiskFault::Rollback).await?;

@@ -85,6 +85,10 @@ pub enum SwarmFault {
     OneWayLinks,
     /// All links drop, duplicate and reorder packets.
     PacketLoss,
+    /// The link between two nodes is cut, and all other links work.
+    BrokenLink,
+    /// The links of one node have little bandwidth.
+    SlowLinks,
     /// One node's clock is wrong by an hour.
     ClockSkew,
     /// All clocks jump by ten minutes.
@@ -117,7 +121,14 @@ impl SwarmFault {
 
     /// True if the fault can hold a request back in the network.
     pub(super) const fn delays_messages(self) -> bool {
-        matches!(self, Self::NetworkPartition | Self::OneWayLinks | Self::PacketLoss)
+        matches!(
+            self,
+            Self::NetworkPartition
+                | Self::OneWayLinks
+                | Self::PacketLoss
+                | Self::BrokenLink
+                | Self::SlowLinks
+        )
     }
 
     const fn needs_simulated_disks(self) -> bool {
@@ -132,7 +143,7 @@ impl SwarmFault {
     const fn probability(self) -> f64 {
         match self {
             Self::LongOutage => 0.05,
-            Self::ClockCorrection | Self::Decommission => 0.25,
+            Self::ClockCorrection | Self::Decommission | Self::BrokenLink | Self::SlowLinks => 0.25,
             _ if self.loses_a_replica() || self.needs_simulated_disks() => 0.12,
             _ => 0.5,
         }

@@ -11,7 +11,7 @@ use chinwag_client::Consistency::{All, One, Quorum};
 use chinwag_client::auth::{CredentialKind, CredentialSettings};
 use chinwag_client::wire::MemberState;
 use chinwag_client::{EndpointKind, ErrorCode, Guarantees};
-use chinwag_fuzz_net::ClockOffset;
+use chinwag_fuzz_net::{ClockOffset, NodeSelector};
 use chinwag_node::membership::ReplicationFactor;
 use chinwag_node::storage::{
     Actor, BucketId, ColumnFamily, Content, Dot, DotSet, KeyState, StoreKey, WriteBatch,
@@ -115,6 +115,18 @@ fn metrics_of_bounded_reads_match_the_reads() {
         fixture.expect("reads_total default bounded unverified", Exactly(3.0));
         fixture.begin_case("a", "Two peers are asked every 100 ms, for 960 ms").await;
         fixture.expect("safe_time_requests_total", Exactly(20.0));
+    });
+}
+
+#[test]
+fn link_metrics_match_a_cut() {
+    Fixture::run("node-links", default_settings, async |fixture| {
+        let [b, c] = ["b", "c"].map(|name| NodeSelector::nodes([name.to_owned()]));
+        fixture.cluster.network().block(&b, &c);
+        sleep(Duration::from_secs(15)).await;
+        fixture.begin_case("b", "One of the node's two links is cut").await;
+        fixture.expect("links failing", Exactly(1.0));
+        fixture.expect("links healthy", Exactly(1.0));
     });
 }
 

@@ -235,3 +235,31 @@ async fn verification_detects_every_truncation_and_flipped_bit() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn restore_finds_a_bucket_that_cannot_be_created_before_it_begins() {
+    let net = TestNet::new();
+    let typed = |name: &str, n| BucketSettings {
+        name: name.to_owned(),
+        kind: Some(BucketKind::Typed),
+        db: Some(0),
+        n,
+        ..BucketSettings::default()
+    };
+    let source = SmallCluster::start(&net, "ab", 1, 1, 0).await;
+    source.client().admin().create_bucket(typed("cache", Some(2))).await.unwrap();
+    until_converged(&Vec::from_iter(source.nodes.values())).await;
+    let (file, _) = back_up(&source.client()).await;
+    let target = SmallCluster::start(&net, "x", 1, 1, 0).await;
+    let client = target.client();
+    let obstacle = async || {
+        let plan = client
+            .admin()
+            .plan_restore(ClusterBackupReader::new(&file[..]).unwrap(), RestoreOptions::default());
+        plan.await.map(drop).unwrap_err()
+    };
+    let error = obstacle().await.to_string();
+    assert!(error.contains("replication factor"), "{error}");
+    client.admin().create_bucket(typed("redis", None)).await.unwrap();
+    assert!(obstacle().await.hint().unwrap().contains("bucket set redis --db"));
+}

@@ -26,7 +26,7 @@ fn flags_override_config_file() {
 async fn advertised_port_defaults_to_the_listening_port() {
     let settings = settings("name = 'a'\nlisten = '0.0.0.0:7002'\nadvertise = '192.0.2.1'");
     let mut config = settings.config().unwrap();
-    settings.resolve_addresses(&mut config).await.unwrap();
+    settings.resolve_addresses(&mut config, tempfile::tempdir().unwrap().path()).await.unwrap();
     assert_eq!(config.advertise, "192.0.2.1:7002".parse().ok());
 }
 
@@ -134,7 +134,7 @@ fn node_without_listen_flag_reuses_previous_addresses() {
     let before = PersistedAddresses {
         listen: "0.0.0.0:7002".parse().ok(),
         advertise: "192.0.2.10:7002".parse().ok(),
-        gossip_listen: None,
+        ..PersistedAddresses::default()
     };
     let mut node_settings = settings("name = \"b\"\ngossip_listen = \"0.0.0.0:7102\"");
     node_settings.reuse_addresses(PersistedAddresses::default());

@@ -132,6 +132,7 @@ pub(super) async fn administer(case: &mut Case<'_>) -> CaseResult {
     let requests = async |client: Client| {
         let results = [
             client.admin().status().await.err(),
+            client.admin().links().await.err(),
             client.members().await.err(),
             client.ring().await.err(),
             client.locate("key").await.err(),

@@ -1,0 +1,133 @@
+//! The links between the members, and their consequences for the status.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use chinwag_membership::NodeId;
+use chinwag_protocol::admin::{ClusterLinks, LinkState, LinkStatus};
+use chinwag_safety::without_rule;
+use futures_util::future::join_all;
+use tokio::time::timeout;
+
+use super::{NodeService, StatusSnapshot};
+use crate::cluster::links::LinkReport;
+
+/// The timeout for a member's report, which includes the member's probes.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The most links that one warning names.
+const NAMED_LINKS_MAX: usize = 6;
+
+/// The links of the nodes that have reported them.
+pub(super) struct LinkReports {
+    reports: BTreeMap<NodeId, LinkReport>,
+    /// The nodes of version 0.2.0, which cannot report their links.
+    outdated: BTreeSet<NodeId>,
+}
+
+impl LinkReports {
+    fn between(&self, from: NodeId, to: NodeId) -> LinkStatus {
+        self.reports.get(&from).and_then(|links| links.get(&to)).copied().unwrap_or_default()
+    }
+
+    /// Returns true if the link of some node to `member` works.
+    pub(super) fn any_reaches(&self, member: NodeId) -> bool {
+        self.reports.keys().any(|&from| self.between(from, member).state.works())
+    }
+}
+
+impl NodeService {
+    pub(in crate::service) async fn cluster_links(&self) -> ClusterLinks {
+        let view = self.peers.view();
+        let members = || view.configuration.current_members();
+        let reports = self.collect_links(members().filter(|&node| view.is_reachable(node)).collect()).await;
+        let row = |from| {
+            members().filter(|&to| to != from).map(|to| (view.name(to), reports.between(from, to))).collect()
+        };
+        ClusterLinks { links: members().map(|from| (view.name(from), row(from))).collect() }
+    }
+
+    pub(super) async fn collect_links(&self, mut nodes: BTreeSet<NodeId>) -> LinkReports {
+        let requests = nodes.iter().map(|&node| async move {
+            if node == self.peers.me {
+                return Some((node, self.peers.report_links().await));
+            }
+            Some((node, timeout(REPORT_TIMEOUT, self.peers.links_of(node)).await.ok()?.ok()?))
+        });
+        let reports = join_all(requests).await.into_iter().flatten().collect();
+        nodes.retain(|&node| self.peers.level_of(&self.peers.view(), node) == Some(1));
+        LinkReports { reports, outdated: nodes }
+    }
+}
+
+impl StatusSnapshot<'_> {
+    /// Returns the nodes that have responded, coordinate requests, and run a version that reports links. A node outside
+    /// the ring coordinates requests as soon as the node knows the members.
+    fn link_sources(&self) -> impl Iterator<Item = NodeId> {
+        self.reports.keys().copied().filter(|node| {
+            let knows_members = self.links.reports.get(node).is_some_and(|links| !links.is_empty());
+            (self.newest.is_current_member(*node) || knows_members) && !self.links.outdated.contains(node)
+        })
+    }
+
+    /// Lists the links in `state` between running members other than `except`, or returns `None` if there are none.
+    fn describe_links(&self, state: LinkState, except: Option<NodeId>) -> Option<String> {
+        let is_running = |&node: &NodeId| self.reports.contains_key(&node) || self.links.any_reaches(node);
+        let mut links = BTreeSet::new();
+        for to in self.newest.current_members().filter(|&to| Some(to) != except).filter(is_running) {
+            for from in self.link_sources().filter(|&from| from != to && Some(from) != except) {
+                let link = self.links.between(from, to);
+                if link.state == state {
+                    let loss = link.loss_percent.map(|loss| format!(" ({loss} %)")).unwrap_or_default();
+                    links.insert(format!("{} to {}{loss}", self.view.name(from), self.view.name(to)));
+                }
+            }
+        }
+        let rest =
+            (links.len() > NAMED_LINKS_MAX).then(|| format!("and {} more", links.len() - NAMED_LINKS_MAX));
+        links.into_iter().take(NAMED_LINKS_MAX).chain(rest).reduce(|list, link| format!("{list}, {link}"))
+    }
+
+    pub(super) fn link_warnings(&self) -> impl Iterator<Item = String> {
+        const CHECK: &str = "Check the network and the firewalls between these nodes";
+        let warnings = [
+            (LinkState::Failing, "are failing", CHECK),
+            (LinkState::Lossy, "lose packets", CHECK),
+            (LinkState::Unknown, "have not answered a probe in time", "Request the status again"),
+        ];
+        warnings.into_iter().filter_map(|(state, problem, remedy)| {
+            Some(format!("these links {problem}: {}. {remedy}", self.describe_links(state, None)?))
+        })
+    }
+
+    /// Describes the first remaining node that could not form its quorums without `me`, because of its links.
+    pub(super) fn quorum_lost_to_links(&self, me: NodeId) -> Option<String> {
+        without_rule!(StopNeedsWorkingLinks, return None);
+        self.link_sources().filter(|&from| from != me).find_map(|from| {
+            let is_cut_off = |&to: &NodeId| {
+                ![from, me].contains(&to)
+                    && self.reports.contains_key(&to)
+                    && !self.links.between(from, to).state.works()
+            };
+            let cut_off = Some(BTreeSet::from_iter(self.newest.current_members().filter(is_cut_off)))
+                .filter(|nodes| !nodes.is_empty())?;
+            let loss = self.lost_quorums(me, &cut_off).into_iter().next()?;
+            Some(format!(
+                "{loss}, because {} is not known to reach {}",
+                self.view.name(from),
+                self.names(cut_off)
+            ))
+        })
+    }
+
+    /// Describes the links that make it risky to stop `me`, but do not forbid it.
+    pub(super) fn link_stop_warnings(&self, me: NodeId) -> Vec<String> {
+        let lossy = self
+            .describe_links(LinkState::Lossy, Some(me))
+            .map(|links| format!("these remaining links lose packets: {links}"));
+        let outdated = self.names(self.links.outdated.iter().copied());
+        let unchecked = (!outdated.is_empty()).then(|| {
+            format!("the links of {outdated} were not checked, because version 0.2.0 does not report links")
+        });
+        lossy.into_iter().chain(unchecked).collect()
+    }
+}

@@ -1,0 +1,107 @@
+//! The status, the metrics and the requests of a cluster in which one link fails.
+
+use std::time::Duration;
+
+use chinwag_client::Client;
+use chinwag_client::admin::LinkState;
+use chinwag_client::metrics::prometheus_text;
+use chinwag_fuzz_net::{Latency, LinkFaults};
+use chinwag_node::Config;
+use chinwag_node::membership::Name;
+use tokio::time::sleep;
+
+use super::{nodes, start};
+use crate::support::{poll_until, without_delete_retention};
+
+#[tokio::test(start_paused = true)]
+async fn cut_link_is_reported_and_makes_the_third_node_unsafe_to_stop() {
+    let cluster = start(|_| ()).await;
+    let status = async |name| cluster.client(name).admin().status().await.unwrap();
+    cluster.nodes.network().block(&nodes("b"), &nodes("c"));
+    poll_until("an idle node notices the cut", async || {
+        prometheus_text(&cluster.client("b").metrics().await.unwrap())
+            .contains("chinwag_links{state=\"failing\"} 1")
+    })
+    .await;
+    let at_a = status("a").await;
+    assert!(at_a.warnings.concat().contains("these links are failing: b to c"), "{at_a:?}");
+    assert!(at_a.unsafe_to_stop.concat().contains("4 partitions would have no quorum"), "{at_a:?}");
+    let at_b = status("b").await.warnings.concat();
+    assert!(at_b.contains("other nodes reach it") && !at_b.contains("cluster remove"), "{at_b}");
+
+    cluster.nodes.network().heal();
+    poll_until("the link has recovered", async || {
+        let status = status("a").await;
+        status.warnings.is_empty() && status.unsafe_to_stop.is_empty()
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn links_of_a_coordinator_outside_the_ring_count_for_a_stop() {
+    let mut cluster = start(|_| ()).await;
+    let mut waiting = Config::new(Name::new("d").unwrap(), cluster.nodes.address("d"));
+    waiting.seeds.clone_from(&cluster.configs["a"].seeds);
+    waiting.parameters = cluster.configs["a"].parameters.clone();
+    waiting.placement.joins_manually = true;
+    let client = Client::in_process(Box::pin(cluster.nodes.start(waiting)).await.unwrap().in_process());
+    let reasons = async || cluster.client("a").admin().status().await.unwrap().unsafe_to_stop.concat();
+    poll_until("the node coordinates requests", async || client.get("key").await.is_ok()).await;
+    assert_eq!(reasons().await, "");
+    cluster.nodes.network().block(&nodes("d"), &nodes("c"));
+    poll_until("the cut forbids the stop", async || reasons().await.contains("d is not known to reach c"))
+        .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn links_have_the_planted_round_trip_time_and_loss() {
+    let cluster = start(|_| ()).await;
+    let network = cluster.nodes.network();
+    network.set_links(
+        &nodes("a"),
+        &nodes("b"),
+        LinkFaults { latency: Latency::Fixed(Duration::from_millis(50)), ..LinkFaults::default() },
+    );
+    network.set_links(&nodes("b"), &nodes("c"), LinkFaults { drop: 0.3, ..LinkFaults::default() });
+    sleep(Duration::from_secs(20)).await;
+    let mut losses = Vec::new();
+    let mut delayed = None;
+    for _ in 0..10 {
+        let links = cluster.client("a").admin().links().await.unwrap().links;
+        losses.extend(links["b"]["c"].loss_percent);
+        delayed = Some(links["a"]["b"]);
+        sleep(Duration::from_secs(1)).await;
+    }
+    let delayed = delayed.unwrap();
+    assert_eq!((delayed.state, delayed.loss_percent), (LinkState::Healthy, Some(0)));
+    assert!(delayed.round_trip_us.unwrap().abs_diff(50_000) < 3000, "{delayed:?}");
+    assert!((losses.iter().sum::<u64>() / losses.len() as u64).abs_diff(30) <= 5, "{losses:?}");
+    let status = cluster.client("a").admin().status().await.unwrap();
+    assert!(status.stop_warnings.concat().contains("lose packets: b to c"), "{status:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn listing_waits_for_a_replica_that_pauses() {
+    let mut cluster = start(|_| ()).await;
+    cluster.client("a").put("key", "value").await.unwrap();
+    cluster.nodes.stop("c").await.unwrap();
+    cluster.nodes.pause("b", Duration::from_secs(3));
+    let page = cluster.client("a").list("").await.unwrap();
+    assert_eq!((page.keys.len(), page.incomplete), (1, None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn stop_is_allowed_with_a_warning_beside_a_member_that_reports_no_links() {
+    let mut cluster = start(|config| config.buckets = without_delete_retention()).await;
+    cluster.nodes.stop("c").await.unwrap();
+    let config = cluster.configs["c"].clone();
+    Box::pin(cluster.nodes.start_with(config, |environment| environment.tls.protocol_level = 1))
+        .await
+        .unwrap();
+    cluster.wait_until_stable().await;
+    let status = cluster.client("a").admin().status().await.unwrap();
+    assert!(status.unsafe_to_stop.is_empty(), "{status:?}");
+    assert!(status.stop_warnings.concat().contains("the links of c were not checked"), "{status:?}");
+    let status = cluster.client("c").admin().status().await.unwrap();
+    assert!(status.stop_warnings.concat().contains("no links were checked"), "{status:?}");
+}
