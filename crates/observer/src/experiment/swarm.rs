@@ -6,14 +6,15 @@
 //!
 //! `plan` draws the subset, and `faults` injects the faults. Each function in `features` is a *case*: it uses one
 //! feature on a key of its own, waits until the faults have ended, and checks the result against the responses that
-//! it received. `case` gives the cases their clients. Afterwards, `links` checks the invariants that need a faulty
-//! link as the only fault.
+//! it received. `case` gives the cases their clients. Afterwards, `links` and `pauses` check the invariants that need a
+//! faulty link or a pause as the only fault.
 
 mod case;
 mod coverage;
 mod faults;
 mod features;
 mod links;
+mod pauses;
 mod plan;
 
 use std::time::Duration;
@@ -116,6 +117,7 @@ async fn run(cluster: &mut Cluster, state: &SwarmState, mut rng: StdRng) -> Resu
         wait_for(cluster, unreclaimed_space).await?;
     }
     Box::pin(links::check(cluster, state, &mut rng)).await.map_err(SwarmViolation::of_cluster)?;
+    Box::pin(pauses::check(cluster, state, &mut rng)).await.map_err(SwarmViolation::of_cluster)?;
     let mut problems = cluster.failures();
     problems.extend(cluster.unjustified_rejections());
     problems.extend(

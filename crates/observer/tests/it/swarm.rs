@@ -66,13 +66,13 @@ fn a_bound_that_misses_quorum_writes_is_found() {
 #[cfg(feature = "long")]
 #[test]
 fn a_write_that_waited_in_a_paused_node_is_found() {
-    assert_found_without(SafetyRule::StallRejectsWaitingWrites, 97);
+    assert_found_without(SafetyRule::StallRejectsWaitingWrites, 7);
 }
 
 #[cfg(feature = "long")]
 #[test]
 fn a_forgotten_delete_is_found() {
-    assert_found_without(SafetyRule::RetainDeletes, 97);
+    assert_found_without(SafetyRule::RetainDeletes, 184);
 }
 
 #[cfg(feature = "long")]

@@ -28,7 +28,7 @@ pub(super) struct SwarmState {
     pub(super) fault_begun: Notify,
     /// The last change of the faults before which a fault could delay messages.
     delays_ended: Cell<Instant>,
-    clients: BTreeMap<String, Client>,
+    pub(super) clients: BTreeMap<String, Client>,
     started: Instant,
     recovered: SetOnce<()>,
     operations: Cell<usize>,

@@ -1,0 +1,53 @@
+//! The invariant that a write which has waited in a paused node does not replace a newer write.
+//!
+//! The cases meet this situation in very few seeds, because a request must reach a node just as a long pause begins.
+
+use std::error::Error;
+use std::time::Duration;
+
+use chinwag_client::Consistency;
+use chinwag_fuzz_net::NodeSupervisor as _;
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom as _;
+use tokio::time::Instant;
+
+use super::case::SwarmState;
+use super::plan::{SwarmFault, pick};
+use crate::experiment::cluster::Cluster;
+
+/// The lengths of a pause. A much longer one would end the client's connection, and the late write with it.
+const PAUSE_SECONDS: [u64; 2] = [3, 6];
+/// The timeout of both writes, which therefore end during the pause.
+const WRITE_TIMEOUT: Duration = Duration::from_millis(500);
+/// The time in which the resumed node would replicate the late write.
+const SETTLING_TIME: Duration = Duration::from_secs(5);
+const KEY: &str = "late-write";
+
+/// Checks the invariant on a cluster that has recovered, if the plan has pauses.
+pub(super) async fn check(
+    cluster: &mut Cluster,
+    state: &SwarmState,
+    rng: &mut StdRng,
+) -> Result<(), Box<dyn Error>> {
+    // Wrong clocks reorder writes, and the check of a broken link does not restore the cluster.
+    let obstacles = [SwarmFault::ClockSkew, SwarmFault::ClockCorrection, SwarmFault::BrokenLink];
+    if !state.plan.has(SwarmFault::Pause) || obstacles.into_iter().any(|fault| state.plan.has(fault)) {
+        return Ok(());
+    }
+    let mut members = Vec::from_iter(state.plan.nodes.iter().filter(|node| **node != state.plan.victim));
+    members.shuffle(rng);
+    let [paused, other] = [0, 1].map(|index| state.clients[members[index]].bucket("lww").strict(true));
+    // The get opens the connection on which the late write waits.
+    paused.get(KEY).await.ok();
+    state.log(None, &format!("{} is paused while a write is sent to it", members[0]));
+    let pause = Duration::from_secs(pick(rng, &PAUSE_SECONDS));
+    let resumption = Instant::now() + pause;
+    cluster.pause(members[0], pause);
+    paused.with_timeout(WRITE_TIMEOUT).put(KEY, "late").consistency(Consistency::One).await.ok();
+    let is_replaced = other.clone().with_timeout(WRITE_TIMEOUT).put(KEY, "new").await.is_ok();
+    cluster.wait_until(resumption + SETTLING_TIME).await?;
+    if is_replaced && other.get(KEY).await?.siblings.iter().all(|sibling| sibling.value != "new") {
+        return Err(format!("a write that waited in {} has replaced a newer write", members[0]).into());
+    }
+    Ok(())
+}
