@@ -27,4 +27,4 @@ pub use interval::{Proportion, Rate};
 pub(crate) use interval::{isotonic, rank_spread, t_critical_value};
 pub(crate) use quantile::nearest_rank_index;
 pub use quantile::{is_among_timeouts, nearest_rank, supports_quantile};
-pub use seeds::{MeanEstimate, PairedDifference, average, pool_over_seeds};
+pub use seeds::{MeanEstimate, PairedDifference, average, pool_over_seeds, pool_with_looks};

@@ -146,7 +146,9 @@ fn main() {
             only: None,
             sampling: SamplingPlan { seeds, ..SamplingPlan::default() },
         };
-        let advice = BatchRunner::default().advise(&query, &mut |_| {}).unwrap().pop().unwrap();
+        let shortened = file.with_default("duration", format!("{:?}", query.sufficient_duration()));
+        let advised = AdviceQuery { spec: shortened.resolve(&[]).unwrap(), ..query.clone() };
+        let advice = BatchRunner::default().advise(&advised, &mut |_| {}).unwrap().pop().unwrap();
         let configuration = query.configuration(advice.candidate);
         let unused_seed = first_seed + query.sampling.max_seeds;
         let probed = configuration.sample(unused_seed).unwrap().counts.freshness.unwrap();

@@ -16,11 +16,12 @@ use std::num::NonZeroU8;
 use std::time::Duration;
 
 use chinwag_history::history::ConsistencyLevel;
-use chinwag_history::statistics::{Rate, average};
+use chinwag_history::statistics::{Rate, average, pool_with_looks};
 use chinwag_node::membership::{N_MAX, ReplicationFactor};
 use serde::Serialize;
 
 use crate::conditions::describe_settings;
+use crate::experiment::PROBES_PER_REQUEST;
 use crate::spec::{ExperimentSpec, SamplingPlan, TimeOrOff};
 use crate::sweep::{Measurements, SeedBatch, SweepRun, TrialConfiguration};
 use crate::workload::SessionRouting;
@@ -29,9 +30,11 @@ use crate::workload::SessionRouting;
 const SCREENING_RUNS: u64 = 3;
 /// The number of runs after which a candidate can first be accepted, without random faults or a precision.
 const MIN_RUNS: u64 = 10;
-/// Multiplies the number of probes that would suffice if none were stale, so that a few stale reads are
-/// tolerated.
-const PROBE_MARGIN: f64 = 4.0;
+/// The second look at a candidate has this many times the probes of the first, so that some probes may be stale.
+const SECOND_LOOK_FACTOR: u64 = 4;
+/// A shortened run lasts at least this long, and this many times the longest delay of a probe or a message.
+const RUN_MIN: Duration = Duration::from_secs(2);
+const DELAYS_PER_RUN: u32 = 20;
 /// The minimum number of probes for any target.
 const MIN_PROBES: f64 = 500.0;
 /// The fraction of a candidate's runs that, by clearly missing the target, makes the result inconclusive.
@@ -55,7 +58,7 @@ pub struct AdviceQuery {
     pub only: Option<[u8; 3]>,
     /// The first seed, the maximum number of seeds and the precision. With a precision, each candidate gets seeds
     /// until its fraction of fresh probes is known that precisely, instead of a fixed number of
-    /// [probes](Self::probes). Only a precision below `1 - target_freshness` can show the target.
+    /// [probes](Self::probes_per_look). Only a precision below `1 - target_freshness` can show the target.
     pub sampling: SamplingPlan,
 }
 
@@ -241,14 +244,62 @@ impl AdviceQuery {
         })
     }
 
-    /// Returns the number of probe reads to send: enough for the lower bound of the confidence interval to
-    /// reach the target even if a few reads are stale.
+    /// Returns the numbers of probes after which a candidate is examined. The first look can show the target if
+    /// no probe is stale. Only a candidate that the first look leaves undecided gets the second one.
     #[must_use]
-    pub fn probes(&self) -> u64 {
-        // If none of n reads is stale, the lower bound of the Wilson score interval is n / (n + z²).
-        const Z_SQUARE: f64 = 3.841_458_820_694_124;
+    pub fn probes_per_look(&self) -> [u64; 2] {
+        // If none of n reads is stale, the lower bound of the Wilson score interval is n / (n + z²). Each look has an
+        // error rate of 2.5 %.
+        const Z_SQUARE: f64 = 5.023_886_187_314_888;
         let minimum = Z_SQUARE * self.target_freshness / (1.0 - self.target_freshness);
-        ceil_to_u64(libm::fmax(minimum * PROBE_MARGIN, MIN_PROBES))
+        [1, SECOND_LOOK_FACTOR].map(|factor| ceil_to_u64(libm::fmax(minimum * factor as f64, MIN_PROBES)))
+    }
+
+    /// Returns a duration in which ten runs make the probes of the first look. Returns the experiment's own duration if
+    /// that is shorter, or if the conditions may change during a run.
+    #[must_use]
+    pub fn sufficient_duration(&self) -> Duration {
+        let ExperimentSpec { scenario, topology, workload, .. } = &self.spec;
+        let links = scenario.links();
+        let has_faults =
+            !scenario.steps().is_empty() || scenario.nemesis().is_some() || links.burst_loss.is_some();
+        let has_queues = links.bandwidth.is_some() || scenario.disk().is_some();
+        let has_phases = workload.trace.is_some()
+            || workload.writes_until.is_some()
+            || !(workload.ramp + workload.warm_up).is_zero();
+        if has_faults || has_queues || has_phases {
+            return scenario.duration();
+        }
+        let between_regions = topology.rtt_ms.iter().flatten().copied().fold(0.0, f64::max) / 1000.0;
+        let delay = self.read_delay.saturating_add(links.latency.longest()).as_secs_f64() + between_regions;
+        let probing =
+            self.probes_per_look()[0] as f64 / (MIN_RUNS as f64 * PROBES_PER_REQUEST * workload.rate);
+        let seconds = ceil_to_u64(probing.max(delay * f64::from(DELAYS_PER_RUN)));
+        Duration::from_secs(seconds).max(RUN_MIN).min(scenario.duration())
+    }
+
+    /// Pools the fresh probes of several runs, with an interval that allows for the stopping rule. The first look can
+    /// only accept a candidate, so only the lower bound needs a correction.
+    fn estimate(&self, by_seed: &[Rate]) -> Rate {
+        let estimate = self.sampling.estimate(by_seed);
+        if self.sampling.precision.is_some() {
+            estimate
+        } else {
+            Rate { low: pool_with_looks(by_seed, 2).low, ..estimate }
+        }
+    }
+
+    /// Returns the number of probes that a candidate needs, given its runs so far.
+    fn probes_needed(&self, by_seed: &[Rate], min_runs: u64) -> u64 {
+        let [first, second] = self.probes_per_look();
+        let is_enough = |runs: &&[Rate]| {
+            runs.len() as u64 >= min_runs && runs.iter().map(|run| run.n).sum::<u64>() >= first
+        };
+        let is_undecided = |runs| self.estimate(runs).low < self.target_freshness;
+        match (0..=by_seed.len()).map(|count| &by_seed[..count]).find(is_enough) {
+            Some(first_look) if is_undecided(first_look) || is_undecided(by_seed) => second,
+            _ => first,
+        }
     }
 
     /// Returns the experiment with the candidate's N, R and W, and with probes.
@@ -289,7 +340,12 @@ impl AdviceQuery {
             _ if done < min_runs => min_runs,
             None => return None,
             Some(_) if plan.precision.is_some() => return plan.next_batch(&by_seed),
-            Some(_) => self.probes().saturating_mul(done).div_ceil(probes).min(2 * done).min(plan.max_seeds),
+            Some(_) => self
+                .probes_needed(&by_seed, min_runs)
+                .saturating_mul(done)
+                .div_ceil(probes)
+                .min(2 * done)
+                .min(plan.max_seeds),
         };
         let seeds = (done..total).map(|offset| plan.seeds.first().wrapping_add(offset)).collect();
         (done < total).then_some(SeedBatch { seeds, expected_total: None })
@@ -300,7 +356,7 @@ impl AdviceQuery {
     pub fn evaluate(&self, candidate: QuorumCandidate, measured: &Measurements) -> CandidateResult {
         let target = self.target_freshness;
         let by_seed = fresh_by_seed(&measured.runs);
-        let fresh = self.sampling.estimate(&by_seed);
+        let fresh = self.estimate(&by_seed);
         let is_overlapping = candidate.r > candidate.n.saturating_sub(candidate.w);
         let predicted = if is_overlapping && candidate.max_staleness <= Some(self.read_delay) {
             // In the model, overlapping quorums are fresh with any delays.

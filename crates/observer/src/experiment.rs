@@ -45,7 +45,7 @@ pub use error::ExperimentError;
 pub use launch::Experiment;
 pub use live_stats::LevelStats;
 pub use placement::{KeyPlacement, Placements, fetch_placements, owners};
-pub(crate) use probes::PROBE_SESSION;
+pub(crate) use probes::{PROBE_SESSION, PROBES_PER_REQUEST};
 pub use recorder::{HistoryStorage, Recorder};
 pub use registers::RegisterClient;
 pub use results::{ExperimentProgress, ExperimentResults, QueuePeak};

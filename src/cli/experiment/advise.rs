@@ -44,7 +44,7 @@ const DEFAULT_EXPERIMENT: &str = "links.latency.log_normal = { median = '250us',
 /// runs disagree. If no candidate meets the target, the command exits with 5, or with 4 if a result was
 /// inconclusive.
 ///
-/// The search starts at the replication factor --n.
+/// The search starts at the replication factor --n. Runs without faults are shortened, unless a duration is stated.
 #[derive(Debug, clap::Args)]
 #[command(mut_args = hide_if_unsupported)]
 #[command(after_long_help = "Examples:
@@ -198,13 +198,17 @@ impl AdviseCommand {
         overrides.extend(self.trials.overrides());
         let spec = file.resolve(&overrides)?;
         let sampling = file.sampling_plan(&overrides)?;
-        Ok(AdviceQuery {
+        let query = AdviceQuery {
             target_freshness: self.fresh,
             read_delay: self.within,
             spec,
             only: self.only,
             sampling,
-        })
+        };
+        // A duration in the file or in a flag takes precedence.
+        let shortened = file
+            .with_default("duration", humantime::format_duration(query.sufficient_duration()).to_string());
+        Ok(AdviceQuery { spec: shortened.resolve(&overrides)?, ..query })
     }
 
     /// Returns the command line that repeats the simulation of one candidate.

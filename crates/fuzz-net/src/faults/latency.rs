@@ -78,6 +78,17 @@ impl Default for Latency {
 }
 
 impl Latency {
+    /// Returns the longest delay that a packet can get.
+    #[must_use]
+    pub const fn longest(&self) -> Duration {
+        match *self {
+            Self::Fixed(longest)
+            | Self::Uniform { max: longest, .. }
+            | Self::LogNormal { cap: longest, .. }
+            | Self::Exponential { cap: longest, .. } => longest,
+        }
+    }
+
     /// Maps two uniform values in `[0, 1)` to a latency. Every distribution takes two values, even if it uses
     /// fewer.
     pub(crate) fn sample(&self, u1: f64, u2: f64) -> Duration {

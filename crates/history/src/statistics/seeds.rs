@@ -126,7 +126,15 @@ fn paired_margin(baseline: &[f64], other: &[f64], alpha: f64) -> f64 {
 /// (Hall, "The Bootstrap and Edgeworth Expansion", 1992). It is never narrower than for independent trials.
 #[must_use]
 pub fn pool_over_seeds(runs: &[Rate]) -> Rate {
-    let [lowest, highest] = extremes(runs).map(|runs| pool_exact_rates(&runs));
+    pool_with_looks(runs, 1)
+}
+
+/// Like [`pool_over_seeds`], for a measurement that may stop at any of several `looks` at its results. The looks share
+/// the error rate of 5 % equally (Bonferroni's correction).
+#[must_use]
+pub fn pool_with_looks(runs: &[Rate], looks: u8) -> Rate {
+    let alpha = ALPHA / f64::from(looks.max(1));
+    let [lowest, highest] = extremes(runs).map(|runs| pool_exact_rates(&runs, alpha));
     Rate { low: lowest.low, high: highest.high, ..sum(runs) }
 }
 
@@ -135,11 +143,14 @@ fn extremes(runs: &[Rate]) -> [Vec<Rate>; 2] {
     [0, 1].map(|side| runs.iter().map(|run| run.proportion().extremes()[side].into()).collect())
 }
 
-fn pool_exact_rates(runs: &[Rate]) -> Rate {
+fn pool_exact_rates(runs: &[Rate], alpha: f64) -> Rate {
     let pooled = sum(runs);
     let (Some(rate), Some(errors)) = (pooled.rate, rate_errors(runs)) else { return pooled };
+    let (low, high) =
+        score_interval(rate, pooled.n as f64, Normal::standard().inverse_cdf(1.0 - alpha / 2.0));
+    let pooled = Rate { low: low.min(pooled.low), high: high.max(pooled.high), ..pooled };
     let sampled = runs.iter().filter(|run| run.n > 0).count();
-    let Some(t) = t_critical_value(ALPHA, sampled - 1) else { return Rate { low: 0.0, high: 1.0, ..pooled } };
+    let Some(t) = t_critical_value(alpha, sampled - 1) else { return Rate { low: 0.0, high: 1.0, ..pooled } };
     let seeds = sampled as f64;
     let variance = errors.iter().map(|error| error * error).sum::<f64>() * seeds / (seeds - 1.0);
     if variance == 0.0 {
@@ -171,6 +182,13 @@ pub fn average(values: &[f64]) -> Option<f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn two_looks_use_the_normal_quantile_for_half_the_error_rate() {
+        // Wilson's lower bound without a failure is n / (n + z²), and the 98.75 % quantile is 2.2414.
+        let low = pool_with_looks(&[Rate::new(50, 50); 2], 2).low;
+        assert!((low - 100.0 / (100.0 + 2.2414 * 2.2414)).abs() < 1e-6, "{low}");
+    }
 
     #[test]
     fn seeds_that_agree_give_no_interval_of_zero_width() {

@@ -24,7 +24,7 @@ pub(crate) const PROBE_SESSION: u32 = u32::MAX;
 /// The id of a probe is the id of its write plus this offset, which no workload reaches.
 const ID_OFFSET: u64 = 1 << 48;
 /// The expected number of probes per request of the workload, if the workload has enough writes.
-const PROBES_PER_REQUEST: f64 = 0.1;
+pub(crate) const PROBES_PER_REQUEST: f64 = 0.1;
 /// The number of recent reads from whose nodes a probe's node is drawn.
 const RECENT_READS: usize = 256;
 /// Selects a separate random stream for the probes.

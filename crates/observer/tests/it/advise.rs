@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use chinwag_history::statistics::Rate;
 use chinwag_observer::advise::AdviceVerdict::{Inconclusive, Meets, Misses};
 use chinwag_observer::advise::{
     AdviceQuery, AdviceVerdict, CandidateResult, InconclusiveReason, QuorumCandidate,
@@ -67,15 +66,34 @@ fn candidates_are_ordered_by_quorum_size_then_fault_tolerance() {
 }
 
 #[test]
-fn probe_count_tolerates_a_few_stale_reads() {
-    for fresh in [0.9, 0.99, 0.999, 0.9999] {
-        let query = query("", fresh, 0);
+fn only_a_candidate_with_stale_probes_gets_a_second_look() {
+    for (target, stale, probes) in [(0.9, 3, 2000), (0.999, 0, 5200), (0.999, 3, 20_200)] {
+        let query = query("", target, 0);
         let mut runs = Vec::new();
         while let Some(batch) = query.next_batch(&runs) {
-            runs.extend(batch.seeds.iter().map(|_| run(0, 0, 1.0)));
+            for _ in batch.seeds {
+                runs.push(run((runs.len() < stale).into(), 0, 1.0));
+            }
         }
-        let probes = 200 * runs.len() as u64;
-        assert!(runs.len() >= 10 && Rate::new(probes - 3, probes).low > fresh, "{probes}");
+        let result = query.evaluate(R1_W1, &Measurements { runs, ..Measurements::default() });
+        assert_eq!((result.probes, result.verdict), (probes, Meets));
+    }
+}
+
+#[test]
+fn only_runs_with_steady_conditions_are_shortened() {
+    let seconds = |text, target, within_ms| {
+        query(&format!("duration = '30s'\n{text}"), target, within_ms).sufficient_duration().as_secs()
+    };
+    assert_eq!([seconds("", 0.99, 10), seconds("", 0.999, 10), seconds("", 0.9999, 10)], [2, 11, 30]);
+    assert_eq!([seconds("", 0.99, 500), seconds("links.latency = '250ms'", 0.99, 0)], [10, 5]);
+    for changing in [
+        "step = [{ at = '25s', crash = 'node1' }]",
+        "nemesis.crash = { per_minute = 1, mean = '1s' }",
+        "links.bandwidth = { bytes_per_second = 150_000, queue_bytes = 1_000_000 }",
+        "workload.ramp = '10s'",
+    ] {
+        assert_eq!(seconds(changing, 0.99, 10), 30, "{changing}");
     }
 }
 
