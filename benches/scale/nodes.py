@@ -1,6 +1,7 @@
 """A cluster of node processes that can be loaded with incompressible values, killed, wiped and started again."""
 
 import hashlib
+import http.client
 import json
 import re
 import shutil
@@ -10,7 +11,7 @@ import subprocess
 import time
 import urllib.request
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from multiprocessing.sharedctypes import Synchronized
 from pathlib import Path
@@ -20,6 +21,7 @@ from relay import start_relay
 from resp.servers import Connection
 
 VALUE_BYTES = 100
+MIB = 1 << 20
 # The Redis database of the bucket `lww`. Database 0 is the bucket `typed`.
 LWW = 1
 POLL_SECONDS = 0.05
@@ -101,6 +103,16 @@ class Node:
     def wait_for_metric(self, name: str, value: int) -> None:
         wait_until(f"{name} is {value} at {self.address}", lambda: self.metric(name) == value)
 
+    def stores(self, bucket: str, key: str) -> bool:
+        """Returns whether the node's own replica has a value of the key."""
+        with closing(http.client.HTTPConnection(self.http_address)) as connection:
+            connection.request("HEAD", f"/v1/buckets/{bucket}/keys/{key}?local=true")
+            return {200: True, 404: False}[connection.getresponse().status]
+
+    def io_mib(self, field: str) -> float:
+        """Returns the file I/O since the start, including that which the page cache serves: `rchar` or `wchar`."""
+        return int(re.findall(rf"{field}: (\d+)", Path(f"/proc/{self.process.pid}/io").read_text())[0]) / MIB
+
     def peak_mib(self) -> float:
         return self._status_mib("VmHWM")
 
@@ -121,12 +133,13 @@ class ScaleCluster(local_cluster.Cluster):
         size: int = 3,
         memory_mib: int = local_cluster.MEMORY_LIMIT_MIB,
         round_trip: Synchronized | None = None,
+        replication_factor: int | None = None,
     ) -> None:
         super().__init__(binary, 0, cleanup)
         self.nodes: dict[str, Node] = {}
         self.memory_mib = memory_mib
         self.round_trip = round_trip
-        self.replication_factor = size
+        self.replication_factor = replication_factor or size
         # The most memory that any killed node has used, in MiB.
         self.killed_peak_mib = 0.0
         for index in range(size):
@@ -149,7 +162,8 @@ class ScaleCluster(local_cluster.Cluster):
             output, _ = self.spawn(f"cluster status --json --connect {self.first.address}").communicate()
             status = json.loads(output or "{}")
             members = [member for member in status.get("members", []) if member["status"] == "member"]
-            return len(members) == len(self.nodes) and not status["in_progress"] and not status["under_replicated"]
+            is_replicated = len(members) < self.replication_factor or not status["under_replicated"]
+            return len(members) == len(self.nodes) and not status["in_progress"] and is_replicated
 
         wait_until("the cluster is stable", is_stable)
 
@@ -207,6 +221,33 @@ class ScaleCluster(local_cluster.Cluster):
         keys = self.nodes["n2"].metric("storage_keys")
         self.restart("n2", wipe=True)
         self.wait_until_rebuilt("n2", keys)
+
+    def wait_until_compacted(self) -> None:
+        def is_quiet() -> bool:
+            before = [node.io_mib("wchar") for node in self.nodes.values()]
+            time.sleep(3)
+            return sum(node.io_mib("wchar") for node in self.nodes.values()) < sum(before) + 1
+
+        wait_until("the nodes have stopped writing", is_quiet)
+
+    def load_large(self, count: int, value_bytes: int) -> None:
+        """Writes the keys `bench:0` and so on to the bucket `lww`."""
+        flags = f"--bucket lww --records {count} --value-bytes {value_bytes} --clients 2 --duration 1ms"
+        # The preload of version 0.2.0 ends when the node is overloaded, and continues when it is started again.
+        command = f"cluster bench {flags} --consistency one --connect {self.first.address}"
+        wait_until("the values are stored", lambda: self.spawn(command).wait() == 0)
+
+    def delete(self, keys: Sequence[str]) -> None:
+        """Deletes keys of the bucket `lww`."""
+        connection = Connection(self.first.resp_port)
+        connection.call("SELECT", str(LWW))
+        for start in range(0, len(keys), 50):
+            connection.call("DEL", *keys[start : start + 50])
+
+    def disk_mib(self, name: str) -> int:
+        # `du` fails if a file disappears meanwhile, but still prints the sum.
+        usage = subprocess.run(["du", "-sm", name], cwd=self.directory, capture_output=True, check=False)
+        return int(usage.stdout.split()[0])
 
     def back_up(self) -> Path:
         path = Path(self.directory, "cluster.backup")

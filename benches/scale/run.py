@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """Measures how chinwag's costs grow with the data, as ratios to baselines from the same run.
 
-Three nodes store every key, and the values are 100 incompressible bytes. The script needs Linux, an otherwise idle
-machine, redis-server, redis-cli and redis-benchmark. The part `python` also needs `pip install ./clients/python`.
+Three nodes store every key, and the values are 100 incompressible bytes, unless a part says otherwise. The script needs
+Linux, an otherwise idle machine, redis-server, redis-cli and redis-benchmark. The part `python` also needs
+`pip install ./clients/python`, and the part `mixed` needs 20 GB of disk space.
 A ratio that exceeds its target is marked, but only a wrong result makes the script fail.
 """
 
@@ -24,16 +25,19 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/scripts"))
 
-from nodes import LWW, ScaleCluster, key_of, load, put_and_delete, verify, wait_until
+from nodes import LWW, MIB, ScaleCluster, key_of, load, put_and_delete, verify, wait_until
 from resp.servers import Connection, start_reference
 
 TURNS = 3
 CLIENT_KEYS = 2000
 # The time over which one percentile of the clients' latency is measured.
 INTERVAL = "3s"
+# The figures that were reported under each label, and their unit.
+FIGURES: dict[tuple[str, str], list[float]] = {}
 
 
 def report(label: str, measured: float, baseline: float, unit: str, target: float | None) -> None:
+    FIGURES.setdefault((label, unit), []).append(measured)
     ratio = measured / baseline
     verdict = "" if target is None else f"{'missed' if ratio > target else 'target'} {target}"
     print(f"{label:<66}{ratio:6.2f}  {verdict:<12}{measured:.4g} and {baseline:.4g} {unit}", flush=True)
@@ -326,8 +330,109 @@ def expiries(options: argparse.Namespace, _cleanup: ExitStack) -> None:
     report("memory with expired keys, to keys without a TTL", resident["1s"], resident["off"], "MiB", None)
 
 
+def idle_costs(cluster: ScaleCluster) -> tuple[float, float]:
+    """Returns the CPU use of an idle cluster in percent, and the p99 of 1,000 small requests per second in ms."""
+    before = cluster.cpu_seconds()
+    elapsed = seconds(lambda: time.sleep(20))
+    cpu_percent = 100 * (cluster.cpu_seconds() - before) / elapsed
+    results = json.loads(cluster.command("cluster bench --json --records 2000 --rate 1000 --consistency one"))
+    return cpu_percent, max(results["get"]["p99_ms"], results["put"]["p99_ms"])
+
+
+def store_large_values(options: argparse.Namespace, cleanup: ExitStack, count: int, kib: int) -> ScaleCluster:
+    """Reports what large values cost a single node that does not use them."""
+    cluster = ScaleCluster(options.binary, cleanup, size=1, replication_factor=2)
+    empty_cpu, empty_p99 = idle_costs(cluster)
+    cluster.load_large(count, kib << 10)
+    cluster.wait_until_compacted()
+    cpu, p99 = idle_costs(cluster)
+    report(f"p99 of small requests beside {count:,} x {kib} KiB, to an empty node", p99, empty_p99, "ms", 2)
+    report(f"idle CPU with {count:,} x {kib} KiB, to an empty node", cpu, max(empty_cpu, 0.05), "%", None)
+    return cluster
+
+
+def documents(options: argparse.Namespace, cleanup: ExitStack) -> None:
+    """Sends small requests to one node that stores 12,000 values of 100 KiB."""
+    store_large_values(options, cleanup, 12_000, 100)
+
+
+def mixed(options: argparse.Namespace, cleanup: ExitStack) -> None:
+    """Stores small keys and 4,000 x 1 MiB on a node with 512 MiB of memory, copies them to a peer, and backs up."""
+    count = 4000
+    cluster = store_large_values(options, cleanup, count, 1024)
+
+    def copy() -> None:
+        cluster.add("n1")
+        cluster.wait_until_rebuilt("n1", cluster.first.metric("storage_keys"))
+
+    for name, action in [("rebuild", copy), ("backup", lambda: cluster.back_up().unlink())]:
+        cluster.wait_until_compacted()
+        before = cluster.first.io_mib("rchar")
+        report(f"duration of a {name}, to one second for each 100 MiB", seconds(action), count / 100, "s", None)
+        report(f"bytes that a {name} reads, to the data", cluster.first.io_mib("rchar") - before, count, "MiB", 1.5)
+    report("peak memory of a node, to --memory", cluster.peak_mib(), cluster.memory_mib, "MiB", 1)
+
+
+def removals(options: argparse.Namespace, cleanup: ExitStack) -> None:
+    """Removes values of 1 MiB from single nodes that store 1,500 of them, while small writes continue."""
+    count = 1500
+    keys = [f"bench:{number}" for number in range(count)]
+    cases: dict[str, Callable[[ScaleCluster], object]] = {
+        "deleting all": lambda cluster: cluster.delete(keys),
+        "deleting a third": lambda cluster: cluster.delete(keys[::3]),
+        "a handoff": lambda cluster: (cluster.add("n1"), cluster.wait_until_stable()),
+    }
+    clusters = {name: ScaleCluster(options.binary, cleanup, size=1) for name in cases}
+    for cluster in clusters.values():
+        load(cluster.first.resp_port, range(40_000))
+        cluster.load_large(count, MIB)
+
+    def remove_and_measure(name: str) -> None:
+        cluster = clusters[name]
+        cases[name](cluster)
+        cluster.command("cluster bench --records 2000 --rate 200 --duration 2m")
+        used = cluster.disk_mib("n0")
+        remaining = sum(cluster.first.stores("lww", key) for key in keys)
+        report(f"disk 2 min after {name}, to 1.3 x the rest + 128 MiB", used, 1.3 * remaining + 128, "MiB", 1)
+
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(remove_and_measure, cases))
+
+
+def queue(options: argparse.Namespace, cleanup: ExitStack) -> None:
+    """Lists the first key of a prefix under which all other keys were created and deleted."""
+    cluster = ScaleCluster(options.binary, cleanup)
+    load(cluster.first.resp_port, [options.keys])
+
+    def listing_ms() -> float:
+        before = cluster.cpu_seconds()
+        end = time.monotonic() + 3
+        listings = 0
+        while time.monotonic() < end:
+            cluster.spawn(f"list key: --bucket lww --limit 1 --connect {cluster.first.address}").communicate()
+            listings += 1
+        return (cluster.cpu_seconds() - before) / listings * 1000
+
+    before = listing_ms()
+    load(cluster.first.resp_port, range(options.keys))
+    cluster.delete([key_of(number).decode() for number in range(options.keys)])
+    time.sleep(60)
+    report("CPU of a listing a minute after the deletes, to before", listing_ms(), before, "ms", 10)
+    if key_of(options.keys).decode() not in cluster.command("list key: --bucket lww --limit 1"):
+        cluster.fail("the listing lacks the remaining key")
+
+
+def overwrites(options: argparse.Namespace, cleanup: ExitStack) -> None:
+    """Counts the bytes that one node writes to its disk under a steady load on 20,000 values of 10 KiB."""
+    cluster = ScaleCluster(options.binary, cleanup, size=1)
+    flags = "--bucket lww --records 20000 --value-bytes 10240 --rate 6000 --duration 1m"
+    puts = json.loads(cluster.command(f"cluster bench --json {flags}"))["put"]["per_second"] * 60 + 20_000
+    report("bytes written to disk, to the values", cluster.first.io_mib("wchar"), puts * 10240 / MIB, "MiB", None)
+
+
 DEFAULT_PARTS = [transfers, hints, collections, experiments, python, requests]
-PARTS = {part.__name__: part for part in [*DEFAULT_PARTS, latency, distance, lifecycle, deletes, expiries]}
+OTHER_PARTS = [latency, distance, lifecycle, deletes, expiries, documents, mixed, removals, queue, overwrites]
+PARTS = {part.__name__: part for part in [*DEFAULT_PARTS, *OTHER_PARTS]}
 
 
 def main() -> None:
@@ -338,12 +443,19 @@ def main() -> None:
     parser.add_argument("binary", type=lambda path: Path(path).resolve(), help="a release build of chinwag")
     parser.add_argument("parts", nargs="*", metavar="part", help="the parts to run (default: the first six)")
     parser.add_argument("--keys", type=int, default=1_000_000, help="number of keys (default: a million)")
+    parser.add_argument("--baseline", type=Path, help="another build, which runs each part first, for comparison")
     options = parser.parse_intermixed_args()
     if unknown := set(options.parts) - set(PARTS):
         parser.error(f"unknown part {unknown.pop()}; choose from {', '.join(PARTS)}")
     for part in [PARTS[name] for name in options.parts] or DEFAULT_PARTS:
-        with ExitStack() as cleanup:
-            part(options, cleanup)
+        for binary in filter(None, [options.baseline, options.binary]):
+            print(f"{part.__name__} with {binary}", flush=True)
+            with ExitStack() as cleanup:
+                part(argparse.Namespace(binary=binary.resolve(), keys=options.keys), cleanup)
+        for (label, unit), figures in list(FIGURES.items()):
+            if options.baseline and len(figures) == 2:
+                report(f"{label.rpartition(', to ')[0]}, to the baseline", figures[1], figures[0], unit, None)
+        FIGURES.clear()
 
 
 if __name__ == "__main__":

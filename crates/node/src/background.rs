@@ -26,6 +26,8 @@ pub(crate) const KEYS_PER_PAGE: usize = 128;
 /// The resolution of tokio's timer. A shorter pause is postponed until it has grown to this length.
 pub(crate) const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 
+/// The time after which a step over several keys ends, because the keys have large records.
+const STEP_TIME: Duration = Duration::from_micros(500);
 /// The share of the thread that background work gets under any load, so that it always finishes.
 const SHARE_MIN: f64 = 0.1;
 /// Requests are given this multiple of the time that they use. The margin keeps their queues short.
@@ -133,6 +135,30 @@ impl BackgroundBudget {
         output
     }
 
+    /// Calls `visit` for each of `items`, until a call fails. A step ends after [`KEYS_PER_STEP`] items, or sooner if
+    /// the items take long.
+    pub(crate) async fn try_for_each<T: Sync, E>(
+        &self,
+        items: &[T],
+        mut visit: impl FnMut(&T) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let mut items = items.iter();
+        while items.len() > 0 {
+            let step = || {
+                let end = Instant::now() + STEP_TIME;
+                for item in items.by_ref().take(KEYS_PER_STEP) {
+                    visit(item)?;
+                    if Instant::now() >= end {
+                        break;
+                    }
+                }
+                Ok(())
+            };
+            self.run(step).await?;
+        }
+        Ok(())
+    }
+
     /// Postpones the next step after one that has run since `began`.
     fn charge(&self, pace: &mut Pace, began: Instant) {
         let now = Instant::now();
@@ -225,6 +251,22 @@ mod tests {
         });
         join_all(steps).await;
         assert_eq!(*events.lock(), "step request ".repeat(4));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn step_over_several_items_ends_by_count_or_by_time() {
+        for (cost, steps) in [(Duration::ZERO, 2), (STEP, KEYS_PER_STEP)] {
+            let budget = BackgroundBudget::new(Arc::default(), Arc::default());
+            let visit = |&(): &()| {
+                occupy_thread(cost);
+                Ok::<_, ()>(())
+            };
+            let mut visiting = pin!(budget.try_for_each(&[(); 2 * KEYS_PER_STEP], visit));
+            // The future yields once before each step.
+            let polls =
+                std::iter::repeat_with(|| tokio::task::unconstrained(visiting.as_mut()).now_or_never());
+            assert_eq!(polls.take_while(Option::is_none).count(), steps);
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -116,6 +116,8 @@ pub enum SafetyRule {
     StallRejectsWaitingWrites,
     /// A background transfer times out only if it makes no progress, and keeps the parts that have arrived.
     TransfersWaitForProgress,
+    /// A rewritten SSTable keeps the deletion markers that hide a record of an older SSTable.
+    KeepNeededMarkers,
     /// A node is safe to stop only if the links among the remaining nodes allow quorums.
     StopNeedsWorkingLinks,
     /// A tombstone is not purged within its bucket's delete retention.

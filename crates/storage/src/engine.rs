@@ -16,13 +16,14 @@ mod losses;
 mod memory;
 mod memtable;
 mod mirror;
+mod reclaimer;
+mod scan;
 mod simulated;
 mod sstables;
 mod wal;
 mod writer;
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::fmt::Debug;
 use std::path::Path;
 use std::sync::Arc;
@@ -37,12 +38,15 @@ pub(crate) use faulty_disk::{FaultyDisk, InjectedFault};
 pub use intercepted::{EngineInterceptor, InterceptedEngine};
 pub use losses::{KeyRange, LossReport, LostRange};
 pub use memory::MemoryEngine;
+pub use scan::{RecordPage, ScanLimit, ScanPage};
 use serde::{Deserialize, Serialize};
 pub use simulated::{CorruptedRecords, CorruptionKind, FileKind, IoFault, SimulatedDisk};
 use smallvec::SmallVec;
 #[cfg(test)]
 pub(crate) use wal::batch_end_offsets;
 pub use writer::WalAppender;
+
+use crate::key::BucketId;
 
 /// The column families of an engine. Each is an ordered map from byte keys to byte records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -125,6 +129,16 @@ impl ColumnFamily {
         usize::from(self.number())
     }
 
+    /// True for a record that ordinary overwrites of keys create and remove all the time. Its removal does not mean
+    /// that the store has become smaller.
+    fn is_bookkeeping(self, key: &[u8]) -> bool {
+        match self {
+            Self::Keys | Self::Hints | Self::Registers | Self::RegisterTombstones => false,
+            Self::Index => key.starts_with(&BucketId::RESERVED.0.to_be_bytes()),
+            Self::Clocks | Self::Meta | Self::LeafDigests | Self::DirtyLeaves | Self::ChangeLog => true,
+        }
+    }
+
     /// How a change to this column family is restored if the WAL loses it.
     pub(crate) const fn recovery_source(self) -> RecoverySource {
         match self {
@@ -170,8 +184,8 @@ pub trait Engine: Send + Sync + Debug {
     fn get(&self, family: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>, ReadError>;
 
     /// Returns records in key order until `limit` is reached, from `from` (inclusive) to `to` (exclusive;
-    /// `None` means the end of the column family). A result that does not [reach](ScanLimit::is_reached_by)
-    /// the limit means that there are no more records.
+    /// `None` means the end of the column family). The page ends sooner, and may be empty, if the engine
+    /// had to skip many removed records. The time of one call is therefore bounded.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -181,9 +195,10 @@ pub trait Engine: Send + Sync + Debug {
         from: &[u8],
         to: Option<&[u8]>,
         limit: ScanLimit,
-    ) -> Result<RecordPage, ReadError>;
+    ) -> Result<ScanPage, ReadError>;
 
-    /// Like [`scan_page`](Self::scan_page), but returns up to `records` records whatever their size.
+    /// Like [`scan_page`](Self::scan_page), but returns up to `records` records whatever their size, and
+    /// however many removed records lie between them.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -194,7 +209,7 @@ pub trait Engine: Send + Sync + Debug {
         to: Option<&[u8]>,
         records: usize,
     ) -> Result<RecordPage, ReadError> {
-        self.scan_page(family, from, to, ScanLimit { records, bytes: usize::MAX })
+        scan::join_pages(from, records, |from, limit| self.scan_page(family, from, to, limit))
     }
 
     /// Admission control: checks whether the engine accepts another batch now.
@@ -242,13 +257,6 @@ pub trait Engine: Send + Sync + Debug {
     /// ones.
     fn scrub(&self, _bytes: u64) {}
 
-    /// Starts a major compaction to reclaim the space of `removed` deleted records, rather than wait for
-    /// later writes to trigger one. Returns false if too few records were deleted to justify the work, or if
-    /// the compaction cannot start now.
-    fn reclaim(&self, _removed: u64) -> bool {
-        true
-    }
-
     /// Starts to release memory that the engine holds only for performance.
     fn release_memory(&self) {}
 
@@ -274,70 +282,23 @@ pub trait Engine: Send + Sync + Debug {
     fn close(&self) -> Result<(), CloseError>;
 }
 
-/// The result of a scan: pairs of key and record, in key order.
-pub type RecordPage = Vec<(Bytes, Bytes)>;
-
-/// The size at which a scan ends. The record that reaches either limit is the last one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ScanLimit {
-    /// The number of records.
-    pub records: usize,
-    /// The total length of the records, without their keys.
-    pub bytes: usize,
-}
-
-impl ScanLimit {
-    /// True if `page` has reached this limit, so that more records may follow it.
-    #[must_use]
-    pub fn is_reached_by(self, page: &RecordPage) -> bool {
-        page.len() >= self.records || page.iter().map(|(_, record)| record.len()).sum::<usize>() >= self.bytes
-    }
-
-    const fn is_zero(self) -> bool {
-        self.records == 0 || self.bytes == 0
-    }
-
-    /// Moves `records` to `page` and lowers this limit accordingly, until the limit is zero.
-    fn fill<E>(
-        &mut self,
-        page: &mut RecordPage,
-        mut records: impl Iterator<Item = Result<(Bytes, Bytes), E>>,
-    ) -> Result<(), E> {
-        while !self.is_zero()
-            && let Some((key, record)) = records.next().transpose()?
-        {
-            self.records -= 1;
-            self.bytes = self.bytes.saturating_sub(record.len());
-            page.push((key, record));
-        }
-        Ok(())
-    }
-
-    /// Returns the first of `records` that fit into this limit.
-    fn collect<'a>(mut self, records: impl Iterator<Item = (&'a Bytes, &'a Bytes)>) -> RecordPage {
-        let mut page = RecordPage::new();
-        let records = records.map(|(key, record)| Ok::<_, Infallible>((key.clone(), record.clone())));
-        let Ok(()) = self.fill(&mut page, records);
-        page
-    }
-}
-
 /// The activity and the shape of an engine's LSM tree.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct EngineStatistics {
     /// The SSTable blocks that reads have found in the block cache.
     pub block_cache_hits: u64,
-    /// The SSTable blocks that reads have loaded from files. The salvage of a corrupt file restarts this
-    /// count and the previous one.
+    /// The SSTable blocks that reads have loaded from files.
     pub block_cache_misses: u64,
     /// The memtable flushes that have finished.
     pub flushes: u64,
-    /// The compactions that have finished.
+    /// The compactions that have finished, including the rewrites of single files.
     pub compactions: u64,
     /// The current number of SSTables in level 0. A read of a key checks each of them.
     pub level0_files: u64,
     /// The current size of all SSTables, in bytes.
     pub sstable_bytes: u64,
+    /// An estimate of the part of `sstable_bytes` that holds deleted and overwritten records.
+    pub reclaimable_bytes: u64,
 }
 
 /// All records of [`ColumnFamily::Meta`], by key.

@@ -6,6 +6,7 @@
 mod cache;
 mod change_log;
 mod checkpoint;
+mod clocks;
 mod corruption;
 mod deleted_buckets;
 mod exchange;
@@ -16,6 +17,7 @@ mod history_limit;
 mod identity;
 mod index;
 mod inspect;
+mod leaf_scan;
 mod lineage;
 mod lww;
 mod merkle_forest;
@@ -46,6 +48,7 @@ pub use hints::{HintBacklog, StoreHintError, StoredHint};
 pub use identity::StoreIdentity;
 pub use index::{IndexPage, IndexedKey};
 pub use inspect::{ColumnFamilySize, InspectedRecord, Inspection, InspectionFault, inspect};
+pub use leaf_scan::EntryScan;
 pub use opening::{StoreOpenError, StoreOptions};
 pub use ownership::DroppedPage;
 pub use reclamation::{ExpiredPage, ExpiredVersions};
@@ -61,10 +64,14 @@ pub use vote_losses::VoteIntegrity;
 
 use crate::engine::{AdmissionError, CloseError, Commit, Engine, EngineStatistics, ReadError, WriteBatch};
 use crate::key::StoreKey;
-use crate::version::{Actor, ClientContext, Dot, DotSet, HlcTimestamp, KeyState, NewVersion, ReplicaClocks};
+use crate::version::{
+    Actor, ClientContext, Content, Dot, DotSet, HlcTimestamp, KeyState, NewVersion, ReplicaClocks,
+};
 
 /// An idle store does not shrink a key cache of at most this many bytes.
 const IDLE_CACHE_BYTES_MAX: u64 = 1 << 20;
+/// Deletes leave the disk reserve divided by this number, so that the engine can still free their space.
+const DELETE_RESERVE_DIVISOR: u64 = 8;
 /// The most bytes of the key cache that one call releases.
 const RELEASE_STEP_BYTES: u64 = 16 << 20;
 
@@ -327,7 +334,7 @@ impl Store {
         expired_by_ms: u64,
         check: impl FnOnce(&KeyState, &DotSet) -> Result<(), E>,
     ) -> Result<Result<StorePutResult, E>, WriteError> {
-        self.engine.admit()?;
+        self.admit_write(version.content == Content::Tombstone)?;
         self.lock().put(key, seen, version, now_ms, expired_by_ms, check)
     }
 
@@ -341,8 +348,9 @@ impl Store {
         key: &StoreKey,
         version: impl Into<NewVersion>,
     ) -> Result<StorePutResult, WriteError> {
-        self.engine.admit()?;
-        self.lock().put_lww(key, version.into())
+        let version: NewVersion = version.into();
+        self.admit_write(version.content == Content::Tombstone)?;
+        self.lock().put_lww(key, version)
     }
 
     /// Merges another replica's state of a key. Versions that this replica has already seen superseded are
@@ -351,7 +359,7 @@ impl Store {
     /// # Errors
     /// See [`WriteError`].
     pub fn merge(&self, key: &StoreKey, state: &KeyState) -> Result<StoreMergeResult, WriteError> {
-        self.engine.admit()?;
+        self.admit_write(state.is_deleted())?;
         self.lock().merge(key, state, &DotSet::EMPTY)
     }
 
@@ -367,6 +375,19 @@ impl Store {
     /// See [`AdmissionError`].
     pub fn admit(&self) -> Result<(), AdmissionError> {
         self.engine.admit()
+    }
+
+    /// Like [`admit`](Self::admit), for a write that may be a delete. Deletes can use most of the reserve of a full
+    /// disk, because they free space.
+    ///
+    /// # Errors
+    /// See [`AdmissionError`].
+    pub fn admit_write(&self, is_delete: bool) -> Result<(), AdmissionError> {
+        if is_delete { self.admit_delete() } else { self.admit() }
+    }
+
+    fn admit_delete(&self) -> Result<(), AdmissionError> {
+        admit_delete(&*self.engine)
     }
 
     /// Like [`admit`](Self::admit), for changes that free space and may therefore use the reserve of a full
@@ -495,6 +516,13 @@ impl Store {
 
     fn lock(&self) -> MutexGuard<'_, StoreState> {
         self.inner.lock().expect("the lock is not poisoned")
+    }
+}
+
+fn admit_delete(engine: &dyn Engine) -> Result<(), AdmissionError> {
+    match engine.admit() {
+        Err(AdmissionError::NoSpace { free, needed, .. }) if free > needed / DELETE_RESERVE_DIVISOR => Ok(()),
+        admitted => admitted,
     }
 }
 

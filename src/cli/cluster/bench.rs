@@ -14,7 +14,7 @@ use chinwag_load::{
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::json;
-use tokio::time::{Instant, interval};
+use tokio::time::{Instant, interval, sleep};
 
 use crate::cli::connection::{BucketArgs, ConnectionArgs, ConsistencyArgs, OutputArgs};
 use crate::cli::failure::{CliError, Exit, RandomnessError, SignalError};
@@ -24,6 +24,11 @@ use crate::cli::request::{read_failed, write_failed};
 use crate::cli::signals::shutdown_signal;
 use crate::cli::values::fraction;
 use crate::cli::{output, unoptimized};
+
+/// The first pause after an overloaded cluster has rejected a request of the preload.
+const OVERLOAD_PAUSE: Duration = Duration::from_millis(20);
+const OVERLOAD_DOUBLINGS: u32 = 5;
+const OVERLOAD_RETRIES: u32 = 100;
 
 /// Measure a cluster's throughput and latency
 ///
@@ -242,9 +247,26 @@ impl LoadSession for BenchSession {
 
     /// Learns the key's context, and writes the key unless it has a single value of the right size.
     async fn preload(&mut self, key: usize, value: Bytes) -> Result<(), CliError> {
-        let stored_bytes = self.read(key).await.map_err(read_failed)?;
-        if stored_bytes == Some(value.len()) { Ok(()) } else { self.put(key, value).await }
+        let stored_bytes = while_overloaded(|| self.read(key)).await.map_err(read_failed)?;
+        if stored_bytes == Some(value.len()) {
+            return Ok(());
+        }
+        while_overloaded(|| self.write(key, value.clone())).await.map_err(write_failed)
     }
+}
+
+/// Repeats `request` with exponential backoff while the cluster is overloaded, for about a minute.
+async fn while_overloaded<T, F: Future<Output = Result<T, RequestError>>>(
+    request: impl Fn() -> F,
+) -> Result<T, RequestError> {
+    for pause in (0..OVERLOAD_RETRIES).map(|retry| OVERLOAD_PAUSE * 2_u32.pow(retry.min(OVERLOAD_DOUBLINGS)))
+    {
+        match request().await {
+            Err(error) if error.code() == ErrorCode::Overloaded => sleep(pause).await,
+            result => return result,
+        }
+    }
+    request().await
 }
 
 /// Shows a progress bar until `work` completes. `describe` returns the position out of `total`, and a text.
@@ -326,4 +348,30 @@ fn render(stats: &LoadStats) -> String {
         row
     };
     table(&headings, &[row("get", &stats.gets), row("put", &stats.puts), row("all", &stats.total())])
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use chinwag_client::ErrorResponse;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn preload_outlasts_a_limited_overload_but_no_other_error() {
+        for (code, failures, attempts) in
+            [(ErrorCode::Overloaded, 50, 51), (ErrorCode::Overloaded, 500, 101), (ErrorCode::DiskFull, 1, 1)]
+        {
+            let count = Cell::new(0);
+            let request = async || {
+                count.set(count.get() + 1);
+                if count.get() > failures { Ok(()) } else { Err(ErrorResponse::new(code, "rejected").into()) }
+            };
+            assert_eq!(
+                (while_overloaded(request).await.is_ok(), count.get()),
+                (attempts > failures, attempts)
+            );
+        }
+    }
 }

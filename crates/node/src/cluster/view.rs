@@ -53,6 +53,8 @@ pub(crate) struct ClusterView {
     buckets: Buckets,
     /// The ring, which determines the order of fallbacks. It is built when the first fallback is needed.
     ring: Arc<OnceLock<Ring>>,
+    /// See [`shared_groups`](Self::shared_groups).
+    shared_groups: Arc<OnceLock<BTreeMap<NodeId, Vec<ReplicaGroup>>>>,
     /// The end of the period in which members that were only loaded from disk count as reachable.
     grace_until: Instant,
 }
@@ -122,6 +124,7 @@ impl ClusterView {
             survivors: Arc::default(),
             buckets,
             ring: Arc::default(),
+            shared_groups: Arc::default(),
             grace_until: Instant::now() + STARTUP_GRACE,
         }
     }
@@ -171,8 +174,24 @@ impl ClusterView {
             survivors: self.survivors.clone(),
             buckets: self.buckets.clone(),
             ring: self.ring.clone(),
+            shared_groups: self.shared_groups.clone(),
             grace_until: self.grace_until,
         }
+    }
+
+    /// Returns, for each peer, the replica groups of which both that peer and this node, `me`, are primaries. The result
+    /// is computed once for each configuration.
+    pub(crate) fn shared_groups(&self, me: NodeId) -> &BTreeMap<NodeId, Vec<ReplicaGroup>> {
+        self.shared_groups.get_or_init(|| {
+            let mut shared = BTreeMap::<_, Vec<_>>::new();
+            for (group, _) in self.configuration.placements().filter(|&(group, _)| self.is_primary(group, me))
+            {
+                self.primaries(group)
+                    .filter(|&peer| peer != me)
+                    .for_each(|peer| shared.entry(peer).or_default().push(group));
+            }
+            shared
+        })
     }
 
     /// Returns a copy of this view with other survivors.

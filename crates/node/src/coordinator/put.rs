@@ -70,7 +70,7 @@ impl Coordinator {
         }
         // Forward to another primary if this node's disk is full, or if the write needs cluster time and
         // that time is not known yet.
-        let is_primary = is_primary && self.accepts_writes(me);
+        let is_primary = is_primary && self.accepts(me, put.mutation.is_delete());
         if is_primary && self.check_time(&location, &put).is_ok() {
             return self.coordinate(view, location, &context, put, responder);
         }
@@ -220,7 +220,7 @@ impl Coordinator {
         primaries.retain(|&primary| !is_local || view.configuration.zone_of(primary) == zone);
         let mut primaries = VecDeque::from(primaries);
         while let Some(primary) = primaries.pop_front() {
-            if primary == peers.me || peers.is_full(primary) {
+            if primary == peers.me || !self.accepts(primary, put.mutation.is_delete()) {
                 continue;
             }
             let next_attempt = Instant::now() + RESEND_PAUSE;
@@ -301,13 +301,23 @@ impl Coordinator {
 
     /// Returns true unless `node`, which may be this node, is known to reject writes.
     pub(super) fn accepts_writes(&self, node: NodeId) -> bool {
-        if node == self.peers.me { self.replica.admit().is_ok() } else { !self.peers.is_full(node) }
+        self.accepts(node, false)
+    }
+
+    /// Like [`accepts_writes`](Self::accepts_writes), for a write that may be a delete. A full disk still takes deletes.
+    fn accepts(&self, node: NodeId, is_delete: bool) -> bool {
+        if node == self.peers.me {
+            return self.replica.admit(is_delete).is_ok();
+        }
+        self.peers
+            .write_rejection_reason(node)
+            .is_none_or(|reason| is_delete && reason.code == ErrorCode::DiskFull)
     }
 
     /// Returns the reason why `node`, which may be this node, is known to reject writes.
     fn write_rejection_reason(&self, node: NodeId) -> Option<ErrorResponse> {
         if node == self.peers.me {
-            return self.replica.admit().as_ref().err().map(write_rejection);
+            return self.replica.admit(false).as_ref().err().map(write_rejection);
         }
         self.peers.write_rejection_reason(node)
     }
@@ -345,12 +355,13 @@ impl Coordinator {
         view: &ClusterView,
         location: &KeyLocation,
         options: RequestOptions,
+        is_delete: bool,
     ) -> Result<(WriteQuorum, PerReplica<ReplicaTarget>), ErrorResponse> {
         let requirement =
             view.configuration.write_requirement(location.group, &self.quorum_rule(view, location, options)?);
         let preference_list =
             self.preference_list(view, location.group, self.is_sloppy(options), &requirement, |node| {
-                self.accepts_writes(node)
+                self.accepts(node, is_delete && view.is_primary(location.group, node))
             });
         let mut preference_list =
             preference_list.map_err(|error| self.with_rejection_reasons(view, location, error))?;
@@ -390,7 +401,7 @@ impl Coordinator {
         responder: Responder,
     ) {
         let view = self.peers.view();
-        match self.plan_write(&view, &location, options) {
+        match self.plan_write(&view, &location, options, state.is_deleted()) {
             Ok((write_quorum, targets)) => {
                 let client = WaitingClient::new(responder, options, self.is_sloppy(options));
                 let kind = RequestKind::Put(PendingPut {
@@ -514,7 +525,8 @@ impl Coordinator {
     ) {
         let me = self.peers.me;
         let options = put.options;
-        let started = self.plan_write(&view, &location, options).and_then(|(write_quorum, targets)| {
+        let plan = self.plan_write(&view, &location, options, put.mutation.is_delete());
+        let started = plan.and_then(|(write_quorum, targets)| {
             self.check_primary(&view, &location)?;
             // The time may have become unknown while a typed write waited for its read.
             self.check_time(&location, &put)?;

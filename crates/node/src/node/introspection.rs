@@ -180,7 +180,7 @@ impl Node {
     /// factor. Nodes with equal hashes have the same records. Returns `None` while the hash is unknown after
     /// a crash.
     pub fn partition_fingerprint(&self, partition: u16) -> Option<u128> {
-        self.service.store.root(self.default_group(partition), Cutoff::NONE).map(|(digest, _)| digest.sum)
+        self.service.store.digest(self.default_group(partition), Cutoff::NONE).map(|digest| digest.sum)
     }
 
     fn default_group(&self, partition: u16) -> ReplicaGroup {

@@ -28,31 +28,19 @@ const EXPIRY_STAGGER_MS: u64 = 15_000;
 const GRACE_MS: u64 = 30_000;
 /// The maximum number of registers that are collected concurrently.
 const CONCURRENT_MAX: usize = 64;
-/// Disk space is reclaimed once this many registers have been collected and a whole pass has collected no
-/// more.
-const RECLAIMED_MIN: u64 = 1_000;
 
 /// Collects garbage until the node stops.
 pub(crate) async fn run(registers: Arc<RegisterService>) {
     let acceptor = &registers.acceptor;
     let collecting = async {
-        let mut reclaimed = 0;
         let mut examined = 0;
         loop {
-            let collected = acceptor.collected.value();
             sleep(PAUSE + PAUSE_PER_REGISTER * std::mem::take(&mut examined)).await;
             for group in acceptor.take_gc_candidates() {
                 if collect_group(&registers, group, &mut examined).await != Ok(true) {
                     acceptor.add_gc_candidate(group);
                 }
                 tokio::task::yield_now().await;
-            }
-            let is_quiet = acceptor.collected.value() == collected;
-            if is_quiet
-                && collected - reclaimed >= RECLAIMED_MIN
-                && acceptor.tables.reclaim(collected - reclaimed)
-            {
-                reclaimed = collected;
             }
         }
     };

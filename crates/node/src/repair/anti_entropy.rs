@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
-use chinwag_merkle::{Cutoff, Digest, ROOTS_MAX, ReplicaGroup, RootHashes, entry_hash};
+use chinwag_merkle::{Cutoff, Digest, ROOTS_MAX, ReplicaGroup, RootHashes};
 use chinwag_protocol::wire::{ErrorResponse, MemberState, RepairFailure, RepairReport, RepairScope};
 use chinwag_safety::without_rule;
 use chinwag_storage::{CommitError, DotSet, NodeGeneration, WriteError};
@@ -249,35 +249,19 @@ pub(crate) async fn handle_compare_roots(
 /// Returns the reachable peers that share at least one replica group with this node.
 fn repair_peers(repair: &RepairService) -> Vec<NodeId> {
     let view = repair.peers.view();
-    if !view.configuration.is_current_member(repair.peers.me) {
-        return Vec::new();
-    }
-    view.configuration
-        .replica_peers(repair.peers.me)
-        .into_iter()
-        .filter(|&peer| view.is_reachable(peer))
-        .collect()
+    view.shared_groups(repair.peers.me).keys().copied().filter(|&peer| view.is_reachable(peer)).collect()
 }
 
 /// Returns the replica groups of which both this node and `peer` are primaries.
 fn shared_groups(repair: &RepairService, peer: NodeId) -> Vec<ReplicaGroup> {
-    let view = repair.peers.view();
-    groups_of(&view, repair.peers.me).filter(|&group| view.is_primary(group, peer)).collect()
+    repair.peers.view().shared_groups(repair.peers.me).get(&peer).cloned().unwrap_or_default()
 }
 
 /// Returns every pair of a replica group that this node owns and another primary of that group.
 pub(crate) fn owned_pairs(repair: &RepairService) -> Vec<(ReplicaGroup, NodeId)> {
     let view = repair.peers.view();
-    let me = repair.peers.me;
-    let others = |group| view.primaries(group).filter(move |&peer| peer != me).map(move |peer| (group, peer));
-    groups_of(&view, me).flat_map(others).collect()
-}
-
-fn groups_of(view: &ClusterView, node: NodeId) -> impl Iterator<Item = ReplicaGroup> {
-    let is_member = view.configuration.is_current_member(node);
-    let owned =
-        view.configuration.placements().filter(move |(_, placement)| is_member && placement.contains(node));
-    owned.map(|(group, _)| group)
+    let shared = view.shared_groups(repair.peers.me).iter();
+    shared.flat_map(|(&peer, groups)| groups.iter().map(move |&group| (group, peer))).collect()
 }
 
 /// Returns the cutoff for background rounds.
@@ -466,21 +450,18 @@ impl RepairService {
         self.round_locks.lock().entry(peer).or_default().clone()
     }
 
-    /// Returns the root digest that replicas compare. It covers all keys of the group, and the replica clock
-    /// as one more entry, because exchanges also reconcile the clocks.
+    /// Returns the root digest that replicas compare, and adds its clock to `compared_clocks` if that clock is wanted.
     fn root(
         &self,
         group: ReplicaGroup,
         cutoff: Cutoff,
         compared_clocks: &mut ComparedClocks,
     ) -> Option<Digest> {
-        let (mut digest, clock) = self.store.root(group, cutoff)?;
-        let bytes = postcard::to_stdvec(&clock).expect("a clock always serializes");
-        digest.add(entry_hash(&self.exchanges.tree_key, b"clock", &bytes));
         if compared_clocks.wanted.contains(&group) {
+            let (_, clock) = self.store.root(group, cutoff)?;
             compared_clocks.clocks.insert(group, clock);
         }
-        Some(digest)
+        self.store.digest_with_clock(group, cutoff)
     }
 
     /// Returns the generations of the other primaries of `group`, reachable or not. Returns `None` if one of

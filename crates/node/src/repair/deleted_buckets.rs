@@ -1,4 +1,4 @@
-//! Removes the local records of deleted buckets, and reclaims their disk space.
+//! Removes the local records of deleted buckets. The storage engine then frees their disk space.
 //!
 //! The configuration lists every bucket that was ever deleted, and a node checks each of them once after every
 //! start. A node that was down during the deletion, or that stopped halfway, needs no other record of it.
@@ -20,7 +20,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) async fn run(repair: Arc<RepairService>) {
     let purging = async {
         let mut purged = BTreeSet::new();
-        let mut unreclaimed = 0;
         loop {
             sleep(CHECK_INTERVAL).await;
             let configuration = repair.peers.view().configuration.clone();
@@ -29,23 +28,17 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
                     continue;
                 }
                 match purge(&repair, bucket).await {
-                    Ok(records) => {
-                        purged.insert(bucket_id(bucket));
-                        unreclaimed += records;
-                    }
+                    Ok(()) => drop(purged.insert(bucket_id(bucket))),
                     Err(error) => tracing::debug!(%error, "failed to purge a deleted bucket; retrying"),
                 }
-            }
-            if unreclaimed > 0 && repair.store.reclaim(unreclaimed) {
-                unreclaimed = 0;
             }
         }
     };
     repair.context.run_until_cancelled(purging).await;
 }
 
-/// Removes all records of a deleted bucket, and returns their number.
-async fn purge(repair: &RepairService, bucket: &Bucket) -> Result<u64, WriteError> {
+/// Removes all records of a deleted bucket.
+async fn purge(repair: &RepairService, bucket: &Bucket) -> Result<(), WriteError> {
     let mut purge = repair.store.purge_bucket(bucket_id(bucket), bucket.kind.has_registers())?;
     loop {
         match repair.step(|| purge.step(&repair.store)).await {
@@ -65,5 +58,5 @@ async fn purge(repair: &RepairService, bucket: &Bucket) -> Result<u64, WriteErro
             "removed the records of a deleted bucket"
         );
     }
-    Ok(purge.removed())
+    Ok(())
 }

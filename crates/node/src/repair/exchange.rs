@@ -14,7 +14,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_merkle::{
-    Cutoff, LEAF_KEYS_MAX, MerkleAction, MerkleDiffResult, MerkleEvent, MerkleExchange, ReplicaGroup, TreeKey,
+    Cutoff, LEAF_KEYS_MAX, MerkleAction, MerkleDiffResult, MerkleEvent, MerkleExchange, PrefixInterval,
+    ReplicaGroup, TreeEntry, TreeKey,
 };
 use chinwag_protocol::codec::{self, DecodeError};
 use chinwag_protocol::frame::{FrameError, StreamClosed};
@@ -40,8 +41,8 @@ use crate::cluster::wire::ExchangeFrame;
 use crate::context::NodeContext;
 use crate::replica::Replica;
 
-/// The number of keys from which a bulk transfer is considered. A smaller replica group is a single Merkle
-/// leaf, which one message compares.
+/// The number of keys from which a bulk transfer to a replica with some keys is considered. A smaller replica group
+/// is a single Merkle leaf, which one message compares.
 const BULK_KEYS_MIN: u64 = LEAF_KEYS_MAX;
 
 /// A failed exchange. Keys that were already repaired stay repaired, but no replica clock was merged. The
@@ -258,7 +259,9 @@ impl ExchangeContext {
         let mut session = ExchangeSession::new(self, (peer, group), cutoff, stream, state_exchange);
         let own_keys = snapshot.tree.leaf_index.total().count;
         let is_bulk = |sender_keys: u64, receiver_keys| {
-            start.is_none() && sender_keys >= BULK_KEYS_MIN && sender_keys / 2 > receiver_keys
+            // A comparison would read every record a second time, only to find that an empty replica lacks it.
+            let lacks_all = sender_keys > 0 && receiver_keys == 0;
+            start.is_none() && (lacks_all || sender_keys >= BULK_KEYS_MIN && sender_keys / 2 > receiver_keys)
         };
         let mut was_in_sync = false;
         let mut resume = None;
@@ -270,7 +273,7 @@ impl ExchangeContext {
             // The peer cannot tell its few own keys from the copied ones, so a further exchange must find
             // them.
             session.offer_everything().await?;
-            false
+            peer_keys == 0
         } else {
             let salt = self.context.with_rng(|rng| rng.random());
             let (exchange, first) =
@@ -420,6 +423,27 @@ impl<'a> TreeComparison<'a> {
         Ok(())
     }
 
+    /// Returns the local entries in `interval`.
+    async fn scan(
+        &self,
+        session: &mut ExchangeSession<'_>,
+        interval: PrefixInterval,
+    ) -> Result<Vec<TreeEntry>, ExchangeError> {
+        let ExchangeContext { context, store, .. } = session.shared;
+        let mut scan = match self.scope {
+            ComparisonScope::Group(group, cutoff) => store.scan_entries(group, interval, cutoff),
+            ComparisonScope::Collisions(collisions) => {
+                return Ok(context.background.run(|| collisions.entries(interval)).await);
+            }
+        };
+        loop {
+            if let Some(entries) = context.background.run(|| scan.step(store)).await? {
+                return Ok(entries);
+            }
+            session.stream.keep_alive().await?;
+        }
+    }
+
     /// Executes the pending actions until it is the peer's turn. Returns true if the comparison is finished.
     async fn execute_actions(
         &mut self,
@@ -434,19 +458,8 @@ impl<'a> TreeComparison<'a> {
                     session.stream.send(&ExchangeFrame::Tree(message)).await?;
                 }
                 MerkleAction::Scan(interval) => {
-                    let scan = || {
-                        let entries = match self.scope {
-                            ComparisonScope::Group(group, cutoff) => {
-                                store.entries(group, interval, cutoff)?
-                            }
-                            ComparisonScope::Collisions(collisions) => collisions.entries(interval),
-                        };
-                        Ok::<_, ExchangeError>(
-                            exchange.handle_event(MerkleEvent::Scanned { interval, entries })?,
-                        )
-                    };
-                    let actions = session.shared.context.background.run(scan).await?;
-                    self.actions.extend(actions);
+                    let entries = self.scan(session, interval).await?;
+                    self.actions.extend(exchange.handle_event(MerkleEvent::Scanned { interval, entries })?);
                     session.stream.keep_alive().await?;
                 }
                 MerkleAction::Differences(positions) => self.differing.extend(positions),

@@ -9,6 +9,7 @@
 //! that write.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -337,15 +338,14 @@ pub(crate) async fn handle_delivery(
     hints: &[Hint],
 ) -> PeerResponse {
     let handler = ReplicaHandler::new(repair.peers.clone(), repair.topology.clone(), repair.replica.clone());
+    let mut responses = Vec::with_capacity(hints.len());
     let write = |(key, state): &Hint| {
         let (sender, response) = oneshot::channel();
         handler.handle_write(key, epoch_tag, state, None, None, move |response| drop(sender.send(response)));
-        response
+        responses.push(response);
+        Ok::<_, Infallible>(())
     };
-    let mut responses = Vec::with_capacity(hints.len());
-    for hints in hints.chunks(KEYS_PER_STEP) {
-        repair.step(|| responses.extend(hints.iter().map(write))).await;
-    }
+    let Ok(()) = repair.context.background.try_for_each(hints, write).await;
     let mut is_stored = Vec::with_capacity(hints.len());
     for response in responses {
         match response.await {

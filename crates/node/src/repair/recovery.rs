@@ -14,8 +14,8 @@ use super::RepairService;
 
 /// How often the engine is asked for new losses. Reads of a lost range fail until then.
 const POLL: Duration = Duration::from_millis(250);
-/// The SSTable bytes that the scrubber may verify per [`POLL`]: 1 MiB per second.
-const SCRUB_BYTES: u64 = 256 << 10;
+/// The SSTable bytes that the scrubber may verify per [`POLL`]: 1.5 MiB per second.
+const SCRUB_BYTES: u64 = 384 << 10;
 /// The delay before the scrubber starts, so that it does not compete with startup for the disk.
 const SCRUB_DELAY: Duration = Duration::from_secs(5);
 

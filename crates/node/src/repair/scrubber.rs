@@ -1,25 +1,30 @@
 //! The scrubber: keeps the Merkle trees consistent with the stored records while the node serves requests. It
 //! rebuilds dirty leaves after a crash, splits the leaves that have grown too large, checkpoints the digests,
-//! and continuously reads all records to detect corruption. It also makes an idle store release memory.
+//! and regularly reads all records to detect corruption. It also makes an idle store release memory.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_storage::ReadError;
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep};
 
 use super::RepairService;
 
 /// The interval between two scrubs.
 const TICK: Duration = Duration::from_secs(1);
-/// The number of leaves that one step reads. One scrub per tick covers a million keys in an hour and a half.
-const LEAVES_PER_STEP: usize = 4;
+/// The most leaves that one scrub reads. A pass over a million small keys takes an hour and a half.
+const LEAVES_PER_TICK: u64 = 4;
+/// The most bytes that a scrub reads on average. A pass over 5 GiB takes an hour.
+const BYTES_PER_TICK: u64 = 1536 << 10;
+/// The pause between two passes of the scrubber.
+const PASS_PAUSE: Duration = Duration::from_secs(60);
 /// The interval between checkpoints of the Merkle digests.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Runs the scrubber until the node stops.
 pub(crate) async fn run(repair: Arc<RepairService>) {
-    let working = async { tokio::join!(biased; keep_time(&repair), maintain_leaves(&repair)) };
+    let working =
+        async { tokio::join!(biased; keep_time(&repair), maintain_leaves(&repair), scrub(&repair)) };
     repair.context.run_until_cancelled(working).await;
 }
 
@@ -27,7 +32,7 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
 pub(super) async fn rebuild_dirty_leaves(repair: &RepairService) -> Result<(), ReadError> {
     let mut has_more = repair.store.has_dirty_leaves();
     while has_more {
-        has_more = repair.step(|| repair.store.rebuild_dirty_leaves(LEAVES_PER_STEP)).await?;
+        has_more = repair.step(|| repair.store.rebuild_dirty_leaves(1)).await?;
     }
     Ok(())
 }
@@ -37,8 +42,29 @@ async fn maintain_leaves(repair: &RepairService) {
     loop {
         ticks.tick().await;
         ok_or_log(rebuild_dirty_leaves(repair).await);
-        ok_or_log(repair.step(|| repair.store.scrub(LEAVES_PER_STEP)).await);
         while ok_or_log(repair.step(|| repair.store.split_leaves()).await) == Some(true) {}
+    }
+}
+
+async fn scrub(repair: &RepairService) {
+    let mut ticks = ticks();
+    let mut bytes_max = 0;
+    loop {
+        ticks.tick().await;
+        let before = repair.store.scrub_stats();
+        // The bytes by which a large record has exceeded the limit count for this tick.
+        bytes_max = before.bytes.min(bytes_max) + BYTES_PER_TICK;
+        let mut stats = before;
+        while stats.bytes < bytes_max && stats.leaves < before.leaves + LEAVES_PER_TICK {
+            let Some(stepped) = ok_or_log(repair.step(|| repair.store.scrub(1)).await) else { break };
+            stats = stepped;
+            if stats.keys_in_pass.is_none() {
+                break;
+            }
+        }
+        if stats.passes > before.passes {
+            sleep(PASS_PAUSE).await;
+        }
     }
 }
 

@@ -258,14 +258,12 @@ impl<'a> ExchangeSession<'a> {
     /// Drops the local versions of `keys` that the peer's replica clock supersedes.
     async fn apply_purged(&mut self, keys: &[StoreKey]) -> Result<(), ExchangeError> {
         let ExchangeContext { context, store, .. } = self.shared;
-        let purge = || {
-            keys.iter().try_for_each(|key| {
-                let merged = self.state_exchange.merge_absent(store, key)?;
-                self.record_merges(&[merged]);
-                Ok(())
-            })
+        let purge = |key: &StoreKey| {
+            let merged = self.state_exchange.merge_absent(store, key)?;
+            self.record_merges(&[merged]);
+            Ok(())
         };
-        context.background.run(purge).await
+        context.background.try_for_each(keys, purge).await
     }
 
     /// Updates the counters after some merges. A tombstone that the peer has already purged counts as purged,

@@ -116,7 +116,7 @@ impl ReplicaHandler {
         else {
             return respond(PeerResponse::EpochMismatch);
         };
-        if let Some(rejection) = self.write_rejection() {
+        if let Some(rejection) = self.write_rejection(hint_for.is_none() && state.is_deleted()) {
             return respond(rejection);
         }
         if hint_for.is_some() && !view.configuration.is_current_member(me) {
@@ -154,7 +154,10 @@ impl ReplicaHandler {
     }
 
     /// Returns the response with which this node rejects writes, if its disk is full or stalled.
-    pub(crate) fn write_rejection(&self) -> Option<PeerResponse> {
-        self.replica.check_writable().err().map(|error| PeerResponse::NoSpace(write_rejection(&error)))
+    pub(crate) fn write_rejection(&self, is_delete: bool) -> Option<PeerResponse> {
+        self.replica
+            .check_writable(is_delete)
+            .err()
+            .map(|error| PeerResponse::NoSpace(write_rejection(&error)))
     }
 }

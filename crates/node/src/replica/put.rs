@@ -137,7 +137,7 @@ pub(crate) fn write_rejection(error: &AdmissionError) -> ErrorResponse {
     let message = error.to_string();
     match error {
         AdmissionError::NoSpace { .. } => ErrorResponse::new(ErrorCode::DiskFull, message)
-            .with_hint("free space on the full disk, or enlarge the disk"),
+            .with_hint("free space on the full disk, for example by deleting a bucket, or enlarge the disk"),
         AdmissionError::Busy => ErrorResponse::overloaded(message).with_hint("retry after a short delay"),
         AdmissionError::Stalled { .. } | AdmissionError::Poisoned | AdmissionError::Closed => {
             ErrorResponse::unavailable(message)

@@ -31,13 +31,13 @@ pub(crate) enum ReplicaWriteError {
 
 impl Replica {
     /// Fails if the store would reject a write now, for any reason.
-    pub(crate) fn admit(&self) -> Result<(), AdmissionError> {
-        self.store.admit()
+    pub(crate) fn admit(&self, is_delete: bool) -> Result<(), AdmissionError> {
+        self.store.admit_write(is_delete)
     }
 
     /// Fails if the disk is full or stalled, so that coordinators should avoid this node for writes.
-    pub(super) fn check_writable(&self) -> Result<(), AdmissionError> {
-        match self.store.admit() {
+    pub(super) fn check_writable(&self, is_delete: bool) -> Result<(), AdmissionError> {
+        match self.admit(is_delete) {
             Err(error @ (AdmissionError::NoSpace { .. } | AdmissionError::Stalled { .. })) => Err(error),
             Err(AdmissionError::Busy | AdmissionError::Poisoned | AdmissionError::Closed) | Ok(()) => Ok(()),
         }

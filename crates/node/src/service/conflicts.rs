@@ -10,7 +10,6 @@ use chinwag_storage::{KeyState, ReadError, StoreKey};
 
 use super::NodeService;
 use super::listing::check_page_size;
-use crate::background::KEYS_PER_STEP;
 use crate::cluster::wire::{ScanRequest, ScanResponse};
 use crate::key_location::KeyLocation;
 
@@ -70,19 +69,15 @@ impl NodeService {
     pub(super) async fn scan_versions(&self, keys: &[StoreKey]) -> Result<ScanResponse, ReadError> {
         let mut states = Vec::new();
         let mut bytes = 0;
-        while states.len() < keys.len() && bytes < READ_BYTES_MAX {
-            let read_some = || {
-                for key in keys[states.len()..].iter().take(KEYS_PER_STEP) {
-                    if bytes < READ_BYTES_MAX {
-                        let state = self.store.read(key)?;
-                        bytes += state.weight();
-                        states.push(state.without_values());
-                    }
-                }
-                Ok::<_, ReadError>(())
-            };
-            self.context.background.run(read_some).await?;
-        }
+        let read = |key: &StoreKey| {
+            if bytes < READ_BYTES_MAX {
+                let state = self.store.read(key)?;
+                bytes += state.weight();
+                states.push(state.without_values());
+            }
+            Ok::<_, ReadError>(())
+        };
+        self.context.background.try_for_each(keys, read).await?;
         Ok(ScanResponse::Versions(states))
     }
 }

@@ -238,14 +238,7 @@ impl NodeService {
         let id = bucket_id(bucket);
         let scanned = match scan {
             ScanRequest::Index { prefix, after, limit } => {
-                let page = self.store.list(
-                    id,
-                    &prefix,
-                    &after,
-                    limit.min(PAGE_KEYS_MAX),
-                    self.context.cluster_time.now_ms(),
-                );
-                ScanResponse::Index(page?)
+                ScanResponse::Index(self.scan_index(id, &prefix, &after, limit.min(PAGE_KEYS_MAX)).await?)
             }
             ScanRequest::ChangeLog { keys, after, reader } => {
                 let excerpt = self.watches.read(

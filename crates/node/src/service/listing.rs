@@ -5,12 +5,36 @@ use chinwag_membership::NodeId;
 use chinwag_protocol::listing::{ListRequest, ListResponse, ListedKey, PAGE_KEYS_MAX};
 use chinwag_protocol::typed::Ttl;
 use chinwag_protocol::wire::ErrorResponse;
-use chinwag_storage::IndexPage;
+use chinwag_storage::{BucketId, IndexPage, ReadError};
 
 use super::NodeService;
 use crate::cluster::wire::{ScanRequest, ScanResponse};
 
+/// The most steps in which a replica skips deleted or expired keys for one page. The client then gets a shorter page.
+const SKIPPING_STEPS_MAX: usize = 256;
+
 impl NodeService {
+    /// Returns this node's page of a listing.
+    pub(super) async fn scan_index(
+        &self,
+        bucket: BucketId,
+        prefix: &[u8],
+        after: &[u8],
+        limit: usize,
+    ) -> Result<IndexPage, ReadError> {
+        let list = |after: &[u8], limit| {
+            self.store.list(bucket, prefix, after, limit, self.context.cluster_time.now_ms())
+        };
+        let IndexPage { mut keys, mut next } = list(after, limit)?;
+        for _ in 0..SKIPPING_STEPS_MAX {
+            let Some(after) = next.as_ref().filter(|_| keys.len() < limit) else { break };
+            let page = self.context.background.run(|| list(after, limit - keys.len())).await?;
+            keys.extend(page.keys);
+            next = page.next;
+        }
+        Ok(IndexPage { keys, next })
+    }
+
     pub(super) async fn list(
         &self,
         ListRequest { coverage, prefix, after, limit }: ListRequest,

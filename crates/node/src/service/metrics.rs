@@ -280,6 +280,8 @@ fn anti_entropy(service: &NodeService, metrics: &mut Vec<Metric>) {
     }
     let scrubbed = service.store.scrub_stats();
     metrics.push(catalog::SCRUB_KEYS.with_value(scrubbed.keys));
+    let remaining = scrubbed.keys_in_pass.map_or(0, |checked| service.store.len().saturating_sub(checked));
+    metrics.push(catalog::SCRUB_KEYS_REMAINING.with_value(remaining));
     metrics.push(catalog::SCRUB_ROUNDS.with_value(scrubbed.passes));
     metrics.push(catalog::SCRUB_LEAVES_REBUILT.with_value(scrubbed.mismatched));
 }
@@ -323,6 +325,7 @@ fn caches_and_engine(service: &NodeService, metrics: &mut Vec<Metric>) {
     metrics.push(catalog::STORAGE_COMPACTIONS.with_value(engine.compactions));
     metrics.push(catalog::STORAGE_LEVEL0_FILES.with_value(engine.level0_files));
     metrics.push(catalog::STORAGE_SSTABLE_BYTES.with_value(engine.sstable_bytes));
+    metrics.push(catalog::STORAGE_RECLAIMABLE_BYTES.with_value(engine.reclaimable_bytes));
 }
 
 fn background(service: &NodeService, metrics: &mut Vec<Metric>) {

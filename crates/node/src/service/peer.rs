@@ -61,7 +61,7 @@ impl NodeService {
             PeerRequest::Membership(bytes) => self.handle_push_pull(bytes, stream, reply()),
             PeerRequest::Time => self.spawn_handler(reply(), async |node| node.time_response()),
             PeerRequest::CheckWritable => self.spawn_handler(reply(), async |node| {
-                node.replica_handler.write_rejection().unwrap_or(PeerResponse::Stored)
+                node.replica_handler.write_rejection(false).unwrap_or(PeerResponse::Stored)
             }),
             PeerRequest::CompareRoots { from, epoch_tag, roots } => {
                 self.spawn_handler(reply(), async move |node| {
@@ -184,7 +184,7 @@ impl NodeService {
         let view = self.peers.view();
         let location = view.locate(put.bucket.as_deref(), &put.key);
         let epoch_matches = location.is_ok_and(|location| view.epoch_tag(location.group) == epoch_tag);
-        match self.replica_handler.write_rejection() {
+        match self.replica_handler.write_rejection(put.mutation.is_delete()) {
             _ if !epoch_matches => respond(reply, &PeerResponse::EpochMismatch),
             Some(rejection) => respond(reply, &rejection),
             None => self

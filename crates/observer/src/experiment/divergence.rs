@@ -75,12 +75,16 @@ impl InspectorState {
     fn divergent_keys(&self) -> BTreeSet<String> {
         let mut divergent = BTreeSet::new();
         for (&partition, watched) in &self.partitions {
-            let replicas = Vec::from_iter(watched.owners.iter().filter_map(|owner| self.nodes.get(owner)));
-            let fingerprints = BTreeSet::from_iter(replicas.iter().map(|it| it.fingerprint(partition)));
-            if fingerprints.len() == 1 && !fingerprints.contains(&None) {
+            let replicas = watched.owners.iter().filter_map(|owner| self.nodes.get(owner));
+            let mut fingerprints = replicas.clone().map(|replica| replica.fingerprint(partition));
+            if fingerprints
+                .next()
+                .flatten()
+                .is_some_and(|first| fingerprints.all(|other| other == Some(first)))
+            {
                 continue;
             }
-            let versions = Vec::from_iter(replicas.iter().map(|it| it.versions(partition)));
+            let versions = Vec::from_iter(replicas.map(|it| it.versions(partition)));
             let differs =
                 |key: &&String| versions.windows(2).any(|pair| pair[0].get(*key) != pair[1].get(*key));
             let stored = versions.iter().flat_map(|versions| versions.keys());

@@ -1,10 +1,11 @@
-//! The engine's background work: one worker runs each memtable flush, and another compacts, scrubs and
-//! salvages SSTables.
+//! The engine's background work: one worker runs each memtable flush, and another compacts, outlines,
+//! rewrites, scrubs and salvages SSTables.
 //!
 //! In production each worker has a thread. A simulation calls the workers itself.
 
 use super::disk::EngineFiles;
 use super::memtable::Memtable;
+use super::reclaimer;
 use super::sstables::{describe_error, is_corruption};
 use super::wal::WalDirectories;
 use parking_lot::Mutex;
@@ -118,19 +119,27 @@ impl Flusher {
             tracing::warn!(%error, "cannot remove a WAL segment that is no longer needed");
         }
         (job.on_flushed)();
-        self.files.maintenance.request(|pending| pending.compaction = true);
+        self.files.maintenance.request(PendingMaintenance::add_new_files);
     }
 }
 
 /// Work that was requested of the maintenance worker.
 #[derive(Debug, Default)]
 pub(super) struct PendingMaintenance {
-    pub(super) compaction: bool,
-    /// True if the next compaction is a major compaction, which rewrites all files.
-    pub(super) rewrite: bool,
+    compaction: bool,
+    /// Some files may have no outline.
+    pub(super) outlines: bool,
     /// A read has met corruption.
     pub(super) salvage: bool,
     pub(super) scrub: FileScrubState,
+}
+
+impl PendingMaintenance {
+    /// Requests the work that follows a flush or a compaction.
+    pub(super) const fn add_new_files(&mut self) {
+        self.outlines = true;
+        self.compaction = true;
+    }
 }
 
 /// The progress of the scrubber, which verifies the checksum of each SSTable file in turn.
@@ -181,7 +190,7 @@ fn run_maintenance(files: &EngineFiles) {
     while !files.maintenance.is_stopping.load(Ordering::Relaxed) {
         match maintain(files) {
             Ok(true) => {}
-            Ok(false) => thread::park(),
+            Ok(false) => thread::park_timeout(reclaimer::PAUSE),
             Err(error) => {
                 tracing::error!(error = describe_error(&error), "SSTable maintenance failed");
                 // Each failed read unparks this thread, so the pause needs a loop.
@@ -196,14 +205,22 @@ fn run_maintenance(files: &EngineFiles) {
 
 /// Does one step of the most urgent pending work. Returns false if there is none.
 pub(super) fn maintain(files: &EngineFiles) -> lsm_tree::Result<bool> {
+    // After an upgrade, all files need outlines, which must not hold up compactions for long.
+    let is_compaction_overdue = files.sstables.is_compaction_overdue();
     let mut pending = files.maintenance.pending.lock();
     if std::mem::take(&mut pending.salvage) {
         drop(pending);
         files.salvage_suspect()?;
-    } else if std::mem::take(&mut pending.compaction) {
-        let is_rewrite = std::mem::take(&mut pending.rewrite);
+    } else if !(pending.compaction && is_compaction_overdue) && std::mem::take(&mut pending.outlines) {
         drop(pending);
-        compact(files, is_rewrite)?;
+        if files.can_start_flush() && or_salvage(files, files.sstables.write_outline())? {
+            files.maintenance.request(|pending| pending.outlines = true);
+        }
+    } else if std::mem::take(&mut pending.compaction) {
+        drop(pending);
+        if or_salvage(files, files.sstables.compact(files.free_bytes().unwrap_or(0)))? {
+            files.maintenance.request(PendingMaintenance::add_new_files);
+        }
     } else if let Some(from) = pending.scrub.next_file.filter(|_| pending.scrub.allowance > 0) {
         drop(pending);
         let verified = files.sstables.verify_file(from);
@@ -215,23 +232,18 @@ pub(super) fn maintain(files: &EngineFiles) -> lsm_tree::Result<bool> {
             scrub.allowance = scrub.allowance.saturating_sub_unsigned(bytes);
         }
     } else {
-        return Ok(false);
+        drop(pending);
+        let stepped = files.reclaimer.lock().as_mut().map_or(Ok(false), |reclaimer| reclaimer.step(files));
+        return or_salvage(files, stepped);
     }
     Ok(true)
 }
 
-fn compact(files: &EngineFiles, is_rewrite: bool) -> lsm_tree::Result<()> {
-    let compacted = if is_rewrite {
-        files.sstables.major_compact().map(|()| false)
-    } else {
-        files.sstables.compact(files.free_bytes().unwrap_or(0))
-    };
-    match compacted {
-        Ok(may_have_more) => files.maintenance.request(|pending| pending.compaction |= may_have_more),
-        // A compaction reads whole files, and does not say which one is corrupt. The next flush starts it
-        // again.
-        Err(error) if is_corruption(&error) => files.sstables.salvage(None)?,
-        Err(error) => return Err(error),
+/// Returns whether a step may have more to do. A step that meets corruption does not say in which file, so all files
+/// are verified. The next flush, or the reclaimer's next pass, repeats such a step.
+fn or_salvage(files: &EngineFiles, stepped: lsm_tree::Result<bool>) -> lsm_tree::Result<bool> {
+    match stepped {
+        Err(error) if is_corruption(&error) => files.sstables.salvage(None).map(|()| false),
+        stepped => stepped,
     }
-    Ok(())
 }

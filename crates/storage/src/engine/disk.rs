@@ -14,28 +14,31 @@
 use std::num::NonZeroUsize;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::background::{BackgroundWorkers, FlushJob, Flusher, MaintenanceQueue};
+use super::background::{BackgroundWorkers, FlushJob, Flusher, MaintenanceQueue, PendingMaintenance};
 use super::device::{Device, SystemDevice};
 use super::directory::{EngineOpenError, LockedDirectory};
 use super::losses::{KeyRange, LossReport, LostRange};
 use super::mirror::mirror_sstables;
+use super::reclaimer::Reclaimer;
+use super::scan::join_pages;
 use super::sstables::{SsTables, describe_error, is_corruption};
 use super::wal::{self, FlushedState, RecoveredWal, Wal, WalBuffer, WalDirectories};
 use super::writer::{
-    DiskReserve, FrozenMemtable, MemtablePage, StallLimits, SyncPolicy, WalAppender, WalSink, WalWriter,
-    WriterDriver, WriterStart,
+    DiskReserve, FrozenMemtable, MemtablePage, Memtables, StallLimits, SyncPolicy, WalAppender, WalSink,
+    WalWriter, WriterDriver, WriterStart,
 };
 use super::{
     AdmissionError, CloseError, ColumnFamily, Commit, Engine, EngineHealth, EngineStatistics, Metadata,
-    ReadError, RecordPage, ScanLimit, WriteBatch,
+    ReadError, ScanLimit, ScanPage, WriteBatch,
 };
-use crate::format;
 
 /// The size of a WAL segment, in bytes, that triggers a memtable flush.
 const WAL_SEGMENT_BYTES_MAX: u64 = 64 << 20;
@@ -43,8 +46,6 @@ const WAL_SEGMENT_BYTES_MAX: u64 = 64 << 20;
 const IDLE_MEMTABLE_BYTES_MAX: usize = 4 << 20;
 /// A memtable flush starts only if this many bytes are free, because it must create a WAL segment.
 const FLUSH_FREE_BYTES_MIN: u64 = 8 << 20;
-/// A major compaction to reclaim space runs only if at least one in this many records was deleted.
-const RECLAIMED_ONE_IN: u64 = 16;
 
 /// The point at which a write is acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -93,6 +94,7 @@ impl Default for DiskOptions {
 /// An LSM-tree [`Engine`] in a data directory, which it locks while it is open.
 pub struct DiskEngine {
     writer: WalWriter,
+    memtables: Memtables,
     durability: Durability,
     /// `None` once the engine is closed, so that the directory can be reopened while handles to this engine
     /// still exist.
@@ -104,6 +106,10 @@ pub struct DiskEngine {
 pub(super) struct EngineFiles {
     pub(super) sstables: SsTables,
     pub(super) maintenance: MaintenanceQueue,
+    /// `None` until the writer exists.
+    pub(super) reclaimer: Mutex<Option<Reclaimer>>,
+    /// See [`EngineStatistics::reclaimable_bytes`].
+    pub(super) reclaimable_bytes: AtomicU64,
     /// The keys at which a read last met corruption.
     suspect: Mutex<Option<LostRange>>,
     /// Held while `suspect` is salvaged.
@@ -186,7 +192,7 @@ impl DiskEngine {
     /// # Errors
     /// [`AdmissionError::Closed`] if the engine is closed.
     pub fn approximate_len(&self) -> Result<usize, AdmissionError> {
-        Ok(self.files()?.sstables.approximate_len() + self.writer.memtable_len())
+        Ok(self.files()?.sstables.approximate_len() + self.memtables.len())
     }
 
     /// Forces a memtable flush, and waits until it is complete.
@@ -197,7 +203,7 @@ impl DiskEngine {
 
     #[cfg(test)]
     pub(crate) fn memtable_bytes(&self) -> usize {
-        self.writer.memtable_bytes()
+        self.memtables.bytes()
     }
 
     fn files(&self) -> Result<Arc<EngineFiles>, AdmissionError> {
@@ -236,7 +242,6 @@ impl RecoveredEngine {
                  current state from its peers"
             );
         }
-        opened.files.maintenance.request(|pending| pending.compaction = true);
         Ok(opened)
     }
 
@@ -268,7 +273,18 @@ impl RecoveredEngine {
         let disk = DiskSink { wal, background, files: Arc::clone(&files), memtable_bytes_max };
         let limits = StallLimits { stall_timeout: options.stall_timeout, bytes: memory - memory / 8 };
         let (writer, stepper) = WalWriter::new(disk, policy, limits, reserve, start);
-        (DiskEngine { writer, durability: options.durability, files: Mutex::new(Some(files)) }, stepper)
+        *files.reclaimer.lock() =
+            Some(Reclaimer::new(writer.memtables(), memtable_bytes_max, options.reserve_bytes));
+        files.maintenance.request(PendingMaintenance::add_new_files);
+        (
+            DiskEngine {
+                memtables: writer.memtables(),
+                writer,
+                durability: options.durability,
+                files: Mutex::new(Some(files)),
+            },
+            stepper,
+        )
     }
 }
 
@@ -278,7 +294,7 @@ impl Engine for DiskEngine {
             return Ok(self.writer.metadata(key)?);
         }
         let files = self.files()?;
-        if let Some(memtable) = self.writer.memtable_get(family, key)? {
+        if let Some(memtable) = self.memtables.get(family, key)? {
             return Ok(memtable);
         }
         files
@@ -292,31 +308,20 @@ impl Engine for DiskEngine {
         family: ColumnFamily,
         from: &[u8],
         to: Option<&[u8]>,
-        mut limit: ScanLimit,
-    ) -> Result<RecordPage, ReadError> {
-        let mut page = RecordPage::new();
-        if limit.is_zero() || to.is_some_and(|to| to <= from) {
-            return Ok(page);
+        limit: ScanLimit,
+    ) -> Result<ScanPage, ReadError> {
+        if to.is_some_and(|to| to <= from) {
+            return Ok(ScanPage::default());
         }
         let files = self.files()?;
-        let mut from = Bytes::copy_from_slice(from);
-        loop {
-            // The memtables are read first, so a record that is flushed meanwhile is still found in the
-            // SSTables.
-            let MemtablePage { changes, more } =
-                self.writer.memtable_range(family, &from, to, limit.records)?;
-            let end = changes.last().filter(|_| more).map(|(key, _)| format::successor(key));
-            let keys = KeyRange::new(&from, end.as_deref().or(to));
-            files
-                .sstables
-                .range(family, &keys)
-                .and_then(|stored| limit.fill(&mut page, overlay_changes(stored, changes)))
-                .inspect_err(|error| files.schedule_salvage(error, || keys))?;
-            match end.filter(|_| !limit.is_zero()) {
-                Some(end) => from = end,
-                None => return Ok(page),
-            }
-        }
+        // The memtables are read first, so a record that is flushed meanwhile is still found in the SSTables.
+        let MemtablePage { changes, next } = self.memtables.range(family, from, to, limit)?;
+        let keys = KeyRange::new(from, next.as_deref().or(to));
+        let page = files
+            .sstables
+            .scan_page(family, &keys, changes, limit)
+            .inspect_err(|error| files.schedule_salvage(error, || keys))?;
+        Ok(ScanPage { next: page.next.or(next), ..page })
     }
 
     fn admit(&self) -> Result<(), AdmissionError> {
@@ -361,28 +366,21 @@ impl Engine for DiskEngine {
         }
     }
 
-    fn reclaim(&self, removed: u64) -> bool {
-        let Ok(files) = self.files() else { return false };
-        if removed < files.sstables.approximate_len() as u64 / RECLAIMED_ONE_IN
-            || !files.can_start_flush()
-            || files.free_bytes().is_none_or(|free_bytes| free_bytes / 2 < files.sstables.bytes())
-        {
-            return false;
-        }
-        files.maintenance.request(|pending| pending.rewrite = true);
-        self.writer.request_flush()
-    }
-
     fn release_memory(&self) {
-        if self.writer.memtable_bytes() >= IDLE_MEMTABLE_BYTES_MAX
+        if self.memtables.bytes() >= IDLE_MEMTABLE_BYTES_MAX
             && self.files().is_ok_and(|it| it.can_start_flush())
         {
-            self.writer.request_flush();
+            self.memtables.request_flush();
         }
     }
 
     fn statistics(&self) -> EngineStatistics {
-        self.files().map(|files| files.sstables.statistics()).unwrap_or_default()
+        let Ok(files) = self.files() else { return EngineStatistics::default() };
+        let statistics = files.sstables.statistics();
+        EngineStatistics {
+            reclaimable_bytes: files.reclaimable_bytes.load(Relaxed).min(statistics.sstable_bytes),
+            ..statistics
+        }
     }
 
     fn durability(&self) -> Option<Durability> {
@@ -433,6 +431,8 @@ impl EngineFiles {
         Ok(Self {
             sstables,
             maintenance: requests,
+            reclaimer: Mutex::default(),
+            reclaimable_bytes: AtomicU64::default(),
             suspect: Mutex::default(),
             salvaging: Mutex::default(),
             device,
@@ -465,8 +465,9 @@ impl EngineFiles {
 
     fn read_flushed(&self) -> Result<FlushedState, ReadError> {
         let is_metadata_corrupt = self.sstables.take_losses().affects(ColumnFamily::Meta);
-        let metadata =
-            self.sstables.range(ColumnFamily::Meta, &KeyRange::ALL)?.collect::<Result<Metadata, _>>()?;
+        let metadata = Metadata::from_iter(join_pages(b"", usize::MAX, |from, limit| {
+            self.sstables.scan_page(ColumnFamily::Meta, &KeyRange::new(from, None), Vec::new(), limit)
+        })?);
         Ok(FlushedState { last_batch: self.sstables.last_batch()?, metadata, is_metadata_corrupt })
     }
 
@@ -475,7 +476,7 @@ impl EngineFiles {
         self.device.free_bytes(self.directory.path())
     }
 
-    fn can_start_flush(&self) -> bool {
+    pub(super) fn can_start_flush(&self) -> bool {
         self.free_bytes().is_none_or(|free_bytes| free_bytes >= FLUSH_FREE_BYTES_MIN)
     }
 
@@ -555,27 +556,6 @@ impl WalSink for DiskSink {
         let is_submitted = self.background.as_ref().is_some_and(|background| background.submit_flush(job));
         if is_submitted { Ok(()) } else { Err("the memtable flush thread has stopped".into()) }
     }
-}
-
-/// The SSTable records `stored`, overlaid with the memtable's `changes`. Both inputs are in key order.
-fn overlay_changes(
-    stored: impl Iterator<Item = Result<(Bytes, Bytes), ReadError>>,
-    changes: Vec<(Bytes, Option<Bytes>)>,
-) -> impl Iterator<Item = Result<(Bytes, Bytes), ReadError>> {
-    let mut stored = stored.peekable();
-    let mut changes = changes.into_iter().peekable();
-    std::iter::from_fn(move || {
-        loop {
-            let is_next = |(changed_key, _): &(Bytes, _)| {
-                stored.peek().is_none_or(|entry| entry.as_ref().is_ok_and(|(key, _)| changed_key <= key))
-            };
-            let Some((changed_key, change)) = changes.next_if(is_next) else { return stored.next() };
-            stored.next_if(|entry| entry.as_ref().is_ok_and(|(key, _)| *key == changed_key));
-            if let Some(record) = change {
-                return Some(Ok((changed_key, record)));
-            }
-        }
-    })
 }
 
 fn unusable(path: &Path, source: io::Error) -> EngineOpenError {

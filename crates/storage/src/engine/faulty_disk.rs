@@ -6,7 +6,7 @@
 use super::commit::CommitTracker;
 use super::{
     AdmissionError, CloseError, ColumnFamily, Commit, CommitError, Engine, EngineHealth, ReadError,
-    RecordPage, ScanLimit, WriteBatch,
+    ScanLimit, ScanPage, WriteBatch,
 };
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -185,11 +185,11 @@ impl Engine for FaultyEngine {
         from: &[u8],
         to: Option<&[u8]>,
         limit: ScanLimit,
-    ) -> Result<RecordPage, ReadError> {
+    ) -> Result<ScanPage, ReadError> {
         let mut state = self.0.lock();
-        let Some(records) = state.read(family)?.get(&family) else { return Ok(RecordPage::new()) };
+        let Some(records) = state.read(family)?.get(&family) else { return Ok(ScanPage::default()) };
         if to.is_some_and(|to| to <= from) {
-            return Ok(RecordPage::new());
+            return Ok(ScanPage::default());
         }
         let range =
             records.range::<[u8], _>((Bound::Included(from), to.map_or(Bound::Unbounded, Bound::Excluded)));

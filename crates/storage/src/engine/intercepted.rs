@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::{
     AdmissionError, CloseError, ColumnFamily, Commit, Durability, Engine, EngineHealth, EngineStatistics,
-    LossReport, ReadError, RecordPage, ScanLimit, WriteBatch,
+    LossReport, ReadError, ScanLimit, ScanPage, WriteBatch,
 };
 
 /// The behavior that an [`InterceptedEngine`] changes. The default methods change nothing.
@@ -68,11 +68,11 @@ impl Engine for InterceptedEngine {
         from: &[u8],
         to: Option<&[u8]>,
         limit: ScanLimit,
-    ) -> Result<RecordPage, ReadError> {
+    ) -> Result<ScanPage, ReadError> {
         if let Some(error) = self.interceptor.scan_error(family) {
             Err(error)
         } else if self.interceptor.hides(family) {
-            Ok(RecordPage::new())
+            Ok(ScanPage::default())
         } else {
             self.inner.scan_page(family, from, to, limit)
         }
@@ -108,10 +108,6 @@ impl Engine for InterceptedEngine {
 
     fn scrub(&self, bytes: u64) {
         self.inner.scrub(bytes);
-    }
-
-    fn reclaim(&self, removed: u64) -> bool {
-        self.inner.reclaim(removed)
     }
 
     fn release_memory(&self) {

@@ -5,7 +5,7 @@
 
 use super::{
     AdmissionError, CloseError, ColumnFamily, Commit, CommitError, Engine, EngineHealth, ReadError,
-    RecordPage, ScanLimit, WriteBatch,
+    ScanLimit, ScanPage, WriteBatch,
 };
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -55,14 +55,14 @@ impl Engine for MemoryEngine {
         from: &[u8],
         to: Option<&[u8]>,
         limit: ScanLimit,
-    ) -> Result<RecordPage, ReadError> {
+    ) -> Result<ScanPage, ReadError> {
         let families = self.families()?;
         let upper = match to {
-            Some(to) if to <= from => return Ok(RecordPage::new()),
+            Some(to) if to <= from => return Ok(ScanPage::default()),
             Some(to) => Bound::Excluded(to),
             None => Bound::Unbounded,
         };
-        let Some(records) = families.get(&family) else { return Ok(RecordPage::new()) };
+        let Some(records) = families.get(&family) else { return Ok(ScanPage::default()) };
         let range = records.range::<[u8], _>((Bound::Included(from), upper));
         Ok(limit.collect(range))
     }

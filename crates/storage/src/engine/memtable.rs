@@ -6,6 +6,7 @@ use super::{BatchEntry, ColumnFamily, RawKey, WriteBatch};
 use crate::memory::fits;
 use bytes::Bytes;
 use indexmap::IndexMap;
+use itertools::Itertools as _;
 use std::cmp::Ordering;
 
 /// The overhead of one entry in the hash map and the sorted runs, in bytes.
@@ -15,6 +16,8 @@ const BLOCK_BYTES: usize = 64 << 10;
 const SHORT_BYTES_MAX: usize = BLOCK_BYTES / 16;
 /// The most bytes of changes that are buffered before they are inserted.
 const BUFFERED_BYTES_MAX: usize = 16 << 10;
+/// The most keys in one sorted run, which bounds the time of the merge that one write can cause. A power of two.
+const RUN_KEYS_MAX: usize = if cfg!(test) { 16 } else { 8192 };
 
 /// The memtable that accepts writes. Changes are buffered and inserted in bulk, at the latest before a read.
 /// Keys are written in random order, so each separate insertion would take three CPU cache misses.
@@ -62,6 +65,8 @@ pub(super) struct Memtable {
     families: [FamilyEntries; ColumnFamily::ALL.len()],
     arena: RecordArena,
     bytes: usize,
+    /// The number of keys that were removed from the index for listings.
+    unlisted_keys: usize,
 }
 
 /// The arena that holds the bytes of the records.
@@ -95,8 +100,11 @@ impl RecordSpan {
 #[derive(Debug, Default)]
 struct FamilyEntries {
     records: IndexMap<RawKey, Option<RecordSpan>>,
-    /// All keys in sorted runs, one run for each set bit of their count: 13 keys form runs of 8, 4 and 1.
+    /// All keys in sorted runs of [`RUN_KEYS_MAX`]. The remaining keys form one run for each set bit of their count:
+    /// 13 keys form runs of 8, 4 and 1.
     runs: Vec<SortKey>,
+    /// The number of keys in the previous memtable.
+    expected_len: usize,
 }
 
 /// A reference to one entry of `records`.
@@ -110,7 +118,13 @@ struct SortKey {
 impl Memtable {
     /// Stores a record, or a deletion if `record` is `None`.
     pub(super) fn set(&mut self, family: ColumnFamily, key: RawKey, record: Option<Bytes>) {
-        let FamilyEntries { records, runs } = &mut self.families[family.index()];
+        let FamilyEntries { records, runs, expected_len } = &mut self.families[family.index()];
+        // A large map takes milliseconds to grow, so the map gets its expected size while it is small.
+        if records.len() == RUN_KEYS_MAX {
+            records.reserve(expected_len.saturating_sub(RUN_KEYS_MAX));
+        }
+        self.unlisted_keys +=
+            usize::from(record.is_none() && family == ColumnFamily::Index && !family.is_bookkeeping(&key));
         let entry = records.entry(key);
         let new = (entry.index() == runs.len()).then(|| {
             self.bytes += ENTRY_BYTES + entry.key().len();
@@ -151,21 +165,24 @@ impl Memtable {
         from: &[u8],
         to: Option<&[u8]>,
     ) -> impl Iterator<Item = (&'a RawKey, Option<Bytes>)> + use<'a> {
-        let FamilyEntries { records, runs } = &self.families[family.index()];
+        let FamilyEntries { records, runs, .. } = &self.families[family.index()];
         let mut rest = &runs[..];
         let mut within = Vec::new();
         while !rest.is_empty() {
             let (earlier, run) = rest.split_at(before_last_run(rest.len()));
-            let below =
-                |key: &[u8]| run.partition_point(|sort_key| records.keys()[sort_key.index][..] < *key);
+            let below = |key: &[u8]| {
+                let prefix = prefix_of(key);
+                run.partition_point(|other| {
+                    other.prefix.cmp(&prefix).then_with(|| records.keys()[other.index][..].cmp(key)).is_lt()
+                })
+            };
             within.push(&run[below(from)..to.map_or(run.len(), below)]);
             rest = earlier;
         }
-        std::iter::from_fn(move || {
-            let runs = within.iter_mut().filter(|it| !it.is_empty());
-            let first = runs.min_by(|a, b| compare(records, &a[0], &b[0]))?.split_off_first()?;
-            records.get_index(first.index).map(|(key, entry)| (key, entry.map(|it| self.arena.bytes(it))))
-        })
+        let merged = within.into_iter().kmerge_by(|a, b| compare(records, a, b).is_lt());
+        merged
+            .filter_map(|sort_key| records.get_index(sort_key.index))
+            .map(|(key, entry)| (key, entry.map(|span| self.arena.bytes(span))))
     }
 
     /// All entries, ordered by column family and key.
@@ -179,6 +196,21 @@ impl Memtable {
     /// moved.
     pub(super) const fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// The number of deletion markers that a listing may have to skip.
+    pub(super) const fn unlisted_keys(&self) -> usize {
+        self.unlisted_keys
+    }
+
+    /// Returns all entries, and leaves an empty memtable that expects as many.
+    pub(super) fn take(&mut self) -> Self {
+        let expecting = |entries: &FamilyEntries| FamilyEntries {
+            expected_len: entries.records.len(),
+            ..FamilyEntries::default()
+        };
+        let families = self.families.each_ref().map(expecting);
+        std::mem::replace(self, Self { families, ..Self::default() })
     }
 
     pub(super) fn len(&self) -> usize {
@@ -227,7 +259,11 @@ fn to_u32(number: usize) -> u32 {
 
 /// The number of keys that precede the last sorted run, out of `key_count` keys. `key_count` must not be 0.
 const fn before_last_run(key_count: usize) -> usize {
-    key_count & (key_count - 1)
+    if key_count.is_multiple_of(RUN_KEYS_MAX) {
+        key_count - RUN_KEYS_MAX
+    } else {
+        key_count & (key_count - 1)
+    }
 }
 
 fn prefix_of(key: &[u8]) -> u64 {

@@ -6,31 +6,44 @@
 //! Each key in the tree begins with the number of its column family. One further key holds the number of the
 //! last batch that was flushed. A flush adds a whole memtable atomically, so the SSTables always hold the
 //! state after some batch, apart from the ranges that [`salvage`] reports as lost.
+//!
+//! The library writes and compacts the files, and keeps the manifest. Reads go through [`runs`], and [`garbage`]
+//! rewrites single files.
 
 mod catalog;
 mod file;
+mod garbage;
+mod handles;
+mod outline;
+mod runs;
 mod salvage;
 
-pub(super) use file::intact_blocks;
-pub(super) use salvage::{CATALOG, DATABASE, LOSSES};
-
-use super::losses::{KeyRange, LossReport, LostRange};
-use super::memtable::Memtable;
-use super::{ColumnFamily, EngineStatistics, ReadError};
-use bytes::Bytes;
-use lsm_tree::compaction::Leveled;
-use lsm_tree::config::{CompressionPolicy, PinningPolicy};
-use lsm_tree::{
-    AbstractTree, AnyTree, Cache, Config, Guard, InternalValue, SeqNo, SequenceNumberCounter, ValueType,
-};
-use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
-use salvage::{SalvagedFile, SsTableInventory};
-use std::fmt;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::{fmt, fs};
+
+use bytes::Bytes;
+pub(super) use file::intact_blocks;
+pub(super) use garbage::GarbageEstimate;
+use handles::FileOpener;
+use itertools::{EitherOrBoth, Itertools as _};
+use lsm_tree::compaction::Leveled;
+use lsm_tree::{AbstractTree, AnyTree, InternalValue, Metrics, SeqNo, ValueType};
+pub(super) use outline::OUTLINES;
+use outline::Outline;
+use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
+use runs::{Run, SsTable};
+pub(super) use salvage::{CATALOG, DATABASE, LOSSES, REWRITTEN};
+use salvage::{SalvagedFile, SsTableInventory};
+
+use super::losses::{KeyRange, LossReport, LostRange};
+use super::memtable::Memtable;
+use super::scan::PageBudget;
+use super::{ColumnFamily, EngineStatistics, ReadError, ScanLimit, ScanPage};
 
 /// The target size of the files that a compaction writes. Small files limit how much a compaction writes
 /// before it can delete its input, and so keep the disk reserve small.
@@ -53,11 +66,11 @@ const LAST_BATCH: &[u8] = &[u8::MAX];
 
 /// The SSTables of a data directory.
 pub(super) struct SsTables {
-    root: PathBuf,
-    cache_bytes: u64,
-    /// Shared by flushes and compactions, and held exclusively by salvage.
+    opener: FileOpener,
+    /// Shared by flushes and compactions, and held exclusively by salvage and while the tree is reopened.
     maintenance: RwLock<()>,
     inventory: Mutex<SsTableInventory>,
+    /// Locked during each read, so that no file is replaced meanwhile.
     current: RwLock<CurrentTree>,
     flushes: AtomicU64,
     compactions: AtomicU64,
@@ -68,9 +81,15 @@ pub(super) struct SsTables {
 /// The state that reads depend on.
 struct CurrentTree {
     tree: AnyTree,
+    /// The files of `tree`, or their replacements.
+    runs: Arc<[Run]>,
+    /// The error with which reads fail until the tree is reopened, if a replacement could not be opened.
+    unreadable: Option<String>,
+    /// The block reads of the trees that were open before this one.
+    earlier_reads: EngineStatistics,
     /// The losses that the store has not been told of. Reads in their ranges fail.
     unreported: LossReport,
-    /// True if salvage has replaced a file since the tree was opened.
+    /// True if a file was replaced, or left behind by a failed compaction, since the tree was opened.
     needs_reopening: bool,
 }
 
@@ -78,18 +97,21 @@ impl SsTables {
     /// Opens the SSTables in the data directory `root`, creating them if there are none. `cache_bytes` is the
     /// size of the block cache.
     pub(super) fn open(root: &Path, cache_bytes: u64) -> lsm_tree::Result<Self> {
-        let (inventory, tree) = SsTableInventory::open(root, cache_bytes)?;
+        let opener = FileOpener::new(root, cache_bytes);
+        let (inventory, tree) = SsTableInventory::open(&opener)?;
         Ok(Self {
             bytes: file_bytes(&tree).into(),
-            root: root.to_owned(),
-            cache_bytes,
             maintenance: RwLock::new(()),
             inventory: Mutex::new(inventory),
             current: RwLock::new(CurrentTree {
+                runs: runs_of(&tree, &opener, &[]),
                 tree,
+                unreadable: None,
+                earlier_reads: EngineStatistics::default(),
                 unreported: LossReport::default(),
                 needs_reopening: false,
             }),
+            opener,
             flushes: AtomicU64::new(0),
             compactions: AtomicU64::new(0),
         })
@@ -97,10 +119,8 @@ impl SsTables {
 
     /// The number of the last batch that was flushed, or 0 if none was.
     pub(super) fn last_batch(&self) -> Result<u64, ReadError> {
-        let stored = self
-            .tree()
-            .get(LAST_BATCH, SeqNo::MAX)
-            .map_err(|error| read_error(ColumnFamily::Meta, &error))?;
+        let stored =
+            self.current.read().get(LAST_BATCH).map_err(|error| read_error(ColumnFamily::Meta, &error))?;
         let stored = stored.and_then(|number| number.as_ref().try_into().ok()).map_or(0, u64::from_le_bytes);
         // Either copy of the number may be behind: the tree's after salvage, the catalog's after a crash.
         let mut inventory = self.inventory.lock();
@@ -111,24 +131,22 @@ impl SsTables {
     pub(super) fn get(&self, family: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
         let current = self.current.read();
         current.check_readable(family, |lost| lost.contains(key))?;
-        let record = current.tree.get(prefixed_key(family, key), SeqNo::MAX);
-        Ok(record.map_err(|error| read_error(family, &error))?.map(Bytes::from))
+        current.get(&prefixed_key(family, key)).map_err(|error| read_error(family, &error))
     }
 
-    /// The records of `family` in `keys`, in key order. The caller must stop at the first error.
-    pub(super) fn range(
+    /// Returns one page of the records of `family` in `keys`, overlaid with the memtables' `changes` in that range.
+    pub(super) fn scan_page(
         &self,
         family: ColumnFamily,
         keys: &KeyRange,
-    ) -> Result<impl Iterator<Item = Result<(Bytes, Bytes), ReadError>> + use<>, ReadError> {
+        changes: Vec<(Bytes, Option<Bytes>)>,
+        limit: ScanLimit,
+    ) -> Result<ScanPage, ReadError> {
         let current = self.current.read();
         current.check_readable(family, |lost| lost.overlaps(keys))?;
-        let KeyRange { from, to } = within_tree(family, keys);
-        let to = to.unwrap_or_default().max(from.clone());
-        Ok(current.tree.range(from..to, SeqNo::MAX, None).map(move |entry| match entry.into_inner() {
-            Ok((tree_key, record)) => Ok((Bytes::from(tree_key).slice(1..), Bytes::from(record))),
-            Err(error) => Err(read_error(family, &error)),
-        }))
+        current
+            .scan_page(&within_tree(family, keys), changes, limit)
+            .map_err(|error| read_error(family, &error))
     }
 
     /// The memtable flush: writes a memtable whose last batch has the number `last_batch` to a new SSTable,
@@ -147,10 +165,7 @@ impl SsTables {
     ) -> lsm_tree::Result<()> {
         self.change(|tree| {
             let seqno = tree.get_highest_seqno().map_or(0, |highest| highest + 1);
-            let entry = |key, record: Option<Bytes>| match record {
-                Some(record) => InternalValue::from_components(key, record, seqno, ValueType::Value),
-                None => InternalValue::new_tombstone(key, seqno),
-            };
+            let entry = |key, record| internal_value(key, seqno, record);
             let entries = records
                 .into_iter()
                 .map(|(family, key, record)| entry(prefixed_key(family, key.as_ref()), record))
@@ -171,7 +186,8 @@ impl SsTables {
             if free < LOW_SPACE_BYTES { L0_COMPACTION_THRESHOLD_LOW_SPACE } else { L0_COMPACTION_THRESHOLD };
         let strategy =
             Arc::new(Leveled::default().with_table_target_size(FILE_BYTES).with_l0_threshold(l0_threshold));
-        self.change(|tree| {
+        self.reopen_if_outdated()?;
+        let compacted = self.change(|tree| {
             let shape =
                 || (Vec::from_iter((0..7).map(|level| tree.level_table_count(level))), tree.disk_space());
             let before = shape();
@@ -179,15 +195,35 @@ impl SsTables {
             let has_compacted = before != shape();
             self.compactions.fetch_add(has_compacted.into(), Relaxed);
             Ok(has_compacted)
-        })
+        });
+        if compacted.is_err() {
+            // Opening the tree removes the incomplete output, which may have filled the disk.
+            self.current.write().needs_reopening = true;
+            self.reopen_if_outdated()?;
+        }
+        compacted
     }
 
-    /// Runs a major compaction: rewrites all files without deleted and overwritten records. The old and the
-    /// new files are both on disk until it ends.
-    pub(super) fn major_compact(&self) -> lsm_tree::Result<()> {
-        self.change(|tree| tree.major_compact(FILE_BYTES, NO_SNAPSHOT))?;
-        self.compactions.fetch_add(1, Relaxed);
-        Ok(())
+    /// True if level 0 has twice the files at which a compaction starts.
+    pub(super) fn is_compaction_overdue(&self) -> bool {
+        self.statistics().level0_files >= 2 * u64::from(L0_COMPACTION_THRESHOLD)
+    }
+
+    /// Writes the outline of one file that has none. Returns false if all files have one, and then removes the
+    /// outlines of the files that are gone.
+    pub(super) fn write_outline(&self) -> lsm_tree::Result<bool> {
+        let _shared = self.maintenance.read();
+        let runs = self.runs();
+        if let Some(table) = runs.iter().flatten().find(|table| !table.has_outline()) {
+            return table.write_outline(&self.opener).map(|()| true);
+        }
+        let root = &self.opener.root;
+        let live = BTreeSet::from_iter(runs.iter().flatten().map(|table| Outline::path(root, &table.file)));
+        salvage::list_files(&root.join(OUTLINES))?
+            .iter()
+            .filter(|path| !live.contains(*path))
+            .try_for_each(fs::remove_file)?;
+        Ok(false)
     }
 
     /// Runs `change`, which may add and remove files, and then updates the catalog.
@@ -195,16 +231,20 @@ impl SsTables {
         let _shared = self.maintenance.read();
         let tree = self.tree();
         let version = tree.current_version().id();
-        let result = change(&tree)?;
+        let result = change(&tree);
         if tree.current_version().id() != version {
-            self.record_files(&tree)?;
+            let mut inventory = self.inventory.lock();
+            // The old runs outlive the lock of the reads, because dropping them deletes files.
+            let old_runs = self.runs();
+            let runs = runs_of(&tree, &self.opener, &old_runs);
+            self.current.write().runs = runs;
+            self.record_files(&mut inventory, &tree)?;
         }
-        Ok(result)
+        result
     }
 
     /// Updates the catalog and the total size after the files of `tree` have changed.
-    fn record_files(&self, tree: &AnyTree) -> io::Result<()> {
-        let mut inventory = self.inventory.lock();
+    fn record_files(&self, inventory: &mut SsTableInventory, tree: &AnyTree) -> io::Result<()> {
         self.bytes.store(file_bytes(tree), Relaxed);
         inventory.update_catalog(tree)
     }
@@ -224,13 +264,13 @@ impl SsTables {
         let next_file = || self.inventory.lock().file_from(from);
         let Some(file) = next_file() else { return Ok(None) };
         // Reading an intact file does not hold up flushes.
-        let path = salvage::path_of(&self.root, &file);
+        let path = salvage::path_of(&self.opener.root, &file);
         if !file.matches(&path).inspect_err(|error| self.report_unreadable(file.id, error))? {
             let exclusive = self.maintenance.write();
             // A compaction may have removed the file in the meantime.
             self.inventory.lock().update_catalog(&self.tree())?;
             if let Some(file) = next_file()
-                && let Some(replacement) = SalvagedFile::prepare(&self.root, &file)?
+                && let Some(replacement) = SalvagedFile::prepare(&self.opener.root, &file)?
             {
                 let mut inventory = self.inventory.lock();
                 self.current.write().expect_replacement(&replacement.losses);
@@ -238,7 +278,7 @@ impl SsTables {
             }
             self.reopen_if_needed(&exclusive)?;
         }
-        Ok(Some((file.id, std::fs::metadata(path).map_or(0, |metadata| metadata.len()))))
+        Ok(Some((file.id, fs::metadata(path).map_or(0, |metadata| metadata.len()))))
     }
 
     /// Reports a file that the system cannot read. The file is kept, because the error may be temporary.
@@ -251,15 +291,31 @@ impl SsTables {
         inventory.add_losses(losses).ok();
     }
 
+    /// Makes the library's tree describe the files as they are now.
+    fn reopen_if_outdated(&self) -> lsm_tree::Result<()> {
+        let is_outdated = self.current.read().needs_reopening;
+        if is_outdated { self.reopen_if_needed(&self.maintenance.write()) } else { Ok(()) }
+    }
+
     fn reopen_if_needed(&self, _exclusive: &RwLockWriteGuard<'_, ()>) -> lsm_tree::Result<()> {
-        if self.current.read().needs_reopening {
-            let tree = open_tree(&self.root, self.cache_bytes)?;
-            self.record_files(&tree)?;
-            let mut current = self.current.write();
-            current.tree = tree;
-            current.needs_reopening = false;
+        if !self.current.read().needs_reopening {
+            return Ok(());
         }
-        Ok(())
+        let mut inventory = self.inventory.lock();
+        let tree = inventory.reopen(&self.opener)?;
+        let runs = runs_of(&tree, &self.opener, &[]);
+        let mut current = self.current.write();
+        let reopened = CurrentTree {
+            tree: tree.clone(),
+            runs,
+            unreadable: None,
+            earlier_reads: with_block_reads(current.earlier_reads, current.tree.metrics()),
+            unreported: std::mem::take(&mut current.unreported),
+            needs_reopening: false,
+        };
+        let _closed_after_the_lock = std::mem::replace(&mut *current, reopened);
+        drop(current);
+        Ok(self.record_files(&mut inventory, &tree)?)
     }
 
     /// Adds losses that were found outside the SSTables to the report, durably.
@@ -291,19 +347,23 @@ impl SsTables {
 
     /// The approximate number of records, including overwritten and deleted ones.
     pub(super) fn approximate_len(&self) -> usize {
-        self.tree().approximate_len()
+        let count: u64 = self.runs().iter().flatten().map(|table| table.file.metadata.item_count).sum();
+        usize::try_from(count).unwrap_or(usize::MAX)
     }
 
     pub(super) fn statistics(&self) -> EngineStatistics {
-        let tree = self.tree();
+        let CurrentTree { tree, earlier_reads, .. } = &*self.current.read();
         EngineStatistics {
-            block_cache_hits: tree.metrics().block_load_cached_count() as u64,
-            block_cache_misses: tree.metrics().block_load_io_count() as u64,
             flushes: self.flushes.load(Relaxed),
             compactions: self.compactions.load(Relaxed),
             level0_files: tree.level_table_count(0).unwrap_or(0) as u64,
             sstable_bytes: self.bytes(),
+            ..with_block_reads(with_block_reads(*earlier_reads, tree.metrics()), &self.opener.metrics)
         }
+    }
+
+    fn runs(&self) -> Arc<[Run]> {
+        self.current.read().runs.clone()
     }
 
     fn tree(&self) -> AnyTree {
@@ -312,12 +372,63 @@ impl SsTables {
 }
 
 impl CurrentTree {
+    fn get(&self, key: &[u8]) -> lsm_tree::Result<Option<Bytes>> {
+        runs::lookup(&self.runs, key)?.map_or(Ok(None), |(entry, table)| table.load(entry))
+    }
+
+    /// `keys` are keys of the tree. The keys of `changes` and of the result lack the number of the column family.
+    fn scan_page(
+        &self,
+        keys: &KeyRange,
+        changes: Vec<(Bytes, Option<Bytes>)>,
+        limit: ScanLimit,
+    ) -> lsm_tree::Result<ScanPage> {
+        runs::scan(&self.runs, keys).process_results(|stored| {
+            let mut budget = PageBudget::new(limit);
+            let mut page = ScanPage::default();
+            for newest in
+                changes.into_iter().merge_join_by(stored, |(key, _), (entry, _)| key[..].cmp(&entry.key[1..]))
+            {
+                let (key, is_admitted, record) = match newest {
+                    EitherOrBoth::Left((key, record)) | EitherOrBoth::Both((key, record), _) => {
+                        (key, budget.admit(record.as_ref().map(Bytes::len)), record)
+                    }
+                    EitherOrBoth::Right((entry, table)) if budget.admit(entry.record_bytes()) => {
+                        (entry.key.slice(1..), true, table.load(entry)?)
+                    }
+                    EitherOrBoth::Right((entry, _)) => (entry.key.slice(1..), false, None),
+                };
+                if !is_admitted {
+                    page.next = Some(key);
+                    break;
+                }
+                page.records.extend(record.map(|record| (key, record)));
+            }
+            Ok(page)
+        })?
+    }
+
+    /// Directs reads to the file that has just replaced the file `id` on the disk.
+    fn replace_file(&mut self, id: u64, opened: lsm_tree::Result<Arc<SsTable>>) -> lsm_tree::Result<()> {
+        self.needs_reopening = true;
+        let replacement = opened.inspect_err(|error| self.unreadable = Some(describe_error(error)))?;
+        if let Some(table) =
+            Arc::make_mut(&mut self.runs).iter_mut().flatten().find(|table| table.file.id() == id)
+        {
+            *table = replacement;
+        }
+        Ok(())
+    }
+
     /// Fails if `is_read` is true for a range of `family` whose loss the store has not been told of.
     fn check_readable(
         &self,
         family: ColumnFamily,
         is_read: impl Fn(&KeyRange) -> bool,
     ) -> Result<(), ReadError> {
+        if let Some(reason) = &self.unreadable {
+            return Err(ReadError::Io { family, reason: reason.clone() });
+        }
         if self.unreported.ranges_of(family).any(is_read) {
             return Err(ReadError::Salvaging { family, reason: "a corrupt block was dropped".to_owned() });
         }
@@ -332,27 +443,36 @@ impl CurrentTree {
 
 impl fmt::Debug for SsTables {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SsTables").field("root", &self.root).finish_non_exhaustive()
+        f.debug_struct("SsTables").field("root", &self.opener.root).finish_non_exhaustive()
     }
 }
 
-fn open_tree(root: &Path, cache_bytes: u64) -> lsm_tree::Result<AnyTree> {
-    let seqno = SequenceNumberCounter::default();
-    let visible = SequenceNumberCounter::default();
-    let tree = Config::new(root.join(DATABASE), seqno.clone(), visible.clone())
-        .use_cache(Arc::new(Cache::with_capacity_bytes(cache_bytes)))
-        .data_block_compression_policy(CompressionPolicy::all(file::COMPRESSION))
-        // A get checks the filter of every file in level 0, so those filters are whole and stay in memory.
-        // Each takes less than 1 % of its memtable. The other filters and all indexes are partitioned, so
-        // that their memory does not grow with the data. Pinning has no effect on a partitioned filter.
-        .filter_block_partitioning_policy(PinningPolicy::new([false, true]))
-        .filter_block_pinning_policy(PinningPolicy::all(true))
-        .index_block_partitioning_policy(PinningPolicy::all(true))
-        .open()?;
-    let next = tree.get_highest_seqno().map_or(1, |highest| highest + 1);
-    seqno.fetch_max(next);
-    visible.fetch_max(next);
-    Ok(tree)
+/// Returns the runs of `tree`. A file that is among `known` keeps its handle.
+fn runs_of(tree: &AnyTree, opener: &FileOpener, known: &[Run]) -> Arc<[Run]> {
+    let known = BTreeMap::from_iter(known.iter().flatten().map(|table| (table.file.id(), table)));
+    let open = |file: &lsm_tree::Table| match known.get(&file.id()) {
+        Some(&table) => table.clone(),
+        None => SsTable::new(opener, opener.handle(tree.id(), file.clone())),
+    };
+    tree.current_version()
+        .iter_levels()
+        .flat_map(|level| level.iter())
+        .map(|run| run.iter().map(open).collect())
+        .collect()
+}
+
+fn with_block_reads(mut statistics: EngineStatistics, reads: &Metrics) -> EngineStatistics {
+    statistics.block_cache_hits += reads.block_load_cached_count() as u64;
+    statistics.block_cache_misses += reads.block_load_io_count() as u64;
+    statistics
+}
+
+/// Returns the library's form of a record, or of a deletion marker for `None`.
+fn internal_value(key: Vec<u8>, seqno: SeqNo, record: Option<Bytes>) -> InternalValue {
+    match record {
+        Some(record) => InternalValue::from_components(key, record, seqno, ValueType::Value),
+        None => InternalValue::new_tombstone(key, seqno),
+    }
 }
 
 /// The key in the LSM tree for a key of a column family.
@@ -419,78 +539,4 @@ fn is_io_corruption(error: &io::Error) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn library_errors_have_readable_messages() {
-        let failing = lsm_tree::Error::Io(io::Error::from(ErrorKind::PermissionDenied));
-        assert_eq!(
-            read_error(ColumnFamily::Keys, &failing).to_string(),
-            "cannot read table keys: permission denied"
-        );
-        for error in [lsm_tree::Error::Unrecoverable, lsm_tree::Error::InvalidTrailer] {
-            let message = describe_error(&error);
-            assert!(!message.contains(&format!("{error:?}")), "{message}");
-        }
-    }
-
-    #[test]
-    fn statistics_match_the_files_and_the_reads() {
-        let directory = tempfile::tempdir().unwrap();
-        let sstables = SsTables::open(directory.path(), 1 << 20).unwrap();
-        let bytes_on_disk = || -> u64 {
-            let files = std::fs::read_dir(directory.path().join("db/tables")).unwrap();
-            files.map(|file| file.unwrap().metadata().unwrap().len()).sum()
-        };
-        // The keys of all three runs interleave, and each run has many blocks.
-        for run in 0..3_u32 {
-            let record =
-                |index: u32| (ColumnFamily::Keys, (3 * index + run).to_be_bytes(), Some(vec![0; 500].into()));
-            sstables.add_run((0..100).map(record), run.into()).unwrap();
-        }
-        let flushed = sstables.statistics();
-        assert_eq!((flushed.flushes, flushed.compactions, flushed.level0_files), (3, 0, 3));
-        assert_eq!(flushed.sstable_bytes, bytes_on_disk());
-
-        // The key is in the oldest run. The filters of the newer runs are in memory, so the get reads one
-        // index block, which the catalog has cached, and one data block.
-        let get = || {
-            let before = sstables.statistics();
-            sstables.get(ColumnFamily::Keys, &150_u32.to_be_bytes()).unwrap().unwrap();
-            let after = sstables.statistics();
-            (
-                after.block_cache_hits - before.block_cache_hits,
-                after.block_cache_misses - before.block_cache_misses,
-            )
-        };
-        assert_eq!([get(), get()], [(1, 1), (2, 0)]);
-
-        sstables.major_compact().unwrap();
-        let compacted = sstables.statistics();
-        assert_eq!((compacted.compactions, compacted.level0_files), (1, 0));
-        assert_eq!(compacted.sstable_bytes, bytes_on_disk());
-    }
-
-    #[test]
-    fn major_compaction_drops_deleted_records() {
-        let directory = tempfile::tempdir().unwrap();
-        let sstables = SsTables::open(directory.path(), 1 << 20).unwrap();
-        for record in [Some(Bytes::from("record")), None] {
-            sstables
-                .add_run(
-                    (0..1000_u32).map(|index| (ColumnFamily::Registers, index.to_be_bytes(), record.clone())),
-                    1,
-                )
-                .unwrap();
-        }
-        sstables.major_compact().unwrap();
-        assert_eq!(
-            (
-                sstables.approximate_len(),
-                std::fs::read_dir(directory.path().join("db/tables")).unwrap().count()
-            ),
-            (1, 1)
-        );
-    }
-}
+mod tests;

@@ -166,7 +166,7 @@ fn scan_ends_with_the_record_that_reaches_its_byte_limit() {
         for (bytes, count) in [(1, 1), (4, 1), (5, 2), (12, 3), (16, 4), (17, 4)] {
             let limit = ScanLimit { records: 9, bytes };
             let page = engine.scan_page(ColumnFamily::Keys, b"", None, limit).unwrap();
-            assert_eq!((page.len(), limit.is_reached_by(&page)), (count, bytes <= 16));
+            assert_eq!((page.records.len(), page.next.is_some()), (count, count < 4));
         }
     }
 }

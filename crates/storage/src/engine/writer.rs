@@ -4,11 +4,13 @@
 //! The writer reaches the disk only through the `WalSink` trait.
 
 mod appender;
+mod memtables;
 mod queue;
 mod space;
 mod thread;
 
 pub use appender::WalAppender;
+pub(super) use memtables::{MemtablePage, Memtables};
 pub(super) use space::DiskReserve;
 pub(super) use thread::{WriterDriver, WriterStep};
 
@@ -39,13 +41,6 @@ pub(super) struct StallLimits {
     pub(super) stall_timeout: Duration,
     /// The combined size of the write queue and the memtables, in bytes, at which `admit` rejects writes.
     pub(super) bytes: usize,
-}
-
-/// The memtable entries of one column family, in key order: a record, or `None` for a deletion.
-pub(super) struct MemtablePage {
-    pub(super) changes: Vec<(Bytes, Option<Bytes>)>,
-    /// True if more entries may follow the last one.
-    pub(super) more: bool,
 }
 
 /// The destination of the writer's batches. After one error, the writer does not write to it again.
@@ -171,6 +166,10 @@ impl WalWriter {
         WalAppender::new(Arc::clone(&self.shared), self.core.clone())
     }
 
+    pub(super) fn memtables(&self) -> Memtables {
+        Memtables(Arc::clone(&self.shared))
+    }
+
     pub(super) fn admit(&self) -> Result<(), AdmissionError> {
         let mut state = self.shared.state.lock();
         state.check_open()?;
@@ -229,60 +228,6 @@ impl WalWriter {
         }
     }
 
-    /// Looks up a key in the active memtable, and then in the one being flushed. Returns `None` if neither
-    /// has an entry, and `Some(None)` if the key was deleted.
-    pub(super) fn memtable_get(
-        &self,
-        family: ColumnFamily,
-        key: &[u8],
-    ) -> Result<Option<Option<Bytes>>, AdmissionError> {
-        let state = &mut *self.shared.state.lock();
-        state.check_open()?;
-        let flushing = || state.flushing.as_ref().and_then(|memtable| memtable.get(family, key));
-        Ok(state.memtable.up_to_date().get(family, key).or_else(flushing))
-    }
-
-    /// Returns at most `limit` entries of both memtables, from `from` (inclusive) to `to` (exclusive). `to`
-    /// must not be below `from`.
-    pub(super) fn memtable_range(
-        &self,
-        family: ColumnFamily,
-        from: &[u8],
-        to: Option<&[u8]>,
-        limit: usize,
-    ) -> Result<MemtablePage, AdmissionError> {
-        let state = &mut *self.shared.state.lock();
-        state.check_open()?;
-        let mut newer = state.memtable.up_to_date().range(family, from, to).peekable();
-        let older = state.flushing.iter().flat_map(|memtable| memtable.range(family, from, to));
-        let mut older = older.peekable();
-        let mut changes = Vec::new();
-        while changes.len() < limit {
-            let next = match (newer.peek(), older.peek()) {
-                (Some((key, _)), Some((before, _))) if key > before => older.next(),
-                (Some((key, _)), Some((before, _))) if key == before => {
-                    older.next();
-                    newer.next()
-                }
-                (Some(_), _) => newer.next(),
-                (None, _) => older.next(),
-            };
-            let Some((key, record)) = next else { return Ok(MemtablePage { changes, more: false }) };
-            changes.push((Bytes::copy_from_slice(key), record));
-        }
-        Ok(MemtablePage { changes, more: true })
-    }
-
-    /// The number of keys in the active memtable.
-    pub(super) fn memtable_len(&self) -> usize {
-        self.shared.state.lock().memtable.up_to_date().len()
-    }
-
-    /// The approximate memory use of the active memtable, in bytes.
-    pub(super) fn memtable_bytes(&self) -> usize {
-        self.shared.state.lock().memtable.bytes()
-    }
-
     /// Compares the writer's progress with the last check, made here or in [`admit`](Self::admit). Only the
     /// caller's clock is used, so this also works in simulated time. Detecting a stall takes two checks that
     /// are the stall timeout apart.
@@ -327,15 +272,6 @@ impl WalWriter {
             drop(thread.join());
         }
         poisoned.map_or(Ok(()), |reason| Err(CloseError::Poisoned { reason: reason.to_string() }))
-    }
-
-    /// Requests a memtable flush. Returns false if none is requested because the previous flush is still
-    /// running.
-    pub(super) fn request_flush(&self) -> bool {
-        let mut state = self.shared.state.lock();
-        state.flush_requested |= state.flushing.is_none();
-        self.shared.progress.wake_writer_thread();
-        state.flush_requested
     }
 
     /// Requests a memtable flush, and waits until it is complete.

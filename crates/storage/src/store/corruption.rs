@@ -31,7 +31,7 @@ impl StoreState {
                     return;
                 }
                 if let Some(leaf) = self.forest.leaf_at(&key) {
-                    self.rebuild_leaf_or_warn(self.group_of(&key), leaf);
+                    self.rebuild_leaf(self.group_of(&key), leaf);
                 }
                 self.rebuild_clock(self.group_of(&key));
             }
@@ -103,7 +103,7 @@ impl StoreState {
         self.renew_actor(&DotSet::EMPTY);
         self.reset_clock(group);
         match self.stored_dots(group) {
-            Ok(stored_dots) => drop(self.clocks.insert(group, stored_dots)),
+            Ok(stored_dots) => *self.clocks.or_default(group) = stored_dots,
             Err(error) => tracing::warn!(
                 %error,
                 "failed to read a partition's keys; treating all of the partition's writes as missing on this \

@@ -8,15 +8,15 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::replica::StoreState;
-use super::scan::RecordCursor;
+use super::replica::{LoadedState, StoreState};
+use super::scan::{PAGE, entry_hash_of, read_state};
 use super::{Store, WriteError};
-use crate::engine::{ColumnFamily, Commit, ReadError, WriteBatch};
+use crate::engine::{ColumnFamily, Commit, ReadError, ScanLimit, WriteBatch};
 use crate::format;
 use crate::key::{BucketId, RegisterKey};
 
-/// The number of records that one step removes.
-const STEP_RECORDS: usize = 64;
+/// The records that one step removes.
+const STEP: ScanLimit = ScanLimit { records: 64, ..PAGE };
 
 /// The progress of removing the records of a deleted bucket. Hints are not included: hinted handoff discards
 /// them.
@@ -44,7 +44,7 @@ impl Store {
     pub fn purge_bucket(&self, bucket: BucketId, has_registers: bool) -> Result<BucketPurge, ReadError> {
         let with_prefix = |family, prefix: Bytes| (family, prefix.clone(), format::after_prefix(&prefix));
         // The ranges are taken from the end. The index precedes the keys, whose removal would fill it with
-        // deletion markers that one scan would have to skip.
+        // deletion markers that the scan would have to skip.
         let mut ranges = vec![
             (
                 ColumnFamily::Keys,
@@ -61,16 +61,10 @@ impl Store {
         }
         Ok(BucketPurge { ranges, removed: 0 })
     }
-
-    /// See [`Engine::reclaim`](crate::Engine::reclaim).
-    #[must_use]
-    pub fn reclaim(&self, removed: u64) -> bool {
-        self.engine.reclaim(removed)
-    }
 }
 
 impl BucketPurge {
-    /// Removes up to 64 records, even if the disk is full. Returns `None` if no record is left.
+    /// Removes up to 64 records or about 256 KiB, even if the disk is full. Returns `None` if no record is left.
     ///
     /// # Errors
     /// See [`WriteError`]. The step can be repeated.
@@ -78,15 +72,14 @@ impl BucketPurge {
         let Some((family, from, to)) = self.ranges.last_mut() else { return Ok(None) };
         store.admit_from_reserve()?;
         let mut inner = store.lock();
-        let mut records = RecordCursor::new(*family, from.clone(), to.clone());
-        for _ in 0..STEP_RECORDS {
-            let Some((raw_key, _)) = records.next(&*store.engine)? else {
-                self.ranges.pop();
-                break;
-            };
-            inner.remove_record(*family, &raw_key)?;
-            *from = format::successor(&raw_key);
+        let page = store.engine.scan_page(*family, from, to.as_deref(), STEP)?;
+        for (raw_key, record) in &page.records {
+            inner.remove_record(*family, raw_key, record)?;
             self.removed += 1;
+        }
+        match page.next {
+            Some(next) => *from = next,
+            None => drop(self.ranges.pop()),
         }
         Ok(Some(store.barrier()))
     }
@@ -100,12 +93,22 @@ impl BucketPurge {
 
 impl StoreState {
     /// Removes a record. A key state is also removed from the key cache and its Merkle tree.
-    fn remove_record(&mut self, family: ColumnFamily, raw_key: &Bytes) -> Result<(), ReadError> {
+    fn remove_record(
+        &mut self,
+        family: ColumnFamily,
+        raw_key: &Bytes,
+        record: &Bytes,
+    ) -> Result<(), ReadError> {
         let mut batch = WriteBatch::default();
         if family == ColumnFamily::Keys
             && let Some(key) = format::parse_state_key(raw_key)
         {
-            let old = self.load(&key)?;
+            let old = match read_state(raw_key, record) {
+                Ok((_, state)) => {
+                    LoadedState::stored(state.into(), entry_hash_of(self.forest.tree_key(), raw_key, record))
+                }
+                Err(_reported_by_the_load) => self.load(&key)?,
+            };
             drop(self.write(&key, &old, None, batch));
         } else {
             batch.remove(family, raw_key);

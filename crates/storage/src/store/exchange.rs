@@ -36,9 +36,9 @@
 //! the exchange.
 
 use super::replica::{LoadedState, StoreState};
-use super::scan::PAGE_BYTES_MAX;
+use super::scan::PAGE;
 use super::{StatePage, Store, StoreMergeResult, WriteError};
-use crate::engine::{ColumnFamily, Commit, ReadError, ScanLimit};
+use crate::engine::{ColumnFamily, Commit, ReadError, ScanLimit, ScanPage};
 use crate::format;
 use crate::key::StoreKey;
 use crate::version::{DotSet, KeyState};
@@ -129,13 +129,27 @@ impl Store {
     #[must_use]
     pub fn root(&self, group: ReplicaGroup, cutoff: Cutoff) -> Option<(Digest, DotSet)> {
         let inner = self.lock();
-        if !inner.forest.is_clean(group) {
-            return None;
-        }
-        let digest = inner.forest.with_tree(group, |tree| tree.total_at(cutoff))??;
+        let digest = inner.forest.digest_at(group, cutoff)?;
         let mut clock = inner.clock(group).clone();
         clock.subtract(&inner.recent_dots_at(group, cutoff));
         Some((digest, clock))
+    }
+
+    /// Returns the digest of [`root`](Self::root) without the clock.
+    #[must_use]
+    pub fn digest(&self, group: ReplicaGroup, cutoff: Cutoff) -> Option<Digest> {
+        self.lock().forest.digest_at(group, cutoff)
+    }
+
+    /// Returns the digest that replicas compare: that of [`root`](Self::root), with the replica clock as one more
+    /// entry, because exchanges also reconcile the clocks. Nothing is hashed for a group that has not changed.
+    #[must_use]
+    pub fn digest_with_clock(&self, group: ReplicaGroup, cutoff: Cutoff) -> Option<Digest> {
+        let inner = &mut *self.lock();
+        let mut digest = inner.forest.digest_at(group, cutoff)?;
+        let recent_dots = inner.recent_dots_at(group, cutoff);
+        digest.add(inner.clocks.hash(inner.forest.tree_key(), group, &recent_dots));
+        Some(digest)
     }
 
     /// Sets the store's wall time, in milliseconds since 1970. Call this at startup and then every few
@@ -221,8 +235,8 @@ impl StateExchange {
     }
 
     /// Merges the peer's states of some keys in order, and returns the result for each. If a merge other than
-    /// the first one fails, returns the results so far. The caller then repeats the call with the remaining
-    /// states.
+    /// the first one fails, or after reading about 256 KiB of local records, returns the results so far. The
+    /// caller then repeats the call with the remaining states.
     ///
     /// # Errors
     /// See [`StateExchangeError`]. Nothing was merged.
@@ -231,10 +245,11 @@ impl StateExchange {
         store: &Store,
         states: &[(StoreKey, Arc<KeyState>)],
     ) -> Result<Vec<StoreMergeResult>, StateExchangeError> {
-        store.engine.admit().map_err(WriteError::from)?;
+        store.admit_write(states.iter().all(|(_, state)| state.is_deleted())).map_err(WriteError::from)?;
         let mut inner = store.lock();
         let stored_keys = inner.few_stored_keys_around(states)?;
         let mut results = Vec::with_capacity(states.len());
+        let loaded_bytes_max = inner.loaded_bytes + PAGE.bytes as u64;
         for (key, state) in states {
             let is_absent = stored_keys.as_ref().is_some_and(|stored| stored.binary_search(key).is_err());
             let merged = if is_absent && inner.cache.get(key).is_none() {
@@ -255,6 +270,9 @@ impl StateExchange {
                 self.received.insert(key.clone());
             }
             results.push(merged);
+            if inner.loaded_bytes >= loaded_bytes_max {
+                break;
+            }
         }
         Ok(results)
     }
@@ -279,7 +297,7 @@ impl StateExchange {
         store: &Store,
         key: &StoreKey,
     ) -> Result<StoreMergeResult, StateExchangeError> {
-        store.engine.admit().map_err(WriteError::from)?;
+        store.admit_delete().map_err(WriteError::from)?;
         Ok(store.lock().merge(key, &KeyState::default(), self.superseding_clock())?)
     }
 
@@ -296,7 +314,7 @@ impl StateExchange {
         let mut response = OfferResponse::default();
         let mut bytes = 0;
         while response.states.len() + response.absent.len() < limit.max(1)
-            && bytes < PAGE_BYTES_MAX
+            && bytes < PAGE.bytes
             && let Some(key) = self.differing.pop_first()
         {
             match store.get(&key)? {
@@ -349,11 +367,11 @@ impl StoreState {
         if states.len() < SCANNED_PAGE_KEYS_MIN || !states.is_sorted_by(|(a, _), (b, _)| a < b) {
             return Ok(None);
         }
-        let limit = ScanLimit { records: states.len() / 4, bytes: PAGE_BYTES_MAX };
+        let limit = ScanLimit { records: states.len() / 4, ..PAGE };
         let to = format::successor(&format::state_key(last));
-        let records =
+        let ScanPage { records, next } =
             self.engine.scan_page(ColumnFamily::Keys, &format::state_key(first), Some(&to), limit)?;
-        if limit.is_reached_by(&records) {
+        if next.is_some() {
             return Ok(None);
         }
         Ok(records.iter().map(|(raw_key, _)| format::parse_state_key(raw_key)).collect())

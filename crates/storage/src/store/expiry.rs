@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::scan::{RecordCursor, read_state};
+use super::scan::{PAGE, read_state};
 use super::{Store, WriteError};
 use crate::engine::{ColumnFamily, ReadError, WriteBatch};
 use crate::format;
@@ -13,7 +13,7 @@ use crate::key::{BucketId, StoreKey};
 use crate::version::KeyState;
 use bytes::Bytes;
 
-/// The most records that one call reads or writes.
+/// The most records that one call writes.
 const RECORDS_PER_CALL: usize = 256;
 
 /// The values whose expiry is not yet in the change log.
@@ -54,20 +54,19 @@ impl Store {
         let schedule = &mut inner.expiries;
         let start = || Some(format::position_bound(bucket, 0));
         let Some(from) = schedule.scans.entry(bucket).or_insert_with(start).clone() else { return Ok(false) };
-        let mut records =
-            RecordCursor::new(ColumnFamily::Keys, from, format::after_position(bucket, u128::MAX));
-        for _ in 0..RECORDS_PER_CALL {
-            let Some((raw_key, record)) = records.next(&*self.engine)? else {
-                schedule.scans.insert(bucket, None);
-                return Ok(false);
-            };
+        let to = format::after_position(bucket, u128::MAX);
+        let page = self.engine.scan_page(ColumnFamily::Keys, &from, to.as_deref(), PAGE)?;
+        for (raw_key, record) in page.records {
+            // The schedule must not keep the blocks of its keys in memory.
+            let raw_key = Bytes::copy_from_slice(&raw_key);
             // A corrupt record is reported by the scrubber, and scheduled when it is repaired.
             if let Ok((key, state)) = read_state(&raw_key, &record) {
                 schedule.update(&key, None, Some(&state));
             }
-            schedule.scans.insert(bucket, Some(format::successor(&raw_key)));
         }
-        Ok(true)
+        let has_more = page.next.is_some();
+        schedule.scans.insert(bucket, page.next);
+        Ok(has_more)
     }
 
     /// Adds keys to their change logs of which a value has expired by `time_ms`, in milliseconds since 1970.

@@ -103,7 +103,7 @@ impl Store {
             read_hint(raw_key, record).map(|(_, key, hint)| (key, hint.state))
         };
         let mut page = StatePageBuilder::new(limit);
-        page.fill(&mut self.lock(), ColumnFamily::Hints, from, to, read)?;
+        page.fill(&mut self.lock(), ColumnFamily::Hints, from, to.as_deref(), read)?;
         Ok(page.finish())
     }
 

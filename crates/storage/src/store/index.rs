@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::identity::put_metadata;
 use super::replica::StoreState;
-use super::scan::{RecordCursor, read_state};
+use super::scan::{PAGE, read_state};
 use super::{RegisterAbsence, RegisterPresence, Store, StoreOpenError, WriteError};
-use crate::engine::{ColumnFamily, Commit, ReadError, WriteBatch};
+use crate::engine::{ColumnFamily, Commit, ReadError, ScanLimit, WriteBatch};
 use crate::format::{self, IndexBody};
 use crate::key::{BucketId, GroupLayout, RegisterKey, StoreKey};
 use crate::version::KeyState;
@@ -21,8 +21,8 @@ const STATUS: &str = "own/indexed";
 /// an index that the other version has written.
 const COMPLETE: &[u8] = b"with times";
 const INCOMPLETE: &[u8] = b"rebuilding";
-/// The number of records that one step of a rebuild reads.
-const STEP_RECORDS: usize = 128;
+/// The records that one step of a rebuild reads.
+const STEP: ScanLimit = ScanLimit { records: 128, ..PAGE };
 /// A rebuild at start-up waits for the disk after this many steps, which bounds its queue of writes.
 const STEPS_PER_SYNC: usize = 64;
 /// A rebuild at start-up logs its progress after this many steps.
@@ -66,7 +66,8 @@ pub struct IndexedKey {
 
 impl Store {
     /// Lists the keys of `bucket` that begin with `prefix` and sort after `after`. Examines up to `limit`
-    /// keys, and omits those that have expired by `now_ms`, in milliseconds since 1970.
+    /// keys, and omits those that have expired by `now_ms`, in milliseconds since 1970. The page ends sooner where
+    /// many keys were deleted a short time ago.
     ///
     /// # Errors
     /// See [`ReadError`]. Listing fails while a corrupt index is being rebuilt.
@@ -82,12 +83,14 @@ impl Store {
         let first = format::index_key(bucket, prefix);
         let to = format::after_prefix(&first);
         let from = first.max(format::successor(&format::index_key(bucket, after)));
-        let records = self.engine.scan(family, &from, to.as_deref(), limit.saturating_add(1))?;
-        let mut page = IndexPage::default();
+        let limit = ScanLimit { records: limit, bytes: usize::MAX };
+        let scanned = self.engine.scan_page(family, &from, to.as_deref(), limit)?;
+        let key_of = |raw_key: &Bytes| raw_key.slice(size_of::<BucketId>()..);
+        let mut page = IndexPage { keys: Vec::new(), next: scanned.last_examined(limit).map(key_of) };
         if self.lock().index_rebuild.is_some() {
             return Err(ReadError::Salvaging { family, reason: "the index is being rebuilt".to_owned() });
         }
-        for (raw_key, record) in records.iter().take(limit) {
+        for (raw_key, record) in &scanned.records {
             let IndexBody { partition, expires_at_ms } = format::decode_record(family, raw_key, record)
                 .map_err(|error| {
                     let mut inner = self.lock();
@@ -95,10 +98,8 @@ impl Store {
                     inner.restart_index();
                     ReadError::Corrupt { family, reason: error.to_string() }
                 })?;
-            let key = raw_key.slice(size_of::<BucketId>()..);
-            page.next = (records.len() > limit).then(|| key.clone());
             if expires_at_ms.is_none_or(|expiry_ms| now_ms < expiry_ms) {
-                page.keys.push(IndexedKey { key, partition, expires_at_ms });
+                page.keys.push(IndexedKey { key: key_of(raw_key), partition, expires_at_ms });
             }
         }
         Ok(page)
@@ -135,37 +136,37 @@ impl StoreState {
             self.restart_index();
         }
         let mut steps = 0_usize;
+        let mut records = 0;
         while self.index_rebuild.is_some() {
-            self.step_index_rebuild()?;
+            records += self.step_index_rebuild()?;
             steps += 1;
             if steps.is_multiple_of(STEPS_PER_SYNC) {
                 self.engine.commit(WriteBatch::default().synced()).wait()?;
             }
             if steps.is_multiple_of(STEPS_PER_LOG_LINE) {
-                tracing::info!(records = steps * STEP_RECORDS, "rebuilding the key index");
+                tracing::info!(records, "rebuilding the key index");
             }
         }
         Ok(())
     }
 
-    fn step_index_rebuild(&mut self) -> Result<(), ReadError> {
-        let Some(IndexRebuild { phase, from }) = self.index_rebuild.clone() else { return Ok(()) };
+    /// Returns the number of records that were read.
+    fn step_index_rebuild(&mut self) -> Result<usize, ReadError> {
+        let Some(IndexRebuild { phase, from }) = self.index_rebuild.clone() else { return Ok(0) };
         let (family, next_phase) = match phase {
             RebuildPhase::Clear => (ColumnFamily::Index, Some(RebuildPhase::Keys)),
             RebuildPhase::Keys => (ColumnFamily::Keys, Some(RebuildPhase::Registers)),
             RebuildPhase::Registers => (ColumnFamily::Registers, None),
         };
-        let mut next = next_phase.map(|phase| IndexRebuild { phase, from: Bytes::new() });
         let mut batch = WriteBatch::default();
-        let mut records = RecordCursor::new(family, from, None);
-        let mut count = 0;
         let _no_votes_meanwhile = self.vote_losses.lock_records();
-        while let Some((raw_key, record)) = records.next(&*self.engine)? {
-            if count == STEP_RECORDS {
-                next = Some(IndexRebuild { phase, from: raw_key });
-                break;
-            }
-            count += 1;
+        let page = self.engine.scan_page(family, &from, None, STEP)?;
+        let next = match page.next {
+            Some(from) => Some(IndexRebuild { phase, from }),
+            None => next_phase.map(|phase| IndexRebuild { phase, from: Bytes::new() }),
+        };
+        let count = page.records.len();
+        for (raw_key, record) in page.records {
             // A corrupt record is skipped here, and reported when its own key is read.
             match phase {
                 RebuildPhase::Clear => batch.remove(family, raw_key),
@@ -186,7 +187,7 @@ impl StoreState {
         }
         self.index_rebuild = next;
         drop(self.engine.commit(batch));
-        Ok(())
+        Ok(count)
     }
 
     /// Adds a register's entry in the index, or among the register tombstones, to `batch`.

@@ -4,6 +4,7 @@
 //! to scan.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 use super::group_map::GroupMap;
 use super::history_limit::HistoryLimit;
@@ -19,8 +20,8 @@ const HISTORY_WINDOW_MS: u64 = 20_000;
 /// A version whose write time is further in the future than this counts at all cutoffs: its coordinator's
 /// clock is wrong, and anti-entropy must not wait for that time.
 const FUTURE_SKEW_MAX_MS: u64 = 60_000;
-/// A leaf with more than [`LEAF_KEYS_MAX`] keys is split in the background. A write splits the leaf only if
-/// it has more keys than this, which bounds the time that the scan of one leaf takes.
+/// A leaf with more than [`LEAF_KEYS_MAX`] keys is split in the background. Writes help to split the leaf
+/// only if it has more keys than this.
 const UNSPLIT_KEYS_MAX: u64 = 4 * LEAF_KEYS_MAX;
 
 #[derive(Debug)]
@@ -29,6 +30,7 @@ pub(super) struct MerkleForest {
     tree_key: TreeKey,
     /// The Merkle tree of each replica group. A group without an entry has no keys.
     trees: GroupMap<MerkleTree>,
+    empty_tree: MerkleTree,
     /// The groups with dirty leaves, which must be rebuilt before the tree is compared with a peer's.
     dirty_groups: BTreeSet<ReplicaGroup>,
     /// The first positions of the leaves that writes have made too large.
@@ -41,11 +43,12 @@ pub(super) struct MerkleForest {
 }
 
 impl MerkleForest {
-    pub(super) const fn new(layout: GroupLayout, tree_key: TreeKey, history_bytes: u64) -> Self {
+    pub(super) fn new(layout: GroupLayout, tree_key: TreeKey, history_bytes: u64) -> Self {
         Self {
             layout,
             tree_key,
             trees: GroupMap::new(),
+            empty_tree: MerkleTree::new(PrefixInterval::WHOLE),
             dirty_groups: BTreeSet::new(),
             oversized: BTreeSet::new(),
             buckets: BTreeSet::new(),
@@ -90,9 +93,9 @@ impl MerkleForest {
         self.leaf(group, key.position).filter(|leaf| leaf.digest.count > UNSPLIT_KEYS_MAX).map(|_| interval)
     }
 
-    /// Removes the first leaves that wait to be split, and returns them. The leaves are adjacent, so that one
+    /// Removes the first leaves that wait to be split, and returns their positions. The leaves are adjacent, so that one
     /// scan covers them, and have about [`UNSPLIT_KEYS_MAX`] keys at most.
-    pub(super) fn pop_oversized_leaves(&mut self) -> Option<(ReplicaGroup, Vec<PrefixInterval>)> {
+    pub(super) fn pop_oversized_leaves(&mut self) -> Option<(ReplicaGroup, RangeInclusive<u128>)> {
         let is_oversized = |leaf: &MerkleLeaf| leaf.digest.count > LEAF_KEYS_MAX && !leaf.interval.is_point();
         let (group, first) = loop {
             let (group, position) = self.oversized.pop_first()?;
@@ -108,7 +111,28 @@ impl MerkleForest {
             keys += leaf.digest.count;
             has_space
         });
-        Some((group, leaves.map(|leaf| leaf.interval).collect()))
+        Some((group, first.interval.first()..=leaves.last()?.interval.last()))
+    }
+
+    /// The leaves of a group that lie entirely within `positions`.
+    pub(super) fn leaves_within(
+        &self,
+        group: ReplicaGroup,
+        positions: &RangeInclusive<u128>,
+    ) -> Vec<PrefixInterval> {
+        let leaf_at = |position| {
+            Some(self.leaf(group, position)?.interval).filter(|leaf| leaf.last() <= *positions.end())
+        };
+        let leaves =
+            std::iter::successors(leaf_at(*positions.start()), |leaf| leaf_at(leaf.last().checked_add(1)?));
+        leaves.filter(|leaf| leaf.first() >= *positions.start()).collect()
+    }
+
+    /// The root digest of a group as of a cutoff. `None` if the group does not exist or has dirty leaves, or if the
+    /// cutoff is too old.
+    pub(super) fn digest_at(&self, group: ReplicaGroup, cutoff: Cutoff) -> Option<Digest> {
+        self.layout.interval_of(group).filter(|_| self.is_clean(group))?;
+        self.trees.get(group).unwrap_or(&self.empty_tree).total_at(cutoff)
     }
 
     fn leaf(&self, group: ReplicaGroup, position: u128) -> Option<MerkleLeaf> {

@@ -15,15 +15,17 @@ use super::RegisterPresence;
 use super::StoreCounters;
 use super::cache::KeyCache;
 use super::change_log::ChangeLogs;
+use super::clocks::GroupClocks;
 use super::expiry::ExpirySchedule;
 use super::group_map::GroupMap;
 use super::hints::HintBacklogs;
 use super::identity::{StoreIdentity, put_identity};
+use super::leaf_scan::OpenScans;
 use super::lineage::Lineage;
 use super::merkle_forest::MerkleForest;
 use super::replica::{RecordLookup, StoreState};
 use super::scan::RecordCursor;
-use super::scrub::ScrubCursor;
+use super::scrub::LeafMaintenance;
 use super::stored_layout::{StoredLayout, buckets_of_keys};
 use super::time_index::TimeIndex;
 use super::tombstone_gc::PeerClocks;
@@ -184,14 +186,15 @@ fn open_with(
         engine: Arc::clone(engine),
         identity: StoreIdentity { directory, generation, actor: Actor(0) },
         lineage: Lineage::default(),
-        clocks: GroupMap::new(),
+        clocks: GroupClocks::new(),
         stale_clock_actors: BTreeMap::new(),
         unsaved: GroupMap::new(),
         loss_counts: BTreeMap::new(),
         synced_epochs: GroupMap::new(),
         forest: MerkleForest::new(layout, options.tree_key.clone(), options.history_bytes),
         recent_dots: GroupMap::new(),
-        scrub_cursor: ScrubCursor::new(),
+        leaves: LeafMaintenance::default(),
+        open_scans: OpenScans::default(),
         time_index: TimeIndex::default(),
         peer_clocks: PeerClocks::default(),
         expiries: ExpirySchedule::default(),
@@ -206,6 +209,7 @@ fn open_with(
         register_presence: options.register_presence,
         cache_hits: 0,
         cache_misses: 0,
+        loaded_bytes: 0,
         cache: KeyCache::new(options.cache_bytes, rng.next_u64()),
         rng,
         hlc: options.hlc.clone(),

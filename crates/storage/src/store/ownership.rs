@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::identity::{put_identity, put_metadata};
-use super::replica::StoreState;
+use super::replica::{LoadedState, StoreState};
+use super::scan::{entry_hash_of, read_state};
 use super::{Store, WriteError};
 use crate::engine::{Commit, ReadError, WriteBatch};
 use crate::key::{BucketId, StoreKey};
@@ -79,14 +80,16 @@ impl Store {
         limit: usize,
     ) -> Result<DroppedPage, WriteError> {
         self.admit_from_reserve()?;
-        let page = self.states_of(group, after, limit)?;
         let mut inner = self.lock();
-        let mut loaded = Vec::with_capacity(page.states.len());
-        for (key, _) in &page.states {
-            loaded.push((key, inner.load(key)?));
-        }
+        let tree_key = inner.forest.tree_key().clone();
+        let mut entry_hashes = Vec::new();
+        let page = inner.page_of_group(group, after, limit, |raw_key, record| {
+            read_state(raw_key, record)
+                .inspect(|_| entry_hashes.push(entry_hash_of(&tree_key, raw_key, record)))
+        })?;
         let mut commit = self.engine.commit(inner.withdraw_group(group));
-        for (key, old) in loaded {
+        for ((key, state), entry_hash) in page.states.iter().zip(entry_hashes) {
+            let old = LoadedState::stored(state.clone(), entry_hash);
             // A write may rescan its Merkle leaf, which adds dots to the replica clock again.
             let batch = inner.withdraw_group(group);
             (commit, _) = inner.write(key, &old, None, batch);

@@ -14,6 +14,7 @@ use chinwag_safety::without_rule;
 use serde::{Deserialize, Serialize};
 
 use super::replica::StoreState;
+use super::scan::PAGE;
 use super::time_index::EntryKind;
 use super::{NodeGeneration, Store, WriteError};
 use crate::engine::{ReadError, WriteBatch};
@@ -40,6 +41,7 @@ pub struct ExpiredPage {
 impl Store {
     /// Examines the next `limit` keys of `group` of which a version has expired by `horizon_ms`, in milliseconds since
     /// 1970. Omits a key whose record cannot be purged yet, because one of `peers` is not known to have seen it.
+    /// Stops sooner after about 256 KiB of records.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -54,8 +56,14 @@ impl Store {
         let entries =
             inner.time_index.next_due(&*self.engine, (group, EntryKind::Expiring), horizon_ms, limit)?;
         let mut page = ExpiredPage { keys: Vec::new(), more: entries.len() == limit };
+        let mut bytes = 0;
         for entry in entries {
+            if bytes >= PAGE.bytes {
+                inner.time_index.continue_at(&entry);
+                return Ok(ExpiredPage { more: true, ..page });
+            }
             let Some(state) = inner.load_indexed(&entry)?.state else { continue };
+            bytes += state.weight();
             if inner.outlasts(&entry.key, &state, horizon_ms) || inner.is_seen_by_all(group, peers, &state) {
                 page.keys.push(ExpiredVersions { key: entry.key, dots: state.expired_dots(horizon_ms) });
             }
@@ -90,7 +98,7 @@ impl Store {
         horizon_ms: u64,
         may_purge: impl Fn(&KeyState) -> bool,
     ) -> Result<bool, WriteError> {
-        self.engine.admit()?;
+        self.admit_delete()?;
         let mut inner = self.lock();
         let old = inner.load(key)?;
         let is_unchanged = |state: &&KeyState| state.expired_dots(horizon_ms) == *dots;

@@ -4,8 +4,8 @@
 //! store does not interpret a vote, and never treats a corrupt one as absent.
 
 use super::vote_losses::{VoteIntegrity, VoteLosses};
-use super::{ChangeLogs, Store, WriteError, admit_from_reserve, index};
-use crate::engine::{ColumnFamily, Commit, Engine, ReadError, RecordPage, WriteBatch};
+use super::{ChangeLogs, Store, WriteError, admit_delete, admit_from_reserve, index};
+use crate::engine::{ColumnFamily, Commit, Engine, ReadError, RecordPage, ScanLimit, WriteBatch};
 use crate::format;
 use crate::key::RegisterKey;
 use bytes::Bytes;
@@ -14,11 +14,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// A page ends after this many records, or with the record that takes it beyond `PAGE_BYTES`.
-const PAGE_RECORDS: usize = 256;
-const PAGE_BYTES: usize = 256 << 10;
-/// The number of records in one engine scan. It is small because each record may be long.
-const SCAN_RECORDS: usize = 16;
+/// The size of a page of registers.
+const PAGE: ScanLimit = ScanLimit { records: 256, ..super::scan::PAGE };
 
 /// The registers of a store: one record for each register, a garbage collection watermark for each replica
 /// group, and an index of the registers that hold no value or will expire. The caller must serialize its
@@ -80,6 +77,8 @@ pub struct RegisterBatch {
     batch: WriteBatch,
     /// The registers to add to the change logs.
     changed: Vec<RegisterKey>,
+    /// True if a register gets a new value. Any other vote may be part of a delete, which a full disk must take.
+    adds_value: bool,
 }
 
 impl Store {
@@ -111,6 +110,7 @@ impl RegisterBatch {
         if before != after {
             index::set_register(&mut self.batch, key, after);
         }
+        self.adds_value |= after != RegisterPresence::Absent;
         self.changed.push(key.clone());
     }
 
@@ -138,11 +138,16 @@ impl RegisterStore {
 
     /// Submits a batch. The commit resolves once the batch survives a power loss, regardless of the engine's
     /// configured durability.
-    pub fn commit(&self, RegisterBatch { batch, changed }: RegisterBatch) -> Result<Commit, WriteError> {
+    pub fn commit(
+        &self,
+        RegisterBatch { batch, changed, adds_value }: RegisterBatch,
+    ) -> Result<Commit, WriteError> {
         if batch.changes().all(|(.., record)| record.is_none()) {
             admit_from_reserve(&*self.engine)?;
-        } else {
+        } else if adds_value {
             self.engine.admit()?;
+        } else {
+            admit_delete(&*self.engine)?;
         }
         let _changing = self.damage.lock_records();
         Ok(self.change_logs.commit(batch.synced(), changed.iter().map(|key| (key.bucket(), key.key()))))
@@ -251,12 +256,6 @@ impl RegisterStore {
         Ok((next.filter(is_within), self.engine.commit(batch)))
     }
 
-    /// See [`Engine::reclaim`].
-    #[must_use]
-    pub fn reclaim(&self, removed: u64) -> bool {
-        self.engine.reclaim(removed)
-    }
-
     fn read<T: DeserializeOwned>(&self, group: ReplicaGroup, raw_key: &[u8]) -> Result<Option<T>, ReadError> {
         let family = ColumnFamily::Registers;
         let body =
@@ -294,21 +293,14 @@ impl RegisterStore {
     ) -> Result<(RecordPage, Option<Bytes>), ReadError> {
         let [gc_watermark, end] =
             [group.n, group.n.saturating_add(1)].map(|n| RegisterKey::prefix(ReplicaGroup { n, ..group }));
-        let mut page = RecordPage::new();
-        let mut bytes = 0;
-        let mut after = after.unwrap_or_default().max(Bytes::copy_from_slice(&gc_watermark));
+        let mut from =
+            format::successor(&after.unwrap_or_default().max(Bytes::copy_from_slice(&gc_watermark)));
         loop {
-            let records = self.engine.scan(family, &format::successor(&after), Some(&end), SCAN_RECORDS)?;
-            let is_last = records.len() < SCAN_RECORDS;
-            for (raw_key, record) in records {
-                (bytes, after) = (bytes + raw_key.len() + record.len(), raw_key.clone());
-                page.push((raw_key, record));
-                if page.len() == PAGE_RECORDS || bytes > PAGE_BYTES {
-                    return Ok((page, Some(after)));
-                }
-            }
-            if is_last {
-                return Ok((page, None));
+            let page = self.engine.scan_page(family, &from, Some(&end), PAGE)?;
+            // Callers continue after the last record, so only the last page may be empty.
+            match (page.next, page.records.last().map(|(raw_key, _)| raw_key.clone())) {
+                (Some(next), None) => from = next,
+                (next, last) => return Ok((page.records, next.and(last))),
             }
         }
     }

@@ -32,15 +32,17 @@ use smallvec::SmallVec;
 
 use super::cache::KeyCache;
 use super::change_log::ChangeLogs;
+use super::clocks::GroupClocks;
 use super::expiry::ExpirySchedule;
 use super::group_map::GroupMap;
 use super::hints::HintBacklogs;
 use super::index::IndexRebuild;
+use super::leaf_scan::OpenScans;
 use super::lineage::Lineage;
 use super::merkle_forest::MerkleForest;
 use super::recent_dots::RecentDots;
 use super::scan::entry_hash_of;
-use super::scrub::ScrubCursor;
+use super::scrub::LeafMaintenance;
 use super::time_index::TimeIndex;
 use super::tombstone_gc::PeerClocks;
 use super::vote_losses::VoteLosses;
@@ -65,8 +67,7 @@ pub(super) struct StoreState {
     pub(super) change_logs: Arc<ChangeLogs>,
     pub(super) identity: StoreIdentity,
     pub(super) lineage: Lineage,
-    /// The replica clock of each group. A group without an entry has seen nothing.
-    pub(super) clocks: GroupMap<DotSet>,
+    pub(super) clocks: GroupClocks,
     /// For each group whose replica clock was reset since it was stored, the actors whose stored entries may
     /// claim too much or too little.
     pub(super) stale_clock_actors: BTreeMap<ReplicaGroup, BTreeSet<Actor>>,
@@ -81,7 +82,8 @@ pub(super) struct StoreState {
     /// The dots that each replica clock gained recently, with the time from which their versions count in
     /// comparisons.
     pub(super) recent_dots: GroupMap<RecentDots>,
-    pub(super) scrub_cursor: ScrubCursor,
+    pub(super) leaves: LeafMaintenance,
+    pub(super) open_scans: OpenScans,
     pub(super) time_index: TimeIndex,
     pub(super) peer_clocks: PeerClocks,
     pub(super) expiries: ExpirySchedule,
@@ -105,6 +107,8 @@ pub(super) struct StoreState {
     pub(super) cache_hits: u64,
     /// The number of loads that have read the engine.
     pub(super) cache_misses: u64,
+    /// The length of the records that those loads have read, by which work on many keys ends its steps.
+    pub(super) loaded_bytes: u64,
     pub(super) rng: StdRng,
     pub(super) hlc: Option<Arc<dyn HlcSource>>,
 }
@@ -120,7 +124,7 @@ pub(super) struct LoadedState {
 }
 
 impl LoadedState {
-    const fn stored(state: Arc<KeyState>, entry_hash: EntryHash) -> Self {
+    pub(super) const fn stored(state: Arc<KeyState>, entry_hash: EntryHash) -> Self {
         Self { state: Some(state), entry_hash: Some(entry_hash), bypasses_cache: false }
     }
 }
@@ -513,6 +517,7 @@ impl StoreState {
             RecordLookup::Missing | RecordLookup::Corrupt => Ok(LoadedState::default()),
             RecordLookup::Record { body, record } => {
                 let entry_hash = entry_hash_of(self.forest.tree_key(), &raw_key, &record);
+                self.loaded_bytes += record.len() as u64;
                 self.cache.insert(key, &body, format::body(&record), entry_hash);
                 Ok(LoadedState::stored(body, entry_hash))
             }
@@ -639,17 +644,11 @@ impl StoreState {
             .and_then(KeyState::timestamp)
             .is_some_and(|timestamp| timestamp.is_ahead_of(self.max_plausible_timestamp()));
         let written_at_ms = state.filter(|_| !is_ahead).map_or(0, KeyState::written_at_ms);
+        self.open_scans.record_write(self.group_of(key), key, entry_hash);
         if let Some(oversized_leaf) = self.forest.apply(key, old.entry_hash, entry_hash, written_at_ms) {
-            self.rebuild_leaf_or_warn(self.group_of(key), oversized_leaf);
+            self.help_to_split(self.group_of(key), oversized_leaf);
         }
         (commit, entry_hash)
-    }
-
-    /// Rebuilds a Merkle leaf from the stored records, and logs a failure.
-    pub(super) fn rebuild_leaf_or_warn(&mut self, group: ReplicaGroup, leaf: chinwag_merkle::PrefixInterval) {
-        if let Err(error) = self.rebuild_leaf(group, leaf) {
-            tracing::warn!(%error, "failed to rebuild a Merkle leaf; retrying at the next write to the leaf");
-        }
     }
 
     pub(super) fn group_of(&self, key: &StoreKey) -> ReplicaGroup {

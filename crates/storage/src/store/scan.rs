@@ -2,13 +2,14 @@
 
 use super::Store;
 use super::replica::StoreState;
+use super::scrub::entries_within;
 use crate::engine::{ColumnFamily, Engine, ReadError, RecordPage, ScanLimit};
 use crate::format::{self, RecordError};
 use crate::key::{BucketId, StoreKey};
 use crate::version::KeyState;
 use bytes::Bytes;
 use chinwag_merkle::{
-    Cutoff, Digest, EntryHash, LEAF_KEYS_MAX, LeafIndex, MerkleLeaf, PrefixInterval, ReplicaGroup, TreeEntry,
+    Digest, EntryHash, LEAF_KEYS_MAX, LeafIndex, MerkleLeaf, PrefixInterval, ReplicaGroup, TreeEntry,
     TreeKey, entry_hash,
 };
 use serde::{Deserialize, Serialize};
@@ -16,19 +17,16 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3Default;
 
-/// The most records in one engine scan. Each scan has to seek in every sorted run of the LSM tree.
-const SCAN_RECORDS_MAX: usize = 512;
-/// A page or an engine scan ends once it has this many bytes, however few its records are. Requests wait
-/// while a page is read.
-pub(super) const PAGE_BYTES_MAX: usize = 256 << 10;
+/// The size of a page, and of one step of background work. Requests wait while a page is read.
+pub(super) const PAGE: ScanLimit = ScanLimit { records: 512, bytes: 256 << 10 };
 
 /// One page of keys with their states.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StatePage {
-    /// The keys and their states. A page ends at the requested limit or at about 256 KiB, but has at least
-    /// one key if any is left.
+    /// The keys and their states. A page ends at the requested limit or at about 256 KiB. It ends sooner, and
+    /// may be empty, where many keys were removed a short time ago.
     pub states: Vec<(StoreKey, Arc<KeyState>)>,
-    /// The last key of this page, to pass as `after` for the next page; `None` on the last page.
+    /// The last key that was examined, to pass as `after` for the next page; `None` on the last page.
     pub next: Option<StoreKey>,
 }
 
@@ -50,11 +48,11 @@ pub struct PartitionPage {
     /// The key that ends the page, if its state is [oversized](KeyState::is_oversized). Such a key has an empty
     /// state in `states`.
     pub oversized: Option<StoreKey>,
-    /// The last key of this page; `None` on the last page.
+    /// The last key that was examined; `None` on the last page.
     pub next: Option<StoreKey>,
     /// The result of [`Store::read`] for every other key in the page's range.
     pub absent: KeyState,
-    /// A hash of the records that were read. Pages with equal hashes differ at most in `absent`.
+    /// A hash of the records that were read, and of `next`. Pages with equal hashes differ at most in `absent`.
     #[serde(with = "postcard::fixint::le")]
     pub hash: u128,
 }
@@ -103,7 +101,7 @@ impl Store {
                 &mut inner,
                 family,
                 from,
-                format::after_position(bucket, interval.last()),
+                format::after_position(bucket, interval.last()).as_deref(),
                 read_and_hash,
             )?;
         }
@@ -114,6 +112,7 @@ impl Store {
             });
         }
         let StatePage { mut states, next } = page.finish();
+        next.iter().for_each(|key| hasher.update(&format::state_key(key)));
         let oversized = states.pop_if(|(_, state)| state.is_oversized()).map(|(key, _)| key);
         states.extend(oversized.clone().map(|key| (key, Arc::default())));
         Ok(PartitionPage {
@@ -163,7 +162,7 @@ impl Store {
                     Some((Ordering::Greater, _)) | None => format::position_bound(bucket, position),
                 };
                 let to = format::after_position(bucket, position);
-                page.fill(&mut inner, ColumnFamily::Keys, from, to, read_state)?;
+                page.fill(&mut inner, ColumnFamily::Keys, from, to.as_deref(), read_state)?;
             }
         }
         Ok(page.finish())
@@ -221,49 +220,7 @@ impl Store {
         after: Option<&StoreKey>,
         limit: usize,
     ) -> Result<StatePage, ReadError> {
-        let mut inner = self.lock();
-        let mut page = StatePageBuilder::new(limit);
-        let Some(interval) = inner.forest.layout().interval_of(group) else { return Ok(page.finish()) };
-        let buckets: Vec<_> = inner.forest.buckets_of(group).collect();
-        for bucket in buckets.into_iter().filter(|&bucket| after.is_none_or(|after| bucket >= after.bucket)) {
-            let from = match after.filter(|after| after.bucket == bucket) {
-                Some(after) => format::successor(&format::state_key(after)),
-                None => format::position_bound(bucket, interval.first()),
-            };
-            page.fill(
-                &mut inner,
-                ColumnFamily::Keys,
-                from,
-                format::after_position(bucket, interval.last()),
-                read_state,
-            )?;
-        }
-        Ok(page.finish())
-    }
-
-    /// Returns the Merkle entries of a replica group in `interval` as of a cutoff, in order of position, for
-    /// an exchange. Corrupt records are reported and skipped.
-    ///
-    /// # Errors
-    /// See [`ReadError`].
-    pub fn entries(
-        &self,
-        group: ReplicaGroup,
-        interval: PrefixInterval,
-        cutoff: Cutoff,
-    ) -> Result<Vec<TreeEntry>, ReadError> {
-        let mut inner = self.lock();
-        let StoreState { engine, forest, .. } = &*inner;
-        let mut corrupt = Vec::new();
-        let tree_key = forest.tree_key();
-        let buckets = forest.buckets_of(group);
-        let found =
-            entries(&**engine, tree_key, buckets, interval, |raw_key, error| corrupt.push((raw_key, error)))?;
-        let found = forest.with_tree(group, |tree| tree.entries_at(cutoff, interval, found));
-        for (raw_key, error) in corrupt {
-            inner.report_corrupt(ColumnFamily::Keys, &raw_key, &error);
-        }
-        Ok(found.unwrap_or_default())
+        self.lock().page_of_group(group, after, limit, read_state)
     }
 
     /// Returns the replica groups whose Merkle trees do not match their records, which indicates a bug or
@@ -287,8 +244,7 @@ impl Store {
             };
             let tree_key = forest.tree_key();
             let buckets = forest.buckets_of(group);
-            let records =
-                entries(&**engine, tree_key, buckets, leaf_index.interval(), |_raw_key, _error| ())?;
+            let records = entries(&**engine, tree_key, buckets, leaf_index.interval())?;
             if !digests_match(&leaf_index, &records) {
                 mismatched.push(group);
             }
@@ -297,17 +253,41 @@ impl Store {
     }
 }
 
+impl StoreState {
+    /// Implements [`Store::states_of`], and decodes each record of the page with `read`.
+    pub(super) fn page_of_group(
+        &mut self,
+        group: ReplicaGroup,
+        after: Option<&StoreKey>,
+        limit: usize,
+        mut read: impl FnMut(&Bytes, &Bytes) -> Result<(StoreKey, KeyState), RecordError>,
+    ) -> Result<StatePage, ReadError> {
+        let mut page = StatePageBuilder::new(limit);
+        let Some(interval) = self.forest.layout().interval_of(group) else { return Ok(page.finish()) };
+        let buckets: Vec<_> = self.forest.buckets_of(group).collect();
+        for bucket in buckets.into_iter().filter(|&bucket| after.is_none_or(|after| bucket >= after.bucket)) {
+            let from = match after.filter(|after| after.bucket == bucket) {
+                Some(after) => format::successor(&format::state_key(after)),
+                None => format::position_bound(bucket, interval.first()),
+            };
+            page.fill(
+                self,
+                ColumnFamily::Keys,
+                from,
+                format::after_position(bucket, interval.last()).as_deref(),
+                &mut read,
+            )?;
+        }
+        Ok(page.finish())
+    }
+}
+
 /// True if the digest of every leaf, and the root digest, matches `records`, which must be in order of
 /// position.
 fn digests_match(leaf_index: &LeafIndex, records: &[TreeEntry]) -> bool {
     let digest_of = |entries: &[TreeEntry]| entries.iter().map(|entry| entry.entry_hash).collect::<Digest>();
-    let within = |leaf: PrefixInterval| {
-        let from = records.partition_point(|entry| entry.position < leaf.first());
-        let to = records.partition_point(|entry| entry.position <= leaf.last());
-        &records[from..to]
-    };
     leaf_index.total() == digest_of(records)
-        && leaf_index.leaves().all(|leaf| leaf.digest == digest_of(within(leaf.interval)))
+        && leaf_index.leaves().all(|leaf| leaf.digest == digest_of(entries_within(records, leaf.interval)))
 }
 
 /// Builds a `StatePage`.
@@ -315,13 +295,13 @@ pub(super) struct StatePageBuilder {
     states: Vec<(StoreKey, Arc<KeyState>)>,
     limit: usize,
     bytes: usize,
-    /// True once a state was found that does not fit, so that another page follows.
-    full: bool,
+    /// The key after which the next page begins, once this page has ended.
+    next: Option<StoreKey>,
 }
 
 impl StatePageBuilder {
     pub(super) fn new(limit: usize) -> Self {
-        Self { states: Vec::new(), limit: limit.max(1), bytes: 0, full: false }
+        Self { states: Vec::new(), limit: limit.max(1), bytes: 0, next: None }
     }
 
     /// Decodes the records from `from` (inclusive) to `to` (exclusive) with `read`, and adds them until the
@@ -330,27 +310,42 @@ impl StatePageBuilder {
         &mut self,
         inner: &mut StoreState,
         family: ColumnFamily,
-        from: Bytes,
-        to: Option<Bytes>,
+        mut from: Bytes,
+        to: Option<&[u8]>,
         mut read: impl FnMut(&Bytes, &Bytes) -> Result<(StoreKey, KeyState), RecordError>,
     ) -> Result<(), ReadError> {
-        // One further record shows whether another page follows.
-        let wanted = (self.limit - self.states.len()).saturating_add(1);
-        let mut records = RecordCursor::new(family, from, to).with_scans_of(wanted);
-        while !self.full
-            && let Some((raw_key, record)) = records.next(&*inner.engine)?
-        {
-            match read(&raw_key, &record) {
-                Ok(_) if self.is_at_limit() => self.full = true,
-                Ok((key, state)) => self.push(key, Arc::new(state)),
-                Err(error) => inner.report_corrupt(family, &raw_key, &error),
+        while self.next.is_none() {
+            let limit = ScanLimit {
+                records: self.limit - self.states.len(),
+                bytes: PAGE.bytes.saturating_sub(self.bytes),
+            };
+            let page = inner.engine.scan_page(family, &from, to, limit)?;
+            let mut records = page.records.iter();
+            while !self.is_at_limit()
+                && let Some((raw_key, record)) = records.next()
+            {
+                match read(raw_key, record) {
+                    Ok((key, state)) => self.push(key, Arc::new(state)),
+                    Err(error) => inner.report_corrupt(family, raw_key, &error),
+                }
             }
+            let Some(unread) = records.next().map(|(raw_key, _)| raw_key).or(page.next.as_ref()) else {
+                break;
+            };
+            self.next = match page.last_examined(limit) {
+                _ if self.is_at_limit() => self.states.last().map(|(key, _)| key.clone()),
+                Some(raw_key) if family == ColumnFamily::Hints => {
+                    format::parse_hint_key(raw_key).map(|(_, key)| key)
+                }
+                raw_key => raw_key.and_then(format::parse_state_key),
+            };
+            from = unread.clone();
         }
         Ok(())
     }
 
     fn is_at_limit(&self) -> bool {
-        self.states.len() >= self.limit || self.bytes >= PAGE_BYTES_MAX
+        self.states.len() >= self.limit || self.bytes >= PAGE.bytes
     }
 
     fn push(&mut self, key: StoreKey, state: Arc<KeyState>) {
@@ -359,19 +354,17 @@ impl StatePageBuilder {
     }
 
     pub(super) fn finish(self) -> StatePage {
-        let last = self.states.last().map(|(key, _)| key.clone());
-        StatePage { states: self.states, next: last.filter(|_| self.full) }
+        StatePage { states: self.states, next: self.next }
     }
 }
 
 /// The Merkle entries of all intact records in `interval`. A corrupt record has no entry, so other replicas
 /// see a difference and repair it.
-pub(super) fn entries(
+fn entries(
     engine: &dyn Engine,
     tree_key: &TreeKey,
     buckets: impl IntoIterator<Item = BucketId>,
     interval: PrefixInterval,
-    mut on_corrupt: impl FnMut(Bytes, RecordError),
 ) -> Result<Vec<TreeEntry>, ReadError> {
     let mut entries = Vec::new();
     for bucket in buckets {
@@ -379,12 +372,8 @@ pub(super) fn entries(
         let mut records =
             RecordCursor::new(ColumnFamily::Keys, from, format::after_position(bucket, interval.last()));
         while let Some((key, record)) = records.next(engine)? {
-            match read_state(&key, &record) {
-                Ok((store_key, _)) => {
-                    let hash = entry_hash_of(tree_key, &key, &record);
-                    entries.push(TreeEntry { position: store_key.position, entry_hash: hash });
-                }
-                Err(error) => on_corrupt(key, error),
+            if let Ok((StoreKey { position, .. }, _)) = read_state(&key, &record) {
+                entries.push(TreeEntry { position, entry_hash: entry_hash_of(tree_key, &key, &record) });
             }
         }
     }
@@ -404,36 +393,28 @@ pub(super) fn read_state(key: &Bytes, record: &Bytes) -> Result<(StoreKey, KeySt
     Ok((key, state))
 }
 
-/// A cursor over the records of a column family, which reads them one page at a time.
+/// A cursor over the records of a column family, which reads them one page at a time. The time of one call is not
+/// bounded, so background work reads single pages instead.
 pub(super) struct RecordCursor {
     family: ColumnFamily,
     page: std::vec::IntoIter<(Bytes, Bytes)>,
     /// The first key of the next page; `None` after the last page.
     from: Option<Bytes>,
     to: Option<Bytes>,
-    limit: ScanLimit,
 }
 
 impl RecordCursor {
     pub(super) fn new(family: ColumnFamily, from: Bytes, to: Option<Bytes>) -> Self {
-        let limit = ScanLimit { records: SCAN_RECORDS_MAX, bytes: PAGE_BYTES_MAX };
-        Self { family, page: RecordPage::new().into_iter(), from: Some(from), to, limit }
-    }
-
-    /// Reads at most `records` records at a time, for a caller that stops after that many.
-    fn with_scans_of(self, records: usize) -> Self {
-        Self { limit: ScanLimit { records: records.min(SCAN_RECORDS_MAX), ..self.limit }, ..self }
+        Self { family, page: RecordPage::new().into_iter(), from: Some(from), to }
     }
 
     pub(super) fn next(&mut self, engine: &dyn Engine) -> Result<Option<(Bytes, Bytes)>, ReadError> {
-        if self.page.len() == 0
+        while self.page.len() == 0
             && let Some(from) = self.from.take()
         {
-            let page = engine.scan_page(self.family, &from, self.to.as_deref(), self.limit)?;
-            if self.limit.is_reached_by(&page) {
-                self.from = page.last().map(|(key, _)| format::successor(key));
-            }
-            self.page = page.into_iter();
+            let page = engine.scan_page(self.family, &from, self.to.as_deref(), PAGE)?;
+            self.from = page.next;
+            self.page = page.records.into_iter();
         }
         Ok(self.page.next())
     }

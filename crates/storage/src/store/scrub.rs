@@ -1,49 +1,42 @@
-//! The scrubber, which continually compares the Merkle trees with the records, and the rebuilding of Merkle
-//! leaves from their records.
+//! The scrubber, which compares the Merkle trees with the records, and the rebuilding of Merkle leaves from their
+//! records.
 //!
-//! Scanning a leaf also recovers the versions that a lost replica clock no longer contains. The caller sets the pace
-//! of all scans.
+//! The caller sets the pace. A *step* reads about 256 KiB, or fewer bytes if it reaches the end of its leaves.
 
-use std::ops::RangeInclusive;
-
-use bytes::Bytes;
 use chinwag_merkle::{PrefixInterval, RefineOutcome, ReplicaGroup, TreeEntry};
 
 use super::Store;
+use super::leaf_scan::{LeafScan, ScannedRange};
 use super::replica::StoreState;
-use super::scan::{RecordCursor, entry_hash_of, read_state};
-use crate::engine::{ColumnFamily, ReadError, WriteBatch};
-use crate::format::{self, RecordError};
-use crate::version::DotSet;
+use crate::engine::ReadError;
 
 /// The scrubber's statistics since the store was opened.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ScrubStats {
     /// The number of Merkle leaves that were scanned.
     pub leaves: u64,
-    /// The number of keys that were read.
+    /// The number of keys in those leaves.
     pub keys: u64,
+    /// The length of the records that were read, in bytes.
+    pub bytes: u64,
     /// The number of leaves whose digest did not match their records. Each was rebuilt.
     pub mismatched: u64,
     /// The number of completed passes over all records.
     pub passes: u64,
+    /// The number of keys that the current pass has read, or `None` between two passes.
+    pub keys_in_pass: Option<u64>,
 }
 
-/// The scrubber's position and statistics.
-#[derive(Debug)]
-pub(super) struct ScrubCursor {
-    /// The replica group and ring position at which the scrubber continues.
-    next: (ReplicaGroup, u128),
+/// The unfinished scan of each kind of work on Merkle leaves.
+#[derive(Debug, Default)]
+pub(super) struct LeafMaintenance {
+    rebuild: Option<LeafScan>,
+    split: Option<LeafScan>,
+    scrub: Option<LeafScan>,
     stats: ScrubStats,
 }
 
 const FIRST_LEAF: (ReplicaGroup, u128) = (ReplicaGroup { partition: 0, n: 0 }, 0);
-
-impl ScrubCursor {
-    pub(super) fn new() -> Self {
-        Self { next: FIRST_LEAF, stats: ScrubStats::default() }
-    }
-}
 
 impl Store {
     /// True if some Merkle leaves must be [rebuilt](Self::rebuild_dirty_leaves) after a crash or a loss.
@@ -52,46 +45,54 @@ impl Store {
         self.lock().forest.next_dirty_leaf().is_some()
     }
 
-    /// Rebuilds up to `leaves` dirty Merkle leaves from their records, and returns true if more remain. While
-    /// a group has dirty leaves, [`root`](Self::root) and [`exchange_snapshot`](Self::exchange_snapshot)
-    /// return `None` for it.
+    /// Rebuilds dirty Merkle leaves from their records, and returns true if more remain. Each of up to `steps` steps
+    /// reads one leaf or about 256 KiB. While a group has dirty leaves, [`root`](Self::root) and
+    /// [`exchange_snapshot`](Self::exchange_snapshot) return `None` for it.
     ///
     /// # Errors
     /// See [`ReadError`].
-    pub fn rebuild_dirty_leaves(&self, leaves: usize) -> Result<bool, ReadError> {
-        for _ in 0..leaves {
+    pub fn rebuild_dirty_leaves(&self, steps: usize) -> Result<bool, ReadError> {
+        for _ in 0..steps {
             let mut inner = self.lock();
-            let Some((group, leaf)) = inner.forest.next_dirty_leaf() else { return Ok(false) };
-            if inner.rebuild_leaf(group, leaf)?.refined.is_none() {
+            let unfinished = inner.leaves.rebuild.take();
+            let Some(leaf) = inner.forest.next_dirty_leaf() else { return Ok(false) };
+            let mut scan = unfinished.unwrap_or_else(|| inner.begin_leaf_scan(leaf));
+            match inner.step_scan(&mut scan)? {
+                None => inner.leaves.rebuild = Some(scan),
                 // Another call would fail on the same leaf. The reason has been logged.
-                return Ok(false);
+                Some(entries) if inner.refine_leaves(&scan.range, &entries).contains(&None) => {
+                    return Ok(false);
+                }
+                Some(_) => {}
             }
         }
         Ok(self.has_dirty_leaves())
     }
 
-    /// Splits some adjacent Merkle leaves that writes have made too large, with one scan of their records.
-    /// Returns false if no leaf was waiting. Until a leaf is split, anti-entropy has to scan more keys for
+    /// Takes one step of splitting the Merkle leaves that writes have made too large, which reads about 256 KiB at
+    /// most. Returns false if no leaf was waiting. Until a leaf is split, anti-entropy has to scan more keys for
     /// each difference.
     ///
     /// # Errors
     /// See [`ReadError`]. The next write to one of the leaves, or the scrubber, requests the split again.
     pub fn split_leaves(&self) -> Result<bool, ReadError> {
         let mut inner = self.lock();
-        let Some((group, leaves)) = inner.forest.pop_oversized_leaves() else { return Ok(false) };
-        inner.rebuild_leaves(group, &leaves)?;
-        Ok(true)
+        let scan = inner.leaves.split.take().or_else(|| {
+            let (group, positions) = inner.forest.pop_oversized_leaves()?;
+            Some(inner.begin_scan(group, positions))
+        });
+        scan.map_or(Ok(false), |scan| inner.step_split(scan).map(|()| true))
     }
 
-    /// Scrubs the next `leaves` Merkle leaves, cycling through all replica groups: reads their records and
-    /// compares them with the digests. Rebuilds the leaves that do not match, and finds corrupt records
-    /// before a client reads them.
+    /// Scrubs the next Merkle leaves, cycling through all replica groups: reads their records and compares them with
+    /// the digests. Rebuilds the leaves that do not match, and finds corrupt records before a client reads them. Each
+    /// of the `steps` reads one leaf or about 256 KiB.
     ///
     /// # Errors
-    /// See [`ReadError`].
-    pub fn scrub(&self, leaves: usize) -> Result<ScrubStats, ReadError> {
-        for _ in 0..leaves {
-            self.lock().scrub_leaf()?;
+    /// See [`ReadError`]. The next call repeats the step.
+    pub fn scrub(&self, steps: usize) -> Result<ScrubStats, ReadError> {
+        for _ in 0..steps {
+            self.lock().step_scrub()?;
         }
         Ok(self.scrub_stats())
     }
@@ -99,114 +100,90 @@ impl Store {
     /// The statistics of [`scrub`](Self::scrub).
     #[must_use]
     pub fn scrub_stats(&self) -> ScrubStats {
-        self.lock().scrub_cursor.stats
+        self.lock().leaves.stats
     }
 }
 
 impl StoreState {
-    /// Rebuilds a Merkle leaf from its records, and adds their versions to the replica clock.
-    pub(super) fn rebuild_leaf(
-        &mut self,
-        group: ReplicaGroup,
-        leaf: PrefixInterval,
-    ) -> Result<LeafRebuild, ReadError> {
-        self.rebuild_leaves(group, &[leaf])
-    }
-
-    /// Like [`rebuild_leaf`](Self::rebuild_leaf), for adjacent leaves in ascending order. The result has the
-    /// outcome of the last leaf.
-    fn rebuild_leaves(
-        &mut self,
-        group: ReplicaGroup,
-        leaves: &[PrefixInterval],
-    ) -> Result<LeafRebuild, ReadError> {
-        let positions = leaves[0].first()..=leaves[leaves.len() - 1].last();
-        let mut scan = self.read_leaves(group, &positions)?;
-        // Reporting a corrupt record may rewrite it or rebuild its leaf, so it must happen while the tree
-        // still includes the record.
-        while let Some((raw_key, error)) =
-            scan.corrupt.iter().find(|(raw_key, _)| !self.is_known_corrupt(raw_key))
-        {
-            self.report_corrupt(ColumnFamily::Keys, raw_key, error);
-            scan = self.read_leaves(group, &positions)?;
-        }
-        let mut refined = None;
-        let mut rest = &scan.entries[..];
-        for &leaf in leaves {
-            let (entries, later) = rest.split_at(rest.partition_point(|entry| entry.position <= leaf.last()));
-            refined = self.forest.refine(group, leaf, entries);
-            rest = later;
-        }
-        let new_runs = self.clocks.or_default(group).union_new_runs(&scan.stored_dots);
-        if !new_runs.is_empty() {
-            let mut batch = WriteBatch::default();
-            self.put_clock(&mut batch, group, new_runs.iter().map(|dot| dot.actor));
-            drop(self.engine.commit(batch));
-        }
-        Ok(LeafRebuild { refined, keys: scan.entries.len() as u64 })
-    }
-
-    fn read_leaves(
-        &self,
-        group: ReplicaGroup,
-        positions: &RangeInclusive<u128>,
-    ) -> Result<LeafScan, ReadError> {
-        let mut scan = LeafScan::default();
-        for bucket in self.forest.buckets_of(group) {
-            let from = format::position_bound(bucket, *positions.start());
-            let mut records =
-                RecordCursor::new(ColumnFamily::Keys, from, format::after_position(bucket, *positions.end()));
-            while let Some((raw_key, record)) = records.next(&*self.engine)? {
-                match read_state(&raw_key, &record) {
-                    Ok((key, state)) => {
-                        let entry_hash = entry_hash_of(self.forest.tree_key(), &raw_key, &record);
-                        scan.entries.push(TreeEntry { position: key.position, entry_hash });
-                        for sibling in state.siblings() {
-                            scan.stored_dots.insert(sibling.dot);
-                        }
-                    }
-                    Err(error) => scan.corrupt.push((raw_key, error)),
+    /// Rebuilds a Merkle leaf at once, because one of its records is lost. Logs a failure.
+    pub(super) fn rebuild_leaf(&mut self, group: ReplicaGroup, leaf: PrefixInterval) {
+        let mut scan = self.begin_leaf_scan((group, leaf));
+        loop {
+            match self.step_scan(&mut scan) {
+                Ok(None) => {}
+                Ok(Some(entries)) => return drop(self.refine_leaves(&scan.range, &entries)),
+                Err(error) => {
+                    return tracing::warn!(%error, "failed to rebuild a Merkle leaf; the scrubber will retry");
                 }
             }
         }
-        scan.entries.sort_unstable();
-        Ok(scan)
     }
 
-    fn scrub_leaf(&mut self) -> Result<(), ReadError> {
-        let next = self.forest.leaf_from(self.scrub_cursor.next);
-        let next = next.or_else(|| self.forest.leaf_from(FIRST_LEAF));
-        let Some((group, leaf)) = next else { return Ok(()) };
-        let stats = &mut self.scrub_cursor.stats;
-        stats.passes += u64::from(stats.leaves > 0 && (group, leaf.first()) < self.scrub_cursor.next);
-        let LeafRebuild { refined, keys } = self.rebuild_leaf(group, leaf)?;
-        let ScrubCursor { next, stats } = &mut self.scrub_cursor;
-        *next = match leaf.last().checked_add(1) {
-            Some(position) => (group, position),
-            None => (ReplicaGroup { n: group.n.saturating_add(1), ..group }, 0),
-        };
-        stats.leaves += 1;
-        stats.keys += keys;
-        if refined == Some(RefineOutcome::Drifted) {
-            stats.mismatched += 1;
-            let ReplicaGroup { partition, n } = group;
-            tracing::error!(partition, n, "Merkle leaf did not match the stored records; rebuilt it");
+    /// Takes one step of splitting, for a write that has found `leaf` much too large. Logs a failure.
+    pub(super) fn help_to_split(&mut self, group: ReplicaGroup, leaf: PrefixInterval) {
+        let scan = self.leaves.split.take().unwrap_or_else(|| self.begin_leaf_scan((group, leaf)));
+        if let Err(error) = self.step_split(scan) {
+            tracing::warn!(%error, "failed to split a Merkle leaf; retrying at the next write to the leaf");
+        }
+    }
+
+    fn step_split(&mut self, mut scan: LeafScan) -> Result<(), ReadError> {
+        match self.step_scan(&mut scan)? {
+            Some(entries) => drop(self.refine_leaves(&scan.range, &entries)),
+            None => self.leaves.split = Some(scan),
         }
         Ok(())
     }
+
+    fn step_scrub(&mut self) -> Result<(), ReadError> {
+        let Some(mut scan) = self.leaves.scrub.take().or_else(|| self.begin_scrub_at(FIRST_LEAF)) else {
+            return Ok(());
+        };
+        let stepped = self.step_scan(&mut scan);
+        self.leaves.stats.bytes += std::mem::take(&mut scan.bytes);
+        let earlier_keys = *self.leaves.stats.keys_in_pass.get_or_insert(0);
+        let Ok(Some(entries)) = stepped else {
+            self.leaves.scrub = Some(scan);
+            return stepped.map(drop);
+        };
+        let group @ ReplicaGroup { partition, n } = scan.range.group;
+        if self.refine_leaves(&scan.range, &entries).contains(&Some(RefineOutcome::Drifted)) {
+            self.leaves.stats.mismatched += 1;
+            tracing::error!(partition, n, "Merkle leaf did not match the stored records; rebuilt it");
+        }
+        self.leaves.scrub = self.begin_scrub_at(match scan.range.positions.end().checked_add(1) {
+            Some(position) => (group, position),
+            None => (ReplicaGroup { partition, n: n.saturating_add(1) }, 0),
+        });
+        let LeafMaintenance { scrub: next_scan, stats, .. } = &mut self.leaves;
+        stats.leaves += 1;
+        stats.keys += entries.len() as u64;
+        stats.passes += u64::from(next_scan.is_none());
+        stats.keys_in_pass = next_scan.is_some().then_some(earlier_keys + entries.len() as u64);
+        Ok(())
+    }
+
+    fn begin_scrub_at(&mut self, start: (ReplicaGroup, u128)) -> Option<LeafScan> {
+        self.forest.leaf_from(start).map(|leaf| self.begin_leaf_scan(leaf))
+    }
+
+    fn begin_leaf_scan(&mut self, (group, leaf): (ReplicaGroup, PrefixInterval)) -> LeafScan {
+        self.begin_scan(group, leaf.first()..=leaf.last())
+    }
+
+    /// Rebuilds the leaves that lie within a finished scan now. Another scan may have split the original ones.
+    fn refine_leaves(&mut self, range: &ScannedRange, entries: &[TreeEntry]) -> Vec<Option<RefineOutcome>> {
+        let leaves = self.forest.leaves_within(range.group, &range.positions);
+        leaves
+            .into_iter()
+            .map(|leaf| self.forest.refine(range.group, leaf, entries_within(entries, leaf)))
+            .collect()
+    }
 }
 
-/// The result of reading the records of adjacent Merkle leaves.
-#[derive(Default)]
-struct LeafScan {
-    entries: Vec<TreeEntry>,
-    /// The dots of the stored versions.
-    stored_dots: DotSet,
-    corrupt: Vec<(Bytes, RecordError)>,
-}
-
-/// The result of rebuilding one Merkle leaf.
-pub(super) struct LeafRebuild {
-    refined: Option<RefineOutcome>,
-    keys: u64,
+/// Returns the part of `entries`, which must be in order of position, that belongs to `leaf`.
+pub(super) fn entries_within(entries: &[TreeEntry], leaf: PrefixInterval) -> &[TreeEntry] {
+    let from = entries.partition_point(|entry| entry.position < leaf.first());
+    let to = entries.partition_point(|entry| entry.position <= leaf.last());
+    &entries[from..to]
 }

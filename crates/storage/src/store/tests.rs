@@ -7,6 +7,7 @@ mod crashes;
 mod deletes;
 mod hints;
 mod identity;
+mod large_values;
 mod listing;
 mod lww;
 mod merkle_forest;
@@ -26,7 +27,7 @@ use super::*;
 use crate::engine::{DiskEngine, DiskOptions, MemoryEngine};
 use crate::key::BucketId;
 use crate::version::{Content, StoredSibling};
-use chinwag_merkle::{Cutoff, LeafIndex, TreeKey};
+use chinwag_merkle::{Cutoff, LeafIndex, PrefixInterval, TreeEntry, TreeKey};
 use chinwag_safety::SafetyRule;
 use std::cell::RefCell;
 use tempfile::TempDir;
@@ -88,9 +89,23 @@ fn rebuild_all_leaves(store: &Store) {
 /// Runs the scrubber over every record, as a running node does continually.
 fn scrub_all(store: &Store) {
     rebuild_all_leaves(store);
-    let passes = store.scrub_stats().passes;
-    while !store.is_empty() && store.scrub(1).unwrap().passes == passes {}
-    store.scrub(1).unwrap();
+    while store.scrub_stats().keys_in_pass.is_some() {
+        store.scrub(1).unwrap();
+    }
+    while store.scrub(1).unwrap().keys_in_pass.is_some() {}
+}
+
+impl Store {
+    /// Runs a whole [`EntryScan`].
+    fn entries(
+        &self,
+        group: ReplicaGroup,
+        interval: PrefixInterval,
+        cutoff: Cutoff,
+    ) -> Result<Vec<TreeEntry>, ReadError> {
+        let mut scan = self.scan_entries(group, interval, cutoff);
+        std::iter::repeat_with(|| scan.step(self)).find_map(Result::transpose).unwrap()
+    }
 }
 
 /// A key in the first of the four partitions.

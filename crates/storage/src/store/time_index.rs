@@ -353,6 +353,11 @@ impl TimeIndex {
         Ok(raw_keys.into_iter().filter_map(TimeEntry::parse).collect())
     }
 
+    /// Makes the next call of [`next_due`](Self::next_due) begin with `entry`, which the last call has returned.
+    pub(super) fn continue_at(&mut self, &TimeEntry { section, time_ms, ref key }: &TimeEntry) {
+        self.cursors.insert((section.group, section.kind), section.raw_key(time_ms, key));
+    }
+
     fn count_step(&mut self, engine: &dyn Engine, now_ms: u64) -> Result<bool, ReadError> {
         let from = self.last_counted.map_or(Bound::Unbounded, Bound::Excluded);
         for (visited, (&section, state)) in self.sections.range_mut((from, Bound::Unbounded)).enumerate() {

@@ -121,7 +121,7 @@ impl Store {
         now_ms: u64,
         may_purge: impl Fn(&KeyState) -> bool,
     ) -> Result<PurgeResult, WriteError> {
-        self.engine.admit()?;
+        self.admit_delete()?;
         let mut inner = self.lock();
         let entries = if peers.iter().all(|peer| inner.peer_clocks.get(group, peer).is_some()) {
             inner.time_index.next_due(&*self.engine, (group, EntryKind::Deleted), now_ms, PURGE_KEYS_MAX)?

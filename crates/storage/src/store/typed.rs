@@ -23,19 +23,22 @@ impl Store {
         now_ms: u64,
         change: impl FnOnce(&mut TypedKey, &KeyState) -> Result<Bytes, E>,
     ) -> Result<Result<StorePutResult, E>, WriteError> {
-        self.engine.admit()?;
+        self.admit_delete()?;
         let mut inner = self.lock();
         let old = inner.load(key)?;
         let mut state = old.state.as_deref().cloned().unwrap_or_default();
         let mut value = TypedKey::at(&state, now_ms);
-        Ok(change(&mut value, &state).map(|dependencies| {
-            let first = inner.next_dot(key);
-            let group = inner.group_of(key);
-            let is_own = |actor| actor == first.actor || inner.lineage.may_fold(group, actor);
-            let dots = value.write_to(&mut state, first, dependencies, is_own);
-            inner.lineage.record_write(group, key, &state);
-            inner.store_coordinated(key, &old, first, dots, state)
-        }))
+        let dependencies = match change(&mut value, &state) {
+            Ok(dependencies) => dependencies,
+            Err(error) => return Ok(Err(error)),
+        };
+        let first = inner.next_dot(key);
+        let group = inner.group_of(key);
+        let is_own = |actor| actor == first.actor || inner.lineage.may_fold(group, actor);
+        let dots = value.write_to(&mut state, first, dependencies, is_own);
+        self.admit_write(state.is_deleted())?;
+        inner.lineage.record_write(group, key, &state);
+        Ok(Ok(inner.store_coordinated(key, &old, first, dots, state)))
     }
 
     /// Merges the result of a quorum read, so that a following [`put_typed`](Self::put_typed) observes it.
@@ -53,7 +56,7 @@ impl Store {
         visible: &KeyState,
     ) -> Result<(), WriteError> {
         without_rule!(ReadBeforeTypedWrite, return Ok(()));
-        self.engine.admit()?;
+        self.admit_delete()?;
         let mut inner = self.lock();
         let local = inner.load(key)?.state.unwrap_or_default();
         let is_superseded = |sibling: &StoredSibling| visible.supersedes(sibling);

@@ -322,6 +322,12 @@ impl KeyState {
         last_ms.filter(|_| !self.siblings.is_empty())
     }
 
+    /// True if the key has versions, and all of them are tombstones.
+    #[must_use]
+    pub fn is_deleted(&self) -> bool {
+        !self.siblings.is_empty() && self.siblings.iter().all(|sibling| sibling.content == Content::Tombstone)
+    }
+
     /// The write time of the newest sibling, in milliseconds since 1970; 0 if there are no siblings.
     #[must_use]
     pub fn written_at_ms(&self) -> u64 {

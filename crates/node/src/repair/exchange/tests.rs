@@ -122,6 +122,16 @@ async fn equal_replicas_transfer_no_keys() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn empty_replica_gets_a_single_key_without_a_comparison() {
+    let [a, b] = [1, 2].map(new_replica);
+    write(&a, (true, 1, true, Some(1)));
+    // The round trips open the exchange, offer the key, and finish.
+    let outcome = run_exchange(&a, &b).await.unwrap();
+    assert_eq!((outcome.is_complete, outcome.sent, outcome.round_trips), (true, 1, 3));
+    assert_eq!(a.store.root(GROUP, Cutoff::NONE), b.store.root(GROUP, Cutoff::NONE));
+}
+
+#[tokio::test(start_paused = true)]
 async fn bulk_transfer_to_the_initiator_is_complete_in_both_directions() {
     let a = new_replica(1);
     let b = new_replica(2);

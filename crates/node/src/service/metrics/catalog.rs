@@ -121,6 +121,9 @@ chinwag_protocol::describe_metrics! {
          all of this node's partitions and their other replicas.";
     SCRUB_KEYS = Counter("chinwag_scrub_keys_total", []),
         "Records checked for corruption by the scrubber.";
+    SCRUB_KEYS_REMAINING = Gauge("chinwag_scrub_keys_remaining", []),
+        "Records that the scrubber's current pass has yet to check, or 0 between two passes. The number is approximate \
+         while keys are created or removed.";
     SCRUB_ROUNDS = Counter("chinwag_scrub_rounds_total", []),
         "Completed scrubber passes over all records.";
     SCRUB_LEAVES_REBUILT = Counter("chinwag_scrub_leaves_rebuilt_total", []),
@@ -158,12 +161,15 @@ chinwag_protocol::describe_metrics! {
     STORAGE_FLUSHES = Counter("chinwag_storage_flushes_total", []),
         "Memtables written to SSTables.";
     STORAGE_COMPACTIONS = Counter("chinwag_storage_compactions_total", []),
-        "Completed compactions of SSTables.";
+        "Completed compactions of SSTables, including the rewrites that free the space of removed data.";
     STORAGE_LEVEL0_FILES = Gauge("chinwag_storage_level0_files", []),
         "SSTables in level 0, all of which a read may have to check. A compaction starts at 16 files, so a much \
          higher value means that the disk does not keep up with the writes.";
     STORAGE_SSTABLE_BYTES = Gauge("chinwag_storage_sstable_bytes", []),
         "Total size of the SSTables.";
+    STORAGE_RECLAIMABLE_BYTES = Gauge("chinwag_storage_reclaimable_bytes", []),
+        "The part of the SSTables that holds deleted and overwritten records, and waits to be freed. The value is \
+         estimated from a sample when the node starts, and then at most every 10 s.";
     BACKGROUND_WORK = Counter("chinwag_background_work_milliseconds_total", []),
         "Time for which the node's thread has run background work, such as anti-entropy, streaming, hinted \
          handoff and backups.";

@@ -319,6 +319,23 @@ fn metrics_of_late_clients_match_planted_conflicts_deletes_and_stalls() {
 }
 
 #[test]
+fn scrub_progress_matches_the_partitions_of_the_keys() {
+    Fixture::run("node-scrub", default_settings, async |fixture| {
+        // The MD5 hashes of "0", "1" and "2" begin with the digit c, and that of "3" with the digit e.
+        fixture.write_keys(4, All).await;
+        while fixture.node("b").store().scrub(1).unwrap().keys_in_pass.is_some() {}
+        for (case, remaining) in [
+            ("The partition with three of four keys is scrubbed", 1.0),
+            ("The other partition is scrubbed", 0.0),
+        ] {
+            fixture.node("b").store().scrub(1).unwrap();
+            fixture.begin_case("b", case).await;
+            fixture.expect("scrub_keys_remaining", Exactly(remaining));
+        }
+    });
+}
+
+#[test]
 fn storage_metrics_match_planted_deletes_and_corruption() {
     Fixture::run("node-storage", default_settings, async |fixture| {
         let all = fixture.client("a", All);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_client::admin::RingChange;
+use chinwag_client::admin::{BucketKind, BucketSettings, RingChange};
 use chinwag_client::wire::{MemberChangeKind, MemberInfo};
 use chinwag_client::{Consistency, ErrorCode, ErrorResponse, RequestError};
 use chinwag_node::NodeFailure;
@@ -78,6 +78,49 @@ async fn writes_skip_a_full_node_which_catches_up_once_it_has_space() {
     until("the hints are delivered", || nodes[second].versions("k").unwrap().len() >= 4).await;
     let seen = client(&nodes[second]).get("k").local(true).await.unwrap().siblings.len();
     assert_eq!(seen, 4, "hints brought it up to date, with what was acknowledged and nothing else");
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_can_be_deleted_through_every_node_when_all_disks_are_full() {
+    let (nodes, disks) = cluster().await;
+    let mut written = Vec::new();
+    for kind in [BucketKind::Siblings, BucketKind::Lww, BucketKind::Typed] {
+        let settings =
+            BucketSettings { name: kind.to_string(), kind: Some(kind), ..BucketSettings::default() };
+        client(&nodes[0]).admin().create_bucket(settings).await.unwrap();
+        until_converged(&Vec::from_iter(&nodes)).await;
+        for (node, key) in
+            nodes.iter().flat_map(|node| (0..4).map(move |key| (node, format!("{}/{key}", node.address()))))
+        {
+            let client = client(node).bucket(kind.to_string());
+            let context =
+                client.put(key.clone(), "value").consistency(Consistency::All).await.unwrap().context;
+            written.push((client, key, kind.has_siblings().then_some(context)));
+        }
+    }
+    disks.iter().for_each(|disk| disk.set(DiskState::OnReserve));
+    for (client, key, context) in written {
+        assert_eq!(client.put(key.clone(), "new").await.unwrap_err().code(), ErrorCode::DiskFull);
+        client.delete(key.clone(), context).consistency(Consistency::All).strict(true).await.unwrap();
+        assert!(client.get(key).await.unwrap().siblings.is_empty());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn register_can_be_deleted_but_not_written_when_all_disks_are_full() {
+    let (nodes, disks) = cluster().await;
+    let settings = BucketSettings {
+        name: "locks".to_owned(),
+        kind: Some(BucketKind::Register),
+        ..BucketSettings::default()
+    };
+    client(&nodes[0]).admin().create_bucket(settings).await.unwrap();
+    until_converged(&Vec::from_iter(&nodes)).await;
+    let registers = client(&nodes[0]).bucket("locks");
+    registers.write("key", "value").await.unwrap();
+    disks.iter().for_each(|disk| disk.set(DiskState::OnReserve));
+    registers.write("key", "new").await.unwrap_err();
+    registers.delete_register("key").await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

@@ -16,6 +16,8 @@ pub(crate) enum DiskState {
     #[default]
     Healthy,
     Full,
+    /// The disk is full, but half of its reserve is left.
+    OnReserve,
     /// The disk reports that it is stalled.
     Stalled,
     Broken,
@@ -76,8 +78,8 @@ impl fmt::Debug for TestDisk {
     }
 }
 
-fn no_space() -> AdmissionError {
-    AdmissionError::NoSpace { directory: Path::new("/full").into(), free: 0, needed: 1 << 20 }
+fn no_space(free: u64) -> AdmissionError {
+    AdmissionError::NoSpace { directory: Path::new("/full").into(), free, needed: 1 << 20 }
 }
 
 impl EngineInterceptor for TestDisk {
@@ -103,7 +105,8 @@ impl EngineInterceptor for TestDisk {
 
     fn rejection(&self) -> Option<AdmissionError> {
         match *self.state.lock() {
-            DiskState::Full => Some(no_space()),
+            DiskState::Full => Some(no_space(0)),
+            DiskState::OnReserve => Some(no_space(1 << 19)),
             DiskState::Frozen => Some(AdmissionError::Closed),
             DiskState::Silent if !self.pending.lock().is_empty() => {
                 Some(AdmissionError::Stalled { directory: Path::new("/silent").into() })
@@ -114,7 +117,7 @@ impl EngineInterceptor for TestDisk {
 
     fn health(&self) -> Option<EngineHealth> {
         Some(match *self.state.lock() {
-            DiskState::Full => EngineHealth::NoSpace { reason: no_space().to_string() },
+            DiskState::Full => EngineHealth::NoSpace { reason: no_space(0).to_string() },
             DiskState::Stalled => EngineHealth::Stalled { waiting: 3, stalled_for: Duration::from_secs(31) },
             DiskState::Broken => EngineHealth::Poisoned { reason: "/data: input/output error".to_owned() },
             _ => return None,

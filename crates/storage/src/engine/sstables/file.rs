@@ -4,7 +4,7 @@
 //! blocks in key order, then index, filter and metadata blocks, then a table of contents and a footer.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, BufReader};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -27,6 +27,8 @@ use crate::format;
 
 /// The compression of all data blocks.
 pub(super) const COMPRESSION: CompressionType = CompressionType::Lz4;
+/// The size of one read of consecutive blocks.
+const READ_BYTES: usize = 64 << 10;
 /// The footer: magic bytes, two format bytes, and the checksum, offset and length of the table of contents.
 const FOOTER_BYTES: usize = 38;
 const FOOTER_MAGIC: &[u8] = b"SFA!";
@@ -122,24 +124,45 @@ impl FileSummary {
         }
         let lost =
             lost.iter().flat_map(|range| self.extents.iter().filter_map(|extent| range.intersection(extent)));
-        Ok((self.rewrite(target, entries)?, lost.collect()))
+        Ok((self.rewrite(target, entries.into_iter().map(Ok))?, lost.collect()))
     }
 
     /// Writes `entries`, of which there is at least one, to a new file with this one's id.
-    fn rewrite(&self, path: &Path, entries: Vec<InternalValue>) -> lsm_tree::Result<Self> {
-        let key_of =
-            |entry: Option<&InternalValue>| entry.map(|entry| Bytes::copy_from_slice(&entry.key.user_key));
-        let first_key = key_of(entries.first()).unwrap_or_default();
-        let last_key = key_of(entries.last()).unwrap_or_default();
+    pub(super) fn rewrite(
+        &self,
+        path: &Path,
+        entries: impl Iterator<Item = lsm_tree::Result<InternalValue>>,
+    ) -> lsm_tree::Result<Self> {
         if_present(fs::remove_file(path))?;
         let mut writer = Writer::new(path.to_owned(), self.id, 0)?
             .use_data_block_compression(COMPRESSION)
             .use_partitioned_index()
             .use_partitioned_filter();
-        entries.into_iter().try_for_each(|entry| writer.write(entry))?;
+        let mut first_key = None;
+        let mut last_key = None;
+        for entry in entries {
+            let entry = entry?;
+            first_key.get_or_insert_with(|| entry.key.user_key.clone());
+            last_key = Some(entry.key.user_key.clone());
+            writer.write(entry)?;
+        }
+        let [first_key, last_key] =
+            [first_key, last_key].map(|key| Bytes::copy_from_slice(key.as_deref().unwrap_or_default()));
         let (_, checksum) = writer.finish()?.ok_or(lsm_tree::Error::Unrecoverable)?;
         Ok(Self { checksum: checksum.into_u128(), first_key, last_key, ..self.clone() })
     }
+}
+
+/// Reads the data blocks of a file in order, past the block cache. Each block comes with its size on disk.
+pub(super) fn data_blocks(
+    file: &lsm_tree::Table,
+) -> io::Result<impl Iterator<Item = lsm_tree::Result<(DataBlock, u64)>>> {
+    let mut reader = BufReader::with_capacity(READ_BYTES, File::open(&*file.path)?);
+    Ok((0..file.metadata.data_block_count).map(move |_| {
+        let block = Block::from_reader(&mut reader, COMPRESSION)?;
+        let disk_bytes = Header::serialized_len() as u64 + u64::from(block.header.data_length);
+        Ok((DataBlock::new(block), disk_bytes))
+    }))
 }
 
 /// The intact data blocks among the bytes of a file, in file order.

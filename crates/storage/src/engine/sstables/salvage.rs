@@ -8,7 +8,9 @@
 
 use super::catalog::{Catalog, Manifest};
 use super::file::{FileSummary, has_corrupt_footer};
-use super::{open_tree, split_by_family};
+use super::garbage::REWRITING;
+use super::handles::FileOpener;
+use super::split_by_family;
 use crate::engine::ColumnFamily;
 use crate::engine::files::{self, LoadedFile, if_present};
 use crate::engine::losses::{KeyRange, LossReport};
@@ -40,15 +42,19 @@ pub(in crate::engine) const DATABASE: &str = "db";
 pub(in crate::engine) const CATALOG: &str = "catalog";
 /// The file of the [`LossReport`]. It exists only until the store has dealt with them.
 pub(in crate::engine) const LOSSES: &str = "losses";
+/// The file with the summary of the SSTable that was last rewritten without its garbage.
+pub(in crate::engine) const REWRITTEN: &str = "rewritten";
 
 impl SsTableInventory {
-    /// Opens the SSTables in the data directory `root`, creating them if there are none. Repairs the
+    /// Opens the SSTables in the data directory of `opener`, creating them if there are none. Repairs the
     /// manifest, and salvages the files that would keep the library from opening.
-    pub(super) fn open(root: &Path, cache_bytes: u64) -> lsm_tree::Result<(Self, AnyTree)> {
+    pub(super) fn open(opener: &FileOpener) -> lsm_tree::Result<(Self, AnyTree)> {
+        let root = &opener.root;
         let mut inventory =
             Self { root: root.to_owned(), catalog: Catalog::default(), losses: LossReport::default() };
         inventory.load_losses()?;
         let has_catalog = inventory.load_catalog()?;
+        inventory.finish_rewrite()?;
         let database = root.join(DATABASE);
         let files = list_files(&database.join(TABLES_FOLDER))?;
         let is_catalog_current = match Manifest::read(&database)? {
@@ -66,16 +72,7 @@ impl SsTableInventory {
             }
             None => return Err(lsm_tree::Error::Unrecoverable),
         };
-        let mut are_footers_intact = true;
-        for path in &files {
-            are_footers_intact &= !has_corrupt_footer(path)?;
-        }
-        let opened = if are_footers_intact {
-            open_tree(root, cache_bytes)
-        } else {
-            Err(lsm_tree::Error::InvalidTrailer)
-        };
-        let tree = match opened {
+        let tree = match open_intact_tree(opener) {
             Err(_) if has_catalog => {
                 for file in inventory.catalog.files.clone() {
                     // A catalog that is one compaction behind lists files that were rightly deleted.
@@ -85,12 +82,42 @@ impl SsTableInventory {
                         inventory.replace(replacement)?;
                     }
                 }
-                open_tree(root, cache_bytes)?
+                opener.open_tree()?
             }
             opened => opened?,
         };
         inventory.update_catalog(&tree)?;
         Ok((inventory, tree))
+    }
+
+    /// Opens the library's tree again while the node runs.
+    pub(super) fn reopen(&self, opener: &FileOpener) -> lsm_tree::Result<AnyTree> {
+        let database = self.root.join(DATABASE);
+        if Manifest::read(&database)?.is_none() {
+            tracing::warn!(
+                "the SSTable manifest is corrupt or missing; restoring the manifest from the catalog"
+            );
+            self.catalog.manifest.restore(&database)?;
+        }
+        open_intact_tree(opener)
+    }
+
+    /// Stores the summary of a file that is about to replace its predecessor. Without that summary, a crash before
+    /// the next update of the catalog would make the new file seem corrupt.
+    pub(super) fn announce_rewrite(&self, summary: &FileSummary) -> io::Result<()> {
+        files::store(&self.root.join(REWRITTEN), summary)
+    }
+
+    /// Completes or discards a rewrite that a crash has interrupted.
+    fn finish_rewrite(&mut self) -> io::Result<()> {
+        if_present(fs::remove_file(self.root.join(REWRITING)))?;
+        if let LoadedFile::Intact(summary) = files::load(&self.root.join(REWRITTEN))?
+            && !self.catalog.files.contains(&summary)
+            && summary.matches(&path_of(&self.root, &summary))?
+        {
+            self.set_summary(summary);
+        }
+        Ok(())
     }
 
     fn load_losses(&mut self) -> io::Result<()> {
@@ -146,6 +173,10 @@ impl SsTableInventory {
     /// Makes the catalog describe `tree`, durably.
     pub(super) fn update_catalog(&mut self, tree: &AnyTree) -> io::Result<()> {
         self.catalog.update(tree, &self.root.join(DATABASE))?;
+        self.store_catalog()
+    }
+
+    pub(super) fn store_catalog(&self) -> io::Result<()> {
         files::store(&self.root.join(CATALOG), &self.catalog)
     }
 
@@ -154,10 +185,15 @@ impl SsTableInventory {
     pub(super) fn replace(&mut self, SalvagedFile { summary, losses }: SalvagedFile) -> io::Result<()> {
         self.add_losses(losses)?;
         files::rename(&SalvagedFile::path(&self.root), &path_of(&self.root, &summary))?;
+        self.set_summary(summary);
+        Ok(())
+    }
+
+    /// Notes that a file has new contents. The next catalog update stores the summary.
+    pub(super) fn set_summary(&mut self, summary: FileSummary) {
         if let Some(file) = self.catalog.files.iter_mut().find(|file| file.id == summary.id) {
             *file = summary;
         }
-        Ok(())
     }
 
     pub(super) const fn losses(&self) -> &LossReport {
@@ -216,6 +252,16 @@ pub(super) fn path_of(root: &Path, file: &FileSummary) -> PathBuf {
     root.join(DATABASE).join(TABLES_FOLDER).join(file.id.to_string())
 }
 
-fn list_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
+/// Opens the library's tree, unless a file has a corrupt footer.
+fn open_intact_tree(opener: &FileOpener) -> lsm_tree::Result<AnyTree> {
+    for path in list_files(&opener.root.join(DATABASE).join(TABLES_FOLDER))? {
+        if has_corrupt_footer(&path)? {
+            return Err(lsm_tree::Error::InvalidTrailer);
+        }
+    }
+    opener.open_tree()
+}
+
+pub(super) fn list_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
     if_present(fs::read_dir(directory))?.into_iter().flatten().map(|entry| Ok(entry?.path())).collect()
 }

@@ -27,7 +27,7 @@ pub(super) struct QueueState {
     /// True if a queued batch requests a sync.
     pub(super) sync_requested: bool,
     /// The WAL number of the last batch. Empty batches have no WAL number.
-    last_batch: u64,
+    pub(super) last_batch: u64,
     /// The active memtable.
     pub(super) memtable: ActiveMemtable,
     /// All metadata, for its second copy in the sync log.
@@ -137,7 +137,7 @@ impl QueueState {
             self.flushing.is_none() && (self.flush_requested || is_flush_due(self.memtable.bytes()));
         let to_flush = is_flush_due.then(|| {
             self.flush_requested = false;
-            let memtable = Arc::new(std::mem::take(self.memtable.up_to_date()));
+            let memtable = Arc::new(self.memtable.up_to_date().take());
             self.flushing = Some(Arc::clone(&memtable));
             FrozenMemtable { memtable, metadata: self.metadata.clone(), last_batch: self.last_batch }
         });

@@ -1,6 +1,7 @@
 //! Tests of the writer thread with sinks that fail, block and panic.
 
 use super::*;
+use crate::engine::ScanLimit;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -144,10 +145,14 @@ fn queued_batches_share_one_group_commit() {
     let rest = [put("a", "2"), put("b", "1"), put("a", "3")].map(|batch| script.writer.commit(batch));
 
     // None of these batches is on disk yet, but reads see all of them.
-    assert_eq!(script.writer.memtable_get(ColumnFamily::Keys, b"a").unwrap(), Some(Some("3".into())));
-    assert_eq!(script.writer.memtable_get(ColumnFamily::Hints, b"a").unwrap(), None);
-    let between = script.writer.memtable_range(ColumnFamily::Keys, b"a", Some(b"b"), 9).unwrap();
-    assert_eq!((between.changes, between.more), (vec![("a".into(), Some("3".into()))], false));
+    assert_eq!(script.writer.memtables().get(ColumnFamily::Keys, b"a").unwrap(), Some(Some("3".into())));
+    assert_eq!(script.writer.memtables().get(ColumnFamily::Hints, b"a").unwrap(), None);
+    let between = script
+        .writer
+        .memtables()
+        .range(ColumnFamily::Keys, b"a", Some(b"b"), ScanLimit { records: 9, bytes: usize::MAX })
+        .unwrap();
+    assert_eq!((between.changes, between.next.is_some()), (vec![("a".into(), Some("3".into()))], false));
 
     script.results.send(Ok(())).unwrap();
     first.wait().unwrap();
@@ -181,16 +186,27 @@ fn flushing_memtable_stays_readable_beneath_newer_writes() {
     let (commit, _) = script.write(put("b", "2"));
     script.results.send(Ok(())).unwrap();
     commit.wait().unwrap();
-    let all = || script.writer.memtable_range(ColumnFamily::Keys, b"", None, 9).unwrap().changes;
+    let all = || {
+        script
+            .writer
+            .memtables()
+            .range(ColumnFamily::Keys, b"", None, ScanLimit { records: 9, bytes: usize::MAX })
+            .unwrap()
+            .changes
+    };
     assert_eq!(all(), [("a".into(), Some("1".into())), ("b".into(), Some("2".into()))]);
     let (commit, _) = script.write(put("a", "3"));
     script.results.send(Ok(())).unwrap();
     commit.wait().unwrap();
     assert_eq!(all(), [("a".into(), Some("3".into())), ("b".into(), Some("2".into()))]);
-    let first = script.writer.memtable_range(ColumnFamily::Keys, b"", None, 1).unwrap();
-    assert_eq!((first.changes.len(), first.more), (1, true));
+    let first = script
+        .writer
+        .memtables()
+        .range(ColumnFamily::Keys, b"", None, ScanLimit { records: 1, bytes: usize::MAX })
+        .unwrap();
+    assert_eq!((first.changes.len(), first.next.is_some()), (1, true));
     done();
-    assert_eq!(script.writer.memtable_get(ColumnFamily::Keys, b"a").unwrap(), Some(Some("3".into())));
+    assert_eq!(script.writer.memtables().get(ColumnFamily::Keys, b"a").unwrap(), Some(Some("3".into())));
     script.results.send(Ok(())).unwrap();
     script.writer.close().unwrap();
 }
@@ -206,7 +222,7 @@ fn after_one_failure_nothing_is_written_or_read() {
 
     assert_eq!(script.writer.admit(), Err(AdmissionError::Poisoned));
     assert_eq!(script.writer.commit(put("c", "1")).wait(), Err(CommitError::Poisoned));
-    assert_eq!(script.writer.memtable_get(ColumnFamily::Keys, b"a"), Err(AdmissionError::Poisoned));
+    assert_eq!(script.writer.memtables().get(ColumnFamily::Keys, b"a"), Err(AdmissionError::Poisoned));
     assert_eq!(script.writer.health(), EngineHealth::Poisoned { reason: "disk on fire".into() });
     assert_eq!(script.writer.close(), Err(CloseError::Poisoned { reason: "disk on fire".into() }));
     assert!(script.calls.try_recv().is_err(), "the sink was not asked again");
@@ -453,7 +469,7 @@ fn full_disk_rejects_writes_until_there_is_space() {
         "the disk of /data is full: 99 MiB free, 100 MiB needed; the node is read-only until space is freed"
     );
     assert_eq!(script.writer.health(), EngineHealth::NoSpace { reason: error.to_string() });
-    assert_eq!(script.writer.memtable_get(ColumnFamily::Keys, b"a"), Ok(None), "reads go on");
+    assert_eq!(script.writer.memtables().get(ColumnFamily::Keys, b"a"), Ok(None), "reads go on");
 
     // Batches that were admitted earlier, and deletions, are still written.
     let (commit, _) = script.write(put("a", "1"));
@@ -486,7 +502,7 @@ async fn stalled_disk_rejects_writes_within_a_second() {
     script.writer.admit().unwrap();
     tokio::time::advance(REJECT_AFTER_STALL / 2).await;
     assert!(matches!(script.writer.admit(), Err(AdmissionError::Stalled { .. })));
-    assert_eq!(script.writer.memtable_get(ColumnFamily::Keys, b"b"), Ok(None), "reads go on");
+    assert_eq!(script.writer.memtables().get(ColumnFamily::Keys, b"b"), Ok(None), "reads go on");
     script.results.send(Ok(())).unwrap();
     commit.wait().unwrap();
     script.writer.admit().unwrap();

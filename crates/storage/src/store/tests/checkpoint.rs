@@ -155,17 +155,15 @@ fn scrubber_rebuilds_a_mismatched_leaf() {
     let disk = FaultyDisk::default();
     let store = populated_store(&disk);
     let leaves = leaves(&store);
-    assert_eq!(
-        store.scrub(leaves).unwrap(),
-        ScrubStats { leaves: leaves as u64, keys: KEYS, mismatched: 0, passes: 0 }
-    );
+    let stats = store.scrub(leaves).unwrap();
+    assert_eq!((stats.leaves, stats.keys, stats.mismatched, stats.passes), (leaves as u64, KEYS, 0, 1));
     let leaf_index_of = |store: &Store| store.with_leaf_index(group(0), LeafIndex::clone).unwrap();
     let before = leaf_index_of(&store);
     let entry = store.entries(group(0), PrefixInterval::WHOLE, Cutoff::NONE).unwrap()[0];
     store.lock().forest.apply(&spread_key(0), Some(entry.entry_hash), None, 0);
     assert_ne!(leaf_index_of(&store).total(), before.total());
     let stats = store.scrub(leaves).unwrap();
-    assert_eq!((stats.mismatched, stats.passes), (1, 1));
+    assert_eq!((stats.mismatched, stats.passes), (1, 2));
     assert_eq!(leaf_index_of(&store).total(), before.total());
 }
 

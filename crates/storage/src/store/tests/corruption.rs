@@ -2,7 +2,7 @@
 //! versions that other replicas hold.
 
 use super::*;
-use crate::engine::{ColumnFamily, EngineHealth, RecordPage, ScanLimit};
+use crate::engine::{ColumnFamily, EngineHealth, ScanLimit, ScanPage};
 use crate::format;
 
 /// An engine whose reads of one key fail as if its SSTable were being salvaged.
@@ -22,7 +22,7 @@ impl Engine for SalvagingEngine {
         from: &[u8],
         to: Option<&[u8]>,
         limit: ScanLimit,
-    ) -> Result<RecordPage, ReadError> {
+    ) -> Result<ScanPage, ReadError> {
         self.0.scan_page(family, from, to, limit)
     }
     fn admit(&self) -> Result<(), AdmissionError> {
