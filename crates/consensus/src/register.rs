@@ -37,5 +37,5 @@ pub use operation::{
     Expectation, OperationId, OperationIdError, RegisterOperation, RegisterOutcome, RegisterUpdate,
     RegisterValue, RegisterVersion,
 };
-pub use proposer::{AcceptorSet, Proposer, ProposerDriver, ProposerResult, ROUND_TIMEOUT_MAX};
+pub use proposer::{AcceptorSet, OperationDeadline, Proposer, ProposerDriver, ProposerResult};
 pub use state::RegisterState;

@@ -523,6 +523,9 @@ pub(crate) fn names(view: &ClusterView, nodes: impl IntoIterator<Item = NodeId>)
     nodes.into_iter().map(|it| view.name(it)).collect()
 }
 
+/// The timeout of a transfer: the longest possible one, because a transfer fails when it makes no progress.
+pub(crate) const TRANSFER_TIMEOUT_MS: u32 = u32::MAX;
+
 /// Returns the deadline of a request that starts now.
 pub(crate) fn deadline(timeout_ms: u32) -> Instant {
     Instant::now() + Duration::from_millis(timeout_ms.into())

@@ -12,7 +12,7 @@
 //! - `bulk` exports and imports registers.
 
 mod acceptor;
-pub(crate) mod bulk;
+mod bulk;
 pub(crate) mod gc;
 mod paxos;
 mod requests;

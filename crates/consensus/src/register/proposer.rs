@@ -23,11 +23,9 @@ use crate::{Ballot, Proposal, ProposalEvent};
 
 /// The maximum number of operations in one round.
 const BATCH_MAX: usize = 128;
-/// The shortest time for which a round waits for acceptors that do not respond.
+/// The shortest time for which a round waits for acceptors that do not respond. A round may also take a third of the
+/// time that its requests have left, because a repeated round would only lengthen the queue of a slow link.
 const ROUND_TIMEOUT_MIN: Duration = Duration::from_secs(2);
-/// The longest time for which a round waits. Within the two limits, a round may take a third of the time that its
-/// operations have left, because a repeated round would only lengthen the queue of a slow link.
-pub const ROUND_TIMEOUT_MAX: Duration = Duration::from_secs(20);
 /// The base of the randomized backoff after a failed round. It doubles with each consecutive failure, at most
 /// `BACKOFF_DOUBLINGS_MAX` times.
 const BACKOFF_BASE: Duration = Duration::from_millis(2);
@@ -44,6 +42,16 @@ pub struct AcceptorSet {
     pub epoch: u64,
     /// The number of acceptors, at most 16.
     pub count: u8,
+}
+
+/// The time at which an operation times out, on the clock of the [`ProposerDriver`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OperationDeadline {
+    /// A fixed time.
+    Request(Duration),
+    /// A time that is postponed while the operation waits for the acceptors, so that a value of any size can cross a
+    /// link of any speed. The time is not postponed while a request waits for the same register.
+    Transfer(Duration),
 }
 
 /// The final result of an operation that was submitted to a proposer.
@@ -77,7 +85,10 @@ pub trait ProposerDriver<K, A> {
     }
     /// Sends a request to all acceptors of a register. `call` is a unique number for this broadcast, and must
     /// be passed to [`Proposer::handle_response`] with each response.
-    fn broadcast(&mut self, key: &K, call: u64, broadcast: AcceptorRequest);
+    ///
+    /// No response is needed after `deadline`. A call without a deadline is a transfer: the driver must report each
+    /// acceptor that does not respond, once the transfer to or from that acceptor makes no progress.
+    fn broadcast(&mut self, key: &K, call: u64, request: AcceptorRequest, deadline: Option<Duration>);
     /// Completes an operation.
     fn complete(&mut self, responder: A, result: ProposerResult);
 }
@@ -112,6 +123,8 @@ pub(super) struct ActiveRegister<K, A> {
     failed: u16,
     /// The deadline of the current phase.
     phase_deadline: Duration,
+    /// True if a call is in flight for which only transfers have waited.
+    is_transferring: bool,
     /// The number of consecutive failed rounds.
     failures: u32,
 }
@@ -121,6 +134,7 @@ pub(super) struct PendingOperation<A> {
     pub(super) responder: A,
     operation: RegisterOperation,
     deadline: Duration,
+    is_transfer: bool,
     /// The call that was in flight when the operation arrived. An acceptor may have answered that call before
     /// the operation began, so a read must not use its responses: they could miss a write that completed in
     /// between.
@@ -163,16 +177,22 @@ impl<K: Ord + Clone + AsRef<[u8]>, A> Proposer<K, A> {
         &mut self,
         key: K,
         operation: RegisterOperation,
-        deadline: Duration,
+        deadline: OperationDeadline,
         responder: A,
         driver: &mut impl ProposerDriver<K, A>,
     ) {
         let register = self.calls.get(&key).and_then(|call| self.active.remove(call));
         let mut register = register.unwrap_or_else(|| Box::new(ActiveRegister::new(key)));
+        let (deadline, is_transfer) = match deadline {
+            OperationDeadline::Request(time) => (time, false),
+            OperationDeadline::Transfer(time) => (time, true),
+        };
+        register.is_transferring &= is_transfer;
         register.waiting.push(PendingOperation {
             responder,
             operation,
             deadline,
+            is_transfer,
             arrived_during: register.call,
             proposed: None,
             may_be_applied: false,
@@ -225,6 +245,9 @@ impl<K: Ord + Clone + AsRef<[u8]>, A> Proposer<K, A> {
         let now = driver.now();
         let expired: Vec<_> = self.active.extract_if(.., |_, register| register.deadline() <= now).collect();
         for (_, mut register) in expired {
+            if register.is_transferring {
+                register.postpone_deadlines(ROUND_TIMEOUT_MIN + (now - register.deadline()));
+            }
             for late in register.waiting.extract_if(.., |it| it.deadline <= now) {
                 driver.complete(
                     late.responder,
@@ -273,12 +296,14 @@ impl<K: Ord + Clone + AsRef<[u8]>, A> Proposer<K, A> {
         self.last_call += 1;
         (register.call, register.phase, register.responded, register.failed) = (self.last_call, phase, 0, 0);
         let now = driver.now();
-        let time_left = register.waiting.iter().map(|pending| pending.deadline.saturating_sub(now)).min();
-        register.phase_deadline =
-            now + (time_left.unwrap_or_default() / 3).clamp(ROUND_TIMEOUT_MIN, ROUND_TIMEOUT_MAX);
+        let requests = register.waiting.iter().filter(|pending| !pending.is_transfer);
+        let time_left = requests.map(|pending| pending.deadline.saturating_sub(now)).min();
+        register.phase_deadline = now + ROUND_TIMEOUT_MIN.max(time_left.unwrap_or_default() / 3);
+        register.is_transferring = time_left.is_none() && !register.waiting.is_empty();
         register.acceptors = driver.acceptors(&register.key);
         self.calls.insert(register.key.clone(), register.call);
-        driver.broadcast(&register.key, register.call, request);
+        let deadline = (!register.is_transferring).then_some(register.phase_deadline);
+        driver.broadcast(&register.key, register.call, request, deadline);
     }
 
     /// Sends an accept request directly if a prepared ballot is cached, and a prepare request otherwise.
@@ -426,12 +451,18 @@ impl<K, A> ActiveRegister<K, A> {
             responded: 0,
             failed: 0,
             phase_deadline: Duration::ZERO,
+            is_transferring: false,
             failures: 0,
         }
     }
 
     fn deadline(&self) -> Duration {
         self.waiting.iter().map(|it| it.deadline).fold(self.phase_deadline, Duration::min)
+    }
+
+    fn postpone_deadlines(&mut self, delay: Duration) {
+        self.phase_deadline += delay;
+        self.waiting.iter_mut().for_each(|pending| pending.deadline += delay);
     }
 
     /// Applies the first `BATCH_MAX` waiting operations to `state`, and records their tentative results.
@@ -452,6 +483,7 @@ impl<K, A> ActiveRegister<K, A> {
     }
 
     fn back_off(&mut self, driver: &mut impl ProposerDriver<K, A>) {
+        self.is_transferring = false;
         self.phase_deadline =
             driver.now() + driver.jitter(BACKOFF_BASE * (1 << self.failures.min(BACKOFF_DOUBLINGS_MAX)));
         (self.phase, self.failures) = (RoundPhase::Backoff, self.failures.saturating_add(1));

@@ -61,7 +61,7 @@ impl<A> CoordinatedRequest<A> {
     /// Returns the kind of the calls to the replicas. An import is a transfer, which its client repeats if necessary.
     const fn call_kind(&self) -> CallKind {
         match &self.kind {
-            RequestKind::Put(put) if put.written.logged.is_none() => CallKind::Transfer,
+            RequestKind::Put(put) if put.written.is_import() => CallKind::Transfer,
             _ => CallKind::Request,
         }
     }
@@ -162,6 +162,12 @@ pub(super) struct WrittenVersion {
     pub(super) timestamp: Option<u64>,
     /// The entry for the acknowledgement log, or `None` for an import, whose dots this node did not issue.
     pub(super) logged: Option<LoggedWrite>,
+}
+
+impl WrittenVersion {
+    const fn is_import(&self) -> bool {
+        self.logged.is_none()
+    }
 }
 
 /// A replica's successful response.

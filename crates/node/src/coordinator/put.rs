@@ -23,7 +23,7 @@ use super::quorum::WriteQuorum;
 use super::session::ActiveSession;
 use super::session_tokens::check_token_size;
 use super::staleness::LoggedWrite;
-use super::{Coordinator, deadline, names, quorum_unavailable, remaining_ms};
+use super::{Coordinator, TRANSFER_TIMEOUT_MS, deadline, names, quorum_unavailable, remaining_ms};
 use crate::buckets::{BucketKind, content, may_set_expiry};
 use crate::cluster::levels::{check_zone_has_replicas, in_zone};
 use crate::cluster::view::{ClusterView, PerReplica, ReplicaTarget};
@@ -282,7 +282,7 @@ impl Coordinator {
 
     /// Appends to a put's error the reasons of the primaries that reject writes. A full disk or, failing
     /// that, an overloaded disk determines the code and the hint.
-    fn with_rejection_reasons(
+    pub(crate) fn with_rejection_reasons(
         &self,
         view: &ClusterView,
         location: &KeyLocation,
@@ -373,8 +373,7 @@ impl Coordinator {
     /// Writes an imported key state, whose first version has the dot `dot`, to a strict quorum. This node need
     /// not be a primary, because it assigns no dot.
     pub(crate) fn import(&self, location: KeyLocation, state: Arc<KeyState>, dot: Dot, responder: Responder) {
-        // The writes are transfers, which fail if they stall.
-        let timeout_ms = u32::MAX;
+        let timeout_ms = TRANSFER_TIMEOUT_MS;
         let consistency = Consistency::Quorum;
         let options = RequestOptions { consistency, strict: true, timeout_ms, trace: None, staleness: false };
         let written = WrittenVersion {

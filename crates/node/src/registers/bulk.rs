@@ -3,23 +3,17 @@
 
 use bytes::Bytes;
 use chinwag_consensus::register::{
-    Expectation, OperationId, ProposerResult, RegisterOperation, RegisterOutcome, RegisterRecord,
-    RegisterUpdate, RegisterValue, accepted_value,
+    Expectation, OperationId, RegisterOperation, RegisterOutcome, RegisterRecord, RegisterUpdate,
+    RegisterValue, accepted_value,
 };
 use chinwag_merkle::ReplicaGroup;
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse};
 use chinwag_storage::{BucketId, ColumnFamily, IndexPage, IndexedKey, ReadError, RegisterKey};
 use rand::RngExt;
-use tokio::sync::oneshot;
-use tokio::time::Instant;
 
 use super::RegisterService;
 use super::requests::no_majority;
 use crate::key_location::KeyLocation;
-
-/// The size of the values that one export or import has in flight, unless a single value is larger. Each operation has
-/// a deadline, which must also hold on a slow link.
-pub(crate) const BULK_BYTES_MAX: usize = 16 << 10;
 
 impl RegisterService {
     /// Returns a page of the keys after `after` for which this acceptor has a record, with or without a value.
@@ -42,27 +36,15 @@ impl RegisterService {
             partition: group.partition,
             expires_at_ms: accepted_value(record).and_then(|value| value.expires_at_ms),
         };
-        let mut keys = Vec::new();
-        let mut bytes = 0;
-        for entry in in_bucket {
-            keys.push(indexed(entry));
-            bytes += accepted_value(&entry.1).map_or(0, |register| register.value.len());
-            if bytes >= BULK_BYTES_MAX {
-                break;
-            }
-        }
-        let has_more = bytes >= BULK_BYTES_MAX || page.next.is_some() && keys.len() == page.records.len();
+        let keys: Vec<_> = in_bucket.map(indexed).collect();
+        let has_more = page.next.is_some() && keys.len() == page.records.len();
         let next = keys.last().filter(|_| has_more).map(|last| last.key.clone());
         Ok(IndexPage { keys, next })
     }
 
     /// Reads a register linearizably.
-    pub(crate) async fn export(
-        &self,
-        key: RegisterKey,
-        deadline: Instant,
-    ) -> Result<Option<RegisterValue>, ErrorResponse> {
-        match self.decide(key, RegisterOperation::Read, deadline).await {
+    pub(crate) async fn export(&self, key: RegisterKey) -> Result<Option<RegisterValue>, ErrorResponse> {
+        match self.paxos.transfer(key, RegisterOperation::Read).await {
             Some(RegisterOutcome::Found(found)) => Ok(found),
             Some(_) | None => Err(no_majority(ErrorCode::Unavailable)),
         }
@@ -74,7 +56,6 @@ impl RegisterService {
         &self,
         location: &KeyLocation,
         RegisterValue { value, version, expires_at_ms }: RegisterValue,
-        deadline: Instant,
     ) -> Result<(), ErrorResponse> {
         let floor = location.bucket.lifecycle.version_floor;
         if version > floor {
@@ -97,24 +78,9 @@ impl RegisterService {
             expires_at_ms,
             dependencies: Bytes::new(),
         });
-        match self.decide(RegisterKey::new(location.group, &location.key), operation, deadline).await {
+        match self.paxos.transfer(RegisterKey::new(location.group, &location.key), operation).await {
             Some(RegisterOutcome::Applied(_) | RegisterOutcome::Mismatch(_)) => Ok(()),
-            Some(_) | None => Err(no_majority(ErrorCode::Unknown)),
-        }
-    }
-
-    /// Runs an operation, and returns its outcome if a majority has accepted it by `deadline`.
-    async fn decide(
-        &self,
-        key: RegisterKey,
-        operation: RegisterOperation,
-        deadline: Instant,
-    ) -> Option<RegisterOutcome> {
-        let (sender, receiver) = oneshot::channel();
-        self.paxos.propose(key, operation, deadline, |result| drop(sender.send(result)));
-        match receiver.await.ok()? {
-            ProposerResult::Decided(outcome, _) => Some(outcome),
-            ProposerResult::NotApplied | ProposerResult::Unknown => None,
+            Some(_) | None => Err(self.timed_out(location, ErrorCode::Unknown)),
         }
     }
 }

@@ -7,15 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_consensus::register::{
-    AcceptorRequest, AcceptorSet, Proposer, ProposerDriver, ProposerResult, ROUND_TIMEOUT_MAX,
-    RegisterOperation, RegisterVersion,
+    AcceptorRequest, AcceptorSet, OperationDeadline, Proposer, ProposerDriver, ProposerResult,
+    RegisterOperation, RegisterOutcome, RegisterVersion,
 };
+use chinwag_membership::NodeId;
 use chinwag_protocol::codec;
-use chinwag_storage::{ReadError, RegisterKey, WriteError};
+use chinwag_storage::{AdmissionError, ReadError, RegisterKey, WriteError};
 use chinwag_topology::EpochTag;
 use parking_lot::Mutex;
 use rand::RngExt;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout_at};
 
 use super::acceptor::RegisterAcceptor;
@@ -23,12 +24,15 @@ use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{PeerRequest, PeerResponse};
 use crate::cluster::{CallKind, Peers, Topology};
 use crate::context::NodeContext;
+use crate::coordinator::{self, TRANSFER_TIMEOUT_MS};
 use crate::counters::Counter;
-use crate::replica::Replica;
+use crate::replica::{Replica, write_rejection};
 
 /// Marks the response tags of CASPaxos requests. A tag consists of this bit, the proposer's call number, and
 /// the acceptor's index in the lowest byte.
 const PAXOS_TAG_BIT: u64 = 1 << 63;
+/// The time for which a transfer repeats failed rounds.
+const TRANSFER_RETRY_TIME: Duration = Duration::from_secs(10);
 
 /// Returns true if `tag` belongs to a CASPaxos request.
 pub(crate) const fn is_paxos_tag(tag: u64) -> bool {
@@ -68,7 +72,7 @@ struct ProposerContext<'a> {
     context: &'a NodeContext,
     view: Arc<ClusterView>,
     now: Duration,
-    requests: Vec<(RegisterKey, u64, AcceptorRequest)>,
+    requests: Vec<(RegisterKey, u64, AcceptorRequest, Option<Duration>)>,
     completions: Vec<(Completion, ProposerResult)>,
 }
 
@@ -97,8 +101,14 @@ impl ProposerDriver<RegisterKey, Completion> for ProposerContext<'_> {
         bucket.map_or(0, |bucket| bucket.lifecycle.version_floor)
     }
 
-    fn broadcast(&mut self, key: &RegisterKey, call: u64, request: AcceptorRequest) {
-        self.requests.push((key.clone(), call, request));
+    fn broadcast(
+        &mut self,
+        key: &RegisterKey,
+        call: u64,
+        request: AcceptorRequest,
+        deadline: Option<Duration>,
+    ) {
+        self.requests.push((key.clone(), call, request, deadline));
     }
 
     fn complete(&mut self, completion: Completion, result: ProposerResult) {
@@ -155,9 +165,25 @@ impl PaxosDriver {
         deadline: Instant,
         on_done: impl FnOnce(ProposerResult) + Send + 'static,
     ) {
-        self.run_step(|proposer, step| {
-            proposer.submit(key, operation, deadline - self.origin, Completion(Box::new(on_done)), step)
-        });
+        let deadline = OperationDeadline::Request(deadline - self.origin);
+        let completion = Completion(Box::new(on_done));
+        self.run_step(|proposer, step| proposer.submit(key, operation, deadline, completion, step));
+    }
+
+    /// Runs an operation for as long as its messages make progress. Returns its outcome if a majority has accepted it.
+    pub(super) async fn transfer(
+        self: &Arc<Self>,
+        key: RegisterKey,
+        operation: RegisterOperation,
+    ) -> Option<RegisterOutcome> {
+        let (sender, receiver) = oneshot::channel();
+        let deadline = OperationDeadline::Transfer(self.origin.elapsed() + TRANSFER_RETRY_TIME);
+        let completion = Completion(Box::new(|result| drop(sender.send(result))));
+        self.run_step(|proposer, step| proposer.submit(key, operation, deadline, completion, step));
+        match receiver.await.ok()? {
+            ProposerResult::Decided(outcome, _) => Some(outcome),
+            ProposerResult::NotApplied | ProposerResult::Unknown => None,
+        }
     }
 
     /// Handles an acceptor's response. `None` means that the request failed.
@@ -171,6 +197,12 @@ impl PaxosDriver {
                 self.catch_up(call, from);
                 None
             }
+            Some(PeerResponse::NoSpace(reason)) => {
+                if let Some(peer) = self.node_of(call, from).filter(|&node| node != self.peers.me) {
+                    self.peers.record_full_peer(peer, &reason);
+                }
+                None
+            }
             Some(_) | None => None,
         };
         self.run_step(|proposer, step| proposer.handle_response(call, from, vote, step));
@@ -179,16 +211,18 @@ impl PaxosDriver {
     /// Syncs configurations with an acceptor that reported an epoch mismatch, for the benefit of later
     /// rounds.
     fn catch_up(&self, call: u64, acceptor: u8) {
-        let group =
-            self.proposer.lock().as_ref().and_then(|proposer| proposer.key_of(call)).map(RegisterKey::group);
-        if let Some(node) = group.and_then(|group| {
-            self.peers.view().placement(group).read_replicas().get(usize::from(acceptor)).copied()
-        }) {
+        if let Some(node) = self.node_of(call, acceptor) {
             let topology = self.topology.clone();
             self.context.tasks.spawn(async move {
                 topology.catch_up(node).await;
             });
         }
+    }
+
+    /// Returns the node that has the index `acceptor` in `call`, unless that call has ended.
+    fn node_of(&self, call: u64, acceptor: u8) -> Option<NodeId> {
+        let group = self.proposer.lock().as_ref()?.key_of(call)?.group();
+        self.peers.view().placement(group).read_replicas().get(usize::from(acceptor)).copied()
     }
 
     fn run_step(
@@ -213,8 +247,8 @@ impl PaxosDriver {
         }
         drop(locked);
         step.completions.into_iter().for_each(|(completion, result)| completion.0(result));
-        for (key, call, request) in step.requests {
-            self.broadcast(&step.view, &key, call, &request, self.origin + now + ROUND_TIMEOUT_MAX);
+        for (key, call, request, deadline) in step.requests {
+            self.broadcast(&step.view, &key, call, &request, deadline);
         }
     }
 
@@ -224,9 +258,13 @@ impl PaxosDriver {
         key: &RegisterKey,
         call: u64,
         request: &AcceptorRequest,
-        deadline: Instant,
+        deadline: Option<Duration>,
     ) {
         self.rounds.increment();
+        let (kind, deadline) = match deadline {
+            Some(deadline) => (CallKind::Request, self.origin + deadline),
+            None => (CallKind::Transfer, coordinator::deadline(TRANSFER_TIMEOUT_MS)),
+        };
         let epoch_tag = view.epoch_tag(key.group());
         let encoded =
             codec::encode(&PeerRequest::Register { key: key.clone(), epoch_tag, request: request.clone() });
@@ -239,7 +277,7 @@ impl PaxosDriver {
                     this.handle_response(tag, Some(response))
                 });
             } else if let Some(address) = self.peers.voting_address(view, acceptor) {
-                self.peers.send_request(address, CallKind::Request, tag, deadline, &encoded);
+                self.peers.send_request(address, kind, tag, deadline, &encoded);
             } else {
                 self.handle_response(tag, None);
             }
@@ -266,6 +304,9 @@ impl PaxosDriver {
                     Err(error) => PeerResponse::Failed(error.to_string()),
                 });
             }),
+            Ok((_, Err(WriteError::Rejected(error @ AdmissionError::NoSpace { .. })))) => {
+                on_response(PeerResponse::NoSpace(write_rejection(&error)));
+            }
             Ok((_, Err(error))) => {
                 if matches!(error, WriteError::Read(ReadError::Corrupt { .. })) {
                     self.topology.notify_possible_corruption();

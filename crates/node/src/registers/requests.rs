@@ -75,9 +75,10 @@ impl RegisterService {
         };
         match validated {
             Err(error) => respond(self, Err(error)),
-            Ok((key, session)) => {
+            Ok((location, session)) => {
+                let key = RegisterKey::new(location.group, &location.key);
                 let this = self.clone();
-                let on_done = move |result| respond(&this, this.build_response(result, session));
+                let on_done = move |result| respond(&this, this.build_response(&location, result, session));
                 self.paxos.propose(key, request.operation, deadline(request.timeout_ms), on_done);
             }
         }
@@ -88,7 +89,7 @@ impl RegisterService {
         &self,
         request: &mut RegisterRequest,
         began: Instant,
-    ) -> Result<(RegisterKey, Option<Box<ActiveSession>>), ErrorResponse> {
+    ) -> Result<(KeyLocation, Option<Box<ActiveSession>>), ErrorResponse> {
         let view = self.peers.view();
         let location = view.locate(request.bucket.as_deref(), &request.key)?;
         if !location.bucket.kind.has_registers() {
@@ -135,7 +136,7 @@ impl RegisterService {
         if !view.is_primary(location.group, self.peers.me) {
             self.coordinator.non_primary_requests.increment();
         }
-        Ok((RegisterKey::new(location.group, &location.key), session))
+        Ok((location, session))
     }
 
     /// Rejects a request early if no majority of acceptors is reachable. Its outcome is then certain, and the
@@ -169,15 +170,24 @@ impl RegisterService {
         Err(error.with_hint("check which nodes are down with `chinwag cluster members`"))
     }
 
+    /// Like [`no_majority`], but names the acceptors that reject writes.
+    pub(super) fn timed_out(&self, location: &KeyLocation, code: ErrorCode) -> ErrorResponse {
+        ErrorResponse {
+            code,
+            ..self.coordinator.with_rejection_reasons(&self.peers.view(), location, no_majority(code))
+        }
+    }
+
     fn build_response(
         &self,
+        location: &KeyLocation,
         result: ProposerResult,
         session: Option<Box<ActiveSession>>,
     ) -> Result<RegisterResponse, ErrorResponse> {
         let now_ms = self.context.cluster_time.now_ms();
         match (result, session) {
-            (ProposerResult::NotApplied, _) => Err(no_majority(ErrorCode::Unavailable)),
-            (ProposerResult::Unknown, _) => Err(no_majority(ErrorCode::Unknown)),
+            (ProposerResult::NotApplied, _) => Err(self.timed_out(location, ErrorCode::Unavailable)),
+            (ProposerResult::Unknown, _) => Err(self.timed_out(location, ErrorCode::Unknown)),
             (ProposerResult::Decided(outcome, _), None) => {
                 Ok(RegisterResponse { outcome, now_ms, session: Bytes::new() })
             }

@@ -23,21 +23,18 @@ use chinwag_storage::{
 };
 use futures_util::future::try_join_all;
 use rand::RngExt;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 
 use super::NodeService;
 use crate::background::KEYS_PER_PAGE;
 use crate::buckets::{Bucket, bucket_id};
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{ScanRequest, ScanResponse};
-use crate::coordinator::deadline;
+use crate::coordinator::TRANSFER_TIMEOUT_MS;
 use crate::coordinator::outcomes::Responder;
 use crate::key_location::KeyLocation;
-use crate::registers::bulk::BULK_BYTES_MAX;
 use crate::reply::ClientReply;
 
-/// The timeout of an operation on one register, in milliseconds.
-const REGISTER_TIMEOUT_MS: u32 = 60_000;
 /// An exported page ends once it has this many bytes.
 const PAGE_BYTES: usize = 4 << 20;
 /// The dot of the first sibling of an exported key. The source's dots would only take space.
@@ -81,8 +78,7 @@ impl NodeService {
         if !self.config.parameters.partitions.contains(PartitionId(partition)) {
             return Err(ErrorResponse::invalid(format!("partition {partition} does not exist")));
         }
-        // The scans are transfers, which fail if they stall.
-        let coverage = Coverage { bucket: Some(bucket.name), consistency, timeout_ms: u32::MAX };
+        let coverage = Coverage { bucket: Some(bucket.name), consistency, timeout_ms: TRANSFER_TIMEOUT_MS };
         // Level `one` is the last resort after a disaster, and saves the data of any replica that responds.
         let is_strict = consistency != Consistency::One;
         let scan =
@@ -142,10 +138,8 @@ impl NodeService {
     ) -> Result<ExportPage, ErrorResponse> {
         let all_keys = pages.iter().flat_map(|page| &page.keys).map(|indexed| &indexed.key);
         let (keys, next) = common_range(all_keys, pages.iter().filter_map(|page| page.next.as_ref()));
-        let reads = keys.iter().map(|key| {
-            self.registers
-                .export(RegisterKey::of(group, bucket_id(bucket), key), deadline(REGISTER_TIMEOUT_MS))
-        });
+        let reads =
+            keys.iter().map(|key| self.registers.export(RegisterKey::of(group, bucket_id(bucket), key)));
         let values = try_join_all(reads).await?;
         let exported = keys.into_iter().zip(values).filter_map(|(key, value)| {
             Some(ExportedKey { key: self.client_key(key), data: ExportedData::Register(value?) })
@@ -196,15 +190,7 @@ impl NodeService {
             )));
         }
         let name = bucket.name.as_str();
-        let register_bytes = &Semaphore::new(BULK_BYTES_MAX);
         let writes = keys.into_iter().map(|(seq, ExportedKey { key, data })| async move {
-            let _permits = match &data {
-                ExportedData::Register(register) => {
-                    let bytes = register.value.len().min(BULK_BYTES_MAX).try_into().unwrap_or_default();
-                    register_bytes.acquire_many(bytes).await.ok()
-                }
-                _ => None,
-            };
             self.import_key(view.locate(Some(name), &key)?, Dot::new(Actor(actor), seq), data).await
         });
         try_join_all(writes).await.map(drop)
@@ -219,7 +205,7 @@ impl NodeService {
         let kind = location.bucket.kind;
         let state = match data {
             ExportedData::Register(value) if kind.has_registers() => {
-                return self.registers.import(&location, value, deadline(REGISTER_TIMEOUT_MS)).await;
+                return self.registers.import(&location, value).await;
             }
             ExportedData::Siblings { count, state } | ExportedData::RetainedDelete { count, state }
                 if !kind.has_registers() =>

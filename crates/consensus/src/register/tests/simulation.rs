@@ -11,9 +11,9 @@ use super::history::History;
 use crate::Ballot;
 use crate::register::prepared::PreparedBallot;
 use crate::register::{
-    AcceptorRequest, AcceptorResponse, AcceptorSet, Expectation, GcWatermark, OperationId, Proposer,
-    ProposerDriver, ProposerResult, RegisterOperation, RegisterOutcome, RegisterRecord, RegisterUpdate,
-    handle_request, merge_transferred,
+    AcceptorRequest, AcceptorResponse, AcceptorSet, Expectation, GcWatermark, OperationDeadline, OperationId,
+    Proposer, ProposerDriver, ProposerResult, RegisterOperation, RegisterOutcome, RegisterRecord,
+    RegisterUpdate, handle_request, merge_transferred,
 };
 
 pub(super) const MEMBERS: usize = 5;
@@ -106,7 +106,7 @@ impl ProposerDriver<Key, usize> for TestDriver {
         self.acceptors
     }
 
-    fn broadcast(&mut self, _: &Key, call: u64, request: AcceptorRequest) {
+    fn broadcast(&mut self, _: &Key, call: u64, request: AcceptorRequest, _: Option<Duration>) {
         self.requests.push((call, request));
     }
 
@@ -195,7 +195,7 @@ impl Simulation {
     fn send(&mut self, member: usize, number: usize, operation: RegisterOperation) {
         self.history.calls[number].in_doubt += 1;
         self.with_proposer(member, |proposer, driver| {
-            proposer.submit(KEY, operation, driver.now + TIMEOUT, number, driver)
+            proposer.submit(KEY, operation, OperationDeadline::Request(driver.now + TIMEOUT), number, driver)
         });
     }
 

@@ -83,12 +83,19 @@ async fn anti_entropy_and_rebuilds_send_each_value_once() {
     assert_each_value_is_sent_once(true, true).await;
 }
 
+/// Starts a cluster without anti-entropy, in which the stopped node `c` has missed all values.
 #[cfg(feature = "long")]
-#[tokio::test(start_paused = true)]
-async fn hints_keep_to_the_repair_bandwidth() {
+async fn with_hints_for_c() -> RestartableCluster {
     let mut cluster = start(|config| config.repair.anti_entropy = None).await;
     cluster.nodes.stop("c").await.unwrap();
     write_values(&cluster.client("a")).await;
+    cluster
+}
+
+#[cfg(feature = "long")]
+#[tokio::test(start_paused = true)]
+async fn hints_keep_to_the_repair_bandwidth() {
+    let mut cluster = with_hints_for_c().await;
     cluster.nodes.node("a").unwrap().set_repair_bandwidth(BYTES_PER_SECOND);
     assert!(catch_up(&mut cluster).await.as_secs() >= VALUE_BYTES as u64 / BYTES_PER_SECOND);
 }
@@ -96,8 +103,6 @@ async fn hints_keep_to_the_repair_bandwidth() {
 #[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn backup_and_restore_finish_although_every_link_is_slow() {
-    use chinwag_client::backup::{ClusterBackupReader, RestoreOptions};
-
     let mut cluster = start(|config| {
         config.repair.anti_entropy = None;
         config.repair.hinted_handoff = false;
@@ -110,11 +115,17 @@ async fn backup_and_restore_finish_although_every_link_is_slow() {
     cluster.wait_until_stable().await;
     let hosts = NodeSelector::nodes(cluster.nodes.network().stats().into_iter().map(|link| link.from));
     limit(&cluster, &hosts, &hosts);
-    let client = cluster.client("c");
+    assert_backup_restores(&cluster.client("c"), "default").await;
+}
+
+#[cfg(feature = "long")]
+async fn assert_backup_restores(client: &Client, bucket: &str) {
+    use chinwag_client::backup::{ClusterBackupReader, RestoreOptions};
+
     let mut file = Vec::new();
     assert!(client.admin().backup_cluster(&mut file, |_| ()).await.unwrap().is_complete());
 
-    let options = RestoreOptions { only: Some(("default".to_owned(), "copy".to_owned())), resume: None };
+    let options = RestoreOptions { only: Some((bucket.to_owned(), "copy".to_owned())), resume: None };
     let plan =
         client.admin().plan_restore(ClusterBackupReader::new(&file[..]).unwrap(), options).await.unwrap();
     plan.run(|_| ()).await.unwrap();
@@ -125,9 +136,7 @@ async fn backup_and_restore_finish_although_every_link_is_slow() {
 #[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn interrupted_value_is_continued_unless_it_has_changed() {
-    let mut cluster = start(|config| config.repair.anti_entropy = None).await;
-    cluster.nodes.stop("c").await.unwrap();
-    write_values(&cluster.client("a")).await;
+    let mut cluster = with_hints_for_c().await;
     limit(&cluster, &nodes("ab"), &nodes("c"));
     cluster.restart(&["c"]).await;
     let store = |name| cluster.nodes.node(name).unwrap().store();
@@ -165,17 +174,48 @@ async fn node_at_a_round_trip_of_600_ms_is_not_suspected() {
     assert_eq!((node.alive_members().len(), node.members()), (3, before));
 }
 
+/// Starts a cluster with large registers, and then slows its links. Returns a client of the registers' bucket.
 #[cfg(feature = "long")]
-#[tokio::test(start_paused = true)]
-async fn registers_are_backed_up_although_a_round_takes_seconds() {
+async fn slow_registers() -> (RestartableCluster, Client) {
     let cluster = start(|_| ()).await;
-    let client = cluster.client("c");
+    let client = cluster.client("c").bucket("registers");
     let kind = Some(chinwag_node::BucketKind::Register);
     let settings =
         chinwag_client::admin::BucketSettings { name: "registers".to_owned(), kind, ..Default::default() };
     client.admin().create_bucket(settings).await.unwrap();
     cluster.wait_until_stable().await;
-    client.bucket("registers").write("key", vec![0; 250_000]).await.unwrap();
+    for key in 0..KEYS {
+        client.write(key.to_string(), vec![0; VALUE_BYTES]).await.unwrap();
+    }
     limit(&cluster, &nodes("abc"), &nodes("abc"));
-    assert!(client.admin().backup_cluster(&mut Vec::new(), |_| ()).await.unwrap().is_complete());
+    (cluster, client)
+}
+
+#[cfg(feature = "long")]
+#[tokio::test(start_paused = true)]
+async fn registers_are_backed_up_and_restored_however_long_a_round_takes() {
+    let (_cluster, client) = slow_registers().await;
+    assert_backup_restores(&client, "registers").await;
+}
+
+#[cfg(feature = "long")]
+#[tokio::test(start_paused = true)]
+async fn backup_of_registers_fails_once_their_transfer_stops() {
+    let (cluster, client) = slow_registers().await;
+    let cut = async {
+        sleep(Duration::from_secs(30)).await;
+        cluster.nodes.network().partition([["a"], ["b"], ["c"]]);
+    };
+    let backup = async { client.admin().backup_cluster(&mut Vec::new(), |_| ()).await };
+    let (backup, ()) = tokio::join!(tokio::time::timeout(Duration::from_secs(120), backup), cut);
+    assert!(!backup.unwrap().is_ok_and(|backup| backup.is_complete()));
+}
+
+#[cfg(feature = "long")]
+#[tokio::test(start_paused = true)]
+async fn long_timeout_lets_a_client_write_and_read_a_large_register() {
+    let (_cluster, client) = slow_registers().await;
+    let client = client.with_timeout(Duration::from_secs(900));
+    client.write("0", vec![1; VALUE_BYTES]).await.unwrap();
+    assert_eq!(client.read("0").await.unwrap().unwrap().value[0], 1);
 }

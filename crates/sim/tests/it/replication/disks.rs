@@ -119,7 +119,8 @@ async fn register_can_be_deleted_but_not_written_when_all_disks_are_full() {
     let registers = client(&nodes[0]).bucket("locks");
     registers.write("key", "value").await.unwrap();
     disks.iter().for_each(|disk| disk.set(DiskState::OnReserve));
-    registers.write("key", "new").await.unwrap_err();
+    let error = registers.write("key", "new").await.unwrap_err().to_string();
+    assert_eq!(error.matches("is rejecting writes: the disk of").count(), 3, "{error}");
     registers.delete_register("key").await.unwrap();
 }
 
