@@ -249,6 +249,13 @@ class ScaleCluster(local_cluster.Cluster):
         usage = subprocess.run(["du", "-sm", name], cwd=self.directory, capture_output=True, check=False)
         return int(usage.stdout.split()[0])
 
+    def corrupt_largest_sstable(self, name: str) -> None:
+        """Overwrites some bytes in the middle of the file."""
+        path = max(Path(self.directory, name).rglob("tables/*"), key=lambda path: path.stat().st_size)
+        with path.open("r+b") as file:
+            file.seek(path.stat().st_size // 2)
+            file.write(bytes(16))
+
     def back_up(self) -> Path:
         path = Path(self.directory, "cluster.backup")
         path.unlink(missing_ok=True)

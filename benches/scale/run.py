@@ -373,6 +373,24 @@ def mixed(options: argparse.Namespace, cleanup: ExitStack) -> None:
     report("peak memory of a node, to --memory", cluster.peak_mib(), cluster.memory_mib, "MiB", 1)
 
 
+def scrub(options: argparse.Namespace, cleanup: ExitStack) -> None:
+    """Waits for up to an hour until the scrubber has read 4,000 x 1 MiB, of which one value is corrupt."""
+    count = 4000
+    cluster = ScaleCluster(options.binary, cleanup, size=1)
+    cluster.load_large(count, MIB)
+    cluster.wait_until_compacted()
+    node = cluster.restart("n0")
+    began = time.monotonic()
+    cluster.wait_until_compacted()
+    cluster.corrupt_largest_sstable("n0")
+    while node.metric("scrub_rounds_total") == 0:
+        print(f"{node.metric('scrub_keys_remaining')} keys remain", end="  \r", file=sys.stderr)
+        time.sleep(5)
+    report("duration of a full scrub, to an hour", time.monotonic() - began, 3600, "s", 1)
+    if node.metric("storage_corrupt_records_total") == 0:
+        cluster.fail("the scrubber did not find the corrupt value")
+
+
 def removals(options: argparse.Namespace, cleanup: ExitStack) -> None:
     """Removes values of 1 MiB from single nodes that store 1,500 of them, while small writes continue."""
     count = 1500
@@ -431,7 +449,7 @@ def overwrites(options: argparse.Namespace, cleanup: ExitStack) -> None:
 
 
 DEFAULT_PARTS = [transfers, hints, collections, experiments, python, requests]
-OTHER_PARTS = [latency, distance, lifecycle, deletes, expiries, documents, mixed, removals, queue, overwrites]
+OTHER_PARTS = [latency, distance, lifecycle, deletes, expiries, documents, mixed, scrub, removals, queue, overwrites]
 PARTS = {part.__name__: part for part in [*DEFAULT_PARTS, *OTHER_PARTS]}
 
 
