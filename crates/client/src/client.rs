@@ -5,6 +5,7 @@ mod admin;
 pub mod backup;
 mod conflict;
 mod error;
+mod failover;
 mod lock;
 mod multi_key;
 mod register;
@@ -22,26 +23,22 @@ use std::time::Duration;
 pub use admin::AdminClient;
 use bytes::Bytes;
 use chinwag_protocol::auth::Principal;
-use chinwag_protocol::compat::LeveledResponse as _;
-use chinwag_protocol::frame::CallError;
 use chinwag_protocol::ids::client_initial_id;
 use chinwag_protocol::metrics::Metric;
 use chinwag_protocol::register::OperationId;
+use chinwag_protocol::socket;
 use chinwag_protocol::staleness::MaxStaleness;
-use chinwag_protocol::tls::{DialError, TlsError, TlsIdentity, certificate_rejection};
+use chinwag_protocol::tls::{TlsError, TlsIdentity};
 use chinwag_protocol::wire::{
-    Consistency, ErrorResponse, LocateResponse, MemberInfo, Request, RequestHandler, RequestOptions,
-    Response, RingInfo, WatchCursor, WatchResponse,
+    Consistency, LocateResponse, MemberInfo, Request, RequestHandler, RequestOptions, Response, RingInfo,
+    WatchCursor, WatchResponse,
 };
-use chinwag_protocol::{codec, socket};
 pub use error::{RequestError, SetupError};
-use futures_util::future::BoxFuture;
 pub use lock::{LEASE_DEFAULT, LEASE_RANGE, Lease, LeaseLost, LockError, LockRequest, LockWaitReason};
 pub use multi_key::{KeyContents, KeyEntry, KeyPage, List};
 pub use register::{RegisterChange, RegisterError, VersionedValue};
 pub use request::{Apply, ApplyResult, ConflictingDelete, Get, GetResult, Put, PutResult, Sibling};
 pub use session::{Session, SessionToken, SessionTokenError};
-use tokio::time::{Instant, sleep, timeout_at};
 pub use update::{DeletePolicy, MergeError, UpdateError};
 pub use watch::{ChangeBatch, ChangeCursor, CursorError, Watch};
 
@@ -59,10 +56,6 @@ pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 /// The longest timeout that a request can carry: about 49 days. Capping timeouts at this value also keeps
 /// deadlines from overflowing.
 const TIMEOUT_MAX: Duration = Duration::from_millis(u32::MAX as u64);
-/// How long the client waits for a response after the coordinator's own timeout has expired.
-const RESPONSE_GRACE: Duration = Duration::from_millis(500);
-/// The pause before a read is sent again, after every node has lost its connection.
-const RESEND_PAUSE: Duration = Duration::from_millis(250);
 
 /// A client of a chinwag cluster. Clones share their connections, and requests on one connection run
 /// concurrently.
@@ -507,130 +500,6 @@ impl Client {
         }
     }
 
-    /// Sends a request to the contact node and returns the response.
-    async fn send(&self, request: Request, timeout: Duration) -> Result<Response, RequestError> {
-        self.send_with_failover(Vec::new(), request, timeout).await
-    }
-
-    /// Sends a request to each of `replicas` in order and then to the contact node, until one of them serves
-    /// it. A put that may have reached a node is not sent again. A read is repeated for as long as a new connection
-    /// succeeds before the timeout.
-    ///
-    /// The future is boxed, because each calling crate would otherwise compile the transport and the codec again.
-    fn send_with_failover(
-        &self,
-        replicas: Vec<Arc<NodeConnection>>,
-        request: Request,
-        timeout: Duration,
-    ) -> BoxFuture<'_, Result<Response, RequestError>> {
-        Box::pin(async move {
-            self.authorize(&request)?;
-            match &self.transport {
-                Transport::Quic(connections) => {
-                    Self::send_over_quic(connections, replicas, &request, timeout).await
-                }
-                Transport::InProcess(node) => send_in_process(node, request).await,
-            }
-        })
-    }
-
-    async fn send_over_quic(
-        connections: &Arc<ConnectionManager>,
-        replicas: Vec<Arc<NodeConnection>>,
-        request: &Request,
-        timeout: Duration,
-    ) -> Result<Response, RequestError> {
-        let is_write = matches!(request, Request::Put(_));
-        let is_read = matches!(request, Request::Get { .. } | Request::List(_) | Request::ListConflicts(_));
-        let stays_in_zone = connections.must_stay_in_zone(request);
-        let mut replicas = replicas.into_iter();
-        let mut earlier_error = None;
-        // The zone's other members are possible contacts, even if the client was given only one address.
-        let mut attempts_left = connections.address_count() + usize::from(stays_in_zone);
-        let deadline = Instant::now() + timeout + RESPONSE_GRACE;
-        loop {
-            let replica = replicas.find(|replica| !stays_in_zone || connections.is_in_zone(replica));
-            let is_replica = replica.is_some();
-            let node = match replica {
-                Some(replica) => replica,
-                None => {
-                    attempts_left = attempts_left.saturating_sub(1);
-                    let contact = if stays_in_zone {
-                        connections.zone_contact(deadline).await
-                    } else {
-                        let contact = connections.contact(deadline).await;
-                        contact.map_err(|(address, reason)| RequestError::from_dial(address, reason))
-                    };
-                    contact.map_err(|error| earlier_error.take().unwrap_or(error))?
-                }
-            };
-            let &NodeConnection { address, ref connection, ref caller, ref transfers, level } = &*node;
-            let converted = if level == Some(1) { request.to_level_1(address)? } else { None };
-            // A node of version 0.2.0 sends no keepalives.
-            let result = if request.is_transfer() && level > Some(1) {
-                Ok(transfers.request(request).await)
-            } else {
-                timeout_at(deadline, caller.request(converted.as_ref().unwrap_or(request))).await
-            };
-            let error = match result {
-                Ok(Ok(response)) => match decode_response(&response) {
-                    Err(error) if is_replica && error.code().is_unavailable() => {
-                        connections.mark_rings_stale();
-                        earlier_error = Some(error);
-                        continue;
-                    }
-                    Ok(Response::Status(mut status)) if level == Some(1) => {
-                        status
-                            .stop_warnings
-                            .push("no links were checked, because the node runs version 0.2.0".to_owned());
-                        return Ok(Response::Status(status));
-                    }
-                    response => {
-                        if lacks_coverage(request, &response)
-                            && (stays_in_zone || connections.address_count() > 1)
-                        {
-                            connections.rotate_contact(caller);
-                        }
-                        return response;
-                    }
-                },
-                Ok(Err(CallError::TooLong)) => {
-                    return Err(ErrorResponse::invalid(CallError::TooLong.to_string()).into());
-                }
-                Ok(Err(CallError::Stalled)) | Err(_) => return Err(RequestError::TimedOut(address)),
-                Ok(Err(error)) => error,
-            };
-            if is_replica {
-                connections.mark_rings_stale();
-            }
-            connections.rotate_contact(caller);
-            if let Some(reason) = certificate_rejection(connection) {
-                if attempts_left == 0 {
-                    return Err(RequestError::from_dial(address, reason));
-                }
-                continue;
-            }
-            match error {
-                CallError::Lost
-                    if is_read && attempts_left == 0 && Instant::now() + RESEND_PAUSE < deadline =>
-                {
-                    earlier_error = Some(RequestError::ConnectionLost(address));
-                    sleep(RESEND_PAUSE).await;
-                }
-                CallError::Lost if is_write || attempts_left == 0 || Instant::now() >= deadline => {
-                    return Err(RequestError::ConnectionLost(address));
-                }
-                error if attempts_left == 0 => {
-                    return Err(RequestError::Connect {
-                        address,
-                        reason: DialError::Failed(error.to_string()),
-                    });
-                }
-                _ => {}
-            }
-        }
-    }
-
     fn routing(&self) -> Routing {
         match &self.transport {
             Transport::Quic(connections) => connections.routing(),
@@ -696,38 +565,6 @@ fn transport_config() -> quinn::TransportConfig {
     transport.keep_alive_interval(Some(Duration::from_secs(3)));
     transport.max_idle_timeout(Some(quinn::IdleTimeout::from(quinn::VarInt::from_u32(10_000))));
     transport
-}
-
-/// Sets no timer, because the node enforces the request's timeout.
-async fn send_in_process(node: &Arc<dyn RequestHandler>, request: Request) -> Result<Response, RequestError> {
-    let response = node.clone().handle_request(request).await;
-    into_result(response.map_err(|_dropped| ErrorResponse::unknown("the node stopped before it responded"))?)
-}
-
-/// Returns true if the node reached too few peers for a listing, a watch or the access policy. Another node may
-/// reach more.
-fn lacks_coverage(request: &Request, response: &Result<Response, RequestError>) -> bool {
-    match response {
-        Ok(Response::List(listed)) => listed.incomplete.is_some(),
-        Err(error) if error.code().is_unavailable() => {
-            matches!(
-                request,
-                Request::List(_) | Request::ListConflicts(_) | Request::Changes(_) | Request::Access(_)
-            )
-        }
-        Ok(_) | Err(_) => false,
-    }
-}
-
-fn decode_response(response: &[u8]) -> Result<Response, RequestError> {
-    into_result(codec::decode(response).map_err(|error| RequestError::Protocol(error.to_string()))?)
-}
-
-fn into_result(response: Response) -> Result<Response, RequestError> {
-    match response.into_current() {
-        Response::Error(error) => Err(error.into()),
-        response => Ok(response),
-    }
 }
 
 fn unexpected_response(response: Response) -> RequestError {

@@ -356,7 +356,7 @@ fn run(opened: OpenedNode, secret: &ClusterSecret) -> Node {
     let [data, gossip] = endpoints.clone();
     let connections = ConnectionPool::new(data.clone(), context.tasks.clone(), context.queues.clone());
     let survivors = survivors::remaining(survivors::load(&store), &voter_state.configuration);
-    let view = ClusterView::new(voter_state.configuration.clone())
+    let view = ClusterView::new(config.name.id(), voter_state.configuration.clone())
         .with_membership(&membership)
         .with_survivors(Arc::new(survivors));
     let peers = Arc::new(Peers::new(&config, context.clone(), connections, inputs, view));
@@ -515,14 +515,10 @@ async fn renew_certificates_periodically(service: Arc<NodeService>) {
 }
 
 fn renew_certificates(
-    NodeService { listeners, context, .. }: &NodeService,
+    service: &NodeService,
     change: impl Fn(&mut CertificateSources),
 ) -> Result<(), TlsError> {
-    let now = Duration::from_millis(context.wall_ms());
-    listeners
-        .endpoints
-        .iter()
-        .try_for_each(|endpoint| context.with_rng(|rng| endpoint.renew(&change, now, rng)))
+    Endpoint::renew_all(&service.listeners.endpoints, &service.context, change)
 }
 
 async fn serve(service: Arc<NodeService>, endpoint: Endpoint) {

@@ -55,6 +55,19 @@ impl LeveledResponse for Response {
     }
 }
 
+impl Response {
+    /// Adds to the response of a node with protocol level 1 what such a node cannot have checked.
+    #[must_use]
+    pub fn with_level_1_warnings(mut self) -> Self {
+        if let Self::Status(status) = &mut self {
+            status
+                .stop_warnings
+                .push("no links were checked, because the node runs version 0.2.0".to_owned());
+        }
+        self
+    }
+}
+
 impl Request {
     /// Returns the form for a node with protocol level 1, or `None` if the request is the same at that level.
     ///

@@ -172,6 +172,15 @@ pub(crate) fn hint_key(target: u64, key: &StoreKey) -> Bytes {
     [&target.to_be_bytes(), &state_key_inline(key)[..]].concat().into()
 }
 
+/// Returns the key to which a record of a state or of a hint belongs.
+pub(crate) fn parse_store_key(family: ColumnFamily, raw_key: &Bytes) -> Option<StoreKey> {
+    if family == ColumnFamily::Hints {
+        parse_hint_key(raw_key).map(|(_, key)| key)
+    } else {
+        parse_state_key(raw_key)
+    }
+}
+
 /// Parses a raw key of `ColumnFamily::Hints` into the target node and the key. Returns `None` if it is
 /// malformed.
 pub(crate) fn parse_hint_key(bytes: &Bytes) -> Option<(u64, StoreKey)> {

@@ -18,10 +18,8 @@ use chinwag_protocol::wire::{ErrorCode, ErrorResponse, Request, Response};
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{
-    Client, RESPONSE_GRACE, RequestError, Transport, decode_response, send_in_process, to_timeout_ms,
-    unexpected_response,
-};
+use super::failover::{RESPONSE_GRACE, decode_response, send_in_process};
+use super::{Client, RequestError, Transport, to_timeout_ms, unexpected_response};
 use crate::connections::NodeConnection;
 use crate::ids::IssuedId;
 

@@ -175,8 +175,8 @@ mod tests {
     use tokio::task::JoinSet;
 
     use super::*;
+    use crate::client::failover::{RESEND_PAUSE, RESPONSE_GRACE};
     use crate::client::quic_config;
-    use crate::client::{RESEND_PAUSE, RESPONSE_GRACE};
     use crate::{ClusterSecret, EndpointKind, TlsIdentity};
 
     /// Counts each request, and closes its connection without a response.

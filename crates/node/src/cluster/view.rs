@@ -53,6 +53,8 @@ pub(crate) struct ClusterView {
     buckets: Buckets,
     /// The ring, which determines the order of fallbacks. It is built when the first fallback is needed.
     ring: Arc<OnceLock<Ring>>,
+    /// The node that has this view.
+    me: NodeId,
     /// See [`shared_groups`](Self::shared_groups).
     shared_groups: Arc<OnceLock<BTreeMap<NodeId, Vec<ReplicaGroup>>>>,
     /// The end of the period in which members that were only loaded from disk count as reachable.
@@ -116,7 +118,7 @@ pub(crate) fn buckets_of(configuration: &ClusterConfiguration) -> Buckets {
 
 impl ClusterView {
     /// Creates the view of a node that has just started and knows no members.
-    pub(crate) fn new(configuration: Arc<ClusterConfiguration>) -> Self {
+    pub(crate) fn new(me: NodeId, configuration: Arc<ClusterConfiguration>) -> Self {
         let buckets = buckets_of(&configuration);
         Self {
             members: BTreeMap::new(),
@@ -124,6 +126,7 @@ impl ClusterView {
             survivors: Arc::default(),
             buckets,
             ring: Arc::default(),
+            me,
             shared_groups: Arc::default(),
             grace_until: Instant::now() + STARTUP_GRACE,
         }
@@ -135,7 +138,7 @@ impl ClusterView {
             members: self.members.clone(),
             grace_until: self.grace_until,
             survivors: Arc::new(survivors::remaining(Survivors::clone(&self.survivors), &configuration)),
-            ..Self::new(configuration)
+            ..Self::new(self.me, configuration)
         }
     }
 
@@ -174,14 +177,16 @@ impl ClusterView {
             survivors: self.survivors.clone(),
             buckets: self.buckets.clone(),
             ring: self.ring.clone(),
+            me: self.me,
             shared_groups: self.shared_groups.clone(),
             grace_until: self.grace_until,
         }
     }
 
-    /// Returns, for each peer, the replica groups of which both that peer and this node, `me`, are primaries. The result
+    /// Returns, for each peer, the replica groups of which both that peer and this node are primaries. The result
     /// is computed once for each configuration.
-    pub(crate) fn shared_groups(&self, me: NodeId) -> &BTreeMap<NodeId, Vec<ReplicaGroup>> {
+    pub(crate) fn shared_groups(&self) -> &BTreeMap<NodeId, Vec<ReplicaGroup>> {
+        let me = self.me;
         self.shared_groups.get_or_init(|| {
             let mut shared = BTreeMap::<_, Vec<_>>::new();
             for (group, _) in self.configuration.placements().filter(|&(group, _)| self.is_primary(group, me))
@@ -459,7 +464,7 @@ pub(crate) mod tests {
             record: record("any", 1, 1),
         };
         let members = nodes.iter().copied().zip(states.map(member)).collect();
-        (ClusterView { members, ..ClusterView::new(Arc::new(configuration)) }, nodes)
+        (ClusterView { members, ..ClusterView::new(NodeId(0), Arc::new(configuration)) }, nodes)
     }
 
     fn preference_list(view: &ClusterView, group: ReplicaGroup, sloppy: bool) -> PreferenceList {
@@ -542,7 +547,7 @@ pub(crate) mod tests {
         let config = Config::new(Name::new("a").unwrap(), SocketAddr::from(([127, 0, 0, 1], 1)));
         let membership = membership(&config, record("b", 1, 2));
         let b = Name::new("b").unwrap().id();
-        let view = ClusterView::new(Arc::new(ClusterConfiguration::empty(config.parameters)))
+        let view = ClusterView::new(NodeId(0), Arc::new(ClusterConfiguration::empty(config.parameters)))
             .with_membership(&membership);
         assert_eq!(view.members[&b].info.state, MemberState::Down);
         assert!(view.is_reachable(b));

@@ -249,18 +249,18 @@ pub(crate) async fn handle_compare_roots(
 /// Returns the reachable peers that share at least one replica group with this node.
 fn repair_peers(repair: &RepairService) -> Vec<NodeId> {
     let view = repair.peers.view();
-    view.shared_groups(repair.peers.me).keys().copied().filter(|&peer| view.is_reachable(peer)).collect()
+    view.shared_groups().keys().copied().filter(|&peer| view.is_reachable(peer)).collect()
 }
 
 /// Returns the replica groups of which both this node and `peer` are primaries.
 fn shared_groups(repair: &RepairService, peer: NodeId) -> Vec<ReplicaGroup> {
-    repair.peers.view().shared_groups(repair.peers.me).get(&peer).cloned().unwrap_or_default()
+    repair.peers.view().shared_groups().get(&peer).cloned().unwrap_or_default()
 }
 
 /// Returns every pair of a replica group that this node owns and another primary of that group.
 pub(crate) fn owned_pairs(repair: &RepairService) -> Vec<(ReplicaGroup, NodeId)> {
     let view = repair.peers.view();
-    let shared = view.shared_groups(repair.peers.me).iter();
+    let shared = view.shared_groups().iter();
     shared.flat_map(|(&peer, groups)| groups.iter().map(move |&group| (group, peer))).collect()
 }
 

@@ -28,7 +28,7 @@ use tracing::Instrument as _;
 
 use super::RepairService;
 use super::exchange::ExchangeError;
-use super::large_values::{is_large, value_bytes};
+use super::large_values::is_large;
 use super::stream::ExchangeStream;
 use crate::background::{KEYS_PER_PAGE, KEYS_PER_STEP};
 use crate::cluster::RpcError;
@@ -270,7 +270,7 @@ impl HintDelivery<'_> {
             return Ok(vec![self.send_large(primary, epoch_tag, hints).await?]);
         } else {
             let bytes =
-                hints.iter().map(|(key, state)| HINT_OVERHEAD_BYTES + key.key.len() + value_bytes(state));
+                hints.iter().map(|(key, state)| HINT_OVERHEAD_BYTES + key.key.len() + state.value_bytes());
             self.repair.bandwidth().acquire(bytes.sum()).await;
             topology
                 .replica_rpc()

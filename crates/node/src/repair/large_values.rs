@@ -27,13 +27,8 @@ const SLOW_TRANSFER: Duration = Duration::from_secs(1);
 /// The most bytes of interrupted pages that a node keeps.
 const PARTIAL_BYTES_MAX: usize = 16 << 20;
 
-/// Returns the total size of the values in `state`.
-pub(super) fn value_bytes(state: &KeyState) -> usize {
-    state.siblings().iter().map(|sibling| sibling.content.value_bytes()).sum()
-}
-
 pub(super) fn is_large(state: &KeyState) -> bool {
-    value_bytes(state) >= LARGE_BYTES
+    state.value_bytes() >= LARGE_BYTES
 }
 
 /// The large values that this node is receiving.

@@ -171,10 +171,9 @@ impl NodeService {
         let scans =
             primaries.into_iter().map(|primary| run(primary, scan(primary).with_known_hash(own_hash)));
         result.responses.extend(join_all(scans).await);
-        // The clients of watches and exports repeat their requests themselves.
-        while matches!(scan(me), ScanRequest::Index { .. } | ScanRequest::Versions(_)) {
+        loop {
             let mut failed = result.disconnected();
-            failed.retain(|&primary| self.peers.view().is_reachable(primary));
+            failed.retain(|&primary| self.peers.view().is_reachable(primary) && scan(primary).is_resent());
             if failed.is_empty()
                 || result.shortfall(only).is_none()
                 || Instant::now() + RESEND_PAUSE >= deadline

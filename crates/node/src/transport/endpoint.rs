@@ -14,6 +14,7 @@ use quinn::{AckFrequencyConfig, IdleTimeout, Side, TimeSource, VarInt};
 use rand::RngExt;
 use rand::rngs::StdRng;
 
+use crate::context::NodeContext;
 use crate::counters::RejectionCounters;
 use crate::environment::{Environment, SimulatedProcessor, SocketFactory, WallClock};
 use crate::tracer::MessageTap;
@@ -204,8 +205,17 @@ impl Endpoint {
         })
     }
 
-    /// Applies `change` to the sources, and renews the certificate. Open connections are not affected.
-    pub(crate) fn renew(
+    /// Applies `change` to the sources of each endpoint, and renews its certificate. Open connections are not affected.
+    pub(crate) fn renew_all(
+        endpoints: &[Self],
+        context: &NodeContext,
+        change: impl Fn(&mut CertificateSources),
+    ) -> Result<(), TlsError> {
+        let now = Duration::from_millis(context.wall_ms());
+        endpoints.iter().try_for_each(|endpoint| context.with_rng(|rng| endpoint.renew(&change, now, rng)))
+    }
+
+    fn renew(
         &self,
         change: impl FnOnce(&mut CertificateSources),
         now: Duration,

@@ -107,6 +107,7 @@ impl Reclaimer {
             return None;
         }
         self.next_pass = Some(now + PAUSE);
+        // A read may have found a corrupt outline, also in a store that is idle.
         files.maintenance.request(|pending| pending.outlines = true);
         let statistics = files.sstables.statistics();
         let conditions = Conditions {

@@ -255,7 +255,7 @@ impl SsTables {
         let keys = suspect.map_or(KeyRange::ALL, |suspect| within_tree(suspect.family, &suspect.keys));
         let files = self.inventory.lock().files_within(&keys);
         files.iter().try_for_each(|file| self.verify_file(file.id).map(drop))?;
-        self.reopen_if_needed(&self.maintenance.write())
+        self.reopen_locked(&self.maintenance.write())
     }
 
     /// Verifies the first file whose id is `from` or higher, and salvages it if it is corrupt. Returns the
@@ -276,7 +276,7 @@ impl SsTables {
                 self.current.write().expect_replacement(&replacement.losses);
                 inventory.replace(replacement)?;
             }
-            self.reopen_if_needed(&exclusive)?;
+            self.reopen_locked(&exclusive)?;
         }
         Ok(Some((file.id, fs::metadata(path).map_or(0, |metadata| metadata.len()))))
     }
@@ -294,10 +294,11 @@ impl SsTables {
     /// Makes the library's tree describe the files as they are now.
     fn reopen_if_outdated(&self) -> lsm_tree::Result<()> {
         let is_outdated = self.current.read().needs_reopening;
-        if is_outdated { self.reopen_if_needed(&self.maintenance.write()) } else { Ok(()) }
+        if is_outdated { self.reopen_locked(&self.maintenance.write()) } else { Ok(()) }
     }
 
-    fn reopen_if_needed(&self, _exclusive: &RwLockWriteGuard<'_, ()>) -> lsm_tree::Result<()> {
+    /// Like [`reopen_if_outdated`](Self::reopen_if_outdated), for a caller that holds the maintenance lock.
+    fn reopen_locked(&self, _exclusive: &RwLockWriteGuard<'_, ()>) -> lsm_tree::Result<()> {
         if !self.current.read().needs_reopening {
             return Ok(());
         }

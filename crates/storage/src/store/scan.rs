@@ -34,9 +34,7 @@ impl StatePage {
     /// The total size of the page's keys and values, in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        let values =
-            |state: &KeyState| state.siblings().iter().map(|it| it.content.value_bytes()).sum::<usize>();
-        self.states.iter().map(|(key, state)| (key.key.len() + values(state)) as u64).sum()
+        self.states.iter().map(|(key, state)| (key.key.len() + state.value_bytes()) as u64).sum()
     }
 }
 
@@ -334,10 +332,7 @@ impl StatePageBuilder {
             };
             self.next = match page.last_examined(limit) {
                 _ if self.is_at_limit() => self.states.last().map(|(key, _)| key.clone()),
-                Some(raw_key) if family == ColumnFamily::Hints => {
-                    format::parse_hint_key(raw_key).map(|(_, key)| key)
-                }
-                raw_key => raw_key.and_then(format::parse_state_key),
+                raw_key => raw_key.and_then(|raw_key| format::parse_store_key(family, raw_key)),
             };
             from = unread.clone();
         }

@@ -334,6 +334,12 @@ impl KeyState {
         self.siblings.iter().map(|sibling| sibling.written.millis()).max().unwrap_or(0)
     }
 
+    /// The total size of the values of all siblings, in bytes.
+    #[must_use]
+    pub fn value_bytes(&self) -> usize {
+        self.siblings.iter().map(|sibling| sibling.content.value_bytes()).sum()
+    }
+
     /// The key's concurrent versions, in order of dot. Empty if the key was never written, or if its record
     /// was purged.
     #[must_use]

@@ -28,6 +28,7 @@ use super::{RPC_TIMEOUT, Topology};
 use crate::cluster::wire::{ClusterOrigin, PeerRequest, PeerResponse};
 use crate::cluster::{CallKind, PEER_TIMEOUT, RpcError};
 use crate::metadata;
+use crate::transport::endpoint::Endpoint;
 
 /// A node of another cluster is identified at most this often.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
@@ -97,13 +98,10 @@ impl Topology {
     /// Makes all future handshakes compare the clusters, if this node's cluster is established.
     pub(crate) fn name_cluster_in_handshakes(&self) {
         let cluster @ Some(_) = self.established_cluster() else { return };
-        let now = Duration::from_millis(self.context.wall_ms());
-        for endpoint in &self.endpoints {
-            if let Err(error) =
-                self.context.with_rng(|rng| endpoint.renew(|sources| sources.cluster = cluster, now, rng))
-            {
-                tracing::error!(%error, hint = error.hint(), "failed to renew the certificates");
-            }
+        if let Err(error) =
+            Endpoint::renew_all(&self.endpoints, &self.context, |sources| sources.cluster = cluster)
+        {
+            tracing::error!(%error, hint = error.hint(), "failed to renew the certificates");
         }
     }
 

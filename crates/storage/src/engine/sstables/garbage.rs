@@ -11,7 +11,7 @@ use bytes::Bytes;
 use chinwag_safety::without_rule;
 use lsm_tree::InternalValue;
 
-use super::outline::{SEGMENT_ENTRIES, SEGMENTS_MIN, Segment};
+use super::outline::Segment;
 use super::runs::{Entry, Run, SsTable, lookup};
 use super::{SsTables, internal_value};
 use crate::engine::writer::Memtables;
@@ -85,18 +85,16 @@ impl<'a> FileInTree<'a> {
     /// Returns the file's segments, of which the short ones are joined, or `None` if the file has no outline. A block
     /// tends to end with a long record, so the last keys are a sample in proportion to size.
     fn sample(&self) -> Option<Vec<Segment>> {
-        let bytes_min = self.table.file.metadata.file_size / SEGMENTS_MIN;
-        let is_short =
-            |sample: &mut Segment| sample.entry_count < SEGMENT_ENTRIES && sample.disk_bytes < bytes_min;
+        let is_short = |sample: &mut Segment| sample.is_short(&self.table.file);
         self.table.read_outline(|outline| {
             let mut samples = Vec::new();
             for segment in outline.segments(b"") {
                 let segment = segment?;
                 let earlier = samples.pop_if(is_short).unwrap_or_default();
-                samples.push(Segment {
-                    disk_bytes: earlier.disk_bytes + segment.disk_bytes,
-                    entry_count: earlier.entry_count + segment.entry_count,
-                    ..if earlier.disk_bytes > segment.disk_bytes { earlier } else { segment }
+                samples.push(if earlier.disk_bytes > segment.disk_bytes {
+                    earlier.extended_by(&segment)
+                } else {
+                    segment.extended_by(&earlier)
                 });
             }
             Ok(samples)

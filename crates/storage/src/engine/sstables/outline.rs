@@ -27,9 +27,9 @@ use crate::engine::files::if_present;
 /// The directory of the outlines within the data directory.
 pub(in crate::engine) const OUTLINES: &str = "outlines";
 /// A file has at least this many segments, if it has as many blocks.
-pub(super) const SEGMENTS_MIN: u64 = 32;
+const SEGMENTS_MIN: u64 = 32;
 /// A segment ends with the block that brings it to this many entries.
-pub(super) const SEGMENT_ENTRIES: u64 = 512;
+const SEGMENT_ENTRIES: u64 = 512;
 /// The length from which a record is large. A block ends once it has 4 KiB, so a large record is the last entry of
 /// its block.
 const LARGE_BYTES: usize = 32 << 10;
@@ -54,6 +54,22 @@ pub(super) struct Segment {
     pub(super) entry_count: u64,
     /// The entries, if the segment is a block with a large record.
     pub(super) entries: Option<Vec<Entry>>,
+}
+
+impl Segment {
+    /// Returns true if the segment is too small a part of `table` to be a sample of its own.
+    pub(super) fn is_short(&self, table: &Table) -> bool {
+        self.entry_count < SEGMENT_ENTRIES && self.disk_bytes < table.metadata.file_size / SEGMENTS_MIN
+    }
+
+    /// Adds the size of `other`.
+    pub(super) fn extended_by(self, other: &Self) -> Self {
+        Self {
+            disk_bytes: self.disk_bytes + other.disk_bytes,
+            entry_count: self.entry_count + other.entry_count,
+            ..self
+        }
+    }
 }
 
 impl Outline {
@@ -105,11 +121,7 @@ impl Outline {
 }
 
 fn divide(table: &Table) -> lsm_tree::Result<Vec<Segment>> {
-    let is_open = |segment: &mut Segment| {
-        segment.entries.is_none()
-            && segment.entry_count < SEGMENT_ENTRIES
-            && segment.disk_bytes < table.metadata.file_size / SEGMENTS_MIN
-    };
+    let is_open = |segment: &mut Segment| segment.entries.is_none() && segment.is_short(table);
     let mut segments = Vec::new();
     for block in data_blocks(table)? {
         let (block, disk_bytes) = block?;
@@ -117,13 +129,14 @@ fn divide(table: &Table) -> lsm_tree::Result<Vec<Segment>> {
         let Some(last) = entries().next_back() else { continue };
         let is_large = matches!(last.value, EntryValue::Large { .. });
         let earlier = segments.pop_if(|segment| !is_large && is_open(segment)).unwrap_or_default();
-        segments.push(Segment {
+        let segment = Segment {
             last_record_bytes: last.record_bytes(),
             last_key: last.key,
-            disk_bytes: earlier.disk_bytes + disk_bytes,
-            entry_count: earlier.entry_count + block.len() as u64,
+            disk_bytes,
+            entry_count: block.len() as u64,
             entries: is_large.then(|| entries().collect()),
-        });
+        };
+        segments.push(segment.extended_by(&earlier));
     }
     Ok(segments)
 }
