@@ -98,6 +98,8 @@ pub enum DiskFile {
 pub enum IoFaultKind {
     /// The disk has no free space.
     Full,
+    /// Only a part of the node's reserve is free, so the node accepts only deletes.
+    NearlyFull,
     /// Some reads fail.
     ReadErrors,
     /// Writes fail. The node exits, and is restarted.
@@ -120,6 +122,7 @@ pub(crate) enum DiskFaultName {
     Snapshot,
     Rollback,
     Full,
+    NearlyFull,
     ReadErrors,
     WriteErrors,
     SyncErrors,
@@ -139,6 +142,7 @@ impl DiskFaultName {
             Self::Snapshot => DiskFault::Snapshot,
             Self::Rollback => DiskFault::Rollback,
             Self::Full => DiskFault::Io { problem: IoFaultKind::Full, lasting },
+            Self::NearlyFull => DiskFault::Io { problem: IoFaultKind::NearlyFull, lasting },
             Self::ReadErrors => DiskFault::Io { problem: IoFaultKind::ReadErrors, lasting },
             Self::WriteErrors => DiskFault::Io { problem: IoFaultKind::WriteErrors, lasting },
             Self::SyncErrors => DiskFault::Io { problem: IoFaultKind::SyncErrors, lasting },
@@ -167,6 +171,7 @@ impl DiskFault {
             Self::Snapshot => DiskFaultName::Snapshot,
             Self::Rollback => DiskFaultName::Rollback,
             Self::Io { problem: IoFaultKind::Full, .. } => DiskFaultName::Full,
+            Self::Io { problem: IoFaultKind::NearlyFull, .. } => DiskFaultName::NearlyFull,
             Self::Io { problem: IoFaultKind::ReadErrors, .. } => DiskFaultName::ReadErrors,
             Self::Io { problem: IoFaultKind::WriteErrors, .. } => DiskFaultName::WriteErrors,
             Self::Io { problem: IoFaultKind::SyncErrors, .. } => DiskFaultName::SyncErrors,
@@ -200,6 +205,7 @@ impl fmt::Display for DiskFault {
             Self::Io { problem, lasting } => {
                 let problem = match problem {
                     IoFaultKind::Full => "is full",
+                    IoFaultKind::NearlyFull => "is nearly full",
                     IoFaultKind::ReadErrors => "fails reads",
                     IoFaultKind::WriteErrors => "fails writes",
                     IoFaultKind::SyncErrors => "fails syncs",

@@ -206,6 +206,7 @@ const fn to_file_kind(file: DiskFile) -> FileKind {
 const fn to_io_fault(problem: IoFaultKind) -> IoFault {
     match problem {
         IoFaultKind::Full => IoFault::Full,
+        IoFaultKind::NearlyFull => IoFault::NearlyFull,
         IoFaultKind::ReadErrors => IoFault::ReadErrors,
         IoFaultKind::WriteErrors => IoFault::WriteErrors,
         IoFaultKind::SyncErrors => IoFault::SyncErrors,

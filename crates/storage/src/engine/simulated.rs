@@ -50,6 +50,8 @@ const READ_ERROR_RATE: f64 = 0.25;
 pub enum IoFault {
     /// The disk has no free space. An append succeeds only within the space that its file has allocated.
     Full,
+    /// Half of the default [reserve](DiskOptions::reserve_bytes) is free.
+    NearlyFull,
     /// A quarter of all reads fail.
     ReadErrors,
     /// Each append fails after writing a part of its bytes.
@@ -341,7 +343,14 @@ impl Device for SimulatedDevice {
     }
 
     fn free_bytes(&self, _directory: &Path) -> Option<u64> {
-        Some(if self.0.lock().has(IoFault::Full) { 0 } else { FREE_BYTES })
+        let state = self.0.lock();
+        Some(if state.has(IoFault::Full) {
+            0
+        } else if state.has(IoFault::NearlyFull) {
+            DiskOptions::default().reserve_bytes / 2
+        } else {
+            FREE_BYTES
+        })
     }
 
     /// Omits the temporary directory, whose random name would make the packets of two runs differ.

@@ -42,7 +42,10 @@ impl Supervisor {
             DiskFault::Io { problem: IoFaultKind::Stall, lasting } => {
                 lasting >= DiskOptions::default().stall_timeout
             }
-            DiskFault::Io { problem: IoFaultKind::Full | IoFaultKind::ReadErrors, .. }
+            DiskFault::Io {
+                problem: IoFaultKind::Full | IoFaultKind::NearlyFull | IoFaultKind::ReadErrors,
+                ..
+            }
             | DiskFault::PowerLoss
             | DiskFault::Damage { .. }
             | DiskFault::Snapshot

@@ -189,7 +189,8 @@ impl<'a> FaultInjector<'a> {
             }
             SwarmFault::Rollback => self.inject(node, DiskFault::Snapshot)?,
             SwarmFault::FullDisk => {
-                self.inject(node, DiskFault::Io { problem: IoFaultKind::Full, lasting })?
+                self.inject(node, DiskFault::Io { problem: IoFaultKind::Full, lasting: lasting / 2 })?;
+                self.inject(node, DiskFault::Io { problem: IoFaultKind::NearlyFull, lasting })?;
             }
             SwarmFault::IoErrors => {
                 let problem = pick(

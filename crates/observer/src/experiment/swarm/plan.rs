@@ -103,7 +103,7 @@ pub enum SwarmFault {
     Corruption,
     /// A node restarts with an earlier copy of its data directory.
     Rollback,
-    /// A node's disk is full.
+    /// A node's disk is full, and then has only enough space for deletes.
     FullDisk,
     /// A node's disk returns errors or stalls.
     IoErrors,
