@@ -1,7 +1,7 @@
 //! Challenges, and the grading of their solutions.
 //!
 //! A challenge is a script whose last command is `allow`. Its commands are the set-up, its `goal` commands say
-//! what the history must show, and its comments describe the task.
+//! what must hold at the end, and its comments describe the task.
 
 use crate::language::SyntaxError;
 use crate::script::{Script, ScriptError, ScriptLine};
@@ -27,13 +27,15 @@ macro_rules! challenge {
     };
 }
 
-/// The built-in challenges, from the easiest to the hardest.
+/// The built-in challenges, first those about staleness and then those about siblings.
 pub const CHALLENGES: &[BuiltInChallenge] = &[
     challenge!(1, "stale-read"),
     challenge!(2, "monotonic-reads"),
     challenge!(3, "sloppy-quorum"),
     challenge!(4, "writes-follow-reads"),
     challenge!(5, "not-linearizable"),
+    challenge!(6, "own-sibling"),
+    challenge!(7, "unseen-sibling"),
 ];
 
 impl BuiltInChallenge {

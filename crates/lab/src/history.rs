@@ -14,7 +14,7 @@ use chinwag_history::history::{DataModel, History, HistoryHeader, Operation, Ope
 use chinwag_node::BucketKind;
 use serde_json::json;
 
-pub(crate) use self::verdict::{HistoryCondition, HistoryProperty};
+pub(crate) use self::verdict::{HistoryCondition, HistoryProperty, RequestFilter};
 use crate::failure::{Failure, FailureCode};
 use crate::text::{NANOS_PER_MILLI, join, quote, row, seconds, table, utf8};
 
@@ -173,10 +173,14 @@ impl LabHistory {
         histories.filter(|(_, history)| !history.operations.is_empty()).collect()
     }
 
-    /// Returns the keys that were read, but that the checker cannot judge.
-    fn unjudged_keys(&self) -> Option<String> {
+    /// Returns the keys of the selected reads that the checker cannot judge.
+    fn unjudged_keys(&self, is_selected: impl Fn(&Operation) -> bool) -> Option<String> {
         let models = self.models();
-        let reads = self.requests.iter().map(|request| &request.operation).filter(|it| it.is_answered_read());
+        let reads = self
+            .requests
+            .iter()
+            .map(|request| &request.operation)
+            .filter(|it| it.is_answered_read() && is_selected(it));
         let keys = BTreeSet::from_iter(reads.map(|read| &*read.key).filter(|key| models[key].is_none()));
         (!keys.is_empty()).then(|| join(keys.into_iter().map(quote), ", "))
     }
@@ -197,7 +201,8 @@ impl LabHistory {
             return "no requests".to_owned();
         }
         let rows = self.requests.iter().map(RecordedRequest::row);
-        let verdicts = HistoryProperty::ALL.map(|property| self.verdict(property).summary(property));
+        let verdicts = HistoryProperty::ALL
+            .map(|property| self.verdict(property, &RequestFilter::default()).summary(property));
         let heading = row(["number", "start", "end", "request", "result"]);
         format!(
             "{}\n\n{}{}",
@@ -237,7 +242,8 @@ impl LabHistory {
         // The format cannot express a member that was added to sets twice.
         History::read(&file[..])
             .map_err(|error| FailureCode::Invalid.because(format!("the file would be invalid: {error}")))?;
-        let omitted = self.unjudged_keys().map(|keys| format!("the file omits {keys}; see `help history`"));
+        let omitted =
+            self.unjudged_keys(|_| true).map(|keys| format!("the file omits {keys}; see `help history`"));
         Ok((utf8(&file), omitted.unwrap_or_default()))
     }
 }

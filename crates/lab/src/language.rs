@@ -4,6 +4,7 @@
 mod arguments;
 pub(crate) mod command;
 mod completion;
+mod conditions;
 mod help;
 mod options;
 mod parser;

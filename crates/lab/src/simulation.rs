@@ -38,8 +38,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::diagram::Diagram;
 use crate::failure::{Failure, FailureCode};
-use crate::history::{HistoryCondition, LabHistory};
-use crate::language::command::{ClusterSpec, Command, TimeCommand};
+use crate::history::LabHistory;
+use crate::language::command::{Assertion, ClusterSpec, Command, TimeCommand};
 use crate::messages::{DiagramNote, MessageLog, MessageTopic, SharedTraffic, Traffic, Transit};
 use crate::names::Names;
 use crate::session::{CommandOutput, OutputFile};
@@ -67,16 +67,20 @@ pub(crate) struct Simulation {
     /// The time in the history at which each node's disk was last erased.
     erasures_ns: BTreeMap<String, u64>,
     history: LabHistory,
-    /// The goals of the challenge, if the cluster belongs to one.
-    goals: Vec<HistoryCondition>,
+    /// The goals of the challenge, if the cluster belongs to one, each with its text.
+    goals: Vec<(String, Assertion)>,
     /// The output of the current command.
     output: CommandOutput,
     last_text: String,
+    /// The output of the last command other than `judge`, whose own output repeats the goals.
+    judged_text: String,
     last_result: Option<Result<Reply, Failure>>,
+    /// The client, the key and the result of each request, in the order of their ends.
+    results: Vec<(String, String, Result<Reply, Failure>)>,
 }
 
 /// The result of a command that succeeded.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 enum Reply {
     /// The sorted values that a get returned.
     Values {
@@ -117,6 +121,8 @@ impl Simulation {
             output: CommandOutput::default(),
             last_text: String::new(),
             last_result: None,
+            judged_text: String::new(),
+            results: Vec::new(),
             spec,
         };
         Box::pin(simulation.start_initial_nodes(configure)).await?;
@@ -131,12 +137,16 @@ impl Simulation {
 
     /// Executes `command`. `line` is its text, which diagrams show.
     pub(crate) async fn execute(&mut self, command: Command, line: &str) -> CommandOutput {
+        let is_judge = matches!(command, Command::Judge);
         if let Err(failure) = Box::pin(self.dispatch(command, line)).await {
             self.report("", Err(failure));
         }
         self.observe().await;
         self.output.messages = self.traffic.lock().log.take_changed();
         self.last_text.clone_from(&self.output.text);
+        if !is_judge {
+            self.judged_text.clone_from(&self.output.text);
+        }
         std::mem::take(&mut self.output)
     }
 
@@ -191,7 +201,7 @@ impl Simulation {
                 self.output.print(&remark);
                 self.output.file = Some(OutputFile { path, contents });
             }
-            Command::Goal(goal) => self.goals.push(goal),
+            Command::Goal(text, goal) => self.goals.push((text, goal)),
             Command::Judge => self.judge(),
         }
         Ok(())

@@ -72,7 +72,7 @@ pub(crate) fn load(path_or_name: &Path) -> Result<ExperimentFile, CliError> {
 /// Whether `path_or_name` names a scenario, for arguments that also accept a history.
 pub(crate) fn is_scenario(path_or_name: &Path) -> bool {
     let is_built_in = || built_in().any(|(name, _)| Path::new(name) == path_or_name);
-    path_or_name.extension().is_some_and(|extension| extension == "toml")
+    path_or_name.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("toml"))
         || (is_built_in() && !path_or_name.exists())
 }
 
@@ -91,7 +91,7 @@ mod tests {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
         let files = std::fs::read_dir(folder).unwrap().map(|file| file.unwrap().path());
         let mut names: Vec<PathBuf> = files
-            .filter(|path| path.extension().is_some_and(|extension| extension == "toml"))
+            .filter(|path| path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("toml")))
             .map(|path| path.file_stem().unwrap().into())
             .collect();
         names.sort_unstable();

@@ -19,7 +19,7 @@ pub(super) fn run(
 ) -> Result<Exit, CliError> {
     let mut cases = Vec::new();
     let mut worst = Exit::Success;
-    for path in find_scripts(paths)? {
+    for path in find_scripts(paths, challenge.is_some())? {
         let started = Instant::now();
         let (check, is_updated) = check_script(&path, challenge, update)?;
         let (verdict, exit) = match check.problems[..] {
@@ -69,31 +69,44 @@ fn check_script(
     }
 }
 
-/// Replaces each directory in `paths` with the scripts below it.
-fn find_scripts(paths: &[PathBuf]) -> Result<Vec<PathBuf>, LabError> {
+/// Replaces each directory in `paths` with the scripts below it. If `is_grading`, names the other files, which may be
+/// solutions with a wrong name.
+fn find_scripts(paths: &[PathBuf], is_grading: bool) -> Result<Vec<PathBuf>, CliError> {
+    let is_script =
+        |path: &PathBuf| path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("lab"));
     let mut scripts = Vec::new();
     for path in paths {
-        let found = if path.is_dir() { scripts_below(path) } else { Ok(vec![path.clone()]) };
-        let found = found.map_err(|error| LabError::Read(path.clone(), error))?;
+        if !path.is_dir() {
+            scripts.push(path.clone());
+            continue;
+        }
+        let files = files_below(path).map_err(|error| LabError::Read(path.clone(), error))?;
+        let (found, others): (Vec<_>, Vec<_>) = files.into_iter().partition(is_script);
+        let is_hidden = |file: &Path| {
+            file.iter().skip(path.iter().count()).any(|name| name.as_encoded_bytes().starts_with(b"."))
+        };
+        for other in others.iter().filter(|file| is_grading && !is_hidden(file)) {
+            output::print(&format!("skipped {} (the name does not end in .lab)\n", other.display()))?;
+        }
         if found.is_empty() {
-            return Err(LabError::NoScripts(path.clone()));
+            return Err(LabError::NoScripts(path.clone()).into());
         }
         scripts.extend(found);
     }
     Ok(scripts)
 }
 
-fn scripts_below(directory: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut scripts = Vec::new();
+fn files_below(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
         let path = entry.path();
         if entry.file_type()?.is_dir() {
-            scripts.extend(scripts_below(&path)?);
-        } else if path.extension().is_some_and(|extension| extension == "lab") {
-            scripts.push(path);
+            files.extend(files_below(&path)?);
+        } else {
+            files.push(path);
         }
     }
-    scripts.sort();
-    Ok(scripts)
+    files.sort();
+    Ok(files)
 }

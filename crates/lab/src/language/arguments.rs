@@ -44,11 +44,11 @@ impl Arguments {
         std::iter::from_fn(|| self.optional()).collect()
     }
 
-    /// Takes all remaining words, sorted. Fails if there are fewer than `at_least`.
-    pub(super) fn values(&mut self, at_least: usize) -> Parsed<Vec<String>> {
-        let mut values = Vec::from_iter(self.words.drain(..));
+    /// Takes all remaining words, and sorts them together with `first`.
+    pub(super) fn values_with(&mut self, first: Option<String>) -> Vec<String> {
+        let mut values = Vec::from_iter(self.words.drain(..).chain(first));
         values.sort();
-        if values.len() < at_least { Err(self.missing("a value")) } else { Ok(values) }
+        values
     }
 
     /// Makes each occurrence of `symbol` a word of its own, so that the spaces around it are optional.

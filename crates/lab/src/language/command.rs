@@ -14,7 +14,7 @@ use chinwag_node::membership::{Name, Partitions, Preset, ReplicationFactor};
 use chinwag_node::{BucketKind, ReadRepair, RepairConfig};
 
 use crate::failure::FailureCode;
-use crate::history::HistoryCondition;
+use crate::history::{HistoryCondition, RequestFilter};
 use crate::messages::MessageTopic;
 
 /// One line of a script.
@@ -44,7 +44,8 @@ pub(crate) enum Command {
     Svg(MessageFilter, String),
     /// Exports the operations on the keys of one data model to the file with this path.
     ExportHistory(Option<DataModel>, String),
-    Goal(HistoryCondition),
+    /// Adds a goal, which has this text.
+    Goal(String, Assertion),
     Judge,
 }
 
@@ -221,13 +222,10 @@ pub(crate) struct MessageFilter {
     pub(crate) last: usize,
 }
 
-/// The condition of an `expect`. Lists of values are sorted.
+/// The condition of an `expect` or a `goal`. Lists of values are sorted.
 #[derive(Debug)]
 pub(crate) enum Assertion {
-    Values(Vec<String>),
-    OneOf(Vec<String>),
-    Ok,
-    Error(Option<FailureCode>),
+    Result(RequestFilter, ExpectedResult),
     Same(Option<String>),
     Different(Option<String>),
     Stored { node: String, key: String, values: Vec<String> },
@@ -236,4 +234,13 @@ pub(crate) enum Assertion {
     Member { node: String, peer: String, state: MemberState },
     Output(String),
     History(HistoryCondition),
+}
+
+/// A condition on the last result.
+#[derive(Debug)]
+pub(crate) enum ExpectedResult {
+    Values(Vec<String>),
+    OneOf(Vec<String>),
+    Ok,
+    Error(Option<FailureCode>),
 }

@@ -1,6 +1,6 @@
 //! Tab completion, derived from the usage lines of the command table.
 
-use super::parser::MEMBER_STATES;
+use super::conditions::MEMBER_STATES;
 use super::permissions::allowable_commands;
 use super::table::{self, CONDITIONS, CommandHelp};
 use super::{Parser, help};
@@ -44,11 +44,10 @@ impl Parser {
                 .collect();
         }
         let usage = match words {
-            [first, condition, ..] if first == "expect" => {
+            [first, condition, ..] if first == "expect" || first == "goal" => {
                 let index = table::condition_names().position(|name| name == condition);
                 format!("expect {}", index.map_or("", |index| CONDITIONS[index].0))
             }
-            [first, ..] if first == "goal" => "goal PROPERTY...".to_owned(),
             _ => command.usage.replace("LINK", "NODE NODE").replace(" -> ", " ").replace(" | NODE...", ""),
         };
         let position = words.iter().filter(|word| *word != "->").count();

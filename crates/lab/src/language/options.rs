@@ -220,3 +220,22 @@ pub(super) const EXPORT: &[OptionHelp] = &[
                   clients have used several. The keys of an `lww` bucket have the model `register`.",
     },
 ];
+
+pub(super) const FILTER: &[OptionHelp] = &[
+    OptionHelp {
+        name: "client",
+        values: "NAME",
+        meaning: "Considers only the last result of this client, or only the anomalies that its gets show.",
+    },
+    OptionHelp {
+        name: "key",
+        values: "KEY",
+        meaning: "Considers only the last result for this key, or only the anomalies that gets of it show.",
+    },
+];
+
+pub(super) const COMMANDS: &[OptionHelp] = &[OptionHelp {
+    name: "commands",
+    values: "COUNT",
+    meaning: "How often a solution may use the listed commands, in total. By default, there is no limit.",
+}];

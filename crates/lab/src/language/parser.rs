@@ -8,21 +8,19 @@ use bytes::Bytes;
 use chinwag_client::MaxStaleness;
 use chinwag_client::admin::BucketSettings;
 use chinwag_client::typed::{Expiry, TypedOp};
-use chinwag_client::wire::MemberState;
 use chinwag_node::membership::{N_MAX, Name, Partitions, Preset, ReplicationFactor};
 use chinwag_node::{BucketKind, ReadRepair, RepairConfig};
 
 use super::arguments::{Arguments, Parsed, duration, either, from_str, invalid, unless};
 use super::command::{
-    Assertion, ClientCommand, ClusterSpec, Command, Direction, InspectCommand, KeyOperation, LinkChange,
-    MessageAction, MessageFilter, MessageSelector, NetworkCommand, NodeSpec, OperatorCommand, ProcessCommand,
+    ClientCommand, ClusterSpec, Command, Direction, InspectCommand, KeyOperation, LinkChange, MessageAction,
+    MessageFilter, MessageSelector, NetworkCommand, NodeSpec, OperatorCommand, ProcessCommand,
     RequestSettings, Statement, TimeCommand,
 };
 use super::permissions::Permissions;
 use super::table::{self, CommandHelp, Dialect};
 use super::{SyntaxError, help};
-use crate::failure::FailureCode;
-use crate::history::{HistoryCondition, HistoryProperty, MODELS};
+use crate::history::MODELS;
 use crate::messages::MessageTopic;
 use crate::text::join;
 
@@ -33,9 +31,6 @@ const SETTLE_LIMIT_DEFAULT: Duration = Duration::from_mins(2);
 const PARTITIONS_DEFAULT: u32 = 16;
 const PARTITIONS_MAX: u32 = 1024;
 const LAST_MESSAGES_DEFAULT: usize = 40;
-
-pub(super) const MEMBER_STATES: [MemberState; 4] =
-    [MemberState::Alive, MemberState::Suspect, MemberState::Down, MemberState::Left];
 
 /// Parses the lines of one script or prompt, in order.
 #[derive(Debug, Clone, Default)]
@@ -70,9 +65,9 @@ impl Parser {
         let mut words = VecDeque::from(shlex::split(line.trim()).ok_or_else(unclosed)?);
         let Some(first) = words.pop_front() else { return Ok(None) };
         let command = self.find_command(&first, &mut words)?;
-        self.permissions.iter().try_for_each(|permissions| permissions.check_command(command))?;
-        let mut arguments = Arguments { words, command, permissions: self.permissions.clone() };
         let mut next = self.clone();
+        next.permissions.iter_mut().try_for_each(|permissions| permissions.admit(command))?;
+        let mut arguments = Arguments { words, command, permissions: self.permissions.clone() };
         let statement = next
             .statement(first, &mut arguments)
             .and_then(|statement| arguments.finish().map(|()| statement))
@@ -210,7 +205,8 @@ impl Parser {
             "history" => history(arguments)?,
             "goal" => {
                 self.has_goal = true;
-                Command::Goal(history_condition(arguments)?)
+                let text = join(&arguments.words, " ");
+                Command::Goal(text, self.assertion(arguments)?)
             }
             "judge" => Command::Judge,
             "mark" => Command::Mark,
@@ -349,44 +345,6 @@ impl Parser {
         Ok(ClientCommand::Request { key, operation, settings, in_background: arguments.keyword("&") })
     }
 
-    fn assertion(&self, arguments: &mut Arguments) -> Parsed<Assertion> {
-        let is_about_history = |word: &String| word == "not" || HistoryProperty::find(word).is_some();
-        if arguments.words.front().is_some_and(is_about_history) {
-            return history_condition(arguments).map(Assertion::History);
-        }
-        Ok(match arguments.required("a condition")?.as_str() {
-            "value" => Assertion::Values(vec![arguments.required("a value")?]),
-            "siblings" => Assertion::Values(arguments.values(1)?),
-            "missing" => Assertion::Values(Vec::new()),
-            "one-of" => Assertion::OneOf(arguments.values(1)?),
-            "ok" => Assertion::Ok,
-            "error" => {
-                let code =
-                    |word: String| choice("error code", &word, FailureCode::ALL, |it| it.name().to_owned());
-                Assertion::Error(arguments.optional().map(code).transpose()?)
-            }
-            "same" => Assertion::Same(arguments.words.pop_front()),
-            "different" => Assertion::Different(arguments.words.pop_front()),
-            "stored" => Assertion::Stored {
-                node: self.node(arguments)?,
-                key: arguments.required("a key")?,
-                values: arguments.values(0)?,
-            },
-            "hints" => Assertion::Hints { node: self.node(arguments)?, count: arguments.count()? },
-            "tombstones" => Assertion::Tombstones { node: self.node(arguments)?, count: arguments.count()? },
-            "member" => Assertion::Member {
-                node: self.node(arguments)?,
-                peer: self.node(arguments)?,
-                state: choice("state", &arguments.required("a state")?, MEMBER_STATES, ToString::to_string)?,
-            },
-            "output" => Assertion::Output(arguments.required("a text")?),
-            word => {
-                let hint = format!("the conditions are {}", join(table::condition_names(), ", "));
-                return Err(SyntaxError::unknown("condition", word, table::condition_names()).or_hint(hint));
-            }
-        })
-    }
-
     /// Parses the link of `cut` or `restore`, one end of which may be a client.
     fn cut(&self, arguments: &mut Arguments, is_cut: bool) -> Parsed<Command> {
         arguments.separate("->");
@@ -479,7 +437,7 @@ impl Parser {
         })
     }
 
-    fn node(&self, arguments: &mut Arguments) -> Parsed<String> {
+    pub(super) fn node(&self, arguments: &mut Arguments) -> Parsed<String> {
         self.known_node(arguments.required("a node")?)
     }
 
@@ -513,11 +471,6 @@ impl Parser {
     }
 }
 
-fn choice<T, const N: usize>(what: &str, word: &str, all: [T; N], name: fn(&T) -> String) -> Parsed<T> {
-    let hint = format!("choose one of {}", join(all.iter().map(name), ", "));
-    all.into_iter().find(|candidate| name(candidate) == word).ok_or_else(|| invalid(what, word, &hint))
-}
-
 fn history(arguments: &mut Arguments) -> Parsed<Command> {
     let path = arguments.option("jsonl", |path| path.ends_with(".jsonl").then(|| path.to_owned()))?;
     let model = arguments.option("model", |word| Some(MODELS.iter().find(|(name, _)| *name == word)?.1))?;
@@ -528,13 +481,6 @@ fn history(arguments: &mut Arguments) -> Parsed<Command> {
         }
         (None, None) => Ok(Command::Inspect(InspectCommand::History)),
     }
-}
-
-fn history_condition(arguments: &mut Arguments) -> Parsed<HistoryCondition> {
-    let is_negated = arguments.keyword("not");
-    let word = arguments.required("a property of the history")?;
-    let property = choice("property", &word, HistoryProperty::ALL, |it| it.name().to_owned())?;
-    Ok(HistoryCondition { property, is_negated })
 }
 
 fn put(arguments: &mut Arguments) -> Parsed<KeyOperation> {

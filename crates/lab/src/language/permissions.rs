@@ -3,17 +3,23 @@
 use std::collections::BTreeSet;
 
 use super::SyntaxError;
-use super::arguments::{Arguments, Parsed};
+use super::arguments::{Arguments, Parsed, from_str};
 use super::table::{self, CommandHelp};
-use crate::text::{join, or_else};
+use crate::text::{counted, join, or_else};
 
-/// The names that `allow` has listed. The name of an option ends in `=`.
+/// The restrictions that `allow` has set.
 #[derive(Debug, Clone)]
-pub(super) struct Permissions(BTreeSet<String>);
+pub(super) struct Permissions {
+    /// The names of the commands and options. The name of an option ends in `=`.
+    names: BTreeSet<String>,
+    commands_max: Option<usize>,
+    commands_used: usize,
+}
 
 impl Permissions {
     /// Parses the arguments of `allow`.
     pub(super) fn parse(arguments: &mut Arguments) -> Parsed<Self> {
+        let commands_max = arguments.option("commands", from_str)?;
         if arguments.words.is_empty() {
             return Err(arguments.missing("the names of commands"));
         }
@@ -28,23 +34,35 @@ impl Permissions {
             Some(name) => {
                 Err(SyntaxError::unknown("command or option", name, known.iter().map(String::as_str)))
             }
-            None => Ok(Self(names)),
+            None => Ok(Self { names, commands_max, commands_used: 0 }),
         }
     }
 
-    pub(super) fn check_command(&self, command: &CommandHelp) -> Parsed<()> {
-        if !table::needs_permission(command) || self.0.contains(command.name) {
+    /// Checks that `command` is allowed, and counts it.
+    pub(super) fn admit(&mut self, command: &CommandHelp) -> Parsed<()> {
+        if !table::needs_permission(command) {
             return Ok(());
         }
-        Err(SyntaxError::new(format!("this challenge does not allow `{}`", command.name)).or_hint(format!(
-            "it allows {}, and the commands that let time pass or inspect the cluster",
-            self.list(false)
-        )))
+        if !self.names.contains(command.name) {
+            return Err(SyntaxError::new(format!("this challenge does not allow `{}`", command.name))
+                .or_hint(format!(
+                    "it allows {}, and the commands that let time pass or inspect the cluster",
+                    self.list(false)
+                )));
+        }
+        if self.commands_max == Some(self.commands_used) {
+            let message = format!("this challenge allows only {}", counted(self.commands_used, "command"));
+            return Err(SyntaxError::new(message).or_hint(
+                "start again; the commands that let time pass or inspect the cluster do not count",
+            ));
+        }
+        self.commands_used += 1;
+        Ok(())
     }
 
     /// Checks an option of an allowed command. `nth` only selects a message, so it needs no permission.
     pub(super) fn check_option(&self, command: &CommandHelp, name: &str) -> Parsed<()> {
-        if !table::needs_permission(command) || name == "nth" || self.0.contains(&format!("{name}=")) {
+        if !table::needs_permission(command) || name == "nth" || self.names.contains(&format!("{name}=")) {
             return Ok(());
         }
         Err(SyntaxError::new(format!("this challenge does not allow the option `{name}=`"))
@@ -53,7 +71,7 @@ impl Permissions {
 
     fn list(&self, options: bool) -> String {
         join(
-            self.0.iter().filter(|name| name.ends_with('=') == options).map(|name| format!("`{name}`")),
+            self.names.iter().filter(|name| name.ends_with('=') == options).map(|name| format!("`{name}`")),
             ", ",
         )
     }

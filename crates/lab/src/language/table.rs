@@ -1,8 +1,8 @@
 //! The table of all commands, with their documentation.
 
 use super::options::{
-    BUCKET, BY, CLUSTER, CONTEXT, DISK, EXPORT, FIELD, KIND, LAST, LIMIT, NTH, OptionHelp, REQUEST_OPTIONS,
-    SESSION, SHOW, SVG, TTL, ZONE,
+    BUCKET, BY, CLUSTER, COMMANDS, CONTEXT, DISK, EXPORT, FIELD, FILTER, KIND, LAST, LIMIT, NTH, OptionHelp,
+    REQUEST_OPTIONS, SESSION, SHOW, SVG, TTL, ZONE,
 };
 
 /// The documentation of one command.
@@ -600,7 +600,7 @@ const CHECKS_AND_HELP: &[CommandHelp] = &[
                   since then, that command's error is the last result. The conditions from `stale` on \
                   apply to the whole history. If the checker cannot decide such a condition, both the \
                   condition and its negation fail.",
-        option_sets: &[],
+        option_sets: &[FILTER],
         example: "x get cart\nexpect value milk",
     },
     CommandHelp {
@@ -616,12 +616,12 @@ const CHECKS_AND_HELP: &[CommandHelp] = &[
 const CHALLENGES: &[CommandHelp] = &[
     CommandHelp {
         name: "goal",
-        usage: "goal [not] PROPERTY",
+        usage: "goal CONDITION",
         summary: "Add a goal to a challenge",
-        details: "PROPERTY is one of the conditions of `expect` that apply to the history, such as `stale` or \
-                  `linearizable`. A challenge is solved if all of its goals hold.",
-        option_sets: &[],
-        example: "goal not linearizable",
+        details: "CONDITION is any condition of `expect`. A challenge is solved if all of its goals hold when \
+                  `judge` runs.",
+        option_sets: &[FILTER],
+        example: "goal not linearizable\ngoal siblings eggs tea client=x key=cart",
     },
     CommandHelp {
         name: "allow",
@@ -630,8 +630,8 @@ const CHALLENGES: &[CommandHelp] = &[
         details: "From here on, only the listed commands are accepted, and only the options that are listed \
                   with their `=`. The commands that let time pass, inspect the cluster or check it are \
                   always accepted. Each put to a key needs a new value. `cluster` leaves the challenge.",
-        option_sets: &[],
-        example: "goal stale\nallow put get move hold r=",
+        option_sets: &[COMMANDS],
+        example: "goal stale\nallow put get move hold r= commands=5",
     },
     CommandHelp {
         name: "judge",

@@ -196,6 +196,7 @@ impl Simulation {
             }
         }
         for (prefix, (KeyRequest { record, kind, .. }, result)) in requests {
+            self.results.push((record.client.clone(), record.operation.key.clone(), result.clone()));
             self.report(&prefix, result);
             if record.operation.is_answered_read() {
                 self.report_staleness(&record, kind);

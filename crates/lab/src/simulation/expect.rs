@@ -6,7 +6,8 @@ use super::settle::member;
 use super::stores::KeySnapshot;
 use super::{Reply, Simulation};
 use crate::failure::{Failure, FailureCode};
-use crate::language::command::Assertion;
+use crate::history::RequestFilter;
+use crate::language::command::{Assertion, ExpectedResult};
 use crate::text::{counted, key_values, or_else};
 
 /// Whether a condition holds, and the description of what was found.
@@ -15,14 +16,14 @@ type Finding = (bool, String);
 impl Simulation {
     /// Describes what was found if `assertion` does not hold, or if it cannot be evaluated.
     pub(crate) fn counterexample(&self, assertion: &Assertion) -> Option<String> {
-        let (holds, found) = self
-            .evaluate(assertion)
-            .unwrap_or_else(|failure| (false, format!("{}{}", failure.message, failure.hint_line())));
+        let (holds, found) = self.evaluate(assertion, &self.last_text);
         (!holds).then_some(found)
     }
 
     pub(super) fn judge(&mut self) {
-        let findings = Vec::from_iter(self.goals.iter().map(|&goal| (goal, self.history.evaluate(goal))));
+        let findings = Vec::from_iter(
+            self.goals.iter().map(|(text, goal)| (text, self.evaluate(goal, &self.judged_text))),
+        );
         self.output.is_solved = findings.iter().all(|(_, (holds, _))| *holds);
         self.output.print(if self.output.is_solved { "solved" } else { "not solved" });
         for (goal, (holds, found)) in findings {
@@ -31,16 +32,18 @@ impl Simulation {
         }
     }
 
-    fn evaluate(&self, assertion: &Assertion) -> Result<Finding, Failure> {
+    /// `output` is the text in which the condition `output` searches.
+    fn evaluate(&self, assertion: &Assertion, output: &str) -> Finding {
+        self.try_evaluate(assertion, output)
+            .unwrap_or_else(|failure| (false, format!("{}{}", failure.message, failure.hint_line())))
+    }
+
+    fn try_evaluate(&self, assertion: &Assertion, output: &str) -> Result<Finding, Failure> {
         Ok(match assertion {
-            Assertion::Values(expected) => self.test_values(|values| values == expected),
-            Assertion::OneOf(allowed) => {
-                self.test_values(|values| matches!(values, [value] if allowed.contains(value)))
-            }
-            Assertion::Ok => self.test_result(Result::is_ok),
-            Assertion::Error(code) => self.test_result(|result| {
-                result.as_ref().is_err_and(|failure| code.is_none_or(|code| code == failure.code))
-            }),
+            Assertion::Result(filter, expected) => match self.last_result_of(filter) {
+                Some(result) => (is_expected(result, expected), self.describe(result)),
+                None => (false, "no result yet".to_owned()),
+            },
             Assertion::Same(key) => self.compare_replicas(key.as_deref())?,
             Assertion::Different(key) => {
                 self.compare_replicas(key.as_deref()).map(|(are_same, found)| (!are_same, found))?
@@ -62,22 +65,18 @@ impl Simulation {
                 Some(found) => (found.state == *state, format!("{node} considers {peer} {}", found.state)),
                 None => (false, format!("{node} does not know {peer}")),
             },
-            Assertion::History(condition) => self.history.evaluate(*condition),
+            Assertion::History(condition) => self.history.evaluate(condition),
             Assertion::Output(text) => {
-                (self.last_text.contains(text), or_else(self.last_text.trim_end().to_owned(), "no output"))
+                (output.contains(text), or_else(output.trim_end().to_owned(), "no output"))
             }
         })
     }
 
-    fn test_result(&self, holds: impl Fn(&Result<Reply, Failure>) -> bool) -> Finding {
-        match &self.last_result {
-            Some(result) => (holds(result), self.describe(result)),
-            None => (false, "no result yet".to_owned()),
+    fn last_result_of(&self, filter: &RequestFilter) -> Option<&Result<Reply, Failure>> {
+        if filter.is_empty() {
+            return self.last_result.as_ref();
         }
-    }
-
-    fn test_values(&self, holds: impl Fn(&[String]) -> bool) -> Finding {
-        self.test_result(|result| matches!(result, Ok(Reply::Values { values, .. }) if holds(values)))
+        self.results.iter().rfind(|(client, key, _)| filter.selects(client, key)).map(|(.., result)| result)
     }
 
     /// Finds out whether the running replicas of `key`, or of every key, have the same values.
@@ -90,5 +89,17 @@ impl Simulation {
             Some(difference) => (false, difference),
             None => (true, "all running replicas have the same values".to_owned()),
         })
+    }
+}
+
+fn is_expected(result: &Result<Reply, Failure>, expected: &ExpectedResult) -> bool {
+    match (result, expected) {
+        (Ok(Reply::Values { values, .. }), ExpectedResult::Values(expected)) => values == expected,
+        (Ok(Reply::Values { values, .. }), ExpectedResult::OneOf(allowed)) => {
+            matches!(&values[..], [value] if allowed.contains(value))
+        }
+        (Ok(_), ExpectedResult::Ok) => true,
+        (Err(failure), ExpectedResult::Error(code)) => code.is_none_or(|code| code == failure.code),
+        _ => false,
     }
 }

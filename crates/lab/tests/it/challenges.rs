@@ -35,14 +35,17 @@ fn honest_solution_is_accepted_with_and_without_the_setup() {
 #[test]
 fn writing_the_expected_value_solves_nothing() {
     for built_in in CHALLENGES {
+        let without_limit = Challenge::parse(&built_in.source.replace("commands=", "commands=99")).unwrap();
         let names = client_names(built_in);
-        let [x, y] = [&names[0], &names[1]];
+        let [x, y] = [&names[0], names.last().unwrap()];
         let put = |value| format!("{x} put k {value}\nsettle\n{y} get k\nexpect value {value}\n");
         let with_one_value = honest_solution(built_in).replace("price 12", "price 10");
-        let repeated =
-            format!("{x} put price 10\n{x} put motto new\n{x} put question lunch?\nsettle\n{with_one_value}");
+        let repeated = format!(
+            "{x} put price 10\n{x} put motto new\n{x} put question lunch?\n\
+             {x} put cart eggs\n{x} put cart toast\nsettle\n{with_one_value}"
+        );
         for solution in [String::new(), ["2", "3", "1"].map(put).concat(), repeated] {
-            let problems = problems(built_in, &solution);
+            let problems = ScriptCheck::grade(&without_limit, &solution).problems;
             assert!(matches!(problems[..], [ScriptProblem::NotSolved(_)]), "{}: {problems:?}", built_in.name);
         }
     }
@@ -66,7 +69,8 @@ fn changing_the_setup_is_rejected() {
             (format!("allow kill\n{solution}"), "does not allow `allow`"),
             (format!("kill c disk=lost\n{solution}"), "does not allow `kill`"),
             (format!("{client} set r=1\n{solution}"), "does not allow `set`"),
-            (format!("{solution}{client} get k r=1"), "does not allow the option `r=`"),
+            (format!("{client} get k r=1\n{solution}"), "does not allow the option `r=`"),
+            (format!("{client} get k\n").repeat(3) + &solution, "allows only"),
         ] {
             let problems = problems(built_in, &cheat);
             let is_rejected =
@@ -80,5 +84,23 @@ fn changing_the_setup_is_rejected() {
 fn script_that_continues_after_allow_is_no_challenge() {
     for source in ["", "cluster a\ngoal stale", "cluster a\ngoal stale\nallow get\ntime"] {
         assert_eq!(Challenge::parse(source).unwrap_err(), ChallengeError::NoAllow);
+    }
+}
+
+#[test]
+fn goal_is_not_met_by_another_client_or_by_the_output_of_judge() {
+    for (goal, is_solved) in [
+        ("value v client=x", true),
+        ("value v client=y", false),
+        ("not stale client=y", false),
+        ("output 'k = v'", true),
+        ("output unseen", false),
+        ("stored a k v", true),
+    ] {
+        let source =
+            format!("cluster a\nclient x at a\nclient y at a\ngoal {goal}\nallow put get commands=2");
+        let check =
+            ScriptCheck::grade(&Challenge::parse(&source).unwrap(), "x put k v\nsettle\nx get k\njudge");
+        assert_eq!(check.problems.is_empty(), is_solved, "{goal}: {:?}", check.problems);
     }
 }
