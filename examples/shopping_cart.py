@@ -1,57 +1,115 @@
-"""A shopping cart that two devices change concurrently, and that the application reconciles.
+"""A shopping cart that several devices change, with or without a network.
 
 Usage: python examples/shopping_cart.py [URL], where URL is the HTTP address of a node.
+
+The cart is an observed-remove set (Shapiro et al., "A comprehensive study of Convergent and Commutative
+Replicated Data Types", 2011). The key is never deleted, so a device may be offline for any time.
 """
 
 import json
+import sqlite3
 import sys
+import uuid
 
 import chinwag
 
 KEY = "carts/bob"
+# A cart maps the unique tag of each add to its item, or to null once that add was removed.
+EMPTY = "{}"
+
+
+def encode(tags):
+    return json.dumps(tags, sort_keys=True)
+
+
+def items_of(cart):
+    return sorted(set(json.loads(cart).values()) - {None})
+
+
+def with_item(cart, item, tag):
+    return encode({**json.loads(cart), tag: item})
+
+
+def without_item(cart, item):
+    return encode({tag: None if added == item else added for tag, added in json.loads(cart).items()})
+
+
+def merge(carts):
+    """Keeps the tags of all carts. A tag that any cart has removed stays removed."""
+    tags = [pair for cart in carts for pair in json.loads(cart).items()]
+    return encode(dict(tags) | {tag: None for tag, item in tags if item is None})
 
 
 class Cart:
-    """Counts how often each item was added or removed."""
+    """The cart on one device. The SQLite `database` keeps the edits and the outbox across restarts."""
 
-    def __init__(self, client: chinwag.Client) -> None:
-        result = client.get(KEY)
+    def __init__(self, client, database):
         self.client = client
-        self.context = result.context
-        self.changes: dict[str, int] = {}
-        for sibling in result.values:
-            for item, count in json.loads(sibling).items():
-                self.changes[item] = max(count, self.changes.get(item, 0))
+        self.database = database
+        database.execute("CREATE TABLE IF NOT EXISTS cart (key PRIMARY KEY, value, outbox)")
+        row = database.execute("SELECT value, outbox FROM cart WHERE key = ?", [KEY]).fetchone()
+        self.value, self.outbox = row or (EMPTY, None)
 
-    def items(self) -> list[str]:
-        return sorted(item for item, count in self.changes.items() if count % 2 == 1)
+    def items(self):
+        return items_of(self.value)
 
-    def set(self, item: str, wanted: bool) -> None:
-        if (item in self.items()) != wanted:
-            self.changes[item] = self.changes.get(item, 0) + 1
+    def add(self, item):
+        self.store(with_item(self.value, item, tag=uuid.uuid4().hex), self.outbox)
 
-    def save(self) -> None:
-        self.client.put(KEY, json.dumps(self.changes), self.context)
+    def remove(self, item):
+        self.store(without_item(self.value, item), self.outbox)
+
+    def sync(self):
+        """Exchanges edits with the cluster. After a `chinwag.Error`, call this method again later."""
+        self.send_outbox()
+        self.receive()
+        self.send_outbox()
+
+    def receive(self):
+        """Merges the siblings into this cart, and prepares the put that replaces them."""
+        entry = self.client.get(KEY)
+        value = merge([self.value, *entry.values])
+        put = {"value": value, "context": entry.context, "idempotency_key": str(uuid.uuid4())}
+        self.store(value, None if entry.values == [value.encode()] else json.dumps(put))
+
+    def send_outbox(self):
+        """Sends the prepared put. Every attempt has the same value, context and idempotency key."""
+        if self.outbox:
+            try:
+                self.client.put(KEY, **json.loads(self.outbox))
+            except chinwag.Refused:
+                # The same put would be refused again. Its edits remain in `value` for the next put.
+                self.store(self.value, None)
+                raise
+            self.store(self.value, None)
+
+    def store(self, value, outbox):
+        with self.database:
+            self.database.execute("REPLACE INTO cart VALUES (?, ?, ?)", [KEY, value, outbox])
+        self.value, self.outbox = value, outbox
 
 
-url = sys.argv[1] if len(sys.argv) > 1 else "http://127.0.0.1:8001"
+def main(client):
+    phone = Cart(client, sqlite3.connect(":memory:"))
+    laptop = Cart(client, sqlite3.connect(":memory:"))
+    laptop.add("milk")
+    laptop.sync()
 
-with chinwag.Client(url) as client:
-    cart = Cart(client)
-    cart.set("milk", True)
-    cart.save()
-
+    phone.add("eggs")
+    laptop.remove("milk")
+    laptop.add("tea")
     # Both devices read the cart before either device writes.
-    phone = Cart(client)
-    laptop = Cart(client)
-    phone.set("eggs", True)
-    phone.save()
-    laptop.set("milk", False)
-    laptop.set("tea", True)
-    laptop.save()
+    phone.receive()
+    laptop.receive()
+    phone.send_outbox()
+    laptop.send_outbox()
     print("siblings after the concurrent writes:", len(client.get(KEY).values))
 
-    merged = Cart(client)
-    print("merged cart:", ", ".join(merged.items()))
-    merged.save()
+    phone.sync()
+    print("merged cart:", ", ".join(phone.items()))
     print("siblings after the merge:", len(client.get(KEY).values))
+
+
+if __name__ == "__main__":
+    with chinwag.Client(*sys.argv[1:2]) as client:
+        main(client)

@@ -125,7 +125,7 @@ impl Command {
             Self::Typed(command) => block_on(command.run()),
             Self::Register(command) => command.run(),
             Self::Console(command) => block_on(command.run()),
-            Self::Dev(command) => block_on(command.run()),
+            Self::Dev(command) => command.run(),
             Self::Node(command) => command.run(),
             Self::Gateway(command) => block_on(command.run()),
             Self::Cluster(command) => command.run(),

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use chinwag_gateway::Origin;
-use chinwag_lab::{DevCluster, DevController, DevDescription, DevError, DevSettings};
+use chinwag_lab::{DevCluster, DevController, DevDescription, DevError, DevSettings, serve_application};
 use chinwag_node::runtime::{SystemClock, resident_bytes};
 use rustix::fs::{FileType, fstat};
 use rustix::process::getpgrp;
@@ -54,6 +54,10 @@ pub(crate) struct DevCommand {
     /// Ignore standard input, and run until a signal arrives
     #[arg(long)]
     no_prompt: bool,
+
+    /// Simulate a cluster for the Python package, which controls it through standard input and output
+    #[arg(long, hide = true, exclusive = true)]
+    simulate: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -66,6 +70,16 @@ impl Diagnostic for DirectoryError {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("cannot communicate with the simulated application: {0}")]
+struct ProtocolError(#[source] io::Error);
+
+impl Diagnostic for ProtocolError {
+    fn hint(&self) -> Option<String> {
+        Some("use the Python package of the same version as this program".to_owned())
+    }
+}
+
 impl Diagnostic for DevError {
     fn hint(&self) -> Option<String> {
         Self::hint(self)
@@ -73,7 +87,15 @@ impl Diagnostic for DevError {
 }
 
 impl DevCommand {
-    pub(crate) async fn run(self) -> Result<Exit, CliError> {
+    pub(crate) fn run(self) -> Result<Exit, CliError> {
+        if !self.simulate {
+            return super::block_on(self.run_live());
+        }
+        serve_application(&mut io::stdin().lock(), &mut io::stdout().lock()).map_err(ProtocolError)?;
+        Ok(Exit::Success)
+    }
+
+    async fn run_live(self) -> Result<Exit, CliError> {
         let mut signals = ShutdownSignals::new().map_err(SignalError)?;
         let directory = tempfile::Builder::new().prefix("chinwag-dev-").tempdir().map_err(DirectoryError)?;
         let (mut cluster, controller) = DevCluster::start(self.settings(directory.path())?).await?;

@@ -81,13 +81,13 @@ fn solutions_of_a_challenge_are_graded_and_write_no_files() {
     )
     .unwrap();
     write(path.join("test.lab"), "x put k v\nx move b\nx get k\ndiagram svg=out.svg").unwrap();
-    write(path.join("unsolved.lab"), "x put k v\nx get k").unwrap();
+    write(path.join("unsolved.LAB"), "x put k v\nx get k").unwrap();
     write(path.join("cheat.lab"), "cluster a\nclient x at a").unwrap();
     let grade = |arguments: &[&str]| lab(path, &[&["--challenge", "task.txt"], arguments].concat());
 
     let (code, stdout, _) = grade(&[]);
     assert!(code == 0 && stdout.contains("\nsolved\n") && !path.join("out.svg").exists(), "{stdout}");
-    let (code, stdout, _) = grade(&["unsolved.lab"]);
+    let (code, stdout, _) = grade(&["unsolved.LAB"]);
     assert!(code == 1 && stdout.contains("\nnot solved\n"), "{stdout}");
     let (code, _, stderr) = grade(&["cheat.lab"]);
     assert!(code == 2 && stderr.contains("line 1: the solution changes the set-up"), "{stderr}");
@@ -96,7 +96,8 @@ fn solutions_of_a_challenge_are_graded_and_write_no_files() {
         code == 2 && stdout.contains("ok      ./test.lab") && stdout.ends_with("1 passed, 2 failed\n"),
         "{stdout}"
     );
-    for (name, message) in [("6", "neither a built-in challenge"), ("cheat.lab", "is not a challenge")] {
+    assert!(stdout.contains("skipped ./task.txt"), "{stdout}");
+    for (name, message) in [("99", "neither a built-in challenge"), ("cheat.lab", "is not a challenge")] {
         let (code, _, stderr) = lab(path, &["--challenge", name]);
         assert!(code == 2 && stderr.contains(message), "{stderr}");
     }

@@ -11,10 +11,9 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from chinwag import Unavailable
+from chinwag import Client, Unavailable, UnknownOutcome
 from chinwag.testing import Cluster, ClusterError
 
-EXAMPLE = Path(__file__).parents[3] / "examples/test_merge.py"
 PYTEST = [sys.executable, "-m", "pytest", "--quiet"]
 WAITING_TEST = """
 import signal
@@ -24,18 +23,16 @@ def test_waits(chinwag_cluster):
 """
 
 
-def test_example_passes_with_its_merge_function_and_fails_with_a_wrong_one(tmp_path: Path) -> None:
-    example = EXAMPLE.read_text()
-    (tmp_path / "test_right.py").write_text(example)
-    (tmp_path / "test_wrong.py").write_text(f"{example}\nmerge = max\n")
-    output = subprocess.run(PYTEST, cwd=tmp_path, capture_output=True, text=True, timeout=120).stdout
-    assert "FAILED test_wrong.py" in output and "1 failed, 1 passed" in output, output
-    assert "assert b'tea' == b'eggs tea'" in output
-
-
-def test_manual_shows_the_example() -> None:
-    _docstring, code = EXAMPLE.read_text().split("\n\n\n", 1)
-    assert code in (EXAMPLE.parents[1] / "docs/how-to/test-conflicts.md").read_text()
+def test_device_loses_responses_and_goes_offline(chinwag_cluster: Cluster) -> None:
+    phone = chinwag_cluster.device("phone", "a")
+    client, observer = Client(phone.urls, timeout=0.5), chinwag_cluster.client("a")
+    phone.lose_responses(1)
+    with pytest.raises(UnknownOutcome):
+        client.put("lost", "v")
+    phone.offline()
+    with pytest.raises(Unavailable, match="offline"):
+        client.put("unsent", "v")
+    assert [observer.get(key).value for key in ("lost", "unsent")] == [b"v", None]
 
 
 def test_faults_affect_requests(chinwag_cluster: Cluster) -> None:

@@ -343,7 +343,7 @@ impl Operation {
     }
 
     /// Returns the time at which the client received a result.
-    pub(crate) fn answered_at(&self) -> Option<u64> {
+    pub fn answered_at(&self) -> Option<u64> {
         self.done.filter(|_| self.is_answered())
     }
 

@@ -29,11 +29,11 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::failure::Failure;
 use crate::http;
 use crate::language::command::{Command, OperatorCommand, ProcessCommand, Statement};
-use crate::language::{Parser, SyntaxError};
+use crate::language::{Dialect, Parser, SyntaxError};
 use crate::simulation::Simulation;
 
-/// The cluster, in the lab's language.
-const CLUSTER: &str = "cluster a b c latency=1ms";
+/// The arguments of the lab's `cluster` command.
+const CLUSTER: &str = "a b c latency=1ms";
 /// The distances of the control API's port, and of the first Redis port, from the first HTTP port.
 const CONTROL_PORT_OFFSET: u16 = 9;
 const RESP_PORT_OFFSET: u16 = 10;
@@ -182,7 +182,7 @@ impl DevCluster {
             let control = TcpListener::bind(address(CONTROL_PORT_OFFSET)).await.map_err(control_error)?;
             let control_address = control.local_addr().map_err(control_error)?;
 
-            let (parser, spec) = Parser::for_dev_cluster(CLUSTER);
+            let (parser, spec) = Parser::for_cluster(CLUSTER, Dialect::Dev)?;
             let mut front_ends = BTreeMap::new();
             for (index, node) in (0..).zip(&spec.nodes) {
                 front_ends.insert(

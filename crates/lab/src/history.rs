@@ -4,6 +4,7 @@
 //! buckets of all kinds and repeat values, so the keys are divided by model, and each value is recorded with the
 //! number of its put, as in `milk#3`.
 
+mod record;
 mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,9 +15,10 @@ use chinwag_history::history::{DataModel, History, HistoryHeader, Operation, Ope
 use chinwag_node::BucketKind;
 use serde_json::json;
 
+pub(crate) use self::record::{RecordedRequest, describe_request, new_record};
 pub(crate) use self::verdict::{HistoryCondition, HistoryProperty, RequestFilter};
 use crate::failure::{Failure, FailureCode};
-use crate::text::{NANOS_PER_MILLI, join, quote, row, seconds, table, utf8};
+use crate::text::{join, quote, row, table, utf8};
 
 /// The data models that a lab's keys can have, by name.
 pub(crate) const MODELS: [(&str, DataModel); 4] = [
@@ -30,53 +32,10 @@ pub(crate) const MODELS: [(&str, DataModel); 4] = [
 #[derive(Debug, Default)]
 pub(crate) struct LabHistory {
     requests: Vec<RecordedRequest>,
+    /// The clients in the order of their first requests.
+    clients: Vec<String>,
     /// The shortest delete retention of any bucket with siblings.
     delete_retention: Option<Duration>,
-}
-
-/// One request of a client.
-#[derive(Debug, Clone)]
-pub(crate) struct RecordedRequest {
-    pub(crate) client: String,
-    /// The request in words, such as `put cart milk`.
-    pub(crate) description: String,
-    /// The result in words. It is empty while the request runs.
-    pub(crate) result: String,
-    /// The data model that the request implies for its key. `None` if the checker has no such model.
-    pub(crate) model: Option<DataModel>,
-    /// The members that the request adds to a set or discards. Each is an operation of its own.
-    pub(crate) members: Vec<String>,
-    /// The request with the values that the script used. Its id is the request's number.
-    pub(crate) operation: Operation,
-    /// For an acknowledged write, the nodes that its coordinator could not reach, each with the reason.
-    pub(crate) unreachable: BTreeMap<String, String>,
-}
-
-impl RecordedRequest {
-    /// Returns the request as a line of a script, in backticks.
-    pub(crate) fn command(&self) -> String {
-        format!("`{} {}`", self.client, self.description)
-    }
-
-    fn operations(&self) -> Vec<Operation> {
-        if self.members.is_empty() {
-            return vec![self.operation.clone()];
-        }
-        let for_member = |(id, member): (u64, &String)| Operation {
-            id,
-            value: Some(member.clone()),
-            ..self.operation.clone()
-        };
-        (self.operation.id..).zip(&self.members).map(for_member).collect()
-    }
-
-    fn row(&self) -> Vec<String> {
-        let time = |ns: u64| seconds(ns / NANOS_PER_MILLI);
-        let Operation { id, sent, done, .. } = self.operation;
-        let request = format!("{} {}", self.client, self.description);
-        let end = done.map_or_else(|| "running".to_owned(), time);
-        vec![id.to_string(), time(sent), end, request, self.result.clone()]
-    }
 }
 
 impl LabHistory {
@@ -92,7 +51,10 @@ impl LabHistory {
     pub(crate) fn begin(&mut self, request: &mut RecordedRequest) {
         request.operation.id =
             self.requests.last().map_or(1, |last| last.operation.id + last.members.len().max(1) as u64);
-        let earlier_clients = self.clients().into_iter().take_while(|client| *client != request.client);
+        if !self.clients.contains(&request.client) {
+            self.clients.push(request.client.clone());
+        }
+        let earlier_clients = self.clients.iter().take_while(|client| **client != request.client);
         request.operation.session = earlier_clients.map(|_| 1).sum();
         self.requests.push(request.clone());
     }
@@ -124,12 +86,6 @@ impl LabHistory {
         self.requests.partition_point(|request| request.operation.id <= id) - 1
     }
 
-    /// Returns the clients in the order of their first requests.
-    fn clients(&self) -> Vec<&str> {
-        let mut seen = BTreeSet::new();
-        self.requests.iter().map(|request| request.client.as_str()).filter(|it| seen.insert(*it)).collect()
-    }
-
     /// Returns the data model of each key. A key has none if its writes imply none, or several.
     fn models(&self) -> BTreeMap<&str, Option<DataModel>> {
         let (writes, others): (Vec<_>, Vec<_>) = self
@@ -158,7 +114,7 @@ impl LabHistory {
         if !model.is_mergeable() {
             number_values(&mut operations);
         }
-        let configuration = json!({ "clients": self.clients() });
+        let configuration = json!({ "clients": self.clients });
         let delete_retention_ns =
             self.delete_retention.unwrap_or_default().as_nanos().try_into().unwrap_or(u64::MAX);
         let header = HistoryHeader { model, configuration, delete_retention_ns, ..HistoryHeader::default() };
@@ -248,7 +204,7 @@ impl LabHistory {
     }
 }
 
-fn is_rejected(operation: &Operation) -> bool {
+pub(crate) fn is_rejected(operation: &Operation) -> bool {
     matches!(operation.outcome, OperationOutcome::Rejected { .. })
 }
 

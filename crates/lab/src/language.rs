@@ -15,6 +15,7 @@ mod tests;
 
 pub use help::reference_page;
 pub(crate) use parser::Parser;
+pub(crate) use table::Dialect;
 
 /// A line is not a valid command, or names an unknown node or client. The line was not executed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, serde::Serialize)]

@@ -17,9 +17,11 @@
 //! and holds the nodes' messages, which `diagram` draws. `history` records the clients' requests for the
 //! consistency checker. `script`, `check`, `lesson` and `challenge` handle whole files.
 //! `web` shows a lab in a browser, and `dev` runs the same commands on a live cluster for applications.
+//! `application` lets an application in another process use a simulated cluster.
 //!
 //! This crate is internal to chinwag, and has no stable API.
 
+mod application;
 mod challenge;
 mod check;
 mod dev;
@@ -37,6 +39,7 @@ mod simulation;
 mod text;
 mod web;
 
+pub use application::serve_application;
 pub use challenge::{BuiltInChallenge, CHALLENGES, Challenge, ChallengeError};
 pub use check::{ScriptCheck, ScriptProblem, junit_report};
 pub use dev::{DevCluster, DevController, DevDescription, DevError, DevNodeUrls, DevSettings};

@@ -28,6 +28,7 @@ use chinwag_node::topology::StorageId;
 use chinwag_node::{Config, buckets};
 use chinwag_sim::SimCluster;
 use clients::LabClient;
+pub(crate) use connection::Process;
 use network::Network;
 use nodes::LabNode;
 pub use nodes::ProcessState;

@@ -24,6 +24,7 @@ use rustls::pki_types::{
 use rustls::sign::{Signer, SigningKey};
 use rustls::time_provider::TimeProvider;
 use rustls::{CipherSuite, NamedGroup, SignatureAlgorithm, SignatureScheme};
+use tokio::time::Instant;
 
 use crate::tls::{TlsEnvironment, provider};
 
@@ -35,8 +36,8 @@ const NULL_KEY: &[u8] = &[0; 32];
 /// The signature of every handshake, as long as an Ed25519 signature.
 const NULL_SIGNATURE: &[u8] = &[0; 64];
 
-/// Returns insecure, seeded TLS settings for one simulated endpoint. Their clock is fixed at `now`, the time
-/// since the Unix epoch.
+/// Returns insecure, seeded TLS settings for one simulated endpoint. Their clock starts at `now`, the time
+/// since the Unix epoch, and follows the clock of tokio.
 ///
 /// rustls requires a `'static` source of randomness, so each call leaks about 300 bytes. A simulation makes
 /// one call for each start of a node.
@@ -56,17 +57,20 @@ pub fn tls(seed: [u8; 32], now: Duration) -> TlsEnvironment {
     };
     TlsEnvironment {
         provider: Arc::new(provider),
-        time: Arc::new(FixedClock(now)),
+        time: Arc::new(SimulatedClock { start: now, started_at: Instant::now() }),
         protocol_level: crate::PROTOCOL_LEVEL,
     }
 }
 
 #[derive(Debug)]
-struct FixedClock(Duration);
+struct SimulatedClock {
+    start: Duration,
+    started_at: Instant,
+}
 
-impl TimeProvider for FixedClock {
+impl TimeProvider for SimulatedClock {
     fn current_time(&self) -> Option<UnixTime> {
-        Some(UnixTime::since_unix_epoch(self.0))
+        Some(UnixTime::since_unix_epoch(self.start + self.started_at.elapsed()))
     }
 }
 

@@ -231,7 +231,7 @@ impl Testbed {
                     .open(node, &*runtime)
                     .map_err(|source| ClusterError::Store { member: node.to_owned(), source })?;
                 let sockets = SimulatedSockets { node: node.to_owned(), net: net.clone() };
-                let tls = pinned::tls(rng.random(), SIMULATED_START);
+                let tls = pinned::tls(rng.random(), self.true_time.now());
                 (Arc::new(sockets), tls, disk)
             }
         };
@@ -309,7 +309,7 @@ impl Testbed {
                 config.rng_seed(Some(rng.random())).cid_generator(SeededIds::factory(rng));
                 let runtime = self.runtime.for_node("clients");
                 let endpoint = quinn::Endpoint::new_with_abstract_socket(config, None, socket, runtime)?;
-                (endpoint, identity.with_tls(pinned::tls(rng.random(), SIMULATED_START)))
+                (endpoint, identity.with_tls(pinned::tls(rng.random(), self.true_time.now())))
             }
         })
     }

@@ -1,8 +1,8 @@
 """The Python client for chinwag. It talks to the cluster's HTTP gateways.
 
 `_operations` and `_typed` build requests and interpret responses, without doing any I/O. `_clients` runs
-these operations, blocking or with asyncio, on the connection pools in `_pools`. `chinwag.testing` runs a
-cluster for the tests of an application, and `chinwag.experiments` runs experiments and sweeps.
+these operations, blocking or with asyncio, on the connection pools in `_pools`. `chinwag.testing` runs a live
+or simulated cluster for the tests of an application, and `chinwag.experiments` runs experiments and sweeps.
 """
 
 from ._clients import AsyncClient, Client

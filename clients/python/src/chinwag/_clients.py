@@ -161,6 +161,9 @@ def _awaitable(
                         await asyncio.sleep(action)
                 except (TransportError, LongPollLimitReached) as error:
                     outcome = error
+                except asyncio.CancelledError:
+                    generator.close()
+                    raise
 
     _copy_documentation(operation, method)
     return method

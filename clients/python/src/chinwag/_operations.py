@@ -58,6 +58,9 @@ _WAITS_MAX = 3
 
 Operation = Generator[Request | float, Any, T]
 
+# The devices of `chinwag.testing`, by URL. A device applies its faults to each request of its clients.
+device_links: dict[str, Callable[[Operation[Response]], Operation[Response]]] = {}
+
 
 @dataclass(frozen=True)
 class Sibling:
@@ -289,6 +292,24 @@ def send(
     if idempotency_key and (requires_key or client._bucket not in client._non_idempotent_buckets):
         request_headers["Idempotency-Key"] = idempotency_key.header
     timeout = wait + client._timeout + _GRACE_SECONDS
+    attempts = _send_with_retries(
+        client,
+        lambda url: Request(method, url, target, request_headers, body, timeout, is_long_poll),
+        request_headers,
+        is_read=method == "GET" or path == "batch/get",
+        requires_key=requires_key,
+    )
+    link = device_links.get(client._gateways.urls[0])
+    return link(attempts) if link else attempts
+
+
+def _send_with_retries(
+    client: BaseClient,
+    request_to: Callable[[str], Request],
+    request_headers: dict[str, str],
+    is_read: bool,
+    requires_key: bool,
+) -> Operation[Response]:
     gateways = client._gateways
     backoff = _Backoff(client)
     unknown_outcome = None
@@ -299,7 +320,7 @@ def send(
         url = gateways.urls[gateway_index]
         if unknown_outcome:
             request_headers["Chinwag-Retry-Age"] = str(round(1000 * (time.monotonic() - started_at)))
-        response = yield Request(method, url, target, request_headers, body, timeout, is_long_poll)
+        response = yield request_to(url)
         if isinstance(response, LongPollLimitReached):
             raise response
         if not isinstance(response, ConnectError):
@@ -328,7 +349,7 @@ def send(
         if not possible_urls and not gateways.was_connected:
             raise error
         gateways.current = (gateway_index + 1) % len(gateways.urls)
-        if method == "GET" or path == "batch/get":
+        if is_read:
             error = error if isinstance(error, Unavailable) else Unavailable(*error.args)
         elif isinstance(error, UnknownOutcome):
             if "Idempotency-Key" not in request_headers:

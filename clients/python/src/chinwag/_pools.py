@@ -37,7 +37,7 @@ from ._http import (
 # delay other requests.
 _REQUESTS_MAX = 64
 _LONG_POLLS_MAX = 64
-_CONNECT_SECONDS = 1.0
+CONNECT_SECONDS = 1.0
 # A gateway closes a connection that has been idle for 15 seconds. A write that is sent at that moment has an
 # unknown outcome, so the pools stop reusing a connection well before.
 _IDLE_SECONDS_MAX = 5.0
@@ -95,7 +95,7 @@ class BlockingPool:
             )
         else:
             connection = HTTPConnection(*address)
-        connection.timeout = _CONNECT_SECONDS
+        connection.timeout = CONNECT_SECONDS
         try:
             connection.connect()
         except (OSError, urllib3.exceptions.HTTPError) as error:
@@ -168,7 +168,7 @@ class AsyncPool:
         tls: Verify = self._tls() if request.gateway_url.startswith("https:") else True
         try:
             # aiohttp's read timeout begins only after the upload.
-            async with asyncio.timeout(_CONNECT_SECONDS + request.timeout):
+            async with asyncio.timeout(CONNECT_SECONDS + request.timeout):
                 response = await self._http.request(
                     request.method,
                     URL(request.gateway_url + request.target, encoded=True),
@@ -177,7 +177,7 @@ class AsyncPool:
                     data=io.BytesIO(request.body) if request.body else None,
                     allow_redirects=False,
                     ssl=tls,
-                    timeout=aiohttp.ClientTimeout(connect=_CONNECT_SECONDS, sock_read=request.timeout),
+                    timeout=aiohttp.ClientTimeout(connect=CONNECT_SECONDS, sock_read=request.timeout),
                 )
             async with response:
                 if self._http.closed:

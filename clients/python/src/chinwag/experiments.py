@@ -18,7 +18,9 @@ import re
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -33,12 +35,24 @@ except ModuleNotFoundError as error:
 from ._binary import find_binary, stop
 from ._errors import Error
 from ._settings import to_arguments
+from ._simulation import CLUSTER, TIME_LIMIT, SeedRun, Settings, to_seeds
+from ._simulator import Simulator
 
-__all__ = ["ExperimentError", "RunResult", "SweepResult", "predict", "run", "sweep"]
+__all__ = [
+    "ClientsResult",
+    "ExperimentError",
+    "RunResult",
+    "SweepResult",
+    "predict",
+    "run",
+    "run_clients",
+    "sweep",
+]
 
 _UNDECIDED = 4
 _VIOLATION = 5
 _FINAL_READS_SESSION = 2**32 - 1
+_PROGRESS_SECONDS = 2
 
 
 @dataclass(frozen=True, eq=False)
@@ -109,6 +123,22 @@ class SweepResult:
     """One row per `configuration` and `seed`. `configuration` is an index label of `configurations`."""
 
 
+@dataclass(frozen=True, eq=False)
+class ClientsResult:
+    """The results of `run_clients`. A *treatment* is one of the functions that it has run."""
+
+    summary: pd.DataFrame
+    """One row per treatment, over all seeds and all consistency levels. The index is the treatment.
+
+    The columns `stale_*`, `failed_*`, `reads_*` and `writes_*` are those of `RunResult.summary`.
+    `reads_mean_ms` is the mean of the seeds' means, with the 95 % confidence interval from
+    `reads_mean_low_ms` to `reads_mean_high_ms`, and likewise for writes. `failed_uncertain` counts the
+    requests that were canceled. The latency of a failed or canceled request is censored.
+    """
+    runs: pd.DataFrame = field(repr=False)
+    """One row per `treatment` and `seed`, with that seed's figures and the `result` of the function."""
+
+
 class ExperimentError(Error):
     """The command did not succeed. The message and the `hint` are the command's own."""
 
@@ -148,6 +178,84 @@ def run(
     """
     arguments = [os.fspath(experiment), *to_arguments(settings or {}), f"--repeat={repeat}", *flags]
     return _execute(["run", *arguments, f"--out={os.fspath(out)}"], _read_run)
+
+
+def run_clients(
+    clients: Callable[[Any], object] | Mapping[str, Callable[[Any], object]],
+    *,
+    seeds: int | Iterable[int] = 10,
+    faults: bool = False,
+    cluster: str = CLUSTER,
+    time_limit: float = TIME_LIMIT,
+) -> ClientsResult:
+    """Runs your own clients against simulated nodes, and measures their staleness, failures and latency.
+
+    A request lasts from its first attempt to its last, as its device sees them. A read is stale if it misses
+    a write whose acknowledgment had reached a device before the read began.
+    Listings and watches do not count.
+
+    Args:
+        clients: A function, or several functions by the names of their treatments. An `async def` receives
+            a `chinwag.testing.Simulation`, and a plain `def` a `BlockingSimulation`.
+        seeds: The number of seeds, which start at 1, or the seeds themselves. Use at least 5 for intervals.
+        faults, cluster, time_limit: See `chinwag.testing.simulated`.
+
+    Raises:
+        Exception: Any error of a function, with a note that has the seed and the preceding requests.
+        chinwag.testing.SimulationError: A function cannot be simulated, or does not end.
+        chinwag.BinaryError: The program is missing or is another version.
+
+    Example:
+        def read_after_write(sim):
+            sim.client("a").consistency("one").put("key", "value")
+            sim.client("b").consistency("one").get("key")
+
+        run_clients(read_after_write, cluster="a b c latency=6ms", seeds=100).summary["stale_rate"]
+    """
+    treatments = (
+        clients if isinstance(clients, Mapping) else {getattr(clients, "__name__", "clients"): clients}
+    )
+    settings = Settings(to_seeds(seeds), faults, cluster, time_limit)
+    binary = find_binary()
+    totals, runs = [], []
+    reported_at = time.monotonic()
+    for treatment, function in treatments.items():
+        results, samples = [], []
+        for seed in settings.seeds:
+            seed_run = _simulate_in_thread(SeedRun(function, settings, seed), binary)
+            results.append(seed_run.result)
+            samples.append(seed_run.samples)
+            if time.monotonic() - reported_at >= _PROGRESS_SECONDS:
+                reported_at = time.monotonic()
+                print(f"{treatment}: {len(results)} of {len(settings.seeds)} seeds", file=sys.stderr)
+        with Simulator(binary) as simulator:
+            figures = simulator.call(summarize=samples)
+        if uncertain := figures["total"]["stale"]["uncertain"]:
+            note = f"{treatment}: {uncertain} reads cannot be judged, so `stale_rate` is only a lower bound"
+            print(note, file=sys.stderr)
+        totals.append({"treatment": treatment, "seeds": len(samples), **figures["total"]})
+        rows = [
+            {"treatment": treatment, "seed": seed, **row}
+            for seed, row in zip(settings.seeds, figures["runs"], strict=True)
+        ]
+        runs.append(_to_frame(rows).assign(result=pd.Series(results)))
+    summary = _to_frame(totals).set_index("treatment")
+    bounds = summary.filter(regex="_low|_high").columns
+    if len(settings.seeds) == 1:
+        summary[bounds] = float("nan")
+    return ClientsResult(summary, pd.concat(runs, ignore_index=True).drop(columns=bounds))
+
+
+def _simulate_in_thread(seed_run: SeedRun, binary: str) -> SeedRun:
+    """In Jupyter, the calling thread already runs an event loop."""
+    simulator = Simulator(binary, seed_run.settings.time_limit)
+    with ThreadPoolExecutor() as executor:
+        try:
+            executor.submit(seed_run.simulate, simulator, is_measured=True).result()
+        finally:
+            # After Ctrl-C, this call ends the thread.
+            simulator.kill()
+    return seed_run
 
 
 def sweep(

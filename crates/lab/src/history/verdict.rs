@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use chinwag_history::check::{Anomaly, CheckMetric, CheckSettings, UndecidedReason, check};
 use chinwag_history::compact::CompactHistory;
 use chinwag_history::history::{DataModel, History, Operation, OperationKind};
+use chinwag_history::metrics::StalenessChecker;
+use chinwag_history::statistics::Proportion;
 
 use super::{LabHistory, RecordedRequest, is_rejected};
 use crate::text::{quote, table};
@@ -118,6 +120,22 @@ impl LabHistory {
             Verdict::NoAnomaly => (!wants_anomaly, summary),
             Verdict::Undecided(_) => (false, summary),
         }
+    }
+
+    /// Counts the stale reads among the successful ones. A read that the checker cannot judge is uncertain.
+    pub(crate) fn stale_reads(&self) -> Proportion {
+        let mut stale = Proportion::default();
+        for (_, history) in self.by_model() {
+            for (_, operations) in history.by_key() {
+                let is_ambiguous = ambiguity(history.header.model, &operations).is_some();
+                for verdict in StalenessChecker::new(&history.header.write_order(operations)).verdicts() {
+                    stale.record(verdict.is_stale.filter(|&is_stale| is_stale || !is_ambiguous));
+                }
+            }
+        }
+        let reads = self.requests.iter().filter(|request| request.operation.is_answered_read()).count();
+        (stale.n..reads as u64).for_each(|_| stale.record(None));
+        stale
     }
 
     pub(super) fn verdict(&self, property: HistoryProperty, filter: &RequestFilter) -> Verdict {

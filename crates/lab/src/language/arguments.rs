@@ -13,6 +13,7 @@ use crate::text::join;
 
 /// The longest duration that a command accepts, so that a typing error cannot keep the lab busy for hours.
 const DURATION_MAX: Duration = Duration::from_hours(1);
+const LIFETIME_MAX: Duration = Duration::from_hours(10 * 366 * 24);
 
 pub(super) type Parsed<T> = Result<T, SyntaxError>;
 
@@ -130,6 +131,11 @@ pub(super) fn from_str<T: FromStr>(text: &str) -> Option<T> {
 
 pub(super) fn duration(text: &str) -> Option<Duration> {
     humantime::parse_duration(text).ok().filter(|duration| *duration <= DURATION_MAX)
+}
+
+/// Parses the time for which a bucket keeps something. No command waits for that long.
+pub(super) fn lifetime(text: &str) -> Option<Duration> {
+    humantime::parse_duration(text).ok().filter(|lifetime| *lifetime <= LIFETIME_MAX)
 }
 
 /// Returns a parser of an option that has two values.

@@ -170,7 +170,7 @@ pub(crate) enum KeyOperation {
 }
 
 /// The options of a request, of a client or of the cluster. `None` defers to the next wider scope.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct RequestSettings {
     pub(crate) r: Option<Consistency>,
     pub(crate) w: Option<Consistency>,

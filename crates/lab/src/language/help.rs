@@ -73,9 +73,9 @@ fn overview(dialect: Dialect) -> String {
         let commands = commands.iter().filter(|command| dialect.has(command));
         text.extend(commands.map(|command| format!("  {:<28} {}\n", command.usage, command.summary)));
     }
-    if dialect == Dialect::Dev {
+    if dialect != Dialect::Lab {
         return text
-            + "\nThe nodes are a, b and c.\nA LINK is `a b` for both directions, or `a -> b` for one.\n\
+            + "\n`status` lists the nodes.\nA LINK is `a b` for both directions, or `a -> b` for one.\n\
             `help COMMAND` shows a command's options.";
     }
     format!(

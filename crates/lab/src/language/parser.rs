@@ -11,7 +11,7 @@ use chinwag_client::typed::{Expiry, TypedOp};
 use chinwag_node::membership::{N_MAX, Name, Partitions, Preset, ReplicationFactor};
 use chinwag_node::{BucketKind, ReadRepair, RepairConfig};
 
-use super::arguments::{Arguments, Parsed, duration, either, from_str, invalid, unless};
+use super::arguments::{Arguments, Parsed, duration, either, from_str, invalid, lifetime, unless};
 use super::command::{
     ClientCommand, ClusterSpec, Command, Direction, InspectCommand, KeyOperation, LinkChange, MessageAction,
     MessageFilter, MessageSelector, NetworkCommand, NodeSpec, OperatorCommand, ProcessCommand,
@@ -46,13 +46,17 @@ pub(crate) struct Parser {
 }
 
 impl Parser {
-    /// Parses a valid `cluster` command. Returns a parser that accepts only the commands of `chinwag dev`.
-    pub(crate) fn for_dev_cluster(line: &str) -> (Self, ClusterSpec) {
+    /// Parses the arguments of a `cluster` command. Returns a parser that accepts only the commands of `dialect`.
+    pub(crate) fn for_cluster(arguments: &str, dialect: Dialect) -> Parsed<(Self, ClusterSpec)> {
         let mut parser = Self::default();
-        let Ok(Some(Statement::Cluster(spec))) = parser.parse(line) else {
-            unreachable!("`{line}` is valid")
+        let Some(Statement::Cluster(spec)) = parser.parse(&format!("cluster {arguments}"))? else {
+            unreachable!("the line is a `cluster` command")
         };
-        (Self { dialect: Dialect::Dev, ..parser }, spec)
+        if spec.requests != RequestSettings::default() {
+            return Err(SyntaxError::new("the options of requests do not apply to an application")
+                .or_hint("set the consistency level and the timeout in the application's client"));
+        }
+        Ok((Self { dialect, ..parser }, spec))
     }
 
     /// Parses a line. Returns `None` for a blank line, a comment or recorded output. After an error, the
@@ -91,10 +95,10 @@ impl Parser {
                 .ok_or_else(|| SyntaxError::unknown("client command", &word, names()).or_hint(hint));
         }
         match table::find(first) {
-            Some(command) if !self.dialect.has(command) => Err(SyntaxError::new(format!(
-                "`{first}` works only in `chinwag lab`"
-            ))
-            .or_hint("`help` lists the commands; read and write keys over HTTP or the Redis protocol")),
+            Some(command) if !self.dialect.has(command) => {
+                Err(SyntaxError::new(format!("`{first}` works only in `chinwag lab`"))
+                    .or_hint("`help` lists the commands; use your own client to read and write keys"))
+            }
             Some(command) if command.follows_client() => {
                 Err(SyntaxError::new(format!("`{first}` must follow a client's name")).or_hint(format!(
                     "create a client with `client x at NODE`, then write `{}`",
@@ -126,7 +130,7 @@ impl Parser {
             ))
             .or_hint(match self.dialect {
                 Dialect::Lab => "run `chinwag lab` in a terminal",
-                Dialect::Dev => "send SIGTERM to stop the cluster",
+                Dialect::Dev | Dialect::Application => "send SIGTERM to stop the cluster",
             })),
             "cluster" => self.cluster(arguments).map(Statement::Cluster),
             _ if self.nodes.is_empty() => Err(SyntaxError::new("there is no cluster yet")
@@ -169,7 +173,7 @@ impl Parser {
                 name: arguments.required("a name")?,
                 kind: arguments.option("kind", bucket_kind)?,
                 n: arguments.option("n", replication_factor)?.map(ReplicationFactor::get),
-                ttl: arguments.option("ttl", unless("off", duration))?.flatten(),
+                ttl: arguments.option("ttl", unless("off", lifetime))?.flatten(),
                 delete_retention: delete_retention(arguments)?,
                 ..BucketSettings::default()
             })),
@@ -532,7 +536,7 @@ fn message_filter(arguments: &mut Arguments) -> Parsed<MessageFilter> {
 }
 
 fn delete_retention(arguments: &mut Arguments) -> Parsed<Option<Duration>> {
-    Ok(arguments.option("delete-retention", unless("off", duration))?.map(Option::unwrap_or_default))
+    Ok(arguments.option("delete-retention", unless("off", lifetime))?.map(Option::unwrap_or_default))
 }
 
 fn bucket_kind(name: &str) -> Option<BucketKind> {

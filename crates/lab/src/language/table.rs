@@ -58,15 +58,25 @@ const DEV_COMMANDS: [&str; 17] = [
 
 /// The set of commands that a parser accepts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Dialect {
+pub(crate) enum Dialect {
     #[default]
     Lab,
     Dev,
+    /// The commands for a simulated cluster whose clients are an application.
+    Application,
 }
 
 impl Dialect {
     pub(super) fn has(self, command: &CommandHelp) -> bool {
-        self == Self::Lab || DEV_COMMANDS.contains(&command.name)
+        match self {
+            Self::Lab => true,
+            Self::Dev => DEV_COMMANDS.contains(&command.name),
+            Self::Application => match command.name {
+                "help" | "settle" => true,
+                "cluster" | "diagram" | "history" => false,
+                name => [NODES, NETWORK, INSPECTION].into_iter().flatten().any(|it| it.name == name),
+            },
+        }
     }
 
     pub(super) fn commands(self) -> impl Iterator<Item = &'static CommandHelp> {

@@ -11,9 +11,10 @@ use tokio::task::{JoinHandle, unconstrained, yield_now};
 use tokio::time::sleep;
 
 use super::connection::ClientConnection;
-use super::request::{FinishedRequest, KeyRequest, describe_request, new_record};
+use super::request::{FinishedRequest, KeyRequest};
 use super::{Simulation, TICK};
 use crate::failure::{Failure, FailureCode};
+use crate::history::{describe_request, new_record};
 use crate::language::command::{ClientCommand, KeyOperation, RequestSettings};
 
 /// A named client.

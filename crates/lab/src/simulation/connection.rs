@@ -20,11 +20,11 @@ const RESPONSE_GRACE: Duration = Duration::from_millis(500);
 
 /// One run of a node, as its clients see it.
 #[derive(Debug)]
-pub(super) struct Process {
-    name: String,
-    handler: Arc<dyn RequestHandler>,
+pub(crate) struct Process {
+    pub(crate) name: String,
+    pub(crate) handler: Arc<dyn RequestHandler>,
     paused_until: Mutex<Instant>,
-    killed: CancellationToken,
+    pub(crate) killed: CancellationToken,
 }
 
 impl Process {
@@ -50,7 +50,7 @@ impl Process {
         self.killed.cancel();
     }
 
-    async fn resumed(&self) {
+    pub(crate) async fn resumed(&self) {
         while self.is_paused() {
             let until = *self.paused_until.lock();
             sleep_until(until).await;

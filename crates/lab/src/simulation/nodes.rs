@@ -108,7 +108,7 @@ impl Simulation {
         self.nodes.keys().filter(|name| self.state(name) != ProcessState::Gone)
     }
 
-    pub(super) fn process(&self, name: &str) -> Result<&Arc<Process>, Failure> {
+    pub(crate) fn process(&self, name: &str) -> Result<&Arc<Process>, Failure> {
         match &self.nodes[name].lifecycle {
             Lifecycle::Started(process) => Ok(process),
             Lifecycle::Stopped(_) | Lifecycle::Gone => Err(not_running(name)),

@@ -1,17 +1,11 @@
 //! One request of a client: sends it with the client library, and records it for the history.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_client::typed::{Expiry, TypedOp, TypedValue};
-use chinwag_client::{
-    Client, Consistency, Context, Expectation, GetResult, RegisterError, Session, VersionedValue,
-};
-use chinwag_history::history::{
-    ConsistencyLevel, DataModel, Operation, OperationKind, OperationOutcome, RecordedContext, RecordedDot,
-    RecordedVersion,
-};
+use chinwag_client::typed::{Expiry, TypedOp};
+use chinwag_client::{Client, Context, Expectation, RegisterError, Session, VersionedValue};
+use chinwag_history::history::OperationKind;
 use chinwag_node::BucketKind;
 
 use super::Reply;
@@ -19,7 +13,7 @@ use crate::failure::{Failure, FailureCode};
 use crate::history::RecordedRequest;
 use crate::language::command::KeyOperation;
 use crate::messages::SharedTraffic;
-use crate::messages::describe::{GET_TRACE, typed_request};
+use crate::messages::describe::GET_TRACE;
 use crate::text::{join, or_else, quote, typed_value, utf8};
 
 /// One request with the client state that it may change.
@@ -36,60 +30,6 @@ pub(super) struct KeyRequest {
 }
 
 pub(super) type FinishedRequest = (KeyRequest, Result<Reply, Failure>);
-
-pub(super) fn describe_request(key: &str, operation: &KeyOperation) -> String {
-    let key = quote(key);
-    match operation {
-        KeyOperation::Get => format!("get {key}"),
-        KeyOperation::Put { value, .. } => format!("put {key} {}", quote(value)),
-        KeyOperation::Delete => format!("delete {key}"),
-        KeyOperation::Cas { expected, value } => {
-            format!("cas {key} {} {}", quote(expected.as_deref().unwrap_or("-")), quote(value))
-        }
-        KeyOperation::Typed(operation) => typed_request(&key, operation),
-        KeyOperation::List => format!("list {key}"),
-    }
-}
-
-/// Returns the record of a request that `client` is about to send to `node`, for a bucket of `kind`.
-pub(super) fn new_record(
-    client: &str,
-    node: &str,
-    level: Consistency,
-    key: &str,
-    operation: &KeyOperation,
-    kind: BucketKind,
-) -> RecordedRequest {
-    use OperationKind::{Delete, Get, Put};
-    let of_bucket = Some(if kind.has_siblings() { DataModel::Siblings } else { DataModel::Register });
-    let (operation_kind, model, value, members) = match operation {
-        KeyOperation::Get | KeyOperation::List => (Get, of_bucket, None, &[][..]),
-        KeyOperation::Put { value, ttl, .. } => {
-            (Put, of_bucket.filter(|_| ttl.is_none()), Some(value.clone()), &[][..])
-        }
-        KeyOperation::Cas { value, .. } => (Put, of_bucket, Some(value.clone()), &[][..]),
-        // A typed delete removes only what its coordinator has seen, which none of the checker's models allows.
-        KeyOperation::Delete => (Delete, of_bucket.filter(|_| !kind.is_typed()), None, &[][..]),
-        KeyOperation::Typed(TypedOp::Increment { field: None, by }) => {
-            (Put, Some(DataModel::Counter), Some(by.to_string()), &[][..])
-        }
-        KeyOperation::Typed(TypedOp::AddMembers(members)) => (Put, Some(DataModel::Set), None, &members[..]),
-        KeyOperation::Typed(TypedOp::RemoveMembers(members)) => {
-            (Delete, Some(DataModel::Set), None, &members[..])
-        }
-        KeyOperation::Typed(_) => (Put, None, None, &[][..]),
-    };
-    let level = level.to_string().parse::<ConsistencyLevel>().expect("a history can express every level");
-    RecordedRequest {
-        client: client.to_owned(),
-        description: describe_request(key, operation),
-        result: String::new(),
-        model,
-        members: members.iter().map(|member| utf8(member)).collect(),
-        operation: Operation { value, ..Operation::new(0, 0, node, operation_kind, level, key) },
-        unreachable: BTreeMap::new(),
-    }
-}
 
 impl KeyRequest {
     /// Returns false for a listing, which the history omits.
@@ -119,14 +59,10 @@ impl KeyRequest {
             (KeyOperation::List, _) => self.list().await,
         };
         self.record.operation.done = Some(traffic.lock().log.next_timestamp_ns());
-        match &result {
-            Ok(_) | Err(Failure { code: FailureCode::Mismatch, .. }) => {}
-            Err(Failure { code: FailureCode::Unknown | FailureCode::Internal, message, .. }) => {
-                self.record.operation.outcome = OperationOutcome::Unknown { reason: message.clone() }
-            }
-            Err(Failure { message, .. }) => {
-                self.record.operation.outcome = OperationOutcome::Rejected { reason: message.clone() }
-            }
+        if let Err(failure) = &result
+            && failure.code != FailureCode::Mismatch
+        {
+            self.record.set_failure(failure);
         }
         (self, result)
     }
@@ -140,26 +76,8 @@ impl KeyRequest {
         self.context = self.kind.has_siblings().then_some((self.record.operation.id, context));
     }
 
-    fn record_read(&mut self, returned: Vec<RecordedVersion>) {
-        let has_value = returned.iter().any(|version| version.value.is_some());
-        self.record.operation.outcome =
-            if has_value { OperationOutcome::Ok } else { OperationOutcome::NotFound };
-        self.record.operation.returned = returned;
-    }
-
-    fn record_write(&mut self, dot: (u64, u64), replicas: Vec<String>) {
-        self.record.operation.outcome = OperationOutcome::Ok;
-        self.record.operation.dot = Some(dot.into());
-        self.record.operation.replicas = replicas;
-    }
-
-    /// Records a register's value. Its version takes the place of a dot.
     fn record_register(&mut self, found: Option<&VersionedValue>) {
-        let version = |it: &VersionedValue| RecordedVersion {
-            value: Some(utf8(&it.value)),
-            dot: (0, it.version).into(),
-        };
-        self.record_read(found.map(version).into_iter().collect());
+        self.record.set_register(found.map(|it| (it.version, &it.value)));
     }
 
     async fn get(&mut self) -> Result<Reply, Failure> {
@@ -168,12 +86,8 @@ impl KeyRequest {
             None => self.client.get(self.key.clone()),
         };
         let found = get.include_metadata(true).trace(GET_TRACE).await?;
-        self.record_read(returned_versions(&found));
-        if let Some(metadata) = found.metadata {
-            let dots = metadata.dots.into_iter().map(RecordedDot::from).collect();
-            self.record.operation.seen = Some(RecordedContext { vv: metadata.vv, dots });
-            self.record.operation.replicas = metadata.replicas;
-        }
+        let siblings = found.siblings.iter().map(|sibling| (sibling.dot, &sibling.value));
+        self.record.set_found(siblings, found.collection.as_ref(), found.metadata);
         self.keep_context(found.context);
         let mut values = Vec::from_iter(found.siblings.iter().map(|sibling| utf8(&sibling.value)));
         values.extend(found.collection.as_ref().map(typed_value));
@@ -209,8 +123,7 @@ impl KeyRequest {
             put = put.ttl(ttl);
         }
         let written = put.trace(self.record.operation.id).await?;
-        self.record.operation.store_order = written.timestamp;
-        self.record_write(written.dot, written.replicas);
+        self.record.set_written(written.dot, written.timestamp, written.replicas);
         self.keep_context(written.context);
         Ok(Reply::Done("ok".to_owned()))
     }
@@ -227,14 +140,8 @@ impl KeyRequest {
         };
         let applied = request.trace(self.record.operation.id).await?;
         let count = applied.integer()?;
-        self.record_write(applied.dot, applied.replicas);
-        if let TypedOp::RemoveMembers(members) = &operation {
-            self.record.operation.outcome = match usize::try_from(count) {
-                Ok(0) => OperationOutcome::NotFound,
-                Ok(count) if count == members.len() => OperationOutcome::Ok,
-                _ => OperationOutcome::Unknown { reason: "only some members were found".to_owned() },
-            };
-        }
+        self.record.set_written(applied.dot, None, applied.replicas);
+        self.record.set_changed_members(count);
         Ok(match (operation, count) {
             (TypedOp::Increment { field, .. }, value) => Reply::Values {
                 key: field.map_or_else(
@@ -288,8 +195,7 @@ impl KeyRequest {
             self.record_register(current.as_ref());
         }
         let version = result.map_err(|error| Failure::of_register(self.name(), error))?;
-        self.record.operation.store_order = Some(version);
-        self.record_write((0, version), Vec::new());
+        self.record.set_register_version(version);
         Ok(Reply::Done("ok".to_owned()))
     }
 
@@ -307,15 +213,4 @@ impl KeyRequest {
         }
         Ok(Reply::Done(or_else(join(keys, "\n"), "no keys")))
     }
-}
-
-/// Returns the versions that a get has returned. Each member of a set counts as a version.
-fn returned_versions(found: &GetResult) -> Vec<RecordedVersion> {
-    let version = |value: Option<&Bytes>, dot| RecordedVersion { value: value.map(|it| utf8(it)), dot };
-    if let Some(TypedValue::Set(members)) = &found.collection {
-        return members.iter().map(|member| version(Some(member), RecordedDot::NONE)).collect();
-    }
-    let values = found.siblings.iter().map(|sibling| version(Some(&sibling.value), sibling.dot.into()));
-    let tombstones = found.metadata.iter().flat_map(|metadata| &metadata.tombstones);
-    values.chain(tombstones.map(|&dot| version(None, dot.into()))).collect()
 }

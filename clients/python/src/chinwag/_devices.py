@@ -1,0 +1,238 @@
+"""Devices: the machines on which an application runs, and the faults of their links to the cluster.
+
+A device wraps the sans-IO generator of each request, so one implementation serves both clients, in real time
+and in virtual time.
+"""
+
+import math
+import random
+import re
+import time
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+
+from yarl import URL
+
+from ._errors import Error, Mismatch
+from ._http import ConnectTimeout, Request, Response, TransportError
+from ._operations import Operation, device_links
+from ._pools import CONNECT_SECONDS
+
+Latency = float | tuple[float, float]
+LATENCY = (0.001, 0.005)
+# Tells the simulator to which request an attempt belongs. A gateway ignores the header.
+ATTEMPT_HEADER = "Chinwag-Attempt"
+_SHOWN_BYTES_MAX = 40
+
+
+@dataclass
+class DeviceRequest:
+    """One request with all its attempts. `DeviceRequest` in the crate `chinwag-lab` describes the fields."""
+
+    device: str
+    is_write: bool | None
+    sent_ns: int
+    done_ns: int | None = None
+    attempts: int = 0
+    has_failed: bool | None = None
+
+
+class Devices:
+    """The devices of one cluster, and the log of their requests and faults."""
+
+    def __init__(self, node_urls: Mapping[str, str], seed: int) -> None:
+        self.node_urls = node_urls
+        self.seed = seed
+        self.by_name: dict[str, Device] = {}
+        self.requests: list[DeviceRequest] = []
+        self.events: list[str] = []
+        self._started_at_ns = time.monotonic_ns()
+        self._last_timestamp_ns = 0
+
+    def add(self, name: str, nodes: Sequence[str], balanced: bool, latency: Latency) -> "Device":
+        if not re.fullmatch("[a-z0-9_-]{1,40}", name):
+            raise ValueError(f"invalid device name {name!r}; use lowercase letters, digits, `_` and `-`")
+        if name in self.by_name:
+            raise ValueError(f"the device {name!r} already exists; keep the object, or use another name")
+        if unknown := [node for node in nodes if node not in self.node_urls]:
+            raise ValueError(
+                f"there is no node {unknown[0]!r}; pass each of {list(self.node_urls)} by itself"
+            )
+        names = list(self.node_urls)
+        first = len(self.by_name) % len(names)
+        device = Device(self, name, nodes or names[first:] + names[:first], balanced, latency)
+        self.by_name[name] = device
+        device_links.update(dict.fromkeys(device.urls, device._carry))
+        return device
+
+    def timestamp_ns(self) -> int:
+        """Returns the time since the start. Successive results differ, and so give the order of events."""
+        self._last_timestamp_ns = max(self._last_timestamp_ns + 1, time.monotonic_ns() - self._started_at_ns)
+        return self._last_timestamp_ns
+
+    def log(self, subject: str, event: str) -> None:
+        self.events.append(f"{self.timestamp_ns() / 1e9:10.3f} s  {subject:<8} {event}")
+
+    def requests_so_far(self) -> list[dict[str, object]]:
+        """Returns the requests for the simulator. A request that is still running ends now."""
+        return [{**vars(it), "done_ns": it.done_ns or self.timestamp_ns()} for it in self.requests]
+
+    def close(self) -> None:
+        for device in self.by_name.values():
+            for url in device.urls:
+                device_links.pop(url, None)
+
+
+class Device:
+    """A machine on which the application runs. `Cluster.device` and `Simulation.device` create one.
+
+    Pass `urls` to `chinwag.Client` or `chinwag.AsyncClient`. The URLs work only for these clients, and only
+    in this process.
+
+    Args:
+        name: The name in the log, of lowercase letters, digits, `_` and `-`.
+        nodes: The nodes that the device reaches, in the order of its preference. By default, the device
+            reaches all nodes, and successive devices prefer different ones.
+        balanced: Whether each request goes to a random one of these nodes, as through a load balancer.
+        latency: The one-way delay to every node in seconds, or the bounds of a uniformly random delay. The
+            default is 1 to 5 ms.
+
+    Example:
+        phone = cluster.device("phone")
+        client = chinwag.Client(phone.urls)
+        phone.lose_responses(1)
+        client.put("cart", "tea")  # Writes the key, but raises UnknownOutcome.
+    """
+
+    name: str
+    urls: Sequence[str]
+    """The URLs through which a client runs on this device."""
+
+    def __init__(
+        self, devices: Devices, name: str, nodes: Sequence[str], balanced: bool, latency: Latency
+    ) -> None:
+        self._latency = latency if isinstance(latency, Sequence) else (latency, latency)
+        if not 0 <= self._latency[0] <= self._latency[1] < math.inf:
+            raise ValueError(f"invalid latency {latency!r}; pass seconds, or the lowest and highest seconds")
+        self._nodes = {
+            str(URL(devices.node_urls[node]).with_host(f"{node}.{name}.invalid")): node for node in nodes
+        }
+        self.name = name
+        self.urls = list(self._nodes)
+        self._devices = devices
+        self._is_balanced = balanced
+        self._random = random.Random(f"{devices.seed} device {name}")
+        self._offline_until = -math.inf
+        self._loss_probability = 0.0
+        self._outage_max = 0.0
+
+    def offline(self, seconds: float = math.inf) -> None:
+        """Disconnects the device for `seconds`, or until `online` is called. Responses in flight are lost."""
+        self._offline_until = time.monotonic() + seconds
+        self._devices.log(self.name, "goes offline" + (f" for {seconds:.1f} s" if seconds < math.inf else ""))
+
+    def online(self) -> None:
+        """Connects the device again."""
+        if self._is_offline():
+            self._devices.log(self.name, "goes online")
+        self._offline_until = -math.inf
+
+    def lose_responses(self, probability: float, *, outage_max: float = 0) -> None:
+        """Loses each response with this probability, from 0 to 1, after the node has executed the request.
+
+        After each loss, the device is offline for a random time of up to `outage_max` seconds. The client
+        retries until its timeout, so the application usually notices only an outage that lasts longer.
+        """
+        if not (0 <= probability <= 1 and 0 <= outage_max < math.inf):
+            raise ValueError("the probability must be from 0 to 1, and `outage_max` a number of seconds")
+        self._loss_probability, self._outage_max = probability, outage_max
+
+    def _is_offline(self) -> bool:
+        return time.monotonic() < self._offline_until
+
+    def _carry(self, attempts: Operation[Response]) -> Operation[Response]:
+        """Sends the attempts at one request over this device's link, and records the request."""
+        index = len(self._devices.requests)
+        record = DeviceRequest(self.name, None, self._devices.timestamp_ns())
+        self._devices.requests.append(record)
+        outcome = None
+        try:
+            while True:
+                action = attempts.send(outcome)
+                if isinstance(action, Request):
+                    record.is_write = _is_write(action)
+                    record.attempts += 1
+                    headers = {**action.headers, ATTEMPT_HEADER: f"{index} {record.attempts}"}
+                    outcome = yield from self._attempt(replace(action, headers=headers))
+                else:
+                    yield action
+        except StopIteration as stop:
+            record.has_failed = False
+            response: Response = stop.value
+            return response
+        except Error as error:
+            record.has_failed = not isinstance(error, Mismatch)
+            self._devices.log(self.name, f"raises {type(error).__name__}: {error}")
+            raise
+        finally:
+            record.done_ns = self._devices.timestamp_ns()
+
+    def _attempt(self, request: Request) -> Operation[object]:
+        if request.gateway_url not in self._nodes:
+            raise ValueError(f"the client of the device {self.name!r} also has the URL {request.gateway_url}")
+        if self._is_offline():
+            yield CONNECT_SECONDS
+            return ConnectTimeout("the device is offline")
+        node = self._nodes[self._random.choice(self.urls) if self._is_balanced else request.gateway_url]
+        deadline = time.monotonic() + request.timeout
+        yield self._random.uniform(*self._latency)
+        outcome: object = yield replace(request, gateway_url=self._devices.node_urls[node])
+        yield max(0, min(self._random.uniform(*self._latency), deadline - time.monotonic()))
+
+        event = f"{_describe_request(request)} at {node}: {_describe_outcome(request, outcome)}"
+        is_cut_off = self._is_offline() or time.monotonic() >= deadline
+        if not isinstance(outcome, Response) or not (
+            is_cut_off or self._random.random() < self._loss_probability
+        ):
+            self._devices.log(self.name, event)
+            return outcome
+        self._devices.log(self.name, f"{event}, but the response is lost")
+        if self._outage_max and not is_cut_off:
+            self.offline(self._random.uniform(0, self._outage_max))
+        return TransportError("the response was lost")
+
+
+def _is_write(request: Request) -> bool | None:
+    path = request.target.partition("?")[0]
+    if path.endswith(("/keys", "/watch")):
+        return None
+    return request.method != "GET" and not path.endswith("/batch/get")
+
+
+def _describe_request(request: Request) -> str:
+    url = URL(request.target, encoded=True)
+    bucket, *endpoint = url.parts[3:]
+    words = [request.method.lower() if endpoint == ["key"] else " ".join(endpoint)]
+    words.append(("" if bucket == "default" else f"{bucket}/") + url.query.get("key", ""))
+    if request.body:
+        words.append(_shorten(request.body[: _SHOWN_BYTES_MAX + 1].decode(errors="replace")))
+    if idempotency_key := request.headers.get("Idempotency-Key"):
+        context = "with" if "Chinwag-Context" in request.headers else "no"
+        words.append(f"({context} context, idempotency key {idempotency_key[1:-1][-8:]})")
+    return " ".join(filter(None, words))
+
+
+def _describe_outcome(request: Request, outcome: object) -> str:
+    if not isinstance(outcome, Response):
+        return str(outcome)
+    if outcome.headers.get("Content-Type") == "application/problem+json":
+        return str(outcome.json()["code"])
+    if outcome.status == 200 and request.method == "GET" and (siblings := outcome.json().get("siblings")):
+        values = [sibling["value"] for sibling in siblings]
+        shown = " | ".join("deleted" if value is None else _shorten(str(value)) for value in values[:3])
+        return shown + (f" ({len(values)} siblings)" if len(values) > 1 else "")
+    return "ok" if outcome.status < 300 else f"HTTP {outcome.status}"
+
+
+def _shorten(text: str) -> str:
+    return repr(text[:_SHOWN_BYTES_MAX]) + ("..." if len(text) > _SHOWN_BYTES_MAX else "")

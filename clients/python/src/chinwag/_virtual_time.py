@@ -1,0 +1,252 @@
+"""Runs unchanged Python code on the clock of a `Simulator`, so that a seed determines the whole run.
+
+Coroutines run on asyncio's own event loop. A blocking function runs in a thread that takes turns with the
+loop. For these threads only, `virtual_time` replaces the clocks, the randomness and the clients' pools.
+"""
+
+import asyncio
+import contextlib
+import ctypes
+import os
+import random
+import socket
+import sys
+import threading
+import time
+import traceback
+import weakref
+from collections.abc import Callable, Coroutine, Iterator
+from typing import Any, NoReturn, TypeVar
+from unittest.mock import patch
+
+from ._http import Request, Response
+from ._pools import PoolRegistry
+from ._simulator import Abort, SimulationError, Simulator
+
+T = TypeVar("T")
+
+# The real time for which the application may run while the simulated time stands still.
+STUCK_SECONDS = 20.0
+_WATCHDOG_CHECKS = 20
+# The replacements are global, so a process runs one simulation at a time.
+_running = threading.Lock()
+
+
+class VirtualLoop(asyncio.SelectorEventLoop):
+    """An event loop whose time is that of a simulator."""
+
+    def __init__(self, simulator: Simulator) -> None:
+        super().__init__(simulator)
+        self.simulator = simulator
+        self.thread = threading.current_thread()
+        self.active_thread = self.thread
+        """The thread that has the turn."""
+        # After months, a float no longer resolves nanoseconds, and the loop would never find a timer due.
+        self._clock_resolution = 1e-6
+
+    def time(self) -> float:
+        return self.simulator.now_ns / 1e9
+
+    def run_in_executor(self, executor: Any, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:  # type: ignore[override]
+        worker = _Worker(self, lambda: func(*args))
+        self.call_soon(worker.take_turn)
+        return worker.result
+
+    def block_on(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Runs a coroutine for blocking code."""
+        if isinstance(self.active_thread, _Worker):
+            return self.active_thread.block_on(coroutine)
+        if self.is_running():
+            coroutine.close()
+            raise Abort(
+                "a coroutine has called `time.sleep` or a blocking client, which would stop all other tasks; "
+                "use `await asyncio.to_thread(FUNCTION)`, or `asyncio.sleep` and `AsyncClient`"
+            )
+        return self.run_until_complete(coroutine)
+
+
+class _Worker(threading.Thread):
+    """A thread that runs only while the event loop waits for it."""
+
+    # `virtual_time` forbids the start of any other thread.
+    start = threading.Thread.start
+
+    def __init__(self, loop: VirtualLoop, function: Callable[[], object]) -> None:
+        super().__init__(daemon=True)
+        self.result = loop.create_future()
+        self._loop = loop
+        self._function = function
+        self._abort: Abort | None = None
+        self._resumed = threading.Semaphore(0)
+        self._suspended = threading.Semaphore(0)
+
+    def take_turn(self, _finished_task: object = None) -> None:
+        self._loop.active_thread = self
+        try:
+            if self.ident is None:
+                self.start()
+            else:
+                self._resumed.release()
+            # The watchdog can interrupt this thread only between two waits.
+            while not self._suspended.acquire(timeout=0.1):
+                pass
+        finally:
+            self._loop.active_thread = self._loop.thread
+        if self._abort:
+            raise self._abort
+
+    def block_on(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        task = self._loop.create_task(coroutine)
+        task.add_done_callback(self.take_turn)
+        self._suspended.release()
+        self._resumed.acquire()
+        return task.result()
+
+    def run(self) -> None:
+        # The caller may have canceled the result.
+        with contextlib.suppress(asyncio.InvalidStateError):
+            try:
+                self.result.set_result(self._function())
+            except Abort as abort:
+                self._abort = abort
+            except StopIteration:
+                self.result.set_exception(RuntimeError("the function raised StopIteration"))
+            except BaseException as error:
+                self.result.set_exception(error)
+        self._suspended.release()
+
+
+class _AsyncPool:
+    def __init__(self, loop: VirtualLoop) -> None:
+        self.send = loop.simulator.send
+        self._session_locks = weakref.WeakKeyDictionary[object, asyncio.Lock]()
+
+    def session_lock(self, session: object | None) -> contextlib.AbstractAsyncContextManager[object]:
+        return self._session_locks.setdefault(session, asyncio.Lock()) if session else asyncio.Lock()
+
+
+class _BlockingPool:
+    def __init__(self, loop: VirtualLoop) -> None:
+        self._loop = loop
+        self._session_locks = weakref.WeakKeyDictionary[object, threading.RLock]()
+
+    def send(self, request: Request) -> Response:
+        return self._loop.block_on(self._loop.simulator.send(request))
+
+    @contextlib.contextmanager
+    def session_lock(self, session: object | None) -> Iterator[None]:
+        lock = self._session_locks.setdefault(session, threading.RLock()) if session else threading.RLock()
+        # Waiting for the lock itself would keep the turn from the thread that holds the lock.
+        while not lock.acquire(blocking=False):
+            time.sleep(0.001)
+        try:
+            yield
+        finally:
+            lock.release()
+
+
+@contextlib.contextmanager
+def virtual_time(simulator: Simulator, seed: int, start_wall_ns: int) -> Iterator[VirtualLoop]:
+    """Moves the calling thread into the simulation. At the end, cancels the remaining tasks."""
+    if not _running.acquire(blocking=False):
+        raise SimulationError("another simulation is running; use several processes to run seeds in parallel")
+    with contextlib.ExitStack() as cleanup:
+        cleanup.callback(_running.release)
+        loop = VirtualLoop(simulator)
+        cleanup.enter_context(_watchdog(loop))
+        cleanup.callback(random.setstate, random.getstate())
+        random.seed(seed)
+        for owner, name, replacement in _replacements(loop, seed, start_wall_ns):
+            cleanup.enter_context(patch.object(owner, name, _within(loop, replacement, getattr(owner, name))))
+        # Debug mode would reject the tasks that workers create.
+        cleanup.enter_context(asyncio.Runner(debug=False, loop_factory=lambda: loop))
+        try:
+            yield loop
+        except Abort:
+            # asyncio would log the error a second time, for the task that has raised it.
+            loop.set_exception_handler(lambda _loop, _context: None)
+            raise
+
+
+def _replacements(
+    loop: VirtualLoop, seed: int, start_wall_ns: int
+) -> list[tuple[object, str, Callable[..., object]]]:
+    simulator = loop.simulator
+    pools = {loop: _AsyncPool(loop), None: _BlockingPool(loop)}
+    no_sockets = _forbid("real sockets are not simulated; replace the other service with a fake in memory")
+    no_threads = _forbid("the code has started a thread; run the function with `asyncio.to_thread` instead")
+    no_loops = _forbid("the code has created an event loop; use `async def`, and await the coroutine")
+    return [
+        (time, "monotonic", loop.time),
+        (time, "monotonic_ns", lambda: simulator.now_ns),
+        (time, "perf_counter", loop.time),
+        (time, "perf_counter_ns", lambda: simulator.now_ns),
+        (time, "time", lambda: (start_wall_ns + simulator.now_ns) / 1e9),
+        (time, "time_ns", lambda: start_wall_ns + simulator.now_ns),
+        (time, "sleep", lambda seconds: loop.block_on(asyncio.sleep(seconds))),
+        # `uuid.uuid4` uses this function.
+        (os, "urandom", random.Random(f"{seed} urandom").randbytes),
+        (PoolRegistry, "get", lambda _registry, running_loop=None: pools[running_loop]),
+        (socket, "getaddrinfo", no_sockets),
+        *[(socket.socket, method, no_sockets) for method in ("bind", "connect", "connect_ex", "sendto")],
+        (threading.Thread, "start", no_threads),
+        (asyncio, "new_event_loop", no_loops),
+        (asyncio.events, "new_event_loop", no_loops),
+    ]
+
+
+def _within(loop: VirtualLoop, simulated: Callable[..., object], real: Callable[..., object]) -> object:
+    """Returns a function that is `simulated` for the thread that has the turn, and `real` otherwise."""
+
+    def dispatch(*args: object, **kwargs: object) -> object:
+        # A module that is imported during a simulation may keep this function forever.
+        is_simulated = threading.current_thread() is loop.active_thread and not loop.is_closed()
+        return (simulated if is_simulated else real)(*args, **kwargs)
+
+    return dispatch
+
+
+def _forbid(reason: str) -> Callable[..., NoReturn]:
+    def abort(*_args: object, **_kwargs: object) -> NoReturn:
+        raise Abort(reason)
+
+    return abort
+
+
+@contextlib.contextmanager
+def _watchdog(loop: VirtualLoop) -> Iterator[None]:
+    """Interrupts an application that neither ends nor lets simulated time pass."""
+    stopped = threading.Event()
+    stuck_at: list[str] = []
+
+    def watch() -> None:
+        checks, last_ns = 0, 0
+        while not stopped.wait(STUCK_SECONDS / _WATCHDOG_CHECKS):
+            stack = traceback.extract_stack(sys._current_frames().get(loop.active_thread.ident or 0))
+            is_debugged = any(
+                frame.filename.endswith(("/bdb.py", "/pdb.py", "/pydevd.py")) for frame in stack
+            )
+            is_stuck = (
+                loop.simulator.now_ns == last_ns and not loop.simulator.is_computing and not is_debugged
+            )
+            checks, last_ns = checks + 1 if is_stuck else 0, loop.simulator.now_ns
+            if checks == _WATCHDOG_CHECKS:
+                checks, stuck_at[:] = 0, stuck_at or stack.format()[-3:]
+                for thread in {loop.thread, loop.active_thread}:
+                    ctypes.pythonapi.PyThreadState_SetAsyncExc(
+                        ctypes.c_ulong(thread.ident or 0), ctypes.py_object(Abort)
+                    )
+
+    threading.Thread(target=watch, daemon=True).start()
+    try:
+        yield
+    except Abort as abort:
+        if stuck_at:
+            abort.args = (
+                f"no simulated time has passed for {STUCK_SECONDS:g} seconds; look for an endless loop "
+                "without a sleep, or for a lock that another thread holds. The code was here:\n"
+                + "".join(stuck_at),
+            )
+        raise
+    finally:
+        stopped.set()

@@ -1,0 +1,110 @@
+"""Compares the figures of `run_clients` with answers that the clients know themselves."""
+
+import asyncio
+import subprocess
+import time
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from chinwag import AsyncClient, Client, Unavailable, UnknownOutcome
+from chinwag.experiments import run_clients
+from chinwag.testing import BlockingSimulation, Simulation
+
+
+@pytest.mark.parametrize(
+    ("kind", "faults"),
+    [
+        ("siblings", False),
+        ("siblings", True),
+        ("lww", False),
+        ("register", True),
+        ("counter", False),
+        ("set", True),
+    ],
+)
+def test_stale_count_of_mixed_levels_equals_the_count_of_the_clients(
+    kind: str, faults: bool, tmp_path: Path
+) -> None:
+    async def clients(sim: Simulation) -> int:
+        writer, reader = (AsyncClient(sim.device(name, latency=(0, 0.03)).urls) for name in ("x", "y"))
+        writer = writer.consistency("one")
+        acknowledged: set[int] = set()
+
+        async def write() -> None:
+            context = None
+            for number in range(1, 31):
+                while number not in acknowledged:
+                    with suppress(Unavailable, UnknownOutcome):
+                        if kind == "counter":
+                            await writer.increment("key")
+                        elif kind == "set":
+                            await writer.add_members("key", str(number))
+                        else:
+                            key = None if kind == "lww" else str(number)
+                            context = (
+                                await writer.put("key", str(number), context, idempotency_key=key)
+                            ).context
+                        acknowledged.add(number)
+                    if kind == "set":
+                        break
+                await asyncio.sleep(0.1)
+
+        writing, stale = asyncio.create_task(write()), 0
+        while not writing.done():
+            expected = set(acknowledged)
+            with suppress(Unavailable):
+                entry = await reader.consistency(sim.random().choice([1, 1, 2])).get("key")
+                newest = max(map(int, entry.values), default=0)
+                stale += not expected <= {*map(int, entry.members), *range(newest + 1)}
+        await writing
+        sim.write_history(tmp_path / "history.jsonl")
+        return stale
+
+    cluster = f"a b c latency=60ms kind={'typed' if kind in ('counter', 'set') else kind}"
+    result = run_clients(clients, seeds=3, faults=faults, cluster=cluster)
+    assert list(result.runs["stale_count"]) == list(result.runs["result"])
+    summary = result.summary.iloc[0]
+    assert summary["stale_uncertain"] == 0 and (summary["stale_count"] > 0) == (kind != "register")
+    assert summary["stale_low"] <= summary["stale_rate"] < summary["stale_high"]
+    subprocess.run(["chinwag", "experiment", "check", tmp_path / "history.jsonl"], check=True)
+
+
+def test_latencies_and_failures_are_those_that_the_device_sees() -> None:
+    async def clients(sim: Simulation) -> None:
+        phone = sim.device("phone", "a", latency=0.010 * sim.seed)
+        client = AsyncClient(phone.urls, timeout=0.5).consistency("one")
+        for _ in range(50):
+            await client.get("key")
+        await client.page()
+        with suppress(TimeoutError):
+            await asyncio.wait_for(client.put("key", "canceled"), 0.002)
+        phone.offline()
+        with suppress(Unavailable):
+            await client.put("key", "unsent")
+
+    summary = run_clients(clients, seeds=3).summary.iloc[0]
+    assert list(summary[["failed_count", "failed_uncertain", "failed_n", "writes_censored"]]) == [
+        3,
+        3,
+        156,
+        6,
+    ]
+    # The seeds' means are 20, 40 and 60 ms. Student's t for two degrees of freedom is 4.303.
+    latencies = summary[["reads_p50_ms", "reads_p99_ms", "reads_mean_ms", "reads_mean_high_ms"]]
+    assert list(latencies) == pytest.approx([40, 60, 40, 40 + 4.303 * 20 / 3**0.5], abs=0.01)
+    # The offline device has made two attempts of one second each.
+    assert summary["writes_mean_ms"] == pytest.approx((2 + 2000) / 2, abs=10)
+
+
+def test_read_that_cannot_be_judged_is_uncertain_and_one_seed_has_no_interval() -> None:
+    def clients(sim: BlockingSimulation) -> None:
+        client = Client(sim.device("phone").urls)
+        client.put("key", "value", ttl=1)
+        time.sleep(2)
+        client.get("key")
+
+    summary = run_clients(clients, seeds=1).summary.iloc[0]
+    assert list(summary[["stale_count", "stale_uncertain", "stale_n"]]) == [0, 1, 1]
+    assert summary[["stale_low", "stale_high"]].isna().all()
