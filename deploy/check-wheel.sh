@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks that a platform wheel from deploy/release.sh works without Rust. The script installs the wheel in a new virtual
-# environment, and runs the demo, the sample notebook and the pytest fixture with neither cargo nor chinwag on the PATH.
+# environment, and runs the demo, the sample notebooks and the cart's tests with neither cargo nor chinwag on the PATH.
 #
 # Usage: deploy/check-wheel.sh WHEEL
 #
@@ -10,18 +10,20 @@ wheel=$(realpath -e -- "${1:?usage: deploy/check-wheel.sh WHEEL}")
 cd "$(dirname "$0")/.."
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-cp clients/python/staleness.ipynb examples/test_merge.py "$work"
+cp clients/python/*.ipynb examples/*shopping_cart.py "$work"
 cd "$work"
 
 python3 -I -m venv venv
-venv/bin/python -I -m pip install --quiet --disable-pip-version-check "${wheel}[notebook]" nbclient pytest
+venv/bin/python -I -m pip install --quiet --disable-pip-version-check "${wheel}[notebook,testing]" nbclient
 [ -x venv/bin/chinwag ] || { echo "error: $wheel has no binary; pass the wheel whose name contains \"linux\"" >&2 && exit 1; }
 
 # Runs a program of the virtual environment, which is not activated, with no other program on the PATH.
 isolated() { env --ignore-environment HOME="$work" PATH="$work/empty" "$work/venv/bin/$1" "${@:2}"; }
 
 isolated chinwag demo
-isolated jupyter-execute --output=executed staleness.ipynb
-grep --quiet '"image/png"' executed.ipynb || { echo "error: the notebook drew no figure" >&2 && exit 1; }
-isolated pytest --quiet test_merge.py
-echo "${wheel##*/} ran the demo, the notebook and the pytest fixture."
+for notebook in *.ipynb; do
+  isolated jupyter-execute --output=executed "$notebook"
+  grep --quiet '"image/png"' executed.ipynb || { echo "error: $notebook drew no figure" >&2 && exit 1; }
+done
+isolated pytest --quiet test_shopping_cart.py
+echo "${wheel##*/} ran the demo, the notebooks and the cart's tests."

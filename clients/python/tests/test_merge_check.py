@@ -23,13 +23,17 @@ def union(carts: Sequence[list[str]]) -> list[str]:
         (union, "does not beat its ancestor"),
         (lambda carts: sum(carts, []), "not idempotent"),
         (lambda carts: carts[0], "not commutative"),
-        (lambda carts: union(carts[:2]), "not associative"),
     ],
 )
 def test_wrong_merge_is_rejected_with_a_short_history(merge: Callable[[Any], Any], violation: str) -> None:
     with pytest.raises(AssertionError, match=violation) as failure:
-        check_merge(merge, initial=[], actions=["milk", "tea"], apply=add_or_remove)
+        check_merge(merge, initial=list[str](), actions=["milk", "tea"], apply=add_or_remove)
     assert 1 <= failure.value.__notes__[0].count(" applies ") <= 2
+
+
+def test_merge_that_ignores_a_third_sibling_is_rejected() -> None:
+    with pytest.raises(AssertionError, match="not associative"):
+        check_merge(lambda totals: max(totals[:2]), initial=0, actions=[1], apply=lambda total, _: total + 1)
 
 
 def test_only_the_expected_contents_reveal_a_lost_concurrent_edit() -> None:

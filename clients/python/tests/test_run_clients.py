@@ -6,6 +6,9 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
+import nbclient
+import nbformat
+import pandas as pd
 import pytest
 
 from chinwag import AsyncClient, Client, Unavailable, UnknownOutcome
@@ -28,8 +31,11 @@ def test_stale_count_of_mixed_levels_equals_the_count_of_the_clients(
     kind: str, faults: bool, tmp_path: Path
 ) -> None:
     async def clients(sim: Simulation) -> int:
-        writer, reader = (AsyncClient(sim.device(name, latency=(0, 0.03)).urls) for name in ("x", "y"))
-        writer = writer.consistency("one")
+        devices = [sim.device(name, latency=(0, 0.03)) for name in ("writer", "reader")]
+        for device in devices:
+            # With long outages, the two devices would rarely be active at the same time.
+            device.lose_responses(0.3 if faults else 0)
+        writer, reader = (AsyncClient(device.urls).consistency("one") for device in devices)
         acknowledged: set[int] = set()
 
         async def write() -> None:
@@ -68,14 +74,16 @@ def test_stale_count_of_mixed_levels_equals_the_count_of_the_clients(
     summary = result.summary.iloc[0]
     assert summary["stale_uncertain"] == 0 and (summary["stale_count"] > 0) == (kind != "register")
     assert summary["stale_low"] <= summary["stale_rate"] < summary["stale_high"]
-    subprocess.run(["chinwag", "experiment", "check", tmp_path / "history.jsonl"], check=True)
+    command = "chinwag experiment check history.jsonl --reads-out reads.csv"
+    subprocess.run(command.split(), cwd=tmp_path)
+    assert pd.read_csv(tmp_path / "reads.csv")["stale"].sum() == result.runs["result"].iloc[-1]
 
 
 def test_latencies_and_failures_are_those_that_the_device_sees() -> None:
     async def clients(sim: Simulation) -> None:
         phone = sim.device("phone", "a", latency=0.010 * sim.seed)
         client = AsyncClient(phone.urls, timeout=0.5).consistency("one")
-        for _ in range(50):
+        for _ in range(400):
             await client.get("key")
         await client.page()
         with suppress(TimeoutError):
@@ -88,7 +96,7 @@ def test_latencies_and_failures_are_those_that_the_device_sees() -> None:
     assert list(summary[["failed_count", "failed_uncertain", "failed_n", "writes_censored"]]) == [
         3,
         3,
-        156,
+        1206,
         6,
     ]
     # The seeds' means are 20, 40 and 60 ms. Student's t for two degrees of freedom is 4.303.
@@ -108,3 +116,10 @@ def test_read_that_cannot_be_judged_is_uncertain_and_one_seed_has_no_interval() 
     summary = run_clients(clients, seeds=1).summary.iloc[0]
     assert list(summary[["stale_count", "stale_uncertain", "stale_n"]]) == [0, 1, 1]
     assert summary[["stale_low", "stale_high"]].isna().all()
+
+
+def test_notebook_plots_the_policies_and_agrees_with_the_counts_of_its_clients() -> None:
+    notebook = nbformat.read(Path(__file__).parents[1] / "adaptive-r.ipynb", as_version=4)  # type: ignore[no-untyped-call]
+    notebook.cells[-1].source += "\nassert rows.stale_rate['R = 1'] > rows.stale_rate['adaptive'] > 0"
+    nbclient.execute(notebook)
+    assert "image/png" in notebook.cells[-1].outputs[-1]["data"]

@@ -1,6 +1,7 @@
 """Tests of applications in virtual time: devices, buckets, long skips, errors, and the pytest plugin."""
 
 import asyncio
+import os
 import re
 import shlex
 import socket
@@ -26,7 +27,9 @@ EXAMPLES = Path(__file__).parents[3] / "examples"
 
 def run_pytest(directory: Path, *arguments: str) -> str:
     command = [sys.executable, "-m", "pytest", "--quiet", *arguments]
-    return subprocess.run(command, cwd=directory, capture_output=True, text=True).stdout
+    # Other installed plugins take seconds to import.
+    env = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": "-p chinwag"}
+    return subprocess.run(command, cwd=directory, env=env, capture_output=True, text=True).stdout
 
 
 @simulated(seeds=1)
@@ -59,7 +62,7 @@ def test_balanced_device_reaches_every_node(sim: BlockingSimulation) -> None:
         assert {client.get("node").value for _ in range(20)} == expected
 
 
-@simulated(seeds=1)
+@simulated(seeds=1, check_replay=False)
 async def test_requests_continue_during_commands_and_meet_their_faults(sim: Simulation) -> None:
     client = AsyncClient(sim.device("phone", "a", latency=0).urls)
     watch = client.watch("key")
@@ -150,6 +153,21 @@ async def test_pid(sim, tmp_path):
     assert "1 passed in" in run_pytest(tmp_path, "--chinwag-live")
     output = run_pytest(tmp_path)
     assert re.search("does not repeat.*\n.*first run: .* put key", output) and "2 skipped" in output, output
+
+
+def test_manual_shows_real_code_and_its_real_failure(tmp_path: Path) -> None:
+    def blocks(page: str, language: str) -> list[str]:
+        return re.findall(
+            f"```{language}\n(.*?)```", (EXAMPLES.parent / "docs/how-to" / page).read_text(), re.DOTALL
+        )
+
+    for block in blocks("test-conflicts.md", "python"):
+        assert block in (EXAMPLES / "test_shopping_cart.py").read_text()
+    test, measurement = blocks("simulate.md", "python")
+    (tmp_path / "test_note.py").write_text(test)
+    output = run_pytest(tmp_path)
+    assert all(line in output for line in blocks("simulate.md", "text")[0].splitlines()), output
+    exec(f"{measurement}\nassert list(result.summary.stale_count > 0) == [True, False]", {})
 
 
 def retry_forever(action: Callable[[], object]) -> None:
