@@ -106,6 +106,27 @@ def test_latencies_and_failures_are_those_that_the_device_sees() -> None:
     assert summary["writes_mean_ms"] == pytest.approx((2 + 2000) / 2, abs=10)
 
 
+def test_skip_neither_fails_nor_lengthens_a_request() -> None:
+    async def clients(sim: Simulation) -> None:
+        client = AsyncClient(sim.device("phone", latency=0.7).urls)
+        skipping = asyncio.create_task(sim.skip(days=7))
+        while not skipping.done():
+            await client.put("key", "value")
+
+    summary = run_clients(clients, seeds=1, cluster="a kind=lww").summary.iloc[0]
+    # The first put takes two round trips, because the bucket rejects its idempotency key.
+    assert summary["writes_mean_ms"] == pytest.approx(1400 + 1400 / summary["writes_n"], abs=1)
+
+
+def test_error_of_a_task_that_is_never_awaited_fails_the_run() -> None:
+    async def clients(sim: Simulation) -> None:
+        _second_skip = asyncio.create_task(sim.skip(days=1))
+        await sim.skip(seconds=1)
+
+    with pytest.raises(RuntimeError, match="another task is skipping"):
+        run_clients(clients, cluster="a")
+
+
 def test_read_that_cannot_be_judged_is_uncertain_and_one_seed_has_no_interval() -> None:
     def clients(sim: BlockingSimulation) -> None:
         client = Client(sim.device("phone").urls)

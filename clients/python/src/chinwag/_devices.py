@@ -4,11 +4,13 @@ A device wraps the sans-IO generator of each request, so one implementation serv
 and in virtual time.
 """
 
+import asyncio
+import contextlib
 import math
 import random
 import re
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from yarl import URL
@@ -23,6 +25,7 @@ LATENCY = (0.001, 0.005)
 # Tells the simulator to which request an attempt belongs. A gateway ignores the header.
 ATTEMPT_HEADER = "Chinwag-Attempt"
 _SHOWN_BYTES_MAX = 40
+_POLL_SECONDS = 0.01
 
 
 @dataclass
@@ -46,6 +49,7 @@ class Devices:
         self.by_name: dict[str, Device] = {}
         self.requests: list[DeviceRequest] = []
         self.events: list[str] = []
+        self.is_draining = False
         self._started_at_ns = time.monotonic_ns()
         self._last_timestamp_ns = 0
 
@@ -72,6 +76,18 @@ class Devices:
 
     def log(self, subject: str, event: str) -> None:
         self.events.append(f"{self.timestamp_ns() / 1e9:10.3f} s  {subject:<8} {event}")
+
+    @contextlib.asynccontextmanager
+    async def drained(self) -> AsyncIterator[None]:
+        """Waits until no read or write is running. New requests wait until the context ends."""
+        self.is_draining = True
+        try:
+            for request in self.requests:
+                while request.done_ns is None and request.is_write is not None:
+                    await asyncio.sleep(_POLL_SECONDS)
+            yield
+        finally:
+            self.is_draining = False
 
     def requests_so_far(self) -> list[dict[str, object]]:
         """Returns the requests for the simulator. A request that is still running ends now."""
@@ -112,7 +128,7 @@ class Device:
         self, devices: Devices, name: str, nodes: Sequence[str], balanced: bool, latency: Latency
     ) -> None:
         self._latency = latency if isinstance(latency, Sequence) else (latency, latency)
-        if not 0 <= self._latency[0] <= self._latency[1] < math.inf:
+        if isinstance(latency, str) or not 0 <= self._latency[0] <= self._latency[1] < math.inf:
             raise ValueError(f"invalid latency {latency!r}; pass seconds, or the lowest and highest seconds")
         self._nodes = {
             str(URL(devices.node_urls[node]).with_host(f"{node}.{name}.invalid")): node for node in nodes
@@ -128,6 +144,8 @@ class Device:
 
     def offline(self, seconds: float = math.inf) -> None:
         """Disconnects the device for `seconds`, or until `online` is called. Responses in flight are lost."""
+        if not seconds >= 0:
+            raise ValueError(f"a device cannot be offline for {seconds} seconds")
         self._offline_until = time.monotonic() + seconds
         self._devices.log(self.name, "goes offline" + (f" for {seconds:.1f} s" if seconds < math.inf else ""))
 
@@ -152,6 +170,8 @@ class Device:
 
     def _carry(self, attempts: Operation[Response]) -> Operation[Response]:
         """Sends the attempts at one request over this device's link, and records the request."""
+        while self._devices.is_draining:
+            yield _POLL_SECONDS
         index = len(self._devices.requests)
         record = DeviceRequest(self.name, None, self._devices.timestamp_ns())
         self._devices.requests.append(record)

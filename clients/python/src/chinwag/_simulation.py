@@ -7,6 +7,7 @@ import inspect
 import os
 import random
 import re
+import time
 import warnings
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
@@ -26,6 +27,8 @@ CLUSTER = "a b c latency=1ms"
 TIME_LIMIT = 3600.0
 # The nodes run for this many seconds before and after a jump, so that they repair and purge what is due.
 _SKIP_MARGIN = 30
+# After a jump, the nodes reconnect, and briefly reject some writes, as after any suspension.
+_RESUME_SECONDS = 10
 _SKIP_MAX = timedelta(days=3660)
 # The random faults of a device. Most outages outlast a client's own retries.
 _RESPONSE_LOSS = 0.1
@@ -47,6 +50,7 @@ class Simulation:
         self.nodes = list(devices.node_urls)
         self._cluster = cluster
         self._devices = devices
+        self._skipping = asyncio.Lock()
         self._randoms: dict[str, random.Random] = {}
         self._random_faults: asyncio.Task[None] | None = None
 
@@ -83,17 +87,24 @@ class Simulation:
     ) -> None:
         """Lets up to ten years pass, of which only the first and the last 30 seconds are simulated.
 
-        Values expire and old deletes are purged. A timer that is due within the gap fires at its end.
+        Values expire and old deletes are purged. The gap begins once the running reads and writes have
+        ended. A timer that is due within the gap fires at its end. Only one task may skip at a time.
         """
         duration = timedelta(days=days, hours=hours, minutes=minutes, seconds=seconds)
         if not timedelta() <= duration <= _SKIP_MAX:
             raise ValueError(f"cannot skip {duration}; the time must be from zero to ten years")
         simulator = self._simulator("skips time")
+        if self._skipping.locked():
+            raise RuntimeError("another task is skipping time; a skip moves the clocks of all tasks")
         self._devices.log("cluster", f"skips {duration}")
-        margin = min(_SKIP_MARGIN, duration.total_seconds() / 2)
-        await asyncio.sleep(margin)
-        simulator.jump(duration.total_seconds() - 2 * margin)
-        await asyncio.sleep(margin)
+        end = time.monotonic() + duration.total_seconds()
+        async with self._skipping:
+            if duration.total_seconds() > 2 * _SKIP_MARGIN:
+                await asyncio.sleep(_SKIP_MARGIN)
+                async with self._devices.drained():
+                    simulator.jump(max(0, end - _SKIP_MARGIN - time.monotonic()))
+                    await asyncio.sleep(_RESUME_SECONDS)
+            await asyncio.sleep(end - time.monotonic())
 
     async def recover(self) -> None:
         """Ends the random faults, and waits until the replicas agree. Call this before the final assertions.
@@ -224,6 +235,7 @@ class SeedRun:
                 cleanup.callback(devices.close)
                 try:
                     self._call(Simulation(simulator, devices), loop.block_on)
+                    loop.raise_unnoticed_error()
                 finally:
                     # The remaining tasks are canceled later, in an order that does not repeat.
                     self.events, self.digest = devices.events.copy(), simulator.digest.hexdigest()
@@ -299,7 +311,7 @@ def simulated(
             Devices reach a random node with each request, lose a tenth of their responses, and are then
             offline for up to 30 seconds.
         cluster: The arguments of the lab's `cluster` command, such as "a b c d e n=3 kind=lww".
-        time_limit: The simulated seconds after which the test fails. The gaps of `sim.skip` do not count.
+        time_limit: The simulated seconds after which the test fails. A skip counts as about a minute.
         check_replay: Whether to run the first seed and a failing seed again in a new process, and to report
             any difference.
 

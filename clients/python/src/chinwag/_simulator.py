@@ -21,6 +21,9 @@ from ._cluster import ClusterError
 from ._devices import ATTEMPT_HEADER
 from ._http import ConnectError, Request, Response, TransportError
 
+# Later, the event loop's floats no longer resolve microseconds.
+_SECONDS_MAX = 100 * 366 * 86400
+
 
 class SimulationError(Exception):
     """The code cannot be simulated, does not end or does not repeat, or the simulator has stopped."""
@@ -109,6 +112,8 @@ class Simulator(selectors.SelectSelector):
 
     def jump(self, seconds: float) -> None:
         """Moves all clocks forward at once. The jump does not count toward the time limit."""
+        if self.now_ns / 1e9 + seconds > _SECONDS_MAX:
+            raise Abort("a simulation cannot last longer than 100 years")
         jump_ns = round(seconds * 1e9)
         self._send({"jump": jump_ns})
         self.now_ns += jump_ns
@@ -123,7 +128,7 @@ class Simulator(selectors.SelectSelector):
         if seconds_left <= 0:
             raise Abort(
                 f"the code has not ended after {self._time_limit:g} simulated seconds; look for an endless "
-                "loop, use `sim.skip` for a long wait, or raise `time_limit`"
+                "loop, or raise `time_limit`. Each `sim.skip` counts as about a minute."
             )
         reply = self.call(advance=self.now_ns + math.ceil(min(timeout or 60, seconds_left) * 1e9))
         self.now_ns = reply["now_ns"]

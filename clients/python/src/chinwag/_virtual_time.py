@@ -43,9 +43,21 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         """The thread that has the turn."""
         # After months, a float no longer resolves nanoseconds, and the loop would never find a timer due.
         self._clock_resolution = 1e-6
+        self._failed_tasks: list[Any] = []
 
     def time(self) -> float:
         return self.simulator.now_ns / 1e9
+
+    def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
+        task: asyncio.Task[Any] = super().create_task(coro, **options)
+        task.add_done_callback(lambda _: self._failed_tasks.extend(filter(_has_unnoticed_error, [task])))
+        return task
+
+    def raise_unnoticed_error(self) -> None:
+        """Raises the error of a task that no code has awaited. asyncio would only log that error."""
+        __tracebackhide__ = True
+        for task in filter(_has_unnoticed_error, self._failed_tasks):
+            task.result()
 
     def run_in_executor(self, executor: Any, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:  # type: ignore[override]
         worker = _Worker(self, lambda: func(*args))
@@ -63,6 +75,11 @@ class VirtualLoop(asyncio.SelectorEventLoop):
                 "use `await asyncio.to_thread(FUNCTION)`, or `asyncio.sleep` and `AsyncClient`"
             )
         return self.run_until_complete(coroutine)
+
+
+def _has_unnoticed_error(task: asyncio.Task[Any]) -> bool:
+    # `task.exception()` would count as noticing the error.
+    return task._log_traceback
 
 
 class _Worker(threading.Thread):
@@ -96,7 +113,7 @@ class _Worker(threading.Thread):
             raise self._abort
 
     def block_on(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        task = self._loop.create_task(coroutine)
+        task: asyncio.Task[T] = self._loop.create_task(coroutine)
         task.add_done_callback(self.take_turn)
         self._suspended.release()
         self._resumed.acquire()

@@ -176,7 +176,7 @@ impl AttemptLog {
         self.attempts.iter().filter(has_failed).map(|attempt| attempt.id.0).collect()
     }
 
-    /// Returns the history of `requests`. It omits the reads without a response, and the writes that reached no node.
+    /// Returns the history of `requests`. It omits the failed requests that certainly had no effect.
     pub(super) fn history(&self, requests: &[DeviceRequest]) -> LabHistory {
         let mut attempts = Vec::from_iter(
             self.attempts.iter().filter_map(|attempt| attempt.seen_from(requests.get(attempt.id.0)?)),
@@ -223,16 +223,17 @@ impl DeviceRequest {
 }
 
 impl Attempt {
-    /// Returns this attempt with the times and the outcome that its device has seen, unless it is a read whose response
-    /// did not arrive.
+    /// Returns this attempt with the times and the outcome that its device has seen, unless the attempt has neither
+    /// changed the key nor produced the device's result.
     fn seen_from(&self, request: &DeviceRequest) -> Option<Self> {
         let is_received = request.has_received(self.id);
-        let mut attempt = (is_received || self.record.operation.is_write()).then(|| self.clone())?;
+        let may_have_written = self.record.operation.is_write() && !is_rejected(&self.record.operation);
+        let mut attempt = (is_received || may_have_written).then(|| self.clone())?;
         attempt.record.client.clone_from(&request.device);
         let operation = &mut attempt.record.operation;
         (operation.intended, operation.sent, operation.done) =
             (request.sent_ns, request.sent_ns, Some(request.done_ns));
-        if !is_received && !is_rejected(operation) {
+        if !is_received {
             operation.outcome = no_response();
         }
         Some(attempt)

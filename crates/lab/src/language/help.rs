@@ -14,7 +14,7 @@ const SYNTAX: &[&str] = &[
     "Each line has one command. `#` begins a comment. Put a key or a value in quotes if it has spaces. \
      Options follow the arguments, and are written as `name=value`.",
     "A LINK names two nodes: `a b` means both directions, and `a -> b` means only from a to b. A DURATION is \
-     a number with a unit, such as `50ms`, `2s` or `1m`, and is at most `1h`.",
+     a number with a unit, such as `50ms`, `2s` or `1m`, and is at most `1h`, except in the settings of a bucket.",
     "Simulated time passes only while a command waits for something. A request waits for its response, \
      unless the line ends with `&`. Inspection commands, such as `store`, take no simulated time and send no \
      messages.",

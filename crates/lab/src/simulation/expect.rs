@@ -41,6 +41,12 @@ impl Simulation {
     fn try_evaluate(&self, assertion: &Assertion, output: &str) -> Result<Finding, Failure> {
         Ok(match assertion {
             Assertion::Result(filter, expected) => match self.last_result_of(filter) {
+                Some(Ok(Reply::Done(text)))
+                    if !filter.is_empty()
+                        && matches!(expected, ExpectedResult::Values(_) | ExpectedResult::OneOf(_)) =>
+                {
+                    (false, format!("{text} (the last selected request is not a get)"))
+                }
                 Some(result) => (is_expected(result, expected), self.describe(result)),
                 None => (false, "no result yet".to_owned()),
             },
