@@ -1,7 +1,9 @@
 //! A simulated cluster whose clients are an application in another process. The Python package uses it.
 //!
-//! The application sends one [`Input`] per line. Reading a line blocks the only thread, so simulated time stands still
-//! while the application computes. Requests and commands are tasks, which progress during [`Input::Advance`].
+//! The application sends one [`Input`] per line. The simulator's only thread waits for each line, so the application's
+//! computations take no simulated time.
+//!
+//! Requests and commands are tasks, which progress during [`Input::Advance`].
 //!
 //! `front_end` passes an HTTP request through a real gateway, `attempts` turns the resulting requests to the nodes into
 //! a history, and `figures` computes rates and latencies.

@@ -108,8 +108,7 @@ class Cluster(FaultCommands):
         A client reaches its nodes even during a network partition. On the minority side, only the consistency
         level "one" succeeds.
         """
-        if unknown := set(nodes) - set(self.nodes):
-            raise ValueError(f"there is no node {unknown.pop()!r}; pass each of {list(self.nodes)} by itself")
+        self._devices.check_nodes(nodes)
         urls = [self.nodes[name].http for name in nodes or self.nodes]
         return self._cleanup.enter_context(Client(urls, timeout=timeout))
 

@@ -58,16 +58,19 @@ class Devices:
             raise ValueError(f"invalid device name {name!r}; use lowercase letters, digits, `_` and `-`")
         if name in self.by_name:
             raise ValueError(f"the device {name!r} already exists; keep the object, or use another name")
-        if unknown := [node for node in nodes if node not in self.node_urls]:
-            raise ValueError(
-                f"there is no node {unknown[0]!r}; pass each of {list(self.node_urls)} by itself"
-            )
+        self.check_nodes(nodes)
         names = list(self.node_urls)
         first = len(self.by_name) % len(names)
         device = Device(self, name, nodes or names[first:] + names[:first], balanced, latency)
         self.by_name[name] = device
         device_links.update(dict.fromkeys(device.urls, device._carry))
         return device
+
+    def check_nodes(self, nodes: Sequence[str]) -> None:
+        if unknown := [node for node in nodes if node not in self.node_urls]:
+            raise ValueError(
+                f"there is no node {unknown[0]!r}; pass each of {list(self.node_urls)} by itself"
+            )
 
     def timestamp_ns(self) -> int:
         """Returns the time since the start. Successive results differ, and so give the order of events."""

@@ -25,7 +25,7 @@ from ._simulator import Abort, SimulationError, Simulator
 
 T = TypeVar("T")
 
-# The real time for which the application may run while the simulated time stands still.
+# The application is interrupted after this many real seconds in which no simulated time has passed.
 STUCK_SECONDS = 20.0
 _WATCHDOG_CHECKS = 20
 # The replacements are global, so a process runs one simulation at a time.
