@@ -36,10 +36,9 @@ impl RegisterService {
             partition: group.partition,
             expires_at_ms: accepted_value(record).and_then(|value| value.expires_at_ms),
         };
-        let keys: Vec<_> = in_bucket.map(indexed).collect();
-        let has_more = page.next.is_some() && keys.len() == page.records.len();
-        let next = keys.last().filter(|_| has_more).map(|last| last.key.clone());
-        Ok(IndexPage { keys, next })
+        let last = page.next.and_then(|last| RegisterKey::try_from(last).ok());
+        let next = last.filter(|last| last.bucket() == bucket).map(|last| Bytes::copy_from_slice(last.key()));
+        Ok(IndexPage { keys: in_bucket.map(indexed).collect(), next })
     }
 
     /// Reads a register linearizably.

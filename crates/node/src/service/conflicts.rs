@@ -69,15 +69,16 @@ impl NodeService {
     pub(super) async fn scan_versions(&self, keys: &[StoreKey]) -> Result<ScanResponse, ReadError> {
         let mut states = Vec::new();
         let mut bytes = 0;
+        // `Err(None)` ends the scan at the limit.
         let read = |key: &StoreKey| {
-            if bytes < READ_BYTES_MAX {
-                let state = self.store.read(key)?;
-                bytes += state.weight();
-                states.push(state.without_values());
-            }
-            Ok::<_, ReadError>(())
+            let state = self.store.read(key).map_err(Some)?;
+            bytes += state.weight();
+            states.push(state.without_values());
+            if bytes < READ_BYTES_MAX { Ok(()) } else { Err(None) }
         };
-        self.context.background.try_for_each(keys, read).await?;
-        Ok(ScanResponse::Versions(states))
+        match self.context.background.try_for_each(keys, read).await {
+            Ok(()) | Err(None) => Ok(ScanResponse::Versions(states)),
+            Err(Some(error)) => Err(error),
+        }
     }
 }

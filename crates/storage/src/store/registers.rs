@@ -34,7 +34,7 @@ pub struct RegisterStore {
 /// One page of the registers of a replica group, in key order.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct RegisterPage<T> {
-    /// The intact records.
+    /// The intact records. After many removals, a page may have none although further pages follow.
     pub records: Vec<(RegisterKey, T)>,
     /// True if corrupt records were left out, or if votes in the page's range may be lost.
     pub is_damaged: bool,
@@ -293,23 +293,17 @@ impl RegisterStore {
     ) -> Result<(RecordPage, Option<Bytes>), ReadError> {
         let [gc_watermark, end] =
             [group.n, group.n.saturating_add(1)].map(|n| RegisterKey::prefix(ReplicaGroup { n, ..group }));
-        let mut from =
-            format::successor(&after.unwrap_or_default().max(Bytes::copy_from_slice(&gc_watermark)));
-        loop {
-            let page = self.engine.scan_page(family, &from, Some(&end), PAGE)?;
-            // Callers continue after the last record, so only the last page may be empty.
-            match (page.next, page.records.last().map(|(raw_key, _)| raw_key.clone())) {
-                (Some(next), None) => from = next,
-                (next, last) => return Ok((page.records, next.and(last))),
-            }
-        }
+        let from = format::successor(&after.unwrap_or_default().max(Bytes::copy_from_slice(&gc_watermark)));
+        let page = self.engine.scan_page(family, &from, Some(&end), PAGE)?;
+        let next = page.last_examined(PAGE).cloned();
+        Ok((page.records, next))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{BucketId, MemoryEngine, StoreKey};
+    use crate::{BucketId, DiskEngine, DiskOptions, MemoryEngine, StoreKey, StoreOptions, TreeKey};
 
     const GROUPS: [ReplicaGroup; 3] = [
         ReplicaGroup { partition: 1, n: 3 },
@@ -321,13 +315,12 @@ mod tests {
         RegisterKey::new(group, &StoreKey::new(BucketId(2), 0, number.to_be_bytes().to_vec()))
     }
 
+    fn open(engine: impl Engine + 'static) -> RegisterStore {
+        Store::open(Arc::new(engine), &StoreOptions::new(TreeKey::new([0; 16]), 1, 1)).unwrap().registers()
+    }
+
     fn populated_registers() -> RegisterStore {
-        let registers = Store::open(
-            Arc::new(MemoryEngine::new()),
-            &crate::StoreOptions::new(crate::TreeKey::new([0; 16]), 1, 1),
-        )
-        .unwrap()
-        .registers();
+        let registers = open(MemoryEngine::new());
         let mut batch = RegisterBatch::default();
         for group in GROUPS {
             batch.set_gc_watermark(group, Some(&"floor"));
@@ -356,6 +349,24 @@ mod tests {
         assert_eq!(registers.records::<u64>(group, None).unwrap().records[0].1, 100);
         assert_eq!(registers.groups().unwrap(), GROUPS);
         assert_eq!(GROUPS.map(|group| registers.absences(group, None).unwrap().records.len()), [0, 1, 1]);
+    }
+
+    #[test]
+    fn pages_end_among_removed_registers_and_miss_no_record() {
+        let directory = tempfile::tempdir().unwrap();
+        let registers = open(DiskEngine::open(directory.path(), DiskOptions::default()).unwrap());
+        let (group, kept) = (GROUPS[0], [512, 514, 3000]);
+        let mut batch = RegisterBatch::default();
+        for number in 0..4000 {
+            batch.set(&key(group, number), kept.contains(&number).then_some(&number));
+        }
+        registers.commit(batch).unwrap().wait().unwrap();
+        let page = |after| registers.records::<u64>(group, after).unwrap();
+        let pages = Vec::from_iter(std::iter::successors(Some(page(None)), |last| {
+            Some(page(Some(last.next.clone()?)))
+        }));
+        assert!(pages.iter().any(|page| page.records.is_empty() && page.next.is_some()));
+        assert_eq!(Vec::from_iter(pages.iter().flat_map(|page| &page.records).map(|record| record.1)), kept);
     }
 
     #[test]
