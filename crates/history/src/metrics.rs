@@ -45,7 +45,9 @@ mod writers;
 
 use coordinators::{CoordinatorAccumulators, NodePairAccumulator};
 pub use coordinators::{CoordinatorMetrics, NodePairStaleness};
-pub use latency::{LatencyDistribution, LatencyQuantile, LatencySamples, OperationLatencies, latencies};
+pub use latency::{
+    LatencyDistribution, LatencyPercentiles, LatencyQuantile, LatencySamples, OperationLatencies, latencies,
+};
 use latency::{response_time_ns, service_time_ns};
 pub(crate) use order::CounterBounds;
 pub use order::{VisibilityEvidence, WriteOrder};

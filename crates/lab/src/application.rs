@@ -16,6 +16,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io::{self, BufRead, Write};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,7 +35,6 @@ use self::attempts::{AttemptId, AttemptLog, DeviceRequest};
 use self::figures::{Figures, SeedSamples};
 use self::front_end::FrontEnd;
 use crate::dev::DevError;
-use crate::language::command::Statement;
 use crate::language::{Dialect, Parser};
 use crate::simulation::Simulation;
 
@@ -217,13 +217,9 @@ impl Interpreter {
     }
 
     async fn execute(&mut self, line: &str) -> Result<String, DevError> {
-        match self.parser.parse(line)? {
-            None => Ok(String::new()),
-            Some(Statement::Help(text)) => Ok(text),
-            Some(Statement::Command(command)) => Ok(self.simulation.try_execute(command, line).await?),
-            Some(Statement::Cluster(_) | Statement::Expect(_) | Statement::Allow) => {
-                unreachable!("the parser accepts none of these")
-            }
+        match self.parser.parse_command(line)? {
+            ControlFlow::Continue(command) => Ok(self.simulation.try_execute(command, line).await?),
+            ControlFlow::Break(output) => Ok(output),
         }
     }
 }

@@ -8,6 +8,7 @@ use std::convert::Infallible;
 use std::fs::OpenOptions;
 use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::ops::ControlFlow;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -28,7 +29,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::failure::Failure;
 use crate::http;
-use crate::language::command::{Command, OperatorCommand, ProcessCommand, Statement};
+use crate::language::command::{Command, OperatorCommand, ProcessCommand};
 use crate::language::{Dialect, Parser, SyntaxError};
 use crate::simulation::Simulation;
 
@@ -265,13 +266,9 @@ impl DevCluster {
 
     /// Executes one line. `abandoned` resolves when no client waits for the output any more.
     async fn execute(&mut self, line: &str, abandoned: impl Future<Output = ()>) -> Result<String, DevError> {
-        let command = match self.parser.parse(line)? {
-            None => return Ok(String::new()),
-            Some(Statement::Help(text)) => return Ok(format!("{}\n", text.trim_end())),
-            Some(Statement::Command(command)) => command,
-            Some(Statement::Cluster(_) | Statement::Expect(_) | Statement::Allow) => {
-                unreachable!("the parser accepts none of these")
-            }
+        let command = match self.parser.parse_command(line)? {
+            ControlFlow::Continue(command) => command,
+            ControlFlow::Break(output) => return Ok(output),
         };
         if let Command::Operator(OperatorCommand::Settle(limit)) = command {
             // This command only waits, so it can be canceled. It would otherwise delay all other commands.

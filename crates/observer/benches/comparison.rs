@@ -13,12 +13,13 @@
 
 use std::ops::Range;
 
+use chinwag_history::metrics::LatencyPercentiles;
 use chinwag_history::statistics::Rate;
 use chinwag_history::text::percent;
 use chinwag_observer::compare::{ComparedRun, Comparison, DifferenceVerdict};
 use chinwag_observer::experiment::{ExperimentResults, RunOptions};
 use chinwag_observer::spec::ExperimentFile;
-use chinwag_observer::summary::{LatencyPercentiles, Repetition, Repetitions, RunSummary};
+use chinwag_observer::summary::{Repetition, Repetitions, RunSummary};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 

@@ -24,7 +24,7 @@ use crate::sessions::SessionResults;
 mod repetitions;
 mod traffic;
 
-pub use repetitions::{LatencyPercentiles, RepeatedRun, Repetition, Repetitions};
+pub use repetitions::{RepeatedRun, Repetition, Repetitions};
 pub use traffic::{Traffic, TrafficPerRequest};
 
 /// The version of the schema. It is incremented when a field changes its meaning or is removed.

@@ -45,6 +45,16 @@ _IDLE_SECONDS_MAX = 5.0
 _HEADER_BYTES_MAX = 64 << 10
 
 Verify = ssl.SSLContext | bool
+L = TypeVar("L")
+
+
+def session_locks(create: Callable[[], L]) -> Callable[[object | None], L]:
+    """Returns a function that maps a session to the lock that serializes the session's operations.
+
+    An operation without a session gets a lock of its own.
+    """
+    locks = weakref.WeakKeyDictionary[object, L]()
+    return lambda session: create() if session is None else locks.setdefault(session, create())
 
 
 class BlockingPool:
@@ -61,7 +71,7 @@ class BlockingPool:
         self._is_closed = False
         self._requests = threading.Semaphore(_REQUESTS_MAX)
         self._long_polls = threading.Semaphore(_LONG_POLLS_MAX)
-        self._session_locks = weakref.WeakKeyDictionary[object, threading.RLock]()
+        self.session_lock = session_locks(threading.RLock)
 
     def send(self, request: Request) -> Response:
         with _admit_long_poll(self._long_polls) if request.is_long_poll else self._requests:
@@ -119,12 +129,6 @@ class BlockingPool:
             raise TransportError("the response is incomplete")
         return Response(response.status, response.reason, response.headers, response.data)
 
-    def session_lock(self, session: object | None) -> contextlib.AbstractContextManager[object]:
-        """Returns the lock that serializes the operations of `session`."""
-        if session is None:
-            return contextlib.nullcontext()
-        return self._session_locks.setdefault(session, threading.RLock())
-
     def close(self) -> None:
         """Closes the idle connections now, and each other connection when its request ends."""
         self._is_closed = True
@@ -153,7 +157,7 @@ class AsyncPool:
             self._finalizer.asend(None).send(None)
         self._requests = asyncio.Semaphore(_REQUESTS_MAX)
         self._long_polls = threading.Semaphore(_LONG_POLLS_MAX)
-        self._session_locks = weakref.WeakKeyDictionary[object, asyncio.Lock]()
+        self.session_lock = session_locks(asyncio.Lock)
 
     async def send(self, request: Request) -> Response:
         if request.is_long_poll:
@@ -186,12 +190,6 @@ class AsyncPool:
                 return Response(response.status, response.reason, response.headers, await response.read())
         except (OSError, aiohttp.ClientError) as error:
             raise TransportError(_describe(error)) from error
-
-    def session_lock(self, session: object | None) -> contextlib.AbstractAsyncContextManager[object]:
-        """Returns the lock that serializes the operations of `session`."""
-        if session is None:
-            return contextlib.nullcontext()
-        return self._session_locks.setdefault(session, asyncio.Lock())
 
     async def close(self) -> None:
         # Closing the session alone would leave a task that reads a body waiting forever.

@@ -14,13 +14,12 @@ import sys
 import threading
 import time
 import traceback
-import weakref
 from collections.abc import Callable, Coroutine, Iterator
 from typing import Any, NoReturn, TypeVar
 from unittest.mock import patch
 
 from ._http import Request, Response
-from ._pools import PoolRegistry
+from ._pools import PoolRegistry, session_locks
 from ._simulator import Abort, SimulationError, Simulator
 
 T = TypeVar("T")
@@ -136,23 +135,20 @@ class _Worker(threading.Thread):
 class _AsyncPool:
     def __init__(self, loop: VirtualLoop) -> None:
         self.send = loop.simulator.send
-        self._session_locks = weakref.WeakKeyDictionary[object, asyncio.Lock]()
-
-    def session_lock(self, session: object | None) -> contextlib.AbstractAsyncContextManager[object]:
-        return self._session_locks.setdefault(session, asyncio.Lock()) if session else asyncio.Lock()
+        self.session_lock = session_locks(asyncio.Lock)
 
 
 class _BlockingPool:
     def __init__(self, loop: VirtualLoop) -> None:
         self._loop = loop
-        self._session_locks = weakref.WeakKeyDictionary[object, threading.RLock]()
+        self._session_lock = session_locks(threading.RLock)
 
     def send(self, request: Request) -> Response:
         return self._loop.block_on(self._loop.simulator.send(request))
 
     @contextlib.contextmanager
     def session_lock(self, session: object | None) -> Iterator[None]:
-        lock = self._session_locks.setdefault(session, threading.RLock()) if session else threading.RLock()
+        lock = self._session_lock(session)
         # Waiting for the lock itself would keep the turn from the thread that holds the lock.
         while not lock.acquire(blocking=False):
             time.sleep(0.001)

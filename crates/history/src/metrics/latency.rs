@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::millis;
 use crate::compact::{CompactHistory, CompactOperation, NEVER};
-use crate::statistics::{rank_spread, supports_quantile};
+use crate::statistics::{is_among_timeouts, nearest_rank, rank_spread, supports_quantile};
 
 /// The largest latency recorded, in nanoseconds (one hour). Larger latencies are clamped.
 const LATENCY_MAX_NS: u64 = 3_600_000_000_000;
@@ -174,7 +174,7 @@ impl CumulativeCounts {
 }
 
 /// The latencies of individual operations, in milliseconds.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct LatencySamples {
     /// The times from the scheduled send time to completion.
     pub response_ms: Vec<f64>,
@@ -182,6 +182,47 @@ pub struct LatencySamples {
     pub service_ms: Vec<f64>,
     /// The number of operations that timed out, whose latencies are lower bounds.
     pub timeouts: u64,
+}
+
+/// The main figures of a [`LatencyDistribution`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub struct LatencyPercentiles {
+    /// The number of requests, excluding rejected ones.
+    pub n: u64,
+    /// The number of requests that timed out.
+    pub censored: u64,
+    /// The median in milliseconds; `None` with too few requests.
+    pub p50_ms: Option<f64>,
+    /// The 99th percentile in milliseconds; `None` with too few requests.
+    pub p99_ms: Option<f64>,
+}
+
+impl From<&LatencyDistribution> for LatencyPercentiles {
+    fn from(&LatencyDistribution { n, censored, p50_ms, p99_ms, .. }: &LatencyDistribution) -> Self {
+        Self { n, censored, p50_ms, p99_ms }
+    }
+}
+
+impl From<LatencySamples> for LatencyPercentiles {
+    fn from(LatencySamples { mut response_ms, timeouts, .. }: LatencySamples) -> Self {
+        response_ms.sort_unstable_by(f64::total_cmp);
+        let [p50_ms, p99_ms] = [500, 990].map(|rank| nearest_rank(&response_ms, rank).copied());
+        Self { n: response_ms.len() as u64, censored: timeouts, p50_ms, p99_ms }
+    }
+}
+
+impl LatencyPercentiles {
+    /// Returns the median in milliseconds, and whether it is only a lower bound.
+    #[must_use]
+    pub fn p50(&self) -> Option<(f64, bool)> {
+        Some((self.p50_ms?, is_among_timeouts(0.5, self.censored, self.n)))
+    }
+
+    /// Returns the 99th percentile in milliseconds, and whether it is only a lower bound.
+    #[must_use]
+    pub fn p99(&self) -> Option<(f64, bool)> {
+        Some((self.p99_ms?, is_among_timeouts(0.01, self.censored, self.n)))
+    }
 }
 
 /// Returns the read latencies and the write latencies, in milliseconds, of the operations sent at or after

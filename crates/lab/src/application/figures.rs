@@ -1,6 +1,7 @@
 //! The stale rate, the failure rate and the latencies of an application's requests, whatever their consistency levels.
 
-use chinwag_history::statistics::{MeanEstimate, Proportion, Rate, average, nearest_rank, pool_over_seeds};
+use chinwag_history::metrics::{LatencyPercentiles, LatencySamples};
+use chinwag_history::statistics::{MeanEstimate, Proportion, Rate, average, pool_over_seeds};
 use serde::{Deserialize, Serialize};
 
 use super::attempts::{AttemptLog, DeviceRequest};
@@ -15,13 +16,6 @@ pub(super) struct SeedSamples {
     writes: LatencySamples,
 }
 
-#[derive(Debug, Default, Serialize, Deserialize)]
-struct LatencySamples {
-    latencies_ms: Vec<f64>,
-    /// The number of requests that did not succeed, whose latencies are lower bounds.
-    censored: u64,
-}
-
 /// The figures of one or several seeds. The intervals are for 95 %.
 #[derive(Debug, Serialize)]
 pub(super) struct Figures {
@@ -33,10 +27,8 @@ pub(super) struct Figures {
 
 #[derive(Debug, Serialize)]
 struct LatencyFigures {
-    n: usize,
-    censored: u64,
-    p50_ms: Option<f64>,
-    p99_ms: Option<f64>,
+    #[serde(flatten)]
+    percentiles: LatencyPercentiles,
     /// The mean of the seeds' means.
     mean_ms: Option<f64>,
     mean_low_ms: Option<f64>,
@@ -54,9 +46,10 @@ impl SeedSamples {
             samples.failed.record(has_failed);
             let of_kind = if is_write { &mut samples.writes } else { &mut samples.reads };
             of_kind
-                .latencies_ms
+                .response_ms
                 .push(request.done_ns.saturating_sub(request.sent_ns) as f64 / NANOS_PER_MILLI as f64);
-            of_kind.censored += u64::from(has_failed != Some(false));
+            // For a request that did not succeed, the time until a success is at least this latency.
+            of_kind.timeouts += u64::from(has_failed != Some(false));
         }
         samples
     }
@@ -78,22 +71,15 @@ impl Figures {
 
 impl LatencyFigures {
     fn of(seeds: &[&LatencySamples]) -> Self {
-        let mut all = Vec::from_iter(seeds.iter().flat_map(|seed| &seed.latencies_ms).copied());
-        all.sort_unstable_by(f64::total_cmp);
-        let [p50_ms, p99_ms] = [500, 990].map(|rank| nearest_rank(&all, rank).copied());
+        let all = LatencySamples {
+            response_ms: seeds.iter().flat_map(|seed| &seed.response_ms).copied().collect(),
+            timeouts: seeds.iter().map(|seed| seed.timeouts).sum(),
+            ..LatencySamples::default()
+        };
         let estimate =
-            MeanEstimate::of(&Vec::from_iter(seeds.iter().filter_map(|seed| average(&seed.latencies_ms))));
+            MeanEstimate::of(&Vec::from_iter(seeds.iter().filter_map(|seed| average(&seed.response_ms))));
         let [mean_low_ms, mean_high_ms] =
             [-1.0, 1.0].map(|side| Some((estimate?.mean + side * estimate?.margin?).max(0.0)));
-        let censored = seeds.iter().map(|seed| seed.censored).sum();
-        Self {
-            n: all.len(),
-            censored,
-            p50_ms,
-            p99_ms,
-            mean_ms: estimate.map(|it| it.mean),
-            mean_low_ms,
-            mean_high_ms,
-        }
+        Self { percentiles: all.into(), mean_ms: estimate.map(|it| it.mean), mean_low_ms, mean_high_ms }
     }
 }

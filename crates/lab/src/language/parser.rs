@@ -2,6 +2,7 @@
 //! reported before a script runs.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -57,6 +58,19 @@ impl Parser {
                 .or_hint("set the consistency level and the timeout in the application's client"));
         }
         Ok((Self { dialect, ..parser }, spec))
+    }
+
+    /// Parses a line with a parser from [`for_cluster`](Self::for_cluster). Continues with the command to execute, or
+    /// breaks with the output of a line that needs no cluster, such as `help` or a comment.
+    pub(crate) fn parse_command(&mut self, line: &str) -> Parsed<ControlFlow<String, Command>> {
+        Ok(match self.parse(line)? {
+            None => ControlFlow::Break(String::new()),
+            Some(Statement::Help(text)) => ControlFlow::Break(format!("{}\n", text.trim_end())),
+            Some(Statement::Command(command)) => ControlFlow::Continue(command),
+            Some(Statement::Cluster(_) | Statement::Expect(_) | Statement::Allow) => {
+                unreachable!("only the lab's own dialect has these statements")
+            }
+        })
     }
 
     /// Parses a line. Returns `None` for a blank line, a comment or recorded output. After an error, the

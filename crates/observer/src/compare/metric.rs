@@ -1,10 +1,11 @@
 //! The metrics of a comparison, and the confidence intervals of their differences.
 
+use chinwag_history::metrics::LatencyPercentiles;
 use chinwag_history::statistics::{PairedDifference, Proportion, Rate, average};
 use serde::Serialize;
 
 use super::ComparedRun;
-use crate::summary::{LatencyPercentiles, Repetition, Repetitions, RunSummary};
+use crate::summary::{Repetition, Repetitions, RunSummary};
 
 /// The relative precision of a run's latency percentiles. Smaller differences may be rounding errors.
 const LATENCY_PRECISION: f64 = 0.001;

@@ -2,8 +2,8 @@
 //! from run to run, so comparisons are based on them.
 
 use chinwag_history::compact::CompactHistory;
-use chinwag_history::metrics::{LatencyDistribution, LatencySamples, latencies};
-use chinwag_history::statistics::{Proportion, Rate, is_among_timeouts, nearest_rank, pool_over_seeds};
+use chinwag_history::metrics::{LatencyPercentiles, LatencySamples, latencies};
+use chinwag_history::statistics::{Proportion, Rate, pool_over_seeds};
 use serde::{Deserialize, Serialize};
 
 use super::{RunSummary, Traffic, TrafficPerRequest};
@@ -57,45 +57,6 @@ pub struct Repetition {
     pub unsent: u64,
     /// An explanation, if the load generator was the bottleneck.
     pub bottleneck: Option<String>,
-}
-
-/// The main figures of a [`LatencyDistribution`].
-#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub struct LatencyPercentiles {
-    /// The number of requests, excluding rejected ones.
-    pub n: u64,
-    /// The number of requests that timed out.
-    pub censored: u64,
-    /// The median in milliseconds; `None` with too few requests.
-    pub p50_ms: Option<f64>,
-    /// The 99th percentile in milliseconds; `None` with too few requests.
-    pub p99_ms: Option<f64>,
-}
-
-impl From<&LatencyDistribution> for LatencyPercentiles {
-    fn from(&LatencyDistribution { n, censored, p50_ms, p99_ms, .. }: &LatencyDistribution) -> Self {
-        Self { n, censored, p50_ms, p99_ms }
-    }
-}
-
-impl From<LatencySamples> for LatencyPercentiles {
-    fn from(LatencySamples { mut response_ms, timeouts, .. }: LatencySamples) -> Self {
-        response_ms.sort_unstable_by(f64::total_cmp);
-        let [p50_ms, p99_ms] = [500, 990].map(|rank| nearest_rank(&response_ms, rank).copied());
-        Self { n: response_ms.len() as u64, censored: timeouts, p50_ms, p99_ms }
-    }
-}
-
-impl LatencyPercentiles {
-    /// Returns the median, and whether it is only a lower bound.
-    pub(crate) fn p50(&self) -> Option<(f64, bool)> {
-        Some((self.p50_ms?, is_among_timeouts(0.5, self.censored, self.n)))
-    }
-
-    /// Returns the 99th percentile, and whether it is only a lower bound.
-    pub(crate) fn p99(&self) -> Option<(f64, bool)> {
-        Some((self.p99_ms?, is_among_timeouts(0.01, self.censored, self.n)))
-    }
 }
 
 impl From<&RunSummary> for Repetition {

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 
 use chinwag_history::compact::CompactHistory;
 use chinwag_history::history::{ConsistencyLevel, History, Operation, OperationKind, OperationOutcome};
-use chinwag_history::metrics::{MetricsSettings, measure};
+use chinwag_history::metrics::{LatencyPercentiles, MetricsSettings, measure};
 use chinwag_history::statistics::{
     BlockedTrials, BootstrapBlock, MeanEstimate, PairedDifference, Proportion, Rate,
 };
 use chinwag_observer::compare::{ComparedRun, Comparison, DifferenceVerdict};
 use chinwag_observer::experiment::ExperimentResults;
-use chinwag_observer::summary::{LatencyPercentiles, Repetition, Repetitions, RunSummary};
+use chinwag_observer::summary::{Repetition, Repetitions, RunSummary};
 use chinwag_observer::sweep::{Measurements, ProbeResults, SweepRun};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
