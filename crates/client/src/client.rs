@@ -77,6 +77,8 @@ pub struct Client {
     /// The maximum staleness of gets that do not set their own.
     max_staleness: MaxStaleness,
     conflicting_delete: DeletePolicy,
+    /// See [`Client::fail_fast`].
+    fails_fast: bool,
     /// The principal whose permissions limit the requests; see [`Client::on_behalf_of`].
     principal: Option<Principal>,
 }
@@ -201,6 +203,7 @@ impl Client {
             consistency: Consistency::Quorum,
             principal: None,
             conflicting_delete: DeletePolicy::default(),
+            fails_fast: false,
         }
     }
 
@@ -249,6 +252,15 @@ impl Client {
     #[must_use]
     pub fn with_timeout(self, timeout: Duration) -> Self {
         Self { timeout: timeout.min(TIMEOUT_MAX), ..self }
+    }
+
+    /// Returns this client with reads that fail as soon as the client's only node has
+    /// [failed](RequestError::is_node_failure). By default, a read reconnects until its timeout expires.
+    ///
+    /// This setting is for a caller that has one client for each node, and fails over among those clients itself.
+    #[must_use]
+    pub fn fail_fast(self) -> Self {
+        Self { fails_fast: true, ..self }
     }
 
     /// Returns a client for the bucket `name` that shares this client's connections. Each bucket is a

@@ -63,7 +63,7 @@ pub(super) async fn attach(
     levels: &RunLevels,
 ) -> Result<OpenedStore, ExternalStoreError> {
     let wrap = |client: &Client| PrefixedClient {
-        client: client.strict(levels.is_strict).max_staleness(levels.max_staleness),
+        client: client.strict(levels.is_strict).max_staleness(levels.max_staleness).fail_fast(),
         key_prefix: context.key_prefix(),
     };
     let nodes: BTreeMap<_, _> = clients.iter().map(|(name, client)| (name.clone(), wrap(client))).collect();

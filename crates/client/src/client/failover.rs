@@ -27,7 +27,7 @@ impl Client {
 
     /// Sends a request to each of `replicas` in order and then to the contact node, until one of them serves
     /// it. A put that may have reached a node is not sent again. A read is repeated for as long as a new connection
-    /// succeeds before the timeout.
+    /// succeeds before the timeout, unless the client [fails fast](Self::fail_fast).
     ///
     /// The future is boxed, because each calling crate would otherwise compile the transport and the codec again.
     pub(super) fn send_with_failover(
@@ -40,7 +40,7 @@ impl Client {
             self.authorize(&request)?;
             match &self.transport {
                 Transport::Quic(connections) => {
-                    Self::send_over_quic(connections, replicas, &request, timeout).await
+                    self.send_over_quic(connections, replicas, &request, timeout).await
                 }
                 Transport::InProcess(node) => send_in_process(node, request).await,
             }
@@ -48,6 +48,7 @@ impl Client {
     }
 
     async fn send_over_quic(
+        &self,
         connections: &Arc<ConnectionManager>,
         replicas: Vec<Arc<NodeConnection>>,
         request: &Request,
@@ -123,7 +124,10 @@ impl Client {
             }
             match error {
                 CallError::Lost
-                    if is_read && attempts_left == 0 && Instant::now() + RESEND_PAUSE < deadline =>
+                    if is_read
+                        && !self.fails_fast
+                        && attempts_left == 0
+                        && Instant::now() + RESEND_PAUSE < deadline =>
                 {
                     earlier_error = Some(RequestError::ConnectionLost(address));
                     sleep(RESEND_PAUSE).await;

@@ -466,7 +466,10 @@ impl<'a> RegisterAttempts<'a> {
         request: impl Fn(u32) -> Request,
     ) -> Result<Response, RequestError> {
         let client = self.client;
-        client.authorize(&request(to_timeout_ms(self.time_left())))?;
+        let first = request(to_timeout_ms(self.time_left()));
+        client.authorize(&first)?;
+        let is_read =
+            matches!(first, Request::Register(RegisterRequest { operation: RegisterOperation::Read, .. }));
         let mut attempt = 0;
         let connections = match &client.transport {
             Transport::Quic(connections) => connections,
@@ -510,7 +513,8 @@ impl<'a> RegisterAttempts<'a> {
                     connections.rotate_contact(&node.caller);
                 }
             }
-            if !is_retryable || !self.has_time() {
+            let fails_fast = is_read && client.fails_fast && !has_alternative && error.is_node_failure();
+            if !is_retryable || fails_fast || !self.has_time() {
                 return Err(error);
             }
             attempt += 1;

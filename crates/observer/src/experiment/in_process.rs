@@ -175,8 +175,9 @@ async fn begin_traced_history(
 ) -> (Vec<NodeClient>, Instant) {
     // With regions, the nearest nodes of a session are those of its region, so no node is left out.
     let routing = if cluster.plan().regions.is_empty() { workload.routing } else { SessionRouting::Pinned };
-    let configured =
-        |client: &Client| client.strict(workload.strict).max_staleness(workload.staleness_limit());
+    let configured = |client: &Client| {
+        client.strict(workload.strict).max_staleness(workload.staleness_limit()).fail_fast()
+    };
     let clients = cluster
         .clients()
         .iter()
