@@ -74,10 +74,15 @@ impl Drop for Cluster {
 
 impl Cluster {
     pub async fn chinwag() -> Result<Self> {
-        Self::new(TargetKind::Chinwag, CLUSTER_SIZE)?.start_chinwag().await
+        Self::new(TargetKind::Chinwag, CLUSTER_SIZE)?.start_chinwag(&[]).await
     }
 
-    pub async fn start_chinwag(self) -> Result<Self> {
+    /// Starts chinwag nodes that sync each write to disk before they acknowledge it, as etcd does.
+    pub async fn chinwag_with_fsync() -> Result<Self> {
+        Self::new(TargetKind::Chinwag, CLUSTER_SIZE)?.start_chinwag(&["--durability", "fsync"]).await
+    }
+
+    pub async fn start_chinwag(self, flags: &[&str]) -> Result<Self> {
         let program = chinwag_program();
         ensure!(
             Path::new(&program).exists(),
@@ -96,7 +101,7 @@ impl Cluster {
             let mut command = Command::new(&program);
             command.args(["node", "--name", &format!("member{number}"), "--listen", &address.to_string()]);
             command.arg("--secret").arg(&secret).arg("--data").arg(cluster.data(number));
-            command.args(["--http", &cluster.http_addresses[number].to_string()]);
+            command.args(["--http", &cluster.http_addresses[number].to_string()]).args(flags);
             if number > 0 {
                 command.args(["--seed-node", &first.to_string()]);
             }

@@ -12,6 +12,7 @@
 //! for its key. etcd reads linearizably and fsyncs its writes. Redis reads from its primary; a put is `SET`
 //! followed by `WAIT 1`. The load is closed-loop, with uniformly distributed keys.
 //!
+//! `-- --fsync` compares chinwag with etcd at equal durability: each node syncs a write before it acknowledges it.
 //! `-- --registers` compares linearizable registers with etcd; both fsync every write on a majority. `--
 //! --http` compares the HTTP gateway with QUIC at the same number of connections, and with etcd's gateway.
 //! `-- --bounded` compares gets that have a maximum staleness with strict quorum reads and with Redis.
@@ -48,6 +49,9 @@ struct Arguments {
     /// Number of keys [default: 4000; 10000 with --registers; 1000000 with --strain keys]
     #[arg(long)]
     keys: Option<usize>,
+    /// Compare nodes that sync each write to disk with etcd
+    #[arg(long, conflicts_with_all = ["registers", "http", "bounded", "strain"])]
+    fsync: bool,
     /// Compare chinwag's linearizable registers with etcd
     #[arg(long)]
     registers: bool,
@@ -64,7 +68,7 @@ struct Arguments {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
-    let Arguments { rounds, seconds, keys, registers, http, bounded, strain } = Arguments::parse();
+    let Arguments { rounds, seconds, keys, fsync, registers, http, bounded, strain } = Arguments::parse();
     let table = ComparisonTable::begin(rounds, Duration::from_secs(seconds));
     if !strain.is_empty() {
         for strain in strain {
@@ -91,13 +95,20 @@ async fn main() -> Result<()> {
     } else {
         let keys = keys.unwrap_or(4_000);
         let mut cases = Vec::from([1, 64, 256].map(|sessions| case(sessions, keys, 50, 100)));
-        // Use fewer keys with large values, which would otherwise fill the memory.
-        cases.extend([case(64, keys, 100, 100), case(16, keys.min(500), 100, 64 << 10)]);
-        (vec![Cluster::chinwag().await?, Cluster::etcd().await?, Cluster::redis().await?], cases)
+        if fsync {
+            (vec![Cluster::chinwag_with_fsync().await?, Cluster::etcd().await?], cases)
+        } else {
+            // Redis always has one connection per session, whereas chinwag's sessions otherwise share three clients.
+            cases.push(LoadCase { clients: Some(256), ..case(256, keys, 50, 100) });
+            // Use fewer keys with large values, which would otherwise fill the memory.
+            cases.extend([case(64, keys, 100, 100), case(16, keys.min(500), 100, 64 << 10)]);
+            (vec![Cluster::chinwag().await?, Cluster::etcd().await?, Cluster::redis().await?], cases)
+        }
     };
     for case in cases {
-        let LoadCase { sessions, keys, reads, value_bytes, .. } = case;
-        println!("{sessions} in flight, {reads} % gets, {keys} keys of {value_bytes} bytes");
+        let LoadCase { sessions, keys, reads, value_bytes, clients } = case;
+        let clients = clients.map(|count| format!(" from {count} chinwag clients")).unwrap_or_default();
+        println!("{sessions} in flight{clients}, {reads} % gets, {keys} keys of {value_bytes} bytes");
         let mut loads = Vec::new();
         for cluster in &clusters {
             loads.push((cluster.kind.name(), preload(cluster, case).await?));

@@ -85,7 +85,7 @@ async fn many_keys(table: ComparisonTable, keys: usize) -> Result<()> {
 }
 
 async fn six_members(table: ComparisonTable) -> Result<()> {
-    let six = Cluster::new(TargetKind::Chinwag, 6)?.start_chinwag().await?;
+    let six = Cluster::new(TargetKind::Chinwag, 6)?.start_chinwag(&[]).await?;
     let three = Cluster::chinwag().await?;
     for sessions in [1, 64, 1024] {
         println!("{sessions} in flight, gets");
@@ -162,7 +162,7 @@ async fn frozen_disk(table: ComparisonTable) -> Result<()> {
     let disk = LoopbackDisk(tempfile::tempdir()?);
     disk.run("truncate -s 2G image && mkfs.ext4 -q image && mkdir top && mount -o loop image top && mkdir top/data")?;
     std::os::unix::fs::symlink(disk.0.path().join("top/data"), cluster.data(2))?;
-    let cluster = cluster.start_chinwag().await?;
+    let cluster = cluster.start_chinwag(&[]).await?;
     let load = preload(&cluster, LoadCase::DEFAULT).await?;
     let row = async |row| {
         disk.run(["fsfreeze --freeze top", "fsfreeze --unfreeze top"][row])?;

@@ -17,7 +17,9 @@ pub struct ComparisonTable {
 impl ComparisonTable {
     pub fn begin(rounds: usize, time: Duration) -> Self {
         println!("medians of {rounds} rounds of {time:?}; failures are totals");
-        println!("                        ops/s  get p50 / p99 ms  put p50 / p99 ms  server CPU us/op  failed");
+        println!(
+            "                        ops/s  get p50 / p99 ms  put p50 / p99 ms  server CPU us/op  failed"
+        );
         Self { rounds, time }
     }
 
