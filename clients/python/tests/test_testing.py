@@ -25,13 +25,14 @@ def test_waits(chinwag_cluster):
 
 def test_device_loses_responses_and_goes_offline(chinwag_cluster: Cluster) -> None:
     phone = chinwag_cluster.device("phone", "a")
-    client, observer = Client(phone.urls, timeout=0.5), chinwag_cluster.client("a")
-    phone.lose_responses(1)
-    with pytest.raises(UnknownOutcome):
-        client.put("lost", "v")
-    phone.offline()
-    with pytest.raises(Unavailable, match="offline"):
-        client.put("unsent", "v")
+    with Client(phone.urls, timeout=0.5) as client:
+        phone.lose_responses(1)
+        with pytest.raises(UnknownOutcome):
+            client.put("lost", "v")
+        phone.offline()
+        with pytest.raises(Unavailable, match="offline"):
+            client.put("unsent", "v")
+    observer = chinwag_cluster.client("a")
     assert [observer.get(key).value for key in ("lost", "unsent")] == [b"v", None]
 
 

@@ -14,6 +14,7 @@ import ssl
 import subprocess
 import threading
 import time
+import warnings
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from http.client import HTTPMessage, parse_headers
@@ -99,6 +100,13 @@ def serve(tls: ssl.SSLContext | None = None) -> Iterator[ScriptedServer]:
             yield server
         finally:
             server.shutdown()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def collect_earlier_sockets() -> None:
+    """An unclosed socket fails a test of this module, so the garbage of other modules must be gone."""
+    with warnings.catch_warnings(action="ignore", category=ResourceWarning):
+        gc.collect()
 
 
 @pytest.fixture
