@@ -57,7 +57,7 @@ fn sessions_leave_a_crashed_node_and_return_to_it() {
 #[test]
 fn reads_leave_a_crashed_node_before_their_timeout() {
     for kind in ["siblings", "lww", "typed", "register"] {
-        let file = format!("{CRASH}\ncluster = {{ nodes = 3, kind = '{kind}' }}\nworkload.rate = 60");
+        let file = format!("{CRASH}\nreplication.kind = '{kind}'\ncluster.nodes = 3\nworkload.rate = 60");
         let operations = simulate_file(&file).history.operations;
         let reads = operations.iter().filter(|it| it.is_answered_read());
         let slowest = reads.filter_map(|read| Some(read.done? - read.sent)).max().unwrap();
