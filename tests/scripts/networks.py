@@ -10,6 +10,7 @@ nftables, and changes nothing outside its namespaces.
 import argparse
 import json
 import os
+import re
 import subprocess
 import sys
 import tempfile
@@ -39,6 +40,12 @@ def wait_until(description: str, condition: Callable[[], object], seconds: float
     while not condition():
         expect(time.monotonic() < deadline, f"waited {seconds:.0f} s until {description}")
         time.sleep(0.5)
+
+
+def node_arguments(machine: str, seeds: str, name: str = "", data: str = "") -> str:
+    """Returns the arguments of the command in docs/how-to/deploy.md."""
+    addresses = f"--advertise {machine}.example --seed-node {','.join(f'{seed}.example' for seed in seeds)}"
+    return f"node --name {name or machine} --data {data or machine} {LISTEN} {addresses}"
 
 
 class Network(ExitStack):
@@ -95,19 +102,27 @@ class Network(ExitStack):
     def log(self, machine: str) -> str:
         return (self.directory / f"{machine}.log").read_text()
 
-    def start(
-        self, machine: str, seeds: str = "abc", name: str = "", data: str = "", flags: str = ""
-    ) -> None:
-        """Runs the command of docs/how-to/deploy.md."""
-        line = f"{self.binary} node --name {name or machine} --data {data or machine} {LISTEN} {flags}"
-        line += f" --advertise {machine}.example --seed-node {','.join(f'{seed}.example' for seed in seeds)}"
-        with (self.directory / f"{machine}.log").open("w") as log:
+    def print_logs(self) -> None:
+        for machine in self.nodes:
+            print(*self.log(machine).splitlines()[-5:], sep="\n", file=sys.stderr)
+
+    def serve(self, machine: str, line: str, log_name: str) -> subprocess.Popen[bytes]:
+        """Starts a node or a gateway, and waits until it listens."""
+        with (self.directory / f"{log_name}.log").open("w") as log:
             process = self.enter_context(
                 subprocess.Popen(self.command(machine, line), stdout=log, stderr=log)
             )
         self.callback(process.kill)
-        self.nodes[machine] = process
-        wait_until(f"{machine} listens", lambda: "listens on" in self.log(machine), 15)
+        wait_until(
+            f"{log_name} listens", lambda: re.search("listens on|gateway serves", self.log(log_name)), 15
+        )
+        return process
+
+    def start(
+        self, machine: str, seeds: str = "abc", name: str = "", data: str = "", flags: str = ""
+    ) -> None:
+        line = f"{self.binary} {node_arguments(machine, seeds, name, data)} {flags}"
+        self.nodes[machine] = self.serve(machine, line, machine)
 
     def start_cluster(self, machines: str = "abc", names: str = "abc", flags: str = "") -> None:
         for machine, name in zip(machines, names, strict=True):
@@ -295,8 +310,7 @@ def main() -> None:
             except Failure as failure:
                 has_failed = True
                 print(f"FAILED  {name}  {failure}", flush=True)
-                for machine in network.nodes:
-                    print(*network.log(machine).splitlines()[-5:], sep="\n", file=sys.stderr)
+                network.print_logs()
     sys.exit(has_failed)
 
 
