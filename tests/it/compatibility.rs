@@ -18,7 +18,7 @@ fn releases() -> Vec<PathBuf> {
     releases
 }
 
-async fn assert_has_the_written_data(cluster: &TestCluster) {
+async fn assert_has_the_written_data(cluster: &TestCluster, release: &Path) {
     let run = async |line: &str| cluster.run("a", &Vec::from_iter(line.split(' '))).await;
     let values = async |line: &str| {
         let siblings = run(&format!("get --json {line}")).await.json()["siblings"].take();
@@ -34,6 +34,13 @@ async fn assert_has_the_written_data(cluster: &TestCluster) {
     assert_eq!(run("get hash --bucket typed --json").await.json()["fields"], json!({ "color": "green" }));
     assert_eq!(run("typed increment counter 1 --bucket typed").await.text(), "6\n");
     assert!(run("auth credential list").await.text().contains("viewer"));
+    if !release.ends_with("0.2.0") {
+        assert_eq!(values("large --bucket notes").await, ["0".repeat(40_000)]);
+        assert_eq!(values("expiring --bucket notes").await, ["value"]);
+        run("get removed --bucket notes").await.assert_failed(1, &[]);
+        let retained = r#"chinwag_storage_retained_deletes{bucket="notes"} 1"#;
+        assert!(run("cluster metrics").await.text().lines().any(|line| line == retained));
+    }
 }
 
 #[tokio::test]
@@ -47,7 +54,7 @@ async fn node_starts_on_the_data_directory_of_each_release() {
         CommandOutput::run(&mut tar, b"").await.text();
         cluster.add("a", &["--n", "1"]).await;
         cluster.wait_until_stable().await;
-        assert_has_the_written_data(&cluster).await;
+        assert_has_the_written_data(&cluster, &release).await;
     }
 }
 
@@ -74,7 +81,7 @@ async fn backup_of_each_release_is_restored() {
         let cluster = TestCluster::start(&["a"], &["--n", "1"]).await;
         let backup = release.join("cluster.backup");
         cluster.run("a", &["cluster", "restore", backup.to_str().unwrap()]).await.text();
-        assert_has_the_written_data(&cluster).await;
+        assert_has_the_written_data(&cluster, &release).await;
     }
 }
 
