@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
-use chinwag_merkle::{Cutoff, Digest, ROOTS_MAX, ReplicaGroup, RootHashes};
+use chinwag_merkle::{CUTOFF_PERIOD_MS, Cutoff, Digest, ROOTS_MAX, ReplicaGroup, RootHashes};
 use chinwag_protocol::wire::{ErrorResponse, MemberState, RepairFailure, RepairReport, RepairScope};
 use chinwag_safety::without_rule;
 use chinwag_storage::{CommitError, DotSet, NodeGeneration, WriteError};
@@ -100,6 +100,22 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
         };
         let Some(()) = context.run_until_cancelled(round).await else { return };
     }
+}
+
+/// Runs one round with every peer, if this node has restarted with data. The random choice of [`run`] sets no limit
+/// on the time for which such a node lacks the writes that have no hints.
+pub(crate) async fn catch_up(repair: Arc<RepairService>) {
+    let Some(interval) = repair.config.repair.anti_entropy.filter(|_| !repair.store.is_empty()) else {
+        return;
+    };
+    let rounds = async {
+        // An earlier round would ignore the last writes before the restart.
+        sleep(interval.max(Duration::from_millis(IN_FLIGHT_GRACE_MS + CUTOFF_PERIOD_MS))).await;
+        for peer in repair_peers(&repair) {
+            background_round(&repair, peer).await;
+        }
+    };
+    repair.context.run_until_cancelled(rounds).await;
 }
 
 async fn background_round(repair: &RepairService, peer: NodeId) {

@@ -43,6 +43,23 @@ async fn hints_alone_bring_a_killed_replica_up_to_date() {
 
 #[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
+async fn restarted_replica_has_every_key_after_one_anti_entropy_interval() {
+    let interval = Duration::from_secs(10);
+    // With this many nodes, a few random rounds do not cover the victim's partitions.
+    let names = ["a", "b", "c", VICTIM, "e", "f", "g", "h"];
+    let mut cluster = RestartableCluster::start(&names, move |config| {
+        config.repair =
+            RepairConfig { read_repair: ReadRepair::Off, hinted_handoff: false, anti_entropy: Some(interval) }
+    })
+    .await;
+    let acknowledged = write_while_a_node_is_killed(&mut cluster).await;
+    cluster.restart(&[VICTIM]).await;
+    let caught_up = wait_until_victim_caught_up(&cluster, &acknowledged);
+    timeout(interval + Duration::from_secs(2), caught_up).await.expect("the victim lacks keys");
+}
+
+#[cfg(feature = "long")]
+#[tokio::test(start_paused = true)]
 async fn anti_entropy_alone_brings_a_killed_replica_up_to_date() {
     let mut cluster = RestartableCluster::start(&NAMES, |config| {
         config.repair = RepairConfig {
