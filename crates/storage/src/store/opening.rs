@@ -28,7 +28,7 @@ use super::scan::RecordCursor;
 use super::scrub::LeafMaintenance;
 use super::stored_layout::{StoredLayout, buckets_of_keys};
 use super::time_index::TimeIndex;
-use super::tombstone_gc::PeerClocks;
+use super::tombstone_gc::{PeerClocks, PurgedDeletes};
 use super::vote_losses::{self, VoteLosses};
 use crate::engine::{ColumnFamily, CommitError, Engine, LossReport, ReadError, WriteBatch};
 use crate::format::{self, IDENTITY, IdentityBody, RecordError};
@@ -197,6 +197,7 @@ fn open_with(
         open_scans: OpenScans::default(),
         time_index: TimeIndex::default(),
         peer_clocks: PeerClocks::default(),
+        purged_deletes: PurgedDeletes::default(),
         expiries: ExpirySchedule::default(),
         backlogs: HintBacklogs::new(options.hint_bytes_max),
         deleted_buckets: BTreeSet::new(),

@@ -44,7 +44,7 @@ use super::recent_dots::RecentDots;
 use super::scan::entry_hash_of;
 use super::scrub::LeafMaintenance;
 use super::time_index::TimeIndex;
-use super::tombstone_gc::PeerClocks;
+use super::tombstone_gc::{PeerClocks, PurgedDeletes};
 use super::vote_losses::VoteLosses;
 use super::{
     KeyStateChange, RegisterPresence, StoreCounters, StoreIdentity, StoreMergeResult, StorePutResult,
@@ -86,6 +86,7 @@ pub(super) struct StoreState {
     pub(super) open_scans: OpenScans,
     pub(super) time_index: TimeIndex,
     pub(super) peer_clocks: PeerClocks,
+    pub(super) purged_deletes: PurgedDeletes,
     pub(super) expiries: ExpirySchedule,
     pub(super) backlogs: HintBacklogs,
     /// The buckets whose versions are discarded instead of merged.
@@ -157,6 +158,10 @@ impl StoreState {
         self.renew_actor_if_behind(self.group_of(key), &seen.dots);
         let dot = self.next_dot(key);
         state.replace(&replaced, dot, version, now_ms);
+        if *seen == ClientContext::default() {
+            let group = self.group_of(key);
+            state.supersede_absent(&self.purged_deletes.within(group, self.clock(group)));
+        }
         let context = state.write_context(&replaced, Some(dot), idempotency_key);
         Ok(Ok(self.store_coordinated(key, &old, dot, context, state)))
     }
@@ -608,6 +613,9 @@ impl StoreState {
         if let Some(before) = &old.state {
             let after = state.unwrap_or(&NO_STATE);
             self.put_clock_for_removed(&mut batch, self.group_of(key), before, after);
+            if state.is_none() {
+                self.purged_deletes.record(self.group_of(key), before);
+            }
         }
         let raw_key = format::state_key_inline(key);
         let record = state.map(|state| format::encode_record(ColumnFamily::Keys, &raw_key, state));

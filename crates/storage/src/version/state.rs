@@ -305,6 +305,12 @@ impl KeyState {
         self.siblings.len() != count
     }
 
+    /// Marks the versions in `dots` as superseded, except for this state's siblings. The caller must know that those
+    /// versions are superseded; see `store::replica`.
+    pub(crate) fn supersede_absent(&mut self, dots: &DotSet) {
+        self.context.union_with(dots);
+    }
+
     /// Returns a copy with only the siblings for which `keep` returns true. The other siblings are not
     /// cloned.
     pub(crate) fn filtered(&self, keep: impl Fn(&StoredSibling) -> bool) -> Self {

@@ -25,6 +25,38 @@ fn purge_count(store: &Store) -> u64 {
 }
 
 #[test]
+fn put_without_a_context_replaces_a_delete_that_only_its_coordinator_has_purged() {
+    for has_late_edit in [false, true] {
+        let (coordinator, peer) = (memory_store(), other_store(2));
+        let (written, deleted) = put_and_delete(&peer, "k");
+        for state in [&written, &deleted] {
+            drop(coordinator.merge(&key("k"), state).unwrap());
+        }
+        record_peer_clocks(&coordinator);
+        assert_eq!(purge_count(&coordinator), 1);
+        if has_late_edit {
+            put(&coordinator, &key("k"), written.context(), "late");
+        }
+        let created = put(&coordinator, &key("k"), &no_context(), "new");
+        let merged = peer.merge(&key("k"), &created.state).unwrap().state;
+        assert_eq!(merged.conflicting_deletes(NOW_MS).count(), 0);
+        assert_eq!(merged.siblings().len(), 1 + usize::from(has_late_edit));
+    }
+}
+
+#[test]
+fn removed_delete_of_another_key_replaces_no_unseen_value() {
+    let (coordinator, peer) = (memory_store(), other_store(2));
+    put(&peer, &key("k"), &no_context(), "unseen");
+    let (_, deleted) = put_and_delete(&peer, "other");
+    drop(coordinator.merge(&key("other"), &deleted).unwrap());
+    drop(coordinator.merge(&key("other"), &KeyState::context_only(deleted.context().clone())).unwrap());
+    assert!(coordinator.is_empty());
+    let created = put(&coordinator, &key("k"), &no_context(), "new");
+    assert_eq!(peer.merge(&key("k"), &created.state).unwrap().state.siblings().len(), 2);
+}
+
+#[test]
 fn tombstone_is_purged_once_every_replica_has_seen_it() {
     for data_dir in TestDirectory::both() {
         let store = data_dir.store();
