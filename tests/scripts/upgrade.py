@@ -94,15 +94,20 @@ class Upgrade:
         for machine in "cx":
             self.upgrade(machine)
         self.go_back("a")
+        self.upgrade("a")
         with self.step("turn on delete retention"):
             self.command(new, "bucket set siblings --delete-retention 1h")
             self.wait_until_stable()
             self.check_late_writes()
+            self.command(new, "cluster backup retaining.backup")
         with self.step("start the old version despite the retention"):
             self.go_back_too_late("b")
         with self.step("turn off delete retention"):
             self.command(new, "bucket set siblings --delete-retention off")
         self.go_back("b")
+        refusal = self.command(new, "cluster restore retaining.backup --bucket siblings --into copy", (2,))
+        expect("0.2.0" in refusal, refusal)
+        self.upgrade("b")
         self.workload.stop()
         self.workload.check()
         self.verify(self.workload.snapshot())
@@ -187,7 +192,6 @@ class Upgrade:
     def go_back(self, machine: str) -> None:
         with self.step(f"return {machine} to the old version"):
             self.restart(machine, self.old)
-        self.upgrade(machine)
 
     def go_back_too_late(self, machine: str) -> None:
         """The old version must exit, and must leave a data directory with which the new version works."""
@@ -245,7 +249,7 @@ class Upgrade:
         node.wait()
 
     def check_late_writes(self) -> None:
-        """Checks the guarantees of a delete retention, after a delete without retention has been purged."""
+        """Checks the guarantees of a delete retention, after repairs that would otherwise purge deletes."""
         client = self.new.client().consistency("all")
         retaining = client.bucket("siblings")
         before = retaining.put("edited", "first").context

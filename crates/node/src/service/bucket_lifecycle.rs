@@ -102,6 +102,9 @@ impl NodeService {
         if let Some(error) = explain_no_majority(&view, &reports) {
             return Err(error);
         }
+        if buckets.iter().any(|bucket| !bucket.delete_retention.is_zero()) {
+            self.peers.check_delete_retention(&view, &reports)?;
+        }
         for bucket in &mut buckets {
             *bucket = match view.buckets()?.by_name(&bucket.name) {
                 Some(known) => Bucket { n: known.n, lifecycle: known.lifecycle, ..bucket.clone() },
