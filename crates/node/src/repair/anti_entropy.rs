@@ -105,12 +105,16 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
 /// Runs one round with every peer, if this node has restarted with data. The random choice of [`run`] sets no limit
 /// on the time for which such a node lacks the writes that have no hints.
 pub(crate) async fn catch_up(repair: Arc<RepairService>) {
-    let Some(interval) = repair.config.repair.anti_entropy.filter(|_| !repair.store.is_empty()) else {
+    // After a crash, the keys of dirty leaves are not counted yet.
+    let has_data = !repair.store.is_empty() || repair.store.has_dirty_leaves();
+    let Some(interval) = repair.config.repair.anti_entropy.filter(|_| has_data) else {
         return;
     };
     let rounds = async {
         // An earlier round would ignore the last writes before the restart.
         sleep(interval.max(Duration::from_millis(IN_FLIGHT_GRACE_MS + CUTOFF_PERIOD_MS))).await;
+        // A round skips the groups that have dirty leaves. The scrubber reports a failure to rebuild them.
+        scrubber::rebuild_dirty_leaves(&repair).await.ok();
         for peer in repair_peers(&repair) {
             background_round(&repair, peer).await;
         }

@@ -56,8 +56,15 @@ fn sessions_leave_a_crashed_node_and_return_to_it() {
 #[cfg(feature = "long")]
 #[test]
 fn reads_leave_a_crashed_node_before_their_timeout() {
-    for kind in ["siblings", "lww", "typed", "register"] {
-        let file = format!("{CRASH}\nreplication.kind = '{kind}'\ncluster.nodes = 3\nworkload.rate = 60");
+    for (kind, workload) in
+        [("siblings", "mixed"), ("lww", "mixed"), ("typed", "counters"), ("register", "registers")]
+    {
+        let file = format!(
+            "{CRASH}
+            topology.nodes = 3
+            replication.kind = '{kind}'
+            workload = {{ workload = '{workload}', rate = 60 }}"
+        );
         let operations = simulate_file(&file).history.operations;
         let reads = operations.iter().filter(|it| it.is_answered_read());
         let slowest = reads.filter_map(|read| Some(read.done? - read.sent)).max().unwrap();
