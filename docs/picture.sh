@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Creates docs/images/report.png, the picture in the README, from a chart of the demo's report. Requires Chromium.
+# Creates docs/images/report.png, the picture in the README, from the bar charts of the demo's report. Requires Chromium.
 #
 #     docs/picture.sh [BINARY]
 set -euo pipefail
@@ -10,7 +10,7 @@ trap 'rm -rf "$out"' EXIT
 report=$(echo "$out"/*/report.html)
 cat >>"$report" <<'HTML'
 <style>
-  .chart[aria-label="stale reads over time" i] { position: fixed; inset: 0; z-index: 1; margin: 0; background: white; }
+  .trio { position: fixed; inset: 0; z-index: 1; margin: 0; padding: 12px 12px 0; background: white; }
   .export { display: none; }
 </style>
 HTML
