@@ -23,7 +23,7 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/scripts"))
+sys.path += [str(Path(__file__).resolve().parents[2] / folder) for folder in ("benches", "tests/scripts")]
 
 from nodes import LWW, MIB, ScaleCluster, key_of, load, put_and_delete, verify, wait_until
 from resp.servers import Connection, start_reference
