@@ -105,8 +105,8 @@ class Upgrade:
         with self.step("turn off delete retention"):
             self.command(new, "bucket set siblings --delete-retention off")
         self.go_back("b")
-        refusal = self.command(new, "cluster restore retaining.backup --bucket siblings --into copy", (2,))
-        expect("0.2.0" in refusal, refusal)
+        error = self.command(new, "cluster restore retaining.backup --bucket siblings --into copy", (2,))
+        expect("0.2.0" in error, error)
         self.upgrade("b")
         self.workload.stop()
         self.workload.check()
@@ -184,8 +184,8 @@ class Upgrade:
 
     def upgrade(self, machine: str) -> None:
         with self.step(f"upgrade {machine}"):
-            refusal = self.command(self.new, "bucket set siblings --delete-retention 1h", (2,))
-            expect("0.2.0" in refusal, refusal)
+            error = self.command(self.new, "bucket set siblings --delete-retention 1h", (2,))
+            expect("0.2.0" in error, error)
             self.command(self.new, f"bucket create {self.workload.new_key('bucket')}")
             self.restart(machine, self.new)
 
