@@ -482,7 +482,6 @@ fn start_tasks(
     tasks.spawn(handoff::run(service.repair.clone()).instrument(span.clone()));
     tasks.spawn(hints::run(service.repair.clone()).instrument(span.clone()));
     tasks.spawn(anti_entropy::run(service.repair.clone()).instrument(span.clone()));
-    tasks.spawn(anti_entropy::catch_up(service.repair.clone()).instrument(span.clone()));
     tasks.spawn(on_demand::run(service.repair.clone()).instrument(span.clone()));
     tasks.spawn(scrubber::run(service.repair.clone()).instrument(span.clone()));
     tasks.spawn(reclamation::run(service.repair.clone()).instrument(span.clone()));

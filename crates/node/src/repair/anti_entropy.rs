@@ -20,7 +20,7 @@ use futures_util::stream::{self, StreamExt};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use tokio::sync::oneshot;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::Instrument as _;
 
 use super::exchange::{ExchangeError, ExchangeOutcome};
@@ -69,57 +69,69 @@ pub(super) enum RoundError {
     Exchange(#[from] ExchangeError),
 }
 
-/// Runs anti-entropy rounds until the node stops. A peer that missed a write for which no hint could be
-/// stored goes first; otherwise the peer is chosen at random.
+/// Runs anti-entropy rounds until the node stops.
 pub(crate) async fn run(repair: Arc<RepairService>) {
-    let (Some(interval), context) = (repair.config.repair.anti_entropy, &repair.context) else { return };
-    loop {
-        let pause = context.with_rng(|rng| interval.mul_f64(rng.random_range(0.5..1.5)));
-        let Some(()) = context.run_until_cancelled(sleep(pause)).await else { return };
-        let mut peers = repair_peers(&repair);
-        let view = repair.peers.view();
-        peers.retain(|&peer| {
-            !repair.peers.is_connection_failing(&view, peer)
-                && !repair.backoff.is_paused(peer)
-                && repair.round_lock(peer).try_lock().is_ok()
-        });
-        let behind = repair.replica.first_with_missed_writes(&peers);
-        let peer = behind.or_else(|| context.with_rng(|rng| peers.choose(rng).copied()));
-        let round = async {
-            if let Some(peer) = peer {
+    let Some(interval) = repair.config.repair.anti_entropy else { return };
+    let mut schedule = Schedule::new(&repair, interval);
+    let rounds = async {
+        loop {
+            for peer in schedule.next_peers(&repair).await {
                 let shared = repair.clone();
                 let (running, finished) = oneshot::channel::<()>();
                 let task = async move {
                     shared.context.run_until_cancelled(background_round(&shared, peer)).await;
                     drop(running);
                 };
-                context.tasks.spawn(task.in_current_span());
+                repair.context.tasks.spawn(task.in_current_span());
                 timeout(SLOW_ROUND, finished).await.ok();
             }
             purge_tombstones(&repair).await;
-        };
-        let Some(()) = context.run_until_cancelled(round).await else { return };
-    }
-}
-
-/// Runs one round with every peer, if this node has restarted with data. The random choice of [`run`] sets no limit
-/// on the time for which such a node lacks the writes that have no hints.
-pub(crate) async fn catch_up(repair: Arc<RepairService>) {
-    // After a crash, the keys of dirty leaves are not counted yet.
-    let has_data = !repair.store.is_empty() || repair.store.has_dirty_leaves();
-    let Some(interval) = repair.config.repair.anti_entropy.filter(|_| has_data) else {
-        return;
-    };
-    let rounds = async {
-        // An earlier round would ignore the last writes before the restart.
-        sleep(interval.max(Duration::from_millis(IN_FLIGHT_GRACE_MS + CUTOFF_PERIOD_MS))).await;
-        // A round skips the groups that have dirty leaves. The scrubber reports a failure to rebuild them.
-        scrubber::rebuild_dirty_leaves(&repair).await.ok();
-        for peer in repair_peers(&repair) {
-            background_round(&repair, peer).await;
         }
     };
     repair.context.run_until_cancelled(rounds).await;
+}
+
+/// Chooses the times and the peers of background rounds.
+///
+/// Random choices set no limit on the time for which a replica lacks the writes that have no hints. A node that has
+/// restarted with data therefore first *catches up*: the node runs one round with every peer.
+#[derive(Debug)]
+struct Schedule {
+    interval: Duration,
+    /// The earliest start of the catch-up. `None` if the catch-up has begun or is not needed.
+    catch_up_at: Option<Instant>,
+    /// The peers that wait for their round of the catch-up.
+    queued: BTreeSet<NodeId>,
+}
+
+impl Schedule {
+    fn new(repair: &RepairService, interval: Duration) -> Self {
+        // After a crash, the keys of dirty leaves are not counted yet.
+        let has_data = !repair.store.is_empty() || repair.store.has_dirty_leaves();
+        // An earlier round would ignore the last writes before the restart.
+        let delay = interval.max(Duration::from_millis(IN_FLIGHT_GRACE_MS + CUTOFF_PERIOD_MS));
+        Self { interval, catch_up_at: has_data.then(|| Instant::now() + delay), queued: BTreeSet::new() }
+    }
+
+    /// Waits until rounds are due, and returns their peers: all available peers in the queue, or else one peer that
+    /// missed a write for which no hint could be stored, or else a random peer.
+    async fn next_peers(&mut self, repair: &RepairService) -> Vec<NodeId> {
+        let now = Instant::now();
+        let due = now + repair.context.with_rng(|rng| self.interval.mul_f64(rng.random_range(0.5..1.5)));
+        sleep_until(self.catch_up_at.filter(|&start| now < start && start < due).unwrap_or(due)).await;
+        // A round would skip the groups that have dirty leaves.
+        let may_begin = |start: &mut Instant| *start <= Instant::now() && !repair.store.has_dirty_leaves();
+        if self.catch_up_at.take_if(may_begin).is_some() {
+            self.queued.extend(repair.peers.view().shared_groups().keys());
+        }
+        let available = available_peers(repair);
+        let queued: Vec<_> = self.queued.extract_if(.., |peer| available.contains(peer)).collect();
+        if !queued.is_empty() {
+            return queued;
+        }
+        let behind = repair.replica.first_with_missed_writes(&available);
+        Vec::from_iter(behind.or_else(|| repair.context.with_rng(|rng| available.choose(rng).copied())))
+    }
 }
 
 async fn background_round(repair: &RepairService, peer: NodeId) {
@@ -266,10 +278,16 @@ pub(crate) async fn handle_compare_roots(
     PeerResponse::RootsCompared { differing, unknown }
 }
 
-/// Returns the reachable peers that share at least one replica group with this node.
-fn repair_peers(repair: &RepairService) -> Vec<NodeId> {
+/// Returns the peers that share a replica group with this node, and with which a background round can begin now.
+fn available_peers(repair: &RepairService) -> Vec<NodeId> {
     let view = repair.peers.view();
-    view.shared_groups().keys().copied().filter(|&peer| view.is_reachable(peer)).collect()
+    let is_available = |&peer: &NodeId| {
+        view.is_reachable(peer)
+            && !repair.peers.is_connection_failing(&view, peer)
+            && !repair.backoff.is_paused(peer)
+            && repair.round_lock(peer).try_lock().is_ok()
+    };
+    view.shared_groups().keys().copied().filter(is_available).collect()
 }
 
 /// Returns the replica groups of which both this node and `peer` are primaries.
