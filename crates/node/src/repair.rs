@@ -54,6 +54,7 @@ use log::RepairLog;
 use parking_lot::Mutex;
 use progress::TransferMeter;
 use stream::ExchangeStream;
+use tokio::time::Instant;
 
 use crate::cluster::wire::ExchangeFrame;
 use crate::cluster::{Peers, Topology};
@@ -78,6 +79,8 @@ pub(crate) struct RepairService {
     backoff: TransferBackoff,
     /// For each peer, a lock that is held during a round of anti-entropy that this node has started.
     round_locks: Mutex<BTreeMap<NodeId, Arc<tokio::sync::Mutex<()>>>>,
+    /// The start of the current [purge period](Store::end_purge_period).
+    purge_period_start: Mutex<Instant>,
 }
 
 /// Repair counters since the node started.
@@ -129,6 +132,7 @@ impl RepairService {
             exchanges,
             backoff: TransferBackoff::default(),
             round_locks: Mutex::default(),
+            purge_period_start: Mutex::new(Instant::now()),
         }
     }
 

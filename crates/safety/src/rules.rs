@@ -122,6 +122,8 @@ pub enum SafetyRule {
     StopNeedsWorkingLinks,
     /// A tombstone is not purged within its bucket's delete retention.
     RetainDeletes,
+    /// A put without a context replaces the deletes that its coordinator has purged before the other replicas.
+    PutReplacesPurgedDeletes,
     /// Versions that no reader sees do not accumulate, and do not count towards a key's limits.
     LimitsIgnoreInvisibleState,
     /// A causal context has the idempotency keys of its writes, so that the next write replaces all their attempts.

@@ -23,6 +23,7 @@ mod lww;
 mod merkle_forest;
 mod opening;
 mod ownership;
+mod purged_deletes;
 mod recent_dots;
 mod reclamation;
 mod recovery;

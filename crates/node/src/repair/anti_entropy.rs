@@ -44,6 +44,9 @@ const PING_TIMEOUT: Duration = Duration::from_secs(3);
 /// timely hints arrive within this time.
 const IN_FLIGHT_GRACE_MS: u64 = 5_000;
 
+/// A comparison that ends this long after a purge has begun after that purge, and has a later cutoff.
+const PURGE_PERIOD_MIN: Duration = Duration::from_mins(1);
+
 /// The reason why a round with one peer did not compare or repair all its replica groups.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RoundError {
@@ -436,11 +439,24 @@ async fn exchange_group(
 /// Tombstone garbage collection: purges the tombstones that all primaries have seen, and whose delete
 /// retention has ended.
 async fn purge_tombstones(repair: &RepairService) {
+    forget_purged_deletes(repair);
     for group in repair.store.groups_with_tombstones(reclamation::horizon_ms(repair)) {
         if let Err(error) = purge_group(repair, group).await {
             tracing::debug!(%error, "tombstone garbage collection failed");
             return;
         }
+    }
+}
+
+/// Ends the store's purge period once every other replica is known to have repeated the purges from before it.
+fn forget_purged_deletes(repair: &RepairService) {
+    let mut start = repair.purge_period_start.lock();
+    let earliest_end = *start + PURGE_PERIOD_MIN;
+    if earliest_end <= Instant::now()
+        && repair.exchange_status.were_in_sync_since(&owned_pairs(repair), earliest_end)
+    {
+        repair.store.end_purge_period();
+        *start = Instant::now();
     }
 }
 

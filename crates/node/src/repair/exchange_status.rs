@@ -108,6 +108,12 @@ impl ExchangeStatus {
             .collect()
     }
 
+    /// True if each of the `owned` pairs was in sync at `instant` or later.
+    pub(crate) fn were_in_sync_since(&self, owned: &[(ReplicaGroup, NodeId)], instant: Instant) -> bool {
+        let pairs = self.0.lock();
+        owned.iter().all(|pair| pairs.get(pair).is_some_and(|pair| pair.last_in_sync >= Some(instant)))
+    }
+
     /// Returns the longest time, in seconds, since any of the `owned` pairs was last in sync. A pair that
     /// never was in sync counts from when it was first tracked. Returns `None` if there are no pairs.
     pub(crate) fn longest_unsynced_secs(&self, owned: Vec<(ReplicaGroup, NodeId)>) -> Option<u64> {

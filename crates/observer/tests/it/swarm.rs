@@ -77,6 +77,12 @@ fn a_forgotten_delete_is_found() {
 
 #[cfg(feature = "long")]
 #[test]
+fn a_conflict_with_a_purged_delete_is_found() {
+    assert_found_without(SafetyRule::PutReplacesPurgedDeletes, 1);
+}
+
+#[cfg(feature = "long")]
+#[test]
 fn a_rejection_for_invisible_siblings_is_found() {
     assert_found_without(SafetyRule::LimitsIgnoreInvisibleState, 9);
 }

@@ -23,12 +23,13 @@ use super::identity::{StoreIdentity, put_identity};
 use super::leaf_scan::OpenScans;
 use super::lineage::Lineage;
 use super::merkle_forest::MerkleForest;
+use super::purged_deletes::PurgedDeletes;
 use super::replica::{RecordLookup, StoreState};
 use super::scan::RecordCursor;
 use super::scrub::LeafMaintenance;
 use super::stored_layout::{StoredLayout, buckets_of_keys};
 use super::time_index::TimeIndex;
-use super::tombstone_gc::{PeerClocks, PurgedDeletes};
+use super::tombstone_gc::PeerClocks;
 use super::vote_losses::{self, VoteLosses};
 use crate::engine::{ColumnFamily, CommitError, Engine, LossReport, ReadError, WriteBatch};
 use crate::format::{self, IDENTITY, IdentityBody, RecordError};
@@ -232,6 +233,7 @@ impl StoreState {
     /// Reads the state that is kept in memory, responds to `losses`, and completes the index. Blocks.
     fn load_state(&mut self, losses: &LossReport) -> Result<(), StoreOpenError> {
         self.load_synced_epochs()?;
+        self.load_purged_deletes()?;
         match self.read::<Bytes>(ColumnFamily::Meta, &format::metadata_key(vote_losses::METADATA_NAME))? {
             RecordLookup::Missing => {}
             RecordLookup::Corrupt => self.vote_losses.load(None, self.forest.layout()),

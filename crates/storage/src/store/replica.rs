@@ -40,11 +40,12 @@ use super::index::IndexRebuild;
 use super::leaf_scan::OpenScans;
 use super::lineage::Lineage;
 use super::merkle_forest::MerkleForest;
+use super::purged_deletes::PurgedDeletes;
 use super::recent_dots::RecentDots;
 use super::scan::entry_hash_of;
 use super::scrub::LeafMaintenance;
 use super::time_index::TimeIndex;
-use super::tombstone_gc::{PeerClocks, PurgedDeletes};
+use super::tombstone_gc::PeerClocks;
 use super::vote_losses::VoteLosses;
 use super::{
     KeyStateChange, RegisterPresence, StoreCounters, StoreIdentity, StoreMergeResult, StorePutResult,
@@ -159,8 +160,7 @@ impl StoreState {
         let dot = self.next_dot(key);
         state.replace(&replaced, dot, version, now_ms);
         if *seen == ClientContext::default() {
-            let group = self.group_of(key);
-            state.supersede_absent(&self.purged_deletes.within(group, self.clock(group)));
+            state.supersede_absent(&self.purged_deletes.within(self.clock(self.group_of(key))));
         }
         let context = state.write_context(&replaced, Some(dot), idempotency_key);
         Ok(Ok(self.store_coordinated(key, &old, dot, context, state)))
@@ -614,7 +614,7 @@ impl StoreState {
             let after = state.unwrap_or(&NO_STATE);
             self.put_clock_for_removed(&mut batch, self.group_of(key), before, after);
             if state.is_none() {
-                self.purged_deletes.record(self.group_of(key), before);
+                self.purged_deletes.record(&mut batch, before);
             }
         }
         let raw_key = format::state_key_inline(key);

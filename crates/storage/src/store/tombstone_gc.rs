@@ -201,29 +201,6 @@ fn needs_tombstone(state: &KeyState, now_ms: u64) -> bool {
         .any(|sibling| sibling.content.dead_since_ms().is_none_or(|time_ms| now_ms < time_ms))
 }
 
-/// For each replica group, the dots of each actor up to its last tombstone that this process has purged.
-///
-/// Replicas purge at different times. A put without a context must also replace the tombstone that only the other
-/// replicas still have, or readers would see a conflict. The whole replica clock would cover that tombstone too, but
-/// would add every actor of the group's history to each new key.
-#[derive(Debug, Default)]
-pub(super) struct PurgedDeletes(BTreeMap<ReplicaGroup, DotSet>);
-
-impl PurgedDeletes {
-    pub(super) fn record(&mut self, group: ReplicaGroup, removed: &KeyState) {
-        for tombstone in removed.siblings().iter().filter(|sibling| sibling.content == Content::Tombstone) {
-            self.0.entry(group).or_default().advance(tombstone.dot);
-        }
-    }
-
-    /// Returns the group's dots that its replica `clock` contains. Only those are known to be stored or superseded.
-    pub(super) fn within(&self, group: ReplicaGroup, clock: &DotSet) -> DotSet {
-        let Some(mut dots) = self.0.get(&group).cloned() else { return DotSet::EMPTY };
-        dots.intersect(clock);
-        dots
-    }
-}
-
 /// The last replica clock that each peer has sent for each replica group, with the peer's generation at that time.
 #[derive(Debug, Default)]
 pub(super) struct PeerClocks(BTreeMap<(ReplicaGroup, u64), (NodeGeneration, DotSet)>);

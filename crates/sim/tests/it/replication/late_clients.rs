@@ -117,6 +117,33 @@ async fn write_that_waited_in_a_paused_node_replaces_no_later_write() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn new_keys_cover_a_purged_delete_until_all_replicas_have_purged_it() {
+    let cluster = Cluster::start("abc", |config| config.repair.anti_entropy = None).await;
+    let settings = BucketSettings { delete_retention: Some(Duration::ZERO), ..bucket("notes") };
+    cluster.at("a").admin().create_bucket(settings).await.unwrap();
+    let [a, b] = ["a", "b"].map(|node| cluster.at(node).bucket("notes"));
+    let repair_each_minute = async || {
+        for _ in 0..3 {
+            sleep(Duration::from_mins(1)).await;
+            a.admin().repair().await.unwrap();
+        }
+    };
+    let context_bytes = async |key| a.put(key, "new").await.unwrap().context.to_string().len();
+    let usual_bytes = context_bytes("before").await;
+    b.delete("k", b.put("k", "old").await.unwrap().context).consistency(All).await.unwrap();
+    sleep(SETTLE_TIME).await;
+    // A repair ends with a purge on the repairing node only.
+    a.admin().repair().await.unwrap();
+    cluster.partition(["ab", "c"]).await;
+    repair_each_minute().await;
+    assert!(context_bytes("k").await > usual_bytes);
+    cluster.heal().await;
+    assert_eq!(siblings(&a.consistency(All), "k").await, [Some("new".into())]);
+    repair_each_minute().await;
+    assert_eq!(context_bytes("after").await, usual_bytes);
+}
+
+#[tokio::test(start_paused = true)]
 async fn retained_delete_outlasts_repair_and_is_restored_from_a_backup() {
     let cluster = Cluster::start("abc", |_| ()).await;
     let client = cluster.at("a").consistency(All);

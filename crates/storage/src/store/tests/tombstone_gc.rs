@@ -45,6 +45,28 @@ fn put_without_a_context_replaces_a_delete_that_only_its_coordinator_has_purged(
 }
 
 #[test]
+fn purged_delete_is_remembered_across_restarts_until_a_whole_purge_period_has_passed() {
+    for data_dir in TestDirectory::both() {
+        let store = data_dir.store();
+        let (_, deleted) = put_and_delete(&store, "k");
+        let is_remembered = |store: &Store, name| {
+            put(store, &key(name), &no_context(), "new").state.context().includes(deleted.context())
+        };
+        record_peer_clocks(&store);
+        assert_eq!(purge_count(&store), 1);
+        store.end_purge_period();
+        drop(store);
+
+        let store = data_dir.store();
+        assert!(is_remembered(&store, "k"));
+        store.end_purge_period();
+        assert!(!is_remembered(&store, "second"));
+        drop(store);
+        assert!(!is_remembered(&data_dir.store(), "third"));
+    }
+}
+
+#[test]
 fn removed_delete_of_another_key_replaces_no_unseen_value() {
     let (coordinator, peer) = (memory_store(), other_store(2));
     put(&peer, &key("k"), &no_context(), "unseen");

@@ -1,0 +1,85 @@
+//! The deletes that this replica has purged, and that other replicas may still store.
+//!
+//! Replicas purge at different times. A put without a context must also replace a tombstone that only the other
+//! replicas still have, or readers would see a conflict. The replica clock contains that tombstone's dot, but the whole
+//! clock would add every actor of the group's history to each new key. The store therefore remembers the actors of
+//! recently purged tombstones, and the put takes only their entries from the clock.
+//!
+//! The actors are stored in one metadata record, which is written only when an actor is added or forgotten.
+
+use std::collections::BTreeSet;
+
+use chinwag_safety::without_rule;
+
+use super::Store;
+use super::identity::put_metadata;
+use super::replica::StoreState;
+use crate::engine::{ReadError, WriteBatch};
+use crate::version::{Actor, Content, Dot, DotSet, KeyState};
+
+const METADATA_NAME: &str = "purged-deletes";
+
+/// The actors of recently purged tombstones.
+#[derive(Debug, Default)]
+pub(super) struct PurgedDeletes {
+    actors: BTreeSet<Actor>,
+    /// Those of `actors` of which a tombstone was purged in the current purge period.
+    current: BTreeSet<Actor>,
+}
+
+impl PurgedDeletes {
+    /// Remembers the tombstones of a record that `batch` removes.
+    pub(super) fn record(&mut self, batch: &mut WriteBatch, removed: &KeyState) {
+        without_rule!(PutReplacesPurgedDeletes, return);
+        for tombstone in removed.siblings().iter().filter(|sibling| sibling.content == Content::Tombstone) {
+            self.current.insert(tombstone.dot.actor);
+            if self.actors.insert(tombstone.dot.actor) {
+                self.save(batch);
+            }
+        }
+    }
+
+    /// Returns a part of a group's replica `clock` that contains the group's recently purged tombstones.
+    pub(super) fn within(&self, clock: &DotSet) -> DotSet {
+        let mut dots = DotSet::EMPTY;
+        // A purge waits until the clocks have no gap below the tombstone's dot.
+        for (actor, seq) in clock.vector().filter(|(actor, _)| self.actors.contains(actor)) {
+            dots.advance(Dot::new(actor, seq));
+        }
+        dots
+    }
+
+    fn save(&self, batch: &mut WriteBatch) {
+        put_metadata(
+            batch,
+            METADATA_NAME,
+            &postcard::to_stdvec(&self.actors).expect("numbers always serialize"),
+        );
+    }
+}
+
+impl Store {
+    /// Begins a new *purge period*, and forgets the deletes that were purged before the period that ends. The first
+    /// period begins when the store is opened.
+    ///
+    /// A put without a context replaces the purged deletes that the store remembers. Call this method only after each
+    /// replica group was found equal on all other replicas during the period, so that none still has such a delete.
+    pub fn end_purge_period(&self) {
+        let purged = &mut self.lock().purged_deletes;
+        let current = std::mem::take(&mut purged.current);
+        if purged.actors != current && self.engine.admit().is_ok() {
+            purged.actors = current;
+            let mut batch = WriteBatch::default();
+            purged.save(&mut batch);
+            drop(self.engine.commit(batch));
+        }
+    }
+}
+
+impl StoreState {
+    pub(super) fn load_purged_deletes(&mut self) -> Result<(), ReadError> {
+        let stored = self.metadata(METADATA_NAME)?.and_then(|bytes| postcard::from_bytes(&bytes).ok());
+        self.purged_deletes.actors = stored.unwrap_or_default();
+        Ok(())
+    }
+}
