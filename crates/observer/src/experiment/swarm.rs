@@ -6,8 +6,8 @@
 //!
 //! `plan` draws the subset, and `faults` injects the faults. Each function in `features` is a *case*: it uses one
 //! feature on a key of its own, waits until the faults have ended, and checks the result against the responses that
-//! it received. `case` gives the cases their clients. Afterwards, `links` and `pauses` check the invariants that need a
-//! faulty link or a pause as the only fault.
+//! it received. `case` gives the cases their clients. Afterwards, `purges`, `links` and `pauses` check the invariants
+//! that need exact timing, or a faulty link or a pause as the only fault.
 
 mod case;
 mod coverage;
@@ -16,10 +16,12 @@ mod features;
 mod links;
 mod pauses;
 mod plan;
+mod purges;
 
 use std::time::Duration;
 
 use case::{Case, SwarmState};
+use chinwag_client::Client;
 use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_fuzz_net::{FaultTable, NodeSupervisor as _};
 use chinwag_sim::{ClusterError, Disks, Testbed, virtual_time_runtime};
@@ -115,6 +117,8 @@ async fn run(cluster: &mut Cluster, state: &SwarmState, mut rng: StdRng) -> Resu
     // A version that was lost with its only disk keeps later tombstones from being purged.
     if !state.plan.can_lose_a_replica() {
         wait_for(cluster, unreclaimed_space).await?;
+        Box::pin(purges::check(cluster, state)).await.map_err(SwarmViolation::of_cluster)?;
+        wait_for(cluster, unfinished_recovery).await?;
     }
     Box::pin(links::check(cluster, state, &mut rng)).await.map_err(SwarmViolation::of_cluster)?;
     Box::pin(pauses::check(cluster, state, &mut rng)).await.map_err(SwarmViolation::of_cluster)?;
@@ -162,6 +166,12 @@ async fn create_buckets(cluster: &mut Cluster, plan: &SwarmPlan) -> Result<(), S
             .map_err(SwarmViolation::of_cluster)?;
     }
     wait_for(cluster, unfinished_recovery).await
+}
+
+/// Returns a strict client that no fault of the network affects, if `node` is running.
+fn client_in(cluster: &Cluster, node: &str, bucket: &str) -> Result<Client, String> {
+    let node = cluster.nodes().node(node).ok_or_else(|| format!("{node} is not running"))?;
+    Ok(Client::in_process(node.in_process()).bucket(bucket).strict(true))
 }
 
 /// Waits until `problem` returns `None`.

@@ -78,7 +78,7 @@ fn a_forgotten_delete_is_found() {
 #[cfg(feature = "long")]
 #[test]
 fn a_conflict_with_a_purged_delete_is_found() {
-    assert_found_without(SafetyRule::PutReplacesPurgedDeletes, 1);
+    assert_found_without(SafetyRule::PutReplacesPurgedDeletes, 6);
 }
 
 #[cfg(feature = "long")]

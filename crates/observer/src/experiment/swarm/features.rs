@@ -40,7 +40,6 @@ pub(super) async fn run(feature: SwarmFeature, case: &mut Case<'_>) -> CaseResul
         SwarmFeature::Counters => collections::grow(case, CollectionType::Counter).await,
         SwarmFeature::Sets => collections::grow(case, CollectionType::Set).await,
         SwarmFeature::Hashes => collections::grow(case, CollectionType::Hash).await,
-        SwarmFeature::Deletes if case.pick(&[true, false, false, false]) => values::recreate(case).await,
         SwarmFeature::Deletes => collections::delete(case).await,
         SwarmFeature::TtlChanges => collections::extend_ttl(case).await,
         SwarmFeature::Overwrites => values::overwrite(case).await,

@@ -5,13 +5,13 @@ use std::error::Error;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use chinwag_client::Client;
 use chinwag_fuzz_net::{Bandwidth, LinkFaults, NodeSelector, NodeSupervisor as _};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use tokio::time::{Instant, sleep};
 
 use super::case::SwarmState;
+use super::client_in;
 use super::plan::{SwarmFault, pick};
 use crate::experiment::cluster::Cluster;
 
@@ -57,19 +57,13 @@ pub(super) async fn check(
     Ok(())
 }
 
-/// Returns a client that no fault of the network affects, if `node` is running.
-fn client_in(cluster: &Cluster, node: &str) -> Result<Client, String> {
-    let node = cluster.nodes().node(node).ok_or_else(|| format!("{node} is not running"))?;
-    Ok(Client::in_process(node.in_process()).bucket(BUCKET).strict(true))
-}
-
 async fn catch_up_over_slow_links(
     cluster: &mut Cluster,
     state: &SwarmState,
     rng: &mut StdRng,
 ) -> Result<(), Box<dyn Error>> {
     let others = Vec::from_iter(state.plan.nodes.iter().filter(|node| **node != state.plan.victim));
-    let writer = client_in(cluster, others[0])?;
+    let writer = client_in(cluster, others[0], BUCKET)?;
     let slow = pick(rng, &others[1..]);
     cluster.stop(slow).await?;
     sleep(Duration::from_secs(1)).await;
@@ -89,7 +83,7 @@ async fn catch_up_over_slow_links(
     cluster.restart(slow).await?;
     let allowed = Duration::from_millis(1500 * bytes / bytes_per_second) + REJOIN_TIME;
     let deadline = Instant::now() + allowed;
-    let reader = client_in(cluster, slow)?;
+    let reader = client_in(cluster, slow, BUCKET)?;
     for key in missed {
         while !reader.get(key.clone()).local(true).await.is_ok_and(|read| !read.siblings.is_empty()) {
             if Instant::now() >= deadline {
@@ -111,13 +105,13 @@ async fn stop_beside_a_broken_link(
     cut_one(cluster, state, &pick(rng, &running), rng);
     sleep(Duration::from_secs(pick(rng, &[1, 30]))).await;
     let stopped = running.swap_remove(rng.random_range(0..running.len()));
-    if !client_in(cluster, &stopped)?.admin().status().await?.unsafe_to_stop.is_empty() {
+    if !client_in(cluster, &stopped, BUCKET)?.admin().status().await?.unsafe_to_stop.is_empty() {
         return Ok(());
     }
     cluster.stop(&stopped).await?;
     for node in running {
         for key in (0..16).map(|number| format!("absent-{number}")) {
-            let read = client_in(cluster, &node)?.get(key).await;
+            let read = client_in(cluster, &node, BUCKET)?.get(key).await;
             read.map_err(|error| {
                 format!("{stopped} was called safe to stop, but a get through {node} failed: {error}")
             })?;

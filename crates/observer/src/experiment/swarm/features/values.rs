@@ -17,9 +17,6 @@ use crate::experiment::swarm::{SwarmFault, SwarmFeature};
 /// Writes that are this far apart are ordered by their timestamps.
 pub(super) const ORDERED_AFTER: Duration = Duration::from_secs(3);
 
-/// How often a case asks a node whether the node has purged a delete.
-const PURGE_POLLS_MAX: usize = 20;
-
 const LEASE: Duration = Duration::from_secs(5);
 /// The most by which the cluster times of two nodes differ, and thus by which a lease can end early.
 const CLUSTER_TIME_DISAGREEMENT: Duration = Duration::from_secs(2);
@@ -283,36 +280,4 @@ pub(super) async fn list_and_watch(case: &mut Case<'_>) -> CaseResult {
         check(is_delivered || effect < WriteEffect::Durable, "the watch has not delivered the value")
     };
     case.finally("final watch", await_delivery).await
-}
-
-/// A put without a context does not conflict with a delete that all replicas have received, and only some have purged.
-pub(super) async fn recreate(case: &mut Case<'_>) -> CaseResult {
-    let (key, node) = (case.name.clone(), case.pick(&case.plan.nodes));
-    let everywhere = |client: Client| client.bucket("siblings").consistency(Consistency::All);
-    let sent = Instant::now();
-    let delete = async |client| {
-        let client = everywhere(client);
-        client.delete(key.clone(), client.put(key.clone(), "old").await?.context).await
-    };
-    // A delayed attempt would be another delete.
-    if case.send("put and delete", delete).await.is_err() || case.may_be_delayed(sent) {
-        return Ok(());
-    }
-    let get = async |client: Client| {
-        client.bucket("siblings").get(key.clone()).local(true).include_metadata(true).await
-    };
-    for _ in 0..PURGE_POLLS_MAX {
-        case.pause(PAUSE).await;
-        let found = case.send_to(&node, "local get", get).await;
-        if found.is_ok_and(|found| found.metadata.is_some_and(|metadata| metadata.tombstones.is_empty())) {
-            break;
-        }
-    }
-    let put = async |client: Client| client.bucket("siblings").put(key.clone(), "new").await;
-    case.send_to(&node, "put", put).await.ok();
-    let found = case.send("get", async |client| everywhere(client).get(key.clone()).await).await;
-    let has_conflict = found.is_ok_and(|found| !found.conflicting_deletes.is_empty());
-    // A new or damaged replica may not have received the delete.
-    let may_lack_delete = case.plan.can_lose_a_replica() || case.plan.has(SwarmFault::Decommission);
-    check(!has_conflict || may_lack_delete, "the new value conflicts with an earlier delete")
 }
