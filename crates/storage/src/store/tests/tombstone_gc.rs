@@ -59,6 +59,9 @@ fn purged_delete_is_remembered_across_restarts_until_a_whole_purge_period_has_pa
 
         let store = data_dir.store();
         assert!(is_remembered(&store, "k"));
+        let actors: Vec<u64> =
+            postcard::from_bytes(&store.metadata("purged-deletes").unwrap().unwrap()).unwrap();
+        assert_eq!(actors, [deleted.siblings()[0].dot.actor.0], "the stored format of 0.3.0 has changed");
         store.end_purge_period();
         assert!(!is_remembered(&store, "second"));
         drop(store);
