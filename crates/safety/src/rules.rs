@@ -124,6 +124,8 @@ pub enum SafetyRule {
     RetainDeletes,
     /// A put without a context replaces the deletes that its coordinator has purged before the other replicas.
     PutReplacesPurgedDeletes,
+    /// A replica still knows its recently purged deletes after a restart.
+    PurgedDeletesSurviveRestart,
     /// Versions that no reader sees do not accumulate, and do not count towards a key's limits.
     LimitsIgnoreInvisibleState,
     /// A causal context has the idempotency keys of its writes, so that the next write replaces all their attempts.

@@ -21,6 +21,7 @@ mod leaf_scan;
 mod lineage;
 mod lww;
 mod merkle_forest;
+mod metadata;
 mod opening;
 mod ownership;
 mod purged_deletes;
@@ -466,7 +467,7 @@ impl Store {
     pub fn put_metadata(&self, name: &str, value: &[u8]) -> Result<Commit, WriteError> {
         self.admit_metadata()?;
         let mut batch = WriteBatch::default();
-        identity::put_metadata(&mut batch, name, value);
+        metadata::put(&mut batch, name, value);
         Ok(self.engine.commit(batch.synced()))
     }
 

@@ -9,10 +9,9 @@
 //! record on disk, which the writes of other actors do not touch.
 
 use crate::engine::{ColumnFamily, WriteBatch};
-use crate::format::{self, IDENTITY, IdentityBody, metadata_key};
+use crate::format::{self, IDENTITY, IdentityBody};
 use crate::key::GroupLayout;
 use crate::version::Actor;
-use bytes::Bytes;
 
 /// The identity of a data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,10 +34,4 @@ pub(super) fn put_identity(batch: &mut WriteBatch, identity: &StoreIdentity, lay
     let bucket_n = layout.bucket_n().clone();
     let body = IdentityBody { directory, generation, partitions, n, bucket_n };
     batch.put(ColumnFamily::Meta, IDENTITY, format::encode_record(ColumnFamily::Meta, IDENTITY, &body));
-}
-
-pub(super) fn put_metadata(batch: &mut WriteBatch, name: &str, value: &[u8]) {
-    let key = metadata_key(name);
-    let record = format::encode_record(ColumnFamily::Meta, &key, &Bytes::copy_from_slice(value));
-    batch.put(ColumnFamily::Meta, key, record);
 }

@@ -6,10 +6,9 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::identity::put_metadata;
 use super::replica::StoreState;
 use super::scan::{PAGE, read_state};
-use super::{RegisterAbsence, RegisterPresence, Store, StoreOpenError, WriteError};
+use super::{RegisterAbsence, RegisterPresence, Store, StoreOpenError, WriteError, metadata};
 use crate::engine::{ColumnFamily, Commit, ReadError, ScanLimit, WriteBatch};
 use crate::format::{self, IndexBody};
 use crate::key::{BucketId, GroupLayout, RegisterKey, StoreKey};
@@ -124,7 +123,7 @@ impl StoreState {
     pub(super) fn restart_index(&mut self) {
         self.index_rebuild = Some(IndexRebuild { phase: RebuildPhase::Clear, from: Bytes::new() });
         let mut batch = WriteBatch::default();
-        put_metadata(&mut batch, STATUS, INCOMPLETE);
+        metadata::put(&mut batch, STATUS, INCOMPLETE);
         drop(self.engine.commit(batch));
     }
 
@@ -183,7 +182,7 @@ impl StoreState {
         if next.is_none() {
             // Writes during the rebuild have made the counts wrong.
             self.time_index.load(&*self.engine)?;
-            put_metadata(&mut batch, STATUS, COMPLETE);
+            metadata::put(&mut batch, STATUS, COMPLETE);
         }
         self.index_rebuild = next;
         drop(self.engine.commit(batch));

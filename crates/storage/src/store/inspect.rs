@@ -9,7 +9,7 @@ use super::scan::{RecordCursor, read_state};
 use crate::engine::{ColumnFamily, Engine, ReadError};
 use crate::format::{self, IDENTITY, IdentityBody, LeafDigestBody, RecordError};
 use crate::key::{GroupLayout, StoreKey};
-use crate::version::{Content, DotSet, KeyState};
+use crate::version::{DotSet, KeyState};
 use bytes::Bytes;
 use chinwag_merkle::ReplicaGroup;
 
@@ -222,7 +222,7 @@ impl Inspection {
 
     fn count_siblings(&mut self, state: &KeyState) {
         *self.siblings.entry(state.siblings().len()).or_default() += 1;
-        let tombstones = state.siblings().iter().filter(|it| it.content == Content::Tombstone);
+        let tombstones = state.siblings().iter().filter(|it| it.is_tombstone());
         self.tombstones += tombstones.count() as u64;
     }
 

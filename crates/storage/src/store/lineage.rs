@@ -20,9 +20,8 @@ use bytes::Bytes;
 use chinwag_merkle::ReplicaGroup;
 use chinwag_safety::without_rule;
 
-use super::identity::put_metadata;
 use super::replica::StoreState;
-use super::{Store, WriteError};
+use super::{Store, WriteError, metadata};
 use crate::engine::{ColumnFamily, ReadError, WriteBatch};
 use crate::format;
 use crate::key::StoreKey;
@@ -126,9 +125,10 @@ impl StoreState {
     /// `is_intact`. `batch` must be durable before the actor is used.
     pub(super) fn open_lineage(&mut self, is_intact: bool, batch: &mut WriteBatch) -> Result<(), ReadError> {
         self.begin_lineage();
-        let Some(record) = self.metadata(METADATA_NAME)? else { return Ok(()) };
+        let Some(predecessors) = self.decoded_metadata::<BTreeSet<Actor>>(METADATA_NAME)? else {
+            return Ok(());
+        };
         batch.remove(ColumnFamily::Meta, format::metadata_key(METADATA_NAME));
-        let predecessors: BTreeSet<Actor> = postcard::from_bytes(&record).unwrap_or_default();
         let successor = predecessors
             .first()
             .map(|first| Actor(first.0 & SHARED_BITS | self.identity.actor.0 & !SHARED_BITS));
@@ -146,11 +146,7 @@ impl StoreState {
         self.begin_lineage();
         if !actors.is_empty() && self.engine.admit().is_ok() {
             let mut batch = WriteBatch::default();
-            put_metadata(
-                &mut batch,
-                METADATA_NAME,
-                &postcard::to_stdvec(&actors).expect("numbers always serialize"),
-            );
+            metadata::put_encoded(&mut batch, METADATA_NAME, &actors);
             drop(self.engine.commit(batch));
         }
     }

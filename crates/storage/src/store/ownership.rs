@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::identity::{put_identity, put_metadata};
+use super::identity::put_identity;
 use super::replica::{LoadedState, StoreState};
 use super::scan::{entry_hash_of, read_state};
-use super::{Store, WriteError};
+use super::{Store, WriteError, metadata};
 use crate::engine::{Commit, ReadError, WriteBatch};
 use crate::key::{BucketId, StoreKey};
 
@@ -137,8 +137,7 @@ pub struct DroppedPage {
 impl StoreState {
     /// Loads the synced epochs from the metadata.
     pub(super) fn load_synced_epochs(&mut self) -> Result<(), ReadError> {
-        let stored: Option<Vec<_>> =
-            self.metadata(SYNCED_EPOCHS)?.and_then(|bytes| postcard::from_bytes(&bytes).ok());
+        let stored: Option<Vec<_>> = self.decoded_metadata(SYNCED_EPOCHS)?;
         for (group, epoch) in stored.unwrap_or_default() {
             self.synced_epochs.insert(group, epoch);
         }
@@ -156,12 +155,7 @@ impl StoreState {
         }
         if is_changed {
             let mut batch = WriteBatch::default();
-            put_metadata(
-                &mut batch,
-                SYNCED_EPOCHS,
-                &postcard::to_stdvec(&Vec::from_iter(self.synced_epochs.iter()))
-                    .expect("numbers always serialize"),
-            );
+            metadata::put_encoded(&mut batch, SYNCED_EPOCHS, &Vec::from_iter(self.synced_epochs.iter()));
             // Peers act on a synced epoch, so it needs a sync. A withdrawal only has to reach the disk before
             // the writes that follow it.
             let claims = epochs.iter().any(|(_, epoch)| epoch.is_some());

@@ -11,11 +11,10 @@ use std::collections::BTreeSet;
 
 use chinwag_safety::without_rule;
 
-use super::Store;
-use super::identity::put_metadata;
 use super::replica::StoreState;
+use super::{Store, metadata};
 use crate::engine::{ReadError, WriteBatch};
-use crate::version::{Actor, Content, Dot, DotSet, KeyState};
+use crate::version::{Actor, Dot, DotSet, KeyState};
 
 const METADATA_NAME: &str = "purged-deletes";
 
@@ -31,10 +30,10 @@ impl PurgedDeletes {
     /// Remembers the tombstones of a record that `batch` removes.
     pub(super) fn record(&mut self, batch: &mut WriteBatch, removed: &KeyState) {
         without_rule!(PutReplacesPurgedDeletes, return);
-        for tombstone in removed.siblings().iter().filter(|sibling| sibling.content == Content::Tombstone) {
+        for tombstone in removed.siblings().iter().filter(|sibling| sibling.is_tombstone()) {
             self.current.insert(tombstone.dot.actor);
             if self.actors.insert(tombstone.dot.actor) {
-                self.save(batch);
+                metadata::put_encoded(batch, METADATA_NAME, &self.actors);
             }
         }
     }
@@ -43,18 +42,12 @@ impl PurgedDeletes {
     pub(super) fn within(&self, clock: &DotSet) -> DotSet {
         let mut dots = DotSet::EMPTY;
         // A purge waits until the clocks have no gap below the tombstone's dot.
-        for (actor, seq) in clock.vector().filter(|(actor, _)| self.actors.contains(actor)) {
-            dots.advance(Dot::new(actor, seq));
+        for &actor in &self.actors {
+            if let Some((_, seq)) = clock.of_actor(actor).vector().next() {
+                dots.advance(Dot::new(actor, seq));
+            }
         }
         dots
-    }
-
-    fn save(&self, batch: &mut WriteBatch) {
-        put_metadata(
-            batch,
-            METADATA_NAME,
-            &postcard::to_stdvec(&self.actors).expect("numbers always serialize"),
-        );
     }
 }
 
@@ -70,7 +63,7 @@ impl Store {
         if purged.actors != current && self.engine.admit().is_ok() {
             purged.actors = current;
             let mut batch = WriteBatch::default();
-            purged.save(&mut batch);
+            metadata::put_encoded(&mut batch, METADATA_NAME, &purged.actors);
             drop(self.engine.commit(batch));
         }
     }
@@ -78,8 +71,8 @@ impl Store {
 
 impl StoreState {
     pub(super) fn load_purged_deletes(&mut self) -> Result<(), ReadError> {
-        let stored = self.metadata(METADATA_NAME)?.and_then(|bytes| postcard::from_bytes(&bytes).ok());
-        self.purged_deletes.actors = stored.unwrap_or_default();
+        without_rule!(PurgedDeletesSurviveRestart, return Ok(()));
+        self.purged_deletes.actors = self.decoded_metadata(METADATA_NAME)?.unwrap_or_default();
         Ok(())
     }
 }

@@ -19,7 +19,7 @@ use super::time_index::EntryKind;
 use super::{NodeGeneration, Store, WriteError};
 use crate::engine::{ReadError, WriteBatch};
 use crate::key::StoreKey;
-use crate::version::{Content, DotSet, KeyState};
+use crate::version::{DotSet, KeyState, StoredSibling};
 
 /// The versions of one key that have expired in one replica's view.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -117,7 +117,7 @@ impl StoreState {
     /// True if a key keeps its record when the versions that have expired by `horizon_ms` are removed, because the key
     /// has another value, or a delete that its bucket retains.
     fn outlasts(&self, key: &StoreKey, state: &KeyState, horizon_ms: u64) -> bool {
-        let has_delete = state.distinct_siblings().any(|sibling| sibling.content == Content::Tombstone);
+        let has_delete = state.distinct_siblings().any(StoredSibling::is_tombstone);
         state.dead_since_ms().is_none_or(|time_ms| horizon_ms < time_ms)
             || has_delete && self.time_index.retentions.of(key.bucket).is_some()
     }

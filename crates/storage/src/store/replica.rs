@@ -545,13 +545,6 @@ impl StoreState {
         }
     }
 
-    pub(super) fn metadata(&mut self, name: &str) -> Result<Option<Bytes>, ReadError> {
-        match self.read(ColumnFamily::Meta, &format::metadata_key(name))? {
-            RecordLookup::Record { body, .. } => Ok(Some(body)),
-            RecordLookup::Missing | RecordLookup::Corrupt => Ok(None),
-        }
-    }
-
     /// Resets a group's replica clock. The stored entries are replaced by the next write of the clock.
     pub(super) fn reset_clock(&mut self, group: ReplicaGroup) {
         if let Some(clock) = self.clocks.remove(group) {

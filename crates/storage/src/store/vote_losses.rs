@@ -3,7 +3,7 @@
 //! The record is kept by key range, so other acceptors can still copy the intact votes of a replica group. A
 //! group therefore recovers even if every acceptor has lost votes, as long as the lost ranges differ.
 
-use super::identity::put_metadata;
+use super::metadata;
 use crate::engine::{ColumnFamily, Engine, KeyRange, LossReport, WriteBatch};
 use crate::format;
 use crate::key::{GroupLayout, RegisterKey};
@@ -147,7 +147,7 @@ impl VoteLosses {
     /// Batches become durable in order, so the record is on disk before anything that depends on it.
     fn store(&self, state: &VoteLossState) {
         let mut batch = WriteBatch::default();
-        put_metadata(&mut batch, METADATA_NAME, &format::encode_padded(0, &state.groups, 0));
+        metadata::put(&mut batch, METADATA_NAME, &format::encode_padded(0, &state.groups, 0));
         drop(self.engine.commit(batch.synced()));
     }
 }

@@ -85,10 +85,6 @@ impl StoredSibling {
     fn replaced_keys(&self) -> &[u64] {
         self.lineage.as_ref().map_or(&[], |lineage| &lineage.replaced)
     }
-
-    const fn is_tombstone(&self) -> bool {
-        matches!(self.content, Content::Tombstone)
-    }
 }
 
 // The versions that a reader sees. All times are in milliseconds since 1970.

@@ -126,6 +126,10 @@ impl WrittenAt {
 }
 
 impl StoredSibling {
+    pub(crate) const fn is_tombstone(&self) -> bool {
+        matches!(self.content, Content::Tombstone)
+    }
+
     /// The version's HLC timestamp; `None` outside last-writer-wins buckets.
     #[must_use]
     pub const fn timestamp(&self) -> Option<HlcTimestamp> {
@@ -331,7 +335,7 @@ impl KeyState {
     /// True if the key has versions, and all of them are tombstones.
     #[must_use]
     pub fn is_deleted(&self) -> bool {
-        !self.siblings.is_empty() && self.siblings.iter().all(|sibling| sibling.content == Content::Tombstone)
+        !self.siblings.is_empty() && self.siblings.iter().all(StoredSibling::is_tombstone)
     }
 
     /// The write time of the newest sibling, in milliseconds since 1970; 0 if there are no siblings.

@@ -16,7 +16,7 @@ use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{Element, EntryName};
-use crate::version::{Content, Dot, DotSet, KeyState, StoredSibling};
+use crate::version::{Dot, DotSet, KeyState, StoredSibling};
 
 /// The expiry time of a version that does not expire, where times are compared.
 pub(super) const NEVER: u64 = u64::MAX;
@@ -133,9 +133,7 @@ impl KeyState {
             changes[first..].iter().take_while(move |change| change.lifetime == lifetime)
         };
         let mut versions = SmallVec::with_capacity(self.siblings.len());
-        for sibling in
-            self.distinct_siblings().filter(|sibling| !matches!(sibling.content, Content::Tombstone))
-        {
+        for sibling in self.distinct_siblings().filter(|sibling| !sibling.is_tombstone()) {
             let changed_ms = match sibling.element() {
                 Some(&Element::Entry { lifetime, .. }) => changes_of(lifetime)
                     .filter(|change| change.applies_to(lifetime, sibling.written.millis()))
