@@ -83,6 +83,12 @@ fn a_conflict_with_a_purged_delete_is_found() {
 
 #[cfg(feature = "long")]
 #[test]
+fn a_purge_that_a_restart_forgets_is_found() {
+    assert_found_without(SafetyRule::PurgedDeletesSurviveRestart, 6);
+}
+
+#[cfg(feature = "long")]
+#[test]
 fn a_rejection_for_invisible_siblings_is_found() {
     assert_found_without(SafetyRule::LimitsIgnoreInvisibleState, 9);
 }

@@ -220,8 +220,7 @@ impl<'a> Case<'a> {
         mut request: impl AsyncFnMut(Client) -> Result<T, E>,
     ) -> CaseResult<T> {
         self.state.recovered.wait().await;
-        // The victim may have left the ring.
-        let members: Vec<_> = self.plan.nodes.iter().filter(|&node| *node != self.plan.victim).collect();
+        let members = self.plan.lasting_members();
         let node = self.pick(&members);
         let mut pause = Duration::from_secs(1);
         loop {

@@ -62,7 +62,7 @@ async fn catch_up_over_slow_links(
     state: &SwarmState,
     rng: &mut StdRng,
 ) -> Result<(), Box<dyn Error>> {
-    let others = Vec::from_iter(state.plan.nodes.iter().filter(|node| **node != state.plan.victim));
+    let others = state.plan.lasting_members();
     let writer = client_in(cluster, others[0], BUCKET)?;
     let slow = pick(rng, &others[1..]);
     cluster.stop(slow).await?;

@@ -34,7 +34,7 @@ pub(super) async fn check(
     if !state.plan.has(SwarmFault::Pause) || obstacles.into_iter().any(|fault| state.plan.has(fault)) {
         return Ok(());
     }
-    let mut members = Vec::from_iter(state.plan.nodes.iter().filter(|node| **node != state.plan.victim));
+    let mut members = state.plan.lasting_members();
     members.shuffle(rng);
     let [paused, other] = [0, 1].map(|index| state.clients[members[index]].bucket("lww").strict(true));
     // The get opens the connection on which the late write waits.

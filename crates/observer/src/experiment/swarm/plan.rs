@@ -206,6 +206,11 @@ impl SwarmPlan {
         self.faults.contains(&fault)
     }
 
+    /// Returns the nodes that stay in the ring with their data, which are all nodes but the victim.
+    pub(super) fn lasting_members(&self) -> Vec<&String> {
+        self.nodes.iter().filter(|&node| *node != self.victim).collect()
+    }
+
     pub(super) fn can_lose_a_replica(&self) -> bool {
         self.faults.iter().any(|fault| fault.loses_a_replica())
     }

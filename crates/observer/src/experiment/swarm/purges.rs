@@ -10,7 +10,7 @@ use chinwag_fuzz_net::NodeSupervisor as _;
 use tokio::time::{sleep, timeout};
 
 use super::case::SwarmState;
-use super::{RECOVERY_TIMEOUT, SwarmFault, SwarmFeature, client_in};
+use super::{RECOVERY_TIMEOUT, SwarmFault, SwarmFeature, client_in, unfinished_recovery, wait_for};
 use crate::experiment::cluster::Cluster;
 
 const BUCKET: &str = "siblings";
@@ -23,24 +23,19 @@ pub(super) async fn check(cluster: &mut Cluster, state: &SwarmState) -> Result<(
     if !state.plan.features.contains(&SwarmFeature::Deletes) {
         return Ok(());
     }
-    let member =
-        state.plan.nodes.iter().find(|node| **node != state.plan.victim).ok_or("no member is left")?;
-    let client = client_in(cluster, member, BUCKET)?.consistency(Consistency::All);
-    let delete = async { client.delete(KEY, client.put(KEY, "old").await?.context).await };
-    if delete.await.is_err() {
-        return Ok(());
-    }
+    let client = client_in(cluster, state.plan.lasting_members()[0], BUCKET)?.consistency(Consistency::All);
+    client.delete(KEY, client.put(KEY, "old").await?.context).await?;
     let first = timeout(RECOVERY_TIMEOUT, first_to_purge(cluster, &client)).await;
     let first = first.map_err(|_elapsed| "no replica has purged a delete that all have received")??;
     state.log(None, &format!("{first} is the first replica that has purged a delete"));
     if state.plan.has(SwarmFault::Shutdown) {
         cluster.stop(&first).await?;
         cluster.restart(&first).await?;
-        sleep(POLL_INTERVAL).await;
+        wait_for(cluster, unfinished_recovery).await.map_err(|violation| violation.description)?;
     }
     let client = client_in(cluster, &first, BUCKET)?.consistency(Consistency::All);
-    client.put(KEY, "new").await.ok();
-    if client.get(KEY).await.is_ok_and(|found| !found.conflicting_deletes.is_empty()) {
+    client.put(KEY, "new").await?;
+    if !client.get(KEY).await?.conflicting_deletes.is_empty() {
         return Err(format!("a new value conflicts with the delete that {first} has purged").into());
     }
     Ok(())
