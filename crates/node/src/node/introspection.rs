@@ -9,7 +9,7 @@ use chinwag_membership::NodeId;
 use chinwag_merkle::Cutoff;
 use chinwag_protocol::staleness::FreshnessCounts;
 use chinwag_protocol::wire::{ErrorResponse, LocateResponse, MemberChange, MemberState, WireDot};
-use chinwag_storage::{Content, KeyState, ReadError, ReplicaGroup, Store};
+use chinwag_storage::{KeyState, ReadError, ReplicaGroup, Store};
 use chinwag_topology::{ClusterConfiguration, MovePhase};
 use tokio::time::Instant;
 
@@ -244,7 +244,7 @@ impl Node {
 
 /// Returns the dots of a key's versions, or none if the key is deleted.
 fn live_dots(state: &KeyState) -> BTreeSet<WireDot> {
-    if state.siblings().iter().all(|sibling| sibling.content == Content::Tombstone) {
+    if state.is_deleted() {
         return BTreeSet::new();
     }
     state.siblings().iter().map(|sibling| (sibling.dot.actor.0, sibling.dot.seq)).collect()

@@ -18,7 +18,7 @@ use chinwag_protocol::bulk::{
 use chinwag_protocol::listing::Coverage;
 use chinwag_protocol::wire::{Consistency, ErrorResponse, Response};
 use chinwag_storage::{
-    Actor, Content, Dot, HlcTimestamp, IndexPage, KeyState, PartitionPage, ReadError, RegisterKey, StoreKey,
+    Actor, Dot, HlcTimestamp, IndexPage, KeyState, PartitionPage, ReadError, RegisterKey, StoreKey,
     StoredSibling,
 };
 use futures_util::future::try_join_all;
@@ -312,7 +312,7 @@ fn exported_data(state: &KeyState, bucket: &Bucket, now_ms: u64) -> Option<Expor
         !state.siblings().is_empty() && state.dead_since_ms().is_none_or(|end_ms| now_ms < end_ms);
     let is_retained = |sibling: &StoredSibling| {
         let age = Duration::from_millis(now_ms.saturating_sub(sibling.written.millis()));
-        sibling.content == Content::Tombstone && age < bucket.delete_retention
+        sibling.is_tombstone() && age < bucket.delete_retention
     };
     if !has_value && !state.siblings().iter().any(is_retained) {
         return None;

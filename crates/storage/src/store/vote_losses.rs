@@ -147,7 +147,7 @@ impl VoteLosses {
     /// Batches become durable in order, so the record is on disk before anything that depends on it.
     fn store(&self, state: &VoteLossState) {
         let mut batch = WriteBatch::default();
-        metadata::put(&mut batch, METADATA_NAME, &format::encode_padded(0, &state.groups, 0));
+        metadata::put_encoded(&mut batch, METADATA_NAME, &state.groups);
         drop(self.engine.commit(batch.synced()));
     }
 }

@@ -126,7 +126,9 @@ impl WrittenAt {
 }
 
 impl StoredSibling {
-    pub(crate) const fn is_tombstone(&self) -> bool {
+    /// True if the version records a delete.
+    #[must_use]
+    pub const fn is_tombstone(&self) -> bool {
         matches!(self.content, Content::Tombstone)
     }
 
