@@ -13,7 +13,7 @@ use chinwag_membership::{
 };
 use chinwag_protocol::tls::NodeTls;
 use chinwag_protocol::wire::VALUE_BYTES_LIMIT;
-use chinwag_topology::{ClusterConfiguration, StorageId};
+use chinwag_topology::{ClusterConfiguration, ClusterVersion, StorageId};
 pub use memory::MemoryBudget;
 
 use crate::buckets::{Buckets, ReadRepair};
@@ -270,13 +270,18 @@ impl Config {
     }
 
     /// Returns the initial configuration of a cluster that this node bootstraps alone.
-    pub(crate) fn bootstrap_configuration(&self, storage_id: StorageId) -> ClusterConfiguration {
+    pub(crate) fn bootstrap_configuration(
+        &self,
+        storage_id: StorageId,
+        version: ClusterVersion,
+    ) -> ClusterConfiguration {
         let first_member = (self.name.clone(), self.placement.tokens.clone());
         ClusterConfiguration::bootstrap(
             self.parameters.clone(),
             self.buckets.to_vec(),
             first_member,
             storage_id,
+            version,
         )
     }
 

@@ -9,6 +9,7 @@ use std::{fmt, io};
 
 use chinwag_protocol::TlsEnvironment;
 use chinwag_storage::Engine;
+use chinwag_topology::ClusterVersion;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -143,6 +144,11 @@ pub struct Environment {
 }
 
 impl Environment {
+    /// Returns the newest cluster version that the node supports.
+    pub(crate) fn supported_version(&self) -> ClusterVersion {
+        ClusterVersion::supported_at(self.tls.protocol_level)
+    }
+
     /// The scheduling delay to allow for on a busy machine. QUIC's round-trip time is an average that hides such
     /// delays, and the delayed reads are the most likely ones to miss a write.
     pub const OS_SCHEDULING_DELAY: Duration = Duration::from_millis(20);

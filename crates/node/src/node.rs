@@ -359,7 +359,14 @@ fn run(opened: OpenedNode, secret: &ClusterSecret) -> Node {
     let view = ClusterView::new(config.name.id(), voter_state.configuration.clone())
         .with_membership(&membership)
         .with_survivors(Arc::new(survivors));
-    let peers = Arc::new(Peers::new(&config, context.clone(), connections, inputs, view));
+    let peers = Arc::new(Peers::new(
+        &config,
+        environment.supported_version(),
+        context.clone(),
+        connections,
+        inputs,
+        view,
+    ));
     let topology = Arc::new(Topology::new(
         config.clone(),
         context.clone(),

@@ -4,16 +4,15 @@
 //! the highest level that both sides know. A node closes a connection on which it receives a message that it
 //! cannot decode. The sender of a message that level 1 lacks must therefore check [`protocol_level`] first.
 
+use chinwag_topology::ClusterVersion;
 use quinn::crypto::rustls::HandshakeData;
 
 use crate::codec::PROTOCOL_VERSION;
 
 /// The highest protocol level of this build. Each level has all messages of the lower levels.
 ///
-/// Version 0.2.0 has level 1. Level 2 adds delete retention, listings of conflicts, the number of siblings in the
-/// response to a put, idempotency keys in causal contexts, reports of links, cluster ids in the handshake, and
-/// announcements of large values.
-pub const PROTOCOL_LEVEL: u16 = 2;
+/// Release 0.3 has level 2. Level 3 adds the cluster version.
+pub const PROTOCOL_LEVEL: u16 = ClusterVersion::NEWEST.protocol_level();
 /// Takes the place of a cluster id in an ALPN name.
 const OTHER_CLUSTER: &str = "other";
 

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::balance::balance;
 use crate::configuration::digest;
 use crate::{
-    AcceptorStatus, AcceptorStatuses, Bucket, ClusterConfiguration, ConfigurationId, ConfiguredMember,
-    Placement, ReplicaGroup, RingStatus, StorageId,
+    AcceptorStatus, AcceptorStatuses, Bucket, ClusterConfiguration, ClusterVersion, ConfigurationId,
+    ConfiguredMember, Placement, ReplicaGroup, RingStatus, StorageId,
 };
 
 /// A node's report of its own state. A node persists all of this state before it reports it.
@@ -47,6 +47,10 @@ pub struct NodeReport {
     pub hints: u64,
     /// Problems that an operator should know of, such as a corrupt disk or a move that makes no progress.
     pub problem: Option<String>,
+    /// The newest cluster version that the node supports. This field is not encoded: the receiver of a report
+    /// sets the field from the protocol level of the connection.
+    #[serde(skip)]
+    pub supported_version: ClusterVersion,
 }
 
 /// The reports of the nodes that responded.
@@ -182,6 +186,7 @@ impl ClusterConfiguration {
         }
         next.update_voters(&reports);
         if self.id.epoch() == 0 {
+            next.version = reports.values().map(|it| it.supported_version).min().unwrap_or(self.version);
             next.id.begin_generation(digest(&next));
         }
         // If a voter has accepted a proposal, that proposal may have been chosen without any node learning

@@ -1,11 +1,77 @@
-//! The encoding of buckets, in which a bucket without newer settings has the bytes of version 0.2.0.
+//! The encoding of configurations and buckets. A value keeps the bytes of older releases unless it has information
+//! that those releases lack.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use chinwag_membership::ReplicationFactor;
+use chinwag_membership::{ClusterParameters, KeySpace, NodeId, Partitioner, Partitions, ReplicationFactor};
 use serde::{Deserialize, Serialize};
 
-use crate::{Bucket, BucketKind, BucketLifecycle, ReadPolicy};
+use crate::placement::Placements;
+use crate::{
+    Bucket, BucketKind, BucketLifecycle, ClusterConfiguration, ClusterVersion, ConfigurationId,
+    ConfiguredMember, ReadPolicy, StorageId,
+};
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct EncodedConfiguration {
+    id: ConfigurationId,
+    parameters: EncodedParameters,
+    members: BTreeMap<NodeId, ConfiguredMember>,
+    voters: BTreeMap<NodeId, Option<StorageId>>,
+    buckets: Vec<Bucket>,
+    placements: Placements,
+}
+
+#[derive(Serialize, Deserialize)]
+struct EncodedParameters {
+    partitions: Partitions,
+    partitioner: Partitioner,
+    key_space: EncodedKeySpace,
+    n: ReplicationFactor,
+}
+
+/// The encoding of the key space, together with the cluster version. Every configuration contains this enum, so a
+/// release fails to decode the configurations of later versions.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum EncodedKeySpace {
+    /// [`KeySpace::Bytes`] at version 0.3.
+    Bytes,
+    /// [`KeySpace::Integers`] at version 0.3.
+    Integers,
+    /// Version 0.4. The fields that this version adds to a configuration belong in this variant.
+    V0_4 { key_space: KeySpace },
+}
+
+impl From<ClusterConfiguration> for EncodedConfiguration {
+    fn from(configuration: ClusterConfiguration) -> Self {
+        let ClusterConfiguration { id, version, parameters, members, voters, buckets, placements } =
+            configuration;
+        let ClusterParameters { partitions, partitioner, key_space, n } = parameters;
+        let key_space = match (version, key_space) {
+            (ClusterVersion::V0_3, KeySpace::Bytes) => EncodedKeySpace::Bytes,
+            (ClusterVersion::V0_3, KeySpace::Integers) => EncodedKeySpace::Integers,
+            (ClusterVersion::V0_4, key_space) => EncodedKeySpace::V0_4 { key_space },
+        };
+        let parameters = EncodedParameters { partitions, partitioner, key_space, n };
+        Self { id, parameters, members, voters, buckets, placements }
+    }
+}
+
+impl From<EncodedConfiguration> for ClusterConfiguration {
+    fn from(encoded: EncodedConfiguration) -> Self {
+        let EncodedConfiguration { id, parameters, members, voters, buckets, placements } = encoded;
+        let EncodedParameters { partitions, partitioner, key_space, n } = parameters;
+        let (version, key_space) = match key_space {
+            EncodedKeySpace::Bytes => (ClusterVersion::V0_3, KeySpace::Bytes),
+            EncodedKeySpace::Integers => (ClusterVersion::V0_3, KeySpace::Integers),
+            EncodedKeySpace::V0_4 { key_space } => (ClusterVersion::V0_4, key_space),
+        };
+        let parameters = ClusterParameters { partitions, partitioner, key_space, n };
+        Self { id, version, parameters, members, voters, buckets, placements }
+    }
+}
 
 /// The encoding of a bucket's kind, together with the settings that version 0.2.0 lacks.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]

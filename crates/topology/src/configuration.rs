@@ -7,8 +7,9 @@ use std::num::NonZeroU16;
 use md5::{Digest, Md5};
 use serde::{Deserialize, Serialize};
 
+use crate::compat::EncodedConfiguration;
 use crate::placement::Placements;
-use crate::{Bucket, ConfigurationId, EpochTag, Placement, ReplicaGroup};
+use crate::{Bucket, ClusterVersion, ConfigurationId, EpochTag, Placement, ReplicaGroup};
 use chinwag_membership::{ClusterParameters, Name, NodeId, Ring, Tokens};
 
 /// Identifies one data directory of a member. The id is random, so a node that has lost its disk restarts
@@ -18,8 +19,10 @@ pub type StorageId = u64;
 
 /// The cluster's members, voters, buckets and replica placement at one epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "EncodedConfiguration", into = "EncodedConfiguration")]
 pub struct ClusterConfiguration {
     pub(crate) id: ConfigurationId,
+    pub(crate) version: ClusterVersion,
     pub(crate) parameters: ClusterParameters,
     pub(crate) members: BTreeMap<NodeId, ConfiguredMember>,
     /// The members that decide the next configuration, each with the data directory that may vote. The
@@ -84,6 +87,7 @@ impl ClusterConfiguration {
     pub fn empty(parameters: ClusterParameters) -> Self {
         Self {
             id: ConfigurationId::default(),
+            version: ClusterVersion::V0_3,
             parameters,
             members: BTreeMap::new(),
             voters: BTreeMap::new(),
@@ -94,6 +98,9 @@ impl ClusterConfiguration {
 
     /// Returns epoch 0 of a cluster that is bootstrapped from a static member list. Every node computes the
     /// same configuration locally, and all listed members vote on epoch 1.
+    ///
+    /// Epoch 0 has version 0.3 in every release, because a node with an empty data directory cannot know whether
+    /// its cluster is new. The first decision sets the version.
     pub fn from_member_list(
         parameters: ClusterParameters,
         buckets: Vec<Bucket>,
@@ -129,14 +136,16 @@ impl ClusterConfiguration {
         buckets: Vec<Bucket>,
         first_member: (Name, Tokens),
         storage_id: StorageId,
+        version: ClusterVersion,
     ) -> Self {
         let id = first_member.0.id();
-        Self::from_member_list(parameters, buckets, [first_member]).recovered(id, storage_id, storage_id)
+        let listed = Self::from_member_list(parameters, buckets, [first_member]);
+        Self { version, ..listed.recovered(id, storage_id, storage_id) }
     }
 
     /// Returns a successor that is imposed without a Paxos decision, for disaster recovery. It keeps the
-    /// placements, makes `voter` the only voter, and starts a new generation (see [`ConfigurationId`]).
-    /// `nonce` must be random, so that two independent recoveries get different ids.
+    /// version and the placements, makes `voter` the only voter, and starts a new generation (see
+    /// [`ConfigurationId`]). `nonce` must be random, so that two independent recoveries get different ids.
     #[must_use]
     pub fn recovered(&self, voter: NodeId, storage_id: StorageId, nonce: u64) -> Self {
         let mut next = self.successor();
@@ -188,6 +197,12 @@ impl ClusterConfiguration {
     /// Returns the id of this configuration, which includes its epoch.
     pub fn id(&self) -> &ConfigurationId {
         &self.id
+    }
+
+    /// Returns the cluster version, which every member supports. The version is 0.3 before the first decision, and
+    /// if no cluster is known.
+    pub fn version(&self) -> ClusterVersion {
+        self.version
     }
 
     /// Returns the parameters that were fixed when the cluster was bootstrapped.

@@ -40,6 +40,7 @@ mod rebalance;
 mod rumor;
 #[cfg(test)]
 mod tests;
+mod version;
 mod voters;
 mod zones;
 
@@ -56,4 +57,5 @@ pub use quorum::{Quorum, QuorumRequirement, QuorumShortfall};
 pub use read_policy::{ReadFanout, ReadPolicy, ReadRepair};
 pub use rebalance::MovePhase;
 pub use rumor::RumorSchedule;
+pub use version::{ClusterVersion, RAISE_VERSION_HINT};
 pub use zones::QuorumRule;

@@ -36,6 +36,7 @@ impl TestCluster {
             Vec::new(),
             (name(0), Tokens::default()),
             0,
+            ClusterVersion::NEWEST,
         );
         let mut cluster = Self { configuration, running: NodeReports::new() };
         let join = members
@@ -227,6 +228,7 @@ fn single_node_cluster_yields_to_larger_cluster_and_ties_are_broken() {
             Vec::new(),
             (name(number), Tokens::default()),
             7 + number as u64,
+            ClusterVersion::NEWEST,
         )
     };
     let a = single_node(0);
@@ -249,8 +251,13 @@ fn nodes_adopt_only_configurations_of_their_own_lineage() {
         (0..20).fold(configuration, |configuration, _| configuration.successor())
     };
     assert_rule_is_needed(SafetyRule::IgnoreOtherClusters, || {
-        let rebootstrapped =
-            ClusterConfiguration::bootstrap(parameters(256, 3), Vec::new(), (name(0), Tokens::default()), 99);
+        let rebootstrapped = ClusterConfiguration::bootstrap(
+            parameters(256, 3),
+            Vec::new(),
+            (name(0), Tokens::default()),
+            99,
+            ClusterVersion::NEWEST,
+        );
         later(rebootstrapped).supersedes(&TestCluster::uniform(3).configuration)
     });
     assert_rule_is_needed(SafetyRule::RandomGeneration, || {

@@ -7,7 +7,7 @@ use chinwag_membership::NodeId;
 use chinwag_protocol::PROTOCOL_LEVEL;
 use chinwag_protocol::compat::{LeveledResponse, UPGRADE_HINT};
 use chinwag_protocol::wire::ErrorResponse;
-use chinwag_topology::NodeReports;
+use chinwag_topology::{ClusterVersion, NodeReports};
 
 use super::view::ClusterView;
 use super::wire::{NodeSettings, PeerRequest, PeerResponse, ScanRequest};
@@ -57,6 +57,11 @@ impl Peers {
             return Ok(());
         }
         Err(RpcError::Rejected("the node runs version 0.2.0, and must be upgraded".to_owned()))
+    }
+
+    /// Returns the newest cluster version that the node at `address` supported when this node last connected to it.
+    pub(crate) fn supported_version_at(&self, address: SocketAddr) -> Option<ClusterVersion> {
+        self.connections.level(address).map(ClusterVersion::supported_at)
     }
 
     /// Returns the protocol level that `node` had when this node last connected to it.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use chinwag_membership::{Name, NodeId};
 use chinwag_merkle::ReplicaGroup;
+use chinwag_topology::ClusterVersion;
 use parking_lot::Mutex;
 use rand::RngExt;
 use tokio::sync::{Notify, mpsc};
@@ -24,6 +25,8 @@ use crate::transport::data::ConnectionPool;
 #[derive(Debug)]
 pub(crate) struct Peers {
     pub(crate) me: NodeId,
+    /// The newest cluster version that this node supports.
+    pub(crate) supported_version: ClusterVersion,
     /// The log of membership changes.
     pub(crate) changes: MembershipChanges,
     /// Notified when a peer comes back, so that its hints can be delivered.
@@ -51,6 +54,7 @@ impl Peers {
     /// Creates the peer state with the initial `view`. `gossip` sends inputs to the membership state machine.
     pub(crate) fn new(
         config: &Config,
+        supported_version: ClusterVersion,
         context: Arc<NodeContext>,
         connections: ConnectionPool,
         gossip: mpsc::Sender<GossipInput>,
@@ -60,6 +64,7 @@ impl Peers {
             config.more_seeds.then_some(None).into_iter().chain(config.seeds.iter().copied().map(Some));
         Self {
             me: config.name.id(),
+            supported_version,
             seeds: Mutex::new(seeds.collect()),
             changes: MembershipChanges::new(context.with_rng(|rng| rng.random())),
             view_changed: Notify::new(),

@@ -239,6 +239,7 @@ impl Topology {
             keys: self.store.len(),
             hints: self.store.backlogs().iter().map(|it| it.hints).sum(),
             problem: self.problem(),
+            supported_version: self.peers.supported_version,
         }
     }
 
@@ -342,7 +343,8 @@ impl Topology {
                         "peer belongs to a different cluster"
                     );
                 }
-                return Some((node, *report));
+                let supported_version = self.peers.supported_version_at(address)?;
+                return Some((node, NodeReport { supported_version, ..*report }));
             }
             self.store.barrier().await.ok()?;
             offer = Some(own);

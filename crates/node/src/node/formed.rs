@@ -83,6 +83,7 @@ impl OpenedNode {
             configuration_id: voter_state.configuration.id().clone(),
             zone: self.config.placement.zone.clone(),
             weight: self.config.placement.weight,
+            supported_version: self.environment.supported_version(),
             ..NodeReport::default()
         };
         (self.config.name.id(), report)

@@ -11,7 +11,7 @@ use chinwag_membership::{
 use chinwag_protocol::ClusterSecret;
 use chinwag_protocol::socket::canonical;
 use chinwag_storage::{Store, StoreOptions};
-use chinwag_topology::{AcceptorStatuses, ClusterConfiguration, StorageId, VoterState};
+use chinwag_topology::{AcceptorStatuses, ClusterConfiguration, ClusterVersion, StorageId, VoterState};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -148,7 +148,9 @@ async fn load(
         tokens: config.placement.tokens.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
     };
-    match load_membership(config, &store, settings, record, listed, rng).await {
+    match load_membership(config, &store, settings, record, listed, environment.supported_version(), rng)
+        .await
+    {
         Ok((membership, voter_state)) => Ok(StartupState {
             cluster_time,
             hlc,
@@ -174,6 +176,7 @@ async fn load_membership(
     settings: ValidatedConfig,
     record: MemberRecord,
     listed: Option<Arc<ClusterConfiguration>>,
+    supported_version: ClusterVersion,
     rng: &mut StdRng,
 ) -> Result<(Membership, VoterState), StartError> {
     let stored: Option<VoterState> = read_metadata(store, metadata::VOTER_STATE)?;
@@ -194,7 +197,14 @@ async fn load_membership(
     let known = known_members(store)?;
     let before =
         stored.unwrap_or_else(|| VoterState::new(ClusterConfiguration::empty(config.parameters.clone())));
-    let first = first_configuration(config, &before.configuration, listed, storage_id, known.is_empty());
+    let first = first_configuration(
+        config,
+        &before.configuration,
+        listed,
+        storage_id,
+        supported_version,
+        known.is_empty(),
+    );
     let mut voter_state = first.map_or_else(|| before.clone(), VoterState::new);
     voter_state.storage_id = storage_id;
     let statuses: AcceptorStatuses = read_metadata(store, metadata::ACCEPTOR_STATUSES)?.unwrap_or_default();
@@ -229,6 +239,7 @@ fn first_configuration(
     known: &ClusterConfiguration,
     listed: Option<Arc<ClusterConfiguration>>,
     storage_id: StorageId,
+    supported_version: ClusterVersion,
     knows_no_peers: bool,
 ) -> Option<Arc<ClusterConfiguration>> {
     if known.id().epoch() > 0 {
@@ -239,7 +250,7 @@ fn first_configuration(
     } else {
         let is_alone =
             known.members().is_empty() && knows_no_peers && config.seeds.is_empty() && !config.more_seeds;
-        is_alone.then(|| Arc::new(config.bootstrap_configuration(storage_id)))
+        is_alone.then(|| Arc::new(config.bootstrap_configuration(storage_id, supported_version)))
     }
 }
 

@@ -12,7 +12,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
-use crate::{Bucket, ConfigurationChange, NodeReport};
+use crate::{Bucket, ClusterVersion, ConfigurationChange, NodeReport};
 
 const MEMBERS: usize = 5;
 const SEEDS: u64 = if cfg!(feature = "long") { 2_000 } else { 200 };
@@ -46,7 +46,13 @@ impl Simulation {
         };
         let first_member = (names[0].clone(), Tokens::Derived { count: 1 });
         let buckets = vec![Bucket::new("default")];
-        let initial = VoterState::new(ClusterConfiguration::bootstrap(parameters, buckets, first_member, 0));
+        let initial = VoterState::new(ClusterConfiguration::bootstrap(
+            parameters,
+            buckets,
+            first_member,
+            0,
+            ClusterVersion::NEWEST,
+        ));
         let memory: Vec<VoterState> =
             (0..MEMBERS as u64).map(|storage_id| VoterState { storage_id, ..initial.clone() }).collect();
         let rng = StdRng::seed_from_u64(seed);

@@ -78,7 +78,9 @@ async fn bootstrap_cluster(topology: &Topology) {
     let responses = join_all(others.iter().flatten().map(sync)).await;
     let is_majority = 2 * (responses.iter().flatten().count() + 1) > others.len() + 1;
     if is_majority && topology.peers.view().configuration.members().is_empty() {
-        let initial = topology.config.bootstrap_configuration(topology.voter_state.lock().storage_id);
+        let versions = responses.iter().flatten().map(|(_, report)| report.supported_version);
+        let version = versions.fold(topology.peers.supported_version, Ord::min);
+        let initial = topology.config.bootstrap_configuration(topology.storage_id(), version);
         if let Err(error) = topology.learn(&Arc::new(initial)) {
             tracing::warn!(%error, "failed to bootstrap a cluster");
         }

@@ -163,7 +163,9 @@ impl Topology {
             ));
         }
         let recovered = match newest.ring_status(self.me) {
-            _ if newest.members().is_empty() => self.config.bootstrap_configuration(identity),
+            _ if newest.members().is_empty() => {
+                self.config.bootstrap_configuration(identity, self.peers.supported_version)
+            }
             Some(RingStatus::Active | RingStatus::Leaving) => {
                 newest.recovered(self.me, identity, self.context.with_rng(|rng| rng.random()))
             }
