@@ -149,7 +149,7 @@ pub(crate) struct BucketOptions {
     /// How long a bucket of kind `siblings` remembers a delete, such as 7d, or `off`. A new bucket defaults to 24h
     ///
     /// Choose the longest time for which a client may be offline. Within that time, a late edit conflicts with the
-    /// delete, and a late retry changes nothing. The setting requires that no member runs version 0.2.0.
+    /// delete, and a late retry changes nothing.
     #[arg(long, value_name = "TIME", value_parser = parse_duration_or_off, hide_short_help = true)]
     #[serde(deserialize_with = "deserialize_duration_or_off")]
     delete_retention: Option<Duration>,

@@ -11,6 +11,7 @@ mod recover;
 mod repair;
 pub(crate) mod ring;
 mod status;
+mod upgrade;
 
 use crate::cli::block_on;
 use crate::cli::failure::{CliError, Exit};
@@ -26,6 +27,7 @@ pub(crate) enum ClusterCommand {
     Decommission(change::DecommissionCommand),
     Remove(change::RemoveCommand),
     Replace(change::ReplaceCommand),
+    Upgrade(upgrade::UpgradeCommand),
     Backup(backup::ClusterBackupCommand),
     VerifyBackup(backup::VerifyBackupCommand),
     Restore(backup::ClusterRestoreCommand),
@@ -47,6 +49,7 @@ impl ClusterCommand {
             Self::Decommission(command) => block_on(command.run()),
             Self::Remove(command) => block_on(command.run()),
             Self::Replace(command) => block_on(command.run()),
+            Self::Upgrade(command) => block_on(command.run()),
             Self::Backup(command) => block_on(command.run()),
             Self::VerifyBackup(command) => command.run(),
             Self::Restore(command) => block_on(command.run()),

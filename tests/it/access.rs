@@ -213,6 +213,7 @@ fn quic_samples() -> Vec<(Need, Request)> {
         (Admin, Request::Repair(RepairScope::default())),
         (Admin, Request::ChangeRing(RingChange { dry_run: true, ..RingChange::default() })),
         (Admin, Request::Recover { dry_run: true }),
+        (Admin, Request::Upgrade),
         (Admin, Request::Salvage { dry_run: true }),
         (Admin, Request::Access(AccessRequest::Read)),
         (Admin, Request::Access(AccessRequest::Poll(None))),

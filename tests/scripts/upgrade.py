@@ -1,13 +1,14 @@
 #!/usr/bin/env python3
-"""Upgrades four real nodes from 0.2.0, one at a time, as docs/how-to/upgrade.md describes.
+"""Upgrades four real nodes from 0.3.0, one at a time, as docs/how-to/upgrade.md describes.
 
-    sudo tests/scripts/upgrade.py NEW_BINARY [OLD_BINARY]
+    sudo tests/scripts/upgrade.py NEW_BINARY [OLD_BINARY] [--retention {1h,off}]
 
 Meanwhile, the Python clients, gateways and command lines of both versions send requests. While the versions
 are mixed, nodes crash, the network is partitioned, a node joins, and both versions back up the cluster. Nodes
-also return to 0.2.0. The test fails on a wrong response, and on an error outside the injected faults.
+also return to 0.3.0, until the cluster version is raised. The test fails on a wrong response, and on an error
+outside the injected faults. It runs twice: with and without a delete retention.
 
-Without OLD_BINARY, the script builds 0.2.0. The script needs what networks.py needs, the Git history,
+Without OLD_BINARY, the script builds 0.3.0. The script needs what networks.py needs, the Git history,
 and the dependencies of the Python client (`pip install ./clients/python`).
 """
 
@@ -25,10 +26,11 @@ from pathlib import Path
 from typing import Any
 
 from networks import MACHINES, Failure, Network, expect, node_arguments, wait_until
-from upgrade_workload import CASES, KINDS, RETRIES, Snapshot, Workload, contents, verify
+from upgrade_workload import CASES, KINDS, Snapshot, Workload, contents, verify
 
 ROOT = Path(__file__).resolve().parents[2]
-PREVIOUS_RELEASE = "cb4221a3"
+PREVIOUS_RELEASE = "4db9c585"
+RETENTIONS = ["1h", "off"]
 # The machines of the first nodes, of the node that joins, and of the clients.
 NODES, JOINING, CLIENTS = "abcx", "y", "z"
 CONNECT = f"--connect {','.join(MACHINES[machine] for machine in NODES)}"
@@ -66,8 +68,9 @@ def previous_release(binary: Path | None) -> Release:
 
 
 class Upgrade:
-    def __init__(self, network: Network, old: Release, new: Release) -> None:
+    def __init__(self, network: Network, old: Release, new: Release, retention: str) -> None:
         self.network, self.old, self.new = network, old, new
+        self.retention = retention
         self.running: dict[str, Release] = {}
         self.verified: set[tuple[str, str]] = set()
         errors = [(release.package.Unavailable, release.package.UnknownOutcome) for release in (old, new)]
@@ -93,21 +96,24 @@ class Upgrade:
                 self.back_up_and_restore(writer, reader)
         for machine in "cx":
             self.upgrade(machine)
+        with self.step("create a bucket while all nodes are new"):
+            self.create_bucket(new, "late")
+        with self.step("try to raise the version while a is stopped"):
+            self.stop("a")
+            self.expect_upgrade_error("b", "are not responding: a")
+            self.start("a", new)
         self.go_back("a")
         self.upgrade("a")
-        with self.step("turn on delete retention"):
-            self.command(new, "bucket set siblings --delete-retention 1h")
-            self.wait_until_stable()
-            self.check_late_writes()
-            self.command(new, "cluster backup retaining.backup")
-        with self.step("start the old version despite the retention"):
+        with self.step("raise the cluster version"):
+            self.raise_version()
+        with self.step("start the old version too late"):
             self.go_back_too_late("b")
-        with self.step("turn off delete retention"):
-            self.command(new, "bucket set siblings --delete-retention off")
-        self.go_back("b")
-        error = self.command(new, "cluster restore retaining.backup --bucket siblings --into copy", (2,))
-        expect("0.2.0" in error, error)
-        self.upgrade("b")
+        for writer, reader in (old, old), (old, new):
+            with self.step(f"restore the {writer.name} version's backup in the {reader.name} one"):
+                self.back_up_and_restore(writer, reader)
+        if self.retention != "off":
+            with self.step("write after a retained delete"):
+                self.check_late_writes()
         self.workload.stop()
         self.workload.check()
         self.verify(self.workload.snapshot())
@@ -139,9 +145,12 @@ class Upgrade:
         self.network.nodes[machine] = self.network.serve(machine, line, machine)
         self.running[machine] = release
 
-    def restart(self, machine: str, release: Release) -> None:
+    def stop(self, machine: str) -> None:
         self.network.chinwag(machine, "cluster status --until-safe")
         self.network.stop(machine)
+
+    def restart(self, machine: str, release: Release) -> None:
+        self.stop(machine)
         self.start(machine, release)
 
     def wait_until_stable(self) -> None:
@@ -156,9 +165,14 @@ class Upgrade:
         for machine in NODES:
             self.start(machine, self.old)
         self.wait_until_stable()
+        self.command(self.old, f"bucket set default --delete-retention {self.retention}")
         for kind in KINDS:
-            self.command(self.old, f"bucket create {kind} --kind {kind}")
+            self.create_bucket(self.old, kind, kind)
         self.wait_until_stable()
+
+    def create_bucket(self, release: Release, name: str, kind: str = "siblings") -> None:
+        retention = f"--delete-retention {self.retention}" if kind == "siblings" else ""
+        self.command(release, f"bucket create {name} --kind {kind} {retention}")
 
     def start_clients(self) -> None:
         old, new, workload = self.old, self.new, self.workload
@@ -167,10 +181,10 @@ class Upgrade:
             line = f"{release.binary} gateway --http {release.gateway} {CONNECT} {flags}"
             self.network.serve(CLIENTS, line, f"{release.name}-gateway")
         self.network.callback(workload.stop)
-        for release, cases in (old, CASES), (new, CASES + RETRIES):
+        for release in old, new:
             clients = release.client(old.gateway), release.client(new.gateway)
-            workload.run_cases(f"{release.name} client, old gateway first", clients, cases)
-            workload.run_cases(f"{release.name} client, new gateway first", clients[::-1], cases)
+            workload.run_cases(f"{release.name} client, old gateway first", clients, CASES)
+            workload.run_cases(f"{release.name} client, new gateway first", clients[::-1], CASES)
             workload.take_tickets(f"{release.name} tickets", release.client(), release.package.Mismatch)
             workload.watch(f"{release.name} watch", release.client())
             workload.repeat(f"{release.name} command line", partial(self.put_without_retry, release))
@@ -184,21 +198,40 @@ class Upgrade:
 
     def upgrade(self, machine: str) -> None:
         with self.step(f"upgrade {machine}"):
-            error = self.command(self.new, "bucket set siblings --delete-retention 1h", (2,))
-            expect("0.2.0" in error, error)
-            self.command(self.new, f"bucket create {self.workload.new_key('bucket')}")
+            for contact in self.running:
+                self.expect_upgrade_error(contact, "an older release")
+            self.create_bucket(self.new, self.workload.new_key("bucket"))
             self.restart(machine, self.new)
+
+    def expect_upgrade_error(self, machine: str, reason: str) -> None:
+        error = self.network.chinwag(machine, "cluster upgrade", (2,))
+        expect(reason in error, error)
+        self.expect_versions(machine, "0.3", None)
+
+    def expect_versions(self, machine: str, current: str, available: str | None) -> None:
+        status = self.network.status(machine)
+        expect((status["version"], status["available_version"]) == (current, available), str(status))
+        expect(not any("--read-repair" in warning for warning in status["warnings"]), str(status))
+
+    def raise_version(self) -> None:
+        self.expect_versions("a", "0.3", "0.4")
+        for machine in self.running:
+            self.network.chinwag(machine, "cluster upgrade")
+            self.expect_versions(machine, "0.4", None)
+        for arguments in "cluster status --until-safe", "cluster ring", "cluster members", "bucket list":
+            self.command(self.old, arguments)
 
     def go_back(self, machine: str) -> None:
         with self.step(f"return {machine} to the old version"):
             self.restart(machine, self.old)
 
     def go_back_too_late(self, machine: str) -> None:
-        """The old version must exit, and must leave a data directory with which the new version works."""
-        self.network.chinwag(machine, "cluster status --until-safe")
-        self.network.stop(machine)
-        error = self.network.shell(machine, f"{self.old.binary} {node_arguments(machine, NODES)}", (2,))
-        expect("newer version of chinwag" in error, error)
+        """The old version must exit, both with the node's data directory and with an empty one."""
+        self.stop(machine)
+        for name, reason in (machine, "newer version of chinwag"), ("outdated", "upgrade this node"):
+            line = f"{self.old.binary} {node_arguments(machine, NODES, name, data=name)}"
+            error = self.network.shell(machine, line, (2,))
+            expect(reason in error, error)
         self.start(machine, self.new)
 
     def crash(self, machine: str) -> None:
@@ -276,18 +309,21 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("new", type=Path, metavar="NEW_BINARY")
     parser.add_argument("old", type=Path, metavar="OLD_BINARY", nargs="?")
+    parser.add_argument("--retention", choices=RETENTIONS, help="run only with this delete retention")
     options = parser.parse_args()
     new = Release("new", options.new.resolve(), import_client("new_chinwag", ROOT), "127.0.0.1:8002")
     old = previous_release(options.old)
-    with Network(new.binary) as network:
-        try:
-            network.build()
-            enter_namespace(network.namespace(CLIENTS))
-            Upgrade(network, old, new).run()
-        except Failure as failure:
-            print(f"FAILED\n{failure}", flush=True)
-            network.print_logs()
-            sys.exit(1)
+    for retention in [options.retention] if options.retention else RETENTIONS:
+        print(f"Delete retention: {retention}")
+        with Network(new.binary) as network:
+            try:
+                network.build()
+                enter_namespace(network.namespace(CLIENTS))
+                Upgrade(network, old, new, retention).run()
+            except Failure as failure:
+                print(f"FAILED\n{failure}", flush=True)
+                network.print_logs()
+                sys.exit(1)
     print("No response was wrong, and no request failed outside the injected faults.")
 
 

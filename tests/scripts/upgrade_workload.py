@@ -114,9 +114,8 @@ CASES: list[Case] = [
     *itertools.product([overwrite, delete, expire, expire_later], KINDS),
     *itertools.product([count, change_set, change_hash], ["typed"]),
     *itertools.product([conflict, read_own_write], ["siblings"]),
+    *itertools.product([retry], ["siblings", "register"]),
 ]
-# The Python client of 0.2.0 retries by itself, but does not let its caller choose the idempotency key.
-RETRIES: list[Case] = [(retry, "siblings"), (retry, "register")]
 
 
 class Workload:

@@ -173,18 +173,16 @@ impl RepairService {
 
     async fn open_stream(&self, peer: NodeId, opening: Bytes) -> Result<ExchangeStream<'_>, ExchangeError> {
         let (reader, writer) = self.peers.open_exchange(peer, opening).await?;
-        let level = self.peers.level_of(&self.peers.view(), peer);
-        Ok(ExchangeStream::new(self.bandwidth(), stream::frames(reader), writer, level))
+        Ok(ExchangeStream::new(self.bandwidth(), stream::frames(reader), writer))
     }
 
-    /// Serves the exchange or the hint that a peer with protocol `level` has started with the frame `opening`.
+    /// Serves the exchange or the hint that a peer has started with the frame `opening`.
     /// Returns `None` on a protocol error.
     pub(crate) async fn respond(
         &self,
         opening: &Bytes,
         reader: FrameReader,
         writer: FrameSender,
-        level: Option<u16>,
     ) -> Option<()> {
         let on_clock = |group, epoch_tag, peer, clock: &DotSet| {
             let agree = self.peers.view().epoch_tag(group) == epoch_tag;
@@ -194,7 +192,7 @@ impl RepairService {
             }
             agree
         };
-        let stream = ExchangeStream::new(self.bandwidth(), stream::frames(reader), writer, level);
+        let stream = ExchangeStream::new(self.bandwidth(), stream::frames(reader), writer);
         let served = match codec::decode(opening).ok()? {
             ExchangeFrame::Hint { from, epoch_tag } => {
                 hints::receive_large(self, from, epoch_tag, stream).await

@@ -51,7 +51,7 @@ impl ResponseStream {
     pub(crate) fn send<T: LeveledResponse>(&self, call: u64, response: &T, too_long: impl FnOnce(&str) -> T) {
         let Self { frames, queues, last_response_bytes, .. } = self;
         queues.response_frames.record(frames.queued() + 1);
-        let converted = if self.level == Some(1) { response.to_level_1() } else { None };
+        let converted = if self.level == Some(2) { response.to_level_2() } else { None };
         match frames.push(call, converted.as_ref().unwrap_or(response)) {
             Ok(bytes) => last_response_bytes.store(bytes, Ordering::Relaxed),
             Err(EnqueueError::TooLong) => {

@@ -105,6 +105,10 @@ impl ResponseHandler for NodeService {
 }
 
 impl StreamService for NodeService {
+    fn check_peer(&self, connection: &quinn::Connection) -> Result<(), ErrorResponse> {
+        self.peers.check_inbound_level(connection)
+    }
+
     async fn dispatch_peer_batch(
         self: &Arc<Self>,
         frames: Drain<'_, Frame>,
@@ -139,7 +143,7 @@ impl StreamService for NodeService {
         reader: FrameReader,
         stream: &ResponseStream,
     ) -> Option<()> {
-        self.repair.respond(&opening, reader, stream.frames.clone(), stream.level).await
+        self.repair.respond(&opening, reader, stream.frames.clone()).await
     }
 }
 
@@ -260,6 +264,10 @@ impl NodeService {
             Request::ChangeRing(change) => self.change_ring(&change).await.map(Response::Plan),
             Request::Recover { dry_run } => {
                 self.topology.recover(dry_run).await?;
+                Ok(self.status().await)
+            }
+            Request::Upgrade => {
+                self.raise_version().await?;
                 Ok(self.status().await)
             }
             Request::FirstId => Ok(Response::FirstId(OperationId {

@@ -36,10 +36,16 @@ pub struct ClusterStatus {
     /// stop.
     pub unsafe_to_stop: Vec<String>,
     /// The risks of stopping the node that served the request, against which waiting does not help: its zone has too
-    /// few replicas, or some links lose packets or cannot be checked. They do not make the node unsafe to stop.
+    /// few replicas, or some links lose packets. They do not make the node unsafe to stop.
     pub stop_warnings: Vec<String>,
     /// Statistics of stale reads, summed over all nodes that responded. Each node counts from its own start.
     pub staleness: Vec<StaleReads>,
+    /// The cluster version, such as `0.4`: the oldest release that can run in the cluster. Not set before the
+    /// cluster's first configuration is decided.
+    pub version: Option<String>,
+    /// The later version to which `chinwag cluster upgrade` would raise the cluster. Not set unless every member
+    /// has responded and supports a later version.
+    pub available_version: Option<String>,
 }
 
 /// The state of the data connections between all members.
@@ -233,8 +239,7 @@ pub struct BucketSettings {
     /// of a set or fields of a hash.
     pub siblings_max: Option<usize>,
     /// How long a bucket of kind `siblings` remembers a delete at least. Within that time, a late edit conflicts with
-    /// the delete, and a late retry changes nothing. The default is 24 hours. While a member may run version 0.2.0,
-    /// the default and the only valid setting is zero.
+    /// the delete, and a late retry changes nothing. The default is 24 hours.
     pub delete_retention: Option<Duration>,
     /// The database number with which Redis clients select this bucket. No two buckets have the same number,
     /// and a bucket of kind `siblings` has none.

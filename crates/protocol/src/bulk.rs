@@ -42,7 +42,7 @@ pub enum BulkRequest {
         nonce: u64,
     },
     /// Fails unless all these buckets could be created or given these settings, and returns the catalog. Changes
-    /// nothing. This request needs protocol level 2.
+    /// nothing.
     CheckBuckets(Vec<Bucket>),
 }
 
@@ -145,7 +145,7 @@ pub enum ExportedData {
     },
     /// The value of a register.
     Register(RegisterValue),
-    /// The tombstones of a deleted key, within its bucket's delete retention. This variant needs protocol level 2.
+    /// The tombstones of a deleted key, within its bucket's delete retention.
     RetainedDelete {
         /// The number of versions. An import gives each of them a new dot.
         count: u32,

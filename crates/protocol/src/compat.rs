@@ -1,144 +1,116 @@
-//! Converts client messages to and from protocol level 1, which is the level of version 0.2.0.
+//! Converts client messages to and from protocol level 2, which is the level of release 0.3.
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use chinwag_topology::{EncodedKind, ReadFanout, ReadRepair};
+use chinwag_topology::{ClusterVersion, EncodedKind, RAISE_VERSION_HINT, ReadFanout, ReadRepair};
 use serde::{Deserialize, Serialize};
 
-use crate::admin::BucketSettings;
-use crate::bulk::{BulkRequest, BulkResponse, ExportedData, ExportedKey};
-use crate::typed::TypedResult;
-use crate::wire::{ErrorResponse, PutResponse, Request, Response, WireDot};
-
-/// The remedy for a request that needs a newer version on a node.
-pub const UPGRADE_HINT: &str = "upgrade and start all nodes, and then repeat the request";
+use crate::admin::{BucketSettings, ClusterStatus, MemberStatus};
+use crate::staleness::StaleReads;
+use crate::wire::{ErrorResponse, Request, Response};
 
 /// A response whose form depends on the protocol level of its connection.
 pub trait LeveledResponse: Serialize + Sized {
-    /// Returns the form for a requester with protocol level 1, or `None` if the response is the same at that level.
-    fn to_level_1(&self) -> Option<Self>;
-
-    /// Converts a decoded response to the current form.
-    #[must_use]
-    fn into_current(self) -> Self;
+    /// Returns the form for a requester with protocol level 2, or `None` if the response is the same at that level.
+    fn to_level_2(&self) -> Option<Self>;
 }
 
 impl LeveledResponse for Response {
-    fn to_level_1(&self) -> Option<Self> {
-        Some(match self {
-            Self::Put(put) => Self::Level1Put(put.clone().into()),
-            Self::Buckets(buckets) => Self::Buckets(buckets.iter().map(without_retention).collect()),
-            Self::Bulk(response) => {
-                let mut response = response.clone();
-                match &mut response {
-                    BulkResponse::Catalog(catalog) => {
-                        catalog
-                            .buckets
-                            .iter_mut()
-                            .for_each(|bucket| bucket.delete_retention = Duration::ZERO);
-                    }
-                    BulkResponse::Exported(page) => page.keys.iter_mut().for_each(export_at_level_1),
-                    BulkResponse::Imported => {}
-                }
-                Self::Bulk(response)
-            }
-            _ => return None,
-        })
-    }
-
-    fn into_current(self) -> Self {
+    fn to_level_2(&self) -> Option<Self> {
         match self {
-            Self::Level1Put(put) => Self::Put(put.into()),
-            current => current,
+            Self::Status(status) => Some(Self::Level2Status(Box::new(ClusterStatus::clone(status).into()))),
+            _ => None,
         }
     }
 }
 
 impl Response {
-    /// Adds to the response of a node with protocol level 1 what such a node cannot have checked.
+    /// Converts a decoded response to the current form.
     #[must_use]
-    pub fn with_level_1_warnings(mut self) -> Self {
-        if let Self::Status(status) = &mut self {
-            status
-                .stop_warnings
-                .push("no links were checked, because the node runs version 0.2.0".to_owned());
+    pub fn into_current(self) -> Self {
+        match self {
+            Self::Level2Status(status) => Self::Status(Box::new((*status).into())),
+            current => current,
         }
-        self
     }
 }
 
 impl Request {
-    /// Returns the form for a node with protocol level 1, or `None` if the request is the same at that level.
+    /// Checks that a node with the protocol level `level` can decode this request.
     ///
     /// # Errors
-    /// Fails if such a node cannot do what the request asks. `node` names the node in the error.
-    pub fn to_level_1(&self, node: impl std::fmt::Display) -> Result<Option<Self>, ErrorResponse> {
-        let unsupported = |feature| {
-            let message = format!("the node at {node} runs version 0.2.0, which does not support {feature}");
-            Err(ErrorResponse::invalid(message).with_hint(UPGRADE_HINT))
-        };
-        Ok(Some(match self {
-            Self::ListConflicts(_) => return unsupported("listing conflicts"),
-            Self::Links => return unsupported("reports of links"),
-            Self::CreateBucket(settings) | Self::SetBucket(settings)
-                if settings.delete_retention > Some(Duration::ZERO) =>
-            {
-                return unsupported("a delete retention");
+    /// Fails if the request needs a higher level. `node` names the node in the error.
+    pub fn check_level(&self, level: Option<u16>, node: impl std::fmt::Display) -> Result<(), ErrorResponse> {
+        match (self, level) {
+            (Self::Upgrade, Some(2)) => {
+                let message = format!(
+                    "cannot raise the cluster version, because the node at {node} runs an older release"
+                );
+                Err(ErrorResponse::invalid(message).with_hint(RAISE_VERSION_HINT))
             }
-            Self::CreateBucket(settings) => Self::CreateBucket(without_retention(settings)),
-            Self::SetBucket(settings) => Self::SetBucket(without_retention(settings)),
-            Self::Bulk(request) => {
-                let mut request = request.clone();
-                match &mut *request {
-                    BulkRequest::Prepare { bucket, .. } => bucket.delete_retention = Duration::ZERO,
-                    BulkRequest::Import(import) => {
-                        import.keys.iter_mut().for_each(|(_, key)| export_at_level_1(key))
-                    }
-                    BulkRequest::CheckBuckets(_) => *request = BulkRequest::Catalog,
-                    BulkRequest::Catalog | BulkRequest::Export(_) | BulkRequest::Finish { .. } => {}
-                }
-                Self::Bulk(request)
-            }
-            _ => return Ok(None),
-        }))
+            _ => Ok(()),
+        }
     }
 }
 
-fn without_retention(settings: &BucketSettings) -> BucketSettings {
-    BucketSettings { delete_retention: None, ..settings.clone() }
-}
-
-/// At level 1, a retained delete is transferred like a key that has a value.
-fn export_at_level_1(key: &mut ExportedKey) {
-    if let ExportedData::RetainedDelete { count, state } = key.data.clone() {
-        key.data = ExportedData::Siblings { count, state };
-    }
-}
-
-/// A [`PutResponse`] without the number of siblings and the timestamp.
+/// A [`ClusterStatus`] without the cluster version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Level1PutResponse {
-    context: Bytes,
-    dot: WireDot,
-    replicas: Vec<String>,
-    session: Bytes,
-    replies: Vec<TypedResult>,
+pub struct Level2Status {
+    node: String,
+    cluster: Option<String>,
+    epoch: u64,
+    members: Vec<MemberStatus>,
+    moving: u64,
+    moved: u64,
+    under_replicated: u64,
+    in_progress: Vec<String>,
+    warnings: Vec<String>,
+    unsafe_to_stop: Vec<String>,
+    stop_warnings: Vec<String>,
+    staleness: Vec<StaleReads>,
 }
 
-impl From<PutResponse> for Level1PutResponse {
-    fn from(PutResponse { context, dot, replicas, session, replies, .. }: PutResponse) -> Self {
-        Self { context, dot, replicas, session, replies }
+impl From<ClusterStatus> for Level2Status {
+    fn from(status: ClusterStatus) -> Self {
+        Self {
+            node: status.node,
+            cluster: status.cluster,
+            epoch: status.epoch,
+            members: status.members,
+            moving: status.moving,
+            moved: status.moved,
+            under_replicated: status.under_replicated,
+            in_progress: status.in_progress,
+            warnings: status.warnings,
+            unsafe_to_stop: status.unsafe_to_stop,
+            stop_warnings: status.stop_warnings,
+            staleness: status.staleness,
+        }
     }
 }
 
-impl From<Level1PutResponse> for PutResponse {
-    fn from(Level1PutResponse { context, dot, replicas, session, replies }: Level1PutResponse) -> Self {
-        Self { context, dot, replicas, session, replies, sibling_count: None, timestamp: None }
+impl From<Level2Status> for ClusterStatus {
+    fn from(status: Level2Status) -> Self {
+        Self {
+            version: (status.epoch > 0).then(|| ClusterVersion::V0_3.to_string()),
+            available_version: None,
+            node: status.node,
+            cluster: status.cluster,
+            epoch: status.epoch,
+            members: status.members,
+            moving: status.moving,
+            moved: status.moved,
+            under_replicated: status.under_replicated,
+            in_progress: status.in_progress,
+            warnings: status.warnings,
+            unsafe_to_stop: status.unsafe_to_stop,
+            stop_warnings: status.stop_warnings,
+            staleness: status.staleness,
+        }
     }
 }
 
-/// The encoding of [`BucketSettings`], which has the bytes of level 1 unless it has a delete retention.
+/// The encoding of [`BucketSettings`], in which the kind also holds the delete retention.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct EncodedBucketSettings {
     name: String,

@@ -2,7 +2,7 @@
 //!
 //! Nodes and clients announce their levels in the TLS handshake, by ALPN (RFC 7301), and the handshake selects
 //! the highest level that both sides know. A node closes a connection on which it receives a message that it
-//! cannot decode. The sender of a message that level 1 lacks must therefore check [`protocol_level`] first.
+//! cannot decode. The sender of a message that level 2 lacks must therefore check [`protocol_level`] first.
 
 use chinwag_topology::ClusterVersion;
 use quinn::crypto::rustls::HandshakeData;
@@ -13,6 +13,8 @@ use crate::codec::PROTOCOL_VERSION;
 ///
 /// Release 0.3 has level 2. Level 3 adds the cluster version.
 pub const PROTOCOL_LEVEL: u16 = ClusterVersion::NEWEST.protocol_level();
+/// The lowest protocol level with which this build connects.
+const PROTOCOL_LEVEL_MIN: u16 = ClusterVersion::V0_3.protocol_level();
 /// Takes the place of a cluster id in an ALPN name.
 const OTHER_CLUSTER: &str = "other";
 
@@ -36,7 +38,7 @@ pub enum PeerCluster {
     Own,
     /// The nodes belong to different clusters.
     Other,
-    /// One side had not joined a cluster at the time of the handshake, or runs version 0.2.0.
+    /// One side had not joined a cluster at the time of the handshake.
     Unknown,
 }
 
@@ -53,7 +55,7 @@ impl PeerCluster {
 
 /// Returns the ALPN names of a node that belongs to `cluster`, if to any; see [`PeerCluster`].
 pub(crate) fn alpn_names_in(cluster: Option<u64>, protocol: &str, highest: u16) -> Vec<Vec<u8>> {
-    let clusters = cluster.filter(|_| highest > 1).map(|id| [format!("{id:x}"), OTHER_CLUSTER.to_owned()]);
+    let clusters = cluster.map(|id| [format!("{id:x}"), OTHER_CLUSTER.to_owned()]);
     let protocols = clusters.into_iter().flatten().map(|cluster| format!("{protocol}@{cluster}"));
     protocols.chain([protocol.to_owned()]).flat_map(|protocol| alpn_names(&protocol, highest)).collect()
 }
@@ -61,5 +63,8 @@ pub(crate) fn alpn_names_in(cluster: Option<u64>, protocol: &str, highest: u16) 
 /// Returns the ALPN names of the levels of `protocol` from `highest` down. The names include the protocol
 /// version, so that incompatible builds fail in the handshake.
 pub(crate) fn alpn_names(protocol: &str, highest: u16) -> Vec<Vec<u8>> {
-    (1..=highest).rev().map(|level| format!("{protocol}/{PROTOCOL_VERSION}.{level}").into_bytes()).collect()
+    (PROTOCOL_LEVEL_MIN..=highest)
+        .rev()
+        .map(|level| format!("{protocol}/{PROTOCOL_VERSION}.{level}").into_bytes())
+        .collect()
 }

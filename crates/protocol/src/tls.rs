@@ -527,7 +527,7 @@ mod tests {
 
     #[tokio::test]
     async fn other_protocol_or_older_version_is_reported_as_protocol_mismatch() {
-        for protocols in [&["h3"][..], &["chinwag/12"], &["chinwag/13.2", "chinwag/13"]] {
+        for protocols in [&["h3"][..], &["chinwag/12"], &["chinwag/13.2", "chinwag/13"], &["chinwag/17.1"]] {
             for kind in [EndpointKind::Member, EndpointKind::Client] {
                 let error = handshake_error(&identity(1, kind), server_with_protocols(protocols)).await;
                 assert!(matches!(error, DialError::Rejected(_, HandshakeMismatch::Protocol)), "{error}");

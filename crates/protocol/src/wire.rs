@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use crate::admin::{BucketSettings, ClusterLinks, ClusterStatus, RebalancePlan, RingChange};
 use crate::auth::{AccessRequest, AccessResponse};
 use crate::bulk::{BulkRequest, BulkResponse};
-use crate::compat::Level1PutResponse;
+use crate::compat::Level2Status;
 pub use crate::consistency::{Consistency, ConsistencyError};
 pub use crate::error::{ErrorCode, ErrorResponse};
 use crate::listing::{ChangesRequest, ChangesResponse, ListRequest, ListResponse};
@@ -164,10 +164,12 @@ pub enum Request {
     /// Reports Redis commands that a gateway has refused, so that the cluster's status can show them. Each
     /// command's name has the number of refusals since the gateway's previous report.
     ReportRefusals(BTreeMap<String, u64>),
-    /// Returns one page of the keys that are in conflict. This request needs protocol level 2.
+    /// Returns one page of the keys that are in conflict.
     ListConflicts(ListRequest),
-    /// Returns the state of the links between all members. This request needs protocol level 2.
+    /// Returns the state of the links between all members.
     Links,
+    /// Raises the cluster version to the newest one that this node supports. This request needs protocol level 3.
+    Upgrade,
 }
 
 impl Request {
@@ -183,8 +185,8 @@ impl Request {
 pub enum Response {
     /// The response to a get.
     Get(GetResponse),
-    /// The form of `Put` at protocol level 1.
-    Level1Put(Level1PutResponse),
+    /// Keeps the position of a variant that only release 0.2 used. No node sends this variant.
+    Reserved,
     /// The response to `Members`, sorted by name.
     Members(Vec<MemberInfo>),
     /// The response to `Ring`.
@@ -204,8 +206,8 @@ pub enum Response {
     Metrics(Vec<Metric>),
     /// The response to `WatchMembers`.
     WatchMembers(WatchResponse),
-    /// The response to `Status` and `Recover`.
-    Status(Box<ClusterStatus>),
+    /// The form of `Status` at protocol level 2.
+    Level2Status(Box<Level2Status>),
     /// The response to `ChangeRing`.
     Plan(RebalancePlan),
     /// The response to all bucket requests: the settings of every bucket, sorted by name.
@@ -236,6 +238,8 @@ pub enum Response {
     Put(PutResponse),
     /// The response to `Links`.
     Links(ClusterLinks),
+    /// The response to `Status`, `Recover` and `Upgrade`.
+    Status(Box<ClusterStatus>),
 }
 
 /// A dot, which identifies a version: the actor id of the replica that coordinated the write, and that
@@ -308,10 +312,9 @@ pub struct PutResponse {
     /// The result of each operation of a [`Mutation::Apply`]. It is empty for any other mutation.
     pub replies: Vec<TypedResult>,
     /// The number of values and conflicting deletes that the coordinator's replica has after the write. `None` in a
-    /// bucket without siblings, and at protocol level 1.
+    /// bucket without siblings.
     pub sibling_count: Option<usize>,
-    /// The hybrid logical clock timestamp of the version in an LWW bucket. `None` in other buckets, and at protocol
-    /// level 1.
+    /// The hybrid logical clock timestamp of the version in an LWW bucket. `None` in other buckets.
     pub timestamp: Option<u64>,
 }
 

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU16;
-use std::time::Duration;
 
 use chinwag_membership::{Name, NodeId, Tokens};
 use chinwag_safety::without_rule;
@@ -77,6 +76,8 @@ pub struct ConfigurationChange {
     /// replica groups get a new epoch. Acceptors then reject all ballots of earlier epochs, so the member
     /// cannot break a forgotten promise.
     pub bump_epoch_for: Option<NodeId>,
+    /// The version to which the cluster is raised, unless the cluster has that version or a later one.
+    pub version: Option<ClusterVersion>,
 }
 
 /// The reason why a change was rejected. The configuration is unchanged.
@@ -108,6 +109,16 @@ pub enum ChangeError {
     /// A bucket of this name exists with another kind or replication factor.
     #[error("bucket `{0}` already exists with a different kind or replication factor")]
     ImmutableBucketSettings(String),
+    /// These members do not support the requested cluster version.
+    #[error("cannot raise the cluster version, because these members run an older release: {}", list(.0))]
+    OutdatedMembers(BTreeSet<Name>),
+    /// These members have not reported, and so may not support the requested cluster version.
+    #[error("cannot raise the cluster version, because these members are not responding: {}", list(.0))]
+    UnresponsiveMembers(BTreeSet<Name>),
+}
+
+fn list(names: &BTreeSet<Name>) -> String {
+    Vec::from_iter(names.iter().map(Name::as_str)).join(", ")
 }
 
 impl ChangeError {
@@ -134,6 +145,11 @@ impl ChangeError {
                  list the partitions first)"
             }
             Self::ImmutableBucketSettings(_) => "these settings cannot change; choose another name",
+            Self::OutdatedMembers(_) => "restart these members with the new release, one at a time",
+            Self::UnresponsiveMembers(_) => {
+                "start these members with the new release or, if they are permanently lost, remove them with \
+                 `chinwag cluster remove`"
+            }
         };
         Some(hint.to_owned())
     }
@@ -183,6 +199,9 @@ impl ClusterConfiguration {
         }
         if let Some(name) = &change.delete_bucket {
             next.delete_bucket(name);
+        }
+        if let Some(version) = change.version.filter(|&version| version > self.version) {
+            next.raise_version(version, &reports)?;
         }
         next.update_voters(&reports);
         if self.id.epoch() == 0 {
@@ -258,6 +277,37 @@ impl ClusterConfiguration {
         let is_retired = self.is_retired(member, storage_id);
         without_rule!(NoRejoin, let is_retired = false);
         !self.is_current_member(member) && !is_retired && !self.is_in_any_placement(member)
+    }
+
+    /// Checks that every current member has reported, and supports `version`.
+    ///
+    /// # Errors
+    /// [`ChangeError::OutdatedMembers`] or [`ChangeError::UnresponsiveMembers`].
+    pub fn check_support(&self, version: ClusterVersion, reports: &NodeReports) -> Result<(), ChangeError> {
+        let (reported, unresponsive): (Vec<_>, Vec<_>) =
+            self.current_members().partition(|id| reports.contains_key(id));
+        let outdated =
+            Vec::from_iter(reported.into_iter().filter(|id| reports[id].supported_version < version));
+        let names = |ids: &[NodeId]| ids.iter().map(|id| self.members[id].name.clone()).collect();
+        if !outdated.is_empty() {
+            return Err(ChangeError::OutdatedMembers(names(&outdated)));
+        }
+        if !unresponsive.is_empty() {
+            return Err(ChangeError::UnresponsiveMembers(names(&unresponsive)));
+        }
+        Ok(())
+    }
+
+    /// Raises the version, and bumps the epoch of every replica group. A coordinator and a replica that have the
+    /// same epoch tag therefore have the same version.
+    ///
+    /// A node of an older release cannot decode the result. Such a node thus counts towards no quorum of the other
+    /// nodes, and cannot send the report that it needs in order to join.
+    fn raise_version(&mut self, version: ClusterVersion, reports: &NodeReports) -> Result<(), ChangeError> {
+        self.check_support(version, reports)?;
+        self.version = version;
+        self.placements.values_mut().for_each(|placement| placement.bump_epoch(self.id.epoch()));
+        Ok(())
     }
 
     pub(crate) fn is_in_any_placement(&self, member: NodeId) -> bool {
@@ -383,8 +433,6 @@ impl ClusterConfiguration {
         let Some(index) = self.buckets().iter().position(|bucket| bucket.name == name) else { return };
         let mut bucket = self.buckets.remove(index);
         bucket.lifecycle.is_deleted = true;
-        // The record of a deleted bucket is permanent, and must not keep nodes from returning to version 0.2.0.
-        bucket.delete_retention = Duration::ZERO;
         self.bump_epochs_for(&bucket);
         self.buckets.push(bucket);
     }

@@ -85,7 +85,7 @@ pub enum EncodedKind {
     Register,
     /// [`BucketKind::Typed`] without newer settings.
     Typed,
-    /// A kind, which a request may omit, and a delete retention. This variant needs protocol level 2.
+    /// A kind, which a request may omit, and a delete retention.
     WithDeleteRetention(Option<BucketKind>, Duration),
 }
 

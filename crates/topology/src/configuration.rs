@@ -258,11 +258,6 @@ impl ClusterConfiguration {
         &self.buckets[..self.buckets.partition_point(|bucket| !bucket.lifecycle.is_deleted)]
     }
 
-    /// Returns the protocol level that a node needs to decode this configuration, and that all members thus have.
-    pub fn protocol_level(&self) -> u16 {
-        if self.buckets.iter().all(|bucket| bucket.delete_retention.is_zero()) { 1 } else { 2 }
-    }
-
     /// Returns all buckets that were ever deleted, in order of deletion.
     pub fn deleted_buckets(&self) -> &[Bucket] {
         &self.buckets[self.buckets().len()..]

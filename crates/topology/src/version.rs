@@ -8,7 +8,7 @@ pub const RAISE_VERSION_HINT: &str = "upgrade all nodes, and then run `chinwag c
 /// The oldest release of chinwag that can run in a cluster. Nodes store and send only what that release can use.
 ///
 /// The version is part of the [`ClusterConfiguration`](crate::ClusterConfiguration). A new cluster has the newest
-/// version that its first nodes support. Afterwards, only an operator raises the version, and nothing lowers it.
+/// version that its first nodes support. Afterwards, only an operator raises the version.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ClusterVersion {
     /// Release 0.3. A configuration without a stored version has this version, which is therefore the default.

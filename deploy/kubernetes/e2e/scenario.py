@@ -155,6 +155,8 @@ class Scenario:
             pass
         with self.step("rolling upgrade", 4):
             helm("image.tag=new")
+        with self.step("raise the cluster version", 4):
+            chinwag("cluster upgrade")
 
     def scale(self):
         with self.step("scale to 6 with helm", 6):

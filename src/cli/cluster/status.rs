@@ -187,6 +187,10 @@ pub(super) fn render(status: &ClusterStatus) -> String {
         let names = std::iter::once(name).chain(std::iter::repeat("")).map(str::to_owned);
         lines.extend(names.zip(items.into_iter().chain(otherwise)));
     };
+    let upgrade = status.available_version.as_ref().map(|version| {
+        format!("all members support {version}; run `chinwag cluster upgrade` once no node needs to go back")
+    });
+    list("cluster version", status.version.iter().cloned().chain(upgrade).collect(), None);
     list("changes in progress", changes_in_progress(status), Some("none"));
     let under_replicated = counted(status.under_replicated, "partition");
     list("under-replicated", vec![under_replicated], None);

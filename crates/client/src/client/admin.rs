@@ -13,8 +13,6 @@ use crate::ErrorCode;
 
 /// Longer than the time that a node spends on trying to commit a reconfiguration.
 const RECONFIGURATION_TIMEOUT: Duration = Duration::from_secs(30);
-/// Long, because a repair may transfer a node's entire data set.
-const REPAIR_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The administrative requests of a [`Client`]: the cluster's status, ring changes, buckets, repairs, roles,
 /// credentials and [backups](crate::backup). They use the client's connections, identity and timeout.
@@ -56,8 +54,7 @@ impl AdminClient<'_> {
     /// links for this request, which takes up to two seconds if a link or a member does not respond.
     ///
     /// # Errors
-    /// [`ErrorCode::Invalid`] if the contact node runs version 0.2.0, or another [`RequestError`] if no node responds
-    /// within the client's timeout (5 s by default). Nothing was changed.
+    /// [`RequestError`] if no node responds within the client's timeout (5 s by default). Nothing was changed.
     pub async fn links(self) -> Result<ClusterLinks, RequestError> {
         match self.client.send(Request::Links, self.client.timeout).await? {
             Response::Links(links) => Ok(links),
@@ -88,6 +85,18 @@ impl AdminClient<'_> {
             Response::Plan(plan) => Ok(plan),
             other => Err(unexpected_response(other)),
         }
+    }
+
+    /// Raises the cluster version to the newest one that the contact node supports, and returns the cluster's
+    /// status. Afterwards, **no node can go back to an older release**. The call changes nothing if the cluster has
+    /// that version already. The timeout is 30 s, whatever the client's timeout is.
+    ///
+    /// # Errors
+    /// - [`ErrorCode::Invalid`]: a member runs an older release or does not respond; the message names the member.
+    /// - [`ErrorCode::Unavailable`]: the node knows no cluster, or no majority of the voters is reachable.
+    /// - [`ErrorCode::Unknown`]: the voters did not decide in time, and may still do so. A retry is safe.
+    pub async fn upgrade(self) -> Result<ClusterStatus, RequestError> {
+        self.request_status(Request::Upgrade, RECONFIGURATION_TIMEOUT).await
     }
 
     /// Makes the contact node the only voter, to recover from the loss of a majority of the voters.
@@ -207,14 +216,13 @@ impl AdminClient<'_> {
     }
 
     /// Runs a [repair](Self::repair) that is limited to one peer or to a range of partitions. The default
-    /// scope covers all peers and partitions. The repair has no timeout while it makes progress, except for 10
-    /// minutes on a node of version 0.2.0.
+    /// scope covers all peers and partitions. The repair has no timeout while it makes progress.
     ///
     /// # Errors
     /// The errors of [`repair`](Self::repair), and [`ErrorCode::Invalid`] if `scope` names an unknown peer
     /// or partition.
     pub async fn repair_within(self, scope: RepairScope) -> Result<RepairReport, RequestError> {
-        match self.client.send(Request::Repair(scope), REPAIR_TIMEOUT).await? {
+        match self.client.send(Request::Repair(scope), self.client.timeout).await? {
             Response::Repair(report) => Ok(report),
             other => Err(unexpected_response(other)),
         }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_protocol::codec;
-use chinwag_protocol::compat::LeveledResponse as _;
 use chinwag_protocol::frame::CallError;
 use chinwag_protocol::tls::{DialError, certificate_rejection};
 use chinwag_protocol::wire::{ErrorResponse, Request, RequestHandler, Response};
@@ -79,12 +78,11 @@ impl Client {
                 }
             };
             let &NodeConnection { address, ref connection, ref caller, ref transfers, level } = &*node;
-            let converted = if level == Some(1) { request.to_level_1(address)? } else { None };
-            // A node of version 0.2.0 sends no keepalives.
-            let result = if request.is_transfer() && level > Some(1) {
+            request.check_level(level, address)?;
+            let result = if request.is_transfer() {
                 Ok(transfers.request(request).await)
             } else {
-                timeout_at(deadline, caller.request(converted.as_ref().unwrap_or(request))).await
+                timeout_at(deadline, caller.request(request)).await
             };
             let error = match result {
                 Ok(Ok(response)) => match decode_response(&response) {
@@ -99,11 +97,7 @@ impl Client {
                         {
                             connections.rotate_contact(caller);
                         }
-                        return if level == Some(1) {
-                            response.map(Response::with_level_1_warnings)
-                        } else {
-                            response
-                        };
+                        return response;
                     }
                 },
                 Ok(Err(CallError::TooLong)) => {

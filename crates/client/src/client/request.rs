@@ -176,10 +176,10 @@ pub struct PutResult {
     /// responded.
     pub replicas: Vec<String>,
     /// The number of values and conflicting deletes that the coordinator's replica has after the write. The key is in
-    /// conflict if the number is above 1. `None` in a bucket without siblings, and from a node of version 0.2.0.
+    /// conflict if the number is above 1. `None` in a bucket without siblings.
     pub sibling_count: Option<usize>,
     /// In an `lww` bucket, the version's timestamp: of two concurrent writes, the one with the higher timestamp wins.
-    /// The number has no unit. `None` in other buckets, and from a node of version 0.2.0.
+    /// The number has no unit. `None` in other buckets.
     pub timestamp: Option<u64>,
 }
 

@@ -1,7 +1,7 @@
-//! The administrative endpoints for buckets and nodes. All of them are idempotent.
+//! The administrative endpoints for buckets, nodes and the cluster version. All of them are idempotent.
 
 use axum_core::response::IntoResponse;
-use chinwag_client::admin::{BucketSettings, RebalancePlan, RingChange};
+use chinwag_client::admin::{BucketSettings, ClusterStatus, RebalancePlan, RingChange};
 use chinwag_client::{ErrorCode, RequestError};
 use hyper::http::StatusCode;
 
@@ -108,6 +108,18 @@ pub(crate) const REMOVE: Route = Route {
     parameters: &[NODE, DRY_RUN, DATA_IS_LOST],
     problems: &[Code::Refused, Code::DataAtRisk, Code::Unavailable, Code::Unknown],
     handler: |call| Box::pin(change_ring(call, |change| &mut change.remove)),
+    ..JOIN
+};
+
+pub(crate) const UPGRADE: Route = Route {
+    id: "upgrade_cluster",
+    summary: "Raise the cluster version, after which no node can go back to an older release",
+    path: "/v1/admin/upgrade",
+    parameters: &[],
+    responses: &[ResponseSpec(200, "The cluster's status.", &[json_of::<ClusterStatus>()], &[])],
+    handler: |call| {
+        Box::pin(async move { Ok(json(&call.client().admin().upgrade().await.map_err(change_failed)?)) })
+    },
     ..JOIN
 };
 

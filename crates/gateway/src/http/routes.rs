@@ -198,6 +198,7 @@ pub(crate) static ROUTES: &[Route] = &[
     admin::JOIN,
     admin::DECOMMISSION,
     admin::REMOVE,
+    admin::UPGRADE,
     credentials::LIST_ROLES,
     credentials::SET_ROLE,
     credentials::DELETE_ROLE,

@@ -161,8 +161,8 @@ fn peer_response(response: PeerResponse, names: &Names) -> String {
             "error: rejected a hint".to_owned()
         }
         PeerResponse::Stored | PeerResponse::HintsStored(_) => "stored".to_owned(),
-        PeerResponse::Coordinated(Ok(_)) | PeerResponse::Level1Coordinated(Ok(_)) => "ok".to_owned(),
-        PeerResponse::Coordinated(Err(_)) | PeerResponse::Level1Coordinated(Err(_)) => "error".to_owned(),
+        PeerResponse::Coordinated(Ok(_)) => "ok".to_owned(),
+        PeerResponse::Coordinated(Err(_)) | PeerResponse::Reserved => "error".to_owned(),
         PeerResponse::Failed(reason) => format!("error: {reason}"),
         PeerResponse::NoSpace(reason) => format!("error: {reason}"),
         PeerResponse::EpochMismatch => "rejected: the rings differ".to_owned(),

@@ -1,24 +1,24 @@
-//! Converts the messages that this node exchanges with nodes of version 0.2.0, which have protocol level 1, and keeps
-//! newer messages and settings away from those nodes.
+//! Converts the messages that this node exchanges with nodes of release 0.3, which have protocol level 2, and keeps
+//! those nodes out of a cluster that has a later version.
 
 use std::net::SocketAddr;
 
+use chinwag_consensus::{PaxosRequest, PaxosResponse};
 use chinwag_membership::NodeId;
-use chinwag_protocol::PROTOCOL_LEVEL;
-use chinwag_protocol::compat::{LeveledResponse, UPGRADE_HINT};
+use chinwag_protocol::compat::LeveledResponse;
 use chinwag_protocol::wire::ErrorResponse;
-use chinwag_topology::{ClusterVersion, NodeReports};
+use chinwag_protocol::{PeerCluster, protocol_level};
+use chinwag_topology::ClusterVersion;
 
 use super::view::ClusterView;
-use super::wire::{NodeSettings, PeerRequest, PeerResponse, ScanRequest};
+use super::wire::{NodeSettings, PeerRequest, PeerResponse};
 use super::{Peers, RpcError};
 
 impl LeveledResponse for PeerResponse {
-    fn to_level_1(&self) -> Option<Self> {
+    fn to_level_2(&self) -> Option<Self> {
         match self {
-            Self::Coordinated(outcome) => Some(Self::Level1Coordinated(outcome.clone().map(Into::into))),
             Self::ConfigurationSynced { member, report, configuration: Some(configuration) }
-                if configuration.protocol_level() > 1 =>
+                if configuration.version() > ClusterVersion::V0_3 =>
             {
                 Some(Self::ConfigurationSynced {
                     member: *member,
@@ -26,14 +26,12 @@ impl LeveledResponse for PeerResponse {
                     configuration: None,
                 })
             }
+            Self::Voted(PaxosResponse::Promise(Some((_, accepted))))
+                if accepted.version() > ClusterVersion::V0_3 =>
+            {
+                Some(Self::failed("the voter has accepted a later cluster version"))
+            }
             _ => None,
-        }
-    }
-
-    fn into_current(self) -> Self {
-        match self {
-            Self::Level1Coordinated(outcome) => Self::Coordinated(outcome.map(Into::into)),
-            current => current,
         }
     }
 }
@@ -46,88 +44,58 @@ impl Peers {
         request: &PeerRequest,
     ) -> Result<(), RpcError> {
         let needed = match request {
-            PeerRequest::Scan { scan: ScanRequest::Versions(_), .. } | PeerRequest::Links => 2,
-            PeerRequest::SyncConfiguration { configuration: Some(configuration), .. } => {
-                configuration.protocol_level()
+            PeerRequest::SyncConfiguration { configuration: Some(configuration), .. }
+            | PeerRequest::Vote { request: PaxosRequest::Accept(_, configuration), .. } => {
+                configuration.version()
             }
             _ => return Ok(()),
         };
         self.connections.ready(address).await?;
-        if self.connections.level(address) >= Some(needed) {
+        if self.supported_version_at(address) >= Some(needed) {
             return Ok(());
         }
-        Err(RpcError::Rejected("the node runs version 0.2.0, and must be upgraded".to_owned()))
+        Err(RpcError::Rejected(format!("the node must be upgraded to release {needed}")))
+    }
+
+    /// Fails if the peer that has opened `connection` is too old for this node's cluster.
+    ///
+    /// The check passes if the cluster is not established, because this node may have lost its data directory and
+    /// may have to adopt the peer's cluster. The check also passes for a peer of another cluster, which this node
+    /// must identify.
+    pub(crate) fn check_inbound_level(&self, connection: &quinn::Connection) -> Result<(), ErrorResponse> {
+        let configuration = &self.view().configuration;
+        let version = configuration.version();
+        if protocol_level(connection) >= Some(version.protocol_level())
+            || configuration.established_cluster().is_none()
+            || PeerCluster::of(connection) == PeerCluster::Other
+        {
+            return Ok(());
+        }
+        // The message includes the remedy, because the peer logs no hint.
+        Err(ErrorResponse::invalid(format!(
+            "the cluster has version {version}; upgrade this node to release {version}"
+        )))
     }
 
     /// Returns the newest cluster version that the node at `address` supported when this node last connected to it.
-    pub(crate) fn supported_version_at(&self, address: SocketAddr) -> Option<ClusterVersion> {
+    pub(super) fn supported_version_at(&self, address: SocketAddr) -> Option<ClusterVersion> {
         self.connections.level(address).map(ClusterVersion::supported_at)
     }
 
-    /// Returns the protocol level that `node` had when this node last connected to it.
-    pub(crate) fn level_of(&self, view: &ClusterView, node: NodeId) -> Option<u16> {
-        if node == self.me { Some(PROTOCOL_LEVEL) } else { self.connections.level(view.address(node)?) }
-    }
-
-    /// Connects to `node` if necessary, and returns its protocol level.
-    pub(crate) async fn current_level(&self, node: NodeId) -> Result<Option<u16>, RpcError> {
-        let address = self.address(node)?;
-        self.connections.ready(address).await?;
-        Ok(self.connections.level(address))
-    }
-
-    /// Returns the members that are not known to have protocol level 2.
-    pub(crate) fn outdated_members(&self, view: &ClusterView) -> impl Iterator<Item = NodeId> {
-        unproven_members(view).filter(|&node| self.level_of(view, node) < Some(2))
-    }
-
-    /// Fails unless every member can store a bucket that has a delete retention. A member that has sent none of the
-    /// `reports` may return with any version.
-    pub(crate) fn check_delete_retention(
-        &self,
-        view: &ClusterView,
-        reports: &NodeReports,
-    ) -> Result<(), ErrorResponse> {
-        let obstacle = |node| {
-            if !reports.contains_key(&node) {
-                return Some(format!("{} is not responding", view.name(node)));
-            }
-            (self.level_of(view, node) < Some(2)).then(|| format!("{} runs that version", view.name(node)))
-        };
-        let obstacles = Vec::from_iter(unproven_members(view).filter_map(obstacle)).join(", ");
-        if obstacles.is_empty() {
-            return Ok(());
-        }
-        let message =
-            format!("cannot set a delete retention while a member may run version 0.2.0: {obstacles}");
-        Err(ErrorResponse::invalid(message).with_hint(UPGRADE_HINT))
+    /// Returns true if `node` did not support the version of `view` when this node last connected to it.
+    pub(crate) fn is_too_old(&self, view: &ClusterView, node: NodeId) -> bool {
+        let supported = view.address(node).and_then(|address| self.supported_version_at(address));
+        supported.is_some_and(|supported| supported < view.configuration.version())
     }
 }
 
-/// Returns all members, unless the configuration itself proves that they have protocol level 2.
-fn unproven_members(view: &ClusterView) -> impl Iterator<Item = NodeId> {
-    (view.configuration.protocol_level() < 2)
-        .then(|| view.configuration.current_members())
-        .into_iter()
-        .flatten()
-}
-
-/// Returns `settings` as they are sent to a peer. Version 0.2.0 calls background read repair `on`, and would warn
-/// that the settings differ if it received another word.
-pub(crate) fn settings_to_wire(settings: NodeSettings) -> NodeSettings {
-    rename_read_repair(settings, "background", "on")
-}
-
-/// Reverses [`settings_to_wire`].
-pub(crate) fn settings_from_wire(settings: NodeSettings) -> NodeSettings {
-    rename_read_repair(settings, "on", "background")
-}
-
-fn rename_read_repair(mut settings: NodeSettings, from: &str, to: &str) -> NodeSettings {
+/// Converts the settings that a peer has sent. Release 0.3 sends background read repair as `on`, but understands
+/// both words.
+pub(crate) fn settings_from_wire(mut settings: NodeSettings) -> NodeSettings {
     if let Some(value) = settings.flags.get_mut("read-repair")
-        && value == from
+        && value == "on"
     {
-        to.clone_into(value);
+        "background".clone_into(value);
     }
     settings
 }
@@ -137,14 +105,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn background_read_repair_is_sent_as_on() {
-        for (value, sent) in [("background", "on"), ("off", "off"), ("blocking", "blocking")] {
-            let flags = [("read-repair", value), ("hinted-handoff", "on")];
-            let flags = flags.map(|(flag, value)| (flag.to_owned(), value.to_owned())).into();
-            let settings = NodeSettings { flags, secrets: Vec::new() };
-            let on_wire = settings_to_wire(settings.clone());
-            assert_eq!(on_wire.flags["read-repair"], sent);
-            assert_eq!(settings_from_wire(on_wire).flags, settings.flags);
+    fn read_repair_on_is_received_as_background() {
+        for (sent, received) in [("on", "background"), ("off", "off"), ("background", "background")] {
+            let flags = [("read-repair".to_owned(), sent.to_owned())].into();
+            let settings = settings_from_wire(NodeSettings { flags, secrets: Vec::new() });
+            assert_eq!(settings.flags["read-repair"], received);
         }
     }
 }

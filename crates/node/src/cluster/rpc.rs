@@ -8,7 +8,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_protocol::codec;
-use chinwag_protocol::compat::LeveledResponse as _;
 use chinwag_protocol::frame::{FrameReader, FrameSender};
 use chinwag_protocol::staleness::StaleReads;
 use chinwag_protocol::wire::ErrorResponse;
@@ -90,7 +89,7 @@ impl RpcError {
             | PeerResponse::Stored
             | PeerResponse::HintsStored(_)
             | PeerResponse::Coordinated(_)
-            | PeerResponse::Level1Coordinated(_)
+            | PeerResponse::Reserved
             | PeerResponse::Membership(_)
             | PeerResponse::RootsCompared { .. }
             | PeerResponse::EarlierCutoff(_)
@@ -136,7 +135,6 @@ impl RawResponseHandler for ResponseDecoder {
 
 fn decode_response(bytes: &[u8]) -> Result<PeerResponse, RpcError> {
     codec::decode(bytes)
-        .map(PeerResponse::into_current)
         .map_err(|error| RpcError::NoResponse(format!("cannot decode the peer's response: {error}")))
 }
 

@@ -424,6 +424,9 @@ fn log_changes(before: &ClusterConfiguration, after: &ClusterConfiguration) {
         };
         tracing::info!(epoch, "{} {what}", node.name);
     }
+    if after.version() != before.version() && before.id().epoch() > 0 {
+        tracing::info!(epoch, "the cluster has version {}", after.version());
+    }
     if after.phase() != before.phase() {
         tracing::info!(epoch, "{}", after.phase());
     }

@@ -11,7 +11,6 @@ use chinwag_merkle::{Cutoff, EntryHash, MerkleMessage, RootHashes};
 use chinwag_protocol::admin::LinkStatus;
 use chinwag_protocol::auth::{AccessPolicy, Fingerprint};
 use chinwag_protocol::codec::{self, DecodeError};
-use chinwag_protocol::compat::Level1PutResponse;
 use chinwag_protocol::listing::{ChangeLogSegment, KeySelector, WireChangeLogOffset};
 use chinwag_protocol::staleness::StaleReads;
 use chinwag_protocol::wire::{ErrorResponse, PutRequest, PutResponse};
@@ -115,9 +114,9 @@ pub enum PeerRequest {
     BoundedRead { epoch_tag: EpochTag, read: BoundedRead },
     /// Requests the replica clocks that have changed.
     ChangedClocks(ClockRequest),
-    /// Requests the state of the peer's links. This request needs protocol level 2.
+    /// Requests the state of the peer's links.
     Links,
-    /// Asks about the origin of the peer's cluster, which may be another one. This request needs protocol level 2.
+    /// Asks about the origin of the peer's cluster, which may be another one.
     Origin { from: NodeId },
 }
 
@@ -180,7 +179,7 @@ pub enum ScanRequest {
     /// `is_strict` is set, a replica counts even if it has not confirmed its configuration. `known_hash` is
     /// the hash of the coordinator's own page.
     Partition { partition: u16, after: Option<Bytes>, is_strict: bool, known_hash: Option<u128> },
-    /// Reads the states of keys without their values. This request needs protocol level 2.
+    /// Reads the states of keys without their values.
     Versions(Vec<StoreKey>),
 }
 
@@ -314,8 +313,8 @@ pub enum PeerResponse {
     /// The request succeeded. A write is now as durable as the node is configured to make it. This also
     /// confirms that the node accepts writes again, and acknowledges requests that return no data.
     Stored,
-    /// The form of `Coordinated` at protocol level 1.
-    Level1Coordinated(Result<Level1PutResponse, ErrorResponse>),
+    /// Keeps the position of a variant that only release 0.2 used. No node sends this variant.
+    Reserved,
     /// The response to a membership push/pull.
     Membership(Bytes),
     /// The result of a root comparison. `unknown` lists the replica groups for which the node cannot compute
@@ -530,7 +529,7 @@ pub enum ExchangeFrame {
     /// The sender needs more time for its next frame, because it has much to read or little background
     /// budget.
     Working,
-    /// Announces large key states by their entry hashes. This frame and the following ones need protocol level 2.
+    /// Announces large key states by their entry hashes.
     LargeStates(Vec<(StoreKey, u128)>),
     /// For each announced state, whether the receiver lacks it. A `States` frame with those states follows,
     /// without the `received_bytes` that an interrupted transfer has delivered. The sender ends the stream instead if

@@ -225,12 +225,6 @@ impl Coordinator {
             return Bytes::new();
         }
         without_rule!(ContextCoversAllAttempts, context.idempotency_keys.clear());
-        // Every member must be able to open the context.
-        if !context.idempotency_keys.is_empty()
-            && self.peers.outdated_members(&self.peers.view()).next().is_some()
-        {
-            context.idempotency_keys.clear();
-        }
         self.context_key.seal(&context, &location.key)
     }
 

@@ -265,7 +265,6 @@ impl HintDelivery<'_> {
             handle_delivery(self.repair, epoch_tag, &hints).await
         } else if let [(_, state)] = &hints[..]
             && is_large(state)
-            && peers.current_level(primary).await? > Some(1)
         {
             return Ok(vec![self.send_large(primary, epoch_tag, hints).await?]);
         } else {

@@ -123,7 +123,7 @@ impl<'a> ExchangeSession<'a> {
     ) -> Result<Option<StoreKey>, ExchangeError> {
         let read_and_pack = || {
             let StatePage { states, next } = read(&self.state_exchange, &self.shared.store)?;
-            Ok::<_, ExchangeError>((PackedPage::new(states, self.stream.announces_large_values)?, next))
+            Ok::<_, ExchangeError>((PackedPage::new(states)?, next))
         };
         let (page, next) = self.shared.context.background.run(read_and_pack).await?;
         self.offered.keys += page.keys;
@@ -187,12 +187,7 @@ impl<'a> ExchangeSession<'a> {
             let read_and_pack = || {
                 let response = self.state_exchange.next_response(store, KEYS_PER_STEP)?;
                 response
-                    .map(|it| {
-                        Ok::<_, ExchangeError>((
-                            PackedPage::new(it.states, self.stream.announces_large_values)?,
-                            it.absent,
-                        ))
-                    })
+                    .map(|it| Ok::<_, ExchangeError>((PackedPage::new(it.states)?, it.absent)))
                     .transpose()
             };
             let Some((page, absent)) = context.background.run(read_and_pack).await? else {
@@ -297,9 +292,9 @@ struct PackedPage {
 }
 
 impl PackedPage {
-    fn new(mut states: KeyStates, announces: bool) -> Result<Self, ExchangeError> {
+    fn new(mut states: KeyStates) -> Result<Self, ExchangeError> {
         let keys = states.len();
-        let large = states.extract_if(.., |(_, state)| announces && is_large(state)).collect();
+        let large = states.extract_if(.., |(_, state)| is_large(state)).collect();
         Ok(Self { keys, large, small: (!states.is_empty()).then(|| page::pack(states)).transpose()? })
     }
 }

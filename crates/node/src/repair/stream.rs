@@ -48,8 +48,6 @@ pub(super) struct ExchangeStream<'a> {
     bandwidth: &'a BandwidthLimit,
     frames: InboundFrames,
     writer: FrameSender,
-    /// Whether the peer's protocol level has announcements of large values.
-    pub(super) announces_large_values: bool,
     pub(super) bytes: u64,
     /// The number of times that the direction of traffic has changed.
     pub(super) turns: u64,
@@ -59,22 +57,8 @@ pub(super) struct ExchangeStream<'a> {
 
 impl<'a> ExchangeStream<'a> {
     /// Wraps a stream on which the initiator has sent the opening frame.
-    pub(super) fn new(
-        bandwidth: &'a BandwidthLimit,
-        frames: InboundFrames,
-        writer: FrameSender,
-        level: Option<u16>,
-    ) -> Self {
-        Self {
-            bandwidth,
-            frames,
-            writer,
-            announces_large_values: level > Some(1),
-            bytes: 0,
-            turns: 1,
-            sent_last: true,
-            last_send: Instant::now(),
-        }
+    pub(super) fn new(bandwidth: &'a BandwidthLimit, frames: InboundFrames, writer: FrameSender) -> Self {
+        Self { bandwidth, frames, writer, bytes: 0, turns: 1, sent_last: true, last_send: Instant::now() }
     }
 
     /// Sends a [packed](super::page::pack) page of key states.

@@ -1,6 +1,6 @@
-//! Operator commands that change the cluster configuration: join, decommission and remove nodes, and create
-//! or change buckets. Each command becomes a configuration change, and a ring change returns the resulting
-//! rebalance plan.
+//! Operator commands that change the cluster configuration: join, decommission and remove nodes, create or
+//! change buckets, and raise the cluster version. Each command becomes a configuration change, and a ring change
+//! returns the resulting rebalance plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,6 +48,19 @@ impl NodeService {
             moves: plan_moves(&next, join_all(usage).await.into_iter().flatten()),
             partitions_at_risk,
         })
+    }
+
+    /// Raises the cluster version to the newest one that this node supports.
+    pub(super) async fn raise_version(&self) -> Result<(), ErrorResponse> {
+        let change = ConfigurationChange {
+            version: Some(self.peers.supported_version),
+            ..ConfigurationChange::default()
+        };
+        let mut proposal_fn = |view: &ClusterView, reports: &NodeReports| {
+            view.check_has_cluster()?;
+            Ok(view.configuration.next(&change, reports)?)
+        };
+        self.topology.decide(&mut proposal_fn).await
     }
 
     /// Lets registers that have lost too many copies continue from the remaining state. Returns their
@@ -108,7 +121,6 @@ impl NodeService {
     pub(super) async fn create_bucket(&self, settings: &BucketSettings) -> Result<(), ErrorResponse> {
         let bucket = from_settings(&settings.name, settings).map_err(invalid)?;
         let mut proposal_fn = |view: &ClusterView, reports: &NodeReports| {
-            self.check_supported(view, reports, settings)?;
             let propose = |bucket| with_requested_bucket(view, reports, bucket, settings);
             let has_retention =
                 |known: &Bucket| settings.delete_retention.is_none_or(|it| it == known.delete_retention);
@@ -130,22 +142,8 @@ impl NodeService {
         self.topology.decide(&mut proposal_fn).await
     }
 
-    /// Fails if a member may run a version that lacks one of the `settings`.
-    fn check_supported(
-        &self,
-        view: &ClusterView,
-        reports: &NodeReports,
-        settings: &BucketSettings,
-    ) -> Result<(), ErrorResponse> {
-        match settings.delete_retention {
-            Some(retention) if !retention.is_zero() => self.peers.check_delete_retention(view, reports),
-            _ => Ok(()),
-        }
-    }
-
     pub(super) async fn set_bucket(&self, settings: &BucketSettings) -> Result<(), ErrorResponse> {
         let mut proposal_fn = |view: &ClusterView, reports: &NodeReports| {
-            self.check_supported(view, reports, settings)?;
             let bucket =
                 with_settings(view.buckets()?.bucket(Some(&settings.name))?, settings).map_err(invalid)?;
             with_requested_bucket(view, reports, bucket, settings)

@@ -1,7 +1,6 @@
 //! The configuration changes that delete a bucket, or begin and end an import into it.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use chinwag_protocol::bulk::BucketRef;
 use chinwag_protocol::wire::ErrorResponse;
@@ -102,9 +101,6 @@ impl NodeService {
         if let Some(error) = explain_no_majority(&view, &reports) {
             return Err(error);
         }
-        if buckets.iter().any(|bucket| !bucket.delete_retention.is_zero()) {
-            self.peers.check_delete_retention(&view, &reports)?;
-        }
         for bucket in &mut buckets {
             *bucket = match view.buckets()?.by_name(&bucket.name) {
                 Some(known) => Bucket { n: known.n, lifecycle: known.lifecycle, ..bucket.clone() },
@@ -141,8 +137,7 @@ impl NodeService {
     }
 
     /// Gives a new bucket an id that no deleted bucket has had, so that it never shows the records of a deleted
-    /// bucket. Its registers also start above the versions of a deleted bucket of the same name. The bucket gets no
-    /// delete retention unless all members support that setting.
+    /// bucket. Its registers also start above the versions of a deleted bucket of the same name.
     ///
     /// Fails if a quorum of replicas may still serve a deleted bucket under that name.
     pub(super) fn new_incarnation(
@@ -153,9 +148,6 @@ impl NodeService {
     ) -> Result<Bucket, ErrorResponse> {
         check_replicas(view, reports, &bucket.name)?;
         bucket.lifecycle = BucketLifecycle::default();
-        if self.peers.check_delete_retention(view, reports).is_err() {
-            bucket.delete_retention = Duration::ZERO;
-        }
         while view.is_deleted_bucket(bucket_id(&bucket)) {
             bucket.lifecycle.incarnation += 1;
             bucket.lifecycle.version_floor = self.version_floor_now(&bucket);

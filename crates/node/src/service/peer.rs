@@ -11,7 +11,6 @@ use tokio::time::Instant;
 use tracing::Instrument;
 
 use super::NodeService;
-use crate::cluster::compat;
 use crate::cluster::gossip::PushPullOutcome;
 use crate::cluster::time_sync;
 use crate::cluster::wire::{PeerRequest, PeerResponse};
@@ -19,7 +18,7 @@ use crate::coordinator::StalenessCounts;
 use crate::coordinator::outcomes::Responder;
 use crate::registers::state_transfer;
 use crate::repair::{anti_entropy, hints, reclamation};
-use crate::reply::{ReplyBatch, ReplyHandle, ResponseStream};
+use crate::reply::{ReplyBatch, ReplyHandle};
 
 impl NodeService {
     /// Serves the peer request with the number `call`. A read or a short query is served immediately. Other data
@@ -58,7 +57,7 @@ impl NodeService {
                 .spawn_handler(reply(), async move |node| {
                     hints::handle_delivery(&node.repair, epoch_tag, &hints).await
                 }),
-            PeerRequest::Membership(bytes) => self.handle_push_pull(bytes, stream, reply()),
+            PeerRequest::Membership(bytes) => self.handle_push_pull(bytes, reply()),
             PeerRequest::Time => self.spawn_handler(reply(), async |node| node.time_response()),
             PeerRequest::CheckWritable => self.spawn_handler(reply(), async |node| {
                 node.replica_handler.write_rejection(false).unwrap_or(PeerResponse::Stored)
@@ -135,7 +134,7 @@ impl NodeService {
             PeerRequest::Origin { from } => self.spawn_handler(reply(), async move |node| {
                 PeerResponse::Origin(node.topology.origin_for(from).await)
             }),
-            PeerRequest::Settings => send(PeerResponse::Settings(compat::settings_to_wire(self.settings()))),
+            PeerRequest::Settings => send(PeerResponse::Settings(self.settings())),
             PeerRequest::RespReport => send(PeerResponse::RespReport(self.resp_report())),
             PeerRequest::StorageUsage => send(PeerResponse::StorageUsage(self.storage_usage())),
         }
@@ -194,16 +193,9 @@ impl NodeService {
     }
 
     /// Serves a membership push/pull in a task of its own. A malformed message closes the connection.
-    fn handle_push_pull(self: &Arc<Self>, bytes: Bytes, stream: &ResponseStream, reply: ReplyHandle) {
+    fn handle_push_pull(self: &Arc<Self>, bytes: Bytes, reply: ReplyHandle) {
         let this = self.clone();
-        // A node of a later version has compared the clusters itself.
-        let unchecked = (stream.level == Some(1)).then(|| canonical(stream.connection.remote_address()));
         let task = async move {
-            if let Some(address) = unchecked
-                && this.topology.is_in_other_cluster(address).await
-            {
-                return respond(reply, &PeerResponse::failed("the node belongs to another cluster"));
-            }
             match this.peers.handle_push_pull(bytes).await {
                 PushPullOutcome::Reply(bytes) => respond(reply, &PeerResponse::Membership(bytes)),
                 PushPullOutcome::NoReply => {

@@ -16,8 +16,8 @@ use chinwag_protocol::tls::TlsMode;
 use chinwag_protocol::wire::Response;
 use chinwag_storage::Durability;
 use chinwag_topology::{
-    ClusterConfiguration, ConfigurationChange, MovePhase, NodeReports, Placement, QuorumRule, ReplicaGroup,
-    RingStatus,
+    ClusterConfiguration, ClusterVersion, ConfigurationChange, MovePhase, NodeReports, Placement, QuorumRule,
+    ReplicaGroup, RingStatus,
 };
 use futures_util::future::join_all;
 use tokio::time::timeout;
@@ -59,10 +59,9 @@ impl NodeService {
             self.collect_links(reports.keys().copied().collect()),
         );
         let clock_offsets_ms = self.context.cluster_time.skewed_offsets_ms(self.peers.me);
-        let is_too_old =
-            |&node: &NodeId| self.peers.level_of(&view, node).is_some_and(|it| it < newest.protocol_level());
         let snapshot = StatusSnapshot {
-            too_old: view.reachable().filter(is_too_old).collect(),
+            too_old: view.reachable().filter(|&node| self.peers.is_too_old(&view, node)).collect(),
+            supported_version: self.peers.supported_version,
             view: &view,
             newest,
             reports,
@@ -173,8 +172,10 @@ fn format_fingerprints<'a>(fingerprints: impl IntoIterator<Item = &'a u32>) -> S
 /// The reports and settings from which the status is computed.
 struct StatusSnapshot<'a> {
     view: &'a ClusterView,
-    /// The running nodes whose version cannot decode the configuration.
+    /// The running nodes that do not support the cluster version.
     too_old: Vec<NodeId>,
+    /// The newest cluster version that this node supports.
+    supported_version: ClusterVersion,
     newest: &'a ClusterConfiguration,
     reports: NodeReports,
     /// The reports of nodes whose configuration has diverged from this node's.
@@ -212,6 +213,9 @@ impl StatusSnapshot<'_> {
             new_replicas(placement)
                 .any(|node| self.reports.get(node).is_none_or(|it| it.incoming.contains_key(&group)))
         });
+        let version = (self.newest.id().epoch() > 0).then(|| self.newest.version());
+        let is_upgrade_due = version.is_some_and(|version| version < self.supported_version)
+            && self.newest.check_support(self.supported_version, &self.reports).is_ok();
         ClusterStatus {
             node: self.view.name(me),
             cluster: self.newest.id().cluster_id().map(|it| format!("{it:016x}")),
@@ -227,10 +231,12 @@ impl StatusSnapshot<'_> {
             unsafe_to_stop: self.unsafe_to_stop(me),
             stop_warnings: [
                 self.lost_zone_quorums(me, &BTreeSet::new(), ZoneShortage::Permanent),
-                self.link_stop_warnings(me),
+                Vec::from_iter(self.link_stop_warning(me)),
             ]
             .concat(),
             staleness,
+            version: version.map(|it| it.to_string()),
+            available_version: is_upgrade_due.then(|| self.supported_version.to_string()),
         }
     }
 

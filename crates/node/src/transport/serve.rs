@@ -46,6 +46,8 @@ pub(crate) const OPENING_CALL: u64 = 0;
 
 /// The handler for the requests that arrive on streams.
 pub(crate) trait StreamService: Send + Sync + 'static {
+    /// Fails if the peer that has opened `connection` must be rejected.
+    fn check_peer(&self, connection: &quinn::Connection) -> Result<(), ErrorResponse>;
     /// Dispatches a batch of peer requests. Each gets its response through `replies`, immediately or later.
     /// Returns `None` if a request is malformed.
     fn dispatch_peer_batch(
@@ -151,7 +153,10 @@ pub(crate) async fn serve_connection<S: StreamService>(
 ) {
     let remote = connection.remote_address().ip().to_canonical();
     let principal = match party {
-        RemoteParty::Member => return serve_streams(&service, Requester::Peer, &connection, &context).await,
+        RemoteParty::Member => match service.check_peer(&connection) {
+            Ok(()) => return serve_streams(&service, Requester::Peer, &connection, &context).await,
+            Err(error) => Err(error),
+        },
         RemoteParty::Client(identity) => context.authorizer.authenticate(identity, remote),
         RemoteParty::Unnamed => Err(context
             .authorizer

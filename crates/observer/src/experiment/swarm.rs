@@ -18,12 +18,15 @@ mod pauses;
 mod plan;
 mod purges;
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use case::{Case, SwarmState};
 use chinwag_client::Client;
 use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_fuzz_net::{FaultTable, NodeSupervisor as _};
+use chinwag_protocol::PROTOCOL_LEVEL;
 use chinwag_sim::{ClusterError, Disks, Testbed, virtual_time_runtime};
 pub use coverage::SwarmCoverage;
 use faults::FaultInjector;
@@ -87,7 +90,7 @@ impl SwarmRun {
             let plan = SwarmPlan::draw(&mut rng);
             let disks = Disks::new(plan.disk_settings(), seed).map_err(ClusterError::TempDirectory)?;
             let testbed = Testbed::simulated_with(FaultTable::new(seed), disks);
-            let mut cluster = Box::pin(Cluster::start(plan.cluster.clone(), testbed, None, seed)).await?;
+            let mut cluster = Box::pin(start_cluster(&plan, testbed, seed)).await?;
             let state = SwarmState::new(plan, cluster.clients().clone());
             let violation = Box::pin(run(&mut cluster, &state, rng)).await.err();
             Ok(state.finish(violation))
@@ -95,7 +98,26 @@ impl SwarmRun {
     }
 }
 
+/// Starts a cluster at the plan's initial version. Nodes of an older release are then restarted with the newest one.
+async fn start_cluster(plan: &SwarmPlan, testbed: Testbed, seed: u64) -> Result<Cluster, ClusterError> {
+    let level = Arc::new(AtomicU16::new(plan.initial_version.protocol_level()));
+    let announced = level.clone();
+    let testbed = testbed.with_environment_hook(move |_, mut environment| {
+        environment.tls.protocol_level = announced.load(Ordering::Relaxed);
+        environment
+    });
+    let mut cluster = Cluster::start(plan.cluster.clone(), testbed, None, seed).await?;
+    if level.swap(PROTOCOL_LEVEL, Ordering::Relaxed) < PROTOCOL_LEVEL {
+        for node in &plan.nodes {
+            cluster.stop(node).await?;
+            cluster.restart(node).await?;
+        }
+    }
+    Ok(cluster)
+}
+
 async fn run(cluster: &mut Cluster, state: &SwarmState, mut rng: StdRng) -> Result<(), SwarmViolation> {
+    wait_for(cluster, unfinished_recovery).await?;
     create_buckets(cluster, &state.plan).await?;
     let mut cases = Vec::new();
     for &feature in &state.plan.features {

@@ -157,6 +157,7 @@ impl Request {
             Self::Repair(_) => ("repair", Admin),
             Self::ChangeRing(_) => ("change-ring", Admin),
             Self::Recover { .. } => ("recover", Admin),
+            Self::Upgrade => ("upgrade", Admin),
             Self::Salvage { .. } => ("salvage", Admin),
             Self::Access(_) => ("access-policy", Admin),
         }

@@ -102,7 +102,8 @@ pub enum DialError {
     #[error("TLS handshake failed: {1} ({0})")]
     Rejected(String, HandshakeMismatch),
     /// The node did not accept the client's credential. The code is [`ErrorCode::Unauthenticated`], or
-    /// [`ErrorCode::Unavailable`] if the node cannot check credentials now.
+    /// [`ErrorCode::Unavailable`] if the node cannot check credentials now. A peer that is too old for the
+    /// cluster gets [`ErrorCode::Invalid`].
     #[error(transparent)]
     Denied(Box<ErrorResponse>),
 }
@@ -169,7 +170,8 @@ pub fn certificate_rejection(connection: &quinn::Connection) -> Option<DialError
     DialError::from_rejection(&connection.close_reason()?)
 }
 
-/// Closes a connection whose client could not be authenticated. No request may have been read from it.
+/// Closes a connection whose client could not be authenticated, or whose peer is too old for the cluster. No
+/// request may have been read from the connection.
 pub fn reject_connection(connection: &quinn::Connection, error: &ErrorResponse) {
     let code = if error.code == ErrorCode::Unavailable { CLOSE_UNAVAILABLE } else { CLOSE_UNAUTHENTICATED };
     connection.close(code, &codec::encode(error));

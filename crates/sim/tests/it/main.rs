@@ -12,3 +12,4 @@ mod networks;
 mod replication;
 mod rules;
 mod support;
+mod upgrades;

@@ -92,6 +92,8 @@ pub(super) struct StoreState {
     pub(super) backlogs: HintBacklogs,
     /// The buckets whose versions are discarded instead of merged.
     pub(super) deleted_buckets: BTreeSet<BucketId>,
+    /// See [`Store::keep_repeated_attempts`](super::Store::keep_repeated_attempts).
+    pub(super) keeps_repeated_attempts: bool,
     /// The records that are known to be corrupt, so that each is counted and reported once.
     pub(super) known_corrupt: BTreeSet<(ColumnFamily, Bytes)>,
     pub(super) counters: StoreCounters,
@@ -239,9 +241,7 @@ impl StoreState {
         let (mut state, MergeReport { mut changed, reused_dots }) =
             merge_siblings(current, incoming, admitted, peer_clock);
         self.report_reused_dots(&reused_dots);
-        // A context from a node of version 0.2.0 has no idempotency keys, and needs the attempt that it names in order
-        // to replace the other attempts. A delete retention proves that the cluster has no such node.
-        changed |= state.remove_duplicates(self.time_index.retentions.of(key.bucket).is_some());
+        changed |= state.remove_duplicates(!self.keeps_repeated_attempts);
 
         let mut seen: DotSet = incoming.siblings().iter().map(|sibling| sibling.dot).collect();
         without_rule!(ClockFromSiblingsOnly, seen = incoming.context().clone());

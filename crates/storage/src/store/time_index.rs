@@ -4,7 +4,7 @@
 //! counts for each replica group and bucket, however many keys wait to be purged.
 //!
 //! The entries share the column family of the key index, under [`BucketId::RESERVED`], and are rebuilt with that
-//! index. Version 0.2.0 therefore still opens the data directory.
+//! index.
 //!
 //! ```text
 //! | reserved id u32 | partition u16 | n u8 | kind u8 | bucket u32 | time u64 | position u128 | key ... |

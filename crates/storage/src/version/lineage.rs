@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Content, Dot, DotSet, KeyState, StoredSibling};
 
-/// The number of replaced writes that a version remembers. Version 0.2.0 rejects a longer list.
+/// The number of replaced writes that a version remembers. Release 0.3 rejects a longer list.
 const REPLACED_MAX: usize = 8;
 /// The most idempotency keys in the context of a read, which exceeds the default limit on siblings.
 const CONTEXT_KEYS_MAX: usize = 128;

@@ -18,8 +18,7 @@ use crate::client::{Client, RequestError, Transport, unexpected_response};
 use crate::connections::NodeConnection;
 use crate::route::RouteTo;
 
-/// The timeout of one request to a node of version 0.2.0. It exceeds the time that a node waits for replicas or
-/// for the voters.
+/// The time within which a request must reach a node. The response has no deadline.
 const BULK_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 

@@ -12,11 +12,9 @@ async function refresh() {
   const { token } = sessionStorage;
   try {
     const time = Date.now();
-    // A node of version 0.2.0 reports no links.
-    const pendingLinks = getJson("v1/links").catch(() => ({ links: {} }));
-    const [status, ring, { members }, { buckets }, { nodes }] =
-      await Promise.all(["status", "ring", "members", "buckets", "activity"].map((name) => getJson(`v1/${name}`)));
-    const links = await pendingLinks;
+    const names = ["status", "ring", "members", "buckets", "activity", "links"];
+    const [status, ring, { members }, { buckets }, { nodes }, links] =
+      await Promise.all(names.map((name) => getJson(`v1/${name}`)));
     showCluster(status, members);
     showLinks(links);
     showBuckets(buckets);

@@ -84,7 +84,7 @@ pub(super) async fn learn_age(topology: &Topology) {
         let address = view.address(voter)?;
         topology.peers.connections.ready(address).await.ok()?;
         let origin = timeout(PEER_TIMEOUT, topology.origin_at(address)).await.ok()?.ok()?;
-        Some(origin.map_or(0, |origin| origin.established_ms))
+        Some(origin.established_ms)
     });
     let times = join_all(requests).await.into_iter().flatten();
     topology.set_established_ms(times.fold(topology.established_ms(), u64::min));
@@ -132,17 +132,14 @@ impl Topology {
         ClusterOrigin { established_ms: self.established_ms(), has_namesake }
     }
 
-    /// Fetches the origin of a connected node's cluster. Returns `None` if that node runs version 0.2.0.
-    async fn origin_at(&self, address: SocketAddr) -> Result<Option<ClusterOrigin>, RpcError> {
-        if self.peers.connections.level(address) < Some(2) {
-            return Ok(None);
-        }
+    /// Fetches the origin of a connected node's cluster.
+    async fn origin_at(&self, address: SocketAddr) -> Result<ClusterOrigin, RpcError> {
         match self
             .peers
             .call_as(CallKind::Identification, address, &PeerRequest::Origin { from: self.me })
             .await?
         {
-            PeerResponse::Origin(origin) => Ok(Some(origin)),
+            PeerResponse::Origin(origin) => Ok(origin),
             other => Err(RpcError::from_response(other)),
         }
     }
@@ -185,19 +182,14 @@ impl Topology {
         Err(RpcError::NotSent(format!("the node at {address} has not joined this cluster")))
     }
 
-    /// Returns true if the node at `address` proves to belong to another cluster.
-    pub(crate) async fn is_in_other_cluster(&self, address: SocketAddr) -> bool {
-        // A request that named this node's cluster would make the other node ask back.
-        timeout(PEER_TIMEOUT, self.identify(address, ConfigurationId::default())).await.ok();
-        self.peers.connections.cluster_at(address) == PeerCluster::Other
-    }
-
     /// Identifies the node at `address` in the background if `theirs`, its configuration, belongs to another cluster.
     pub(crate) fn notice_other_cluster(self: &Arc<Self>, address: SocketAddr, theirs: &ConfigurationId) {
         if self.established_cluster().zip(theirs.cluster_id()).is_some_and(|(own, theirs)| own != theirs) {
             let this = self.clone();
             let task = async move {
-                this.context.run_until_cancelled(this.is_in_other_cluster(address)).await;
+                // A request that named this node's cluster would make the other node ask back.
+                let identified = timeout(PEER_TIMEOUT, this.identify(address, ConfigurationId::default()));
+                this.context.run_until_cancelled(identified).await;
             };
             self.context.tasks.spawn(task.in_current_span());
         }
@@ -262,14 +254,13 @@ impl Topology {
         };
         let (own, other) = tokio::join!(biased; self.origin_for(node), self.origin_at(address));
         let other = other?;
-        let is_unrelated = own.has_namesake || other.is_some_and(|other| other.has_namesake);
+        let is_unrelated = own.has_namesake || other.has_namesake;
         let had_this_name = theirs.has_other_storage_id(self.me, self.storage_id());
         let had_that_name = self.peers.view().configuration.has_other_storage_id(node, report.storage_id);
-        let is_older = match other {
-            Some(other) if other.established_ms != own.established_ms => {
-                other.established_ms < own.established_ms
-            }
-            _ => !had_that_name,
+        let is_older = if other.established_ms == own.established_ms {
+            !had_that_name
+        } else {
+            other.established_ms < own.established_ms
         };
         let may_have_data = report.keys > 0 || theirs.register_placements().next().is_some();
         let survivor = Survivor { name: member.name.to_string(), cluster, keys: report.keys };

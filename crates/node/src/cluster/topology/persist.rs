@@ -2,7 +2,7 @@
 
 use chinwag_membership::NodeId;
 use chinwag_storage::{ReadError, Store, WriteError};
-use chinwag_topology::{ClusterConfiguration, VoterState};
+use chinwag_topology::{ClusterConfiguration, ClusterVersion, VoterState};
 
 use crate::buckets::{Bucket, DEFAULT, bucket_id, has_settings};
 use crate::cluster::view::buckets_of;
@@ -45,6 +45,7 @@ pub(crate) fn persist_configuration(
             after.buckets().iter().map(|bucket| (bucket_id(bucket), bucket.delete_retention)),
         );
     }
+    store.keep_repeated_attempts(after.version() < ClusterVersion::V0_4);
     // A replica group that had no registers had no votes to lose.
     store.registers().mark_repaired(|group| !before.has_registers(group));
     // Write the acceptor statuses before the voter state: under an earlier configuration they allow no more

@@ -75,16 +75,10 @@ async fn run_exchange(a: &ExchangeContext, b: &ExchangeContext) -> Result<Exchan
     let (to_b, from_a) = frame_queue();
     let (to_a, from_b) = frame_queue();
     let (opened, served) = tokio::join!(
-        a.initiate(
-            b.me,
-            opening,
-            ExchangeStream::new(&a.bandwidth, frames_of(from_b), to_b, Some(2)),
-            None,
-            |_| {}
-        ),
+        a.initiate(b.me, opening, ExchangeStream::new(&a.bandwidth, frames_of(from_b), to_b), None, |_| {}),
         b.respond(
             codec::decode(&message).unwrap(),
-            ExchangeStream::new(&b.bandwidth, frames_of(from_a), to_a, Some(2)),
+            ExchangeStream::new(&b.bandwidth, frames_of(from_a), to_a),
             |_, _, _, _| true
         ),
     );
@@ -138,7 +132,7 @@ async fn bulk_transfer_to_the_initiator_is_complete_in_both_directions() {
     write(&a, (true, 1, true, Some(1)));
     run_exchange(&a, &b).await.unwrap();
     write(&b, (false, 1, true, None));
-    write(&a, (true, 2, true, Some(2)));
+    write(&a, (true, 2, true));
     for position in 0..5000 {
         let key = StoreKey::new(BucketId::DEFAULT, position << 100, "key");
         drop(b.store.put(&key, &DotSet::EMPTY, Content::Value("value".into()), 1).unwrap());

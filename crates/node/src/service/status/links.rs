@@ -20,8 +20,6 @@ const NAMED_LINKS_MAX: usize = 6;
 /// The links of the nodes that have reported them.
 pub(super) struct LinkReports {
     reports: BTreeMap<NodeId, LinkReport>,
-    /// The nodes of version 0.2.0, which cannot report their links.
-    outdated: BTreeSet<NodeId>,
 }
 
 impl LinkReports {
@@ -46,26 +44,24 @@ impl NodeService {
         ClusterLinks { links: members().map(|from| (view.name(from), row(from))).collect() }
     }
 
-    pub(super) async fn collect_links(&self, mut nodes: BTreeSet<NodeId>) -> LinkReports {
+    pub(super) async fn collect_links(&self, nodes: BTreeSet<NodeId>) -> LinkReports {
         let requests = nodes.iter().map(|&node| async move {
             if node == self.peers.me {
                 return Some((node, self.peers.report_links().await));
             }
             Some((node, timeout(REPORT_TIMEOUT, self.peers.links_of(node)).await.ok()?.ok()?))
         });
-        let reports = join_all(requests).await.into_iter().flatten().collect();
-        nodes.retain(|&node| self.peers.level_of(&self.peers.view(), node) == Some(1));
-        LinkReports { reports, outdated: nodes }
+        LinkReports { reports: join_all(requests).await.into_iter().flatten().collect() }
     }
 }
 
 impl StatusSnapshot<'_> {
-    /// Returns the nodes that have responded, coordinate requests, and run a version that reports links. A node outside
-    /// the ring coordinates requests as soon as the node knows the members.
+    /// Returns the nodes that have responded and that coordinate requests. A node outside the ring coordinates
+    /// requests as soon as the node knows the members.
     fn link_sources(&self) -> impl Iterator<Item = NodeId> {
         self.reports.keys().copied().filter(|node| {
             let knows_members = self.links.reports.get(node).is_some_and(|links| !links.is_empty());
-            (self.newest.is_current_member(*node) || knows_members) && !self.links.outdated.contains(node)
+            self.newest.is_current_member(*node) || knows_members
         })
     }
 
@@ -120,14 +116,8 @@ impl StatusSnapshot<'_> {
     }
 
     /// Describes the links that make it risky to stop `me`, but do not forbid it.
-    pub(super) fn link_stop_warnings(&self, me: NodeId) -> Vec<String> {
-        let lossy = self
-            .describe_links(LinkState::Lossy, Some(me))
-            .map(|links| format!("these remaining links lose packets: {links}"));
-        let outdated = self.names(self.links.outdated.iter().copied());
-        let unchecked = (!outdated.is_empty()).then(|| {
-            format!("the links of {outdated} were not checked, because version 0.2.0 does not report links")
-        });
-        lossy.into_iter().chain(unchecked).collect()
+    pub(super) fn link_stop_warning(&self, me: NodeId) -> Option<String> {
+        self.describe_links(LinkState::Lossy, Some(me))
+            .map(|links| format!("these remaining links lose packets: {links}"))
     }
 }

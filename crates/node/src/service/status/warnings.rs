@@ -44,7 +44,11 @@ impl StatusSnapshot<'_> {
             warnings.push(format!("{}{remedy}", error.message));
         }
         warnings.extend(self.too_old.iter().map(|&node| {
-            format!("{} runs version 0.2.0, which cannot use a cluster that has a delete retention. Upgrade the node", self.view.name(node))
+            format!(
+                "{} runs a release that is older than the cluster version {}. Upgrade the node",
+                self.view.name(node),
+                self.newest.version()
+            )
         }));
         warnings.extend(self.unresponsive_members());
         warnings.extend(self.link_warnings());

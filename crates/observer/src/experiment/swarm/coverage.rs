@@ -94,6 +94,7 @@ impl SwarmFeature {
             | Request::Metrics
             | Request::Status
             | Request::Links
+            | Request::Upgrade
             | Request::Buckets
             | Request::SetBucket(_)
             | Request::Ready => Ok(Self::Administration),

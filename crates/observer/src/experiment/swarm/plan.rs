@@ -5,6 +5,7 @@ use std::time::Duration;
 use chinwag_fuzz_net::DiskSettings;
 use chinwag_history::history::Region;
 use chinwag_node::membership::Partitions;
+use chinwag_node::topology::ClusterVersion;
 use chinwag_node::{ReadFanout, ReadPolicy, ReadRepair};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -63,7 +64,7 @@ pub enum SwarmFeature {
     Revocation,
     /// A cluster backup and its restore.
     Backups,
-    /// Status requests and repairs.
+    /// Status requests, repairs, and the raising of the cluster version.
     Administration,
 }
 
@@ -156,6 +157,8 @@ pub(super) struct SwarmPlan {
     pub(super) cluster: ClusterPlan,
     pub(super) features: Vec<SwarmFeature>,
     pub(super) faults: Vec<SwarmFault>,
+    /// The cluster version at the start. Only the cases of [`SwarmFeature::Administration`] raise the version.
+    pub(super) initial_version: ClusterVersion,
     pub(super) nodes: Vec<String>,
     /// The only node that loses data, leaves the ring or has a wrong clock. The guarantees assume that these
     /// faults affect a minority.
@@ -168,7 +171,7 @@ pub(super) struct SwarmPlan {
 
 impl SwarmPlan {
     pub(super) fn draw(rng: &mut StdRng) -> Self {
-        let features = SwarmFeature::VARIANTS.iter().copied().filter(|_| rng.random()).collect();
+        let features: Vec<_> = SwarmFeature::VARIANTS.iter().copied().filter(|_| rng.random()).collect();
         let faults: Vec<_> = SwarmFault::VARIANTS
             .iter()
             .copied()
@@ -199,7 +202,10 @@ impl SwarmPlan {
         };
         let max_staleness = Duration::from_millis(pick(rng, &[500, 2000, 10_000]));
         let delete_retention = Duration::from_secs(pick(rng, &[0, 20]));
-        Self { cluster, features, faults, max_staleness, delete_retention, victim: pick(rng, &nodes), nodes }
+        let victim = pick(rng, &nodes);
+        let is_upgraded = features.contains(&SwarmFeature::Administration) && rng.random();
+        let initial_version = if is_upgraded { ClusterVersion::V0_3 } else { ClusterVersion::NEWEST };
+        Self { cluster, features, faults, initial_version, max_staleness, delete_retention, victim, nodes }
     }
 
     pub(super) fn has(&self, fault: SwarmFault) -> bool {
@@ -235,9 +241,10 @@ impl SwarmPlan {
         let read_repair = read_policy.repair.unwrap_or_default();
         format!(
             "{} nodes, {} zones, read fan-out: {read_fanout}, read repair: {read_repair}, \
-             hinted handoff: {hinted_handoff}",
+             hinted handoff: {hinted_handoff}, initial version: {}",
             self.nodes.len(),
-            regions.len()
+            regions.len(),
+            self.initial_version
         )
     }
 }

@@ -11,7 +11,7 @@ use chinwag_node::membership::Name;
 use tokio::time::sleep;
 
 use super::{nodes, start};
-use crate::support::{poll_until, without_delete_retention};
+use crate::support::poll_until;
 
 #[tokio::test(start_paused = true)]
 async fn cut_link_is_reported_and_makes_the_third_node_unsafe_to_stop() {
@@ -88,20 +88,4 @@ async fn listing_waits_for_a_replica_that_pauses() {
     cluster.nodes.pause("b", Duration::from_secs(3));
     let page = cluster.client("a").list("").await.unwrap();
     assert_eq!((page.keys.len(), page.incomplete), (1, None));
-}
-
-#[tokio::test(start_paused = true)]
-async fn stop_is_allowed_with_a_warning_beside_a_member_that_reports_no_links() {
-    let mut cluster = start(|config| config.buckets = without_delete_retention()).await;
-    cluster.nodes.stop("c").await.unwrap();
-    let config = cluster.configs["c"].clone();
-    Box::pin(cluster.nodes.start_with(config, |environment| environment.tls.protocol_level = 1))
-        .await
-        .unwrap();
-    cluster.wait_until_stable().await;
-    let status = cluster.client("a").admin().status().await.unwrap();
-    assert!(status.unsafe_to_stop.is_empty(), "{status:?}");
-    assert!(status.stop_warnings.concat().contains("the links of c were not checked"), "{status:?}");
-    let status = cluster.client("c").admin().status().await.unwrap();
-    assert!(status.stop_warnings.concat().contains("no links were checked"), "{status:?}");
 }

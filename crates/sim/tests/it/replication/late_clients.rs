@@ -1,4 +1,4 @@
-//! Tests of late writes, retries, retained deletes and conflicts, also beside a node of an older version.
+//! Tests of late writes, retries, retained deletes and conflicts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -35,17 +35,17 @@ impl Cluster {
         }
         let mut cluster = Self { clients: nodes.connect().unwrap(), nodes, configure };
         for name in names.chars() {
-            cluster.start_node(&name.to_string(), 2).await;
+            cluster.start_node(&name.to_string()).await;
         }
         cluster
     }
 
-    async fn start_node(&mut self, name: &str, protocol_level: u16) {
+    async fn start_node(&mut self, name: &str) {
         let mut config = Config::new(Name::new(name).unwrap(), self.nodes.address(name));
         config.seeds = vec![self.nodes.address("a")];
         config.parameters.partitions = Partitions::new(1).unwrap();
         (self.configure)(&mut config);
-        Box::pin(self.nodes.start_with(config, |it| it.tls.protocol_level = protocol_level)).await.unwrap();
+        Box::pin(self.nodes.start(config)).await.unwrap();
         sleep(Duration::from_secs(3)).await;
     }
 
@@ -307,53 +307,4 @@ async fn six_watchers_spend_few_writes_on_a_conflict() {
     counts.sort_unstable();
     println!("writes for each conflict: {counts:?}");
     assert!(counts[2] <= 4, "{counts:?}");
-}
-
-#[tokio::test(start_paused = true)]
-async fn old_version_is_accepted_again_once_no_existing_bucket_has_a_retention() {
-    let mut cluster = Cluster::start("a", |_| ()).await;
-    let admin = cluster.at("a").admin();
-    admin.create_bucket(bucket("deleted")).await.unwrap();
-    admin.delete_bucket("deleted").await.unwrap();
-    admin
-        .set_bucket(BucketSettings { delete_retention: Some(Duration::ZERO), ..bucket("default") })
-        .await
-        .unwrap();
-    cluster.start_node("b", 1).await;
-    cluster.at("b").put("k", "v").consistency(One).await.unwrap();
-}
-
-#[tokio::test(start_paused = true)]
-async fn delete_retention_waits_until_every_member_is_upgraded() {
-    let mut cluster = Cluster::start("ab", |config| config.buckets = without_delete_retention()).await;
-    cluster.start_node("c", 1).await;
-    let retain = async |client: &Client| {
-        let settings =
-            BucketSettings { delete_retention: Some(Duration::from_hours(1)), ..bucket("default") };
-        client.admin().set_bucket(settings).await.map(drop).map_err(|error| error.to_string())
-    };
-    let create = async |client: &Client, name| {
-        let buckets = client.admin().create_bucket(bucket(name)).await.unwrap();
-        buckets.into_iter().find(|it| it.name == name).unwrap().delete_retention.unwrap()
-    };
-    assert!(retain(cluster.at("a")).await.unwrap_err().contains("c runs that version"));
-    assert!(retain(cluster.at("c")).await.unwrap_err().contains("does not support a delete retention"));
-    assert_eq!(create(cluster.at("a"), "early").await, Duration::ZERO);
-    assert_eq!(cluster.at("c").put("k", "v").await.unwrap().sibling_count, None);
-    let context = cluster.at("a").put("k", "v").idempotency_key(1).await.unwrap().context;
-    assert!(("AQ".."Ag").contains(&context.to_string().as_str()), "the first byte is not version 1");
-    let page = cluster.at("a").consistency(All).list("").conflicts(true).await.unwrap();
-    assert!(page.keys == ["k"] && page.incomplete.unwrap().contains("must be upgraded"));
-
-    cluster.nodes.stop("c").await.unwrap();
-    assert!(retain(cluster.at("a")).await.unwrap_err().contains("c is not responding"));
-    cluster.start_node("c", 2).await;
-    retain(cluster.at("a")).await.unwrap();
-    cluster.nodes.stop("c").await.unwrap();
-    assert_eq!(create(cluster.at("a"), "early").await, Duration::ZERO);
-    assert_eq!(create(cluster.at("a"), "late").await, Duration::from_hours(24));
-
-    cluster.start_node("d", 1).await;
-    let warnings = cluster.at("a").admin().status().await.unwrap().warnings;
-    assert!(warnings.iter().any(|warning| warning.starts_with("d runs version 0.2.0")), "{warnings:?}");
 }

@@ -131,6 +131,7 @@ pub(super) async fn administer(case: &mut Case<'_>) -> CaseResult {
     };
     let requests = async |client: Client| {
         let results = [
+            client.admin().upgrade().await.err(),
             client.admin().status().await.err(),
             client.admin().links().await.err(),
             client.members().await.err(),
