@@ -15,6 +15,6 @@ jq -r 'map(.measured.runs | length) |
   "\(add) runs instead of \(length * max): \(length * max / add * 10 | round / 10) times fewer"' "$work/points.json"
 
 # The configurations that needed at least 100 seeds are the long runs whose seeds are resampled.
-jq -c '.[] | select(.measured.runs | length >= 100) | .measured + {settings}' \
+jq -c '.[] | select(.measured.runs | length >= 100) | .measured + {configuration}' \
   "$work/points.json" >"$work/pools.jsonl"
 cargo bench --quiet -p chinwag-observer --bench coverage -- "$work/pools.jsonl"
