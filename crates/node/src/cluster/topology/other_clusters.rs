@@ -8,6 +8,7 @@
 //! The other cluster is either unrelated, or one cluster has replaced the other by accident (see
 //! [`survivors`](super::survivors)). A replacement reuses names, but no name is running in both clusters at once.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::SocketAddr;
@@ -70,6 +71,50 @@ impl fmt::Display for ForeignNode {
         } else {
             "Check the seed nodes and the reuse of addresses, and give each cluster its own secret"
         })
+    }
+}
+
+/// The facts that this node has learned from a node of another cluster.
+#[derive(Debug, Clone, Copy)]
+struct ClusterComparison {
+    /// Whether the name of either node is running in both clusters.
+    has_namesake: bool,
+    /// Whether the other cluster lists this node's name with another data directory.
+    had_this_name: bool,
+    /// Whether this cluster lists the other node's name with another data directory.
+    had_that_name: bool,
+    /// `Less` if the other cluster was established before this cluster.
+    established: Ordering,
+    /// Whether the other node has keys, or its cluster has a register bucket.
+    may_have_data: bool,
+}
+
+/// The relation of another cluster to this node's cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ClusterRelation {
+    /// Neither cluster has replaced the other.
+    Unrelated,
+    /// One cluster may have replaced the other, but this node keeps serving.
+    PossibleReplacement,
+    /// This cluster appears to have replaced the other, which may still have data. This node stops serving.
+    Predecessor,
+}
+
+impl ClusterComparison {
+    fn relation(self) -> ClusterRelation {
+        if self.has_namesake || !(self.had_this_name || self.had_that_name) {
+            return ClusterRelation::Unrelated;
+        }
+        let is_other_older = match self.established {
+            Ordering::Less => true,
+            Ordering::Equal => !self.had_that_name,
+            Ordering::Greater => false,
+        };
+        if self.had_this_name && is_other_older && self.may_have_data {
+            ClusterRelation::Predecessor
+        } else {
+            ClusterRelation::PossibleReplacement
+        }
     }
 }
 
@@ -254,21 +299,20 @@ impl Topology {
         };
         let (own, other) = tokio::join!(biased; self.origin_for(node), self.origin_at(address));
         let other = other?;
-        let is_unrelated = own.has_namesake || other.has_namesake;
-        let had_this_name = theirs.has_other_storage_id(self.me, self.storage_id());
-        let had_that_name = self.peers.view().configuration.has_other_storage_id(node, report.storage_id);
-        let is_older = if other.established_ms == own.established_ms {
-            !had_that_name
-        } else {
-            other.established_ms < own.established_ms
-        };
-        let may_have_data = report.keys > 0 || theirs.register_placements().next().is_some();
+        let relation = ClusterComparison {
+            has_namesake: own.has_namesake || other.has_namesake,
+            had_this_name: theirs.has_other_storage_id(self.me, self.storage_id()),
+            had_that_name: self.peers.view().configuration.has_other_storage_id(node, report.storage_id),
+            established: other.established_ms.cmp(&own.established_ms),
+            may_have_data: report.keys > 0 || theirs.register_placements().next().is_some(),
+        }
+        .relation();
         let survivor = Survivor { name: member.name.to_string(), cluster, keys: report.keys };
         let foreign = ForeignNode {
             name: member.name.clone(),
             address,
             report,
-            may_be_recreated: !is_unrelated && (had_this_name || had_that_name),
+            may_be_recreated: relation != ClusterRelation::Unrelated,
             cluster,
             seen_at: Instant::now(),
         };
@@ -276,10 +320,34 @@ impl Topology {
             tracing::warn!("{foreign}");
         }
         self.other_clusters.nodes.lock().insert(address, foreign);
-        self.set_survivor(
-            node,
-            (!is_unrelated && had_this_name && is_older && may_have_data).then_some(survivor),
-        );
+        self.set_survivor(node, (relation == ClusterRelation::Predecessor).then_some(survivor));
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cmp::Ordering::{Equal, Greater, Less};
+
+    use super::ClusterComparison;
+    use super::ClusterRelation::{PossibleReplacement, Predecessor, Unrelated};
+
+    #[test]
+    fn node_stops_serving_only_for_an_older_cluster_that_had_its_name_and_may_have_data() {
+        for (case, has_namesake, had_this_name, had_that_name, established, may_have_data, expected) in [
+            ("this node was recreated", false, true, false, Less, true, Predecessor),
+            ("both names were reused", false, true, true, Less, true, Predecessor),
+            ("equal ages, and this name was reused", false, true, false, Equal, true, Predecessor),
+            ("equal ages, and both names were reused", false, true, true, Equal, true, PossibleReplacement),
+            ("the other cluster is newer", false, true, false, Greater, true, PossibleReplacement),
+            ("the other node is empty", false, true, false, Less, false, PossibleReplacement),
+            ("only the other name was reused", false, false, true, Less, true, PossibleReplacement),
+            ("no name was reused", false, false, false, Less, true, Unrelated),
+            ("a name is running in both clusters", true, true, true, Less, true, Unrelated),
+        ] {
+            let comparison =
+                ClusterComparison { has_namesake, had_this_name, had_that_name, established, may_have_data };
+            assert_eq!(comparison.relation(), expected, "{case}");
+        }
     }
 }
