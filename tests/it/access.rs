@@ -6,16 +6,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use chinwag_client::MaxStaleness;
 use chinwag_client::admin::{BucketKind, BucketSettings, RingChange};
-use chinwag_client::auth::{AccessRequest, PolicyChange};
 use chinwag_client::client::quic_config;
 use chinwag_client::typed::Expiry;
-use chinwag_client::wire::{ErrorCode, Mutation, PutRequest, RepairScope, Request, RequestOptions, Response};
 use chinwag_client::{Consistency, EndpointKind, KeySelector, OperationId};
+use chinwag_protocol::auth::{AccessRequest, PolicyChange};
 use chinwag_protocol::bulk::{Bucket, BucketRef, BulkRequest, ExportRequest, ImportRequest};
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::Caller;
 use chinwag_protocol::listing::{ChangesRequest, Coverage, ListRequest};
 use chinwag_protocol::register::{RegisterOperation, RegisterRequest, RegisterUpdate};
+use chinwag_protocol::wire::{
+    ErrorCode, Mutation, PutRequest, RepairScope, Request, RequestOptions, Response,
+};
 use serde_json::{Value, json};
 
 use self::Need::{Admin, ManageBucket, Monitor, Nothing, ReadBucket, ReadKey, WriteBucket, WriteKey};

@@ -180,6 +180,7 @@ impl Client {
     }
 
     /// Creates a client of a node that runs in this process. Its defaults are those of [`Client::new`].
+    #[doc(hidden)]
     pub fn in_process(node: Arc<dyn RequestHandler>) -> Self {
         Self::with_transport(Transport::InProcess(node))
     }

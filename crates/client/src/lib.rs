@@ -34,7 +34,7 @@
 //!
 //! This crate and the items that it re-exports follow semantic versioning. A compatible release may add fields or
 //! variants to the types that are marked `#[non_exhaustive]`. The other `chinwag-*` crates are internal, and any
-//! release may change them.
+//! release may change them. A method whose signature needs one of those crates is internal too.
 
 pub mod client;
 mod connections;
@@ -49,10 +49,10 @@ pub use chinwag_protocol::listing::{KeySelector, PAGE_KEYS_MAX};
 pub use chinwag_protocol::register::{Expectation, OperationId, OperationIdError, RegisterVersion};
 pub use chinwag_protocol::staleness::MaxStaleness;
 pub use chinwag_protocol::tls::TlsFiles;
-pub use chinwag_protocol::wire::{ErrorCode, ErrorResponse};
+pub use chinwag_protocol::wire::{ConsistencyError, ErrorCode, ErrorResponse};
 pub use chinwag_protocol::{
     ClusterSecret, Consistency, DialError, EndpointKind, Guarantees, GuaranteesError, HandshakeMismatch,
-    SecretError, TlsEnvironment, TlsError, TlsIdentity, admin, auth, metrics, staleness, typed, wire,
+    SecretError, TlsEnvironment, TlsError, TlsIdentity, admin, metrics, staleness, typed,
 };
 pub use client::{
     AdminClient, Apply, ApplyResult, ChangeBatch, ChangeCursor, Client, ConflictingDelete, CursorError,
@@ -64,3 +64,20 @@ pub use client::{
 pub use context::{Context, ContextError};
 pub use route::Routing;
 pub use system::ClientIdentity;
+
+/// Roles, credentials and access tokens, which an [`AdminClient`] manages.
+pub mod auth {
+    pub use chinwag_protocol::auth::{
+        AccessLevel, AccessPolicy, AccessToken, AccessTokenError, CredentialInfo, CredentialKind,
+        CredentialSettings, CredentialStatus, Grant, GrantError, PolicyChangeReport, RoleInfo,
+    };
+}
+
+/// The descriptions of versions, members, the ring and repairs that the client's methods take and return.
+pub mod wire {
+    pub use chinwag_protocol::wire::{
+        AntiEntropyStatus, CausalMetadata, DumpEntry, DumpPage, LocateResponse, MemberChange,
+        MemberChangeKind, MemberInfo, MemberState, RepairFailure, RepairReport, RepairScope, RingInfo,
+        WatchCursor, WatchResponse, WatchUpdate, WireDot, ZoneInfo,
+    };
+}

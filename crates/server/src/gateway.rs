@@ -2,11 +2,11 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use chinwag_client::auth::Authorizer;
 use chinwag_client::{Client, ClusterSecret, EndpointKind, SetupError, TlsIdentity};
 use chinwag_gateway::{Gateway, GatewayListener, GatewaySettings, HostPort, Origin};
 use chinwag_node::runtime::{SystemClock, resident_bytes};
 use chinwag_node::{Node, WallClock};
+use chinwag_protocol::auth::Authorizer;
 use chinwag_protocol::tls::NodeTls;
 
 /// The gateway's client of the cluster could not be created.

@@ -50,6 +50,7 @@ impl Client {
     /// Returns a client that shares this client's connections, and sends only the requests that `principal` may
     /// send. Gateways use it to apply the same check to their clients as a node applies to its own.
     #[must_use]
+    #[doc(hidden)]
     pub fn on_behalf_of(&self, principal: Principal) -> Self {
         Self { principal: Some(principal), ..self.clone() }
     }
@@ -76,6 +77,7 @@ impl AdminClient<'_> {
     ///
     /// # Errors
     /// The errors of [`Self::access_policy`].
+    #[doc(hidden)]
     pub async fn poll_access_policy(
         self,
         known: Option<Fingerprint>,
@@ -91,7 +93,7 @@ impl AdminClient<'_> {
     /// 10 s.
     ///
     /// # Errors
-    /// - [`ErrorCode::Invalid`]: the change is not possible; see [`PolicyError`](crate::auth::PolicyError).
+    /// - [`ErrorCode::Invalid`]: the change is not possible; see [`PolicyError`](chinwag_protocol::auth::PolicyError).
     /// - [`ErrorCode::Unavailable`]: the contact node cannot confirm that its policy is current. Nothing was
     ///   changed.
     /// - [`ErrorCode::Unknown`] or [`ErrorCode::Internal`]: the change may have been applied. A retry is

@@ -13,7 +13,7 @@ use axum_core::response::Response;
 use bytes::Bytes;
 use chinwag_client::Client;
 use chinwag_client::admin::BucketKind;
-use chinwag_client::auth::{AccessLevel, Permission, Principal};
+use chinwag_protocol::auth::{AccessLevel, Permission, Principal};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Body as HttpBody;
 use hyper::http::HeaderName;

@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 
 use axum_core::response::{IntoResponse, Response};
-use chinwag_client::wire::ErrorResponse;
 use chinwag_client::{ErrorCode, OperationId, RequestError};
+use chinwag_protocol::wire::ErrorResponse;
 use hyper::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use hyper::http::{HeaderValue, StatusCode};
 use schemars::JsonSchema;

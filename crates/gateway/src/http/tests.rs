@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_client::admin::{BucketKind, BucketSettings};
-use chinwag_client::auth::{AccessToken, Authorizer};
-use chinwag_client::wire::{ErrorResponse, GetResponse, Request, RequestHandler, Response, WireSibling};
 use chinwag_client::{Client, OperationId};
+use chinwag_protocol::auth::{AccessToken, Authorizer};
+use chinwag_protocol::wire::{ErrorResponse, GetResponse, Request, RequestHandler, Response, WireSibling};
 use h2::client::{ResponseFuture, SendRequest};
 use hyper::http;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};

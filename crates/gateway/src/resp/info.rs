@@ -7,7 +7,7 @@ use std::fmt::{Display, Write};
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use chinwag_client::auth::{AccessLevel, Permission, Principal};
+use chinwag_protocol::auth::{AccessLevel, Permission, Principal};
 
 use super::commands::REDIS_VERSION;
 use super::databases::AUTOMATIC_DATABASES;

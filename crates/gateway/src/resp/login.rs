@@ -7,8 +7,8 @@ use std::net::IpAddr;
 
 use bytes::Bytes;
 use chinwag_client::admin::BucketKind;
-use chinwag_client::auth::{AccessLevel, Permission, Principal};
 use chinwag_client::{Client, Consistency, ErrorCode, Guarantees, RequestError, SessionToken};
+use chinwag_protocol::auth::{AccessLevel, Permission, Principal};
 use parking_lot::Mutex;
 
 use super::databases::Database;

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_client::admin::{BucketKind, BucketSettings};
-use chinwag_client::auth::{Authorizer, PolicyChange};
-use chinwag_client::wire::{
+use chinwag_client::{Client, Consistency};
+use chinwag_protocol::auth::{Authorizer, PolicyChange};
+use chinwag_protocol::wire::{
     ErrorResponse, GetResponse, Mutation, PutRequest, PutResponse, Request, RequestHandler, Response,
     WireSibling,
 };
-use chinwag_client::{Client, Consistency};
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, DuplexStream, duplex};
 use tokio::sync::oneshot;

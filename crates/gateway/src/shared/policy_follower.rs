@@ -5,8 +5,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_client::auth::{AccessPolicy, Authorizer, Fingerprint, PolledPolicy};
 use chinwag_client::{Client, ErrorCode, ErrorResponse, RequestError};
+use chinwag_protocol::auth::{AccessPolicy, Authorizer, Fingerprint, PolledPolicy};
 use futures_util::future::try_join;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
@@ -121,8 +121,8 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use chinwag_client::OperationId;
-    use chinwag_client::auth::{AccessResponse, CredentialSettings, PolicyChange};
-    use chinwag_client::wire::{Request, RequestHandler, Response};
+    use chinwag_protocol::auth::{AccessResponse, CredentialSettings, PolicyChange};
+    use chinwag_protocol::wire::{Request, RequestHandler, Response};
     use tokio::sync::oneshot;
 
     use super::*;

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use chinwag_client::Client;
-use chinwag_client::auth::Authorizer;
+use chinwag_protocol::auth::Authorizer;
 use chinwag_protocol::stall::StallDetector;
 use hyper::http::Uri;
 use hyper::http::uri::Authority;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_client::admin::BucketKind;
-use chinwag_client::auth::{AccessToken, Identity, Principal};
 use chinwag_client::{Client, RequestError};
+use chinwag_protocol::auth::{AccessToken, Identity, Principal};
 use chinwag_protocol::stall::StallDetector;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chinwag_client::auth::{AccessToken, Authorizer, CredentialSettings, PolicyChange};
+use chinwag_protocol::auth::{AccessToken, Authorizer, CredentialSettings, PolicyChange};
 
 pub(crate) fn change_policy(authorizer: &Authorizer, change: PolicyChange) {
     let policy = authorizer.policy().unwrap_or_default().with_change(change, 0).unwrap();

@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use chinwag_client::typed::{Expiry, TypedReply};
-use chinwag_client::wire::{Mutation, PutRequest, Request, Response};
 use chinwag_client::{Consistency, RequestError};
 use chinwag_history::history::{Operation, OperationOutcome, RecordedDot};
 use chinwag_node::{Bucket, buckets};
 use chinwag_protocol::register::{RegisterOperation, RegisterOutcome, RegisterRequest, RegisterUpdate};
+use chinwag_protocol::wire::{Mutation, PutRequest, Request, Response};
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 

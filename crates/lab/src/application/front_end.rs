@@ -4,11 +4,11 @@
 use std::sync::Arc;
 
 use chinwag_client::Client;
-use chinwag_client::wire::{Request, RequestHandler, Response};
 use chinwag_gateway::{GatewayListener, GatewaySettings, Protocol};
 use chinwag_node::Node;
 use chinwag_protocol::auth::Authorizer;
 use chinwag_protocol::stall::StallDetector;
+use chinwag_protocol::wire::{Request, RequestHandler, Response};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::oneshot;

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_client::wire::{ErrorResponse, Request, RequestHandler, Response};
 use chinwag_node::Node;
+use chinwag_protocol::wire::{ErrorResponse, Request, RequestHandler, Response};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};

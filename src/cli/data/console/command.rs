@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use chinwag_client::typed::{Expiry, TypedOp};
-use chinwag_client::wire::ConsistencyError;
 use chinwag_client::{Consistency, Expectation, Guarantees, GuaranteesError};
+use chinwag_protocol::wire::ConsistencyError;
 
 use super::words::{self, Word, WordError};
 use crate::cli::data::typed::{TypedArgumentError, parse_expiry, parse_field};

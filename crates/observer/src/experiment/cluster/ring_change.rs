@@ -36,7 +36,7 @@ pub(super) async fn request<S: PartialEq>(
 mod tests {
     use std::sync::Arc;
 
-    use chinwag_client::wire::{ErrorResponse, Request, RequestHandler, Response};
+    use chinwag_protocol::wire::{ErrorResponse, Request, RequestHandler, Response};
     use tokio::sync::oneshot;
 
     use super::*;

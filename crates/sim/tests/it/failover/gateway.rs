@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use chinwag_client::admin::BucketSettings;
-use chinwag_client::auth::Authorizer;
 use chinwag_gateway::{Gateway, GatewayListener, GatewaySettings, PolicyFollower, Protocol};
+use chinwag_protocol::auth::Authorizer;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, DuplexStream};
 use tokio::time::{Instant, sleep};
