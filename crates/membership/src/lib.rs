@@ -14,38 +14,90 @@
 //! `cargo bench -p chinwag-membership --bench cluster` simulates clusters of up to 10,000 nodes and compares
 //! this implementation with others.
 //!
+//! In this example, three members find each other through one seed, and two of them detect the third's crash:
+//!
 //! ```
+//! use std::net::SocketAddr;
+//! use std::ops::Range;
+//! use std::time::Duration;
+//!
+//! use chinwag_membership::MemberState::{Alive, Down};
 //! use chinwag_membership::{
-//!     ClusterParameters, Config, Generation, KeySpace, MemberRecord, Membership, MonotonicTime, Name,
-//!     Partitioner, Partitions, ReplicationFactor, Ring, Tokens,
+//!     ClusterParameters, Config, ExchangeId, Generation, KeySpace, MemberRecord, Membership, MonotonicTime,
+//!     Name, Partitioner, Partitions, ReplicationFactor, Ring, SwimInput, SwimOutput, Tokens, WireError,
 //! };
 //!
-//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! /// The driver: fires the timers, and delivers the messages between the running `nodes`.
+//! fn run(nodes: &mut [Membership], period_ms: Range<u64>) -> Result<(), WireError> {
+//!     let address = |node: &Membership| node.me().record().address;
+//!     let mut requesters = Vec::new();
+//!     for now_ms in period_ms.step_by(10) {
+//!         let now = MonotonicTime::after_origin(Duration::from_millis(now_ms));
+//!         nodes.iter_mut().for_each(|node| node.handle_deadline(now));
+//!         while let Some((from, output)) =
+//!             nodes.iter_mut().find_map(|node| Some((address(node), node.poll()?)))
+//!         {
+//!             let (to, input) = match &output {
+//!                 SwimOutput::Datagram { to, bytes } => (*to, SwimInput::Datagram { from, bytes }),
+//!                 SwimOutput::Open { exchange, to, bytes } => {
+//!                     let incoming = ExchangeId(requesters.len() as u64);
+//!                     requesters.push((from, *exchange));
+//!                     (*to, SwimInput::Request { exchange: incoming, bytes })
+//!                 }
+//!                 SwimOutput::Reply { exchange: incoming, bytes } => {
+//!                     let (requester, exchange) = requesters[incoming.0 as usize];
+//!                     (requester, SwimInput::Response { exchange, bytes })
+//!                 }
+//!                 SwimOutput::Event(_) => continue,
+//!             };
+//!             if let Some(receiver) = nodes.iter_mut().find(|node| address(node) == to) {
+//!                 receiver.handle(now, input)?;
+//!             }
+//!         }
+//!     }
+//!     Ok(())
+//! }
+//!
 //! let parameters = ClusterParameters {
 //!     partitions: Partitions::default(),
 //!     partitioner: Partitioner::Md5,
 //!     key_space: KeySpace::Bytes,
 //!     n: ReplicationFactor::default(),
 //! };
-//! let me = MemberRecord {
-//!     name: Name::new("a")?,
-//!     directory_id: 7,
-//!     generation: Generation::new(1)?,
-//!     revision: 0,
-//!     address: "127.0.0.1:7001".parse()?,
-//!     gossip: "127.0.0.1:7101".parse()?,
-//!     tokens: Tokens::default(),
-//!     version: "0.1.0".to_owned(),
-//! };
-//! let config = Config::default().validate()?;
-//! let membership = Membership::new(config, me, parameters.clone(), Vec::new(), 42, MonotonicTime::ORIGIN)?;
+//! let start = MonotonicTime::ORIGIN;
+//! let mut nodes = Vec::new();
+//! for (name, port) in [("a", 7001), ("b", 7002), ("c", 7003)] {
+//!     let address = SocketAddr::from(([127, 0, 0, 1], port));
+//!     let me = MemberRecord {
+//!         name: Name::new(name)?,
+//!         directory_id: port.into(),
+//!         generation: Generation::new(1)?,
+//!         revision: 0,
+//!         address,
+//!         gossip: address,
+//!         tokens: Tokens::default(),
+//!         version: "1.0.0".to_owned(),
+//!     };
+//!     let config = Config::default().validate()?;
+//!     let mut node = Membership::new(config, me, parameters.clone(), Vec::new(), port.into(), start)?;
+//!     node.handle(start, SwimInput::Join { seeds: vec!["127.0.0.1:7001".parse()?] })?;
+//!     nodes.push(node);
+//! }
+//! let states = |node: &Membership| Vec::from_iter(node.members().map(|member| member.state()));
 //!
-//! let tokens = membership.members().map(|member| (member.id(), member.record().positions()));
+//! run(&mut nodes, 0..5_000)?;
+//! assert!(nodes.iter().all(|node| states(node) == [Alive, Alive, Alive]));
+//!
+//! let crashed = nodes.remove(2).id();
+//! run(&mut nodes, 5_000..30_000)?;
+//! assert!(nodes.iter().all(|node| states(node) == [Alive, Alive, Down]));
+//!
+//! // A member that is down still owns its partitions.
+//! let tokens = nodes[0].members().map(|member| (member.id(), member.record().positions()));
 //! let ring = Ring::build(parameters.partitions, parameters.n, tokens);
 //! let partition = parameters.partitions.of(parameters.partitioner.position(b"a key"));
-//! assert_eq!(ring.owners(partition), [membership.id()]);
-//! # Ok(())
-//! # }
+//! assert!(ring.owners(partition).contains(&crashed));
+//! # Ok::<_, Box<dyn std::error::Error>>(())
 //! ```
 //!
 //! This crate is internal to chinwag, and has no stable API.

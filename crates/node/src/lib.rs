@@ -7,6 +7,37 @@
 //! experiments and in deterministic simulation. The [`runtime`] module has the threads, the clock and the
 //! memory limit of a node in production.
 //!
+//! This example starts a cluster of one node, and writes a key through a client in the same process:
+//!
+//! ```
+//! use std::sync::Arc;
+//!
+//! use chinwag_client::{Client, ClusterSecret};
+//! use chinwag_node::membership::ReplicationFactor;
+//! use chinwag_node::runtime::NodeRuntime;
+//! use chinwag_node::storage::MemoryEngine;
+//! use chinwag_node::{Config, Node};
+//!
+//! // Without `config.seeds`, the node bootstraps a new cluster.
+//! let mut config = Config::new("a".parse()?, "127.0.0.1:0".parse()?);
+//! config.parameters.n = ReplicationFactor::new(1)?;
+//!
+//! // In production, the secret and the seed are random, and the engine is a `DiskEngine`.
+//! let secret = ClusterSecret::from_bytes([1; 32]);
+//! let runtime = NodeRuntime::new()?;
+//! let environment = runtime.environment(Arc::new(MemoryEngine::new()), [2; 32]);
+//!
+//! runtime.block_on(async {
+//!     let node = Node::start(config, &secret, environment).await?;
+//!     let client = Client::in_process(node.in_process());
+//!     client.put("cart", "milk").await?;
+//!     assert_eq!(client.get("cart").await?.siblings[0].value, "milk");
+//!     node.shutdown().await?;
+//!     Ok::<_, Box<dyn std::error::Error>>(())
+//! })?;
+//! # Ok::<_, Box<dyn std::error::Error>>(())
+//! ```
+//!
 //! Start reading at [`node`], which starts and stops everything else. Five components each own their state:
 //!
 //! - `cluster`: `Peers` (membership, preference lists and RPCs) and `Topology` (the agreed configuration).

@@ -2,6 +2,31 @@
 //! summarizes the results. Consistency is judged only from client-visible evidence, and observing a cluster
 //! does not change its state.
 //!
+//! This example simulates three nodes with slow links, and counts the stale reads at the level `one`:
+//!
+//! ```
+//! use chinwag_history::metrics::{MetricsSettings, measure};
+//! use chinwag_observer::experiment::RunOptions;
+//! use chinwag_observer::spec::ExperimentFile;
+//!
+//! let text = r#"
+//!     duration = "1s"
+//!     links = { latency = "100ms" }
+//!     topology = { nodes = 3 }
+//!     replication = { consistency = ["one"] }
+//!     workload = { rate = 100, records = 2 }
+//! "#;
+//! let spec = ExperimentFile::parse("slow-links.toml", text)?.resolve(&[])?;
+//! let seed = 1;
+//! let results = spec.experiment(seed)?.simulate(RunOptions::default())?;
+//!
+//! // The level `one` allows stale reads, so they violate no invariant.
+//! let stale = measure(&results.compact_history, &MetricsSettings::default()).stale;
+//! assert!(stale.count > 0);
+//! assert!(results.violations.is_empty());
+//! # Ok::<_, Box<dyn std::error::Error>>(())
+//! ```
+//!
 //! In reading order: [`spec`] reads experiment files.
 //! [`workload`] plans the clients' operations. [`experiment`] runs them against a live or
 //! simulated cluster and records a history, which `chinwag-history` checks. [`failure_detection`]
