@@ -90,6 +90,12 @@ fn adapter_guide_shows_the_code_of_the_example() {
 }
 
 #[test]
+fn rust_guide_shows_the_code_of_the_example() {
+    let guide = include_str!("../../docs/how-to/test-rust.md");
+    assert!(guide.contains(include_str!("../../crates/sim/tests/it/merge_siblings.rs")));
+}
+
+#[test]
 fn documented_files_and_links_exist() {
     let files = files(Path::new(env!("CARGO_MANIFEST_DIR")));
     let mut wrong = Vec::new();

@@ -27,14 +27,17 @@
 //! A write that times out may still have been applied. It fails with [`ErrorCode::Unknown`], never with an
 //! error that claims that nothing was changed.
 //!
+//! To test an application against simulated nodes, use `chinwag_sim::testing`.
+//!
 //! Start reading at [`client`] (requests) and [`context`]. The types in responses are in [`wire`] and
 //! [`metrics`], which are re-exported from `chinwag-protocol`.
 //!
 //! # Stability
 //!
 //! This crate and the items that it re-exports follow semantic versioning. A compatible release may add fields or
-//! variants to the types that are marked `#[non_exhaustive]`. The other `chinwag-*` crates are internal, and any
-//! release may change them. A method whose signature needs one of those crates is internal too.
+//! variants to the types that are marked `#[non_exhaustive]`. Except for `chinwag_sim::testing`, the other
+//! `chinwag-*` crates are internal, and any release may change them. A method whose signature has a type that
+//! only those crates export is internal too.
 
 pub mod client;
 mod connections;

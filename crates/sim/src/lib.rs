@@ -2,17 +2,18 @@
 //! disks. Time is virtual, and the same seed gives the same run. Experiments, `chinwag lab` and the
 //! replication tests are built on this crate.
 //!
-//! Start at [`SimCluster`], which starts, kills and pauses nodes, and has an example. A [`Testbed`] builds
-//! the environment of each node, and [`Disks`] selects the storage engine. An [`InterceptedEngine`] lets a
-//! test make an engine misbehave.
+//! **To test an application, use [`testing`].** That module has a stable API.
 //!
-//! This crate is internal to chinwag, and has no stable API.
+//! The rest of this crate is internal to chinwag, and any release may change it. [`SimCluster`] starts, kills
+//! and pauses nodes, and has an example. A [`Testbed`] builds the environment of each node, and [`Disks`]
+//! selects the storage engine. An [`InterceptedEngine`] lets a test make an engine misbehave.
 
 mod cluster;
 mod disks;
 mod error;
 mod processor;
 mod testbed;
+pub mod testing;
 
 pub use chinwag_fuzz_net::virtual_time_runtime;
 pub use chinwag_node::storage::{EngineInterceptor, InterceptedEngine};

@@ -180,7 +180,12 @@ impl Node {
     /// factor. Nodes with equal hashes have the same records. Returns `None` while the hash is unknown after
     /// a crash.
     pub fn partition_fingerprint(&self, partition: u16) -> Option<u128> {
-        self.service.store.digest(self.default_group(partition), Cutoff::NONE).map(|digest| digest.sum)
+        self.group_fingerprint(self.default_group(partition))
+    }
+
+    /// Like [`partition_fingerprint`](Self::partition_fingerprint), for a replica group of any replication factor.
+    pub fn group_fingerprint(&self, group: ReplicaGroup) -> Option<u128> {
+        self.service.store.digest(group, Cutoff::NONE).map(|digest| digest.sum)
     }
 
     fn default_group(&self, partition: u16) -> ReplicaGroup {

@@ -8,8 +8,10 @@
 )]
 
 mod failover;
+mod merge_siblings;
 mod networks;
 mod replication;
 mod rules;
 mod support;
 mod upgrades;
+mod testing;
