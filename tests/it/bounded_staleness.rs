@@ -7,13 +7,13 @@ use crate::http::{HTTP, curl};
 use crate::process::{satisfied, wait_until};
 
 const BOUND: Duration = Duration::from_secs(1);
-const BOUNDED_GET: [&str; 6] = ["get", "price", "--max-staleness", "1s", "--timeout", "1s"];
+const BOUNDED_GET: [&str; 7] = ["get", "price", "--strict", "--max-staleness", "1s", "--timeout", "1s"];
 
 /// Starts three last-writer-wins nodes with one key, and waits until `c` answers bounded reads alone.
 async fn warm_cluster() -> TestCluster {
     let cluster = TestCluster::start(&["a", "b", "c"], &[&HTTP[..], &["--kind", "lww"]].concat()).await;
     cluster.run("a", &["put", "price", "10", "--strict"]).await.text();
-    let client = cluster.client(&["c"]).max_staleness(BOUND);
+    let client = cluster.client(&["c"]).strict(true).max_staleness(BOUND);
     wait_until("c answers alone", async || {
         let result = client.get("price").include_metadata(true).await.map_err(|error| error.to_string())?;
         satisfied(result.exists() && result.metadata.as_ref().is_some_and(|it| it.replicas == ["c"]), &result)
@@ -57,8 +57,11 @@ async fn setting_of_the_bucket_and_the_query_apply_over_http() {
     };
     let has_bound = async |target| get(target).await.contains("chinwag-staleness-bound-ms: ");
     assert!(
-        has_bound("default/keys/price?max_staleness=500ms").await && !has_bound("default/keys/price").await
+        has_bound("default/keys/price?strict&max_staleness=500ms").await
+            && !has_bound("default/keys/price").await
     );
+    let rejection = get("default/keys/price?max_staleness=500ms").await;
+    assert!(rejection.starts_with("HTTP/1.1 400") && rejection.contains("sloppy writes"), "{rejection}");
 
     let table = cluster.run("c", &["bucket", "set", "default", "--max-staleness", "2s"]).await;
     let table = table.text();

@@ -243,7 +243,11 @@ def test_error_has_a_separate_hint(client: Client) -> None:
 
 def test_read_with_a_maximum_staleness_states_its_bound(nodes: list[str]) -> None:
     with Client(nodes) as client:
-        entries = [client.get("absent", max_staleness=0.5), *client.get_many(["absent"], max_staleness=0.5)]
+        with pytest.raises(Refused, match="allows sloppy writes"):
+            client.get("absent", max_staleness=0.5)
+        assert isinstance(client.get_many(["absent"], max_staleness=0.5)[0], Refused)
+        strict = client.consistency("quorum", strict=True)
+        entries = [strict.get("absent", max_staleness=0.5), *strict.get_many(["absent"], max_staleness=0.5)]
         for entry in entries:
             assert isinstance(entry, Entry) and entry.staleness_bound is not None
             assert 0 <= entry.staleness_bound <= 0.5

@@ -180,6 +180,7 @@ impl Client {
     }
 
     /// Creates a client of a node that runs in this process. Its defaults are those of [`Client::new`].
+    /// The client ignores [`Client::set_routing`] and [`Client::set_zone`], and uses the zone of its node.
     #[doc(hidden)]
     pub fn in_process(node: Arc<dyn RequestHandler>) -> Self {
         Self::with_transport(Transport::InProcess(node))
@@ -226,7 +227,7 @@ impl Client {
     ///
     /// With another routing, the first requests also wait up to a second each for the ring and for a connection to the
     /// first replica. Requests at a local level stay in the client's zone, and registers always use their first replica.
-    /// A client from [`Client::with_quic`], [`Client::pinned_to`] or [`Client::in_process`] ignores this call.
+    /// A client from [`Client::with_quic`] or [`Client::pinned_to`] ignores this call.
     pub fn set_routing(&self, routing: Routing) {
         if let Transport::Quic(connections) = &self.transport {
             connections.set_routing(routing);
@@ -240,8 +241,7 @@ impl Client {
     /// replicas.
     ///
     /// By default, the first request at a local level sets the zone to that of the contact node. A client from
-    /// [`Client::with_quic`] has no default: each request uses the zone of the node that receives it. A client
-    /// from [`Client::in_process`] ignores this call, and always uses the zone of its node.
+    /// [`Client::with_quic`] has no default: each request uses the zone of the node that receives it.
     pub fn set_zone(&self, zone: impl Into<String>) {
         if let Transport::Quic(connections) = &self.transport {
             connections.set_zone(zone.into());
@@ -295,11 +295,12 @@ impl Client {
 
     /// Returns a client whose gets have the given [maximum staleness](MaxStaleness) unless they set their own.
     /// The default is the bucket's setting. Updates and watches ignore the maximum staleness.
+    /// [`Get::max_staleness`] says which gets accept a bound.
     ///
     /// # Examples
     /// ```no_run
     /// # async fn example(client: chinwag_client::Client) -> Result<(), chinwag_client::RequestError> {
-    /// let recent = client.max_staleness(std::time::Duration::from_millis(500));
+    /// let recent = client.strict(true).max_staleness(std::time::Duration::from_millis(500));
     /// let cart = recent.get("alice").await?;
     /// println!("{} siblings, at most {:?} old", cart.siblings.len(), cart.staleness_bound);
     /// # Ok(())

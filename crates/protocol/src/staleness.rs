@@ -24,6 +24,9 @@ pub enum MaxStaleness {
     /// The get is an ordinary read at its consistency level, whatever the bucket's setting.
     Off,
     /// The result may be at most this stale. A bound of zero always causes a strict read.
+    ///
+    /// Writes are sloppy by default, so a node rejects the bound unless the get is strict, the get is at `all`,
+    /// or the bucket has a maximum staleness, which makes the bucket's writes strict.
     Bound(Duration),
 }
 

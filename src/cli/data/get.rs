@@ -38,7 +38,7 @@ pub(super) const CONFLICTING_DELETE: &str = "another client has concurrently del
   chinwag get cart --consistency one
 
   # Let one replica answer alone, but only with data that is at most half a second old
-  chinwag get cart --max-staleness 500ms
+  chinwag get cart --strict --max-staleness 500ms
 
   # Save a value to a file
   chinwag get logo --bucket images --raw > logo.png")]
@@ -59,6 +59,9 @@ pub(crate) struct GetCommand {
     /// One replica answers alone if it can prove the bound. Otherwise the read is a strict read, which may fail
     /// during a network partition. The output states the bound that was proven. A bound of 0ms always causes a
     /// strict read.
+    ///
+    /// Writes are sloppy by default, so a bound needs --strict, `--consistency all`, or a bucket that has a maximum
+    /// staleness and therefore only strict writes.
     ///
     /// At every consistency level, the result reflects the strict quorum writes that were acknowledged at least TIME
     /// earlier. At `all`, the result reflects the writes of every level that a replica stores. At `local_quorum` and

@@ -245,7 +245,7 @@ impl AdviseCommand {
         let bounded = max_staleness.map(|bound| {
             let share = percent(*single_replica_reads);
             format!(
-                "With `get --max-staleness {}`, one replica answered {share} of the reads alone.\n",
+                "With `get --strict --max-staleness {}`, one replica answered {share} of the reads alone.\n",
                 TimeOrOff(Some(bound))
             )
         });

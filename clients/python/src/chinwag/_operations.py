@@ -388,6 +388,9 @@ def get(self: BaseClient, key: Data, *, max_staleness: float | timedelta | None 
     Otherwise the read is strict, and raises `Unavailable` without a quorum. A register bucket raises
     `Refused`. The default is the bucket's setting, unless the client is strict. Pass `math.inf` for an
     ordinary read.
+
+    Writes are sloppy by default. In a bucket without a maximum staleness, a bound therefore raises `Refused`
+    unless the client is strict or its level is "all".
     """
     key = to_bytes(key, "key")
     response = yield from send(self, "GET", "key", query={"key": key, **_staleness_query(max_staleness)})

@@ -294,7 +294,8 @@ impl<'a> Get<'a> {
     ///
     /// The get fails with [`ErrorCode::Unavailable`] or [`ErrorCode::Unknown`] if neither a replica nor a strict
     /// read can meet the bound. It fails with [`ErrorCode::Invalid`] if it is [local](Self::local), or if the
-    /// bucket has registers.
+    /// bucket has registers. In a bucket without a maximum staleness, the get also fails with that code unless
+    /// it is [strict](Self::strict) or at [`Consistency::All`].
     pub fn max_staleness(mut self, max_staleness: impl Into<MaxStaleness>) -> Self {
         self.max_staleness = max_staleness.into();
         self

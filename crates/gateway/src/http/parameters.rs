@@ -115,7 +115,8 @@ pub(crate) const MAX_STALENESS: Parameter = parameter(
     "How stale the result may be, such as `500ms`, or `off` for an ordinary read. The result reflects every write \
      that a strict quorum acknowledged at least that much earlier, at any consistency level. One replica answers \
      alone if it can prove that. Otherwise the read is strict. The default is the bucket's setting, unless the read \
-     is strict or local. Registers have no maximum staleness.",
+     is strict or local. In a bucket without that setting, a bound needs `strict=true` or `consistency=all`. \
+     Registers have no maximum staleness.",
 );
 pub(crate) const PREFIX: Parameter = parameter(
     ParameterLocation::Query,

@@ -42,7 +42,9 @@ pub(super) const REQUEST_OPTIONS: &[OptionHelp] = &[
         name: "max-staleness",
         values: "DURATION|off",
         meaning: "How stale the result of a get may be. One replica answers alone if it can prove the bound, and \
-                  otherwise the get uses a strict quorum. The default is `off`.",
+                  otherwise the get uses a strict quorum. A bound needs `quorum=strict`, and then covers the \
+                  strict quorum puts, or `r=all`, and then covers every put that a replica stores. The default \
+                  is `off`.",
     },
     OptionHelp {
         name: "timeout",

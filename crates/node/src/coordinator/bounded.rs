@@ -29,8 +29,12 @@ pub(super) struct BoundedGet {
 
 impl ClientGet {
     /// Returns the maximum staleness of this get in `bucket`, if it has one. Fails if the get asks for a
-    /// maximum staleness that cannot apply.
+    /// maximum staleness that cannot apply, or that would not cover a write with the get's own options.
     pub(super) fn max_staleness_in(&self, bucket: &Bucket) -> Result<Option<Duration>, ErrorResponse> {
+        // A node without hinted handoff is no exception, because its peers may still coordinate sloppy writes.
+        let covers_writes = bucket.read_policy.max_staleness.is_some()
+            || self.options.strict
+            || self.options.consistency == Consistency::All;
         match self.max_staleness {
             MaxStaleness::Bound(_) if bucket.kind.has_registers() => Err(ErrorResponse::invalid(format!(
                 "bucket {:?} is a register bucket, whose reads are linearizable and have no maximum staleness",
@@ -41,6 +45,7 @@ impl ClientGet {
                 Err(ErrorResponse::invalid("a local read contacts no other node, and so cannot bound its staleness")
                     .with_hint("ask for either a local read or a maximum staleness"))
             }
+            MaxStaleness::Bound(_) if !covers_writes => Err(sloppy_writes_error(&bucket.name)),
             MaxStaleness::Bound(bound) => Ok(Some(bound)),
             MaxStaleness::BucketDefault if !self.local && !self.options.strict => {
                 Ok(bucket.read_policy.max_staleness)
@@ -144,6 +149,18 @@ impl Coordinator {
             responder,
         );
     }
+}
+
+/// Returns the error for a get whose maximum staleness would not cover the sloppy writes of `bucket`.
+fn sloppy_writes_error(bucket: &str) -> ErrorResponse {
+    ErrorResponse::invalid(format!(
+        "bucket {bucket:?} allows sloppy writes, so a read with a maximum staleness must be strict or at `all`"
+    ))
+    .with_hint(format!(
+        "to cover all later quorum writes, make them strict with `chinwag bucket set {bucket} --max-staleness \
+         TIME`; to cover only the quorum writes that ask to be strict, make this read strict; to cover every \
+         write that has reached a primary, read at consistency `all`"
+    ))
 }
 
 /// Returns the level at which a get proves its bound, given its own `level` and the replication factor `n`. A strict

@@ -104,7 +104,7 @@ fn request_metrics_match_the_requests() {
 #[test]
 fn metrics_of_bounded_reads_match_the_reads() {
     Fixture::run("node-bounded", default_settings, async |fixture| {
-        let client = fixture.client("a", Quorum).max_staleness(Duration::from_millis(400));
+        let client = fixture.client("a", Quorum).strict(true).max_staleness(Duration::from_millis(400));
         for _ in 0..4 {
             client.get("key").await.unwrap();
             sleep(Duration::from_millis(240)).await;

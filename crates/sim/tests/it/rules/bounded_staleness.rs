@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use chinwag_client::Consistency::{All, Quorum};
+use chinwag_client::Consistency::{All, One, Quorum};
 use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_client::{Client, ErrorCode, GetResult, Guarantees, MaxStaleness};
 use chinwag_fuzz_net::NodeSelector;
 use chinwag_safety::SafetyRule;
+use chinwag_sim::testing::simulate;
 use tokio::time::sleep;
 
 use super::assert_rules_needed;
@@ -162,7 +163,7 @@ async fn isolated_replica_answers_until_its_bound_ends_and_then_fails() {
     assert_eq!((stale.exists(), replicas.as_str()), (false, "c"));
     assert!((Duration::from_secs(4)..=LONG_BOUND).contains(&stale.staleness_bound.unwrap()), "{stale:?}");
     sleep(Duration::from_secs(1)).await;
-    let error = client.strict(false).get("key").await.unwrap_err().to_string();
+    let error = client.get("key").await.unwrap_err().to_string();
     assert!(error.contains("cannot guarantee a staleness of at most 5s"), "{error}");
 }
 
@@ -276,4 +277,36 @@ async fn clocks_are_requested_only_for_thirty_seconds_after_a_bounded_read() {
     sleep(Duration::from_mins(5)).await;
     // Two peers are asked every 500 ms. The first round is at once, and the last one may be at the very end.
     assert!((2 * 60..=2 * 61).contains(&cluster.clock_requests().await));
+}
+
+#[test]
+fn bound_needs_a_strict_get_or_all_replicas_or_the_setting_of_the_bucket() {
+    simulate(1, &["a", "b", "c"], async |cluster| {
+        for kind in [BucketKind::Siblings, BucketKind::Lww, BucketKind::Typed] {
+            let client = cluster.client("a").bucket(kind.name()).max_staleness(BOUND);
+            let settings =
+                BucketSettings { name: kind.to_string(), kind: Some(kind), ..BucketSettings::default() };
+            client.admin().create_bucket(settings.clone()).await.unwrap();
+            cluster.settle().await;
+            for rejected in [
+                client.get("key").await,
+                client.get("key").consistency(One).await,
+                client.get("key").max_staleness(Duration::ZERO).await,
+                client.session(Guarantees::CAUSAL).get("key").await,
+                client.get_many(["key"]).await.remove(0),
+            ] {
+                let error = rejected.unwrap_err();
+                assert_eq!(error.code(), ErrorCode::Invalid);
+                for remedy in [&format!("bucket set {kind} --max-staleness"), "read strict", "`all`"] {
+                    assert!(error.hint().unwrap().contains(remedy), "{error:?}");
+                }
+            }
+            for accepted in [client.strict(true), client.consistency(All)] {
+                assert!(get(&accepted).await.0.staleness_bound.is_some());
+            }
+            let settings = BucketSettings { max_staleness: Some(LONG_BOUND), ..settings };
+            client.admin().set_bucket(settings).await.unwrap();
+            assert!(get(&client).await.0.staleness_bound.is_some());
+        }
+    });
 }
