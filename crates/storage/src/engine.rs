@@ -11,12 +11,12 @@ mod disk;
 #[cfg(test)]
 mod faulty_disk;
 mod files;
+mod garbage_collector;
 mod intercepted;
 mod losses;
 mod memory;
 mod memtable;
 mod mirror;
-mod reclaimer;
 mod scan;
 mod simulated;
 mod sstables;

@@ -74,6 +74,6 @@ pub use store::{
 };
 pub use version::{
     Actor, ClientContext, Content, ContextKey, ContextTokenError, Dependencies, Dot, DotSet, Element,
-    EntryName, ExpiryChange, HlcSource, HlcTimestamp, KeyState, LifetimeId, Lineage, MergeReport, NewVersion,
-    ReplicaClocks, SessionState, StateDelta, StoredSibling, TypedKey, WrittenAt,
+    EntryName, ExpiryChange, HlcSource, HlcTimestamp, KeyState, LifetimeId, MergeReport, NewVersion,
+    ReplicaClocks, SessionState, StateDelta, StoredSibling, TypedKey, WriteLineage, WrittenAt,
 };

@@ -3,6 +3,7 @@
 //! The store does no networking. The caller passes in the data that peers sent, and sends them the data that
 //! the store returns.
 
+mod actor_lineage;
 mod cache;
 mod change_log;
 mod checkpoint;
@@ -18,7 +19,6 @@ mod identity;
 mod index;
 mod inspect;
 mod leaf_scan;
-mod lineage;
 mod lww;
 mod merkle_forest;
 mod metadata;

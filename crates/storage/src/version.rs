@@ -23,7 +23,7 @@ pub use delta::StateDelta;
 pub use dependencies::{Dependencies, ReplicaClocks};
 pub use dot_set::DotSet;
 pub use hlc::{HlcSource, HlcTimestamp};
-pub use lineage::{ClientContext, Lineage};
+pub use lineage::{ClientContext, WriteLineage};
 pub(crate) use lww::DisplacedWrite;
 use serde::{Deserialize, Serialize};
 pub use session::SessionState;

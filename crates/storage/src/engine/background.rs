@@ -4,8 +4,8 @@
 //! In production each worker has a thread. A simulation calls the workers itself.
 
 use super::disk::EngineFiles;
+use super::garbage_collector;
 use super::memtable::Memtable;
-use super::reclaimer;
 use super::sstables::{describe_error, is_corruption};
 use super::wal::WalDirectories;
 use parking_lot::Mutex;
@@ -190,7 +190,7 @@ fn run_maintenance(files: &EngineFiles) {
     while !files.maintenance.is_stopping.load(Ordering::Relaxed) {
         match maintain(files) {
             Ok(true) => {}
-            Ok(false) => thread::park_timeout(reclaimer::PAUSE),
+            Ok(false) => thread::park_timeout(garbage_collector::PAUSE),
             Err(error) => {
                 tracing::error!(error = describe_error(&error), "SSTable maintenance failed");
                 // Each failed read unparks this thread, so the pause needs a loop.
@@ -233,14 +233,15 @@ pub(super) fn maintain(files: &EngineFiles) -> lsm_tree::Result<bool> {
         }
     } else {
         drop(pending);
-        let stepped = files.reclaimer.lock().as_mut().map_or(Ok(false), |reclaimer| reclaimer.step(files));
+        let stepped =
+            files.garbage_collector.lock().as_mut().map_or(Ok(false), |collector| collector.step(files));
         return or_salvage(files, stepped);
     }
     Ok(true)
 }
 
 /// Returns whether a step may have more to do. A step that meets corruption does not say in which file, so all files
-/// are verified. The next flush, or the reclaimer's next pass, repeats such a step.
+/// are verified. The next flush, or the garbage collector's next pass, repeats such a step.
 fn or_salvage(files: &EngineFiles, stepped: lsm_tree::Result<bool>) -> lsm_tree::Result<bool> {
     match stepped {
         Err(error) if is_corruption(&error) => files.sstables.salvage(None).map(|()| false),

@@ -25,9 +25,9 @@ use parking_lot::Mutex;
 use super::background::{BackgroundWorkers, FlushJob, Flusher, MaintenanceQueue, PendingMaintenance};
 use super::device::{Device, SystemDevice};
 use super::directory::{EngineOpenError, LockedDirectory};
+use super::garbage_collector::GarbageCollector;
 use super::losses::{KeyRange, LossReport, LostRange};
 use super::mirror::mirror_sstables;
-use super::reclaimer::Reclaimer;
 use super::scan::join_pages;
 use super::sstables::{SsTables, describe_error, is_corruption};
 use super::wal::{self, FlushedState, RecoveredWal, Wal, WalBuffer, WalDirectories};
@@ -107,7 +107,7 @@ pub(super) struct EngineFiles {
     pub(super) sstables: SsTables,
     pub(super) maintenance: MaintenanceQueue,
     /// `None` until the writer exists.
-    pub(super) reclaimer: Mutex<Option<Reclaimer>>,
+    pub(super) garbage_collector: Mutex<Option<GarbageCollector>>,
     /// See [`EngineStatistics::reclaimable_bytes`].
     pub(super) reclaimable_bytes: AtomicU64,
     /// The keys at which a read last met corruption.
@@ -273,8 +273,8 @@ impl RecoveredEngine {
         let disk = DiskSink { wal, background, files: Arc::clone(&files), memtable_bytes_max };
         let limits = StallLimits { stall_timeout: options.stall_timeout, bytes: memory - memory / 8 };
         let (writer, stepper) = WalWriter::new(disk, policy, limits, reserve, start);
-        *files.reclaimer.lock() =
-            Some(Reclaimer::new(writer.memtables(), memtable_bytes_max, options.reserve_bytes));
+        *files.garbage_collector.lock() =
+            Some(GarbageCollector::new(writer.memtables(), memtable_bytes_max, options.reserve_bytes));
         files.maintenance.request(PendingMaintenance::add_new_files);
         (
             DiskEngine {
@@ -431,7 +431,7 @@ impl EngineFiles {
         Ok(Self {
             sstables,
             maintenance: requests,
-            reclaimer: Mutex::default(),
+            garbage_collector: Mutex::default(),
             reclaimable_bytes: AtomicU64::default(),
             suspect: Mutex::default(),
             salvaging: Mutex::default(),

@@ -13,6 +13,7 @@ use siphasher::sip::SipHasher24;
 
 use super::RegisterPresence;
 use super::StoreCounters;
+use super::actor_lineage::ActorLineage;
 use super::cache::KeyCache;
 use super::change_log::ChangeLogs;
 use super::clocks::GroupClocks;
@@ -21,7 +22,6 @@ use super::group_map::GroupMap;
 use super::hints::HintBacklogs;
 use super::identity::{StoreIdentity, put_identity};
 use super::leaf_scan::OpenScans;
-use super::lineage::Lineage;
 use super::merkle_forest::MerkleForest;
 use super::purged_deletes::PurgedDeletes;
 use super::replica::{RecordLookup, StoreState};
@@ -186,7 +186,7 @@ fn open_with(
         change_logs: Arc::new(ChangeLogs::open(engine.clone(), term)?),
         engine: Arc::clone(engine),
         identity: StoreIdentity { directory, generation, actor: Actor(0) },
-        lineage: Lineage::default(),
+        lineage: ActorLineage::default(),
         clocks: GroupClocks::new(),
         stale_clock_actors: BTreeMap::new(),
         unsaved: GroupMap::new(),

@@ -30,6 +30,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use smallvec::SmallVec;
 
+use super::actor_lineage::ActorLineage;
 use super::cache::KeyCache;
 use super::change_log::ChangeLogs;
 use super::clocks::GroupClocks;
@@ -38,7 +39,6 @@ use super::group_map::GroupMap;
 use super::hints::HintBacklogs;
 use super::index::IndexRebuild;
 use super::leaf_scan::OpenScans;
-use super::lineage::Lineage;
 use super::merkle_forest::MerkleForest;
 use super::purged_deletes::PurgedDeletes;
 use super::recent_dots::RecentDots;
@@ -67,7 +67,7 @@ pub(super) struct StoreState {
     pub(super) engine: Arc<dyn Engine>,
     pub(super) change_logs: Arc<ChangeLogs>,
     pub(super) identity: StoreIdentity,
-    pub(super) lineage: Lineage,
+    pub(super) lineage: ActorLineage,
     pub(super) clocks: GroupClocks,
     /// For each group whose replica clock was reset since it was stored, the actors whose stored entries may
     /// claim too much or too little.

@@ -49,7 +49,7 @@ impl ClientContext {
 
 /// A version's record of its own write and of earlier writes. At least one of the fields is not empty.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Lineage {
+pub struct WriteLineage {
     /// The idempotency key of this write.
     own: Option<u64>,
     /// The idempotency keys of the writes that this version has replaced, directly or indirectly. The latest is first.
@@ -58,7 +58,7 @@ pub struct Lineage {
     earlier_deletes: Vec<Dot>,
 }
 
-impl Lineage {
+impl WriteLineage {
     /// Returns the lineage of the write with the idempotency key `own`, or `None` if the lineage would be empty.
     pub(super) fn new(own: Option<u64>, replaced: &[u64]) -> Option<Arc<Self>> {
         let replaced = replaced.iter().copied().filter(|&key| Some(key) != own).take(REPLACED_MAX).collect();

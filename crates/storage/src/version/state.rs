@@ -5,7 +5,7 @@
 //! Gonçalves, *Dotted Version Vectors: Logical Clocks for Optimistic Replication*, 2010). The store issues
 //! the dots and keeps the replica clocks.
 
-use super::{ClientContext, Dot, DotSet, Element, HlcTimestamp, Lineage, wire};
+use super::{ClientContext, Dot, DotSet, Element, HlcTimestamp, WriteLineage, wire};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::{SmallVec, smallvec};
@@ -97,7 +97,7 @@ pub struct StoredSibling {
     /// there are none. Only sessions decode them.
     pub dependencies: Bytes,
     /// The record by which repeated writes are recognized. Most versions have none.
-    pub lineage: Option<Arc<Lineage>>,
+    pub lineage: Option<Arc<WriteLineage>>,
 }
 
 /// The siblings of a key, stored inline in the common case of one.
@@ -209,7 +209,7 @@ impl KeyState {
     /// Like [`put`](Self::put), but the new version also remembers the idempotency keys of the `replaced` writes.
     pub(crate) fn replace(&mut self, replaced: &ClientContext, dot: Dot, version: NewVersion, now_ms: u64) {
         let NewVersion { content, dependencies, idempotency_key } = version;
-        let lineage = Lineage::new(idempotency_key, &replaced.idempotency_keys);
+        let lineage = WriteLineage::new(idempotency_key, &replaced.idempotency_keys);
         let seen = &replaced.dots;
         assert!(!self.context.contains(dot) && !seen.contains(dot), "dot {dot:?} already names a version");
         self.siblings.retain(|sibling| !seen.contains(sibling.dot));

@@ -10,14 +10,14 @@
 //! StoredSibling   actor: u64 | seq: u64 | written | content
 //! written   0, u64 (milliseconds)  or  1, u64 (HLC timestamp)
 //!           or  2 or 3: like 0 or 1, then n, n bytes (the version's dependencies)
-//!           or  4: like 2, where n may be 0, then the version's `Lineage`
+//!           or  4: like 2, where n may be 0, then the version's `WriteLineage`
 //! content   0, n, n bytes (a value)  or  1 (a tombstone)  or  2, n, n bytes, u64 (a value and its expiry)
 //!           or  3, an `Element` of a typed key
 //! KeyState  siblings: n, then n x StoredSibling, in strict order | context: DotSet
 //! ```
 
 use super::state::Siblings;
-use super::{Actor, Dot, DotSet, HlcTimestamp, KeyState, Lineage, StoredSibling, WrittenAt};
+use super::{Actor, Dot, DotSet, HlcTimestamp, KeyState, StoredSibling, WriteLineage, WrittenAt};
 use bytes::Bytes;
 use serde::de::{Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -78,7 +78,7 @@ enum EncodedWriteTime {
     Hlc(HlcTimestamp),
     WallWithDependencies(u64, Bytes),
     HlcWithDependencies(HlcTimestamp, Bytes),
-    WallWithLineage(u64, Bytes, Arc<Lineage>),
+    WallWithLineage(u64, Bytes, Arc<WriteLineage>),
 }
 
 impl Serialize for StoredSibling {

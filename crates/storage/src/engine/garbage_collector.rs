@@ -1,7 +1,7 @@
-//! The reclaimer: decides which SSTables are rewritten to free the space of removed records.
+//! The garbage collector of SSTables: decides which files are rewritten to free the space of removed records.
 //!
 //! Leveled compaction starts when a level has grown. That suffices for overwrites, which add as many bytes as they
-//! make obsolete, but a deletion adds almost none. The reclaimer therefore samples all files in passes, and rewrites
+//! make obsolete, but a deletion adds almost none. The garbage collector therefore samples all files in passes, and rewrites
 //! single files. Its decisions depend only on the stored data, and so not on how or when a record was removed.
 
 use std::collections::BTreeMap;
@@ -26,9 +26,9 @@ const GAP_ENTRIES: u64 = 2048;
 /// Less garbage than the size of a memtable divided by this number is not worth the syncs of a rewrite.
 const NEGLIGIBLE_DIVISOR: u64 = 128;
 
-/// The state of the reclaimer, which the maintenance worker owns.
+/// The state of the garbage collector, which the maintenance worker owns.
 #[derive(Debug)]
-pub(super) struct Reclaimer {
+pub(super) struct GarbageCollector {
     memtables: Memtables,
     memtable_bytes_max: u64,
     /// The free space below which the disk is nearly full.
@@ -75,7 +75,7 @@ impl Pass {
     }
 }
 
-impl Reclaimer {
+impl GarbageCollector {
     pub(super) fn new(memtables: Memtables, memtable_bytes_max: usize, reserve_bytes: u64) -> Self {
         Self {
             memtables,

@@ -37,7 +37,7 @@ const WAITING_KEYS_MAX: usize = 256;
 
 /// The predecessors of the current actor, and the progress of folding their subtotals.
 #[derive(Debug, Default)]
-pub(super) struct Lineage {
+pub(super) struct ActorLineage {
     predecessors: BTreeSet<Actor>,
     /// The groups in which the current actor is known to be the only successor.
     confirmed: BTreeSet<ReplicaGroup>,
@@ -45,7 +45,7 @@ pub(super) struct Lineage {
     waiting: BTreeMap<ReplicaGroup, BTreeSet<StoreKey>>,
 }
 
-impl Lineage {
+impl ActorLineage {
     /// True if the current actor may fold the subtotals of `actor` in `group`.
     pub(super) fn may_fold(&self, group: ReplicaGroup, actor: Actor) -> bool {
         self.predecessors.contains(&actor) && self.confirmed.contains(&group)
@@ -118,7 +118,7 @@ impl StoreState {
     /// Switches to a new actor that has no predecessors.
     pub(super) fn begin_lineage(&mut self) {
         self.identity.actor = self.generate_actor();
-        self.lineage = Lineage::default();
+        self.lineage = ActorLineage::default();
     }
 
     /// Chooses the actor of a store that is being opened. The lineage continues if the store was closed cleanly and
