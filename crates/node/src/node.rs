@@ -43,8 +43,8 @@ use crate::counters::QueueLoad;
 use crate::environment::{Environment, IdleTimer};
 use crate::registers::{self, RegisterService, state_transfer};
 use crate::repair::{
-    RepairService, anti_entropy, deleted_buckets, handoff, hints, on_demand, reclamation, recovery, scrubber,
-    subtotals,
+    RepairService, anti_entropy, deleted_buckets, handoff, hints, on_demand, reclamation, recovery,
+    removed_values, scrubber, subtotals,
 };
 use crate::replica::{Replica, ReplicaHandler};
 use crate::service::{Listeners, NodeService, RespFrontEnds, WatchRegistry};
@@ -491,6 +491,7 @@ fn start_tasks(
     tasks.spawn(anti_entropy::run(service.repair.clone()).instrument(span.clone()));
     tasks.spawn(on_demand::run(service.repair.clone()).instrument(span.clone()));
     tasks.spawn(scrubber::run(service.repair.clone()).instrument(span.clone()));
+    tasks.spawn(removed_values::run(service.repair.clone()).instrument(span.clone()));
     tasks.spawn(reclamation::run(service.repair.clone()).instrument(span.clone()));
     tasks.spawn(subtotals::run(service.repair.clone()).instrument(span.clone()));
     tasks.spawn(deleted_buckets::run(service.repair.clone()).instrument(span.clone()));

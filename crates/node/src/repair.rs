@@ -31,6 +31,7 @@ pub(crate) mod page;
 mod progress;
 pub(crate) mod reclamation;
 pub(crate) mod recovery;
+pub(crate) mod removed_values;
 pub(crate) mod scrubber;
 mod session;
 mod stream;

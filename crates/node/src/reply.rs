@@ -11,6 +11,7 @@ use chinwag_protocol::codec;
 use chinwag_protocol::compat::LeveledResponse;
 use chinwag_protocol::frame::{EnqueueError, FrameSender};
 use chinwag_protocol::wire::{ErrorResponse, Response};
+use chinwag_topology::ClusterVersion;
 use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, sleep};
@@ -90,6 +91,11 @@ impl ReplyHandle {
     /// Returns the estimated round-trip time to the requester.
     pub(crate) fn round_trip(&self) -> Duration {
         Duration::from_micros(self.stream.round_trip_us.load(Ordering::Relaxed))
+    }
+
+    /// Returns the newest cluster version that the requester supports.
+    pub(crate) fn supported_version(&self) -> ClusterVersion {
+        self.stream.level.map(ClusterVersion::supported_at).unwrap_or_default()
     }
 
     /// Returns true if the requester's connection has closed.
@@ -189,6 +195,14 @@ impl ClientReply {
                 reply.stream.connection.closed().await;
             }
             Recipient::InProcess { sender, .. } => sender.closed().await,
+        }
+    }
+
+    /// Returns the newest cluster version that the client supports.
+    pub(crate) fn supported_version(&self) -> ClusterVersion {
+        match &self.to {
+            Recipient::Stream(reply) => reply.supported_version(),
+            Recipient::InProcess { .. } => ClusterVersion::NEWEST,
         }
     }
 

@@ -1,14 +1,16 @@
 //! Detects that a server has stalled, as during a pause of its process or virtual machine, and rejects the writes
 //! that were waiting meanwhile. The server is a node or a gateway.
 //!
-//! The client of such a write may have timed out and written again through another server. Unless the old write has a
-//! causal context or a condition, the old write would then replace the newer one. A server cannot see how long a request
-//! has been in a socket, so the server rejects all such writes until it has drained its sockets.
+//! The client of such a write may have timed out and written again through another server. The **stall rule** covers
+//! every write that can replace versions which its client has not seen; [`WriteScope`] decides which writes those are. A
+//! server cannot see how long a request has been in a socket, so it rejects all such writes until it has drained its sockets.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use bytes::Bytes;
+use chinwag_consensus::register::Expectation;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -22,6 +24,28 @@ const DELAY_MAX: Duration = Duration::from_secs(1);
 const DRAIN_MIN: Duration = Duration::from_secs(1);
 /// A server whose thread is never idle accepts writes again this long after a stall.
 const DRAIN_MAX: Duration = Duration::from_secs(10);
+
+/// The versions that a write can replace. The scope follows from the request alone, whatever the bucket's kind.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WriteScope {
+    /// The write replaces only versions that its client has seen, and so may arrive at any time.
+    Seen,
+    /// The write can also replace versions that were written after its client sent it.
+    Any,
+}
+
+impl WriteScope {
+    /// Returns the scope of a put, or of a delete if `value` is `None`. Even in a bucket with siblings, a put without a
+    /// context replaces the key's deletes, and so does a delete.
+    pub const fn of_put<C>(value: Option<&Bytes>, context: Option<&C>) -> Self {
+        if value.is_some() && context.is_some() { Self::Seen } else { Self::Any }
+    }
+
+    /// Returns the scope of a write or a delete of a register.
+    pub const fn of_register_change(condition: Option<&Expectation>) -> Self {
+        if condition.is_some() { Self::Seen } else { Self::Any }
+    }
+}
 
 /// Watches the thread that handles a server's requests.
 pub struct StallDetector {
@@ -70,12 +94,12 @@ impl StallDetector {
         self.state.lock().may_have_waited((self.uptime)(), period)
     }
 
-    /// Checks a write that the server received at `received_at`.
+    /// Applies the stall rule to a write that the server received at `received_at`.
     ///
     /// # Errors
-    /// Fails with the code `unavailable` if the write may have waited during a stall.
-    pub fn check(&self, received_at: Instant) -> Result<(), ErrorResponse> {
-        if !self.has_stalled_within(received_at.elapsed()) {
+    /// Fails with the code `unavailable` if the write may have waited during a stall, and could replace a newer write.
+    pub fn check(&self, scope: WriteScope, received_at: Instant) -> Result<(), ErrorResponse> {
+        if scope == WriteScope::Seen || !self.has_stalled_within(received_at.elapsed()) {
             return Ok(());
         }
         self.rejected_writes.fetch_add(1, Relaxed);

@@ -114,6 +114,10 @@ pub enum SafetyRule {
     // Late writes and retries (`docs/concepts/siblings.md`).
     /// A node that has stalled rejects the waiting writes that could replace newer ones.
     StallRejectsWaitingWrites,
+    /// The stall rule also applies in a bucket with siblings, where a put without a context replaces deletes.
+    StallRuleCoversSiblings,
+    /// A put with an empty context conflicts with a delete, unlike a put without a context.
+    EmptyContextIsAContext,
     /// A background transfer times out only if it makes no progress, and keeps the parts that have arrived.
     TransfersWaitForProgress,
     /// A rewritten SSTable keeps the deletion markers that hide a record of an older SSTable.

@@ -11,6 +11,7 @@ mod clocks;
 mod corruption;
 mod deleted_buckets;
 mod exchange;
+mod expired_values;
 mod expiry;
 mod group_map;
 mod hints;
@@ -67,7 +68,7 @@ pub use vote_losses::VoteIntegrity;
 use crate::engine::{AdmissionError, CloseError, Commit, Engine, EngineStatistics, ReadError, WriteBatch};
 use crate::key::StoreKey;
 use crate::version::{
-    Actor, ClientContext, Content, Dot, DotSet, HlcTimestamp, KeyState, NewVersion, ReplicaClocks,
+    Actor, ClientContext, Content, Dot, DotSet, HlcTimestamp, KeyState, NewVersion, ReplicaClocks, WrittenAt,
 };
 
 /// An idle store does not shrink a key cache of at most this many bytes.
@@ -304,21 +305,22 @@ impl Store {
     }
 
     /// Coordinates a write: assigns it the next dot of this store's actor, adds it to the key's state, and
-    /// drops the siblings that `seen`, the client's causal context, contains. `now_ms` is the wall time in
-    /// milliseconds since 1970.
+    /// drops the siblings that `seen`, the client's causal context, contains. A write without a context (`None`)
+    /// drops the key's tombstones. `now_ms` is the wall time in milliseconds since 1970.
     ///
     /// # Errors
     /// See [`WriteError`].
-    pub fn put(
+    pub fn put<'a>(
         &self,
         key: &StoreKey,
-        seen: &DotSet,
+        seen: impl Into<Option<&'a DotSet>>,
         version: impl Into<NewVersion>,
         now_ms: u64,
     ) -> Result<StorePutResult, WriteError> {
-        let put = self
-            .put_if(key, &seen.clone().into(), version.into(), now_ms, 0, |_, _| Ok::<_, Infallible>(()))?;
-        let Ok(written) = put;
+        let seen = seen.into().cloned().map(ClientContext::from);
+        let accept = |_: &_, _: &_| Ok::<_, Infallible>(());
+        let Ok(written) =
+            self.put_if(key, seen.as_ref(), version.into(), WrittenAt::Wall(now_ms), 0, accept)?;
         Ok(written)
     }
 
@@ -330,14 +332,14 @@ impl Store {
     pub fn put_if<E>(
         &self,
         key: &StoreKey,
-        seen: &ClientContext,
+        seen: Option<&ClientContext>,
         version: NewVersion,
-        now_ms: u64,
+        written: WrittenAt,
         expired_by_ms: u64,
         check: impl FnOnce(&KeyState, &DotSet) -> Result<(), E>,
     ) -> Result<Result<StorePutResult, E>, WriteError> {
         self.admit_write(version.content == Content::Tombstone)?;
-        self.lock().put(key, seen, version, now_ms, expired_by_ms, check)
+        self.lock().put(key, seen, version, written, expired_by_ms, check)
     }
 
     /// Coordinates a write in a last-writer-wins (LWW) bucket: assigns it the next dot of this store's actor

@@ -20,6 +20,7 @@ pub(crate) struct StoredKeyDocument {
 pub(crate) enum VersionDocument {
     Value { dot: String, value: JsonBytes },
     Expiring { dot: String, value: JsonBytes, expires_at_ms: u64 },
+    Expired { dot: String, expired: bool, expires_at_ms: u64 },
     Typed { dot: String, element: String },
     Tombstone { dot: String, deleted: bool },
 }

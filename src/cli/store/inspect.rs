@@ -316,6 +316,9 @@ fn key_document(
             Content::Value(value) => VersionDocument::Value { dot, value: value.into() },
             Content::Typed(element) => VersionDocument::Typed { dot, element: element.to_string() },
             Content::Tombstone => VersionDocument::Tombstone { dot, deleted: true },
+            Content::Expired { expires_at_ms } => {
+                VersionDocument::Expired { dot, expired: true, expires_at_ms }
+            }
             Content::Expiring { value, expires_at_ms } => {
                 VersionDocument::Expiring { dot, value: value.into(), expires_at_ms }
             }

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use chinwag_client::Client;
 use chinwag_client::admin::BucketKind;
 use chinwag_protocol::auth::{AccessLevel, Permission, Principal};
+use chinwag_protocol::stall::WriteScope;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Body as HttpBody;
 use hyper::http::HeaderName;
@@ -108,9 +109,12 @@ impl ApiCall {
         self.gateway.settings.client.on_behalf_of(self.principal.clone())
     }
 
-    /// Fails if this write may have waited during a stall, and could replace a newer write in a bucket of this `kind`.
-    pub(crate) fn reject_late_write(&self, kind: BucketKind) -> Result<(), Problem> {
-        self.gateway.reject_late_write(kind, self.waiting_since).map_err(Problem::from_write_error)
+    /// Fails if this write may have waited during a stall, and could replace a newer write.
+    pub(crate) fn reject_late_write(&self, scope: WriteScope) -> Result<(), Problem> {
+        self.gateway
+            .stalls
+            .check(scope, self.waiting_since)
+            .map_err(|error| Problem::from_write_error(error.into()))
     }
 
     /// Returns the kind of `bucket`, which is fetched through `client` unless it is cached.

@@ -13,6 +13,7 @@ use chinwag_client::{
     Client, Context, Expectation, GetResult, MaxStaleness, OperationId, RegisterError, RegisterVersion,
     Session, TIMEOUT_DEFAULT, VersionedValue,
 };
+use chinwag_protocol::stall::WriteScope;
 use hyper::http::header::{CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
 use hyper::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use serde::Deserialize;
@@ -278,7 +279,7 @@ pub(crate) async fn write(call: ApiCall, is_delete: bool) -> HandlerResult {
     let response = if bucket_client.kind.has_registers() {
         write.change_register(&call, &mut bucket_client).await?
     } else {
-        call.reject_late_write(bucket_client.kind)?;
+        call.reject_late_write(WriteScope::of_put(write.value.as_ref(), context.as_ref()))?;
         let WriteRequest { key, value, retry, .. } = write;
         let fingerprint = match retry {
             RetryIdentity::Keyed { key, .. } => {
@@ -345,10 +346,8 @@ impl WriteRequest {
     }
 
     async fn change_register(&self, call: &ApiCall, bucket_client: &mut BucketClient) -> HandlerResult {
-        if self.expect.is_none() {
-            call.reject_late_write(BucketKind::Register)
-                .map_err(|problem| self.unknown_if_retried(call, problem))?;
-        }
+        call.reject_late_write(WriteScope::of_register_change(self.expect.as_ref()))
+            .map_err(|problem| self.unknown_if_retried(call, problem))?;
         let key = self.key.clone();
         let change = match (&mut bucket_client.session, self.value.clone()) {
             (Some(session), Some(value)) => session.write(key, value),

@@ -8,6 +8,7 @@ use axum_core::response::IntoResponse;
 use chinwag_client::admin::BucketKind;
 use chinwag_client::{Client, ContextError, CursorError, KeySelector, PAGE_KEYS_MAX, Watch};
 use chinwag_protocol::auth::Permission;
+use chinwag_protocol::stall::WriteScope;
 use futures_util::{StreamExt, stream};
 use hyper::http::HeaderName;
 use hyper::http::header::{ACCEPT, CONTENT_TYPE};
@@ -156,11 +157,13 @@ pub(crate) async fn put(call: ApiCall) -> HandlerResult {
         if let Some(idempotency_key) = &idempotency_key {
             put = put.idempotency_key(idempotency_key.of_put(kind, context.as_ref(), Some(&value))?);
         }
+        let scope = WriteScope::of_put(Some(&value), context.as_ref());
         if let Some(context) = context {
             put = put.context(context);
         }
-        Ok((key, async {
-            call.reject_late_write(kind)?;
+        let call = &call;
+        Ok((key, async move {
+            call.reject_late_write(scope)?;
             put.await.map_err(Problem::from_write_error)
         }))
     };

@@ -128,7 +128,11 @@ async fn write_that_waited_during_a_stall_is_rejected_unless_it_can_replace_no_n
         ("PUT /v1/buckets/r/keys/k", json, "1", true),
         ("DELETE /v1/buckets/r/keys/k", json, "", true),
         ("PUT /v1/buckets/r/keys/k", "If-None-Match: *", "1", false),
-        ("PUT /v1/buckets/b/keys/k", json, "1", false),
+        ("PUT /v1/buckets/b/keys/k", json, "1", true),
+        ("PUT /v1/buckets/b/keys/k", "Chinwag-Context: AQ", "1", false),
+        ("DELETE /v1/buckets/b/keys/k", "Chinwag-Context: AQ", "", true),
+        ("POST /v1/buckets/b/batch/put", json, r#"[{"key":"k","value":"1"}]"#, true),
+        ("POST /v1/buckets/b/batch/put", json, r#"[{"key":"k","value":"1","context":"AQ"}]"#, false),
     ] {
         let gateway = gateway(false);
         let header = format!("Host: localhost\r\n{header}\r\nContent-Length: {}", body.len());

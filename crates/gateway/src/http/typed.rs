@@ -1,6 +1,7 @@
 //! The handler for `POST` to a key of a typed bucket.
 
 use chinwag_client::typed::{TypedError, TypedOp, TypedReply};
+use chinwag_protocol::stall::WriteScope;
 use hyper::http::header::{IF_MATCH, IF_NONE_MATCH};
 use schemars::JsonSchema;
 use serde::de::Error as _;
@@ -151,7 +152,7 @@ pub(crate) async fn apply(call: ApiCall) -> HandlerResult {
     let operations = operations.into_iter().map(TypedOperation::decode).collect::<Result<Vec<_>, _>>()?;
     let has_increment = operations.iter().any(|operation| matches!(operation, TypedOp::Increment { .. }));
     let mut bucket_client = BucketClient::from_call(&call).await?;
-    call.reject_late_write(bucket_client.kind)?;
+    call.reject_late_write(WriteScope::Any)?;
     let request = match &mut bucket_client.session {
         Some(session) => session.apply(key, operations),
         None => bucket_client.client.apply(key, operations),

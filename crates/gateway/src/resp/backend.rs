@@ -12,6 +12,7 @@ use chinwag_client::typed::{Expiry, SetOptions, Ttl, TypedOp, TypedReply};
 use chinwag_client::{
     Client, ErrorResponse, Expectation, GetResult, MaxStaleness, RegisterError, RequestError,
 };
+use chinwag_protocol::stall::WriteScope;
 use tokio::time::{Instant, timeout_at};
 
 use super::databases::Database;
@@ -98,7 +99,7 @@ impl Backend {
         operations: Vec<KeyOperation>,
     ) -> CommandResult<Vec<OperationResult>> {
         if !operations.iter().all(KeyOperation::is_read) {
-            self.gateway.reject_late_write(self.database.kind, self.waiting_since)?;
+            self.gateway.stalls.check(WriteScope::Any, self.waiting_since).map_err(RequestError::from)?;
         }
         let results = match self.database.kind {
             // The future is large, and would otherwise be part of every command's future.

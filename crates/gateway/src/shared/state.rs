@@ -35,7 +35,8 @@ pub(crate) struct GatewayState {
     /// The memory quota for HTTP bodies and for RESP commands and replies, in bytes.
     pub(crate) memory: Arc<QuotaPool>,
     pub(crate) metrics: GatewayMetrics,
-    stalls: Arc<StallDetector>,
+    /// Writes are checked with the time from their connection's [`Backlog`](super::backlog::Backlog).
+    pub(crate) stalls: Arc<StallDetector>,
     /// A cache of bucket kinds, each with the time at which it was fetched.
     kinds: Mutex<BTreeMap<String, (BucketKind, Instant)>>,
     /// Canceled when the gateway begins to shut down.
@@ -67,16 +68,6 @@ impl GatewayState {
             gateway.spawn(async move { stalls.run(|| Duration::ZERO).await });
         }
         gateway
-    }
-
-    /// Fails if a write may have waited during a stall, and could replace a newer write in a bucket of this `kind`.
-    /// `waiting_since` comes from the connection's [`Backlog`](super::backlog::Backlog).
-    pub(crate) fn reject_late_write(
-        &self,
-        kind: BucketKind,
-        waiting_since: Instant,
-    ) -> Result<(), RequestError> {
-        if kind.has_siblings() { Ok(()) } else { Ok(self.stalls.check(waiting_since)?) }
     }
 
     /// Runs `work` in a task of its own, until it ends or the gateway stops.

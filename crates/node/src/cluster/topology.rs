@@ -29,13 +29,13 @@ use std::time::Duration;
 
 use acceptors::AcceptorTracker;
 pub(crate) use acceptors::PendingAcceptor;
-use chinwag_membership::NodeId;
+use chinwag_membership::{Name, NodeId};
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_safety::without_rule;
 use chinwag_storage::{Store, WriteError};
 use chinwag_topology::{
-    ClusterConfiguration, ConfigurationId, NodeReport, NodeReports, ReplicaGroup, RingStatus, StorageId,
-    VoterState,
+    ClusterConfiguration, ClusterVersion, ConfigurationId, NodeReport, NodeReports, RAISE_VERSION_HINT,
+    ReplicaGroup, RingStatus, StorageId, VoterState,
 };
 use dissemination::Dissemination;
 use futures_util::future::join_all;
@@ -252,9 +252,13 @@ impl Topology {
                  copied from other replicas automatically. Check the disk"
             )
         });
-        let blocker =
-            self.store.admit().err().map(|it| it.to_string()).or_else(|| self.move_blocker.lock().clone());
-        let blocker = blocker.map(|reason| format!("blocks rebalancing: {reason}"));
+        let blocker = match self.store.admit() {
+            Err(reason) => Some(format!(
+                "blocks rebalancing: {reason}. {}",
+                waiting_removals(&self.peers.view().configuration, &self.config.name)
+            )),
+            Ok(()) => self.move_blocker.lock().as_ref().map(|reason| format!("blocks rebalancing: {reason}")),
+        };
         corruption.into_iter().chain(blocker).reduce(|first, second| format!("{first}. It also {second}"))
     }
 
@@ -430,4 +434,17 @@ fn log_changes(before: &ClusterConfiguration, after: &ClusterConfiguration) {
     if after.phase() != before.phase() {
         tracing::info!(epoch, "{}", after.phase());
     }
+}
+
+/// Returns a sentence about the data that stays on disk while the replica `node` is down or rejects writes.
+pub(crate) fn waiting_removals(configuration: &ClusterConfiguration, node: &Name) -> String {
+    if configuration.version() >= ClusterVersion::V0_4 {
+        return format!(
+            "The other replicas wait for {node} before they remove tombstones and expired typed values"
+        );
+    }
+    format!(
+        "The other replicas wait for {node} before they remove tombstones and expired values. To free expired \
+         values during later outages, {RAISE_VERSION_HINT}"
+    )
 }

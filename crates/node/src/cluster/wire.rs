@@ -163,6 +163,7 @@ pub struct PolicyExchange {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum ReclamationQuery {
     /// Asks whether `versions` have expired by `horizon_ms`, in the receiver's current state and cluster time.
+    /// Without versions, the query asks only whether that time has passed, and a majority suffices.
     ConfirmExpiry { horizon_ms: u64, versions: Vec<ExpiredVersions> },
     /// Requests the group's whole replica clock.
     GroupClock,

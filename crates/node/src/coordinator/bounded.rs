@@ -11,6 +11,7 @@ use chinwag_protocol::wire::{Consistency, ErrorResponse, GetResponse, RequestOpt
 use chinwag_safety::without_rule;
 use tokio::time::{Instant, timeout_at};
 
+use super::get::FoundState;
 use super::outcomes::Responder;
 use super::session::SessionRead;
 use super::{ClientGet, Coordinator, deadline};
@@ -131,7 +132,8 @@ impl Coordinator {
         self.outcomes.bounded_by_replica.increment();
         self.pending.lock().staleness.count_bounded(location.key.bucket, &location.bucket.name);
         let session = session.map(|read| (read, clock));
-        let response = self.build_get_response(&location, &view, &state, session, [replica], &responder);
+        let found = FoundState::of_replica(&state);
+        let response = self.build_get_response(&location, &view, found, session, [replica], &responder);
         let staleness = options.staleness.then_some(Staleness::Unverified);
         let response = response.map(|it| GetResponse { staleness, staleness_bound: Some(bound), ..it });
         responder.respond_to_get(&self.outcomes, response);

@@ -16,7 +16,7 @@ use chinwag_protocol::wire::{
 };
 use chinwag_safety::without_rule;
 use chinwag_storage::{ClientContext, Content, Dot, DotSet, KeyState, StoredSibling, TypedKey};
-use chinwag_topology::{Quorum, QuorumRequirement};
+use chinwag_topology::{ClusterVersion, Quorum, QuorumRequirement};
 use smallvec::smallvec;
 use tokio::time::Instant;
 
@@ -44,6 +44,21 @@ pub(crate) struct ClientGet {
     pub(crate) max_staleness: MaxStaleness,
     pub(crate) session: Option<WireSessionToken>,
     pub(crate) accept_loss: bool,
+}
+
+/// The state of a key that a get has read.
+#[derive(Clone, Copy)]
+pub(super) struct FoundState<'a> {
+    /// The merge of all responses, including the clocks of the replicas that have no record.
+    visible: &'a KeyState,
+    /// The merge of the replicas' records. It has no siblings if no replica has a record.
+    records: &'a KeyState,
+}
+
+impl<'a> FoundState<'a> {
+    pub(super) const fn of_replica(response: &'a KeyState) -> Self {
+        Self { visible: response, records: response }
+    }
 }
 
 impl Coordinator {
@@ -141,9 +156,10 @@ impl Coordinator {
         let GetOutcome { responder, location, view, state, records, replicas, session, staleness, .. } =
             outcome;
         if let Responder::Write(write) = responder {
-            return self.write_after_read(location, *write, &records, &state);
+            return self.write_after_read(*write, &records, &state);
         }
-        let response = self.build_get_response(&location, &view, &state, session, replicas, &responder);
+        let found = FoundState { visible: &state, records: &records };
+        let response = self.build_get_response(&location, &view, found, session, replicas, &responder);
         responder
             .respond_to_get(&self.outcomes, response.map(|response| GetResponse { staleness, ..response }));
     }
@@ -213,80 +229,89 @@ impl Coordinator {
     /// Serves a get from the local replica only.
     fn get_local(&self, location: &KeyLocation, view: &ClusterView, responder: Responder) {
         let response = match self.replica.read_without_hints(&location.key) {
-            Ok(state) => self.build_get_response(location, view, &state, None, [self.peers.me], &responder),
+            Ok(state) => self.build_get_response(
+                location,
+                view,
+                FoundState::of_replica(&state),
+                None,
+                [self.peers.me],
+                &responder,
+            ),
             Err(error) => Err(ErrorResponse::internal(error.to_string())),
         };
         responder.respond_to_get(&self.outcomes, response);
     }
 
     /// Seals the causal context for the client. The context is empty unless the bucket has siblings.
-    pub(super) fn seal_context(&self, location: &KeyLocation, mut context: ClientContext) -> Bytes {
+    pub(super) fn seal_context(
+        &self,
+        view: &ClusterView,
+        location: &KeyLocation,
+        mut context: ClientContext,
+    ) -> Bytes {
         if !location.bucket.kind.has_siblings() {
             return Bytes::new();
         }
         without_rule!(ContextCoversAllAttempts, context.idempotency_keys.clear());
-        self.context_key.seal(&context, &location.key)
+        match view.configuration.version() {
+            ClusterVersion::V0_3 => self.context_key.seal_for_0_3(context, &location.key),
+            ClusterVersion::V0_4 => self.context_key.seal(context, &location.key),
+        }
     }
 
     /// Seals the context of a read at `now_ms`. If that time may be wrong, the context omits the siblings that seem
     /// to have expired. Otherwise the client's next put would supersede values that the client has not seen.
-    fn seal_read_context(&self, location: &KeyLocation, state: &KeyState, now_ms: u64) -> Bytes {
+    fn seal_read_context(
+        &self,
+        view: &ClusterView,
+        location: &KeyLocation,
+        found: FoundState<'_>,
+        now_ms: u64,
+    ) -> Bytes {
         if !location.bucket.kind.has_siblings() {
             return Bytes::new();
         }
-        let expired = state.expired_dots(now_ms);
+        let expired = found.visible.expired_dots(now_ms);
         let is_certain = expired.is_empty() || self.context.cluster_time.reliable_ms().is_some();
-        self.seal_context(location, state.read_context(&if is_certain { DotSet::EMPTY } else { expired }))
+        let unseen = if is_certain { DotSet::EMPTY } else { expired };
+        self.seal_context(view, location, found.visible.read_context(found.records, &unseen))
     }
 
-    /// Builds the response to a get that has read `state` from `replicas`. A session's read comes with the
+    /// Builds the response to a get that has read `found` from `replicas`. A session's read comes with the
     /// merged replica clock of those replicas.
     pub(super) fn build_get_response(
         &self,
         location: &KeyLocation,
         view: &ClusterView,
-        state: &KeyState,
+        found: FoundState<'_>,
         session: Option<(Box<SessionRead>, DotSet)>,
         replicas: impl IntoIterator<Item = NodeId>,
         responder: &Responder,
     ) -> Result<GetResponse, ErrorResponse> {
         let replicas = responder.replica_names(view, replicas);
         let entries = responder.entries();
-        if let Some((read, clock)) = session {
-            return self.build_session_response(*read, location, state, clock, replicas, entries);
-        }
+        let state = found.visible;
+        let respond_at = |now_ms, seen: &DotSet| GetResponse {
+            context: self.seal_read_context(view, location, found, now_ms),
+            ..Self::build_response(location, state, now_ms, seen, replicas, entries)
+        };
         let now_ms = self.context.cluster_time.now_ms();
-        Ok(self.build_response(location, state, now_ms, state.context(), replicas, entries))
-    }
+        let Some((read, mut seen)) = session else { return Ok(respond_at(now_ms, state.context())) };
 
-    /// Builds the response to a session's read of `state`, and updates the session token. `seen` is the
-    /// merged replica clock of the responding replicas.
-    pub(super) fn build_session_response(
-        &self,
-        read: SessionRead,
-        location: &KeyLocation,
-        state: &KeyState,
-        mut seen: DotSet,
-        replicas: Option<Vec<String>>,
-        entries: &[Bytes],
-    ) -> Result<GetResponse, ErrorResponse> {
-        let SessionRead { mut session, waiting, .. } = read;
-        let now_ms = self.context.cluster_time.now_ms();
+        let SessionRead { mut session, waiting, .. } = *read;
         seen.union_with(&session.superseded(location.group, state, self.replica.max_timestamp()));
         let now_ms = session.record_read(location.group, state, now_ms, self.replica.max_timestamp());
         let session = self.session_tokens.seal(&mut session);
         check_token_size(session.len())?;
         let waited = waiting.map(|(since, _)| since.elapsed()).inspect(|_| self.outcomes.waited.increment());
         seen.union_with(state.context());
-        let response = self.build_response(location, state, now_ms, &seen, replicas, entries);
-        Ok(GetResponse { session, waited, ..response })
+        Ok(GetResponse { session, waited, ..respond_at(now_ms, &seen) })
     }
 
-    /// Builds the client's response from `state` at the cluster time `now_ms`. If `replicas` is given, the
+    /// Builds a response without a context from `state` at the cluster time `now_ms`. If `replicas` is given, the
     /// response includes metadata: those replicas and the dots in `seen`. Unless `entries` is empty, a set or
     /// a hash is reduced to those members or fields.
-    pub(super) fn build_response(
-        &self,
+    fn build_response(
         location: &KeyLocation,
         state: &KeyState,
         now_ms: u64,
@@ -300,7 +325,6 @@ impl Coordinator {
             } else {
                 VisibleVersions::of(state, now_ms)
             };
-        let context = self.seal_read_context(location, state, now_ms);
         let metadata = replicas.map(|replicas| {
             let beyond = seen.runs().filter(|(first, _)| first.seq > 1);
             let dots =
@@ -312,15 +336,7 @@ impl Coordinator {
                 replicas,
             }
         });
-        GetResponse {
-            siblings,
-            conflicting_deletes,
-            context,
-            metadata,
-            collection,
-            ttl,
-            ..GetResponse::default()
-        }
+        GetResponse { siblings, conflicting_deletes, metadata, collection, ttl, ..GetResponse::default() }
     }
 }
 

@@ -8,12 +8,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
+use chinwag_protocol::stall::WriteScope;
 use chinwag_protocol::typed::TypedResult;
 use chinwag_protocol::wire::{
     Consistency, ErrorCode, ErrorResponse, Mutation, PutRequest, PutResponse, RequestOptions,
 };
+use chinwag_safety::without_rule;
 use chinwag_storage::{ClientContext, Dot, KeyState, NewVersion, StorePutResult};
-use chinwag_topology::QuorumRule;
+use chinwag_topology::{ClusterVersion, QuorumRule};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tracing::Instrument;
 
@@ -50,83 +52,115 @@ pub(super) struct LocalWrite {
     pub(super) replies: Vec<TypedResult>,
 }
 
+/// A put that has passed validation.
+#[derive(Debug)]
+pub(super) struct ValidatedPut {
+    pub(super) request: PutRequest,
+    pub(super) location: KeyLocation,
+    /// The unsealed causal context, if the put has one.
+    context: Option<ClientContext>,
+}
+
+impl ValidatedPut {
+    fn scope(&self) -> WriteScope {
+        without_rule!(
+            StallRuleCoversSiblings,
+            if self.location.bucket.kind.has_siblings() {
+                return WriteScope::Seen;
+            }
+        );
+        match &self.request.mutation {
+            Mutation::Put { value, .. } => WriteScope::of_put(value.as_ref(), self.context.as_ref()),
+            Mutation::Apply(_) => WriteScope::Any,
+        }
+    }
+}
+
 impl Coordinator {
-    /// Coordinates a put if this node is a primary of the key, and forwards it to a primary otherwise.
-    pub(crate) fn put(&self, put: PutRequest, responder: Responder) {
-        self.route_put(put, responder, true);
+    /// Coordinates a put if this node is a primary of the key, and forwards it to a primary otherwise. A put that a peer
+    /// has forwarded is never forwarded again.
+    pub(crate) fn put(&self, request: PutRequest, responder: Responder) {
+        self.route_put(request, responder, true);
     }
 
     /// Makes one attempt at [`Self::put`]. A change of the configuration can cause further attempts.
-    fn route_put(&self, mut put: PutRequest, responder: Responder, is_first_attempt: bool) {
+    fn route_put(&self, request: PutRequest, responder: Responder, is_first_attempt: bool) {
         let view = self.peers.view();
-        let (location, context) = match self.validate_put(&view, &mut put) {
-            Ok(checked) => checked,
+        let mut put = match self.validate_put(&view, request, responder.supported_version()) {
+            Ok(put) => put,
             Err(error) => return responder.reject(&self.outcomes, error),
         };
         let me = self.peers.me;
-        let is_primary = view.is_primary(location.group, me);
+        let is_primary = view.is_primary(put.location.group, me);
         if !is_primary && is_first_attempt {
             self.non_primary_requests.increment();
         }
         // Forward to another primary if this node's disk is full, or if the write needs cluster time and
         // that time is not known yet.
-        let is_primary = is_primary && self.accepts(me, put.mutation.is_delete());
-        if is_primary && self.check_time(&location, &put).is_ok() {
-            return self.coordinate(view, location, &context, put, responder);
+        let is_forwarded = matches!(responder, Responder::Peer { .. });
+        let can_coordinate = is_forwarded || is_primary && self.accepts(me, put.request.mutation.is_delete());
+        if can_coordinate && self.check_time(&put).is_ok() {
+            return self.coordinate(view, put, responder);
         }
         let Some(this) = self.this.upgrade() else { return };
         let putting = async move {
-            let time = if is_primary { this.await_time(&location, &put).await } else { Ok(()) };
-            match time {
-                Ok(()) if is_primary => {
-                    this.coordinate(this.peers.view(), location, &context, put, responder)
+            let time_error = if can_coordinate { this.await_time(&put).await.err() } else { None };
+            if is_forwarded || can_coordinate && time_error.is_none() {
+                return this.coordinate(this.peers.view(), put, responder);
+            }
+            match this.forward(&mut put, responder.began(), time_error).await {
+                Some(Err(error)) => this.reject_validated(responder, error, put.request.options),
+                Some(Ok(response)) => {
+                    let write = LoggedWrite::relayed(&put.location, response.dot);
+                    this.staleness_checks.record_acknowledgement(write, &[], &responder);
+                    responder.respond_to_put(&this.outcomes, Ok(response));
                 }
-                time => match this.forward(&location, &mut put, responder.began(), time.err()).await {
-                    Some(Err(error)) => this.reject_validated(responder, error, put.options),
-                    Some(Ok(response)) => {
-                        let write = LoggedWrite::relayed(&location, response.dot);
-                        this.staleness_checks.record_acknowledgement(write, &[], &responder);
-                        responder.respond_to_put(&this.outcomes, Ok(response));
-                    }
-                    None => this.route_put(put, responder, false),
-                },
+                None => this.route_put(put.request, responder, false),
             }
         };
         self.context.tasks.spawn(putting.in_current_span());
     }
 
-    /// Coordinates or rejects a put that a peer has forwarded. The put is never forwarded again.
-    pub(crate) fn put_forwarded(&self, mut put: PutRequest, responder: Responder) {
-        let view = self.peers.view();
-        let (location, context) = match self.validate_put(&view, &mut put) {
-            Ok(checked) => checked,
-            Err(error) => return responder.reject(&self.outcomes, error),
-        };
-        if self.check_time(&location, &put).is_ok() {
-            return self.coordinate(view, location, &context, put, responder);
+    /// Runs a put on this node.
+    fn coordinate(&self, view: Arc<ClusterView>, put: ValidatedPut, responder: Responder) {
+        if let Err(error) = self.admit(&view, &put, responder.began()) {
+            responder.reject(&self.outcomes, error);
+        } else if self.needs_read(&view, &put.location, &put.request) {
+            self.read_before_write(view, put, responder);
+        } else {
+            self.write_and_replicate(view, put, responder);
         }
-        let Some(this) = self.this.upgrade() else { return };
-        let putting = async move {
-            match this.await_time(&location, &put).await {
-                Ok(()) => this.coordinate(this.peers.view(), location, &context, put, responder),
-                Err(error) => responder.reject(&this.outcomes, error),
-            }
-        };
-        self.context.tasks.spawn(putting.in_current_span());
     }
 
-    /// Validates a put before anything is sent, and applies the bucket's settings to its options. Returns the key's
-    /// location and the unsealed causal context.
+    /// Decides whether this node may now create a version for a put that it received at `began`. All conditions can change
+    /// while a put waits, so nothing may be awaited between this call and the write.
+    pub(super) fn admit(
+        &self,
+        view: &ClusterView,
+        put: &ValidatedPut,
+        began: Instant,
+    ) -> Result<(), ErrorResponse> {
+        if !view.is_primary(put.location.group, self.peers.me) {
+            return Err(ErrorResponse::unavailable("the key's partition has just moved to other nodes")
+                .with_hint("retry the request"));
+        }
+        self.check_time(put)?;
+        self.context.stalls.check(put.scope(), began)
+    }
+
+    /// Validates a put before anything is sent, and applies the bucket's settings to its options. `sender` is the version
+    /// of the client, or of the peer that has forwarded the put.
     fn validate_put(
         &self,
         view: &ClusterView,
-        put: &mut PutRequest,
-    ) -> Result<(KeyLocation, ClientContext), ErrorResponse> {
+        mut put: PutRequest,
+        sender: ClusterVersion,
+    ) -> Result<ValidatedPut, ErrorResponse> {
         let location = view.locate(put.bucket.as_deref(), &put.key)?.reject_register()?;
         self.quorum_rule(view, &location, put.options)?;
         // No staleness bound covers a write that a fallback has acknowledged.
         put.options.strict |= location.bucket.read_policy.max_staleness.is_some();
-        let context = match &put.mutation {
+        let context = match &mut put.mutation {
             Mutation::Put { idempotency_key: Some(_), .. } if !location.bucket.kind.has_siblings() => {
                 return Err(ErrorResponse::wrong_kind(format!(
                     "bucket {:?} is of kind {}, which cannot recognize a repeated write",
@@ -134,16 +168,25 @@ impl Coordinator {
                 ))
                 .with_hint("send the write without an idempotency key"));
             }
-            Mutation::Put { value, context, .. } => {
+            Mutation::Put { value, context: sealed, .. } => {
                 location.check_value(value.as_ref(), self.config.limits.value_bytes)?;
-                self.open_context(&location, context.as_ref(), value.is_none())?
+                let mut context = self.open_context(&location, sealed.as_ref(), value.is_none())?;
+                without_rule!(EmptyContextIsAContext, let sender = ClusterVersion::V0_3);
+                // In version 0.3, a put with an empty context is a put without a context.
+                if sender == ClusterVersion::V0_3
+                    && value.is_some()
+                    && context.take_if(|it| it.is_empty()).is_some()
+                {
+                    *sealed = None;
+                }
+                context
             }
             Mutation::Apply(operations) => {
                 self.validate_operations(&location, operations)?;
-                ClientContext::default()
+                None
             }
         };
-        Ok((location, context))
+        Ok(ValidatedPut { request: put, location, context })
     }
 
     /// Unseals a put's causal context. Fails if the bucket's kind forbids a context or requires one.
@@ -152,7 +195,7 @@ impl Coordinator {
         location: &KeyLocation,
         sealed: Option<&Bytes>,
         is_delete: bool,
-    ) -> Result<ClientContext, ErrorResponse> {
+    ) -> Result<Option<ClientContext>, ErrorResponse> {
         match (location.bucket.kind, sealed) {
             (BucketKind::Siblings, Some(sealed)) => {
                 let opened = self.context_key.open(sealed, &location.key);
@@ -164,9 +207,7 @@ impl Coordinator {
                 Err(ErrorResponse::wrong_kind("a delete in a siblings bucket requires a causal context")
                     .with_hint("get the key first, and pass the returned context with the delete"))
             }
-            (BucketKind::Siblings | BucketKind::Lww | BucketKind::Typed, None) => {
-                Ok(ClientContext::default())
-            }
+            (BucketKind::Siblings | BucketKind::Lww | BucketKind::Typed, None) => Ok(None),
             (kind @ (BucketKind::Lww | BucketKind::Typed), Some(_)) => {
                 Err(ErrorResponse::wrong_kind(format!(
                     "bucket {:?} is a {} bucket, which does not accept a causal context",
@@ -206,12 +247,13 @@ impl Coordinator {
     /// replicas of its own zone.
     async fn forward(
         &self,
-        location: &KeyLocation,
-        put: &mut PutRequest,
+        put: &mut ValidatedPut,
         began: Instant,
         mut last_error: Option<ErrorResponse>,
     ) -> Option<Result<PutResponse, ErrorResponse>> {
         let Self { peers, topology, .. } = self;
+        let scope = put.scope();
+        let ValidatedPut { request: put, location, .. } = put;
         let deadline = deadline(put.options.timeout_ms);
         let view = peers.view();
         let zone = self.zone(&view);
@@ -231,7 +273,7 @@ impl Coordinator {
                 }
                 continue;
             }
-            if let Err(error) = self.check_stall(location, began) {
+            if let Err(error) = self.context.stalls.check(scope, began) {
                 return Some(Err(error));
             }
             put.options.timeout_ms = remaining_ms(deadline);
@@ -322,31 +364,26 @@ impl Coordinator {
         self.peers.write_rejection_reason(node)
     }
 
-    /// Fails if a put may have waited during a stall of this node. In a bucket with siblings, a late put replaces only
-    /// the values that its client has seen, and so is accepted.
-    fn check_stall(&self, location: &KeyLocation, began: Instant) -> Result<(), ErrorResponse> {
-        if location.bucket.kind.has_siblings() { Ok(()) } else { self.context.stalls.check(began) }
-    }
-
     /// Fails unless this node knows the time well enough for `put`. A timestamp may come from the node's own wall
     /// clock as a last resort. An expiry time may not, because a slow clock would make the value expire at once.
-    fn check_time(&self, location: &KeyLocation, put: &PutRequest) -> Result<(), ErrorResponse> {
+    fn check_time(&self, put: &ValidatedPut) -> Result<(), ErrorResponse> {
+        let bucket = &put.location.bucket;
         let cluster_time = &self.context.cluster_time;
-        if !location.bucket.kind.has_siblings() && (!cluster_time.is_ready() || cluster_time.detect_jump()) {
+        if !bucket.kind.has_siblings() && (!cluster_time.is_ready() || cluster_time.detect_jump()) {
             return Err(ErrorResponse::unavailable(CLUSTER_TIME_UNKNOWN)
                 .with_hint("retry in a few seconds, or connect to another node"));
         }
-        if may_set_expiry(&location.bucket, &put.mutation) {
+        if may_set_expiry(bucket, &put.request.mutation) {
             cluster_time.time_for_expiry_ms()?;
         }
         Ok(())
     }
 
     /// Waits until [`Self::check_time`] succeeds, for at most `CLUSTER_TIME_TIMEOUT`.
-    async fn await_time(&self, location: &KeyLocation, put: &PutRequest) -> Result<(), ErrorResponse> {
+    async fn await_time(&self, put: &ValidatedPut) -> Result<(), ErrorResponse> {
         let deadline = Instant::now() + CLUSTER_TIME_TIMEOUT;
-        self.context.cluster_time.wait_until(deadline, || self.check_time(location, put).is_ok()).await;
-        self.check_time(location, put)
+        self.context.cluster_time.wait_until(deadline, || self.check_time(put).is_ok()).await;
+        self.check_time(put)
     }
 
     /// Returns the write quorum under `view` and the replicas to write to, from the key's preference list.
@@ -424,8 +461,9 @@ impl Coordinator {
     /// Writes the put's version to the local replica. Also returns the updated session token.
     fn write_local(
         &self,
+        view: &ClusterView,
         location: &KeyLocation,
-        context: &ClientContext,
+        context: Option<&ClientContext>,
         put: PutRequest,
     ) -> Result<(LocalWrite, Bytes), ErrorResponse> {
         let mut session = self.open_session(put.session.as_ref())?;
@@ -440,6 +478,7 @@ impl Coordinator {
                     location,
                     context,
                     NewVersion { content, dependencies, idempotency_key },
+                    view.configuration.version(),
                 )?;
                 LocalWrite { stored, replies: Vec::new() }
             }
@@ -480,58 +519,20 @@ impl Coordinator {
         check_token_size(self.session_tokens.seal(session).len() + TOKEN_GROWTH_MAX)
     }
 
-    /// Fails unless this node is a primary of the key. The configuration may have changed while the put waited
-    /// for cluster time or for its read.
-    pub(super) fn check_primary(
-        &self,
-        view: &ClusterView,
-        location: &KeyLocation,
-    ) -> Result<(), ErrorResponse> {
-        if view.is_primary(location.group, self.peers.me) {
-            return Ok(());
-        }
-        Err(ErrorResponse::unavailable("the key's partition has just moved to other nodes")
-            .with_hint("retry the request"))
-    }
-
-    /// Runs a validated put on this node.
-    fn coordinate(
-        &self,
-        view: Arc<ClusterView>,
-        location: KeyLocation,
-        context: &ClientContext,
-        put: PutRequest,
-        responder: Responder,
-    ) {
-        if !self.needs_read(&view, &location, &put) {
-            return self.write_and_replicate(view, location, context, put, responder);
-        }
-        // A read would delay the rejection, and with it the writes that wait behind this one on its connection.
-        match self.check_stall(&location, responder.began()) {
-            Ok(()) => self.read_before_write(view, location, put, responder),
-            Err(error) => responder.reject(&self.outcomes, error),
-        }
-    }
-
-    /// Writes the version locally and replicates it to the other replicas.
+    /// Writes the version of an [admitted](Self::admit) put locally, and replicates it to the other replicas.
     pub(super) fn write_and_replicate(
         &self,
         view: Arc<ClusterView>,
-        location: KeyLocation,
-        context: &ClientContext,
-        put: PutRequest,
+        put: ValidatedPut,
         responder: Responder,
     ) {
+        let ValidatedPut { request: put, location, context } = put;
         let me = self.peers.me;
         let options = put.options;
         let plan = self.plan_write(&view, &location, options, put.mutation.is_delete());
         let started = plan.and_then(|(write_quorum, targets)| {
-            self.check_primary(&view, &location)?;
-            // The time may have become unknown while a typed write waited for its read.
-            self.check_time(&location, &put)?;
-            self.check_stall(&location, responder.began())?;
             self.replica.trace_message(options.trace, me, TraceEvent::RequestSent);
-            Ok((write_quorum, targets, self.write_local(&location, context, put)?))
+            Ok((write_quorum, targets, self.write_local(&view, &location, context.as_ref(), put)?))
         });
         let (write_quorum, mut targets, (LocalWrite { stored: written, replies }, session)) = match started {
             Ok(started) => started,
@@ -539,7 +540,7 @@ impl Coordinator {
         };
         self.replica.trace_message(options.trace, me, TraceEvent::Served);
         let logged = Some(LoggedWrite::new(&location, &written));
-        let context = self.seal_context(&location, written.context);
+        let context = self.seal_context(&view, &location, written.context);
         let count_siblings = || written.state.visible_siblings(self.context.cluster_time.now_ms()).count();
         let sibling_count = location.bucket.kind.has_siblings().then(count_siblings);
         let version = WrittenVersion {

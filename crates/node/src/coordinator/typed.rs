@@ -7,11 +7,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chinwag_protocol::typed::{NAMES_MAX, OPERATIONS_MAX, SetOptions, TypedOp};
 use chinwag_protocol::wire::{Consistency, ErrorCode, ErrorResponse, Mutation, PutRequest, RequestOptions};
-use chinwag_storage::{ClientContext, Dependencies, KeyState};
+use chinwag_storage::{Dependencies, KeyState};
 use tokio::time::Instant;
 
 use super::outcomes::{RequestOutcomes, Responder};
-use super::put::LocalWrite;
+use super::put::{LocalWrite, ValidatedPut};
 use super::session::{ActiveSession, SessionRead};
 use super::{Coordinator, deadline, remaining_ms};
 use crate::cluster::view::ClusterView;
@@ -21,7 +21,7 @@ use crate::typed;
 /// A typed write that waits for its read.
 #[derive(Debug)]
 pub(crate) struct WaitingWrite {
-    request: PutRequest,
+    put: ValidatedPut,
     deadline: Instant,
     pub(super) responder: Responder,
 }
@@ -93,13 +93,8 @@ impl Coordinator {
 
     /// Starts the read that precedes a typed write. The read may take half of the timeout, so that its failure
     /// reaches the client as a definite error, and so that the write has time to reach its quorum.
-    pub(super) fn read_before_write(
-        &self,
-        view: Arc<ClusterView>,
-        location: KeyLocation,
-        request: PutRequest,
-        responder: Responder,
-    ) {
+    pub(super) fn read_before_write(&self, view: Arc<ClusterView>, put: ValidatedPut, responder: Responder) {
+        let request = &put.request;
         let session = match self.open_session(request.session.as_ref()) {
             Ok(session) => session,
             Err(error) => return responder.reject(&self.outcomes, error),
@@ -116,27 +111,27 @@ impl Coordinator {
             staleness: false,
             ..request.options
         };
-        let write = Box::new(WaitingWrite { request, deadline: deadline(timeout_ms), responder });
+        let location = put.location.clone();
+        let write = Box::new(WaitingWrite { put, deadline: deadline(timeout_ms), responder });
         self.start_get(location, view, options, deadline(options.timeout_ms), read, Responder::Write(write));
     }
 
     /// Continues a typed write with the result of its read; see `Store::merge_read`.
     pub(super) fn write_after_read(
         &self,
-        location: KeyLocation,
-        WaitingWrite { mut request, deadline, responder }: WaitingWrite,
+        WaitingWrite { mut put, deadline, responder }: WaitingWrite,
         records: &KeyState,
         visible: &KeyState,
     ) {
         let view = self.peers.view();
         let merged = self
-            .check_primary(&view, &location)
-            .and_then(|()| self.replica.merge_read(&location, records, visible));
+            .admit(&view, &put, responder.began())
+            .and_then(|()| self.replica.merge_read(&put.location, records, visible));
         if let Err(error) = merged {
             return responder.reject(&self.outcomes, error);
         }
-        request.options.timeout_ms = remaining_ms(deadline);
-        self.write_and_replicate(view, location, &ClientContext::default(), request, responder);
+        put.request.options.timeout_ms = remaining_ms(deadline);
+        self.write_and_replicate(view, put, responder);
     }
 
     /// Applies `mutation` to the local replica of a typed key.

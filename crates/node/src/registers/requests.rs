@@ -8,6 +8,7 @@ use chinwag_consensus::register::ProposerResult;
 use chinwag_protocol::register::{
     RegisterOperation, RegisterOutcome, RegisterRequest, RegisterResponse, RegisterUpdate,
 };
+use chinwag_protocol::stall::WriteScope;
 use chinwag_protocol::typed::Expiry;
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse, Response};
 use chinwag_storage::RegisterKey;
@@ -117,9 +118,7 @@ impl RegisterService {
             }
             RegisterOperation::RegisterUpdate(change) => {
                 location.check_value(change.value.as_ref(), self.config.limits.value_bytes)?;
-                if change.expect.is_none() {
-                    self.context.stalls.check(began)?;
-                }
+                self.context.stalls.check(WriteScope::of_register_change(change.expect.as_ref()), began)?;
                 let cluster_time = &self.context.cluster_time;
                 change.expires_at_ms = request.expiry.time_ms(match request.expiry {
                     Expiry::After(_) => cluster_time.time_for_expiry_ms()?,

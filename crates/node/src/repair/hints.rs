@@ -43,7 +43,7 @@ const RETRY: Duration = Duration::from_secs(1);
 const HINT_OVERHEAD_BYTES: usize = 64;
 
 /// A key, and the state that is stored for an unavailable primary of that key.
-type Hint = (StoreKey, Arc<KeyState>);
+pub(super) type Hint = (StoreKey, Arc<KeyState>);
 
 /// Delivers hints until the node stops.
 pub(crate) async fn run(repair: Arc<RepairService>) {
@@ -82,7 +82,7 @@ impl RepairService {
     }
 
     /// Returns true if `target` is believed to be alive and to accept writes.
-    fn accepts_hints(&self, view: &ClusterView, target: NodeId) -> bool {
+    pub(super) fn accepts_hints(&self, view: &ClusterView, target: NodeId) -> bool {
         view.members.get(&target).is_some_and(|member| member.info.state == MemberState::Alive)
             && self.accepts_writes(target)
             && !self.peers.is_connection_failing(view, target)

@@ -23,7 +23,7 @@ use crate::cluster::{PEER_TIMEOUT, RpcError};
 use crate::cluster_time::DISAGREEMENT_MAX_MS;
 
 /// The pause between two rounds. A key that is created again and again grows until the next round.
-const INTERVAL: Duration = Duration::from_secs(3);
+pub(super) const INTERVAL: Duration = Duration::from_secs(3);
 
 /// The reason why the space of a replica group was not reclaimed. A later round tries again.
 #[derive(Debug, thiserror::Error)]
@@ -115,7 +115,8 @@ async fn reclaim_group(repair: &RepairService, group: ReplicaGroup) -> Result<()
     Ok(())
 }
 
-/// Serves a peer's query about `group`. Only a complete replica with the peer's configuration responds.
+/// Serves a peer's query about `group`. Only a replica with the peer's configuration responds, and an incomplete
+/// replica confirms nothing but the time.
 pub(crate) async fn handle_query(
     repair: &RepairService,
     group: ReplicaGroup,
@@ -125,7 +126,9 @@ pub(crate) async fn handle_query(
     if repair.peers.view().epoch_tag(group) != epoch_tag {
         return PeerResponse::EpochMismatch;
     }
-    if repair.store.synced_epoch(group).is_none() {
+    let asks_only_for_time =
+        matches!(&query, ReclamationQuery::ConfirmExpiry { versions, .. } if versions.is_empty());
+    if !asks_only_for_time && repair.store.synced_epoch(group).is_none() {
         return PeerResponse::failed("the replica is incomplete");
     }
     match query {

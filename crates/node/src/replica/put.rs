@@ -4,9 +4,10 @@ use bytes::Bytes;
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse, VALUE_BYTES_LIMIT};
 use chinwag_safety::without_rule;
 use chinwag_storage::{
-    AdmissionError, ClientContext, DotSet, KeyState, NewVersion, StorePutResult, StoredSibling, TypedKey,
-    WriteError,
+    AdmissionError, ClientContext, Content, DotSet, KeyState, NewVersion, StorePutResult, StoredSibling,
+    TypedKey, WriteError, WrittenAt,
 };
+use chinwag_topology::ClusterVersion;
 
 use super::Replica;
 use crate::buckets::{BucketKind, SIBLINGS_MAX};
@@ -22,8 +23,9 @@ impl Replica {
     pub(crate) fn put(
         &self,
         location: &KeyLocation,
-        context: &ClientContext,
+        context: Option<&ClientContext>,
         version: NewVersion,
+        cluster_version: ClusterVersion,
     ) -> Result<StorePutResult, ErrorResponse> {
         let now_ms = self.context.cluster_time.now_ms();
         match location.bucket.kind {
@@ -32,10 +34,17 @@ impl Replica {
                 let check = |state: &KeyState, replaced: &DotSet| {
                     check_siblings(location, state, replaced, value_bytes, now_ms)
                 };
-                // A clock that may be wrong must not remove values.
-                let expired_by_ms = self.context.cluster_time.reliable_ms().unwrap_or(0);
+                // A clock that may be wrong must neither remove values nor shorten the retention of a delete.
+                let reliable_ms = self.context.cluster_time.reliable_ms();
+                let expired_by_ms = reliable_ms.unwrap_or(0);
+                let written_at = match (&version.content, reliable_ms) {
+                    (Content::Tombstone, None) if cluster_version >= ClusterVersion::V0_4 => {
+                        WrittenAt::Unconfirmed(now_ms)
+                    }
+                    _ => WrittenAt::Wall(now_ms),
+                };
                 let written =
-                    self.store.put_if(&location.key, context, version, now_ms, expired_by_ms, check);
+                    self.store.put_if(&location.key, context, version, written_at, expired_by_ms, check);
                 let written = written.map_err(|error| cannot_write(&error))??;
                 self.record_sibling_count(
                     &location.bucket.name,

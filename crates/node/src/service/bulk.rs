@@ -308,6 +308,7 @@ fn merge_pages(
 }
 
 fn exported_data(state: &KeyState, bucket: &Bucket, now_ms: u64) -> Option<ExportedData> {
+    let state = state.for_backup(now_ms);
     let has_value =
         !state.siblings().is_empty() && state.dead_since_ms().is_none_or(|end_ms| now_ms < end_ms);
     let is_retained = |sibling: &StoredSibling| {

@@ -186,9 +186,7 @@ impl NodeService {
         match self.replica_handler.write_rejection(put.mutation.is_delete()) {
             _ if !epoch_matches => respond(reply, &PeerResponse::EpochMismatch),
             Some(rejection) => respond(reply, &rejection),
-            None => self
-                .coordinator
-                .put_forwarded(put, Responder::Peer { reply, forwarder, began: Instant::now() }),
+            None => self.coordinator.put(put, Responder::Peer { reply, forwarder, began: Instant::now() }),
         }
     }
 

@@ -6,9 +6,10 @@
 //!
 //! `plan` draws the subset, and `faults` injects the faults. Each function in `features` is a *case*: it uses one
 //! feature on a key of its own, waits until the faults have ended, and checks the result against the responses that
-//! it received. `case` gives the cases their clients. Afterwards, `purges`, `links` and `pauses` check the invariants
-//! that need exact timing, or a faulty link or a pause as the only fault.
+//! it received. `case` gives the cases their clients. Afterwards, `absent_keys`, `purges`, `links` and `pauses` check
+//! the invariants that need an empty cluster, exact timing, or a faulty link or a pause as the only fault.
 
+mod absent_keys;
 mod case;
 mod coverage;
 mod faults;
@@ -18,6 +19,7 @@ mod pauses;
 mod plan;
 mod purges;
 
+use std::error::Error;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
@@ -41,6 +43,8 @@ use super::cluster::Cluster;
 
 /// How long a cluster without faults may take to reach a state.
 const RECOVERY_TIMEOUT: Duration = Duration::from_mins(5);
+/// The number of keys that a used cluster has had before the cases begin.
+const EARLIER_KEYS: usize = 32;
 
 /// The result of one seed of the swarm test.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -119,6 +123,11 @@ async fn start_cluster(plan: &SwarmPlan, testbed: Testbed, seed: u64) -> Result<
 async fn run(cluster: &mut Cluster, state: &SwarmState, mut rng: StdRng) -> Result<(), SwarmViolation> {
     wait_for(cluster, unfinished_recovery).await?;
     create_buckets(cluster, &state.plan).await?;
+    if state.plan.starts_used {
+        Box::pin(use_cluster(cluster, &state.plan)).await.map_err(SwarmViolation::of_cluster)?;
+    }
+    let early_context =
+        Box::pin(absent_keys::read(cluster, state)).await.map_err(SwarmViolation::of_cluster)?;
     let mut cases = Vec::new();
     for &feature in &state.plan.features {
         for number in 0..features::case_count(feature) {
@@ -139,8 +148,11 @@ async fn run(cluster: &mut Cluster, state: &SwarmState, mut rng: StdRng) -> Resu
     // A version that was lost with its only disk keeps later tombstones from being purged.
     if !state.plan.can_lose_a_replica() {
         wait_for(cluster, unreclaimed_space).await?;
-        Box::pin(purges::check(cluster, state)).await.map_err(SwarmViolation::of_cluster)?;
+        Box::pin(purges::check(cluster, state, &mut rng)).await.map_err(SwarmViolation::of_cluster)?;
         wait_for(cluster, unfinished_recovery).await?;
+    }
+    if let Some(context) = early_context {
+        Box::pin(absent_keys::check(cluster, state, context)).await.map_err(SwarmViolation::of_cluster)?;
     }
     Box::pin(links::check(cluster, state, &mut rng)).await.map_err(SwarmViolation::of_cluster)?;
     Box::pin(pauses::check(cluster, state, &mut rng)).await.map_err(SwarmViolation::of_cluster)?;
@@ -188,6 +200,19 @@ async fn create_buckets(cluster: &mut Cluster, plan: &SwarmPlan) -> Result<(), S
             .map_err(SwarmViolation::of_cluster)?;
     }
     wait_for(cluster, unfinished_recovery).await
+}
+
+/// Writes keys through every node, and deletes half of them, so that the replica clocks are not empty.
+async fn use_cluster(cluster: &Cluster, plan: &SwarmPlan) -> Result<(), Box<dyn Error>> {
+    for (number, node) in plan.nodes.iter().cycle().take(EARLIER_KEYS).enumerate() {
+        let client = client_in(cluster, node, BucketKind::Siblings.name())?;
+        let key = format!("earlier-{number}");
+        let context = client.put(key.clone(), "value").await?.context;
+        if number % 2 == 0 {
+            client.delete(key, context).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns a strict client that no fault of the network affects, if `node` is running.

@@ -71,6 +71,18 @@ fn a_write_that_waited_in_a_paused_node_is_found() {
 
 #[cfg(feature = "long")]
 #[test]
+fn a_late_put_that_replaces_a_delete_is_found() {
+    assert_found_without(SafetyRule::StallRuleCoversSiblings, 1);
+}
+
+#[cfg(feature = "long")]
+#[test]
+fn an_empty_context_that_counts_as_no_context_is_found() {
+    assert_found_without(SafetyRule::EmptyContextIsAContext, 1);
+}
+
+#[cfg(feature = "long")]
+#[test]
 fn a_forgotten_delete_is_found() {
     assert_found_without(SafetyRule::RetainDeletes, 184);
 }

@@ -13,5 +13,5 @@ mod networks;
 mod replication;
 mod rules;
 mod support;
-mod upgrades;
 mod testing;
+mod upgrades;

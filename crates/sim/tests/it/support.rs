@@ -234,3 +234,13 @@ pub(crate) async fn poll_until(what: &str, mut condition: impl AsyncFnMut() -> b
 pub(crate) fn without_delete_retention() -> Buckets {
     Buckets::new([Bucket::new("default")]).unwrap()
 }
+
+/// Returns the size of the values in the records and hints of all running nodes, each of which has at most 100 keys.
+pub(crate) fn value_bytes(nodes: &chinwag_sim::SimCluster) -> usize {
+    let mut pages = Vec::new();
+    for store in nodes.running().map(|(_, node)| node.store()) {
+        pages.extend(store.groups_with_data().into_iter().map(|group| store.states_of(group, None, 100)));
+        pages.extend(store.backlogs().iter().map(|backlog| store.hints(backlog.target, None, 100)));
+    }
+    pages.into_iter().flat_map(|page| page.unwrap().states).map(|(_, state)| state.value_bytes()).sum()
+}

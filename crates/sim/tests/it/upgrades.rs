@@ -10,9 +10,9 @@ use chinwag_node::membership::{Name, Partitions, Tokens};
 use chinwag_node::topology::ClusterVersion::{self, V0_3, V0_4};
 use chinwag_node::{Config, Node};
 use chinwag_sim::SimCluster;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-use crate::support::{poll_until, without_delete_retention};
+use crate::support::{poll_until, value_bytes, without_delete_retention};
 
 const MEMBERS: [&str; 3] = ["a", "b", "c"];
 
@@ -168,4 +168,25 @@ async fn context_from_a_node_that_restarted_in_an_outage_covers_all_attempts() {
         let siblings = a.get("k").consistency(All).await.unwrap().siblings;
         assert_eq!(Vec::from_iter(siblings.into_iter().map(|it| it.value)), ["final"]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn empty_context_from_version_0_3_counts_as_no_context() {
+    let cluster = Cluster::upgraded().await;
+    let client = cluster.clients["a"].consistency(All);
+    let absent = client.get("k").await.unwrap().context;
+    client.admin().upgrade().await.unwrap();
+    client.delete("k", client.put("k", "tea").await.unwrap().context).await.unwrap();
+    assert_eq!(client.put("k", "milk").context(absent).await.unwrap().sibling_count, Some(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn version_0_3_keeps_expired_values_during_an_outage_and_names_the_remedy() {
+    let mut cluster = Cluster::upgraded().await;
+    cluster.clients["a"].put("k", "v").ttl(Duration::from_secs(1)).consistency(All).await.unwrap();
+    cluster.nodes.stop("c").await.unwrap();
+    sleep(Duration::from_secs(15)).await;
+    assert_eq!(value_bytes(&cluster.nodes), 2);
+    let warnings = cluster.status("a").await.warnings.concat();
+    assert!(warnings.contains("chinwag cluster upgrade"), "{warnings}");
 }

@@ -66,6 +66,8 @@ fn timestamp_and_expiry_encoding_is_stable() {
     state.put_lww(Dot::new(Actor(5), 3), HlcTimestamp::at(1), content);
     // 1 sibling: 5:3, HLC timestamp 65536, expiring value "v" at 300 | 1 run: 5 1 +2
     assert_eq!(hex(&postcard::to_stdvec(&state).unwrap()), "01050301808004020176ac0201050102");
+    state.free_expired_values(300);
+    assert_eq!(hex(&postcard::to_stdvec(&state).unwrap()), "0105030180800404ac0201050102");
 }
 
 #[test]
@@ -83,7 +85,7 @@ fn record_with_idempotency_keys_is_stable() {
     let byte = |start| u8::from_str_radix(&body_hex[start..start + 2], 16).unwrap();
     let state: KeyState =
         postcard::from_bytes(&Vec::from_iter((0..body_hex.len()).step_by(2).map(byte))).unwrap();
-    assert_eq!(state.read_context(&DotSet::EMPTY).idempotency_keys, [8, 7]);
+    assert_eq!(state.read_context(&state, &DotSet::EMPTY).idempotency_keys, [8, 7]);
     assert_eq!(
         Vec::from_iter(state.visible_siblings(0).map(|it| &it.content)),
         [&Content::Value("v".into())]

@@ -36,7 +36,7 @@ impl ExpirySchedule {
 }
 
 fn expiry_times_ms(state: Option<&KeyState>) -> impl Iterator<Item = u64> {
-    state.into_iter().flat_map(KeyState::expiry_times_ms).flatten()
+    state.into_iter().flat_map(KeyState::unfreed_expiry_times_ms)
 }
 
 impl Store {

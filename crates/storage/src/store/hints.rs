@@ -121,6 +121,38 @@ impl Store {
         self.lock().delete_hints(target, delivered)
     }
 
+    /// Frees the removed values in `hint`, which was read for `target` and `key`: the values that have expired by
+    /// `horizon_ms`, as in [`free_expired_values`](Self::free_expired_values), and those that the key's local record
+    /// supersedes. Returns the number of bytes freed.
+    ///
+    /// # Errors
+    /// See [`StoreHintError`]. Like a delete, the change may use the reserve of a full disk.
+    pub fn shrink_hint(
+        &self,
+        target: u64,
+        key: &StoreKey,
+        hint: &KeyState,
+        horizon_ms: Option<u64>,
+    ) -> Result<usize, StoreHintError> {
+        let mut inner = self.lock();
+        let mut state = hint.clone();
+        // The record bypasses the key cache, because no client has asked for it.
+        let record = inner.read(ColumnFamily::Keys, &format::state_key(key)).map_err(WriteError::from)?;
+        if let RecordLookup::Record { body, .. } = record {
+            state.merge_response(&body, inner.max_plausible_timestamp());
+        }
+        if let Some(horizon_ms) = horizon_ms {
+            state.free_expired_values(horizon_ms);
+        }
+        let freed_bytes = hint.value_bytes().saturating_sub(state.value_bytes());
+        if freed_bytes > 0 {
+            self.admit_delete().map_err(WriteError::from)?;
+            let now_ms = inner.forest.now_ms().unwrap_or(0);
+            inner.store_hint(target, key, &state, now_ms)?;
+        }
+        Ok(freed_bytes)
+    }
+
     /// The hint backlog of each target, in order of target.
     #[must_use]
     pub fn backlogs(&self) -> Vec<HintBacklog> {

@@ -29,7 +29,7 @@ use super::scan::RecordCursor;
 use super::scrub::LeafMaintenance;
 use super::stored_layout::{StoredLayout, buckets_of_keys};
 use super::time_index::TimeIndex;
-use super::tombstone_gc::PeerClocks;
+use super::tombstone_gc::{PeerClocks, UnconfirmedDeletes};
 use super::vote_losses::{self, VoteLosses};
 use crate::engine::{ColumnFamily, CommitError, Engine, LossReport, ReadError, WriteBatch};
 use crate::format::{self, IDENTITY, IdentityBody, RecordError};
@@ -199,6 +199,7 @@ fn open_with(
         time_index: TimeIndex::default(),
         peer_clocks: PeerClocks::default(),
         purged_deletes: PurgedDeletes::default(),
+        unconfirmed_deletes: UnconfirmedDeletes::default(),
         expiries: ExpirySchedule::default(),
         backlogs: HintBacklogs::new(options.hint_bytes_max),
         deleted_buckets: BTreeSet::new(),

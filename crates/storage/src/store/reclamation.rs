@@ -8,14 +8,15 @@
 //! 2. Every other replica checks that the horizon has passed, and then calls [`Store::confirms_expiry`]. A replica
 //!    extends only live entries, so it cannot extend these versions after its confirmation.
 //! 3. [`Store::reclaim_expired`] removes the versions.
+//!
+//! While a replica is missing, `store::expired_values` frees the values of the versions that cannot be extended.
 
 use chinwag_merkle::ReplicaGroup;
 use chinwag_safety::without_rule;
 use serde::{Deserialize, Serialize};
 
 use super::replica::StoreState;
-use super::scan::PAGE;
-use super::time_index::EntryKind;
+use super::time_index::DuePass;
 use super::{NodeGeneration, Store, WriteError};
 use crate::engine::{ReadError, WriteBatch};
 use crate::key::StoreKey;
@@ -52,23 +53,17 @@ impl Store {
         limit: usize,
         horizon_ms: u64,
     ) -> Result<ExpiredPage, ReadError> {
-        let mut inner = self.lock();
-        let entries =
-            inner.time_index.next_due(&*self.engine, (group, EntryKind::Expiring), horizon_ms, limit)?;
-        let mut page = ExpiredPage { keys: Vec::new(), more: entries.len() == limit };
-        let mut bytes = 0;
-        for entry in entries {
-            if bytes >= PAGE.bytes {
-                inner.time_index.continue_at(&entry);
-                return Ok(ExpiredPage { more: true, ..page });
-            }
-            let Some(state) = inner.load_indexed(&entry)?.state else { continue };
-            bytes += state.weight();
-            if inner.outlasts(&entry.key, &state, horizon_ms) || inner.is_seen_by_all(group, peers, &state) {
-                page.keys.push(ExpiredVersions { key: entry.key, dots: state.expired_dots(horizon_ms) });
-            }
-        }
-        Ok(page)
+        let mut keys = Vec::new();
+        let more =
+            self.lock().visit_due((group, DuePass::Reclaim), horizon_ms, limit, |inner, key, loaded| {
+                if let Some(state) = loaded.state
+                    && (inner.outlasts(&key, &state, horizon_ms)
+                        || inner.is_seen_by_all(group, peers, &state))
+                {
+                    keys.push(ExpiredVersions { key, dots: state.expired_dots(horizon_ms) });
+                }
+            })?;
+        Ok(ExpiredPage { keys, more })
     }
 
     /// True if this replica has seen all of `versions`, and if those that it still stores are exactly the key's

@@ -45,7 +45,7 @@ use super::recent_dots::RecentDots;
 use super::scan::entry_hash_of;
 use super::scrub::LeafMaintenance;
 use super::time_index::TimeIndex;
-use super::tombstone_gc::PeerClocks;
+use super::tombstone_gc::{PeerClocks, UnconfirmedDeletes};
 use super::vote_losses::VoteLosses;
 use super::{
     KeyStateChange, RegisterPresence, StoreCounters, StoreIdentity, StoreMergeResult, StorePutResult,
@@ -56,7 +56,7 @@ use crate::format;
 use crate::key::{BucketId, StoreKey};
 use crate::version::{
     Actor, ClientContext, Dot, DotSet, HlcSource, HlcTimestamp, KeyState, MergeReport, NewVersion,
-    StoredSibling,
+    StoredSibling, WrittenAt,
 };
 
 static NO_STATE: KeyState = KeyState::context_only(DotSet::EMPTY);
@@ -88,6 +88,7 @@ pub(super) struct StoreState {
     pub(super) time_index: TimeIndex,
     pub(super) peer_clocks: PeerClocks,
     pub(super) purged_deletes: PurgedDeletes,
+    pub(super) unconfirmed_deletes: UnconfirmedDeletes,
     pub(super) expiries: ExpirySchedule,
     pub(super) backlogs: HintBacklogs,
     /// The buckets whose versions are discarded instead of merged.
@@ -137,9 +138,9 @@ impl StoreState {
     pub(super) fn put<E>(
         &mut self,
         key: &StoreKey,
-        seen: &ClientContext,
+        seen: Option<&ClientContext>,
         version: NewVersion,
-        now_ms: u64,
+        written: WrittenAt,
         expired_by_ms: u64,
         check: impl FnOnce(&KeyState, &DotSet) -> Result<(), E>,
     ) -> Result<Result<StorePutResult, E>, WriteError> {
@@ -148,7 +149,7 @@ impl StoreState {
         if let Some(state) = old.state.clone()
             && let Some(earlier) = idempotency_key.and_then(|key| state.version_of_write(key))
         {
-            let context = state.write_context(seen, None, idempotency_key);
+            let context = state.write_context(&seen.cloned().unwrap_or_default(), None, idempotency_key);
             // The earlier attempt may not be durable yet.
             let commit = self.engine.commit(WriteBatch::default());
             return Ok(Ok(StorePutResult { dot: earlier.dot, context, state, commit, is_repeated: true }));
@@ -158,12 +159,13 @@ impl StoreState {
         if let Err(error) = check(&state, &replaced.dots) {
             return Ok(Err(error));
         }
-        self.renew_actor_if_behind(self.group_of(key), &seen.dots);
+        let group = self.group_of(key);
+        let purged = self.purged_deletes_covered_by(seen, group);
+        self.renew_actor_if_behind(group, &replaced.dots);
+        self.renew_actor_if_behind(group, &purged);
         let dot = self.next_dot(key);
-        state.replace(&replaced, dot, version, now_ms);
-        if *seen == ClientContext::default() {
-            state.supersede_absent(&self.purged_deletes.within(self.clock(self.group_of(key))));
-        }
+        state.replace(&replaced, dot, version, written);
+        state.supersede_absent(&purged);
         let context = state.write_context(&replaced, Some(dot), idempotency_key);
         Ok(Ok(self.store_coordinated(key, &old, dot, context, state)))
     }
@@ -358,7 +360,8 @@ impl StoreState {
         let now_ms = self.forest.now_ms().unwrap_or(0);
         let is_visible =
             |sibling: &StoredSibling| sibling.content.dead_since_ms().is_none_or(|time_ms| now_ms < time_ms);
-        let has_new = state.siblings_missing_from(old).next().is_some();
+        let has_new =
+            state.siblings_missing_from(old).any(|sibling| !(sibling.is_freed() && old.has(sibling.dot)));
         if has_new
             || old.siblings_missing_from(state).any(|sibling| is_visible(sibling) && !state.has(sibling.dot))
         {

@@ -125,11 +125,12 @@ fn value(text: &'static str) -> Content {
     Content::Value(Bytes::from_static(text.as_bytes()))
 }
 
-fn no_context() -> DotSet {
-    DotSet::EMPTY
-}
-
-fn put(store: &Store, key: &StoreKey, seen: &DotSet, text: &'static str) -> StorePutResult {
+fn put<'a>(
+    store: &Store,
+    key: &StoreKey,
+    seen: impl Into<Option<&'a DotSet>>,
+    text: &'static str,
+) -> StorePutResult {
     store.put(key, seen, value(text), NOW_MS).unwrap()
 }
 
@@ -158,11 +159,11 @@ fn put_is_visible_and_survives_restart() {
     for data_dir in TestDirectory::both() {
         let store = data_dir.store();
         assert_eq!(store.get(&key("k")).unwrap(), None);
-        let first = put(&store, &key("k"), &no_context(), "1");
+        let first = put(&store, &key("k"), None, "1");
         assert_eq!(store.get(&key("k")).unwrap(), Some(first.state.clone()), "before it is durable");
         let second = put(&store, &key("k"), first.state.context(), "2");
         assert_eq!(contents(&second.state), [value("2")]);
-        let deleted = store.put(&key("l"), &no_context(), Content::Tombstone, NOW_MS).unwrap();
+        let deleted = store.put(&key("l"), None, Content::Tombstone, NOW_MS).unwrap();
         for commit in [first.commit, second.commit, deleted.commit] {
             commit.wait().unwrap();
         }
@@ -179,7 +180,7 @@ fn put_is_visible_and_survives_restart() {
 fn writes_need_not_wait_for_the_disk() {
     for data_dir in TestDirectory::both() {
         let store = data_dir.store();
-        let mut seen = no_context();
+        let mut seen = DotSet::EMPTY;
         let mut last = None;
         for round in 1..=500 {
             let written = store.put(&key("k"), &seen, Content::Tombstone, NOW_MS).unwrap();
@@ -197,8 +198,8 @@ fn writes_need_not_wait_for_the_disk() {
 #[test]
 fn put_returns_only_the_clients_context_and_the_new_dot() {
     let store = memory_store();
-    let first = put(&store, &key("k"), &no_context(), "1");
-    let second = put(&store, &key("k"), &no_context(), "2");
+    let first = put(&store, &key("k"), None, "1");
+    let second = put(&store, &key("k"), None, "2");
     assert_eq!(second.context.dots, [second.dot].into_iter().collect());
     assert!(!second.context.dots.contains(first.dot), "the client never saw it");
     assert!(second.state.context().contains(first.dot));
@@ -211,20 +212,20 @@ fn put_returns_only_the_clients_context_and_the_new_dot() {
 fn dots_are_dense_per_partition() {
     let store = memory_store();
     let far = StoreKey::new(BucketId::DEFAULT, u128::MAX, "far");
-    let seqs = [key("a"), far.clone(), key("b"), far, key("a")]
-        .map(|key| put(&store, &key, &no_context(), "x").dot.seq);
+    let seqs =
+        [key("a"), far.clone(), key("b"), far, key("a")].map(|key| put(&store, &key, None, "x").dot.seq);
     assert_eq!(seqs, [1, 1, 2, 2, 3]);
     let actor = store.identity().actor;
     assert_eq!(store.clock(group(0)).vector().collect::<Vec<_>>(), [(actor, 3)]);
     assert_eq!(store.clock(group(3)).vector().collect::<Vec<_>>(), [(actor, 2)]);
-    assert_eq!((store.clock(group(1)), store.clock(group(99))), (no_context(), no_context()));
+    assert_eq!((store.clock(group(1)), store.clock(group(99))), (DotSet::EMPTY, DotSet::EMPTY));
 }
 
 #[test]
 fn merge_adds_only_sibling_dots_to_the_replica_clock() {
     let store = memory_store();
     let other = other_store(1);
-    let overwritten = put(&other, &key("k"), &no_context(), "1");
+    let overwritten = put(&other, &key("k"), None, "1");
     let current = put(&other, &key("k"), overwritten.state.context(), "2");
     let merged = store.merge(&key("k"), &current.state).unwrap();
     assert_eq!(merged.change, KeyStateChange::Versions);
@@ -245,7 +246,7 @@ fn merge_adds_only_sibling_dots_to_the_replica_clock() {
 fn clocks_survive_a_restart() {
     for data_dir in TestDirectory::both() {
         let store = data_dir.store();
-        put(&store, &key("k"), &no_context(), "1").commit.wait().unwrap();
+        put(&store, &key("k"), None, "1").commit.wait().unwrap();
         let elsewhere: DotSet = [Dot::new(Actor(9), 5)].into_iter().collect();
         merge_peer_clock(&store, group(0), &elsewhere);
         merge_peer_clock(&store, group(2), &elsewhere);
@@ -259,7 +260,7 @@ fn clocks_survive_a_restart() {
 #[test]
 fn merge_without_change_still_waits_for_earlier_writes() {
     let store = memory_store();
-    let written = put(&store, &key("k"), &no_context(), "1");
+    let written = put(&store, &key("k"), None, "1");
     let merged = store.merge(&key("k"), &written.state).unwrap();
     merged.commit.wait().unwrap();
     assert_eq!(merged.state, written.state);
@@ -276,11 +277,11 @@ fn nonexistent_partition_has_no_tree() {
 #[test]
 fn one_dot_with_two_contents_is_counted_and_kept() {
     let store = memory_store();
-    let written = put(&store, &key("k"), &no_context(), "1");
+    let written = put(&store, &key("k"), None, "1");
     let twin = {
         // A copy of the same data directory, used in parallel with the original.
         let store = memory_store();
-        put(&store, &key("k"), &no_context(), "another")
+        put(&store, &key("k"), None, "another")
     };
     assert_eq!(written.dot, twin.dot);
     let merged = store.merge(&key("k"), &twin.state).unwrap();
@@ -296,7 +297,7 @@ fn closed_store_rejects_writes() {
         store.close().unwrap();
         store.close().expect("closing twice is closing once");
         let rejected = WriteError::Rejected(AdmissionError::Closed);
-        assert_eq!(store.put(&key("k"), &no_context(), value("1"), NOW_MS).unwrap_err(), rejected);
+        assert_eq!(store.put(&key("k"), None, value("1"), NOW_MS).unwrap_err(), rejected);
         assert_eq!(store.merge(&key("k"), &KeyState::default()).unwrap_err(), rejected);
         assert_eq!(store.purge(group(0), &[], NOW_MS, |_| true).unwrap_err(), rejected);
         assert_eq!(store.put_metadata("n", b"").unwrap_err(), rejected);
@@ -323,7 +324,7 @@ fn metadata_survives_restart() {
 fn oversized_state_leaves_no_stale_cache_entry() {
     let small = StoreOptions { cache_bytes: 2000, ..options() };
     let store = Store::open(Arc::new(MemoryEngine::new()), &small).unwrap();
-    let first = put(&store, &key("k"), &no_context(), "small");
+    let first = put(&store, &key("k"), None, "small");
     let large = Content::Value(vec![0; 10_000].into());
     let second = store.put(&key("k"), first.state.context(), large.clone(), NOW_MS).unwrap();
     assert_eq!(stored(&store, &key("k")), [large]);
@@ -334,7 +335,7 @@ fn oversized_state_leaves_no_stale_cache_entry() {
 /// A state with one sibling, as another node's store would have written it.
 fn foreign_state(actor: u64, seq: u64, text: &'static str) -> KeyState {
     let mut state = KeyState::default();
-    state.put(&no_context(), Dot::new(Actor(actor), seq), value(text), NOW_MS);
+    state.put(None, Dot::new(Actor(actor), seq), value(text), NOW_MS);
     assert!(matches!(state.siblings(), [StoredSibling { .. }]));
     state
 }
@@ -347,7 +348,7 @@ fn idle_store_releases_memory_in_steps_without_losing_data() {
     let keys = || (0..200).map(|position| StoreKey::new(BucketId::DEFAULT, position, "key"));
     let large = Content::Value(vec![7; 100_000].into());
     for key in keys() {
-        store.put(&key, &no_context(), large.clone(), NOW_MS).unwrap().commit.wait().unwrap();
+        store.put(&key, None, large.clone(), NOW_MS).unwrap().commit.wait().unwrap();
     }
     let cached = || store.lock().cache.bytes();
     let full = cached();
@@ -371,7 +372,7 @@ fn fingerprint_depends_only_on_the_stored_states() {
     let mut seen = vec![ours.fingerprint()];
     for (position, text) in [(7, "a"), (u128::MAX, "b"), (7, "c")] {
         let key = StoreKey::new(BucketId::DEFAULT, position, "key");
-        let written = ours.put(&key, &no_context(), value(text), NOW_MS).unwrap();
+        let written = ours.put(&key, None, value(text), NOW_MS).unwrap();
         assert!(!seen.contains(&ours.fingerprint()));
         seen.push(ours.fingerprint());
         drop(theirs.merge(&key, &written.state).unwrap());

@@ -22,7 +22,7 @@ use super::Store;
 use crate::engine::{ColumnFamily, Engine, ReadError, WriteBatch};
 use crate::format;
 use crate::key::{BucketId, StoreKey};
-use crate::version::KeyState;
+use crate::version::{KeyState, StoredSibling};
 
 const FAMILY: ColumnFamily = ColumnFamily::Index;
 /// The most entries that one scan counts.
@@ -62,17 +62,40 @@ impl Store {
 
 /// The reason why a key has an entry, which determines the meaning of the entry's time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum EntryKind {
+enum EntryKind {
     /// The key has only tombstones. The time is that of the last delete.
     Deleted = 0,
-    /// A version of the key expires at the time, and none expires earlier.
+    /// A stored value of the key expires at the time, and none expires earlier.
     Expiring = 1,
     /// The key is in conflict until the time, unless the key is written again.
     InConflict = 2,
+    /// All expiring values of the key were freed. The time is that of the first expiry.
+    Freed = 3,
 }
 
 impl EntryKind {
-    const ALL: [Self; 3] = [Self::Deleted, Self::Expiring, Self::InConflict];
+    const ALL: [Self; 4] = [Self::Deleted, Self::Expiring, Self::InConflict, Self::Freed];
+}
+
+/// The purpose of a pass over a replica group's due entries. Each pass has its own cursor.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum DuePass {
+    /// Purges deleted keys.
+    Purge,
+    /// Reclaims expired versions, with or without their values.
+    Reclaim,
+    /// Frees the expired values of one bucket.
+    Free(BucketId),
+}
+
+impl DuePass {
+    fn visits(self, section: Section) -> bool {
+        match self {
+            Self::Purge => section.kind == EntryKind::Deleted,
+            Self::Reclaim => matches!(section.kind, EntryKind::Expiring | EntryKind::Freed),
+            Self::Free(bucket) => section.kind == EntryKind::Expiring && section.bucket == bucket,
+        }
+    }
 }
 
 /// The kind and the time of each entry that a key has. Times are in milliseconds since 1970.
@@ -83,6 +106,10 @@ fn entries_of(state: Option<&KeyState>) -> KeyEntries {
     let mut expiry_times_ms = state.expiry_times_ms().peekable();
     let end = match expiry_times_ms.peek() {
         None => Some((EntryKind::Deleted, state.written_at_ms())),
+        Some(_) if state.siblings().iter().any(StoredSibling::is_freed) => {
+            let expiring = state.unfreed_expiry_times_ms().map(|time_ms| (EntryKind::Expiring, time_ms));
+            expiring.chain(expiry_times_ms.flatten().map(|time_ms| (EntryKind::Freed, time_ms))).min()
+        }
         Some(_) => expiry_times_ms.flatten().min().map(|time_ms| (EntryKind::Expiring, time_ms)),
     };
     [end, state.conflict_end_ms().map(|time_ms| (EntryKind::InConflict, time_ms))]
@@ -97,8 +124,13 @@ struct Section {
 }
 
 impl Section {
-    fn of_all_buckets(group: ReplicaGroup, kind: EntryKind) -> RangeInclusive<Self> {
-        Self { group, kind, bucket: BucketId(0) }..=Self { group, kind, bucket: BucketId(u32::MAX) }
+    fn all_of(group: ReplicaGroup) -> RangeInclusive<Self> {
+        let [first, .., last] = EntryKind::ALL;
+        Self { group, kind: first, bucket: BucketId(0) }..=Self {
+            group,
+            kind: last,
+            bucket: BucketId(u32::MAX),
+        }
     }
 
     /// The prefix of the raw keys of the entries with the time `time_ms`.
@@ -207,7 +239,7 @@ impl DeleteRetentions {
         match (section.kind, self.of(section.bucket)) {
             (EntryKind::Deleted, None) => section.end(),
             (EntryKind::Deleted, Some(retention_ms)) => section.after(now_ms.saturating_sub(retention_ms)),
-            (EntryKind::Expiring | EntryKind::InConflict, _) => section.after(now_ms),
+            (EntryKind::Expiring | EntryKind::InConflict | EntryKind::Freed, _) => section.after(now_ms),
         }
     }
 }
@@ -219,7 +251,7 @@ pub(super) struct TimeIndex {
     /// The sections that may have entries.
     sections: BTreeMap<Section, SectionState>,
     /// The raw key at which each unfinished pass of [`next_due`](Self::next_due) continues.
-    cursors: BTreeMap<(ReplicaGroup, EntryKind), Bytes>,
+    cursors: BTreeMap<(ReplicaGroup, DuePass), Bytes>,
     /// The last section that the current pass of counting has finished.
     last_counted: Option<Section>,
 }
@@ -311,8 +343,7 @@ impl TimeIndex {
 
     /// True if `group` may have a key that is deleted or will expire.
     pub(super) fn has_keys_to_purge(&self, group: ReplicaGroup) -> bool {
-        let has_section = |kind| self.sections.range(Section::of_all_buckets(group, kind)).next().is_some();
-        has_section(EntryKind::Deleted) || has_section(EntryKind::Expiring)
+        self.sections.range(Section::all_of(group)).any(|(section, _)| section.kind != EntryKind::InConflict)
     }
 
     /// The replica groups, in order, that may have a delete or an expiry which is due at `now_ms`.
@@ -325,19 +356,27 @@ impl TimeIndex {
         groups
     }
 
-    /// Returns the next `limit` entries of `kind` in `group` that are due at `now_ms`. A shorter result ends a pass,
+    /// The replica groups and buckets, in order, that may store a value which has expired by `now_ms`.
+    pub(super) fn with_expired_values(&self, now_ms: u64) -> Vec<(ReplicaGroup, BucketId)> {
+        let due = self.sections.iter().filter(|(section, state)| {
+            section.kind == EntryKind::Expiring && state.start < section.after(now_ms)
+        });
+        due.map(|(section, _)| (section.group, section.bucket)).collect()
+    }
+
+    /// Returns the next `limit` entries of `pass` in `group` that are due at `now_ms`. A shorter result ends a pass,
     /// and the next call begins another one.
     pub(super) fn next_due(
         &mut self,
         engine: &dyn Engine,
-        (group, kind): (ReplicaGroup, EntryKind),
+        (group, pass): (ReplicaGroup, DuePass),
         now_ms: u64,
         limit: usize,
     ) -> Result<Vec<TimeEntry>, ReadError> {
-        let cursor = self.cursors.remove(&(group, kind)).unwrap_or_default();
+        let cursor = self.cursors.remove(&(group, pass)).unwrap_or_default();
         let mut raw_keys = Vec::new();
         for (&section, SectionState { start, .. }) in
-            self.sections.range_mut(Section::of_all_buckets(group, kind))
+            self.sections.range_mut(Section::all_of(group)).filter(|(section, _)| pass.visits(**section))
         {
             let end = self.retentions.due_end(section, now_ms);
             let page = scan(engine, (&cursor).max(start), &end, limit - raw_keys.len())?;
@@ -346,7 +385,7 @@ impl TimeIndex {
             }
             raw_keys.extend(page);
             if let Some(last) = raw_keys.get(limit - 1) {
-                self.cursors.insert((group, kind), format::successor(last));
+                self.cursors.insert((group, pass), format::successor(last));
                 break;
             }
         }
@@ -354,8 +393,12 @@ impl TimeIndex {
     }
 
     /// Makes the next call of [`next_due`](Self::next_due) begin with `entry`, which the last call has returned.
-    pub(super) fn continue_at(&mut self, &TimeEntry { section, time_ms, ref key }: &TimeEntry) {
-        self.cursors.insert((section.group, section.kind), section.raw_key(time_ms, key));
+    pub(super) fn continue_at(
+        &mut self,
+        pass: DuePass,
+        &TimeEntry { section, time_ms, ref key }: &TimeEntry,
+    ) {
+        self.cursors.insert((section.group, pass), section.raw_key(time_ms, key));
     }
 
     fn count_step(&mut self, engine: &dyn Engine, now_ms: u64) -> Result<bool, ReadError> {
@@ -384,7 +427,7 @@ impl TimeIndex {
                     counts.retained += not_due;
                     counts.overdue += due.count;
                 }
-                EntryKind::Expiring => counts.overdue += due.count,
+                EntryKind::Expiring | EntryKind::Freed => counts.overdue += due.count,
                 EntryKind::InConflict => counts.in_conflict += not_due,
             }
         }

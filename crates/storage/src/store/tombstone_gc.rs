@@ -31,11 +31,12 @@
 //! The peers' clocks are kept only in memory, and are learned again after a restart.
 
 use super::replica::{LoadedState, StoreState};
-use super::time_index::{EntryKind, TimeEntry};
+use super::scan::PAGE;
+use super::time_index::{DuePass, TimeEntry};
 use super::{Store, WriteError};
 use crate::engine::{Commit, ReadError, WriteBatch};
 use crate::key::{BucketId, StoreKey};
-use crate::version::{Content, DotSet, KeyState};
+use crate::version::{Actor, Content, Dot, DotSet, KeyState, WrittenAt};
 use chinwag_merkle::ReplicaGroup;
 use chinwag_safety::without_rule;
 use std::collections::BTreeMap;
@@ -123,23 +124,56 @@ impl Store {
     ) -> Result<PurgeResult, WriteError> {
         self.admit_delete()?;
         let mut inner = self.lock();
-        let entries = if peers.iter().all(|peer| inner.peer_clocks.get(group, peer).is_some()) {
-            inner.time_index.next_due(&*self.engine, (group, EntryKind::Deleted), now_ms, PURGE_KEYS_MAX)?
-        } else {
-            Vec::new()
-        };
         let mut keys = 0;
-        for entry in &entries {
-            let old = inner.load_indexed(entry)?;
-            keys += u64::from(inner.purge_record(&entry.key, &old, peers, now_ms, &may_purge));
-        }
-        Ok(PurgeResult { keys, more: entries.len() == PURGE_KEYS_MAX, commit: self.barrier() })
+        let knows_all_clocks = peers.iter().all(|peer| inner.peer_clocks.get(group, peer).is_some());
+        let more = knows_all_clocks
+            && inner.visit_due((group, DuePass::Purge), now_ms, PURGE_KEYS_MAX, |inner, key, old| {
+                if old.state.as_ref().is_some_and(|state| !inner.retains_unconfirmed(&key, state, now_ms)) {
+                    keys += u64::from(inner.purge_record(&key, &old, peers, now_ms, &may_purge));
+                }
+            })?;
+        Ok(PurgeResult { keys, more, commit: self.barrier() })
     }
 }
 
 impl StoreState {
+    /// Passes the next `limit` keys that are due at `now_ms` to `visit`, but stops after about 256 KiB of records. Returns
+    /// true if the pass has more keys.
+    pub(super) fn visit_due(
+        &mut self,
+        (group, pass): (ReplicaGroup, DuePass),
+        now_ms: u64,
+        limit: usize,
+        mut visit: impl FnMut(&mut Self, StoreKey, LoadedState),
+    ) -> Result<bool, ReadError> {
+        let entries = self.time_index.next_due(&*self.engine, (group, pass), now_ms, limit)?;
+        let is_full_page = entries.len() == limit;
+        let mut bytes = 0;
+        for entry in entries {
+            if bytes >= PAGE.bytes {
+                self.time_index.continue_at(pass, &entry);
+                return Ok(true);
+            }
+            let loaded = self.load_indexed(&entry)?;
+            bytes += loaded.state.as_deref().map_or(0, KeyState::weight);
+            visit(self, entry.key, loaded);
+        }
+        Ok(is_full_page)
+    }
+
+    /// True if `state` has a delete with an unconfirmed time, whose retention may not have ended by `now_ms`.
+    fn retains_unconfirmed(&mut self, key: &StoreKey, state: &KeyState, now_ms: u64) -> bool {
+        let Some(retention_ms) = self.time_index.retentions.of(key.bucket) else { return false };
+        let group = self.group_of(key);
+        let unconfirmed =
+            state.siblings().iter().filter(|sibling| matches!(sibling.written, WrittenAt::Unconfirmed(_)));
+        let mut ages_ms =
+            unconfirmed.map(|delete| self.unconfirmed_deletes.least_age_ms(group, delete.dot, now_ms));
+        ages_ms.any(|age_ms| age_ms < retention_ms)
+    }
+
     /// Loads the state of the key that `entry` names. If the entry is outdated, removes it and returns no state.
-    pub(super) fn load_indexed(&mut self, entry: &TimeEntry) -> Result<LoadedState, ReadError> {
+    fn load_indexed(&mut self, entry: &TimeEntry) -> Result<LoadedState, ReadError> {
         let loaded = self.load(&entry.key)?;
         if entry.matches(loaded.state.as_deref()) {
             return Ok(loaded);
@@ -199,6 +233,25 @@ fn needs_tombstone(state: &KeyState, now_ms: u64) -> bool {
         .siblings()
         .iter()
         .any(|sibling| sibling.content.dead_since_ms().is_none_or(|time_ms| now_ms < time_ms))
+}
+
+/// The times at which this store has first tried to purge deletes with [unconfirmed times](WrittenAt::Unconfirmed). Their
+/// retention begins then, because a slow clock would otherwise shorten it. A restart begins the retention again.
+///
+/// Each actor has one entry in a group: the highest sequence number, and its time in milliseconds since 1970.
+#[derive(Debug, Default)]
+pub(super) struct UnconfirmedDeletes(BTreeMap<(ReplicaGroup, Actor), (u64, u64)>);
+
+impl UnconfirmedDeletes {
+    /// Records that the delete `dot` exists at `now_ms`, which is 0 while the time is unknown. Returns the time for which
+    /// the delete is known to have existed.
+    fn least_age_ms(&mut self, group: ReplicaGroup, dot: Dot, now_ms: u64) -> u64 {
+        let (seq, found_ms) = self.0.entry((group, dot.actor)).or_default();
+        if *seq < dot.seq && now_ms > 0 {
+            (*seq, *found_ms) = (dot.seq, now_ms);
+        }
+        now_ms.saturating_sub(*found_ms)
+    }
 }
 
 /// The last replica clock that each peer has sent for each replica group, with the peer's generation at that time.

@@ -26,23 +26,36 @@ const CONTEXT_KEYS_MAX: usize = 128;
 const CONTEXT_RUNS_MAX: usize = 8;
 
 /// A client's causal context: the writes of one key that the client has seen, and that its next write replaces.
+///
+/// An empty context says that the client has read the key and has seen no write. A write without any context is `None`
+/// wherever this type is expected, and also replaces the key's deletes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientContext {
     /// The dots of the versions.
     pub dots: DotSet,
     /// The idempotency keys of the latest of those versions, which also identify other attempts. The latest is first.
     pub idempotency_keys: Vec<u64>,
+    /// If the key was absent, the replica clock that proved its absence. The clock covers the key's purged deletes, but
+    /// also the versions of all other keys, so a write stores only the entries that can still matter.
+    pub replica_clock: DotSet,
 }
 
 impl From<DotSet> for ClientContext {
     fn from(dots: DotSet) -> Self {
-        Self { dots, idempotency_keys: Vec::new() }
+        Self { dots, ..Self::default() }
     }
 }
 
 impl ClientContext {
+    /// True if the context covers no write.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
     fn covers(&self, sibling: &StoredSibling) -> bool {
         self.dots.contains(sibling.dot)
+            || self.replica_clock.contains(sibling.dot)
             || sibling.idempotency_key().is_some_and(|key| self.idempotency_keys.contains(&key))
     }
 }
@@ -132,9 +145,7 @@ impl KeyState {
                 *value = Bytes::new();
             }
         }
-        // Two versions with a reused dot may have differed only in their values.
-        copy.siblings.sort();
-        copy.siblings.dedup();
+        copy.restore_order();
         copy
     }
 
@@ -171,38 +182,44 @@ impl KeyState {
         self.siblings
             .iter()
             .filter(|sibling| sibling.idempotency_key() == Some(key))
-            .min_by_key(|it| it.written)
+            .min_by_key(|it| it.written.millis())
     }
 }
 
 // The versions that a write replaces.
 impl KeyState {
-    /// Returns the context of a reader that has seen all versions except those in `unseen`.
+    /// Returns the context of a reader that has seen all versions of this state except those in `unseen`.
+    ///
+    /// `records` is the merge of the records that were read. This state may also contain the clocks of replicas that have
+    /// [no record](crate::Store::read), which the context includes only if the key is absent.
     #[must_use]
-    pub fn read_context(&self, unseen: &DotSet) -> ClientContext {
-        let mut dots = self.context.clone();
+    pub fn read_context(&self, records: &Self, unseen: &DotSet) -> ClientContext {
+        let mut dots = if records.siblings.is_empty() { DotSet::EMPTY } else { records.context.clone() };
         dots.subtract(unseen);
         let seen = self.distinct_siblings().filter(|sibling| !unseen.contains(sibling.dot));
-        ClientContext { dots, idempotency_keys: idempotency_keys_of(seen, &[]) }
+        let replica_clock = if self.siblings.is_empty() { self.context.clone() } else { DotSet::EMPTY };
+        ClientContext { dots, idempotency_keys: idempotency_keys_of(seen, &[]), replica_clock }
     }
 
-    /// Returns everything that a write of `content` replaces. Besides all attempts at the writes in `seen`, those are
+    /// Returns everything that a write of `content` replaces. Besides all attempts at the writes in `context`, those are
     /// the versions that would otherwise accumulate although no reader sees them:
     ///
     /// - The values that have expired by `expired_by_ms`.
     /// - The tombstones, if the write has no context and so creates the key again, or if the write leaves no value.
     pub(crate) fn replaced_by(
         &self,
-        seen: &ClientContext,
+        context: Option<&ClientContext>,
         content: &Content,
         expired_by_ms: u64,
     ) -> ClientContext {
+        let nothing = ClientContext::default();
+        let seen = context.unwrap_or(&nothing);
         let keeps_value = |sibling: &StoredSibling| {
             !seen.covers(sibling) && sibling.content.value_at(expired_by_ms).is_some()
         };
         let replaces_deletes = match content {
             Content::Tombstone => !self.distinct_siblings().any(keeps_value),
-            _ => *seen == ClientContext::default(),
+            _ => context.is_none(),
         };
         without_rule!(LimitsIgnoreInvisibleState, let replaces_deletes = false);
         let is_replaced = |sibling: &&StoredSibling| match sibling.content {
@@ -211,7 +228,7 @@ impl KeyState {
         };
         let idempotency_keys =
             idempotency_keys_of(self.siblings.iter().filter(is_replaced), &seen.idempotency_keys);
-        let mut replaced = ClientContext { dots: seen.dots.clone(), idempotency_keys };
+        let mut replaced = ClientContext { idempotency_keys, ..seen.dots.clone().into() };
         for sibling in &self.siblings {
             if is_replaced(&sibling) || replaced.covers(sibling) || self.is_replaced_attempt(sibling) {
                 replaced.dots.insert(sibling.dot);
@@ -241,7 +258,7 @@ impl KeyState {
         let mut idempotency_keys =
             idempotency_keys_of(own, &[key.as_slice(), &seen.idempotency_keys].concat());
         idempotency_keys.truncate(REPLACED_MAX);
-        ClientContext { dots, idempotency_keys }
+        ClientContext { idempotency_keys, ..dots.into() }
     }
 
     /// Removes the attempts at writes that another sibling has replaced. With `of_current_writes`, also removes the
@@ -260,7 +277,7 @@ impl KeyState {
 fn idempotency_keys_of<'a>(versions: impl Iterator<Item = &'a StoredSibling>, known: &[u64]) -> Vec<u64> {
     // Most versions have no lineage, so this list is usually empty.
     let mut versions = Vec::from_iter(versions.filter(|version| version.lineage.is_some()));
-    versions.sort_by_key(|version| Reverse(version.written));
+    versions.sort_by_key(|version| Reverse(version.written.millis()));
     let mut keys = Vec::new();
     let mut add = |key, limit| {
         if keys.len() < limit && !keys.contains(&key) {

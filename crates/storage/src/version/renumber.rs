@@ -1,9 +1,23 @@
 //! The renumbering of a key's versions, which moves a key state into another replica group or cluster.
 
-use super::{Content, Dot, Element, KeyState, StoredSibling};
+use super::{Content, Dot, Element, KeyState, StoredSibling, WrittenAt};
 use bytes::Bytes;
 
 impl KeyState {
+    /// Returns the state as a backup at `now_ms` saves it, in a form that a cluster of any version can store. Freed versions
+    /// are omitted, and a delete with an unconfirmed time counts as written no earlier than `now_ms`.
+    #[must_use]
+    pub fn for_backup(&self, now_ms: u64) -> Self {
+        let mut saved = self.filtered(|sibling| !sibling.is_freed() && !self.is_duplicate(sibling));
+        for sibling in &mut saved.siblings {
+            if let WrittenAt::Unconfirmed(time_ms) = sibling.written {
+                sibling.written = WrittenAt::Wall(time_ms.max(now_ms));
+            }
+        }
+        saved.restore_order();
+        saved
+    }
+
     /// Returns a state with the same siblings in the same order, under consecutive dots that start at `first`.
     /// Returns `None` if a sequence number would be 0 or would overflow.
     ///

@@ -21,8 +21,7 @@ pub enum Content {
     Tombstone,
     /// The key has this value until the expiry time, and then reads as deleted.
     ///
-    /// The expiry time is part of the version, so all replicas store the same state before and after it,
-    /// regardless of their wall clocks.
+    /// The expiry time is part of the version, so it is the same on all replicas, regardless of their wall clocks.
     Expiring {
         /// The value.
         value: Bytes,
@@ -31,6 +30,12 @@ pub enum Content {
     },
     /// One element of a value in a typed bucket. [`TypedKey`](super::TypedKey) folds the elements into the value.
     Typed(Arc<Element>),
+    /// An [`Expiring`](Self::Expiring) version whose value was freed, after a majority of the primaries had confirmed the
+    /// expiry. In a merge, this form replaces the same version with its value. It needs cluster version 0.4.
+    Expired {
+        /// The expiry time in milliseconds since 1970.
+        expires_at_ms: u64,
+    },
 }
 
 impl Content {
@@ -41,7 +46,7 @@ impl Content {
         match self {
             Self::Value(value) => Some(value),
             Self::Expiring { value, expires_at_ms } if now_ms < *expires_at_ms => Some(value),
-            Self::Expiring { .. } | Self::Tombstone | Self::Typed(_) => None,
+            Self::Expiring { .. } | Self::Expired { .. } | Self::Tombstone | Self::Typed(_) => None,
         }
     }
 
@@ -50,7 +55,7 @@ impl Content {
     pub fn value_bytes(&self) -> usize {
         match self {
             Self::Value(value) | Self::Expiring { value, .. } => value.len(),
-            Self::Tombstone => 0,
+            Self::Tombstone | Self::Expired { .. } => 0,
             Self::Typed(element) => element.value_bytes(),
         }
     }
@@ -60,7 +65,7 @@ impl Content {
         match self {
             Self::Value(_) => None,
             Self::Tombstone => Some(0),
-            Self::Expiring { expires_at_ms, .. } => Some(*expires_at_ms),
+            Self::Expiring { expires_at_ms, .. } | Self::Expired { expires_at_ms } => Some(*expires_at_ms),
             Self::Typed(element) => element.dead_since_ms(),
         }
     }
@@ -112,6 +117,9 @@ pub enum WrittenAt {
     /// The HLC timestamp, in a last-writer-wins bucket. Of several such versions only the one with the
     /// highest timestamp is kept, so they never become siblings.
     Hlc(HlcTimestamp),
+    /// Like [`Wall`](Self::Wall), for a delete whose coordinator did not know the cluster time. The delete retention is
+    /// not counted from such a time. This variant needs cluster version 0.4.
+    Unconfirmed(u64),
 }
 
 impl WrittenAt {
@@ -119,7 +127,7 @@ impl WrittenAt {
     #[must_use]
     pub const fn millis(self) -> u64 {
         match self {
-            Self::Wall(millis) => millis,
+            Self::Wall(millis) | Self::Unconfirmed(millis) => millis,
             Self::Hlc(timestamp) => timestamp.millis(),
         }
     }
@@ -132,11 +140,26 @@ impl StoredSibling {
         matches!(self.content, Content::Tombstone)
     }
 
+    /// True if the version has expired, and its value was freed.
+    pub(crate) const fn is_freed(&self) -> bool {
+        matches!(self.content, Content::Expired { .. })
+    }
+
+    /// Returns this version without its value, if the value has a fixed expiry time of at most `time_ms`.
+    fn freed_by(&self, time_ms: u64) -> Option<Self> {
+        match self.content {
+            Content::Expiring { expires_at_ms, .. } if expires_at_ms <= time_ms => {
+                Some(Self { content: Content::Expired { expires_at_ms }, ..self.clone() })
+            }
+            _ => None,
+        }
+    }
+
     /// The version's HLC timestamp; `None` outside last-writer-wins buckets.
     #[must_use]
     pub const fn timestamp(&self) -> Option<HlcTimestamp> {
         match self.written {
-            WrittenAt::Wall(_) => None,
+            WrittenAt::Wall(_) | WrittenAt::Unconfirmed(_) => None,
             WrittenAt::Hlc(timestamp) => Some(timestamp),
         }
     }
@@ -156,10 +179,10 @@ impl StoredSibling {
 /// Invariants: the siblings are in strictly ascending order of (dot, time, content), at most one of them has
 /// an HLC timestamp, and the context contains every sibling's dot.
 ///
-/// In a state, each dot is either unseen (not in the context), current (a sibling), or superseded (in the
-/// context, but not a sibling). For each dot, `merge` takes the further advanced of the two sides' statuses,
-/// which makes it a join: idempotent, commutative and associative. A last-writer-wins version is the maximum
-/// of those that the state has seen, and a maximum is a join too.
+/// In a state, each dot is either unseen (not in the context), current (a sibling), freed (a sibling
+/// without its expired value), or superseded (in the context, but not a sibling). For each dot, `merge` takes
+/// the further advanced of the two sides' statuses, which makes it a join: idempotent, commutative and associative.
+/// A last-writer-wins version is the maximum of those that the state has seen, and a maximum is a join too.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "wire::UncheckedState")]
 pub struct KeyState {
@@ -203,11 +226,17 @@ impl KeyState {
     /// # Panics
     /// If the state or `seen` already contains `dot`, because one dot would then identify two versions.
     pub fn put(&mut self, seen: &DotSet, dot: Dot, version: impl Into<NewVersion>, now_ms: u64) {
-        self.replace(&seen.clone().into(), dot, version.into(), now_ms);
+        self.replace(&seen.clone().into(), dot, version.into(), WrittenAt::Wall(now_ms));
     }
 
     /// Like [`put`](Self::put), but the new version also remembers the idempotency keys of the `replaced` writes.
-    pub(crate) fn replace(&mut self, replaced: &ClientContext, dot: Dot, version: NewVersion, now_ms: u64) {
+    pub(crate) fn replace(
+        &mut self,
+        replaced: &ClientContext,
+        dot: Dot,
+        version: NewVersion,
+        written: WrittenAt,
+    ) {
         let NewVersion { content, dependencies, idempotency_key } = version;
         let lineage = WriteLineage::new(idempotency_key, &replaced.idempotency_keys);
         let seen = &replaced.dots;
@@ -216,10 +245,7 @@ impl KeyState {
         self.context.union_with(seen);
         self.context.advance(dot);
         let index = self.siblings.partition_point(|sibling| sibling.dot < dot);
-        self.siblings.insert(
-            index,
-            StoredSibling { dot, written: WrittenAt::Wall(now_ms), content, dependencies, lineage },
-        );
+        self.siblings.insert(index, StoredSibling { dot, written, content, dependencies, lineage });
     }
 
     /// Applies a write that this replica coordinates in a last-writer-wins bucket. The new version replaces
@@ -257,7 +283,8 @@ impl KeyState {
             other.siblings_missing_from(self).filter(|theirs| self.admits(theirs)).cloned().collect();
         let lost: Siblings =
             self.siblings_missing_from(other).filter(|ours| !other.admits(ours)).cloned().collect();
-        let reused_dots = gained.iter().map(|theirs| theirs.dot).filter(|&dot| self.has(dot)).collect();
+        let reused = gained.iter().filter(|theirs| self.has(theirs.dot) && !theirs.is_freed());
+        let reused_dots = reused.map(|theirs| theirs.dot).collect();
         let mut changed = !gained.is_empty() || !lost.is_empty();
         if changed {
             self.siblings.retain(|ours| lost.binary_search(ours).is_err());
@@ -292,8 +319,29 @@ impl KeyState {
                 !self.siblings.iter().any(|ours| ours.is_later_than(version))
             }
             Some(_) => !self.context.contains(version.dot),
-            None => !self.supersedes(version),
+            None => !self.supersedes(version) && !self.has_freed(version),
         }
+    }
+
+    /// True if this state has `version` without its value.
+    fn has_freed(&self, version: &StoredSibling) -> bool {
+        version.freed_by(u64::MAX).is_some_and(|freed| self.siblings.binary_search(&freed).is_ok())
+    }
+
+    /// Frees the values that have a fixed expiry time of at most `time_ms`, in milliseconds since 1970. The versions stay.
+    pub(crate) fn free_expired_values(&mut self, time_ms: u64) {
+        for sibling in &mut self.siblings {
+            if let Some(freed) = sibling.freed_by(time_ms) {
+                *sibling = freed;
+            }
+        }
+        self.restore_order();
+    }
+
+    /// Sorts the siblings after they were changed in place. Two versions with a reused dot may have become equal.
+    pub(super) fn restore_order(&mut self) {
+        self.siblings.sort();
+        self.siblings.dedup();
     }
 
     /// True if this state has seen `version` superseded. Always false for a last-writer-wins version.

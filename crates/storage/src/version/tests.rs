@@ -19,7 +19,7 @@ fn values(state: &KeyState) -> Vec<&str> {
     let text = |sibling: &'_ StoredSibling| match &sibling.content {
         Content::Value(bytes) => std::str::from_utf8(bytes).unwrap().to_owned().leak() as &str,
         Content::Tombstone => "(deleted)",
-        Content::Expiring { .. } => "(expiring)",
+        Content::Expiring { .. } | Content::Expired { .. } => "(expiring)",
         Content::Typed(_) => "(typed)",
     };
     state.siblings().iter().map(text).collect()
@@ -41,16 +41,22 @@ fn all_dots() -> impl Iterator<Item = Dot> {
 
 /// Any state that satisfies the invariants, including states in which one dot has two contents.
 fn states() -> impl Strategy<Value = KeyState> {
-    let sibling = (0u64..3, 1u64..6, 0u8..3).prop_map(|(actor, seq, content)| StoredSibling {
+    let sibling = (0u64..3, 1u64..6, 0u8..5).prop_map(|(actor, seq, content)| StoredSibling {
         lineage: None,
         dependencies: Bytes::new(),
         dot: Dot::new(Actor(actor), seq),
         written: WrittenAt::Wall(0),
-        content: if content == 0 { Content::Tombstone } else { value(&content.to_string()) },
+        content: match content {
+            0 => Content::Tombstone,
+            1 | 2 => value(&content.to_string()),
+            _ => Content::Expiring { value: vec![content].into(), expires_at_ms: seq },
+        },
     });
-    (btree_set(sibling, 0..5), dots()).prop_map(|(siblings, seen)| {
+    (btree_set(sibling, 0..5), dots(), 0u64..6).prop_map(|(siblings, seen, horizon_ms)| {
         let context = siblings.iter().map(|sibling| sibling.dot).chain(seen).collect();
-        KeyState::checked(Vec::from_iter(siblings), context).unwrap()
+        let mut state = KeyState::checked(Vec::from_iter(siblings), context).unwrap();
+        state.free_expired_values(horizon_ms);
+        state
     })
 }
 
@@ -59,6 +65,7 @@ fn lww_states() -> impl Strategy<Value = KeyState> {
     let content = prop_oneof![
         Just(Content::Tombstone),
         Just(value("v")),
+        (0u64..3).prop_map(|expires_at_ms| Content::Expired { expires_at_ms }),
         (0u64..3).prop_map(|expires_at| Content::Expiring { value: "w".into(), expires_at_ms: expires_at }),
     ];
     let sibling =
@@ -351,17 +358,22 @@ mod tokens {
     #[test]
     fn context_token_round_trips() {
         let secret = ContextKey::new([9; 16]);
-        for context in
-            [ClientContext::default(), context(), ClientContext { idempotency_keys: vec![7, 3], ..context() }]
-        {
-            let token = secret.seal(&context, &key());
-            assert_eq!(secret.open(&token, &key()), Ok(context));
+        let with_keys = ClientContext { idempotency_keys: vec![7, 3], ..context() };
+        let of_absent_key = ClientContext { replica_clock: context().dots, ..ClientContext::default() };
+        for (context, in_0_3) in [
+            (ClientContext::default(), None),
+            (context(), Some(context())),
+            (with_keys.clone(), Some(with_keys)),
+            (of_absent_key, Some(context())),
+        ] {
+            assert_eq!(secret.open(&secret.seal_for_0_3(context.clone(), &key()), &key()), Ok(in_0_3));
+            assert_eq!(secret.open(&secret.seal(context.clone(), &key()), &key()), Ok(Some(context)));
         }
     }
 
     #[test]
     fn token_encoding_is_stable() {
-        let token = ContextKey::new(*b"0123456789abcdef").seal(&context(), &key());
+        let token = ContextKey::new(*b"0123456789abcdef").seal(context(), &key());
         let hex: String = token.iter().map(|byte| format!("{byte:02x}")).collect();
         // version | 2 runs: a 1 +1, b 5 +0 | tag
         assert_eq!(hex, "01020a01010b05003207553ef3831e91263ceb01f853ce0d");
@@ -370,7 +382,7 @@ mod tokens {
     #[test]
     fn token_for_another_key_or_cluster_is_rejected() {
         let secret = ContextKey::new([9; 16]);
-        let token = secret.seal(&context(), &key());
+        let token = secret.seal(context(), &key());
         for other in [StoreKey::new(BucketId(8), 99, "cart"), StoreKey::new(BucketId(7), 99, "card")] {
             assert_eq!(secret.open(&token, &other), Err(ContextTokenError::Foreign));
         }
@@ -380,13 +392,13 @@ mod tokens {
     #[test]
     fn altered_token_is_rejected() {
         let secret = ContextKey::new([9; 16]);
-        let token = secret.seal(&context(), &key());
+        let token = secret.seal(context(), &key());
         for bit in 0..token.len() * 8 {
             let mut forged = token.to_vec();
             forged[bit / 8] ^= 1 << (bit % 8);
             let expected = match forged[0] {
-                1 => ContextTokenError::Foreign,
-                found @ (3 | 5 | 9) => ContextTokenError::Version { found },
+                1 | 3 => ContextTokenError::Foreign,
+                found @ (5 | 9) => ContextTokenError::Version { found },
                 _ => ContextTokenError::Malformed,
             };
             assert_eq!(secret.open(&forged, &key()), Err(expected), "bit {bit}");

@@ -12,7 +12,8 @@
 //! tag = SipHash-2-4-128( secret, version | bucket u32 BE | key length u64 BE | key | body )
 //! ```
 //!
-//! The body of version 1 is a `DotSet`. A context with idempotency keys has version 2, which chinwag 0.2.0 rejects.
+//! The body of version 1 is a `DotSet`. Version 2 adds idempotency keys, and version 3 is a whole `ClientContext`. A token
+//! has the lowest version that can express its context. In versions 1 and 2, an empty context stands for no context.
 
 use std::fmt;
 use std::hash::Hasher;
@@ -28,6 +29,7 @@ use crate::key::StoreKey;
 
 const VERSION: u8 = 1;
 const VERSION_WITH_KEYS: u8 = 2;
+const VERSION_WITH_CLOCK: u8 = 3;
 /// The highest plausible format version. Versions count up from 1, so a token that starts with a higher byte
 /// is malformed, and not from a newer release.
 const VERSION_MAX: u8 = 15;
@@ -80,26 +82,40 @@ impl ContextKey {
 
     /// Creates the token in which a client carries `context` until its next write of `key`.
     #[must_use]
-    pub fn seal(&self, context: &ClientContext, key: &StoreKey) -> Bytes {
+    pub fn seal(&self, context: ClientContext, key: &StoreKey) -> Bytes {
+        if context.replica_clock.is_empty() && !context.is_empty() {
+            return self.seal_for_0_3(context, key);
+        }
+        self.seal_as(VERSION_WITH_CLOCK, &context, &[&key_header(key), &key.key])
+    }
+
+    /// Like [`seal`](Self::seal), in a format that chinwag 0.3.0 can open. That format does not distinguish a replica
+    /// clock from the key's own dots, or an empty context from no context.
+    #[must_use]
+    pub fn seal_for_0_3(&self, context: ClientContext, key: &StoreKey) -> Bytes {
         let subject = [&key_header(key), &key.key[..]];
-        if context.idempotency_keys.is_empty() {
-            self.seal_for(&context.dots, &subject)
+        let ClientContext { mut dots, idempotency_keys, replica_clock } = context;
+        dots.union_with(&replica_clock);
+        if idempotency_keys.is_empty() {
+            self.seal_for(&dots, &subject)
         } else {
-            self.seal_as(VERSION_WITH_KEYS, context, &subject)
+            self.seal_as(VERSION_WITH_KEYS, &(dots, idempotency_keys), &subject)
         }
     }
 
-    /// Verifies that `token` was issued for `key`, and returns its causal context.
+    /// Verifies that `token` was issued for `key`, and returns its causal context. Returns `None` for an empty context in
+    /// the [format of 0.3.0](Self::seal_for_0_3).
     ///
     /// # Errors
     /// See [`ContextTokenError`]. `token` may be untrusted input.
-    pub fn open(&self, token: &[u8], key: &StoreKey) -> Result<ClientContext, ContextTokenError> {
+    pub fn open(&self, token: &[u8], key: &StoreKey) -> Result<Option<ClientContext>, ContextTokenError> {
         let subject = [&key_header(key), &key.key[..]];
-        if token.first() == Some(&VERSION_WITH_KEYS) {
-            self.open_as(VERSION_WITH_KEYS, token, &subject)
-        } else {
-            self.open_for::<DotSet>(token, &subject).map(ClientContext::from)
-        }
+        let (dots, idempotency_keys): (DotSet, _) = match token.first() {
+            Some(&VERSION_WITH_CLOCK) => return self.open_as(VERSION_WITH_CLOCK, token, &subject).map(Some),
+            Some(&VERSION_WITH_KEYS) => self.open_as(VERSION_WITH_KEYS, token, &subject)?,
+            _ => (self.open_for(token, &subject)?, Vec::new()),
+        };
+        Ok(Some(ClientContext { idempotency_keys, ..dots.into() }).filter(|context| !context.is_empty()))
     }
 
     /// Encodes `body` as a token that can be opened only for the same `subject`.

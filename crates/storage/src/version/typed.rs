@@ -129,7 +129,9 @@ impl StoredSibling {
     fn element(&self) -> Option<&Element> {
         match &self.content {
             Content::Typed(element) => Some(element),
-            Content::Value(_) | Content::Tombstone | Content::Expiring { .. } => None,
+            Content::Value(_) | Content::Tombstone | Content::Expiring { .. } | Content::Expired { .. } => {
+                None
+            }
         }
     }
 }

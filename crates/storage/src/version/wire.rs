@@ -11,8 +11,9 @@
 //! written   0, u64 (milliseconds)  or  1, u64 (HLC timestamp)
 //!           or  2 or 3: like 0 or 1, then n, n bytes (the version's dependencies)
 //!           or  4: like 2, where n may be 0, then the version's `WriteLineage`
+//!           or  5: like 4, with an unconfirmed time and an optional lineage
 //! content   0, n, n bytes (a value)  or  1 (a tombstone)  or  2, n, n bytes, u64 (a value and its expiry)
-//!           or  3, an `Element` of a typed key
+//!           or  3, an `Element` of a typed key  or  4, u64 (the expiry of a freed value)
 //! KeyState  siblings: n, then n x StoredSibling, in strict order | context: DotSet
 //! ```
 
@@ -79,6 +80,7 @@ enum EncodedWriteTime {
     WallWithDependencies(u64, Bytes),
     HlcWithDependencies(HlcTimestamp, Bytes),
     WallWithLineage(u64, Bytes, Arc<WriteLineage>),
+    Unconfirmed(u64, Bytes, Option<Arc<WriteLineage>>),
 }
 
 impl Serialize for StoredSibling {
@@ -86,6 +88,9 @@ impl Serialize for StoredSibling {
         let written = match (self.written, self.dependencies.is_empty()) {
             (WrittenAt::Wall(at), _) if let Some(lineage) = &self.lineage => {
                 EncodedWriteTime::WallWithLineage(at, self.dependencies.clone(), lineage.clone())
+            }
+            (WrittenAt::Unconfirmed(at), _) => {
+                EncodedWriteTime::Unconfirmed(at, self.dependencies.clone(), self.lineage.clone())
             }
             (WrittenAt::Wall(at), true) => EncodedWriteTime::Wall(at),
             (WrittenAt::Hlc(at), true) => EncodedWriteTime::Hlc(at),
@@ -114,12 +119,16 @@ impl<'de> Deserialize<'de> for StoredSibling {
             }
             EncodedWriteTime::WallWithDependencies(at, after) => (WrittenAt::Wall(at), after, None),
             EncodedWriteTime::HlcWithDependencies(at, after) => (WrittenAt::Hlc(at), after, None),
-            EncodedWriteTime::WallWithLineage(_, _, lineage) if !lineage.is_valid() => {
+            EncodedWriteTime::WallWithLineage(_, _, lineage)
+            | EncodedWriteTime::Unconfirmed(_, _, Some(lineage))
+                if !lineage.is_valid() =>
+            {
                 return Err(D::Error::custom("a version's lineage is empty or too long"));
             }
             EncodedWriteTime::WallWithLineage(at, after, lineage) => {
                 (WrittenAt::Wall(at), after, Some(lineage))
             }
+            EncodedWriteTime::Unconfirmed(at, after, lineage) => (WrittenAt::Unconfirmed(at), after, lineage),
         };
         Ok(Self { dot, written, content, dependencies, lineage })
     }

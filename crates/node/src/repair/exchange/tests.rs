@@ -132,7 +132,7 @@ async fn bulk_transfer_to_the_initiator_is_complete_in_both_directions() {
     write(&a, (true, 1, true, Some(1)));
     run_exchange(&a, &b).await.unwrap();
     write(&b, (false, 1, true, None));
-    write(&a, (true, 2, true));
+    write(&a, (true, 2, true, Some(2)));
     for position in 0..5000 {
         let key = StoreKey::new(BucketId::DEFAULT, position << 100, "key");
         drop(b.store.put(&key, &DotSet::EMPTY, Content::Value("value".into()), 1).unwrap());
@@ -230,7 +230,7 @@ async fn protocol_error_is_distinguished_from_a_closed_stream() {
         let (writer, _) = frame_queue();
         b.respond(
             codec::decode(&opening).unwrap(),
-            ExchangeStream::new(&b.bandwidth, frames_of(nothing), writer, Some(2)),
+            ExchangeStream::new(&b.bandwidth, frames_of(nothing), writer),
             |_, _, _, _| true,
         )
         .await

@@ -9,7 +9,7 @@ use chinwag_membership::{Name, NodeId};
 use chinwag_topology::{NodeReport, NodeReports};
 
 use super::{StatusSnapshot, count_partitions, format_fingerprints};
-use crate::cluster::topology::explain_no_majority;
+use crate::cluster::topology::{explain_no_majority, waiting_removals};
 
 /// The names of the nodes that follow one cluster, each with its number of keys.
 #[derive(Debug)]
@@ -121,8 +121,9 @@ impl StatusSnapshot<'_> {
                 )
             });
             format!(
-                "{name} is not responding, so its partitions cannot be rebalanced. {}{remedy}",
-                firewall.unwrap_or_default()
+                "{name} is not responding, so its partitions cannot be rebalanced. {}{remedy}. {}",
+                firewall.unwrap_or_default(),
+                waiting_removals(self.newest, name)
             )
         };
         unresponsive.iter().map(warning).collect()

@@ -156,6 +156,8 @@ impl SwarmFault {
 pub(super) struct SwarmPlan {
     pub(super) cluster: ClusterPlan,
     pub(super) features: Vec<SwarmFeature>,
+    /// True if other keys are written before the cases begin. Otherwise the cluster is empty.
+    pub(super) starts_used: bool,
     pub(super) faults: Vec<SwarmFault>,
     /// The cluster version at the start. Only the cases of [`SwarmFeature::Administration`] raise the version.
     pub(super) initial_version: ClusterVersion,
@@ -205,7 +207,17 @@ impl SwarmPlan {
         let victim = pick(rng, &nodes);
         let is_upgraded = features.contains(&SwarmFeature::Administration) && rng.random();
         let initial_version = if is_upgraded { ClusterVersion::V0_3 } else { ClusterVersion::NEWEST };
-        Self { cluster, features, faults, initial_version, max_staleness, delete_retention, victim, nodes }
+        Self {
+            cluster,
+            features,
+            starts_used: rng.random(),
+            faults,
+            initial_version,
+            max_staleness,
+            delete_retention,
+            victim,
+            nodes,
+        }
     }
 
     pub(super) fn has(&self, fault: SwarmFault) -> bool {
@@ -241,10 +253,11 @@ impl SwarmPlan {
         let read_repair = read_policy.repair.unwrap_or_default();
         format!(
             "{} nodes, {} zones, read fan-out: {read_fanout}, read repair: {read_repair}, \
-             hinted handoff: {hinted_handoff}, initial version: {}",
+             hinted handoff: {hinted_handoff}, initial version: {}, used before: {}",
             self.nodes.len(),
             regions.len(),
-            self.initial_version
+            self.initial_version,
+            self.starts_used
         )
     }
 }

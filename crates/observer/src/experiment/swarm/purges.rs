@@ -1,4 +1,4 @@
-//! The invariant that a put without a context does not conflict with a delete that only some replicas have purged.
+//! The invariant that a key that is created again does not conflict with a delete that only some replicas have purged.
 //!
 //! A case would meet this situation in very few seeds, because the other replicas purge the delete within seconds.
 
@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use chinwag_client::{Client, Consistency};
 use chinwag_fuzz_net::NodeSupervisor as _;
+use rand::RngExt as _;
+use rand::rngs::StdRng;
 use tokio::time::{sleep, timeout};
 
 use super::case::SwarmState;
@@ -19,7 +21,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Checks the invariant on a cluster that has recovered, if the plan has deletes. If the plan also has shutdowns, the
 /// put's coordinator restarts after its purge.
-pub(super) async fn check(cluster: &mut Cluster, state: &SwarmState) -> Result<(), Box<dyn Error>> {
+pub(super) async fn check(
+    cluster: &mut Cluster,
+    state: &SwarmState,
+    rng: &mut StdRng,
+) -> Result<(), Box<dyn Error>> {
     if !state.plan.features.contains(&SwarmFeature::Deletes) {
         return Ok(());
     }
@@ -34,7 +40,10 @@ pub(super) async fn check(cluster: &mut Cluster, state: &SwarmState) -> Result<(
         wait_for(cluster, unfinished_recovery).await.map_err(|violation| violation.description)?;
     }
     let client = client_in(cluster, &first, BUCKET)?.consistency(Consistency::All);
-    client.put(KEY, "new").await?;
+    let put = client.put(KEY, "new");
+    // The local replica has no record, so its context is a replica clock.
+    let put = if rng.random() { put.context(client.get(KEY).local(true).await?.context) } else { put };
+    put.await?;
     if !client.get(KEY).await?.conflicting_deletes.is_empty() {
         return Err(format!("a new value conflicts with the delete that {first} has purged").into());
     }

@@ -15,6 +15,9 @@ use chinwag_sim::SimCluster;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
+mod absent_keys;
+mod removed_values;
+
 use crate::support::without_delete_retention;
 
 /// Enough time to detect a failure or a recovery.
@@ -64,6 +67,14 @@ impl Cluster {
     }
 }
 
+fn without_repair(config: &mut Config) {
+    config.repair = chinwag_node::RepairConfig {
+        read_repair: ReadRepair::Off,
+        hinted_handoff: false,
+        anti_entropy: None,
+    };
+}
+
 fn bucket(name: &str) -> BucketSettings {
     BucketSettings { name: name.to_owned(), ..BucketSettings::default() }
 }
@@ -100,10 +111,13 @@ async fn write_that_waited_in_a_paused_node_replaces_no_later_write() {
         old.bucket("lww").put("k", "old").await.unwrap_err();
         old.bucket("typed").delete("k", None).await.unwrap_err();
         old.bucket("register").write("k", "old").await.unwrap_err();
+        old.put("k", "old").await.unwrap_err();
+        new.delete("k", new.put("k", "new").await.unwrap().context).await.unwrap();
         new.bucket("lww").put("k", "new").await.unwrap();
         new.bucket("typed").put("k", "new").await.unwrap();
         new.bucket("register").write("k", "new").await.unwrap();
         sleep(SETTLE_TIME).await;
+        assert_eq!(siblings(&new.consistency(All), "k").await, []);
         for kind in ["lww", "typed"] {
             assert_eq!(
                 siblings(&old.bucket(kind).consistency(All), "k").await,
@@ -187,7 +201,6 @@ async fn deleted_and_expired_versions_do_not_count_as_siblings_while_a_node_is_d
 
 #[tokio::test(start_paused = true)]
 async fn delete_replaces_the_attempt_on_the_other_side_of_a_network_partition() {
-    // Without a retention, the nodes learn from their connections that all of them are upgraded.
     let cluster = Cluster::start("abc", |config| config.buckets = without_delete_retention()).await;
     let [a, b] = ["a", "b"].map(|node| cluster.at(node).consistency(One));
     sleep(SETTLE_TIME).await;
@@ -224,14 +237,7 @@ async fn credentials_expire_by_cluster_time() {
 
 #[tokio::test(start_paused = true)]
 async fn listing_finds_conflicts_that_no_single_replica_has() {
-    let cluster = Cluster::start("abc", |config| {
-        config.repair = chinwag_node::RepairConfig {
-            read_repair: ReadRepair::Off,
-            hinted_handoff: false,
-            anti_entropy: None,
-        };
-    })
-    .await;
+    let cluster = Cluster::start("abc", without_repair).await;
     let [a, b] = ["a", "b"].map(|node| cluster.at(node).consistency(One));
     let draft = a.put("deleted", "draft").consistency(All).await.unwrap().context;
     a.consistency(All).put_many(["1", "2"].map(|value| ("resolved", value, None))).await;

@@ -25,10 +25,10 @@ fn n5_key(name: &'static str) -> StoreKey {
 fn replication_factors_have_separate_trees_and_clocks() {
     for data_dir in TestDirectory::both() {
         let store = store_with_n5_bucket(data_dir.engine());
-        let three = put(&store, &key("k"), &no_context(), "3");
-        let five = put(&store, &n5_key("k"), &no_context(), "5");
+        let three = put(&store, &key("k"), None, "3");
+        let five = put(&store, &n5_key("k"), None, "5");
         assert_eq!((three.dot.seq, five.dot.seq), (1, 1), "each tree counts for itself");
-        put(&store, &n5_key("l"), &no_context(), "5");
+        put(&store, &n5_key("l"), None, "5");
         let counts = |store: &Store| {
             [group(0), GROUP_N5]
                 .map(|group_id| store.with_leaf_index(group_id, |tree| tree.total().count).unwrap())
@@ -82,7 +82,7 @@ fn stored_layout_follows_records_not_startup_options() {
         store.close().unwrap();
         drop(store);
         let store = data_dir.store();
-        put(&store, &n5_key("k"), &no_context(), "v").commit.wait().unwrap();
+        put(&store, &n5_key("k"), None, "v").commit.wait().unwrap();
         store
             .store_hint(1, &StoreKey { bucket: BucketId(4), ..key("k") }, &foreign_state(1, 1, "v"), NOW_MS)
             .unwrap();
@@ -101,7 +101,7 @@ fn stored_layout_follows_records_not_startup_options() {
 #[test]
 fn tombstone_is_purged_by_the_clocks_of_its_own_group() {
     let store = store_with_n5_bucket(Arc::new(MemoryEngine::new()));
-    let written = put(&store, &n5_key("k"), &no_context(), "v");
+    let written = put(&store, &n5_key("k"), None, "v");
     store.put(&n5_key("k"), written.state.context(), Content::Tombstone, NOW_MS).unwrap();
     assert_eq!(store.groups_with_tombstones(NOW_MS), [GROUP_N5]);
     record_peer_clocks(&store);
@@ -119,7 +119,7 @@ fn expiring(expires_at_ms: u64) -> Content {
 fn expired_key_is_purged_once_all_replicas_have_seen_it_and_stays_gone() {
     for data_dir in TestDirectory::both() {
         let mut store = data_dir.store();
-        let written = store.put(&key("k"), &no_context(), expiring(NOW_MS), NOW_MS).unwrap().state;
+        let written = store.put(&key("k"), None, expiring(NOW_MS), NOW_MS).unwrap().state;
         if matches!(data_dir, TestDirectory::Disk(_)) {
             store.close().unwrap();
             drop(store);
@@ -150,7 +150,7 @@ fn expired_key_is_purged_once_all_replicas_have_seen_it_and_stays_gone() {
 #[test]
 fn overwritten_key_expires_with_its_last_version() {
     let store = memory_store();
-    let first = store.put(&key("k"), &no_context(), expiring(NOW_MS), NOW_MS).unwrap();
+    let first = store.put(&key("k"), None, expiring(NOW_MS), NOW_MS).unwrap();
     let second = store.put(&key("k"), first.state.context(), expiring(NOW_MS + 9), NOW_MS).unwrap();
     record_peer_clocks(&store);
     assert_eq!(store.purge(group(0), &PEERS, NOW_MS + 8, |_| true).unwrap().keys, 0);

@@ -25,7 +25,7 @@ fn spread_key(index: u64) -> StoreKey {
 fn populated_store(disk: &FaultyDisk) -> Store {
     let store = open(disk);
     for index in 0..KEYS {
-        put(&store, &spread_key(index), &no_context(), "v");
+        put(&store, &spread_key(index), None, "v");
     }
     while store.split_leaves().unwrap() {}
     store
@@ -76,7 +76,7 @@ fn digests_are_correct_after_random_crashes() {
                         )
                         .unwrap();
                 }
-                _ => drop(put(&store, &key, &no_context(), "w")),
+                _ => drop(put(&store, &key, None, "w")),
             }
         }
         let after = disk.after_power_loss(rng.random_range(0..=disk.unsynced_batches()));
@@ -101,7 +101,7 @@ fn a_clean_stop_leaves_nothing_to_scan() {
     store.close().unwrap();
     let store = open(&disk);
     assert_eq!((count_rebuilt_leaves(&store), store.len()), (0, KEYS));
-    put(&store, &spread_key(3), &no_context(), "w");
+    put(&store, &spread_key(3), None, "w");
     drop(store);
     let store = open(&disk);
     assert!(
@@ -174,10 +174,10 @@ fn versions_after_the_cutoff_are_in_neither_digest_nor_clock() {
     for (store, ahead) in [(&store, 0), (&other, 300)] {
         store.advance_time(NOW_MS + ahead);
     }
-    let old = store.put(&key("k"), &no_context(), value("old"), NOW_MS - 60 * SECOND).unwrap();
+    let old = store.put(&key("k"), None, value("old"), NOW_MS - 60 * SECOND).unwrap();
     other.merge(&key("k"), &old.state).unwrap();
     let new = store.put(&key("k"), old.state.context(), value("new"), NOW_MS).unwrap();
-    let newest = store.put(&key("l"), &no_context(), value("newest"), NOW_MS).unwrap();
+    let newest = store.put(&key("l"), None, value("newest"), NOW_MS).unwrap();
     let at = |store: &Store, cutoff| store.root(group(0), cutoff).unwrap();
     let cutoff = Cutoff::at(NOW_MS, 5 * SECOND);
     assert_ne!(at(&store, Cutoff::NONE), at(&other, Cutoff::NONE));
@@ -213,9 +213,8 @@ fn dots_hidden_by_a_late_version_are_excluded_from_the_clock_at_the_cutoff() {
         store.advance_time(NOW_MS);
     }
     // Three concurrent versions. The second one arrives at `store` after the third was written there.
-    let put = |store: &Store, text, ago| {
-        store.put(&key("k"), &no_context(), value(text), NOW_MS - ago * SECOND).unwrap()
-    };
+    let put =
+        |store: &Store, text, ago| store.put(&key("k"), None, value(text), NOW_MS - ago * SECOND).unwrap();
     let first = put(&store, "first", 14);
     let second = put(&other, "second", 12);
     put(&store, "third", 5);

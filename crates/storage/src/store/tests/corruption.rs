@@ -60,8 +60,8 @@ fn open_uncached(data_dir: &TestDirectory) -> (Store, Arc<dyn Engine>) {
 fn corrupt_record_is_absent_and_counted_once() {
     for data_dir in TestDirectory::both() {
         let (store, engine) = open_uncached(&data_dir);
-        put(&store, &key("bad"), &no_context(), "1");
-        put(&store, &key("good"), &no_context(), "2");
+        put(&store, &key("bad"), None, "1");
+        put(&store, &key("good"), None, "2");
         corrupt_record(&*engine, ColumnFamily::Keys, &format::state_key(&key("bad")));
         for _ in 0..2 {
             assert_eq!(store.get(&key("bad")).unwrap(), None);
@@ -87,7 +87,7 @@ fn record_being_salvaged_is_not_treated_as_absent() {
     let engine = SalvagingEngine(MemoryEngine::new(), format::state_key(&key("bad")));
     let store = Store::open(Arc::new(engine), &options()).unwrap();
     assert!(matches!(store.get(&key("bad")), Err(ReadError::Salvaging { .. })));
-    let overwritten = store.put(&key("bad"), &no_context(), value("1"), NOW_MS);
+    let overwritten = store.put(&key("bad"), None, value("1"), NOW_MS);
     assert!(overwritten.is_err(), "the record may be intact, and have siblings");
 }
 
@@ -96,7 +96,7 @@ fn merge_repairs_a_corrupt_record_and_the_trees_agree_again() {
     let data_dir = TestDirectory::memory();
     let (store, engine) = open_uncached(&data_dir);
     let other = other_store(1);
-    let state = put(&store, &key("k"), &no_context(), "1").state;
+    let state = put(&store, &key("k"), None, "1").state;
     other.merge(&key("k"), &state).unwrap();
     corrupt_record(&*engine, ColumnFamily::Keys, &format::state_key(&key("k")));
     let total = |store: &Store| store.with_leaf_index(group(0), |tree| tree.total()).unwrap();
@@ -123,10 +123,10 @@ fn corruption_does_not_delete_versions_on_other_replicas() {
     for (way, touch) in ways {
         let data_dir = TestDirectory::memory();
         let (store, engine) = open_uncached(&data_dir);
-        let kept_elsewhere = put(&store, &key("k"), &no_context(), "kept elsewhere").state;
+        let kept_elsewhere = put(&store, &key("k"), None, "kept elsewhere").state;
         corrupt_record(&*engine, ColumnFamily::Keys, &format::state_key(&key("k")));
         touch(&store, &foreign_state(1, 1, "less"));
-        let written = put(&store, &key("k"), &no_context(), "new");
+        let written = put(&store, &key("k"), None, "new");
         assert_eq!(store.counters().actor_renewals, 1, "{way}");
         let merged = store.merge(&key("k"), &kept_elsewhere).unwrap();
         assert!(contents(&merged.state).contains(&value("kept elsewhere")), "{way}");
@@ -140,7 +140,7 @@ fn corruption_does_not_delete_versions_on_other_replicas() {
 fn corrupt_clock_is_rebuilt_from_the_stored_versions() {
     let data_dir = TestDirectory::memory();
     let (store, engine) = open_uncached(&data_dir);
-    let overwritten = put(&store, &key("k"), &no_context(), "1");
+    let overwritten = put(&store, &key("k"), None, "1");
     let current = put(&store, &key("k"), overwritten.state.context(), "2");
     store.close().unwrap();
     drop((store, engine));
@@ -163,7 +163,7 @@ fn clock_reset_reaches_the_disk() {
     drop(store.merge(&key("k"), &lost).unwrap());
     merge_peer_clock(&store, group(0), &(3..9).map(|actor| Dot::new(Actor(actor), 1)).collect());
     corrupt_record(&*engine, ColumnFamily::Keys, &format::state_key(&key("k")));
-    let new = put(&store, &key("k"), &no_context(), "new");
+    let new = put(&store, &key("k"), None, "new");
     assert_eq!(store.clock(group(0)), [new.dot].into_iter().collect());
     drop((store, engine));
     let (store, _engine) = open_uncached(&data_dir);
@@ -179,8 +179,8 @@ fn clock_contains_only_stored_versions_after_a_loss() {
     for reopened in [false, true] {
         let data_dir = TestDirectory::memory();
         let (mut store, mut engine) = open_uncached(&data_dir);
-        let lost = put(&store, &key("lost"), &no_context(), "1");
-        let kept = put(&store, &key("kept"), &no_context(), "2");
+        let lost = put(&store, &key("lost"), None, "1");
+        let kept = put(&store, &key("kept"), None, "2");
         corrupt_record(&*engine, ColumnFamily::Keys, &format::state_key(&key("lost")));
         if reopened {
             drop((store, engine));
@@ -202,14 +202,14 @@ fn corrupt_record_is_rewritten_from_the_cache() {
     let data_dir = TestDirectory::memory();
     let engine = data_dir.engine();
     let store = Store::open(Arc::clone(&engine), &options()).unwrap();
-    let written = put(&store, &key("k"), &no_context(), "1");
+    let written = put(&store, &key("k"), None, "1");
     let raw_key = format::state_key(&key("k"));
     corrupt_record(&*engine, ColumnFamily::Keys, &raw_key);
     let total = store.with_leaf_index(group(0), LeafIndex::total).unwrap();
     let exchange = StateExchange::new(
         &store.exchange_snapshot(group(0), Cutoff::NONE).unwrap(),
-        no_context(),
-        no_context(),
+        DotSet::EMPTY,
+        DotSet::EMPTY,
     );
     assert_eq!(store.scan(None, 9).unwrap().states, [], "the disk was read");
     assert_eq!(store.scan(None, 9).unwrap().states, [(key("k"), written.state)]);
@@ -230,11 +230,11 @@ fn corrupt_record_is_rewritten_from_the_cache() {
 fn exchange_aborts_when_a_record_is_found_corrupt() {
     let data_dir = TestDirectory::memory();
     let (store, engine) = open_uncached(&data_dir);
-    put(&store, &key("k"), &no_context(), "1");
+    put(&store, &key("k"), None, "1");
     let mut exchange = StateExchange::new(
         &store.exchange_snapshot(group(0), Cutoff::NONE).unwrap(),
-        no_context(),
-        no_context(),
+        DotSet::EMPTY,
+        DotSet::EMPTY,
     );
     corrupt_record(&*engine, ColumnFamily::Keys, &format::state_key(&key("k")));
     assert_eq!(exchange.check(&store), Ok(()), "nobody has looked");

@@ -88,7 +88,7 @@ impl ScriptedNode {
             ScriptStep::Put { key: name, seen, delete } => {
                 let current =
                     self.store().get(&key(name)).map_err(|error| failed(&error))?.unwrap_or_default();
-                let seen = if seen || delete { current.context().clone() } else { no_context() };
+                let seen = if seen || delete { current.context().clone() } else { DotSet::EMPTY };
                 let content =
                     if delete { Content::Tombstone } else { Content::Value(index.to_string().into()) };
                 let written =
@@ -230,7 +230,7 @@ fn run_until_failure(node: &mut ScriptedNode, script: &[ScriptStep]) -> (usize, 
 /// replicas and then lost.
 fn check_store_continues(node: &ScriptedNode, store: &Store, label: &str) {
     for name in NAMES {
-        let written = put(store, &key(name), &no_context(), "after");
+        let written = put(store, &key(name), None, "after");
         assert!(!node.issued_dots.contains(&written.dot), "{label}: {:?} was given before", written.dot);
         let Some(sent) = node.sent.get(name) else { continue };
         let merged = store.merge(&key(name), sent).unwrap().state;

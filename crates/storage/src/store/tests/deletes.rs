@@ -143,7 +143,7 @@ impl SimCluster {
             .collect();
         let mut cluster = Self {
             rng: StdRng::seed_from_u64(seed),
-            clients: vec![vec![(no_context(), 0); keys.len()]; CLIENTS],
+            clients: vec![vec![(DotSet::EMPTY, 0); keys.len()]; CLIENTS],
             keys,
             nodes: Vec::new(),
             owners: [0, 1, 2],
@@ -306,7 +306,7 @@ impl SimCluster {
             return Ok(());
         }
         let (context, mut history) =
-            if self.chance(4) { (no_context(), 0) } else { self.clients[client][key].clone() };
+            if self.chance(4) { (DotSet::EMPTY, 0) } else { self.clients[client][key].clone() };
         let is_tombstone = history != 0 && !self.chance(3);
         let version = self.versions.len();
         let content =

@@ -27,7 +27,7 @@ fn hints_survive_and_are_listed_in_order() {
         let summary: Vec<_> = backlogs.iter().map(|b| (b.target, b.hints, b.oldest_ms)).collect();
         assert_eq!(summary, [(8, 1, 10), (9, 3, 20)]);
         assert!(store.is_empty(), "a hint is not this replica's own data");
-        assert_eq!(store.clock(group(0)), no_context());
+        assert_eq!(store.clock(group(0)), DotSet::EMPTY);
         drop(store);
 
         let store = data_dir.store();
@@ -118,7 +118,7 @@ fn hint_that_could_never_be_delivered_is_rejected() {
     let store = memory_store();
     let [first, second] = [1, 2].map(|seed| {
         let value = Content::Value(vec![0; 6 << 20].into());
-        let state = other_store(seed).put(&key("k"), &no_context(), value, NOW_MS).unwrap().state;
+        let state = other_store(seed).put(&key("k"), None, value, NOW_MS).unwrap().state;
         store.store_hint(7, &key("k"), &state, NOW_MS).map(drop)
     });
     assert_eq!([first, second], [Ok(()), Err(StoreHintError::TooLarge("k".into()))]);

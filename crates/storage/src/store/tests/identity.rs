@@ -10,7 +10,7 @@ fn every_generation_has_its_own_actor() {
         let first = data_dir.store();
         let initial = first.identity();
         assert_eq!(initial.generation, 1000);
-        put(&first, &key("k"), &no_context(), "1").commit.wait().unwrap();
+        put(&first, &key("k"), None, "1").commit.wait().unwrap();
         first.close().unwrap();
         drop(first);
 
@@ -18,7 +18,7 @@ fn every_generation_has_its_own_actor() {
         let reopened = second.identity();
         assert_eq!((reopened.directory, reopened.generation), (initial.directory, 1001));
         assert_ne!(reopened.actor, initial.actor, "nothing says that this is not an old copy");
-        assert_eq!(put(&second, &key("k"), &no_context(), "2").dot, Dot::new(reopened.actor, 1));
+        assert_eq!(put(&second, &key("k"), None, "2").dot, Dot::new(reopened.actor, 1));
         assert_eq!(second.counters().actor_renewals, 0, "nothing was lost");
     }
 }
@@ -29,11 +29,11 @@ fn every_generation_has_its_own_actor() {
 fn restored_copy_does_not_reissue_dots() {
     let data_dir = TestDirectory::memory();
     let original = data_dir.store();
-    put(&original, &key("k"), &no_context(), "old").commit.wait().unwrap();
+    put(&original, &key("k"), None, "old").commit.wait().unwrap();
     original.close().unwrap();
     let copy = deletes::copy_of(&*data_dir.engine());
     let original = data_dir.store();
-    let since = put(&original, &key("k"), &no_context(), "since");
+    let since = put(&original, &key("k"), None, "since");
     let other = other_store(1);
     other.merge(&key("k"), &since.state).unwrap();
 
@@ -43,7 +43,7 @@ fn restored_copy_does_not_reissue_dots() {
         original.identity().generation,
         "nothing here tells them apart"
     );
-    let first = put(&restored, &key("k"), &no_context(), "restored");
+    let first = put(&restored, &key("k"), None, "restored");
     assert_ne!(first.dot.actor, since.dot.actor);
     let everything = other.merge(&key("k"), &first.state).unwrap();
     assert_eq!(everything.reused_dots, []);
@@ -99,7 +99,7 @@ fn partition_count_is_fixed_once_there_are_records() {
     // The cluster may reject a node's settings, so a directory without records can be restarted with other
     // ones.
     Store::open(data_dir.engine(), &other).unwrap();
-    put(&data_dir.store(), &key("k"), &no_context(), "v").commit.wait().unwrap();
+    put(&data_dir.store(), &key("k"), None, "v").commit.wait().unwrap();
     let error = Store::open(data_dir.engine(), &other).unwrap_err();
     assert_eq!(error, StoreOpenError::PartitionCountMismatch { stored: 4, configured: 8 });
     let bad = StoreOptions { partitions: 12, ..options() };
@@ -113,8 +113,8 @@ fn partition_count_is_fixed_once_there_are_records() {
 /// state and clock that its peers still have.
 fn store_restored_from_a_copy() -> (Store, StoreIdentity, Arc<KeyState>, DotSet) {
     let lost = memory_store();
-    put(&lost, &key("other"), &no_context(), "0");
-    let written = put(&lost, &key("k"), &no_context(), "lost");
+    put(&lost, &key("other"), None, "0");
+    let written = put(&lost, &key("k"), None, "lost");
     let restored = memory_store();
     assert_eq!(lost.identity(), restored.identity());
     (restored, lost.identity(), written.state, lost.clock(group(0)))
@@ -140,7 +140,7 @@ fn unknown_dot_of_own_actor_triggers_a_new_actor() {
         assert_ne!(new.actor, old.actor, "{way}");
         assert_eq!(store.counters().actor_renewals, 1, "{way}");
         // No dot is issued twice, and the lost version becomes a sibling of the next one.
-        let next = put(&store, &key("k"), &no_context(), "next");
+        let next = put(&store, &key("k"), None, "next");
         assert_eq!(next.dot.actor, new.actor, "{way}");
         let merged = store.merge(&key("k"), &state).unwrap();
         assert_eq!(merged.state.siblings().len(), 2, "{way}");
@@ -166,7 +166,7 @@ fn foreign_and_known_dots_keep_the_actor() {
     store.merge(&key("k"), &foreign_state(1, 99, "x")).unwrap();
     merge_peer_clock(&store, group(0), &[Dot::new(Actor(2), 7)].into_iter().collect());
     // The store's own write comes back from a peer.
-    let mine = put(&store, &key("k"), &no_context(), "mine");
+    let mine = put(&store, &key("k"), None, "mine");
     store.merge(&key("k"), &mine.state).unwrap();
     put(&store, &key("l"), &mine.context.dots, "mine too");
     assert_eq!(store.identity(), before);
@@ -183,7 +183,7 @@ fn write_cost_is_independent_of_the_number_of_actors() {
     let clocks = || engine.scan(ColumnFamily::Clocks, b"", None, usize::MAX).unwrap();
     let before = clocks();
     assert_eq!(before.len(), 998);
-    put(&store, &key("k"), &no_context(), "v").commit.wait().unwrap();
+    put(&store, &key("k"), None, "v").commit.wait().unwrap();
     let after = clocks();
     let new: Vec<_> = after.iter().filter(|record| !before.contains(record)).collect();
     assert_eq!((new.len(), after.len()), (1, before.len() + 1));

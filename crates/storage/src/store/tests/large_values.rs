@@ -74,7 +74,7 @@ fn pages_end_among_removed_keys_and_omit_no_key() {
     let mut store = directory.store();
     let kept = [700, 1299].map(key_at);
     for key in (0..1300).map(key_at) {
-        put(&store, &key, &no_context(), "value");
+        put(&store, &key, None, "value");
         if !kept.contains(&key) {
             remove(&store, &key);
         }
@@ -118,7 +118,7 @@ fn full_disk_takes_only_deletes_and_keeps_part_of_its_reserve() {
             let replicated = other_store(1).put_lww(&key("a"), content.clone()).unwrap().state;
             assert_eq!(store.merge(&key("a"), &replicated).is_ok(), is_taken);
             assert_eq!(store.put_lww(&key("b"), content.clone()).is_ok(), is_taken);
-            assert_eq!(store.put(&key("c"), &no_context(), content, NOW_MS).is_ok(), is_taken);
+            assert_eq!(store.put(&key("c"), None, content, NOW_MS).is_ok(), is_taken);
         }
     }
 }

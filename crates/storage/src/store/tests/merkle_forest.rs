@@ -61,7 +61,7 @@ proptest! {
         let other = other_store(7);
         let mut expected = std::collections::BTreeMap::new();
         for (key, here, reads) in &writes {
-            let seen = if *reads { store.get(key).unwrap().unwrap_or_default().context().clone() } else { no_context() };
+            let seen = if *reads { store.get(key).unwrap().unwrap_or_default().context().clone() } else { DotSet::EMPTY };
             let at = if *here { &store } else { &other };
             let written = at.put(key, &seen, Content::Tombstone, NOW_MS).unwrap();
             let state = if *here { written.state } else { store.merge(key, &written.state).unwrap().state };
@@ -83,14 +83,14 @@ fn replicas_with_equal_states_have_equal_trees() {
     let one = memory_store();
     let two = other_store(1);
     for name in ["a", "b", "c"] {
-        let here = put(&one, &key(name), &no_context(), "1").state;
-        let there = put(&two, &key(name), &no_context(), "2").state;
+        let here = put(&one, &key(name), None, "1").state;
+        let there = put(&two, &key(name), None, "2").state;
         one.merge(&key(name), &there).unwrap();
         two.merge(&key(name), &here).unwrap();
     }
     let total = |store: &Store| store.with_leaf_index(group(0), LeafIndex::total).unwrap();
     assert_eq!(total(&one), total(&two));
-    put(&one, &key("a"), &no_context(), "3");
+    put(&one, &key("a"), None, "3");
     assert_ne!(total(&one), total(&two));
 }
 
@@ -105,7 +105,7 @@ fn scans_page_through_every_bucket() {
             }
         }
         for key in keys.iter().rev() {
-            put(&store, key, &no_context(), "x");
+            put(&store, key, None, "x");
         }
         for limit in [1, 5, 12, 13] {
             let mut found = Vec::new();
@@ -146,7 +146,7 @@ fn scans_page_through_every_bucket() {
 fn page_ends_at_its_byte_limit() {
     let store = memory_store();
     for name in ["a", "b", "c"] {
-        store.put(&key(name), &no_context(), Content::Value(vec![0; 200 << 10].into()), NOW_MS).unwrap();
+        store.put(&key(name), None, Content::Value(vec![0; 200 << 10].into()), NOW_MS).unwrap();
     }
     let page = store.scan(None, 99).unwrap();
     assert_eq!((page.states.len(), page.next.clone()), (2, Some(key("b"))));
@@ -161,7 +161,7 @@ fn tree_that_missed_a_change_is_detected() {
     let low = key("k");
     let high = StoreKey::new(BucketId::DEFAULT, u128::MAX, "k");
     for name in [&low, &high] {
-        let first = put(&store, name, &no_context(), "1");
+        let first = put(&store, name, None, "1");
         put(&store, name, first.state.context(), "2");
     }
     assert_eq!(store.mismatched_groups().unwrap(), []);
@@ -181,7 +181,7 @@ fn writes_beyond_the_history_limit_count_at_every_cutoff_until_the_history_expir
         store.advance_time(now_ms);
         for position in positions {
             let key = StoreKey::new(BucketId::DEFAULT, position, "key");
-            store.put(&key, &no_context(), Content::Value("value".into()), now_ms).unwrap();
+            store.put(&key, None, Content::Value("value".into()), now_ms).unwrap();
         }
         let before_the_writes = store.entries(group(0), interval, Cutoff::at(now_ms, 0)).unwrap();
         assert_eq!(store.len() - before_the_writes.len() as u64, 10);

@@ -44,7 +44,7 @@ impl OracleCluster {
             known: vec![vec![CausalHistory::new(); KEYS]; 3],
             replaced: vec![vec![CausalHistory::new(); KEYS]; 3],
             deletes: BTreeSet::new(),
-            clients: vec![vec![(no_context(), CausalHistory::new()); KEYS]; CLIENTS],
+            clients: vec![vec![(DotSet::EMPTY, CausalHistory::new()); KEYS]; CLIENTS],
         }
     }
 
@@ -57,7 +57,7 @@ impl OracleCluster {
             0..=1 => self.read(client, replica, key, rng.random()),
             2..=5 => self.write(client, replica, key, rng.random_range(0..4) == 0),
             6..=8 => self.replicate(replica, other, key),
-            _ => self.clients[client][key] = (no_context(), CausalHistory::new()),
+            _ => self.clients[client][key] = (DotSet::EMPTY, CausalHistory::new()),
         }
         self.check(replica, key);
         self.check(other, key);
@@ -69,7 +69,7 @@ impl OracleCluster {
         let state = self.stores[replica].get(&self.keys[key]).unwrap().unwrap_or_default();
         let (context, history) = &mut self.clients[client][key];
         if !keeps_context {
-            (*context, *history) = (no_context(), CausalHistory::new());
+            (*context, *history) = (DotSet::EMPTY, CausalHistory::new());
         }
         context.union_with(state.context());
         history.extend(&self.known[replica][key]);

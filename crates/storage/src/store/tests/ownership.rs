@@ -11,7 +11,7 @@ fn assert_rule_needed(rule: SafetyRule, goes_wrong: impl Fn(&Store, &Store) -> b
         let owner = other_store(2);
         let _disabled = disabled_rule.map(SafetyRule::disable);
         for name in ["a", "b"] {
-            drop(owner.merge(&key(name), &put(&former, &key(name), &no_context(), "v").state).unwrap());
+            drop(owner.merge(&key(name), &put(&former, &key(name), None, "v").state).unwrap());
         }
         assert_eq!(goes_wrong(&former, &owner), disabled_rule.is_some(), "without {disabled_rule:?}");
     }
@@ -24,12 +24,12 @@ fn loses_by_offering(former: &Store, owner: &Store, meanwhile: impl Fn()) -> boo
         StateExchange::new(
             &here.exchange_snapshot(group(0), Cutoff::NONE).unwrap(),
             there.clock(group(0)),
-            no_context(),
+            DotSet::EMPTY,
         )
     };
     let mut theirs = side(former, owner);
     let mut ours = side(owner, former);
-    put(former, &key("a"), &no_context(), "sibling");
+    put(former, &key("a"), None, "sibling");
     drop(theirs.merge_state(former, key("a"), &owner.read(&key("a")).unwrap()).unwrap());
     meanwhile();
 
@@ -62,7 +62,7 @@ fn dropped_key_is_not_visible_at_earlier_cutoffs() {
     assert_rule_needed(SafetyRule::ResetClearsHistory, |former, owner| {
         let later = NOW_MS + 60_000;
         former.advance_time(later);
-        former.put(&key("a"), &no_context(), value("young"), later).unwrap();
+        former.put(&key("a"), None, value("young"), later).unwrap();
         drop_one(former);
         let digest = |store: &Store| store.root(group(0), Cutoff::at(later, 5_000)).unwrap().0;
         digest(former) == digest(owner)
@@ -73,7 +73,7 @@ fn dropped_key_is_not_visible_at_earlier_cutoffs() {
 fn regained_group_does_not_reissue_dots() {
     assert_rule_needed(SafetyRule::DropRenewsActor, |former, owner| {
         drop_one(former);
-        owner.clock(group(0)).contains(put(former, &key("c"), &no_context(), "new").dot)
+        owner.clock(group(0)).contains(put(former, &key("c"), None, "new").dot)
     });
 }
 
@@ -81,7 +81,7 @@ fn regained_group_does_not_reissue_dots() {
 fn restart_keeps_synced_epochs_but_not_dropped_groups() {
     for data_dir in TestDirectory::both() {
         let store = data_dir.store();
-        put(&store, &key("a"), &no_context(), "value");
+        put(&store, &key("a"), None, "value");
         store.set_synced_epoch(&[(group(0), Some(4)), (group(1), Some(5))]).unwrap();
         let dropped = store.drop_page(group(0), None, 10).unwrap();
         assert_eq!((dropped.keys, dropped.bytes, dropped.next), (1, 6, None));

@@ -23,16 +23,16 @@ proptest! {
             offered.dedup();
         }
         let peer = other_store(7);
-        let offer = |key: StoreKey| (key.clone(), put(&peer, &key, &no_context(), "theirs").state);
+        let offer = |key: StoreKey| (key.clone(), put(&peer, &key, None, "theirs").state);
         let states = Vec::from_iter(offered.into_iter().map(key_at).map(offer));
         let [by_page, by_key] = [(); 2].map(|()| {
             let options = StoreOptions { cache_bytes: 0, ..options() };
             let store = Store::open(Arc::new(MemoryEngine::new()), &options).unwrap();
-            stored.iter().for_each(|&position| drop(put(&store, &key_at(position), &no_context(), "ours")));
+            stored.iter().for_each(|&position| drop(put(&store, &key_at(position), None, "ours")));
             store
         });
         let snapshot = by_page.exchange_snapshot(group(0), Cutoff::NONE).unwrap();
-        let mut exchange = StateExchange::new(&snapshot, no_context(), no_context());
+        let mut exchange = StateExchange::new(&snapshot, DotSet::EMPTY, DotSet::EMPTY);
         for ((key, state), result) in states.iter().zip(exchange.merge_states(&by_page, &states).unwrap()) {
             prop_assert_eq!(by_key.merge(key, state).unwrap().state, result.state);
         }
@@ -48,12 +48,12 @@ fn pages_have_equal_hashes_only_if_they_have_equal_records() {
         || [&one, &other].map(|it| it.partition_page(group(0), BucketId::DEFAULT, None, 2).unwrap().hash);
     for position in 0..3 {
         // The third key is not in the page, but decides whether another page follows.
-        let written = put(&one, &key_at(position), &no_context(), "value");
+        let written = put(&one, &key_at(position), None, "value");
         assert_ne!(hashes()[0], hashes()[1]);
         other.merge(&key_at(position), &written.state).unwrap();
         assert_eq!(hashes()[0], hashes()[1]);
     }
-    put(&one, &key_at(0), &no_context(), "sibling");
+    put(&one, &key_at(0), None, "sibling");
     assert_ne!(hashes()[0], hashes()[1]);
 }
 
@@ -66,7 +66,7 @@ fn leaves_are_split_in_the_background_unless_they_grow_much_too_large() {
     };
     let mut largest_ever = 0;
     for position in 0..2048 {
-        put(&store, &key_at(position * 7 % 2048), &no_context(), "value");
+        put(&store, &key_at(position * 7 % 2048), None, "value");
         largest_ever = largest_leaf().max(largest_ever);
     }
     assert_eq!(largest_ever, 256);
@@ -76,12 +76,7 @@ fn leaves_are_split_in_the_background_unless_they_grow_much_too_large() {
 
     // Each of the 32 leaves gets its 65th key, and one scan covers four leaves.
     for leaf in 0..32 {
-        put(
-            &store,
-            &StoreKey::new(BucketId::DEFAULT, key_at(64 * leaf).position + 1, "key"),
-            &no_context(),
-            "value",
-        );
+        put(&store, &StoreKey::new(BucketId::DEFAULT, key_at(64 * leaf).position + 1, "key"), None, "value");
     }
     assert_eq!((largest_leaf(), count_scans(), largest_leaf()), (65, 8, 33));
     assert_eq!(store.mismatched_groups().unwrap(), []);
@@ -91,7 +86,7 @@ fn leaves_are_split_in_the_background_unless_they_grow_much_too_large() {
 fn state_with_many_siblings_is_shared_between_reads() {
     let store = memory_store();
     for siblings in 1..=40 {
-        put(&store, &key("k"), &no_context(), "value");
+        put(&store, &key("k"), None, "value");
         let [first, second] = [(); 2].map(|()| store.read(&key("k")).unwrap());
         assert_eq!((first.siblings().len(), Arc::ptr_eq(&first, &second)), (siblings, siblings >= 32));
     }
@@ -101,7 +96,7 @@ fn state_with_many_siblings_is_shared_between_reads() {
 fn statistics_count_the_lookups_in_the_key_cache() {
     let store = memory_store();
     for position in 0..3 {
-        put(&store, &key_at(position), &no_context(), "value");
+        put(&store, &key_at(position), None, "value");
         store.get(&key_at(position)).unwrap();
         store.get(&key_at(position)).unwrap();
     }

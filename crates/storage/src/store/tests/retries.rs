@@ -13,17 +13,24 @@ fn replicas<const N: usize>() -> [Store; N] {
 }
 
 /// Makes one attempt at the write with the idempotency key `number`.
-fn write(store: &Store, number: u64, seen: &ClientContext, content: Content) -> ClientContext {
+fn write<'a>(
+    store: &Store,
+    number: u64,
+    seen: impl Into<Option<&'a ClientContext>>,
+    content: Content,
+) -> ClientContext {
     let version = NewVersion { idempotency_key: Some(number), ..content.into() };
     store
-        .put_if(&key("k"), seen, version, NOW_MS, NOW_MS, |_, _| Ok::<_, Infallible>(()))
+        .put_if(&key("k"), seen.into(), version, WrittenAt::Wall(NOW_MS), NOW_MS, |_, _| {
+            Ok::<_, Infallible>(())
+        })
         .unwrap()
         .unwrap()
         .context
 }
 
 fn create(store: &Store, number: u64, text: &'static str) -> ClientContext {
-    write(store, number, &ClientContext::default(), value(text))
+    write(store, number, None, value(text))
 }
 
 /// Sends the key to another replica, and returns the versions that this replica then stores.
@@ -38,7 +45,8 @@ fn write_replaces_an_attempt_that_its_client_has_not_seen() {
             let [a, b] = replicas();
             create(&a, 7, "milk");
             let written = create(&b, 7, "milk");
-            let read = b.read(&key("k")).unwrap().read_context(&DotSet::EMPTY);
+            let state = b.read(&key("k")).unwrap();
+            let read = state.read_context(&state, &DotSet::EMPTY);
             write(&a, 8, if uses_read { &read } else { &written }, content.clone());
             assert_eq!(replicate(&a, &b), std::slice::from_ref(&content));
         }

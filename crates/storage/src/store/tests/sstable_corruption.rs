@@ -32,12 +32,8 @@ fn flushed() -> (TempDir, Store) {
     let store = Store::open(engine.clone(), &options()).unwrap();
     let other = other_store(1);
     for index in 0..KEYS {
-        let written = put(
-            &store,
-            &spread_key(index),
-            &no_context(),
-            "a value of some length, so that there are blocks",
-        );
+        let written =
+            put(&store, &spread_key(index), None, "a value of some length, so that there are blocks");
         other.merge(&spread_key(index), &written.state).unwrap();
         if index % 10 == 0 {
             drop(store.store_hint(5, &spread_key(index), &written.state, 10).unwrap());

@@ -35,7 +35,7 @@ fn retained_deletes_are_not_read_until_they_are_due() {
         let store = open(&directory);
         for number in 0..1200_u64 {
             let key = StoreKey::new(BucketId::DEFAULT, u128::from(number) << 100, "k");
-            store.put(&key, &no_context(), Content::Tombstone, NOW_MS + number % 2).unwrap();
+            store.put(&key, None, Content::Tombstone, NOW_MS + number % 2).unwrap();
         }
         store.close().unwrap();
         drop(store);
@@ -57,12 +57,35 @@ fn retained_deletes_are_not_read_until_they_are_due() {
 #[test]
 fn delete_is_retained_when_the_edit_that_conflicts_with_it_expires() {
     let store = open(&TestDirectory::memory());
-    let draft = put(&store, &key("k"), &no_context(), "draft").context.dots;
+    let draft = put(&store, &key("k"), None, "draft").context.dots;
     for content in [Content::Tombstone, Content::Expiring { value: "v".into(), expires_at_ms: NOW_MS + 1 }] {
         store.put(&key("k"), &draft, content, NOW_MS).unwrap();
     }
     purge_at(&store, NOW_MS + 1);
     assert_eq!(stored(&store, &key("k")), [Content::Tombstone]);
+}
+
+#[test]
+fn freed_value_is_not_read_again_and_does_not_return_from_another_replica() {
+    for directory in TestDirectory::both() {
+        let store = open(&directory);
+        let expiring = Content::Expiring { value: "v".into(), expires_at_ms: NOW_MS };
+        let original = store.put(&key("k"), None, expiring.clone(), NOW_MS).unwrap().state;
+        let freed = Content::Expired { expires_at_ms: NOW_MS };
+        for (horizon_ms, content) in [(NOW_MS - 1, expiring), (NOW_MS, freed)] {
+            store.free_expired_values(group(0), BucketId::DEFAULT, 9, horizon_ms).unwrap();
+            assert_eq!(contents(&store.merge(&key("k"), &original).unwrap().state), [content]);
+        }
+        assert_eq!(store.read(&key("k")).unwrap().for_backup(0).siblings(), []);
+        drop(store);
+        let store = open(&directory);
+        assert_eq!(
+            (store.buckets_with_expired_values(NOW_MS), counts_at(&store, NOW_MS).overdue),
+            (vec![], 1)
+        );
+        purge_at(&store, NOW_MS);
+        assert!(store.is_empty());
+    }
 }
 
 /// Counts the keys by reading each of them.
@@ -91,8 +114,8 @@ proptest! {
         let directory = TestDirectory::memory();
         let mut store = open(&directory);
         for (action, index, has_read, now_ms) in steps {
-            let seen = if has_read { store.clock(group(0)) } else { no_context() };
-            let write = |content| drop(store.put(&keys[index], &seen, content, now_ms).unwrap());
+            let seen = if has_read { Some(store.clock(group(0))) } else { None };
+            let write = |content| drop(store.put(&keys[index], seen.as_ref(), content, now_ms).unwrap());
             match action {
                 0 | 1 => write(value("v")),
                 2 | 3 => write(Content::Tombstone),

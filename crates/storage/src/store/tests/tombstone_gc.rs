@@ -9,7 +9,7 @@ pub(super) const PEERS: [NodeGeneration; 2] = [
 
 /// Writes and then deletes a key. Returns the states before and after the delete.
 fn put_and_delete(store: &Store, name: &'static str) -> (Arc<KeyState>, Arc<KeyState>) {
-    let written = put(store, &key(name), &no_context(), "value");
+    let written = put(store, &key(name), None, "value");
     let deleted = store.put(&key(name), written.state.context(), Content::Tombstone, NOW_MS).unwrap();
     (written.state, deleted.state)
 }
@@ -37,7 +37,7 @@ fn put_without_a_context_replaces_a_delete_that_only_its_coordinator_has_purged(
         if has_late_edit {
             put(&coordinator, &key("k"), written.context(), "late");
         }
-        let created = put(&coordinator, &key("k"), &no_context(), "new");
+        let created = put(&coordinator, &key("k"), None, "new");
         let merged = peer.merge(&key("k"), &created.state).unwrap().state;
         assert_eq!(merged.conflicting_deletes(NOW_MS).count(), 0);
         assert_eq!(merged.siblings().len(), 1 + usize::from(has_late_edit));
@@ -50,7 +50,7 @@ fn purged_delete_is_remembered_across_restarts_until_a_whole_purge_period_has_pa
         let store = data_dir.store();
         let (_, deleted) = put_and_delete(&store, "k");
         let is_remembered = |store: &Store, name| {
-            put(store, &key(name), &no_context(), "new").state.context().includes(deleted.context())
+            put(store, &key(name), None, "new").state.context().includes(deleted.context())
         };
         record_peer_clocks(&store);
         assert_eq!(purge_count(&store), 1);
@@ -72,12 +72,12 @@ fn purged_delete_is_remembered_across_restarts_until_a_whole_purge_period_has_pa
 #[test]
 fn removed_delete_of_another_key_replaces_no_unseen_value() {
     let (coordinator, peer) = (memory_store(), other_store(2));
-    put(&peer, &key("k"), &no_context(), "unseen");
+    put(&peer, &key("k"), None, "unseen");
     let (_, deleted) = put_and_delete(&peer, "other");
     drop(coordinator.merge(&key("other"), &deleted).unwrap());
     drop(coordinator.merge(&key("other"), &KeyState::context_only(deleted.context().clone())).unwrap());
     assert!(coordinator.is_empty());
-    let created = put(&coordinator, &key("k"), &no_context(), "new");
+    let created = put(&coordinator, &key("k"), None, "new");
     assert_eq!(peer.merge(&key("k"), &created.state).unwrap().state.siblings().len(), 2);
 }
 
@@ -86,7 +86,7 @@ fn tombstone_is_purged_once_every_replica_has_seen_it() {
     for data_dir in TestDirectory::both() {
         let store = data_dir.store();
         let (value, _) = put_and_delete(&store, "k");
-        put(&store, &key("alive"), &no_context(), "1");
+        put(&store, &key("alive"), None, "1");
         assert_eq!((store.tombstones(), purge_count(&store)), (1, 0), "nothing was heard of anybody");
         store.record_peer_clock(group(0), PEERS[0], &store.clock(group(0)));
         assert_eq!(purge_count(&store), 0, "one was not heard");
@@ -146,7 +146,7 @@ fn purge_examines_all_keys_in_bounded_steps() {
     let store = memory_store();
     for number in 0..150_u32 {
         let key = StoreKey::new(BucketId::DEFAULT, u128::from(number), "k");
-        store.put(&key, &no_context(), Content::Tombstone, NOW_MS).unwrap();
+        store.put(&key, None, Content::Tombstone, NOW_MS).unwrap();
     }
     record_peer_clocks(&store);
     let mut calls = Vec::new();
@@ -167,7 +167,7 @@ fn a_key_written_after_its_purge_is_new() {
     let (value_before, tombstone) = put_and_delete(&store, "k");
     record_peer_clocks(&store);
     assert_eq!(purge_count(&store), 1);
-    let again = put(&store, &key("k"), &no_context(), "again");
+    let again = put(&store, &key("k"), None, "again");
     for old in [value_before, tombstone] {
         let merged = store.merge(&key("k"), &old).unwrap();
         assert_eq!(contents(&merged.state), [value("again")]);
@@ -202,18 +202,18 @@ fn exchange_removes_versions_that_the_peer_has_purged() {
         let one = memory_store();
         let two = other_store(1);
         let (value, tombstone) = put_and_delete(&one, "deleted");
-        let kept = put(&one, &key("kept"), &no_context(), "1").state;
+        let kept = put(&one, &key("kept"), None, "1").state;
         two.merge(&key("deleted"), &value).unwrap();
         two.merge(&key("kept"), &kept).unwrap();
-        let late = put(&two, &key("late"), &no_context(), "2").state;
+        let late = put(&two, &key("late"), None, "2").state;
         record_peer_clocks(&one);
         assert_eq!(purge_count(&one), 1);
         drop(tombstone);
 
         let sides = if purged_begins { [&one, &two] } else { [&two, &one] };
         let snapshots = sides.map(|store| store.exchange_snapshot(group(0), Cutoff::NONE).unwrap());
-        let mut mine = StateExchange::new(&snapshots[0], snapshots[1].clock.clone(), no_context());
-        let mut theirs = StateExchange::new(&snapshots[1], snapshots[0].clock.clone(), no_context());
+        let mut mine = StateExchange::new(&snapshots[0], snapshots[1].clock.clone(), DotSet::EMPTY);
+        let mut theirs = StateExchange::new(&snapshots[1], snapshots[0].clock.clone(), DotSet::EMPTY);
         let positions = [key("k").position];
         for from in [0, 1] {
             let to = 1 - from;
@@ -260,7 +260,7 @@ fn removing_only_tombstones_is_not_a_visible_change() {
     assert_eq!(merge_absent(&late), KeyStateChange::TombstonesRemoved);
 
     let beside = other_store(3);
-    put(&beside, &key("k"), &no_context(), "again");
+    put(&beside, &key("k"), None, "again");
     let mut alone = beside.merge(&key("k"), &tombstone).unwrap().state;
     Arc::make_mut(&mut alone).retain(|sibling| sibling.content != Content::Tombstone);
     let merged = beside.lock().merge(&key("k"), &alone, &theirs).unwrap();
@@ -270,7 +270,7 @@ fn removing_only_tombstones_is_not_a_visible_change() {
     // The new version is merged on a replica that never had the tombstone, and on one that still had it.
     let before = other_store(4);
     let after = other_store(5);
-    let written = put(&before, &key("k"), &no_context(), "again").state;
+    let written = put(&before, &key("k"), None, "again").state;
     after.merge(&key("k"), &tombstone).unwrap();
     merge(&after, &written);
     after.lock().merge(&key("k"), &written, &theirs).unwrap();

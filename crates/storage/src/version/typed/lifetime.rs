@@ -93,6 +93,12 @@ impl KeyState {
         times_ms.filter(|&time_ms| time_ms != REPLACED).map(finite)
     }
 
+    /// Like [`expiry_times_ms`](Self::expiry_times_ms), without the values that do not expire or were already freed.
+    pub(crate) fn unfreed_expiry_times_ms(&self) -> impl Iterator<Item = u64> {
+        let unfreed = self.timed_versions().into_iter().filter(|version| !version.sibling.is_freed());
+        unfreed.map(|version| version.end_ms).filter(|time_ms| ![REPLACED, NEVER].contains(time_ms))
+    }
+
     /// The dots of the values and entries that have expired by `time_ms`, in milliseconds since 1970.
     #[must_use]
     pub fn expired_dots(&self, time_ms: u64) -> DotSet {

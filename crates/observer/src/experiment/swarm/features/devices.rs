@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::{PAUSE, SHORT_TTL};
 use crate::experiment::swarm::case::{Case, CaseResult, WriteEffect, check};
 
-const BUCKET: &str = "devices";
+pub(in crate::experiment::swarm) const BUCKET: &str = "devices";
 const SIBLINGS_MAX: usize = 3;
 /// A key remembers eight replaced writes, and so forgets none of this many.
 const WRITES_MAX: usize = 9;
