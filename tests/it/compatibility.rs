@@ -55,9 +55,8 @@ async fn node_starts_on_the_data_directory_of_each_release() {
         cluster.add("a", &["--n", "1"]).await;
         cluster.wait_until_stable().await;
         assert_has_the_written_data(&cluster, &release).await;
-        assert!(
-            cluster.run("a", &["cluster", "status"]).await.text().contains("run `chinwag cluster upgrade`")
-        );
+        let status = cluster.run("a", &["cluster", "status"]).await.stdout;
+        assert!(String::from_utf8_lossy(&status).contains("run `chinwag cluster upgrade`"));
         assert!(cluster.run("a", &["cluster", "upgrade"]).await.text().contains("has version 0.4"));
     }
 }

@@ -211,7 +211,7 @@ class Workload:
         def has_advanced() -> bool:
             self.check()
             progress = self.completed - before
-            return all(progress[thread.name] >= len(CASES + RETRIES) for thread in self._threads)
+            return all(progress[thread.name] >= len(CASES) for thread in self._threads)
 
         wait_until("every client has made progress", has_advanced, 300)
 

@@ -33,6 +33,8 @@ const RECLAMATION_GRACE_MS: u64 = 60_000;
 const HINT_BYTES_PER_SECOND: u64 = 1 << 20;
 /// Reading this many bytes of hints is not in vain if it frees one byte.
 const READ_BYTES_PER_FREED_BYTE: u64 = 8;
+/// A hint that expires within this many milliseconds counts as freed, so that the next pass follows soon.
+const LOOKAHEAD_MS: u64 = 30_000;
 
 /// Frees removed values until the node stops.
 pub(crate) async fn run(repair: Arc<RepairService>) {
@@ -95,7 +97,7 @@ async fn free_in_hints(repair: &RepairService) {
     }
 }
 
-/// Makes one pass over the hints for `target`, and returns the number of bytes freed.
+/// Makes one pass over the hints for `target`, and returns the number of bytes that were freed or will expire soon.
 async fn shrink_hints(repair: &RepairService, target: u64) -> Result<u64, StoreHintError> {
     let store = &repair.store;
     let mut horizons_ms = BTreeMap::new();
@@ -112,6 +114,12 @@ async fn shrink_hints(repair: &RepairService, target: u64) -> Result<u64, StoreH
                 entry.insert(confirmed_horizon_ms(repair, group).await);
             }
         }
+        let expires_soon = |(_, hint): &&Hint| {
+            hint.dead_since_ms()
+                .is_some_and(|end_ms| own_horizon_ms < end_ms && end_ms <= own_horizon_ms + LOOKAHEAD_MS)
+        };
+        freed_bytes +=
+            page.states.iter().filter(expires_soon).map(|(_, hint)| hint.value_bytes() as u64).sum::<u64>();
         let shrink = |(key, hint): &Hint| {
             let horizon_ms = horizons_ms.get(&store.group_of(key)).copied().flatten();
             store.shrink_hint(target, key, hint, horizon_ms).map(|bytes| freed_bytes += bytes as u64)

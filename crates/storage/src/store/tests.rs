@@ -335,7 +335,7 @@ fn oversized_state_leaves_no_stale_cache_entry() {
 /// A state with one sibling, as another node's store would have written it.
 fn foreign_state(actor: u64, seq: u64, text: &'static str) -> KeyState {
     let mut state = KeyState::default();
-    state.put(None, Dot::new(Actor(actor), seq), value(text), NOW_MS);
+    state.put(&DotSet::EMPTY, Dot::new(Actor(actor), seq), value(text), NOW_MS);
     assert!(matches!(state.siblings(), [StoredSibling { .. }]));
     state
 }

@@ -314,7 +314,8 @@ impl SimCluster {
         let now_ms = self.time_of(coordinator);
         let store = &self.nodes[coordinator].store;
         let before = store.get(&self.keys[key]).unwrap().unwrap_or_default();
-        let written = store.put(&self.keys[key], &context, content, now_ms).unwrap();
+        let context = Some(&context).filter(|context| !context.is_empty());
+        let written = store.put(&self.keys[key], context, content, now_ms).unwrap();
         // A write may also replace tombstones that its client has not seen. The test in `oracle` checks which.
         for replaced in
             before.siblings_missing_from(&written.state).filter(|it| it.content == Content::Tombstone)

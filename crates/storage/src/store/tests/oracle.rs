@@ -32,7 +32,7 @@ struct OracleCluster {
     replaced: Vec<Vec<CausalHistory>>,
     deletes: BTreeSet<Version>,
     /// For each client and key, the client's context and the versions that it really contains.
-    clients: Vec<Vec<(DotSet, CausalHistory)>>,
+    clients: Vec<Vec<(Option<DotSet>, CausalHistory)>>,
 }
 
 impl OracleCluster {
@@ -44,7 +44,7 @@ impl OracleCluster {
             known: vec![vec![CausalHistory::new(); KEYS]; 3],
             replaced: vec![vec![CausalHistory::new(); KEYS]; 3],
             deletes: BTreeSet::new(),
-            clients: vec![vec![(DotSet::EMPTY, CausalHistory::new()); KEYS]; CLIENTS],
+            clients: vec![vec![(None, CausalHistory::new()); KEYS]; CLIENTS],
         }
     }
 
@@ -57,7 +57,7 @@ impl OracleCluster {
             0..=1 => self.read(client, replica, key, rng.random()),
             2..=5 => self.write(client, replica, key, rng.random_range(0..4) == 0),
             6..=8 => self.replicate(replica, other, key),
-            _ => self.clients[client][key] = (DotSet::EMPTY, CausalHistory::new()),
+            _ => self.clients[client][key] = (None, CausalHistory::new()),
         }
         self.check(replica, key);
         self.check(other, key);
@@ -69,9 +69,9 @@ impl OracleCluster {
         let state = self.stores[replica].get(&self.keys[key]).unwrap().unwrap_or_default();
         let (context, history) = &mut self.clients[client][key];
         if !keeps_context {
-            (*context, *history) = (DotSet::EMPTY, CausalHistory::new());
+            (*context, *history) = (None, CausalHistory::new());
         }
-        context.union_with(state.context());
+        context.get_or_insert_default().union_with(state.context());
         history.extend(&self.known[replica][key]);
     }
 
@@ -83,17 +83,17 @@ impl OracleCluster {
         // A tombstone has no value, so versions are identified by their dots.
         let content =
             if delete { Content::Tombstone } else { Content::Value(version.to_be_bytes().to_vec().into()) };
-        let written = self.stores[replica].put(&self.keys[key], context, content, NOW_MS).unwrap();
+        let written = self.stores[replica].put(&self.keys[key], context.as_ref(), content, NOW_MS).unwrap();
         // A creation, and a delete that leaves no value, also replace the deletes that the coordinator has.
         let leaves_no_value = current.difference(history).all(|version| self.deletes.contains(version));
-        let replaces_deletes = if delete { leaves_no_value } else { history.is_empty() };
+        let replaces_deletes = if delete { leaves_no_value } else { context.is_none() };
         if replaces_deletes {
             history.extend(current.intersection(&self.deletes));
         }
         self.replaced[replica][key].extend(&*history);
         self.deletes.extend(delete.then_some(version));
         history.insert(version);
-        *context = written.context.dots;
+        *context = Some(written.context.dots);
         self.known[replica][key].extend(&*history);
         if current.is_subset(history) {
             history.extend(&self.known[replica][key]);

@@ -86,7 +86,7 @@ impl WalFixture {
         for index in 0..WRITES {
             let key = key_at(index);
             let seen = store.get(&key).unwrap().filter(|_| index % 4 > 0);
-            let seen = seen.map_or_else(no_context, |state| state.context().clone());
+            let seen = seen.map_or_else(DotSet::default, |state| state.context().clone());
             let content = if index % 11 == 10 { Content::Tombstone } else { value("of some length") };
             let (writer, reader) = if index % 3 > 0 { (&store, &other) } else { (&other, &store) };
             let written = writer.put(&key, &seen, content, NOW_MS).unwrap();
