@@ -61,7 +61,7 @@ async fn setting_of_the_bucket_and_the_query_apply_over_http() {
             && !has_bound("default/keys/price").await
     );
     let rejection = get("default/keys/price?max_staleness=500ms").await;
-    assert!(rejection.starts_with("HTTP/1.1 400") && rejection.contains("sloppy writes"), "{rejection}");
+    assert!(rejection.starts_with("HTTP/1.1 409") && rejection.contains("sloppy writes"), "{rejection}");
 
     let table = cluster.run("c", &["bucket", "set", "default", "--max-staleness", "2s"]).await;
     let table = table.text();

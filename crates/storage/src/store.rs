@@ -133,6 +133,8 @@ pub enum KeyStateChange {
     None,
     /// The siblings are unchanged, but the causal context grew.
     ContextOnly,
+    /// The versions are the same, but expired ones have lost their values.
+    ValuesFreed,
     /// Only versions that readers do not see were removed: tombstones and expired values.
     TombstonesRemoved,
     /// A version was added, or a visible value was removed.

@@ -269,7 +269,7 @@ impl<'a> ExchangeSession<'a> {
         let mut repaired = 0;
         for merged in results {
             match merged.change {
-                KeyStateChange::None | KeyStateChange::ContextOnly => {}
+                KeyStateChange::None | KeyStateChange::ContextOnly | KeyStateChange::ValuesFreed => {}
                 KeyStateChange::TombstonesRemoved => counters.tombstones_purged.increment(),
                 KeyStateChange::Versions => {
                     repaired += 1;

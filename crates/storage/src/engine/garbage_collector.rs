@@ -161,9 +161,11 @@ impl GarbageCollector {
             files.sstables.file_ids().iter().filter_map(|id| self.garbage.remove_entry(id)).collect();
         files.reclaimable_bytes.store(self.garbage.values().sum(), Relaxed);
         // Under load, deletes cause no more flushes than overwrites of the same records would.
-        let is_urgent = pass.is_idle || self.conditions.has_low_space;
-        let needs_flush =
-            pass.unflushed_bytes > if is_urgent { self.negligible_bytes() } else { self.memtable_bytes_max };
+        let unflushed_bytes_max =
+            if pass.is_idle { self.negligible_bytes() } else { self.memtable_bytes_max };
+        // Only a flush frees the removed records in the WAL, and a full disk accepts no writes that would cause one.
+        let must_free_wal = self.conditions.has_low_space && self.memtables.len() > 0;
+        let needs_flush = must_free_wal || pass.unflushed_bytes > unflushed_bytes_max;
         if needs_flush {
             self.flush(files);
         }
@@ -280,6 +282,20 @@ mod tests {
         let engine = &*start(&disk, 100_000);
         sleep(PAUSE).await;
         assert_eq!(sizes(engine), [3, 0]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn removed_records_in_the_wal_are_freed_when_space_is_low() {
+        let directory = TempDir::new().unwrap();
+        let disk = SimulatedDisk::new(directory.path(), 1);
+        let engine = &*start(&disk, 32 << 20);
+        write(engine, ColumnFamily::Keys, 0..10, Some(RECORD_BYTES)).await;
+        write(engine, ColumnFamily::Keys, 0..10, None).await;
+        sleep(3 * PAUSE).await;
+        assert_eq!(engine.statistics().flushes, 0);
+        disk.inject(IoFault::NearlyFull, 6 * PAUSE);
+        sleep(5 * PAUSE).await;
+        assert_eq!((engine.statistics().flushes, sizes(engine)), (1, [0, 0]));
     }
 
     #[tokio::test(start_paused = true)]

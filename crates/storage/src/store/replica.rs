@@ -366,6 +366,8 @@ impl StoreState {
             || old.siblings_missing_from(state).any(|sibling| is_visible(sibling) && !state.has(sibling.dot))
         {
             KeyStateChange::Versions
+        } else if old.siblings().len() == state.siblings().len() {
+            KeyStateChange::ValuesFreed
         } else {
             KeyStateChange::TombstonesRemoved
         }

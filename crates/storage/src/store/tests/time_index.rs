@@ -76,7 +76,11 @@ fn freed_value_is_not_read_again_and_does_not_return_from_another_replica() {
             store.free_expired_values(group(0), BucketId::DEFAULT, 9, horizon_ms).unwrap();
             assert_eq!(contents(&store.merge(&key("k"), &original).unwrap().state), [content]);
         }
-        assert_eq!(store.read(&key("k")).unwrap().for_backup(0).siblings(), []);
+        let freed = store.read(&key("k")).unwrap();
+        assert_eq!(freed.for_backup(0).siblings(), []);
+        let peer = other_store(2);
+        let changes = [original, freed].map(|state| peer.merge(&key("k"), &state).unwrap().change);
+        assert_eq!(changes, [KeyStateChange::Versions, KeyStateChange::ValuesFreed]);
         drop(store);
         let store = open(&directory);
         assert_eq!(
