@@ -36,7 +36,7 @@ fn a_seed_repeats_its_run() {
 #[cfg(feature = "long")]
 #[test]
 fn reclamation_by_a_lagging_replica_is_found() {
-    assert_found_without(SafetyRule::ReplicasConfirmExpiry, 246);
+    assert_found_without(SafetyRule::ReplicasConfirmExpiry, 270);
 }
 
 #[cfg(feature = "long")]
@@ -48,13 +48,13 @@ fn reclamation_by_a_fast_clock_is_found() {
 #[cfg(feature = "long")]
 #[test]
 fn a_write_that_drops_expired_entries_is_found() {
-    assert_found_without(SafetyRule::WriteKeepsExpired, 14);
+    assert_found_without(SafetyRule::WriteKeepsExpired, 29);
 }
 
 #[cfg(feature = "long")]
 #[test]
 fn a_read_beyond_its_bound_is_found() {
-    assert_found_without(SafetyRule::SafeTimeNeedsCoverage, 1);
+    assert_found_without(SafetyRule::SafeTimeNeedsCoverage, 5);
 }
 
 #[cfg(feature = "long")]
@@ -72,7 +72,7 @@ fn a_write_that_waited_in_a_paused_node_is_found() {
 #[cfg(feature = "long")]
 #[test]
 fn a_late_put_that_replaces_a_delete_is_found() {
-    assert_found_without(SafetyRule::StallRuleCoversSiblings, 1);
+    assert_found_without(SafetyRule::StallRuleCoversSiblings, 16);
 }
 
 #[cfg(feature = "long")]
@@ -84,7 +84,7 @@ fn an_empty_context_that_counts_as_no_context_is_found() {
 #[cfg(feature = "long")]
 #[test]
 fn a_forgotten_delete_is_found() {
-    assert_found_without(SafetyRule::RetainDeletes, 184);
+    assert_found_without(SafetyRule::RetainDeletes, 233);
 }
 
 #[cfg(feature = "long")]
@@ -108,13 +108,13 @@ fn a_rejection_for_invisible_siblings_is_found() {
 #[cfg(feature = "long")]
 #[test]
 fn an_attempt_that_survives_its_replacement_is_found() {
-    assert_found_without(SafetyRule::ContextCoversAllAttempts, 83);
+    assert_found_without(SafetyRule::ContextCoversAllAttempts, 88);
 }
 
 #[cfg(feature = "long")]
 #[test]
 fn a_fixed_deadline_on_a_transfer_is_found() {
-    assert_found_without(SafetyRule::TransfersWaitForProgress, 5);
+    assert_found_without(SafetyRule::TransfersWaitForProgress, 9);
 }
 
 #[cfg(feature = "long")]
