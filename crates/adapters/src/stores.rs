@@ -249,7 +249,7 @@ impl ExternalStore {
         self.check_faults(scenario)?;
         let reads = workload.consistency.iter().map(|&(level, _)| level).collect();
         let levels = self.select_levels(reads, workload.write_consistency, node_count)?;
-        if scenario.disk().is_some() {
+        if scenario.needs_simulation() {
             return Err(ExperimentError::NeedsSimulation.into());
         }
         if !cluster.regions.is_empty() {

@@ -62,6 +62,7 @@ mod random;
 mod relay;
 mod schema;
 mod sim;
+mod slowdown;
 mod socket;
 mod timer;
 
@@ -78,6 +79,7 @@ pub use scenario::{
 };
 pub use selector::NodeSelector;
 pub use sim::{SimNet, SimRuntime, SimSocket, SimStats, SimulationSettings};
+pub use slowdown::Slowdown;
 pub use socket::FaultySocket;
 pub use table::{FaultTable, LinkReport};
 pub use timer::{PreciseTimer, virtual_time_runtime};

@@ -11,6 +11,7 @@ use crate::clock::ClockOffset;
 use crate::disk::DiskFault;
 use crate::scenario::{RingAction, Scenario, ScenarioAction, ScenarioStep};
 use crate::selector::NodeSelector;
+use crate::slowdown::Slowdown;
 use crate::table::FaultTable;
 
 /// Runs the nodes of an experiment, and applies process, disk and clock faults to them.
@@ -59,6 +60,12 @@ pub trait NodeSupervisor {
         Ok(false)
     }
 
+    /// Sets the slowdown of a node's processor, replacing any previous one. The slowdown survives crashes and
+    /// restarts. Returns false, as the default does, if the supervisor cannot slow nodes down.
+    fn set_slowdown(&mut self, _node: &str, _slowdown: Slowdown) -> bool {
+        false
+    }
+
     /// Waits until `deadline`, the time of the next step. A supervisor may restart nodes that exit in the
     /// meantime.
     fn wait_until(&mut self, deadline: Instant) -> impl Future<Output = Result<(), Self::Error>> + Send {
@@ -100,6 +107,9 @@ pub enum PlayError<E: std::error::Error + 'static> {
     /// The scenario has a disk fault, and the supervisor cannot inject disk faults.
     #[error("disk faults can only be injected in a simulation")]
     NoDiskFaults,
+    /// The scenario slows a node down, and the supervisor cannot do that.
+    #[error("a node can only be slowed down in a simulation")]
+    NoSlowdowns,
     /// The supervisor could not apply a disk fault.
     #[error("cannot inject a fault into the disk of {node:?} at {at:?}: {source}")]
     Disk {
@@ -221,6 +231,11 @@ async fn execute_step<H: NodeSupervisor>(
         ScenarioAction::Pause { node, lasting } => {
             table.pause(node, *lasting);
             supervisor.pause(node, *lasting);
+        }
+        ScenarioAction::Slow { node, factor } => {
+            if !supervisor.set_slowdown(node, *factor) {
+                return Err(PlayError::NoSlowdowns);
+            }
         }
         ScenarioAction::ClockSkew { node, by } | ScenarioAction::ClockJump { node, by } => {
             let offset = clock_offsets.entry(node.clone()).or_default();

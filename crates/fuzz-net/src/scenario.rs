@@ -22,6 +22,7 @@ use crate::nemesis::{DrawContext, Nemesis};
 use crate::plan::FaultPlan;
 use crate::selector::NodeSelector;
 use crate::sim::SimulationSettings;
+use crate::slowdown::Slowdown;
 
 /// A schedule of faults, read from TOML.
 ///
@@ -131,6 +132,14 @@ pub enum ScenarioAction {
         node: String,
         /// The duration of the pause.
         lasting: Duration,
+    },
+    /// `slow = { node = "a", factor = 1000 }`: multiplies the processor time that a simulated node needs for
+    /// each request, replacing any previous factor. `factor = 1` restores the normal speed.
+    Slow {
+        /// The node.
+        node: String,
+        /// The new factor.
+        factor: Slowdown,
     },
     /// `clock_skew = { node = "a", by = "-300ms" }`: sets the offset of the node's wall clock, replacing any
     /// previous offset. `by = "0s"` resets the clock to true time.
@@ -280,6 +289,13 @@ impl Scenario {
         self.disk.or_else(|| has_faults.then(DiskSettings::default))
     }
 
+    /// Returns true if the scenario has simulated disks or slows a node down, which only a simulation can do.
+    #[must_use]
+    pub fn needs_simulation(&self) -> bool {
+        self.disk().is_some()
+            || self.steps.iter().any(|step| matches!(step.action, ScenarioAction::Slow { .. }))
+    }
+
     /// Returns the duration of the experiment.
     #[must_use]
     pub fn duration(&self) -> Duration {
@@ -321,7 +337,7 @@ impl Scenario {
     /// paused, and no disk has a fault. Convergence is measured from this time.
     ///
     /// Returns `None` if there never was such a fault, or if one is still active at the end. Packet loss,
-    /// latency and clock skew do not count.
+    /// latency, slow nodes and clock skew do not count.
     #[must_use]
     pub fn last_heal(&self) -> Option<Duration> {
         let mut blocked = false;
@@ -342,6 +358,7 @@ impl Scenario {
                 ScenarioAction::Links { .. }
                 | ScenarioAction::Disk { .. }
                 | ScenarioAction::ClearLinks
+                | ScenarioAction::Slow { .. }
                 | ScenarioAction::ClockSkew { .. }
                 | ScenarioAction::ClockJump { .. }
                 | ScenarioAction::Ring(_) => {}
@@ -388,6 +405,7 @@ impl Scenario {
                 ScenarioAction::Crash { .. }
                 | ScenarioAction::Restart(_)
                 | ScenarioAction::Pause { .. }
+                | ScenarioAction::Slow { .. }
                 | ScenarioAction::Disk { .. }
                 | ScenarioAction::ClockSkew { .. }
                 | ScenarioAction::ClockJump { .. }
@@ -462,6 +480,7 @@ impl ScenarioAction {
             Self::Crash { node, .. }
             | Self::Restart(node)
             | Self::Pause { node, .. }
+            | Self::Slow { node, .. }
             | Self::Disk { node, .. }
             | Self::ClockSkew { node, .. }
             | Self::ClockJump { node, .. } => vec![node],

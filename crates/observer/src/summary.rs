@@ -154,6 +154,8 @@ pub enum FaultKind {
     Partition,
     /// A node is paused.
     Pause,
+    /// A node's processor is slowed down.
+    Slow,
     /// A disk has I/O faults.
     Disk,
     /// A node's wall clock is wrong.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_client::{Client, ClusterSecret};
-use chinwag_fuzz_net::{ClockOffset, DiskFault, FaultTable};
+use chinwag_fuzz_net::{ClockOffset, DiskFault, FaultTable, Slowdown};
 use chinwag_node::{Config, CrashReport, Environment, Node};
 use futures_util::future::join_all;
 use rand::rngs::StdRng;
@@ -235,6 +235,16 @@ impl SimCluster {
     pub fn pause(&self, name: &str, duration: Duration) {
         self.network().pause(name, duration);
         self.testbed.pause(name, duration);
+    }
+
+    /// Multiplies the processor time that a node needs for each request that arrives over the network, including
+    /// the requests that are already waiting. Gossip, timers and the disk keep their speed.
+    ///
+    /// The factor applies to the [service time](Testbed::with_speed), or to 4 µs if the nodes otherwise need no
+    /// time. The slowdown replaces any previous one and survives restarts; [`Slowdown::NONE`] ends it. Returns
+    /// false, and changes nothing, if the testbed is not simulated.
+    pub fn set_slowdown(&mut self, name: &str, slowdown: Slowdown) -> bool {
+        self.testbed.processor_of(name).inspect(|processor| processor.set_slowdown(slowdown)).is_some()
     }
 
     /// Returns the true time since the Unix epoch.

@@ -64,8 +64,10 @@ pub struct Testbed {
     clocks: BTreeMap<String, Arc<SkewedClock>>,
     /// Receives the trace events of all nodes. `None` if requests are not traced.
     tracer: Option<Arc<dyn RequestTracer>>,
-    /// The simulated time that a node needs for one request. `None` if requests take no simulated time.
-    service_time: Option<Duration>,
+    /// The simulated time that a node needs for one request. The default is zero.
+    service_time: Duration,
+    /// Each simulated node's processor, by node name.
+    processors: BTreeMap<String, Arc<Processor>>,
     longest_busy_period: Arc<parking_lot::Mutex<Duration>>,
     environment_hook: EnvironmentHook,
 }
@@ -143,7 +145,7 @@ impl Testbed {
         if let TestbedKind::Simulated { net, disks, .. } = &mut self.kind {
             net.set_client_latency(settings.client_latency);
             disks.sync_time = settings.sync_time;
-            self.service_time = Some(settings.service_time);
+            self.service_time = settings.service_time;
         }
         self
     }
@@ -166,6 +168,7 @@ impl Testbed {
     }
 
     /// Returns the longest time for which the simulated processor of any node has worked without a pause.
+    /// The time during which a node is slowed down does not count.
     #[must_use]
     pub fn longest_busy_period(&self) -> Duration {
         *self.longest_busy_period.lock()
@@ -184,7 +187,8 @@ impl Testbed {
             true_time,
             clocks: BTreeMap::new(),
             tracer: None,
-            service_time: None,
+            service_time: Duration::ZERO,
+            processors: BTreeMap::new(),
             longest_busy_period: Arc::default(),
             environment_hook: EnvironmentHook::default(),
         }
@@ -235,6 +239,7 @@ impl Testbed {
                 (Arc::new(sockets), tls, disk)
             }
         };
+        let processor = self.processor_of(node).inspect(|processor| processor.clear_queue());
         let environment = Environment {
             sockets,
             gossip_runtime: runtime.clone(),
@@ -246,9 +251,7 @@ impl Testbed {
             seed,
             tracer: self.tracer.clone(),
             message_tap: None,
-            processor: self
-                .service_time
-                .map(|time| Arc::new(Processor::new(time, self.longest_busy_period.clone())) as _),
+            processor: processor.map(|processor| processor as _),
             scheduling_delay: if self.is_simulated() {
                 Duration::ZERO
             } else {
@@ -421,6 +424,14 @@ impl Testbed {
             TestbedKind::Live { .. } => None,
             TestbedKind::Simulated { net, .. } => Some(net.trace_hash()),
         }
+    }
+
+    /// Returns a node's processor, or `None` if the testbed is not simulated.
+    pub(crate) fn processor_of(&mut self, node: &str) -> Option<Arc<Processor>> {
+        self.is_simulated().then(|| {
+            let idle = || Arc::new(Processor::new(self.service_time, self.longest_busy_period.clone()));
+            self.processors.entry(node.to_owned()).or_insert_with(idle).clone()
+        })
     }
 
     fn clock_of(&mut self, node: &str) -> Arc<SkewedClock> {

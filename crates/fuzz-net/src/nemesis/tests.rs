@@ -54,6 +54,7 @@ fn kind(step: &ScenarioStep) -> &'static str {
         ScenarioAction::Crash { .. } => "crash",
         ScenarioAction::Restart(_) => "restart",
         ScenarioAction::Pause { .. } => "pause",
+        ScenarioAction::Slow { .. } => "slow",
         ScenarioAction::ClockSkew { .. } => "clock_skew",
         ScenarioAction::ClockJump { .. } => "clock_jump",
         ScenarioAction::Ring(_) => "ring",

@@ -173,8 +173,8 @@ impl ScenarioProblem {
             }
             Self::NemesisAndSteps { .. } => "remove either [nemesis] or all steps",
             Self::NoAction => {
-                "add one of links, clear_links, partition, block, heal, crash, restart, pause, clock_skew, \
-                 clock_jump, ring, disk"
+                "add one of links, clear_links, partition, block, heal, crash, restart, pause, slow, \
+                 clock_skew, clock_jump, ring, disk"
             }
             Self::SeveralActions { .. } => "use one step for each action; steps may have the same time",
             Self::DisabledAction { action } => &format!("write `{action} = true`, or remove the step"),

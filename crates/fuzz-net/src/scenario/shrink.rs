@@ -5,6 +5,7 @@ use super::{Scenario, ScenarioAction, ScenarioStep};
 use crate::clock::ClockOffset;
 use crate::disk::DiskFault;
 use crate::faults::LinkFaults;
+use crate::slowdown::Slowdown;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ struct ActiveFaults<'a> {
     faulty_links: bool,
     blocked: bool,
     down: BTreeSet<&'a str>,
+    slow: BTreeSet<&'a str>,
     skewed_clocks: BTreeSet<&'a str>,
 }
 
@@ -61,6 +63,7 @@ impl Scenario {
         match action {
             ScenarioAction::Links { faults, .. } => *faults != self.links,
             ScenarioAction::ClockSkew { by, .. } => *by != ClockOffset::NONE,
+            ScenarioAction::Slow { factor, .. } => *factor != Slowdown::NONE,
             ScenarioAction::Partition(_)
             | ScenarioAction::Block { .. }
             | ScenarioAction::Crash { .. }
@@ -95,6 +98,11 @@ impl<'a> ActiveFaults<'a> {
                 !fault.needs_stopped_node() || self.down.contains(node.as_str())
             }
             ScenarioAction::Pause { node, .. } => !self.down.contains(node.as_str()),
+            ScenarioAction::Slow { node, .. } if !is_fault => self.slow.remove(node.as_str()),
+            ScenarioAction::Slow { node, .. } => {
+                self.slow.insert(node);
+                true
+            }
             ScenarioAction::ClockSkew { node, .. } if !is_fault => self.skewed_clocks.remove(node.as_str()),
             ScenarioAction::ClockSkew { node, .. } | ScenarioAction::ClockJump { node, .. } => {
                 self.skewed_clocks.insert(node);

@@ -223,6 +223,9 @@ fn node_fault_errors_report_their_line() {
             "expected the name of a node, or a table with `node` and `lose_disk`",
         ),
         ("[[step]]\nat = '1s'\ncrash = { node = 'a', lose_disc = true }", 5, "unknown field `lose_disc`"),
+        ("[[step]]\nat = '1s'\nslow = { node = 'a', factor = 0 }", 5, "a whole number from 1"),
+        ("[[step]]\nat = '1s'\nslow = { node = 'a', factor = 1.5 }", 5, "a whole number from 1"),
+        ("[[step]]\nat = '1s'\nslow = { node = 'a', factor = 1000001 }", 5, "a whole number from 1"),
         ("[[step]]\nat = '1s'\nclock_skew = { node = 'a', by = 'soon' }", 5, "invalid clock offset"),
         ("[[step]]\nat = '1s'\nclock_jump = { node = '', by = '1s' }", 5, "invalid node name \"\""),
     ]);
@@ -254,6 +257,7 @@ fn unknown_nodes_are_found_wherever_they_are_named() {
         "block = { from = 'ghost', to = 'all' }",
         "links = { to = ['a', 'ghost'], drop = 0.1 }",
         "pause = { node = 'ghost', for = '1s' }",
+        "slow = { node = 'ghost', factor = 2 }",
         "clock_skew = { node = 'ghost', by = '1s' }",
         "clock_jump = { node = 'ghost', by = '1s' }",
     ] {
@@ -323,6 +327,7 @@ fn scenario_round_trips_through_toml() {
         EVERY_LINK_FAULT,
         "crash = { node = 'a', lose_disk = true }",
         "pause = { node = 'a', for = '2s' }",
+        "slow = { node = 'a', factor = 1000 }",
         "clock_skew = { node = 'a', by = '-300ms' }",
         "clock_jump = { node = 'a', by = '1m 5s' }",
     ] {
@@ -410,4 +415,16 @@ fn crash_rate_may_be_zero_or_per_node() {
     assert_eq!(crashes("per_minute = 0"), 0);
     assert_eq!(crashes("per_minute = 10, per_node = true"), crashes("per_minute = 30"));
     assert!(crashes("per_minute = 10") < crashes("per_minute = 30"));
+}
+
+#[test]
+fn shrinking_removes_a_slowdown_together_with_its_end() {
+    let scenario = steps(&[
+        "at = '1s'\nslow = { node = 'a', factor = 9 }",
+        "at = '2s'\nslow = { node = 'a', factor = 1 }",
+    ]);
+    assert!(scenario.needs_simulation());
+    assert_eq!(scenario.fault_steps(), [0]);
+    assert_eq!(scenario.without_faults(&[].into()), scenario);
+    assert!(scenario.without_faults(&[0].into()).steps().is_empty());
 }

@@ -21,6 +21,7 @@ use crate::faults::{Bandwidth, GilbertElliott, Latency, LinkFaults, mtu, probabi
 use crate::nemesis::Nemesis;
 use crate::selector::{ALL, NodeSelector};
 use crate::sim::SimulationSettings;
+use crate::slowdown::Slowdown;
 
 /// Converts an error of the TOML parser in `text`.
 pub(super) fn malformed(text: &str, error: &toml::de::Error) -> ScenarioError {
@@ -154,6 +155,8 @@ struct StepWire {
     restart: Option<Spanned<String>>,
     #[schemars(with = "Option<PauseWire>")]
     pause: Option<Spanned<PauseWire>>,
+    #[schemars(with = "Option<SlowWire>")]
+    slow: Option<Spanned<SlowWire>>,
     #[schemars(with = "Option<ClockWire>")]
     clock_skew: Option<Spanned<ClockWire>>,
     #[schemars(with = "Option<ClockWire>")]
@@ -236,6 +239,16 @@ struct PauseWire {
     node: String,
     #[serde(rename = "for")]
     lasting: HumanDuration,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "Slow")]
+struct SlowWire {
+    node: String,
+    /// The factor by which the node's processor time per request is multiplied. 1 restores the normal speed.
+    #[schemars(with = "u32", range(min = 1, max = Slowdown::MAX.factor()))]
+    factor: Slowdown,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -368,6 +381,7 @@ impl StepWire {
             find("pause", self.pause, |PauseWire { node, lasting: HumanDuration(lasting) }| {
                 Ok(ScenarioAction::Pause { node, lasting })
             }),
+            find("slow", self.slow, |SlowWire { node, factor }| Ok(ScenarioAction::Slow { node, factor })),
             find("clock_skew", self.clock_skew, |ClockWire { node, by }| {
                 Ok(ScenarioAction::ClockSkew { node, by })
             }),
@@ -495,6 +509,9 @@ impl Serialize for ScenarioStep {
                     "pause",
                     &PauseWire { node: node.clone(), lasting: HumanDuration(*lasting) },
                 )?;
+            }
+            ScenarioAction::Slow { node, factor } => {
+                map.serialize_entry("slow", &SlowWire { node: node.clone(), factor: *factor })?;
             }
             ScenarioAction::ClockSkew { node, by } => {
                 map.serialize_entry("clock_skew", &ClockWire { node: node.clone(), by: *by })?;

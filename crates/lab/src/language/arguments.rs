@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::str::FromStr;
 use std::time::Duration;
 
-use chinwag_fuzz_net::ClockOffset;
+use chinwag_fuzz_net::{ClockOffset, Slowdown};
 
 use super::SyntaxError;
 use super::permissions::Permissions;
@@ -96,6 +96,13 @@ impl Arguments {
         let word = self.required("a percentage")?;
         let percent = word.strip_suffix('%').and_then(from_str).filter(|it| (0.0..=100.0).contains(it));
         percent.ok_or_else(|| invalid("percentage", &word, "write 0% to 100%, with the percent sign"))
+    }
+
+    pub(super) fn slowdown(&mut self) -> Parsed<Slowdown> {
+        let word = self.required("a factor")?;
+        from_str(&word).and_then(Slowdown::new).ok_or_else(|| {
+            invalid("factor", &word, &format!("write a whole number from 1 to {}", Slowdown::MAX))
+        })
     }
 
     pub(super) fn clock_offset(&mut self) -> Parsed<ClockOffset> {

@@ -8,7 +8,7 @@ use chinwag_client::admin::BucketSettings;
 use chinwag_client::typed::TypedOp;
 use chinwag_client::wire::MemberState;
 use chinwag_client::{Consistency, Guarantees, MaxStaleness};
-use chinwag_fuzz_net::ClockOffset;
+use chinwag_fuzz_net::{ClockOffset, Slowdown};
 use chinwag_history::history::DataModel;
 use chinwag_node::membership::{Name, Partitions, Preset, ReplicationFactor};
 use chinwag_node::{BucketKind, ReadRepair, RepairConfig};
@@ -84,6 +84,7 @@ pub(crate) enum ProcessCommand {
     Kill { nodes: Vec<String>, loses_disk: bool },
     Restart(Vec<String>),
     Pause(String, Duration),
+    Slow(String, Slowdown),
     Skew(String, ClockOffset),
 }
 

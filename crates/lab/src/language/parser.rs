@@ -175,6 +175,7 @@ impl Parser {
             }),
             "restart" => Process(ProcessCommand::Restart(self.some_nodes(arguments)?)),
             "pause" => Process(ProcessCommand::Pause(self.node(arguments)?, arguments.duration()?)),
+            "slow" => Process(ProcessCommand::Slow(self.node(arguments)?, arguments.slowdown()?)),
             "skew" => Process(ProcessCommand::Skew(self.node(arguments)?, arguments.clock_offset()?)),
             "join" => Operator(OperatorCommand::Join(self.node_spec(arguments)?)),
             "decommission" => Operator(OperatorCommand::Decommission(self.node(arguments)?)),

@@ -149,6 +149,17 @@ const NODES: &[CommandHelp] = &[
         example: "pause b 3s\nrun 5s",
     },
     CommandHelp {
+        name: "slow",
+        usage: "slow NODE FACTOR",
+        summary: "Slow down a node's processing",
+        details: "The node needs FACTOR times 4 microseconds for each request from a client or another node, \
+                  and serves one request at a time. With a factor of 25000, a request takes 100ms. Gossip \
+                  keeps its speed, so the node is still considered alive. The factor is at most 1000000, and \
+                  survives restarts. A factor of 1 restores the normal speed, at which requests take no time.",
+        option_sets: &[],
+        example: "slow c 25000\nx get cart r=all\nslow c 1",
+    },
+    CommandHelp {
         name: "skew",
         usage: "skew NODE OFFSET",
         summary: "Set a node's clock ahead or behind",

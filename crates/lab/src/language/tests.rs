@@ -27,6 +27,7 @@ fn mistakes_are_reported_with_a_remedy() {
         ("cluster a b read_repair=off", "unknown option", "`read-repair`"),
         ("cluster a b c n=all kind=register", "fixed replication factor", "a number"),
         ("run 5", "invalid duration", "50ms"),
+        ("slow a 0", "invalid factor", "from 1 to 1000000"),
         ("loss NaN%", "invalid percentage", "100%"),
         ("partition a b|a", "listed twice", "help partition"),
         ("client a at b", "already in use", "different names"),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_fuzz_net::ClockOffset;
+use chinwag_fuzz_net::{ClockOffset, Slowdown};
 use chinwag_node::membership::{N_MAX, ReplicationFactor, Tokens};
 use chinwag_node::{Bucket, Buckets, Config, Environment, Node, ReadPolicy, buckets};
 use futures_util::FutureExt as _;
@@ -84,6 +84,10 @@ impl Simulation {
             ProcessCommand::Pause(name, duration) => {
                 self.process(&name)?.pause(duration);
                 self.cluster.pause(&name, duration);
+            }
+            ProcessCommand::Slow(name, slowdown) => {
+                self.check_not_gone(&name)?;
+                self.cluster.set_slowdown(&name, slowdown);
             }
             ProcessCommand::Skew(name, offset) => {
                 self.node_mut(&name).clock_offset = offset;
@@ -175,6 +179,7 @@ impl Simulation {
         }
         self.traffic.lock().names.add_node(name.clone(), address);
         self.cluster.set_clock(name.as_str(), ClockOffset::NONE);
+        self.cluster.set_slowdown(name.as_str(), Slowdown::NONE);
         self.network.attach(name.as_str(), self.nodes.keys());
         self.apply_network();
         let lifecycle = Lifecycle::Stopped(StoreContents::default());
@@ -198,10 +203,13 @@ impl Simulation {
             .testbed()
             .is_simulated()
             .then(|| NodeTap { node: name.to_owned(), traffic: self.traffic.clone() });
-        let customize =
-            |environment: &mut Environment| environment.message_tap = tap.map(|tap| Arc::new(tap) as _);
+        let mut processor = None;
+        let customize = |environment: &mut Environment| {
+            environment.message_tap = tap.map(|tap| Arc::new(tap) as _);
+            processor.clone_from(&environment.processor);
+        };
         let node = self.cluster.start_with(config, customize).await?;
-        let (process, address) = (Process::new(name, node), node.address());
+        let (process, address) = (Process::new(name, node, processor), node.address());
         self.node_mut(name).config.listen = address;
         self.node_mut(name).lifecycle = Lifecycle::Started(Arc::new(process));
         Ok(())

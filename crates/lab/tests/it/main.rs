@@ -42,6 +42,11 @@ fn script_with_late_clients_passes() {
 }
 
 #[test]
+fn script_with_a_slowdown_passes() {
+    assert_eq!(ScriptCheck::run(include_str!("../scripts/slow.lab")).problems, []);
+}
+
+#[test]
 fn script_with_blocking_read_repair_passes() {
     assert_eq!(ScriptCheck::run(include_str!("../scripts/blocking-read-repair.lab")).problems, []);
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use chinwag_client::wire::MemberChange;
 use chinwag_client::{Client, admin};
-use chinwag_fuzz_net::{ClockOffset, DiskFault, FaultTable, NodeSupervisor, RingAction};
+use chinwag_fuzz_net::{ClockOffset, DiskFault, FaultTable, NodeSupervisor, RingAction, Slowdown};
 use chinwag_node::membership::Name;
 use chinwag_node::{Config, CrashReport, Node, NodeActivity, QueueLoad, RepairConfig, RepairLogEntry};
 use chinwag_sim::{ClusterError, SimCluster, Testbed};
@@ -473,6 +473,10 @@ impl NodeSupervisor for Cluster {
     fn disk_fault(&mut self, node: &str, fault: DiskFault) -> Result<bool, ClusterError> {
         self.supervisor.record_fault(node, fault);
         self.nodes.disk_fault(node, fault)
+    }
+
+    fn set_slowdown(&mut self, node: &str, slowdown: Slowdown) -> bool {
+        self.nodes.set_slowdown(node, slowdown)
     }
 
     async fn wait_until(&mut self, deadline: Instant) -> Result<(), ClusterError> {

@@ -25,8 +25,9 @@ pub enum ExperimentError {
     /// The workload is invalid.
     #[error(transparent)]
     Workload(#[from] WorkloadError),
-    /// The scenario has simulated disks, and the experiment is not a simulation. Nothing was started.
-    #[error("disk faults and the [disk] table work only in a simulation")]
+    /// The scenario has simulated disks or slow nodes, and the experiment is not a simulation. Nothing was
+    /// started.
+    #[error("`slow` steps, disk faults and the [disk] table work only in a simulation")]
     NeedsSimulation,
     /// A search for violations is inconclusive, for the given reason.
     #[error("the final state was not checked, because {0}")]

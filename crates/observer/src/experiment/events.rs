@@ -4,7 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use chinwag_fuzz_net::{ClockOffset, DiskDurability, DiskFault, Scenario, ScenarioAction, ScenarioStep};
+use chinwag_fuzz_net::{
+    ClockOffset, DiskDurability, DiskFault, Scenario, ScenarioAction, ScenarioStep, Slowdown,
+};
 use chinwag_history::history::ScenarioEvent;
 use chinwag_history::metrics::millis;
 
@@ -20,6 +22,8 @@ pub(super) struct FaultTimeline<'a> {
     blocks: Vec<String>,
     down: BTreeSet<String>,
     paused_until: Duration,
+    /// Descriptions of the slowdowns, by node.
+    slowdowns: BTreeMap<String, String>,
     /// The offsets of the skewed clocks, by node.
     clocks: BTreeMap<String, ClockOffset>,
     /// A description of the link faults, if they differ from the scenario's initial ones.
@@ -45,6 +49,7 @@ impl<'a> FaultTimeline<'a> {
             blocks: Vec::new(),
             down: BTreeSet::new(),
             paused_until: Duration::ZERO,
+            slowdowns: BTreeMap::new(),
             clocks: BTreeMap::new(),
             links: None,
             disks_lost: 0,
@@ -79,6 +84,10 @@ impl<'a> FaultTimeline<'a> {
             ScenarioAction::Restart(node) => drop(self.down.remove(node)),
             ScenarioAction::Pause { lasting, .. } => {
                 self.paused_until = self.paused_until.max(step.at().saturating_add(*lasting));
+            }
+            ScenarioAction::Slow { node, factor: Slowdown::NONE } => drop(self.slowdowns.remove(node)),
+            ScenarioAction::Slow { node, .. } => {
+                self.slowdowns.insert(node.clone(), describe(step.action()));
             }
             ScenarioAction::ClockSkew { node, by } => self.set_clock(node, *by),
             ScenarioAction::ClockJump { node, by } => {
@@ -122,7 +131,7 @@ impl<'a> FaultTimeline<'a> {
         self.active_by_kind(at).into_iter().flat_map(|(_, descriptions)| descriptions).collect()
     }
 
-    fn active_by_kind(&self, at: Duration) -> [(FaultKind, Vec<String>); 6] {
+    fn active_by_kind(&self, at: Duration) -> [(FaultKind, Vec<String>); 7] {
         let down = self.down.iter().map(|node| format!("{node} is down"));
         let clocks = self.clocks.iter().map(|(node, by)| format!("the clock of {node} is off by {by}"));
         let paused = (self.paused_until > at).then(|| "a node is paused".to_owned());
@@ -134,6 +143,7 @@ impl<'a> FaultTimeline<'a> {
         [
             (FaultKind::Crash, down.collect()),
             (FaultKind::Pause, paused.into_iter().collect()),
+            (FaultKind::Slow, self.slowdowns.values().cloned().collect()),
             (FaultKind::Disk, disks.collect()),
             (FaultKind::Clock, clocks.collect()),
             (FaultKind::Partition, self.partition.iter().chain(&self.blocks).cloned().collect()),
@@ -217,6 +227,8 @@ fn describe(action: &ScenarioAction) -> String {
         ScenarioAction::Disk { node, fault } => format!("the disk of {node} {fault}"),
         ScenarioAction::Restart(node) => format!("{node} restarts"),
         ScenarioAction::Pause { node, lasting } => format!("{node} pauses for {lasting:?}"),
+        ScenarioAction::Slow { node, factor: Slowdown::NONE } => format!("{node} has its normal speed"),
+        ScenarioAction::Slow { node, factor } => format!("{node} is slowed down by a factor of {factor}"),
         ScenarioAction::ClockSkew { node, by: ClockOffset::NONE } => {
             format!("the clock of {node} is corrected")
         }

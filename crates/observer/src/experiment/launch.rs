@@ -77,8 +77,8 @@ impl Experiment {
     /// `directory`, and `clock` is the machine's wall clock.
     ///
     /// # Errors
-    /// [`ExperimentError::NeedsSimulation`] if the scenario has simulated disks, and otherwise the errors of
-    /// [`simulate`](Self::simulate).
+    /// [`ExperimentError::NeedsSimulation`] if the scenario has simulated disks or slow nodes, and otherwise
+    /// the errors of [`simulate`](Self::simulate).
     pub fn run_live(
         self,
         directory: PathBuf,
@@ -86,7 +86,7 @@ impl Experiment {
         options: RunOptions<'_>,
     ) -> LocalBoxFuture<'_, Result<ExperimentResults, ExperimentError>> {
         Box::pin(async move {
-            if self.scenario.disk().is_some() {
+            if self.scenario.needs_simulation() {
                 return Err(ExperimentError::NeedsSimulation);
             }
             let testbed = Testbed::live(FaultTable::new(self.seed), directory, clock);

@@ -203,6 +203,7 @@ fn label_and_color(kind: FaultKind) -> (&'static str, &'static str) {
         FaultKind::Crash => ("crash", "#d9a400"),
         FaultKind::Partition => ("network partition", "#8c6bd1"),
         FaultKind::Pause => ("pause", "#e0607e"),
+        FaultKind::Slow => ("slow node", "#6b9e3f"),
         FaultKind::Disk => ("disk fault", "#8a5a2b"),
         FaultKind::Clock => ("clock skew", "#2aa7b5"),
         FaultKind::Links => ("link faults", "#9aa0a8"),
