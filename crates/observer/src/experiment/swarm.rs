@@ -4,10 +4,12 @@
 //! Each seed enables a random subset of the features and faults. Leaving some out matters, because one feature can
 //! hide the bugs of another: hinted handoff repairs a replica before the replica can act on its stale state.
 //!
-//! `plan` draws the subset, and `faults` injects the faults. Each function in `features` is a *case*: it uses one
-//! feature on a key of its own, waits until the faults have ended, and checks the result against the responses that
-//! it received. `case` gives the cases their clients. Afterwards, `absent_keys`, `purges`, `links` and `pauses` check
-//! the invariants that need an empty cluster, exact timing, or a faulty link or a pause as the only fault.
+//! `plan` draws the subset, and `faults` and `slow_nodes` inject the faults. Each function in `features` is a
+//! *case*: it uses one feature on a key of its own, waits until the faults have ended, and checks the result
+//! against the responses that it received. `case` gives the cases their clients. Afterwards, `absent_keys`,
+//! `purges`, `links` and `pauses` check the invariants that need an empty cluster, exact timing, or a faulty
+//! link or a pause as the only fault. Finally, `overload` checks the latency of requests beside an overloaded
+//! node, link or connection.
 
 mod absent_keys;
 mod case;
@@ -15,9 +17,11 @@ mod coverage;
 mod faults;
 mod features;
 mod links;
+mod overload;
 mod pauses;
 mod plan;
 mod purges;
+mod slow_nodes;
 
 use std::error::Error;
 use std::sync::Arc;
@@ -33,11 +37,14 @@ use chinwag_sim::{ClusterError, Disks, Testbed, virtual_time_runtime};
 pub use coverage::SwarmCoverage;
 use faults::FaultInjector;
 use futures_util::future::try_join_all;
+use overload::ExcessLoad;
 use plan::SwarmPlan;
 pub use plan::{SwarmFault, SwarmFeature};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
+use slow_nodes::SlowNodeInjector;
 use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::cluster::Cluster;
 
@@ -89,6 +96,18 @@ impl SwarmRun {
     /// # Ok::<_, chinwag_sim::ClusterError>(())
     /// ```
     pub fn simulate(seed: u64) -> Result<Self, ClusterError> {
+        let mut run = Self::simulate_cases(seed)?;
+        let loads = ExcessLoad::draw(&mut separate_rng(seed, "loads"));
+        if run.violation.is_none() && !loads.is_empty() {
+            let overload = Self::simulate_overload(seed, &loads)?;
+            run.operations += overload.operations;
+            run.virtual_time += overload.virtual_time;
+            run.violation = overload.violation;
+        }
+        Ok(run)
+    }
+
+    fn simulate_cases(seed: u64) -> Result<Self, ClusterError> {
         virtual_time_runtime().block_on(async {
             let mut rng = StdRng::seed_from_u64(seed);
             let plan = SwarmPlan::draw(&mut rng);
@@ -96,10 +115,36 @@ impl SwarmRun {
             let testbed = Testbed::simulated_with(FaultTable::new(seed), disks);
             let mut cluster = Box::pin(start_cluster(&plan, testbed, seed)).await?;
             let state = SwarmState::new(plan, cluster.clients().clone());
-            let violation = Box::pin(run(&mut cluster, &state, rng)).await.err();
+            let slow_nodes = SlowNodeInjector::new(&state.plan, separate_rng(seed, "slow nodes"));
+            let violation = Box::pin(run(&mut cluster, &state, slow_nodes, rng)).await.err();
             Ok(state.finish(violation))
         })
     }
+
+    /// Applies `loads` to a new cluster with the seed's settings.
+    fn simulate_overload(seed: u64, loads: &[ExcessLoad]) -> Result<Self, ClusterError> {
+        virtual_time_runtime().block_on(async {
+            let plan = SwarmPlan::draw(&mut StdRng::seed_from_u64(seed));
+            let testbed = Testbed::simulated(FaultTable::new(seed));
+            let mut cluster = Box::pin(start_cluster(&plan, testbed, seed)).await?;
+            let state = SwarmState::new(plan, cluster.clients().clone());
+            let check = Box::pin(async {
+                wait_for(&mut cluster, unfinished_recovery).await?;
+                create_buckets(&mut cluster, &state.plan).await?;
+                let mut rng = separate_rng(seed, "overload");
+                overload::check(&mut cluster, &state, loads, &mut rng)
+                    .await
+                    .map_err(SwarmViolation::of_cluster)
+            });
+            let violation = check.await.err();
+            Ok(state.finish(violation))
+        })
+    }
+}
+
+/// Returns a generator whose draws do not change the seed's other draws, on which recorded seeds depend.
+fn separate_rng(seed: u64, purpose: &str) -> StdRng {
+    StdRng::seed_from_u64(xxh3_64_with_seed(purpose.as_bytes(), seed))
 }
 
 /// Starts a cluster at the plan's initial version. Nodes of an older release are then restarted with the newest one.
@@ -120,7 +165,12 @@ async fn start_cluster(plan: &SwarmPlan, testbed: Testbed, seed: u64) -> Result<
     Ok(cluster)
 }
 
-async fn run(cluster: &mut Cluster, state: &SwarmState, mut rng: StdRng) -> Result<(), SwarmViolation> {
+async fn run(
+    cluster: &mut Cluster,
+    state: &SwarmState,
+    slow_nodes: SlowNodeInjector,
+    mut rng: StdRng,
+) -> Result<(), SwarmViolation> {
     wait_for(cluster, unfinished_recovery).await?;
     create_buckets(cluster, &state.plan).await?;
     if state.plan.starts_used {
@@ -136,7 +186,7 @@ async fn run(cluster: &mut Cluster, state: &SwarmState, mut rng: StdRng) -> Resu
     }
     let faults = async {
         FaultInjector::new(cluster, state, StdRng::from_rng(&mut rng))
-            .run()
+            .run(slow_nodes)
             .await
             .map_err(SwarmViolation::of_cluster)?;
         wait_for(cluster, unfinished_recovery).await?;
@@ -257,4 +307,16 @@ fn unfinished_recovery(cluster: &Cluster) -> Option<String> {
 fn unreclaimed_space(cluster: &Cluster) -> Option<String> {
     let (node, keys) = cluster.tombstones().into_iter().find(|&(_, keys)| keys > 0)?;
     Some(format!("{node} still stores {keys} deleted or expired keys"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_excess_load_leaves_other_requests_fast() {
+        for &load in <ExcessLoad as strum::VariantArray>::VARIANTS {
+            assert_eq!(SwarmRun::simulate_overload(1, &[load]).unwrap().violation, None, "{load}");
+        }
+    }
 }

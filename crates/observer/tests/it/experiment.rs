@@ -10,6 +10,7 @@ mod regions;
 mod routing;
 mod scans;
 mod sessions;
+mod slowdowns;
 mod unreachable;
 mod untraced;
 mod write_period;

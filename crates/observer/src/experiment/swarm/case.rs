@@ -59,6 +59,10 @@ impl SwarmState {
         }
     }
 
+    pub(super) fn count_operation(&self) {
+        self.operations.update(|count| count + 1);
+    }
+
     pub(super) fn log(&self, case: Option<&str>, event: &str) {
         let line = format!(
             "\n  {:8.3} s  {}",
@@ -167,7 +171,7 @@ impl<'a> Case<'a> {
         request: impl AsyncFnOnce(Client) -> Result<T, E>,
     ) -> Result<T, E> {
         let state = self.state;
-        state.operations.update(|count| count + 1);
+        state.count_operation();
         state.coverage.borrow_mut().record(self.feature, &state.active_faults.borrow());
         let result = request(state.clients[node].strict(true)).await;
         let outcome = result.as_ref().map_or_else(ToString::to_string, |_| "ok".to_owned());

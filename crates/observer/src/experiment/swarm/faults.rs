@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::case::SwarmState;
 use super::plan::{LONG_OUTAGE, START_PERIOD, pick};
+use super::slow_nodes::SlowNodeInjector;
 use super::{SwarmFault, links};
 use crate::experiment::cluster::Cluster;
 
@@ -81,9 +82,9 @@ impl<'a> FaultInjector<'a> {
     }
 
     /// Injects faults while the cases run. Returns when the last episode has ended.
-    pub(super) async fn run(mut self) -> Result<(), ClusterError> {
+    pub(super) async fn run(mut self, mut slow_nodes: SlowNodeInjector) -> Result<(), ClusterError> {
         let end = Instant::now() + START_PERIOD + self.state.plan.outage() + FINAL_PERIOD;
-        while Instant::now() < end || !self.episodes.is_empty() {
+        while Instant::now() < end || !self.episodes.is_empty() || slow_nodes.active_fault().is_some() {
             let pause = Duration::from_millis(self.rng.random_range(0..6000));
             self.cluster.wait_until(Instant::now() + pause).await?;
             self.cluster.replicas().record_configurations();
@@ -97,7 +98,9 @@ impl<'a> FaultInjector<'a> {
                 self.episodes.push(episode);
                 self.state.fault_begun.notify_waiters();
             }
-            self.state.set_active_faults(self.episodes.iter().map(|episode| episode.fault).collect());
+            slow_nodes.step(self.cluster, self.state, end);
+            let faults = self.episodes.iter().map(|episode| episode.fault);
+            self.state.set_active_faults(faults.chain(slow_nodes.active_fault()).collect());
         }
         Ok(())
     }
@@ -132,6 +135,7 @@ impl<'a> FaultInjector<'a> {
             SwarmFault::Crash | SwarmFault::LongOutage | SwarmFault::Removal => self.kill(node).await?,
             SwarmFault::Shutdown => self.cluster.stop(node).await?,
             SwarmFault::Pause => self.cluster.pause(node, lasting),
+            SwarmFault::SlowNode => unreachable!("no plan lists this fault"),
             SwarmFault::NetworkPartition => {
                 let companion = pick(&mut self.rng, &self.state.plan.nodes);
                 let (left, right): (Vec<_>, Vec<_>) = self
@@ -243,8 +247,11 @@ impl<'a> FaultInjector<'a> {
                 self.cluster.wait_until(Instant::now() + Duration::from_secs(10)).await?;
                 self.cluster.restart(node).await?;
             }
-            SwarmFault::Pause | SwarmFault::ClockCorrection | SwarmFault::FullDisk | SwarmFault::IoErrors => {
-            }
+            SwarmFault::Pause
+            | SwarmFault::SlowNode
+            | SwarmFault::ClockCorrection
+            | SwarmFault::FullDisk
+            | SwarmFault::IoErrors => {}
         }
         Ok(())
     }

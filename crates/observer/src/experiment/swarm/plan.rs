@@ -112,6 +112,8 @@ pub enum SwarmFault {
     Decommission,
     /// A node is killed and removed, and later returns.
     Removal,
+    /// A node's processor is slow.
+    SlowNode,
 }
 
 impl SwarmFault {
@@ -120,7 +122,7 @@ impl SwarmFault {
         matches!(self, Self::DiskLoss | Self::Corruption | Self::Rollback | Self::Removal)
     }
 
-    /// True if the fault can hold a request back in the network.
+    /// True if the fault can hold a request back in the network, or before a node reads the request.
     pub(super) const fn delays_messages(self) -> bool {
         matches!(
             self,
@@ -129,6 +131,7 @@ impl SwarmFault {
                 | Self::PacketLoss
                 | Self::BrokenLink
                 | Self::SlowLinks
+                | Self::SlowNode
         )
     }
 
@@ -177,7 +180,8 @@ impl SwarmPlan {
         let faults: Vec<_> = SwarmFault::VARIANTS
             .iter()
             .copied()
-            .filter(|fault| rng.random_bool(fault.probability()))
+            // `SlowNodeInjector` draws its fault from a separate generator.
+            .filter(|&fault| fault != SwarmFault::SlowNode && rng.random_bool(fault.probability()))
             .collect();
         let fewest_nodes = if faults.iter().any(|fault| fault.changes_the_ring()) { 4 } else { 3 };
         let shape = ClusterShape::Nodes(rng.random_range(fewest_nodes..=5));

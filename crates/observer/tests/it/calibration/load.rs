@@ -13,7 +13,7 @@ use chinwag_observer::experiment::{
     SystemUnderTest,
 };
 use chinwag_observer::spec::ExperimentFile;
-use chinwag_observer::summary::{FaultKind, RunSummary};
+use chinwag_observer::summary::RunSummary;
 use chinwag_observer::sweep::RunSamples;
 use chinwag_observer::workload::Workload;
 use chinwag_sim::virtual_time_runtime;
@@ -292,24 +292,4 @@ fn run_is_undecided_only_beyond_the_capacity_of_the_processors() {
         let results = super::simulate(&text, 1);
         assert_eq!((results.undecided.is_some(), results.violations.len()), (is_overloaded, 0));
     }
-}
-
-#[test]
-fn slowdown_multiplies_the_service_time_of_a_node() {
-    let results = super::simulate(
-        "duration = '2s'\ntopology.nodes = 1\nreplication = { n = 1, consistency = 'one' }\n\
-         simulation = { client_latency = '50us', service_time = '1ms' }\n\
-         workload = { arrivals = 'closed', think = '50ms', clients = 1, reads = 1, records = 1 }\n\
-         step = [{ at = '500ms', slow = { node = 'node0', factor = 20 } }, \
-                 { at = '1s', slow = { node = 'node0', factor = 1 } }]",
-        1,
-    );
-    let summary = summarize(&results);
-    // A get takes the service time and a round trip of 0.1 ms.
-    let reads = json!(summary.service_time.reads);
-    for (figure, known_ms) in [("p50_ms", 1.1), ("max_ms", 20.1)] {
-        assert!((reads[figure].as_f64().unwrap() / known_ms - 1.0).abs() < 0.01, "{figure}: {reads}");
-    }
-    let periods = summary.faults.iter().map(|period| (period.kind, (period.to_ms - period.from_ms).round()));
-    assert_eq!(Vec::from_iter(periods), [(FaultKind::Slow, 500.0)]);
 }
