@@ -74,7 +74,10 @@ impl FuzzConnection {
     /// header may be mutated too or may start an anti-entropy exchange. Returns true if the node responded.
     async fn send(&mut self, request: Vec<u8>, rng: &mut StdRng) -> bool {
         if rng.random_ratio(9, 10) {
-            return matches!(timeout(RESPONSE_TIMEOUT, self.caller().await.call(&request)).await, Ok(Ok(_)));
+            return matches!(
+                timeout(RESPONSE_TIMEOUT, self.caller().await.call(&request.into())).await,
+                Ok(Ok(_))
+            );
         }
         let head = [&u32::try_from(request.len()).unwrap().to_le_bytes()[..], &[0; 8]].concat();
         let head = if rng.random() { head } else { mutated(&[head.into()], rng) };

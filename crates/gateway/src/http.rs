@@ -15,6 +15,7 @@ mod credentials;
 mod idempotency;
 mod inspect;
 mod keys;
+mod memory;
 mod multi_key;
 mod openapi;
 mod parameters;

@@ -130,7 +130,7 @@ impl Port {
                 continue;
             };
             let from = socket::canonical(from);
-            let Some(permit) = gateway.connections.try_acquire(from.ip().into(), 1) else {
+            let Some(permit) = gateway.connections.try_acquire(from.ip().into()) else {
                 gateway.metrics.connections(protocol).rejected.fetch_add(1, Relaxed);
                 if next_warning_at <= Instant::now() {
                     next_warning_at = Instant::now() + REJECTION_LOG_INTERVAL;

@@ -319,6 +319,7 @@ impl DevCluster {
                 resident_bytes: self.settings.resident_bytes,
                 is_embedded: true,
                 stall_detector: Some(node.stall_detector()),
+                memory: node.request_memory(),
                 ..GatewaySettings::new(Client::in_process(node.in_process()), node.authorizer())
             });
         }

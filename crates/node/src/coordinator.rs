@@ -111,13 +111,13 @@ impl Coordinator {
             safe_times,
             replica_handler: ReplicaHandler::new(peers.clone(), topology.clone(), replica.clone()),
             this: this.clone(),
+            pending: Mutex::new(PendingRequests::new(config.limits.memory_budget().replication)),
             config,
             context,
             peers,
             topology,
             replica,
             context_key,
-            pending: Mutex::default(),
             staleness_checks: StalenessChecks::new(),
             deadline_changed: Notify::new(),
             session_wait_permits: Arc::new(Semaphore::new(session_wait::WAITING_MAX)),
@@ -208,6 +208,7 @@ impl Coordinator {
                     }
                 }
                 CoordinatorAction::ResendLater { tag, replica } => self.resend_later(tag, replica),
+                CoordinatorAction::Abandon { tag, replica } => self.peers.abandon_request(replica, tag),
                 CoordinatorAction::Restart(request) => self.restart(*request),
                 CoordinatorAction::WaitForReplicas { id, since } => self.wait_for_replicas(id, since),
                 CoordinatorAction::RetryLater(request) => self.retry_later(*request),

@@ -20,15 +20,13 @@ impl Counter {
     }
 }
 
-/// Counts the connections and requests that an endpoint has rejected since it was opened.
+/// Counts the connections that an endpoint has rejected since it was opened.
 #[derive(Debug, Default)]
 pub(crate) struct RejectionCounters {
     /// Inbound handshakes that failed, because the other side was not authenticated or the connection broke.
     pub(crate) handshakes: Counter,
     /// Connections that were closed because of a protocol error.
     pub(crate) connections: Counter,
-    /// Client requests that timed out waiting for memory in admission control.
-    pub(crate) requests: Counter,
 }
 
 /// The peak load of one of a node's bounded queues. A full queue applies backpressure to its producers or

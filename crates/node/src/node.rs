@@ -11,6 +11,7 @@ use std::time::Duration;
 use chinwag_membership::ParameterMismatch;
 use chinwag_merkle::TreeKey;
 use chinwag_protocol::auth::Authorizer;
+use chinwag_protocol::memory::MemoryPool;
 use chinwag_protocol::socket::canonical;
 use chinwag_protocol::stall::StallDetector;
 use chinwag_protocol::tls::{NodeTls, RemoteParty};
@@ -48,7 +49,6 @@ use crate::repair::{
 };
 use crate::replica::{Replica, ReplicaHandler};
 use crate::service::{Listeners, NodeService, RespFrontEnds, WatchRegistry};
-use crate::transport::admission::MemoryLimiter;
 use crate::transport::data::ConnectionPool;
 use crate::transport::endpoint::{CertificateSources, Endpoint, EndpointError};
 use crate::transport::gossip::GossipTransport;
@@ -252,6 +252,11 @@ impl Node {
         self.service.context.stalls.clone()
     }
 
+    /// Returns the memory for the requests and responses of the node's clients, for a gateway in the same process.
+    pub fn request_memory(&self) -> MemoryPool {
+        self.service.listeners.admission.memory.clone()
+    }
+
     /// Changes [`NodeLimits::repair_bandwidth`](crate::NodeLimits::repair_bandwidth).
     pub fn set_repair_bandwidth(&self, bytes_per_second: u64) {
         self.service.repair.bandwidth().set(bytes_per_second);
@@ -402,13 +407,7 @@ fn run(opened: OpenedNode, secret: &ClusterSecret) -> Node {
         tree_key(secret),
     );
     let gossip = GossipTransport::start(gossip, gossip_address, dial_timeout, context.clone(), datagrams);
-    let listeners = Listeners {
-        endpoints,
-        datagrams: gossip.datagrams.clone(),
-        request_tasks: new_tasks(),
-        streams: new_tasks(),
-        closing: context.stop.child_token(),
-    };
+    let listeners = Listeners::new(endpoints, gossip.datagrams.clone(), &config, &context, new_tasks);
     let gossip_task = GossipTask::new(
         config.clone(),
         context.clone(),
@@ -537,13 +536,12 @@ async fn serve(service: Arc<NodeService>, endpoint: Endpoint) {
         request_tasks: service.listeners.request_tasks.clone(),
         queues: service.context.queues.clone(),
         authorizer: service.access.authorizer.clone(),
-        memory_limiter: MemoryLimiter::new(service.config.limits.memory_budget().requests),
+        admission: service.listeners.admission.clone(),
         closing: closing.clone(),
         stop: service.context.stop.clone(),
         streams: service.listeners.streams.clone(),
         rejections: endpoint.rejections.clone(),
         message_tap: endpoint.message_tap.clone(),
-        processor: endpoint.processor.clone(),
     };
     let handle = move |party, connection: quinn::Connection| {
         if party == RemoteParty::Member {

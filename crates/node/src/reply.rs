@@ -1,15 +1,16 @@
 //! Handles for sending a response: over the stream on which the request arrived, or to a client in this
-//! process.
+//! process. A response counts against its connection's memory until the other side has acknowledged it.
 
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_protocol::codec;
 use chinwag_protocol::compat::LeveledResponse;
-use chinwag_protocol::frame::{EnqueueError, FrameSender};
+use chinwag_protocol::frame::{EnqueueError, FrameAdmission, FrameSender, QueuedFrames, SMALL_BYTES_MAX};
+use chinwag_protocol::memory::{MemoryAccount, MemoryCharge};
 use chinwag_protocol::wire::{ErrorResponse, Response};
 use chinwag_topology::ClusterVersion;
 use serde::de::DeserializeOwned;
@@ -23,6 +24,19 @@ use crate::counters::{QueueHighWaterMarks, RejectionCounters};
 /// The number of a stream's request permits that deliberately delayed responses may never use.
 const RESERVED_PERMITS: usize = 128;
 
+/// Starts a client's read again, after its response did not fit in the connection's memory.
+pub(crate) trait ReadRepeater: Send + Sync {
+    /// Executes `read` once there is memory for a response of `length` bytes, or rejects it.
+    fn repeat_read(self: Arc<Self>, read: RepeatableRead, length: usize, reply: ReplyHandle);
+}
+
+/// An encoded client request that changes nothing.
+#[derive(Debug, Clone)]
+pub(crate) struct RepeatableRead {
+    pub(crate) body: Bytes,
+    pub(crate) arrived_at: Instant,
+}
+
 /// The sending half of a stream on which a client or peer sends requests.
 #[derive(Debug)]
 pub(crate) struct ResponseStream {
@@ -30,6 +44,8 @@ pub(crate) struct ResponseStream {
     /// The protocol level of the connection.
     pub(crate) level: Option<u16>,
     pub(crate) frames: FrameSender,
+    pub(crate) memory: MemoryAccount,
+    pub(crate) repeater: Weak<dyn ReadRepeater>,
     pub(crate) queues: Arc<QueueHighWaterMarks>,
     /// Counts the connections that are closed for protocol errors.
     pub(crate) rejections: Arc<RejectionCounters>,
@@ -47,20 +63,36 @@ impl ResponseStream {
         self.round_trip_us.store(round_trip_us, Ordering::Relaxed);
     }
 
-    /// Sends the response to `call`. If it exceeds the message size limit, sends the result of `too_long`
-    /// instead.
-    pub(crate) fn send<T: LeveledResponse>(&self, call: u64, response: &T, too_long: impl FnOnce(&str) -> T) {
-        let Self { frames, queues, last_response_bytes, .. } = self;
-        queues.response_frames.record(frames.queued() + 1);
-        let converted = if self.level == Some(2) { response.to_level_2() } else { None };
-        match frames.push(call, converted.as_ref().unwrap_or(response)) {
-            Ok(bytes) => last_response_bytes.store(bytes, Ordering::Relaxed),
-            Err(EnqueueError::TooLong) => {
-                frames.push(call, &too_long("the response exceeds the message size limit")).ok();
+    /// Sends the response to a peer's `call`. Sends the result of `failure` instead if the response exceeds the message
+    /// size limit, or if it is large and earlier responses have used up the peer's memory.
+    pub(crate) fn send<T: LeveledResponse>(&self, call: u64, response: &T, failure: impl FnOnce(&str) -> T) {
+        let admit = |length, ahead: QueuedFrames| {
+            if length <= SMALL_BYTES_MAX || !ahead.is_full() {
+                return Ok(Some(self.memory.charge(length)));
             }
-            // The stream is closed, so the response has no receiver.
-            Err(EnqueueError::Closed) => {}
+            self.memory.try_reserve(length).map(Some).ok_or(EnqueueError::Full)
+        };
+        if let Err(error) = self.push(call, response, admit) {
+            self.send_error(call, &failure(&format!("cannot send the response: {error}")));
         }
+    }
+
+    /// Sends a short response, even beyond the connection's memory. Does nothing if the stream is closed.
+    pub(crate) fn send_error<T: LeveledResponse>(&self, call: u64, response: &T) {
+        self.push(call, response, |length, _| Ok(Some(self.memory.charge(length)))).ok();
+    }
+
+    fn push<T: LeveledResponse>(
+        &self,
+        call: u64,
+        response: &T,
+        admit: impl FnOnce(usize, QueuedFrames) -> FrameAdmission,
+    ) -> Result<(), EnqueueError> {
+        let converted = if self.level == Some(2) { response.to_level_2() } else { None };
+        self.frames.push(call, converted.as_ref().unwrap_or(response), |length, ahead| {
+            self.last_response_bytes.store(length, Ordering::Relaxed);
+            admit(length, ahead).inspect(|_| self.queues.response_frames.record(ahead.count + 1))
+        })
     }
 
     /// Closes the connection because of a protocol error.
@@ -69,23 +101,52 @@ impl ResponseStream {
     }
 }
 
-/// The permits that a request holds while it is in flight: one of its stream's request permits and, for a
-/// client request, memory.
-type Permits = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
-
 /// The handle for responding to one request. The request counts as in flight as long as the handle exists.
 #[derive(Debug)]
 pub(crate) struct ReplyHandle {
-    stream: Arc<ResponseStream>,
+    pub(crate) stream: Arc<ResponseStream>,
     call: u64,
-    permits: Option<Permits>,
+    /// One of the stream's request permits.
+    permit: Option<OwnedSemaphorePermit>,
+    /// The memory of a client's request, which passes to the response.
+    pub(crate) memory: Option<MemoryCharge>,
+    pub(crate) read: Option<RepeatableRead>,
     _in_flight: TaskTrackerToken,
 }
 
 impl ReplyHandle {
     /// See [`ResponseStream::send`].
-    pub(crate) fn send<T: LeveledResponse>(self, response: &T, too_long: impl FnOnce(&str) -> T) {
-        self.stream.send(self.call, response, too_long);
+    pub(crate) fn send<T: LeveledResponse>(self, response: &T, failure: impl FnOnce(&str) -> T) {
+        self.stream.send(self.call, response, failure);
+    }
+
+    /// Sends a response to a client. Returns false if the request is repeated instead, because it is a read whose
+    /// response does not fit in memory now.
+    fn send_to_client(mut self, response: &Response) -> bool {
+        let mut memory = self.memory.take().unwrap_or_else(|| self.stream.memory.charge(0));
+        let mut needed = 0;
+        let pushed = self.stream.push(self.call, response, |length, _| {
+            needed = length;
+            let fits = if self.read.is_some() { memory.try_set(length) } else { memory.try_overdraw(length) };
+            if fits { Ok(Some(memory)) } else { Err(EnqueueError::Full) }
+        });
+        let error = match pushed {
+            Ok(()) | Err(EnqueueError::Closed) => return true,
+            Err(EnqueueError::TooLong) => {
+                ErrorResponse::internal("the response exceeds the message size limit")
+            }
+            Err(EnqueueError::Full) => match self.read.clone().zip(self.stream.repeater.upgrade()) {
+                Some((read, repeater)) => {
+                    repeater.repeat_read(read, needed, self);
+                    return false;
+                }
+                None => ErrorResponse::unknown(
+                    "the node has served the request, but has no memory for the response",
+                ),
+            },
+        };
+        self.stream.send_error(self.call, &Response::Error(error));
+        true
     }
 
     /// Returns the estimated round-trip time to the requester.
@@ -129,8 +190,8 @@ impl<'a> ReplyBatch<'a> {
     }
 
     /// Decodes the request in a frame. Closes the connection if the frame is malformed.
-    pub(crate) fn decode<T: DeserializeOwned>(&self, body: Bytes) -> Option<T> {
-        codec::decode(&body).inspect_err(|_malformed| self.stream.close_for_protocol_error()).ok()
+    pub(crate) fn decode<T: DeserializeOwned>(&self, body: &[u8]) -> Option<T> {
+        codec::decode(body).inspect_err(|_malformed| self.stream.close_for_protocol_error()).ok()
     }
 
     /// Backpressure: waits until the stream's send queue has space. Called before each request, so that a
@@ -140,12 +201,14 @@ impl<'a> ReplyBatch<'a> {
     }
 
     /// Returns the handle for responding to `call` later.
-    pub(crate) fn defer(&mut self, call: u64, memory: Option<OwnedSemaphorePermit>) -> ReplyHandle {
+    pub(crate) fn defer(&mut self, call: u64) -> ReplyHandle {
         let permit = self.permits.split(1).expect("one permit was acquired for each request");
         ReplyHandle {
             stream: self.stream.clone(),
             call,
-            permits: Some((permit, memory)),
+            permit: Some(permit),
+            memory: None,
+            read: None,
             _in_flight: self.request_tasks.token(),
         }
     }
@@ -177,12 +240,18 @@ impl ClientReply {
     }
 
     pub(crate) fn send(self, response: Result<Response, ErrorResponse>) {
+        self.try_send(response);
+    }
+
+    /// Like [`send`](Self::send), but returns false if the request will be [repeated](ReadRepeater) instead.
+    pub(crate) fn try_send(self, response: Result<Response, ErrorResponse>) -> bool {
         let response = response.unwrap_or_else(Response::Error);
         match self.to {
-            Recipient::Stream(reply) => {
-                reply.send(&response, |reason| Response::Error(ErrorResponse::internal(reason)))
+            Recipient::Stream(reply) => reply.send_to_client(&response),
+            Recipient::InProcess { sender, .. } => {
+                sender.send(response).ok();
+                true
             }
-            Recipient::InProcess { sender, .. } => drop(sender.send(response)),
         }
     }
 
@@ -191,7 +260,8 @@ impl ClientReply {
     pub(crate) async fn release_and_wait_closed(&mut self) {
         match &mut self.to {
             Recipient::Stream(reply) => {
-                drop(reply.permits.take());
+                reply.permit = None;
+                reply.memory = None;
                 reply.stream.connection.closed().await;
             }
             Recipient::InProcess { sender, .. } => sender.closed().await,
@@ -219,7 +289,7 @@ impl ClientReply {
     /// Releases the request's memory. Returns true if a short response can be delayed without blocking other
     /// requests on the stream.
     pub(crate) fn release_memory(&mut self) -> bool {
-        let Recipient::Stream(ReplyHandle { permits: Some((permit, memory)), .. }) = &mut self.to else {
+        let Recipient::Stream(ReplyHandle { permit: Some(permit), memory, .. }) = &mut self.to else {
             return true;
         };
         *memory = None;

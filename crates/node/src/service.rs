@@ -25,7 +25,8 @@ use std::vec::Drain;
 
 use bytes::Bytes;
 use chinwag_membership::KeySpace;
-use chinwag_protocol::frame::{Frame, FrameReader};
+use chinwag_protocol::codec;
+use chinwag_protocol::frame::FrameReader;
 use chinwag_protocol::register::OperationId;
 use chinwag_protocol::wire::{
     ErrorResponse, LocateResponse, MemberInfo, Request, RequestHandler, Response, RingInfo, ZoneInfo,
@@ -39,7 +40,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 pub(crate) use watches::WatchRegistry;
 
-use crate::cluster::wire::{PeerRequest, PeerResponse};
+use crate::cluster::wire::PeerResponse;
 use crate::cluster::{AccessControl, Peers, ResponseHandler, RpcError, Topology};
 use crate::config::Config;
 use crate::context::{NodeContext, TaskGroup};
@@ -48,9 +49,11 @@ use crate::coordinator::{ClientGet, Coordinator};
 use crate::registers::{RegisterService, is_paxos_tag};
 use crate::repair::{RepairService, anti_entropy};
 use crate::replica::{Replica, ReplicaHandler};
-use crate::reply::{ClientReply, ReplyBatch, ReplyHandle, ResponseStream};
+use crate::reply::{ClientReply, ReadRepeater, RepeatableRead, ReplyBatch, ReplyHandle, ResponseStream};
+use crate::transport::admission::{AdmissionControl, QueuePosition, memory_for, memory_wait};
 use crate::transport::endpoint::Endpoint;
 use crate::transport::gossip::DatagramCounters;
+use crate::transport::inbox::ReceivedRequest;
 use crate::transport::serve::StreamService;
 
 /// All components of a running node, and the listeners through which it receives requests.
@@ -84,6 +87,7 @@ impl fmt::Debug for NodeService {
 pub(crate) struct Listeners {
     /// The data endpoint, for peers and clients, and the gossip endpoint.
     pub(crate) endpoints: [Endpoint; 2],
+    pub(crate) admission: Arc<AdmissionControl>,
     pub(crate) datagrams: Arc<DatagramCounters>,
     /// Tracks the requests in flight.
     pub(crate) request_tasks: TaskGroup,
@@ -91,6 +95,26 @@ pub(crate) struct Listeners {
     pub(crate) streams: TaskGroup,
     /// Cancelled when the node stops accepting requests.
     pub(crate) closing: CancellationToken,
+}
+
+impl Listeners {
+    pub(crate) fn new(
+        endpoints: [Endpoint; 2],
+        datagrams: Arc<DatagramCounters>,
+        config: &Config,
+        context: &NodeContext,
+        new_tasks: impl Fn() -> TaskGroup,
+    ) -> Self {
+        let processor = endpoints[0].processor.clone();
+        Self {
+            endpoints,
+            admission: AdmissionControl::new(&config.limits, context.stalls.clone(), processor).into(),
+            datagrams,
+            request_tasks: new_tasks(),
+            streams: new_tasks(),
+            closing: context.stop.child_token(),
+        }
+    }
 }
 
 impl ResponseHandler for NodeService {
@@ -111,26 +135,23 @@ impl StreamService for NodeService {
 
     async fn dispatch_peer_batch(
         self: &Arc<Self>,
-        frames: Drain<'_, Frame>,
-        mut replies: ReplyBatch<'_>,
+        batch: Drain<'_, ReceivedRequest>,
+        replies: ReplyBatch<'_>,
     ) -> Option<()> {
-        let mut requests: Vec<(u64, PeerRequest)> = Vec::with_capacity(frames.len());
-        for Frame { call, body } in frames {
-            requests.push((call, replies.decode(body)?));
-        }
-        self.peers.rpcs_received.add(requests.len() as u64);
-        if let count @ 1.. = requests.iter().filter(|(_, request)| request.is_foreground()).count() {
-            self.context.foreground_load.record_requests(count as u64, Instant::now());
-        }
-        for (call, request) in requests {
-            replies.wait_for_capacity().await;
-            self.dispatch_peer_request(request, call, &mut replies);
-        }
-        Some(())
+        self.admit_peer_requests(batch, replies).await
     }
 
-    fn dispatch_client_request(self: &Arc<Self>, request: Request, reply: ReplyHandle) {
-        self.handle_client_request(request, reply.into());
+    fn dispatch_client_request(
+        self: &Arc<Self>,
+        mut request: Request,
+        arrived_at: Instant,
+        reply: ReplyHandle,
+    ) {
+        let reply = ClientReply::from(reply);
+        match self.listeners.admission.deduct_wait(request.timeout_ms_mut(), reply.began - arrived_at) {
+            Ok(()) => self.handle_client_request(request, reply),
+            Err(error) => self.coordinator.outcomes.reject(&request, reply, error),
+        }
     }
 
     fn reject_client_request(&self, request: &Request, reply: ReplyHandle, error: ErrorResponse) {
@@ -147,16 +168,36 @@ impl StreamService for NodeService {
     }
 }
 
+impl ReadRepeater for NodeService {
+    fn repeat_read(self: Arc<Self>, read: RepeatableRead, length: usize, mut reply: ReplyHandle) {
+        let Ok(mut request) = codec::decode(&read.body) else { return reply.close_for_protocol_error() };
+        self.context.tasks.clone().spawn(async move {
+            let reserve =
+                reply.stream.memory.reserve(memory_for(length), memory_wait(&mut request, read.arrived_at));
+            reply.memory = self.context.run_until_cancelled(reserve).await.flatten();
+            if reply.memory.is_some() {
+                self.dispatch_client_request(request, read.arrived_at, reply);
+            } else {
+                self.reject_client_request(&request, reply, self.listeners.admission.reject_for_memory());
+            }
+        });
+    }
+}
+
 impl RequestHandler for NodeService {
-    fn handle_request(self: Arc<Self>, request: Request) -> oneshot::Receiver<Response> {
+    fn handle_request(self: Arc<Self>, mut request: Request) -> oneshot::Receiver<Response> {
         let (sender, receiver) = oneshot::channel();
         let reply = ClientReply::in_process(sender, self.listeners.request_tasks.token());
-        if self.listeners.closing.is_cancelled() {
-            let error =
-                ErrorResponse::unavailable("this node is shutting down").with_hint("connect to another node");
-            self.coordinator.outcomes.reject(&request, reply, error);
+        let admitted = if self.listeners.closing.is_cancelled() {
+            Err(ErrorResponse::unavailable("this node is shutting down").with_hint("connect to another node"))
         } else {
-            self.handle_client_request(request, reply);
+            self.listeners
+                .admission
+                .check_backlog(request.timeout_ms_mut().copied(), QueuePosition::default())
+        };
+        match admitted {
+            Ok(()) => self.handle_client_request(request, reply),
+            Err(error) => self.coordinator.outcomes.reject(&request, reply, error),
         }
         receiver
     }

@@ -8,4 +8,5 @@ pub(crate) mod admission;
 pub(crate) mod data;
 pub(crate) mod endpoint;
 pub(crate) mod gossip;
+pub(crate) mod inbox;
 pub(crate) mod serve;

@@ -9,7 +9,7 @@
 //! 2. Messages: [`wire`], [`session`], [`typed`], [`register`], [`staleness`], [`listing`], [`admin`] and
 //!    [`metrics`].
 //! 3. Transport: [`codec`] (encoding), [`frame`] (multiplexing calls on one stream), [`socket`] (UDP
-//!    sockets) and [`stall`] (requests that waited in a paused server).
+//!    sockets), [`memory`] (the share of each connection) and [`stall`] (requests that waited in a paused server).
 //!
 //! Only the items that `chinwag-client` re-exports have a stable API.
 
@@ -24,6 +24,7 @@ pub mod frame;
 pub mod ids;
 mod level;
 pub mod listing;
+pub mod memory;
 pub mod metrics;
 #[cfg(feature = "pinned")]
 pub mod pinned;

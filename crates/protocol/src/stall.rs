@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_consensus::register::Expectation;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep_until};
 
 use crate::wire::ErrorResponse;
 
@@ -52,6 +52,7 @@ pub struct StallDetector {
     uptime: Box<dyn Fn() -> Duration + Send + Sync>,
     state: Mutex<StallState>,
     rejected_writes: AtomicU64,
+    standing_delay_us: AtomicU64,
 }
 
 /// All times are uptimes.
@@ -68,13 +69,19 @@ impl StallDetector {
     /// Creates a detector, which reports no stall until it is [run](Self::run). `uptime` returns the time since the
     /// server's start, if possible including any suspension of the machine.
     pub fn new(uptime: impl Fn() -> Duration + Send + Sync + 'static) -> Self {
-        Self { uptime: Box::new(uptime), state: Mutex::default(), rejected_writes: AtomicU64::new(0) }
+        Self {
+            uptime: Box::new(uptime),
+            state: Mutex::default(),
+            rejected_writes: AtomicU64::new(0),
+            standing_delay_us: AtomicU64::new(0),
+        }
     }
 
     /// Records that the calling thread is running. Never returns. `idle_time` returns the total time for which the
     /// thread has had no work, or zero if that time is not measured.
     pub async fn run(&self, idle_time: impl Fn() -> Duration) {
         let mut was_idle = true;
+        let mut last_delay = Duration::ZERO;
         loop {
             let stall = self.state.lock().tick((self.uptime)(), was_idle);
             if let Some(stall) = stall {
@@ -84,9 +91,19 @@ impl StallDetector {
                 );
             }
             let idle = idle_time();
-            sleep(TICK).await;
+            let due = Instant::now() + TICK;
+            sleep_until(due).await;
+            let delay = due.elapsed();
+            let standing = delay.min(std::mem::replace(&mut last_delay, delay));
+            self.standing_delay_us.store(standing.as_micros().try_into().unwrap_or(u64::MAX), Relaxed);
             was_idle = idle.is_zero() || idle_time() > idle;
         }
+    }
+
+    /// Returns how long a task has lately waited for the thread: the shorter delay of the last two ticks. A single pause
+    /// therefore does not count.
+    pub fn standing_delay(&self) -> Duration {
+        Duration::from_micros(self.standing_delay_us.load(Relaxed))
     }
 
     /// Returns true if the server was stalled, or was draining its sockets, at any time in the last `period`.

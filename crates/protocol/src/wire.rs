@@ -21,7 +21,7 @@ pub use crate::error::{ErrorCode, ErrorResponse};
 use crate::listing::{ChangesRequest, ChangesResponse, ListRequest, ListResponse};
 use crate::metrics::Metric;
 pub use crate::put::{Mutation, PutRequest};
-use crate::register::{OperationId, RegisterRequest, RegisterResponse};
+use crate::register::{OperationId, RegisterOperation, RegisterRequest, RegisterResponse};
 use crate::session::WireSessionToken;
 use crate::staleness::{MaxStaleness, Staleness};
 use crate::typed::{Ttl, TypedResult, TypedValue};
@@ -177,6 +177,28 @@ impl Request {
     /// The node sends keepalives until it responds, and the client waits for as long as they arrive.
     pub const fn is_transfer(&self) -> bool {
         matches!(self, Self::Bulk(_) | Self::Repair(_))
+    }
+
+    /// Returns true if the request only reads data, so that a node may execute it again.
+    pub fn is_read(&self) -> bool {
+        match self {
+            Self::Register(request) => request.operation == RegisterOperation::Read,
+            _ => {
+                matches!(self, Self::Get { .. } | Self::List(_) | Self::ListConflicts(_) | Self::Dump { .. })
+            }
+        }
+    }
+
+    /// Returns the timeout in milliseconds of a read, a write or a listing, and `None` for other requests.
+    pub fn timeout_ms_mut(&mut self) -> Option<&mut u32> {
+        match self {
+            Self::Get { options, .. } | Self::Put(PutRequest { options, .. }) => {
+                Some(&mut options.timeout_ms)
+            }
+            Self::Register(request) => Some(&mut request.timeout_ms),
+            Self::List(request) | Self::ListConflicts(request) => Some(&mut request.coverage.timeout_ms),
+            _ => None,
+        }
     }
 }
 

@@ -84,6 +84,7 @@ impl NodeGateway {
         let gateway = listener.serve(GatewaySettings {
             is_embedded: true,
             stall_detector: Some(node.stall_detector()),
+            memory: node.request_memory(),
             register_client: register_client.clone(),
             ..options.into_settings(Client::in_process(node.in_process()), node.authorizer())
         });

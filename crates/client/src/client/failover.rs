@@ -1,5 +1,6 @@
 //! Sends a request to one node after another, until a node serves it or a repetition would be unsafe.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -82,7 +83,7 @@ impl Client {
             let result = if request.is_transfer() {
                 Ok(transfers.request(request).await)
             } else {
-                timeout_at(deadline, caller.request(request)).await
+                timeout_at(deadline, caller.request_by(request, deadline)).await
             };
             let error = match result {
                 Ok(Ok(response)) => match decode_response(&response) {
@@ -100,6 +101,11 @@ impl Client {
                         return response;
                     }
                 },
+                Ok(Err(CallError::Busy)) if is_replica => {
+                    earlier_error = Some(send_queue_error(address));
+                    continue;
+                }
+                Ok(Err(CallError::Busy)) => return Err(send_queue_error(address)),
                 Ok(Err(CallError::TooLong)) => {
                     return Err(ErrorResponse::invalid(CallError::TooLong.to_string()).into());
                 }
@@ -139,6 +145,15 @@ impl Client {
             }
         }
     }
+}
+
+/// Returns the error for a request that was not sent, because it would have expired in the send queue.
+pub(super) fn send_queue_error(address: SocketAddr) -> RequestError {
+    ErrorResponse::overloaded(format!(
+        "this client has more requests than its connection to {address} can carry"
+    ))
+    .with_hint("retry after a short delay, or send fewer requests at a time")
+    .into()
 }
 
 /// Sets no timer, because the node enforces the request's timeout.

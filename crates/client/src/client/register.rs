@@ -16,9 +16,9 @@ use chinwag_protocol::tls::{DialError, certificate_rejection};
 use chinwag_protocol::typed::{Expiry, Ttl};
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse, Request, Response};
 use futures_util::future::BoxFuture;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 
-use super::failover::{RESPONSE_GRACE, decode_response, send_in_process};
+use super::failover::{RESPONSE_GRACE, decode_response, send_in_process, send_queue_error};
 use super::{Client, RequestError, Transport, to_timeout_ms, unexpected_response};
 use crate::connections::NodeConnection;
 use crate::ids::IssuedId;
@@ -531,7 +531,8 @@ async fn call_node(
     attempt_timeout: Duration,
 ) -> Result<Response, RequestError> {
     let address = node.address;
-    let error = match timeout(attempt_timeout + RESPONSE_GRACE, node.caller.request(request)).await {
+    let deadline = Instant::now() + attempt_timeout + RESPONSE_GRACE;
+    let error = match timeout_at(deadline, node.caller.request_by(request, deadline)).await {
         Ok(Ok(response)) => return decode_response(&response),
         Ok(Err(error)) => error,
         Err(_elapsed) => return Err(RequestError::TimedOut(address)),
@@ -540,7 +541,8 @@ async fn call_node(
         (Some(reason), _) => RequestError::from_dial(address, reason),
         (None, CallError::Lost | CallError::Stalled) => RequestError::ConnectionLost(address),
         (None, CallError::TooLong) => ErrorResponse::invalid(error.to_string()).into(),
-        (None, CallError::NotSent | CallError::Busy) => {
+        (None, CallError::Busy) => send_queue_error(address),
+        (None, CallError::NotSent) => {
             RequestError::Connect { address, reason: DialError::Failed(error.to_string()) }
         }
     })

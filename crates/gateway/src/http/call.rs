@@ -14,6 +14,7 @@ use bytes::Bytes;
 use chinwag_client::Client;
 use chinwag_client::admin::BucketKind;
 use chinwag_protocol::auth::{AccessLevel, Permission, Principal};
+use chinwag_protocol::memory::{ClientIp, MemoryAccount, MemoryCharge};
 use chinwag_protocol::stall::WriteScope;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Body as HttpBody;
@@ -24,9 +25,10 @@ use hyper::http::uri::Authority;
 use percent_encoding::{percent_decode, percent_decode_str};
 use tokio::time::{Instant, timeout};
 
+use super::memory::reserve;
 use super::parameters::{Parameter, ParameterLocation};
 use super::problem::{Code, Problem};
-use crate::shared::limits::{BODY_BYTES_MAX, ClientIp, QuotaPermit, TRANSFER_TIMEOUT};
+use crate::shared::limits::{BODY_BYTES_MAX, TRANSFER_TIMEOUT};
 use crate::shared::state::GatewayState;
 
 /// The length at which a host name is cut off in an error.
@@ -64,17 +66,26 @@ impl Access {
     }
 }
 
-/// An authorized request.
+/// The connection on which a request has arrived.
 #[derive(Debug)]
+pub(crate) struct RequestSource {
+    pub(crate) host: ClientIp,
+    pub(crate) memory: MemoryAccount,
+    /// The time since which the request may have been waiting in the gateway.
+    pub(crate) waiting_since: Instant,
+}
+
+/// An authorized request.
+#[derive(Debug, Clone)]
 pub(crate) struct ApiCall {
     pub(crate) gateway: Arc<GatewayState>,
     pub(crate) principal: Principal,
     /// The time since which the request may have been waiting in the gateway.
     waiting_since: Instant,
-    head: Parts,
+    head: Arc<Parts>,
     /// Empty unless the route takes a body.
     pub(crate) body: Bytes,
-    _memory: Option<QuotaPermit>,
+    pub(crate) memory: MemoryAccount,
 }
 
 impl ApiCall {
@@ -82,8 +93,7 @@ impl ApiCall {
     /// afterwards. A denial is logged under the name `action`.
     pub(crate) fn admit(
         gateway: Arc<GatewayState>,
-        ClientIp(remote): ClientIp,
-        waiting_since: Instant,
+        RequestSource { host: ClientIp(remote), memory, waiting_since }: RequestSource,
         head: Parts,
         action: &str,
         access: Access,
@@ -94,7 +104,7 @@ impl ApiCall {
         } else {
             Self::authenticate(&gateway, remote, &head)?
         };
-        let call = Self { gateway, principal, waiting_since, head, body: Bytes::new(), _memory: None };
+        let call = Self { gateway, principal, waiting_since, head: head.into(), body: Bytes::new(), memory };
         let bucket =
             if access == Access::BucketAdmin { call.path_segment(NAME_SEGMENT) } else { call.bucket() };
         if let Some(permission) = access.permission(&bucket) {
@@ -181,8 +191,8 @@ impl ApiCall {
         Ok(())
     }
 
-    /// Reads the body, within the limits on its size, its duration and the client's memory.
-    pub(crate) async fn read_body(&mut self, client_ip: ClientIp, body: Body) -> Result<(), Problem> {
+    /// Reads the body, within the limits on its size, its duration and the client's memory. Returns the body's memory.
+    pub(crate) async fn read_body(&mut self, body: Body) -> Result<MemoryCharge, Problem> {
         let too_large = || {
             Problem::new(
                 Code::TooLarge,
@@ -192,11 +202,7 @@ impl ApiCall {
         let announced =
             body.size_hint().exact().map_or(Some(BODY_BYTES_MAX), |length| length.try_into().ok());
         let bytes = announced.filter(|length| *length <= BODY_BYTES_MAX).ok_or_else(too_large)?;
-        let memory = self.gateway.memory.try_acquire(client_ip, bytes);
-        self._memory = Some(
-            memory
-                .ok_or_else(|| Problem::new(Code::TooMuch, "too many large request bodies are in flight"))?,
-        );
+        let mut memory = reserve(&self.memory, bytes).await?;
         // Copy each chunk as it arrives, because a reference to it would keep the connection's whole buffer
         // alive.
         let reading = async {
@@ -220,7 +226,8 @@ impl ApiCall {
                 ));
             }
         };
-        Ok(())
+        memory.set(self.body.len());
+        Ok(memory)
     }
 
     /// Returns the bucket name in `/v1/buckets/BUCKET/…`.

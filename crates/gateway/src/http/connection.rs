@@ -8,9 +8,8 @@ use std::sync::Arc;
 
 use axum_core::body::Body;
 use axum_core::response::{IntoResponse, Response};
-use bytes::Bytes;
-use futures_util::{FutureExt, StreamExt, stream};
-use http_body_util::BodyExt;
+use chinwag_protocol::memory::{ClientIp, MemoryAccount, SMALL_BYTES};
+use futures_util::{StreamExt, stream};
 use hyper::body::{Body as HttpBody, Incoming};
 use hyper::http::header::{CACHE_CONTROL, CONNECTION, CONTENT_LENGTH, X_CONTENT_TYPE_OPTIONS};
 use hyper::http::{HeaderValue, Method, Request, StatusCode, Version};
@@ -21,14 +20,14 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
 use tower::ServiceBuilder;
 
-use super::call::HandlerFuture;
+use super::call::{HandlerFuture, RequestSource};
 use super::problem::{Code, Problem};
 use super::{cors, routes};
 use crate::shared::ByteStream;
 use crate::shared::backlog::{Backlog, BacklogReader};
 use crate::shared::limits::{
-    CANCELLED_MAX, ClientIp, ConnectionClass, HEAD_BYTES_MAX, HEAD_TIMEOUT, QuotaPermit, RESERVED_PATHS,
-    SHUTDOWN_GRACE, STREAMS_MAX, TRANSFER_TIMEOUT, UNCHARGED_RESPONSE_BYTES,
+    CANCELLED_MAX, ConnectionClass, HEAD_BYTES_MAX, HEAD_TIMEOUT, RESERVED_PATHS, SHUTDOWN_GRACE,
+    STREAMS_MAX, TRANSFER_TIMEOUT,
 };
 use crate::shared::state::GatewayState;
 
@@ -36,6 +35,7 @@ use crate::shared::state::GatewayState;
 struct HttpConnection {
     gateway: Arc<GatewayState>,
     client_ip: ClientIp,
+    memory: MemoryAccount,
     class: ConnectionClass,
     backlog: Backlog,
     activity: Mutex<ConnectionActivity>,
@@ -58,12 +58,6 @@ struct PendingResponse {
     ready_at: Option<Instant>,
 }
 
-/// Response bytes that count against the client's memory quota until they are sent.
-struct UnsentBytes {
-    bytes: Bytes,
-    _memory: QuotaPermit,
-}
-
 /// Serves requests until the connection ends. Connection errors are not logged, because they may quote
 /// request data.
 pub(crate) async fn serve(
@@ -76,14 +70,23 @@ pub(crate) async fn serve(
         Mutex::new(ConnectionActivity { in_flight: 0, last_response_at: Instant::now(), cancelled: 0 });
     let (reader, writer) = tokio::io::split(stream);
     let reader = BacklogReader::new(reader);
-    let this =
-        Arc::new(HttpConnection { gateway, client_ip, class, backlog: reader.backlog().clone(), activity });
+    let memory = gateway.settings.memory.open_account("http", client_ip);
+    let this = Arc::new(HttpConnection {
+        gateway,
+        client_ip,
+        memory,
+        class,
+        backlog: reader.backlog().clone(),
+        activity,
+    });
     let mut http = auto::Builder::new(TokioExecutor::new());
     http.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
+    // Without vectored writes, hyper would copy a body, and release its memory before it is sent.
+    http.http1().writev(true);
     http.http2()
         .max_concurrent_streams(STREAMS_MAX)
         .max_header_list_size(HEAD_BYTES_MAX.try_into().expect("the header size limit fits in 32 bits"))
-        .max_send_buf_size(UNCHARGED_RESPONSE_BYTES);
+        .max_send_buf_size(SMALL_BYTES);
     let service =
         ServiceBuilder::new().option_layer(cors::layer(&this.gateway.settings.allowed_origins)).service_fn({
             let this = this.clone();
@@ -114,8 +117,16 @@ impl PendingResponse {
         let (route, handler_future): (_, HandlerFuture) =
             match self.connection.rejection(request.uri().path()) {
                 None => {
-                    let HttpConnection { gateway, client_ip, backlog, .. } = &*self.connection;
-                    routes::dispatch(gateway, *client_ip, backlog.began_at(), request.map(Body::new))
+                    let HttpConnection { gateway, client_ip, memory, backlog, .. } = &*self.connection;
+                    routes::dispatch(
+                        gateway,
+                        RequestSource {
+                            host: *client_ip,
+                            memory: memory.clone(),
+                            waiting_since: backlog.began_at(),
+                        },
+                        request.map(Body::new),
+                    )
                 }
                 Some(problem) => (None, Box::pin(ready(Err(problem)))),
             };
@@ -152,8 +163,6 @@ impl HttpConnection {
             *response.body_mut() = Body::empty();
         } else if length.is_none() {
             response = response.map(|events| self.clone().charge_stream(events));
-        } else if is_multiplexed && length > Some(UNCHARGED_RESPONSE_BYTES as u64) {
-            response = self.charge_response(response).unwrap_or_else(Problem::into_response);
         }
         // A cache would add staleness that is not measured, and a value that a browser sniffs as HTML could
         // steal a token.
@@ -165,18 +174,6 @@ impl HttpConnection {
         response
     }
 
-    /// Charges a large response to the client's memory quota. Over HTTP/2, a client could leave a hundred
-    /// responses unread.
-    fn charge_response(&self, response: Response) -> Result<Response, Problem> {
-        let (head, body) = response.into_parts();
-        let bytes = body.collect().now_or_never().and_then(Result::ok).map(|it| it.to_bytes());
-        let bytes = self.charge_bytes(bytes.expect("a body whose length is known is in memory"));
-        let bytes = bytes.ok_or_else(|| {
-            Problem::new(Code::TooMuch, "too many large responses are waiting for clients to read them")
-        })?;
-        Ok(Response::from_parts(head, bytes.into()))
-    }
-
     /// Charges each event of a stream to the client's memory quota. The stream ends if an event exceeds the
     /// quota.
     fn charge_stream(self: Arc<Self>, events: Body) -> Body {
@@ -184,13 +181,10 @@ impl HttpConnection {
             let mut pending = this.begin_response();
             let event = events.next().await;
             pending.ready_at = Some(Instant::now());
-            Some((Ok::<_, Infallible>(this.charge_bytes(event?.ok()?)?), (this, events)))
+            let event = event?.ok()?;
+            let memory = this.memory.try_reserve(event.len())?;
+            Some((Ok::<_, Infallible>(memory.attach(event)), (this, events)))
         }))
-    }
-
-    fn charge_bytes(&self, bytes: Bytes) -> Option<Bytes> {
-        let _memory = self.gateway.memory.try_acquire(self.client_ip, bytes.len())?;
-        Some(Bytes::from_owner(UnsentBytes { bytes, _memory }))
     }
 
     fn begin_response(self: &Arc<Self>) -> PendingResponse {
@@ -222,11 +216,5 @@ impl Drop for PendingResponse {
         activity.in_flight -= 1;
         activity.cancelled += usize::from(self.ready_at.is_none());
         activity.last_response_at = self.ready_at.unwrap_or_else(Instant::now);
-    }
-}
-
-impl AsRef<[u8]> for UnsentBytes {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
     }
 }

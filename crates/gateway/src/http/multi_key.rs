@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum_core::body::Body;
 use axum_core::response::IntoResponse;
 use chinwag_client::admin::BucketKind;
-use chinwag_client::{Client, ContextError, CursorError, KeySelector, PAGE_KEYS_MAX, Watch};
+use chinwag_client::{Client, ContextError, CursorError, GetResult, KeySelector, PAGE_KEYS_MAX, Watch};
 use chinwag_protocol::auth::Permission;
 use chinwag_protocol::stall::WriteScope;
 use futures_util::{StreamExt, stream};
@@ -18,8 +18,9 @@ use serde::{Deserialize, Serialize};
 use super::call::{ApiCall, HandlerResult};
 use super::idempotency::IdempotencyKey;
 use super::keys::{DurationParameter, SESSION, client_for, max_staleness};
+use super::memory::read_within_memory;
 use super::problem::{Code, Problem};
-use super::response::json;
+use super::response::{JsonArray, json};
 use crate::documents::{ChangesDocument, JsonBytes, KeyDocument, WriteDocument};
 
 pub(crate) const EVENT_STREAM: &str = "text/event-stream";
@@ -34,7 +35,7 @@ const BATCH_KEYS_MAX: usize = 1000;
 const BATCH_GET_CONCURRENCY: usize = 16;
 /// A batch put writes this many keys concurrently.
 const BATCH_PUT_CONCURRENCY: usize = 32;
-/// A batch get reads no more keys once the values reach this size.
+/// A batch get reads no more keys once its response reaches this size.
 const BATCH_GET_BYTES: usize = 4 << 20;
 
 /// One page of a listing: keys that have a value, in byte order.
@@ -122,26 +123,40 @@ pub(crate) async fn get(call: ApiCall) -> HandlerResult {
     let (client, _kind) = sessionless_client(&call).await?;
     let client = client.max_staleness(max_staleness(&call)?);
     let keys = keys.into_iter().map(JsonBytes::into_bytes).collect::<Result<Vec<_>, _>>()?;
-    let mut items = Vec::new();
-    let mut bytes = 0;
-    for chunk in keys.chunks(BATCH_GET_CONCURRENCY) {
-        let values = if bytes < BATCH_GET_BYTES { client.get_many(chunk.to_vec()).await } else { break };
-        for (key, value) in chunk.iter().zip(values) {
-            items.push(match value {
-                _ if bytes >= BATCH_GET_BYTES => break,
-                Ok(value) => {
-                    bytes += value.value_bytes();
-                    Item::Done(KeyDocument::from_get(key.clone(), value))
-                }
-                Err(error) => Item::Failed { error: Problem::from_read_error(error) },
-            });
-        }
+    let too_much = || {
+        Problem::new(Code::TooMuch, "the batch response reached its size limit")
+            .with_hint("request this key again in another batch")
+    };
+    // The first key waits for memory, so that every batch makes progress.
+    let read_item = async |index: usize| {
+        let read = || client.get(keys[index].clone()).into_future();
+        let size = |result: &Result<GetResult, _>| result.as_ref().map_or(0, GetResult::value_bytes);
+        let (result, memory) = if index == 0 {
+            read_within_memory(&call.memory, read, size).await?
+        } else {
+            let result = read().await;
+            let mut memory = call.memory.charge(0);
+            memory.try_set(size(&result)).then_some((result, memory)).ok_or_else(too_much)?
+        };
+        Ok::<_, Problem>((result.map_err(Problem::from_read_error)?, memory))
+    };
+    let mut results =
+        stream::iter(0..keys.len()).map(|index| Box::pin(read_item(index))).buffered(BATCH_GET_CONCURRENCY);
+    let mut items = JsonArray::default();
+    let mut memory = call.memory.charge(0);
+    let mut has_space = true;
+    for key in &keys {
+        let result = if has_space { results.next().await } else { None };
+        items.push(&match result.unwrap_or_else(|| Err(too_much())) {
+            Ok((value, _memory)) => Item::Done(KeyDocument::from_get(key.clone(), value)),
+            Err(error) => {
+                has_space &= error.code != Code::TooMuch;
+                Item::Failed { error }
+            }
+        });
+        has_space = has_space && items.bytes() < BATCH_GET_BYTES && memory.try_set(items.bytes());
     }
-    items.resize_with(keys.len(), || Item::Failed {
-        error: Problem::new(Code::TooMuch, "the batch response reached its size limit")
-            .with_hint("request this key again in another batch"),
-    });
-    Ok(json(&items))
+    Ok(items.into_response())
 }
 
 pub(crate) async fn put(call: ApiCall) -> HandlerResult {

@@ -9,9 +9,9 @@ use axum_core::response::IntoResponse;
 use chinwag_client::admin::{ClusterLinks, ClusterStatus};
 use hyper::http::Method;
 use hyper::http::header::ALLOW;
-use tokio::time::Instant;
 
-use super::call::{Access, ApiCall, HandlerFuture, HandlerResult};
+use super::call::{Access, ApiCall, HandlerFuture, HandlerResult, RequestSource};
+use super::memory::respond_within_memory;
 use super::parameters::{
     BUCKET, CONSISTENCY, FLAG_SCHEMA, IDEMPOTENCY_KEY, KEY_IN_QUERY, MAX_STALENESS, PREFIX, Parameter,
     ParameterLocation, STRICT, TEXT_SCHEMA, TIMEOUT, parameter,
@@ -23,7 +23,6 @@ use super::{admin, cluster, credentials, idempotency, inspect, multi_key, openap
 use crate::documents::{
     BucketList, ChangesDocument, JsonBytes, KeyDocument, MemberList, RingDocument, WriteDocument,
 };
-use crate::shared::limits::ClientIp;
 use crate::shared::state::GatewayState;
 
 mod single_key;
@@ -311,8 +310,7 @@ pub(crate) fn route_names() -> impl Iterator<Item = &'static str> {
 /// it costs more than the handler of a get.
 pub(crate) fn dispatch(
     gateway: &Arc<GatewayState>,
-    client_ip: ClientIp,
-    waiting_since: Instant,
+    source: RequestSource,
     request: Request,
 ) -> (Option<usize>, HandlerFuture) {
     let path = request.uri().path();
@@ -325,15 +323,7 @@ pub(crate) fn dispatch(
     };
     let route = &ROUTES[index];
     let (head, body) = request.into_parts();
-    let admitted = ApiCall::admit(
-        gateway.clone(),
-        client_ip,
-        waiting_since,
-        head,
-        route.id,
-        route.access,
-        route.parameters,
-    );
+    let admitted = ApiCall::admit(gateway.clone(), source, head, route.id, route.access, route.parameters);
     let admitted = admitted.and_then(|call| {
         if route.is_administrative_change() {
             idempotency::reject(&call, None)?;
@@ -342,11 +332,7 @@ pub(crate) fn dispatch(
     });
     let handler_future: HandlerFuture = match admitted {
         Err(problem) => Box::pin(ready(Err(problem))),
-        Ok(call) if route.body.is_none() => (route.handler)(call),
-        Ok(mut call) => Box::pin(async move {
-            call.read_body(client_ip, body).await?;
-            (route.handler)(call).await
-        }),
+        Ok(call) => Box::pin(respond_within_memory(route, call, body)),
     };
     (Some(index), handler_future)
 }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_client::{Client, OperationId};
 use chinwag_protocol::auth::{AccessToken, Authorizer};
+use chinwag_protocol::memory::MemoryPool;
 use chinwag_protocol::wire::{ErrorResponse, GetResponse, Request, RequestHandler, Response, WireSibling};
 use h2::client::{ResponseFuture, SendRequest};
 use hyper::http;
@@ -20,7 +21,7 @@ use super::connection::serve;
 use super::routes::{ROUTES, route_names};
 use crate::shared::limits::{
     BODIES_BYTES_MAX, BODY_BYTES_MAX, CANCELLED_MAX, ConnectionClass, HEAD_BYTES_MAX, HEAD_TIMEOUT,
-    STREAMS_MAX, TRANSFER_TIMEOUT,
+    TRANSFER_TIMEOUT,
 };
 use crate::shared::metrics::GatewayMetrics;
 use crate::shared::settings::GatewaySettings;
@@ -265,7 +266,7 @@ async fn slow_client_is_disconnected() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_client_gets_at_most_half_of_the_body_memory() {
+async fn one_host_gets_at_most_two_thirds_of_the_body_memory() {
     let gateway = gateway(false);
     let put = "PUT /v1/buckets/b/keys/k";
     let mut connections = Vec::new();
@@ -275,12 +276,42 @@ async fn one_client_gets_at_most_half_of_the_body_memory() {
                 .await,
         );
     }
-    for (host, status) in [(1, 429), (2, 504)] {
-        assert_eq!(request_from(&gateway, host, put, "Content-Length: 1", "v").await.0, status);
+    for (host, length, status) in [(1, BODY_BYTES_MAX, 429), (1, 1, 504), (2, BODY_BYTES_MAX, 504)] {
+        let header = format!("Content-Length: {length}");
+        assert_eq!(request_from(&gateway, host, put, &header, &"v".repeat(length)).await.0, status);
     }
-    assert_eq!(gateway.memory.in_use(), BODIES_BYTES_MAX / 2);
+    assert!((BODIES_BYTES_MAX / 2..=BODIES_BYTES_MAX * 2 / 3).contains(&gateway.settings.memory.in_use()));
     sleep(2 * TRANSFER_TIMEOUT).await;
-    assert_eq!(gateway.memory.in_use(), 0);
+    assert_eq!(gateway.settings.memory.in_use(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn unread_http1_responses_stay_within_the_memory_and_delay_no_other_client() {
+    let mut gateway = gateway(false);
+    let memory = MemoryPool::new(16 << 20);
+    Arc::get_mut(&mut gateway).unwrap().settings.memory = memory.clone();
+    let body = r#"["large","large"]"#;
+    let head = "POST /v1/buckets/b/batch/get HTTP/1.1\r\nContent-Type: application/json";
+    let batch = format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    let mut unread = Vec::new();
+    for _ in 0..3 {
+        unread.push(connect(&gateway, 1, &batch).await);
+    }
+    sleep(Duration::from_secs(1)).await;
+    // A zero byte takes six bytes in JSON, so a batch ends after one value.
+    assert_eq!(memory.in_use() >> 20, 6);
+    let started_at = Instant::now();
+    assert_eq!(send_request(&gateway, "GET /v1/buckets/b/raw/large", "A: a").await.0, 200);
+    assert_eq!(started_at.elapsed(), Duration::ZERO);
+    // The second batch gets the memory of the first one, and the third waits in vain.
+    unread.remove(0);
+    for ((stream, _), expected) in unread.iter_mut().zip([b"HTTP/1.1 200", b"HTTP/1.1 429"]) {
+        let mut status = [0; 12];
+        stream.read_exact(&mut status).await.unwrap();
+        assert_eq!(&status, expected);
+    }
+    sleep(3 * TRANSFER_TIMEOUT).await;
+    assert_eq!(memory.in_use(), 0);
 }
 
 /// Opens an HTTP/2 connection from `host`. Returns its request sender and the task that serves it.
@@ -299,19 +330,19 @@ fn get(requests: &mut SendRequest<Bytes>, key: &str) -> ResponseFuture {
 #[tokio::test(start_paused = true)]
 async fn unread_http2_responses_count_against_quota_until_disconnect() {
     let gateway = gateway(false);
-    let started_at = Instant::now();
     let mut unread = Vec::new();
     let (mut requests, server_task) = connect_http2(&gateway, 1).await;
-    for _ in 0..STREAMS_MAX / 2 {
+    for _ in 0..=BODIES_BYTES_MAX / 2 / (1 << 20) {
         unread.push(get(&mut requests, "large").await.unwrap());
     }
+    let started_at = Instant::now();
     assert_eq!([&unread[0], unread.last().unwrap()].map(http::Response::status), [200, 429]);
-    assert_eq!(gateway.memory.in_use(), BODIES_BYTES_MAX / 2);
+    assert_eq!(gateway.settings.memory.in_use(), BODIES_BYTES_MAX / 2);
     assert_eq!(get(&mut connect_http2(&gateway, 2).await.0, "large").await.unwrap().status(), 200);
     server_task.await.unwrap();
     assert_eq!(started_at.elapsed().as_secs(), TRANSFER_TIMEOUT.as_secs());
     sleep(Duration::from_secs(1)).await;
-    assert_eq!(gateway.memory.in_use(), 0);
+    assert_eq!(gateway.settings.memory.in_use(), 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -259,7 +259,9 @@ impl RespConnection {
         let backend = self.backend().await?;
         match transaction.take_plan(&backend.database)? {
             TransactionPlan::Atomic(command) => {
-                self.start(command, backend, transaction.memory.release()).await
+                let size = transaction.memory.bytes();
+                drop(transaction);
+                self.start(command, backend, size).await;
             }
             TransactionPlan::Parts(count, parts) => {
                 // Each reply is sent when it is ready, so that a long transaction does not exceed a read timeout.

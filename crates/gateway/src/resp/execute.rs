@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use chinwag_client::typed::TypedOp;
+use chinwag_protocol::memory::MemoryCharge;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
@@ -13,7 +14,7 @@ use super::error::{CommandError, CommandResult};
 use super::multi_key::{apply_each, charge, combine, concurrency};
 use super::operation::KeyOperation;
 use super::reply::Reply;
-use crate::shared::limits::{COMMAND_TIMEOUT, MemoryCharge};
+use crate::shared::limits::COMMAND_TIMEOUT;
 
 /// For each key, the results of its operations in order, or the error of its request.
 type KeyResults = BTreeMap<Bytes, CommandResult<VecDeque<OperationResult>>>;

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use chinwag_client::typed::{TypedOp, TypedReply};
 use chinwag_client::{KeyPage, PAGE_KEYS_MAX};
+use chinwag_protocol::memory::MemoryCharge;
 use tokio::time::Instant;
 
 use super::backend::Backend;
@@ -11,7 +12,7 @@ use super::error::{CommandError, CommandResult, ErrorPrefix};
 use super::glob::Glob;
 use super::multi_key::apply_each;
 use super::reply::Reply;
-use crate::shared::limits::{COMMAND_TIMEOUT, MemoryCharge};
+use crate::shared::limits::COMMAND_TIMEOUT;
 
 /// The number of keys that `FLUSHDB` deletes within one timeout, unless the connection is ordered.
 const DELETE_BATCH: usize = 32;

@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use chinwag_client::typed::TypedReply;
+use chinwag_protocol::memory::MemoryCharge;
 use futures_util::{StreamExt, stream};
 
 use super::backend::{Backend, OperationResult};
 use super::commands::value_size;
 use super::error::{CommandError, CommandResult, ErrorPrefix};
 use super::operation::KeyOperation;
-use crate::shared::limits::MemoryCharge;
 
 /// The maximum number of requests in flight for one command with several keys.
 const KEY_CONCURRENCY: usize = 32;

@@ -6,6 +6,7 @@ use std::future::ready;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use chinwag_protocol::memory::MemoryCharge;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesOrdered;
@@ -17,7 +18,7 @@ use super::backend::Backend;
 use super::commands::DataCommand;
 use super::execute::execute;
 use super::reply::Reply;
-use crate::shared::limits::{COMMAND_TIMEOUT, MemoryCharge};
+use crate::shared::limits::COMMAND_TIMEOUT;
 
 pub(super) struct Pipeline {
     commands: FuturesOrdered<BoxFuture<'static, FinishedCommand>>,

@@ -249,7 +249,7 @@ async fn slow_client_is_limited_and_disconnected() {
     connection.expect(&format!("MGET{};", " a".repeat(100)), "-TRYAGAIN").await;
     connection.send(&"GET a;".repeat(1000)).await;
     sleep(TRANSFER_TIMEOUT / 2).await;
-    assert!((1..=BODIES_BYTES_MAX / 2).contains(&connection.gateway.memory.in_use()));
+    assert!((1..=BODIES_BYTES_MAX / 2).contains(&connection.gateway.settings.memory.in_use()));
     sleep(TRANSFER_TIMEOUT).await;
-    assert_eq!(connection.gateway.memory.in_use(), 0);
+    assert_eq!(connection.gateway.settings.memory.in_use(), 0);
 }

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use chinwag_client::typed::OPERATIONS_MAX;
+use chinwag_protocol::memory::MemoryCharge;
 
 use super::commands::{CommandSpec, DataCommand};
 use super::databases::Database;
 use super::error::{CommandError, CommandResult, ErrorPrefix};
-use crate::shared::limits::MemoryCharge;
 
 pub(super) struct Transaction {
     commands: Vec<(&'static CommandSpec, DataCommand)>,

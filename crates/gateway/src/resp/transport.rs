@@ -8,6 +8,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::{BufMut, BytesMut};
+use chinwag_protocol::memory::{ClientIp, MemoryAccount, MemoryCharge};
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -20,9 +21,7 @@ use super::pipeline::Pipeline;
 use super::reply::{Reply, RespVersion};
 use crate::shared::ByteStream;
 use crate::shared::backlog::{Backlog, BacklogReader};
-use crate::shared::limits::{
-    ClientIp, MemoryCharge, PIPELINE_MAX, SHUTDOWN_GRACE, TRANSFER_TIMEOUT, UNSENT_BYTES_MAX,
-};
+use crate::shared::limits::{PIPELINE_MAX, SHUTDOWN_GRACE, TRANSFER_TIMEOUT, UNSENT_BYTES_MAX};
 use crate::shared::state::GatewayState;
 
 /// The maximum size of one read from the socket.
@@ -32,7 +31,7 @@ const IDLE_BUFFER_BYTES_MAX: usize = 64 << 10;
 
 pub(super) struct RespTransport {
     gateway: Arc<GatewayState>,
-    client_ip: ClientIp,
+    memory: MemoryAccount,
     input: CommandReader,
     pipeline: Pipeline,
     output: ReplyWriter,
@@ -62,21 +61,22 @@ struct ReplyWriter {
 impl RespTransport {
     pub(super) fn new(gateway: Arc<GatewayState>, client_ip: ClientIp, stream: Box<dyn ByteStream>) -> Self {
         let (reader, writer) = tokio::io::split(stream);
+        let memory = gateway.settings.memory.open_account("resp", client_ip);
         let input = CommandReader {
             stream: BacklogReader::new(reader),
             buffer: BytesMut::new(),
             parser: CommandParser::default(),
-            memory: gateway.memory.charge(client_ip, 0),
+            memory: memory.charge(0),
             arrived_at: Instant::now(),
         };
         let output = ReplyWriter {
             stream: writer,
             buffer: BytesMut::new(),
-            memory: gateway.memory.charge(client_ip, 0),
+            memory: memory.charge(0),
             deadline: None,
             is_broken: false,
         };
-        Self { gateway, client_ip, input, pipeline: Pipeline::new(), output, version: RespVersion::Two }
+        Self { gateway, memory, input, pipeline: Pipeline::new(), output, version: RespVersion::Two }
     }
 
     /// Returns the next command, of at most `limit` bytes. Returns `None` if the client has disconnected, or if
@@ -148,7 +148,7 @@ impl RespTransport {
     }
 
     pub(super) fn charge(&self, bytes: usize) -> MemoryCharge {
-        self.gateway.memory.charge(self.client_ip, bytes)
+        self.memory.charge(bytes)
     }
 
     /// Waits until all commands have finished.
@@ -192,7 +192,7 @@ impl RespTransport {
         while self.pipeline.len() >= PIPELINE_MAX {
             self.advance().await;
         }
-        while self.output.buffer.len() > UNSENT_BYTES_MAX || self.output.memory.is_over_quota() {
+        while self.output.buffer.len() > UNSENT_BYTES_MAX || self.output.memory.is_at_limit() {
             self.advance().await;
             // A delay that the client causes does not count against its buffered commands.
             self.input.arrived_at = Instant::now();

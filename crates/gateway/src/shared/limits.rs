@@ -1,10 +1,10 @@
 //! Resource limits and timeouts for HTTP and RESP clients.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use chinwag_protocol::memory::ClientIp;
 use chinwag_protocol::wire::VALUE_BYTES_LIMIT;
 use parking_lot::Mutex;
 
@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 pub(crate) const HEAD_BYTES_MAX: usize = 64 << 10;
 /// The largest value that any bucket accepts.
 pub(crate) const BODY_BYTES_MAX: usize = VALUE_BYTES_LIMIT;
-/// The memory limit for all request and response bodies in flight.
+/// The memory for the requests and responses of a standalone gateway.
 pub(crate) const BODIES_BYTES_MAX: usize = 64 << 20;
 /// The number of HTTP connections beyond the connection limit, which serve only [`RESERVED_PATHS`]. A new
 /// connection replaces the oldest one, so idle clients cannot keep a health check out.
@@ -32,8 +32,6 @@ pub(crate) const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 pub(crate) const STREAMS_MAX: u32 = 100;
 /// The maximum number of requests that a connection may cancel within [`TRANSFER_TIMEOUT`].
 pub(crate) const CANCELLED_MAX: usize = 1000;
-/// Responses up to this size are not charged to the memory quota.
-pub(crate) const UNCHARGED_RESPONSE_BYTES: usize = 4 << 10;
 
 /// The maximum size of a RESP command. It fits the largest value, or about 100,000 short arguments.
 pub(crate) const COMMAND_BYTES_MAX: usize = 2 * BODY_BYTES_MAX;
@@ -53,133 +51,42 @@ pub(crate) enum ConnectionClass {
     Reserved,
 }
 
-/// Identifies a client for quotas: an IPv4 address, or an IPv6 /64 network, because an IPv6 host has many
-/// addresses.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct ClientIp(pub(crate) IpAddr);
-
-impl From<IpAddr> for ClientIp {
-    fn from(address: IpAddr) -> Self {
-        Self(match address.to_canonical() {
-            IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
-            address @ IpAddr::V4(_) => address,
-        })
-    }
-}
-
-/// A limited resource that clients share, such as connections or memory.
-///
-/// A client's request is granted only if the client's total, including that request, is at most the amount
-/// that was free before the request. A client that acquires small amounts therefore stops at about half of
-/// the capacity, where it holds as much as remains free. A second such client stops at a quarter, and so on,
-/// which leaves room for others. A single large request, however, can take everything that is free.
+/// The limit on a gateway's connections. A host may open a connection only if it then has at most as many as were free.
+/// One host therefore stops at about half of the limit, a second one at a quarter, and so on.
 #[derive(Debug)]
-pub(crate) struct QuotaPool {
+pub(crate) struct ConnectionLimit {
     capacity: usize,
-    /// The amount in use: in total, and by each client.
+    /// The number of connections: in total, and of each host.
     usage: Mutex<(usize, BTreeMap<ClientIp, usize>)>,
 }
 
-/// An amount acquired from a pool, which is released on drop.
+/// Counts one connection until it is dropped.
 #[derive(Debug)]
-pub(crate) struct QuotaPermit(Arc<QuotaPool>, ClientIp, usize);
+pub(crate) struct ConnectionPermit(Arc<ConnectionLimit>, ClientIp);
 
-/// The memory of a buffer whose size changes. A buffer of up to [`UNCHARGED_RESPONSE_BYTES`] is not charged.
-#[derive(Debug)]
-pub(crate) struct MemoryCharge {
-    permit: QuotaPermit,
-    bytes: usize,
-}
-
-impl QuotaPool {
-    pub(crate) fn new(size: usize) -> Arc<Self> {
-        Arc::new(Self { capacity: size, usage: Mutex::default() })
+impl ConnectionLimit {
+    pub(crate) fn new(capacity: usize) -> Arc<Self> {
+        Arc::new(Self { capacity, usage: Mutex::default() })
     }
 
-    pub(crate) fn try_acquire(self: &Arc<Self>, client_ip: ClientIp, amount: usize) -> Option<QuotaPermit> {
-        let mut permit = QuotaPermit(self.clone(), client_ip, 0);
-        permit.resize(amount, Overdraft::Rejected).then_some(permit)
-    }
-
-    /// Charges memory that is already allocated, even if it exceeds the client's quota.
-    pub(crate) fn charge(self: &Arc<Self>, client_ip: ClientIp, bytes: usize) -> MemoryCharge {
-        let mut charge = MemoryCharge { permit: QuotaPermit(self.clone(), client_ip, 0), bytes: 0 };
-        charge.set(bytes);
-        charge
-    }
-
-    #[cfg(test)]
-    pub(crate) fn in_use(&self) -> usize {
-        self.usage.lock().0
-    }
-}
-
-/// Whether a permit may grow beyond its client's quota.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Overdraft {
-    Allowed,
-    Rejected,
-}
-
-impl QuotaPermit {
-    /// Changes the permit's amount, and returns true if the change was granted.
-    fn resize(&mut self, wanted: usize, overdraft: Overdraft) -> bool {
-        let Self(pool, client_ip, amount) = self;
-        if wanted == *amount {
-            return true;
+    pub(crate) fn try_acquire(self: &Arc<Self>, host: ClientIp) -> Option<ConnectionPermit> {
+        let (total, by_host) = &mut *self.usage.lock();
+        if by_host.get(&host).copied().unwrap_or_default() + *total >= self.capacity {
+            return None;
         }
-        let (total, by_client) = &mut *pool.usage.lock();
-        let client_total = by_client.get(client_ip).copied().unwrap_or_default() - *amount + wanted;
-        if overdraft == Overdraft::Rejected && wanted > *amount && client_total + *total > pool.capacity {
-            return false;
-        }
-        *total = *total - *amount + wanted;
-        *amount = wanted;
-        match client_total {
-            0 => by_client.remove(client_ip),
-            _ => by_client.insert(*client_ip, client_total),
-        };
-        true
+        *total += 1;
+        *by_host.entry(host).or_default() += 1;
+        Some(ConnectionPermit(self.clone(), host))
     }
 }
 
-impl Drop for QuotaPermit {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        self.resize(0, Overdraft::Allowed);
-    }
-}
-
-impl MemoryCharge {
-    /// Records the buffer's size, even if it exceeds the client's quota.
-    pub(crate) fn set(&mut self, bytes: usize) {
-        self.resize(bytes, Overdraft::Allowed);
-    }
-
-    /// Records the buffer's size, or returns false if the client's quota does not allow that growth.
-    pub(crate) fn try_set(&mut self, bytes: usize) -> bool {
-        self.resize(bytes, Overdraft::Rejected)
-    }
-
-    pub(crate) fn try_add(&mut self, bytes: usize) -> bool {
-        self.try_set(self.bytes + bytes)
-    }
-
-    /// Releases the charge, and returns the buffer's size.
-    pub(crate) fn release(self) -> usize {
-        self.bytes
-    }
-
-    /// Returns true if the buffer is charged, and its client cannot acquire any more memory.
-    pub(crate) fn is_over_quota(&self) -> bool {
-        let QuotaPermit(pool, client_ip, amount) = &self.permit;
-        *amount > 0 && pool.try_acquire(*client_ip, 1).is_none()
-    }
-
-    fn resize(&mut self, bytes: usize, overdraft: Overdraft) -> bool {
-        let is_granted = self.permit.resize(bytes.saturating_sub(UNCHARGED_RESPONSE_BYTES), overdraft);
-        if is_granted {
-            self.bytes = bytes;
+        let Self(limit, host) = self;
+        let (total, by_host) = &mut *limit.usage.lock();
+        *total -= 1;
+        if let Some(count @ 2..) = by_host.remove(host) {
+            by_host.insert(*host, count - 1);
         }
-        is_granted
     }
 }

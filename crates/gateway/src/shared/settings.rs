@@ -7,10 +7,13 @@ use std::sync::Arc;
 
 use chinwag_client::Client;
 use chinwag_protocol::auth::Authorizer;
+use chinwag_protocol::memory::MemoryPool;
 use chinwag_protocol::stall::StallDetector;
 use hyper::http::Uri;
 use hyper::http::uri::Authority;
 use serde::Deserialize;
+
+use super::limits::BODIES_BYTES_MAX;
 
 /// The configuration of a gateway.
 #[derive(Debug)]
@@ -36,6 +39,8 @@ pub struct GatewaySettings {
     pub is_embedded: bool,
     /// The stall detector of the node in which the gateway runs. By default, the gateway runs a detector of its own.
     pub stall_detector: Option<Arc<StallDetector>>,
+    /// The memory for requests and responses. A gateway in a node uses that node's pool. The default has 64 MiB.
+    pub memory: MemoryPool,
     /// Returns the memory that the process occupies, in bytes, if it is known.
     pub resident_bytes: fn() -> Option<u64>,
     /// Checks the tokens and requests of clients against the cluster's roles and credentials.
@@ -55,6 +60,7 @@ impl GatewaySettings {
             connections_max: 512,
             is_embedded: false,
             stall_detector: None,
+            memory: MemoryPool::new(BODIES_BYTES_MAX),
             resident_bytes: || None,
             authorizer,
         }

@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::limits::{BODIES_BYTES_MAX, QuotaPool};
+use super::limits::ConnectionLimit;
 use super::metrics::GatewayMetrics;
 use super::settings::GatewaySettings;
 use super::tls::Certificate;
@@ -31,9 +31,7 @@ pub(crate) struct GatewayState {
     pub(crate) settings: GatewaySettings,
     pub(crate) needs_token: bool,
     pub(crate) certificate: Mutex<Option<Certificate>>,
-    pub(crate) connections: Arc<QuotaPool>,
-    /// The memory quota for HTTP bodies and for RESP commands and replies, in bytes.
-    pub(crate) memory: Arc<QuotaPool>,
+    pub(crate) connections: Arc<ConnectionLimit>,
     pub(crate) metrics: GatewayMetrics,
     /// Writes are checked with the time from their connection's [`Backlog`](super::backlog::Backlog).
     pub(crate) stalls: Arc<StallDetector>,
@@ -53,10 +51,9 @@ impl GatewayState {
         let gateway = Arc::new(Self {
             stalls: settings.stall_detector.clone().unwrap_or_else(own_detector),
             certificate: Mutex::default(),
-            connections: QuotaPool::new(settings.connections_max),
+            connections: ConnectionLimit::new(settings.connections_max),
             settings,
             needs_token,
-            memory: QuotaPool::new(BODIES_BYTES_MAX),
             metrics,
             kinds: Mutex::default(),
             stop: CancellationToken::new(),

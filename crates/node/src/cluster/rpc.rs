@@ -159,6 +159,13 @@ impl Peers {
         self.connections.send(address, kind, tag, deadline, request);
     }
 
+    /// Drops the unsent bytes of the request to `node` that was [sent](Self::send_request) with `tag`.
+    pub(crate) fn abandon_request(&self, node: NodeId, tag: u64) {
+        if let Ok(address) = self.address(node) {
+            self.connections.abandon(address, tag);
+        }
+    }
+
     /// Asks a peer whose disk was full whether it accepts writes again.
     pub(super) async fn check_writable(&self, node: NodeId) -> Result<(), RpcError> {
         match self.send_and_wait(node, &PeerRequest::CheckWritable).await? {

@@ -3,7 +3,10 @@
 /// The memory that a node needs whatever its limit: code, stacks, socket buffers and compaction.
 const FIXED_BYTES: u64 = 32 << 20;
 
-/// The shares of [`NodeLimits::memory`](super::NodeLimits::memory), in bytes. All shares can be full at once.
+/// The shares of [`NodeLimits::memory`](super::NodeLimits::memory), in bytes.
+///
+/// `requests` and `replication` are nearly empty unless a client or a replica is slow, so only 1/32 of the limit is set
+/// aside for them. The [governor](crate::runtime::MemoryGovernor) takes the rest from the key cache when it is needed.
 ///
 /// The shares leave 32 MiB and 1/32 of the limit for the program, its connections and the allocator. Below a
 /// limit of 103 MiB they leave less, so that the key cache stays useful.
@@ -16,8 +19,10 @@ pub struct MemoryBudget {
     pub merkle_history: u64,
     /// The registers in use: 1/16 of the limit.
     pub registers: u64,
-    /// The client requests in flight: 1/32 of the limit.
+    /// The requests in flight and the unsent responses, on all protocols: 1/8 of the limit, but at least 16 MiB.
     pub requests: u64,
+    /// The requests that still wait for a replica after their clients have the responses: 1/8 of the limit.
+    pub replication: u64,
     /// The key cache: the remainder, but at least 1/8 of the limit.
     pub key_cache: u64,
 }
@@ -27,10 +32,12 @@ impl MemoryBudget {
         let engine = limit / 4;
         let merkle_history = limit / 16 * 3;
         let registers = limit / 16;
-        let requests = limit / 32;
+        let requests = (limit / 8).max(16 << 20);
+        let replication = limit / 8;
+        let queues = limit / 32;
         let reserve = FIXED_BYTES + limit / 32;
-        let remainder = limit.saturating_sub(engine + merkle_history + registers + requests + reserve);
-        Self { engine, merkle_history, registers, requests, key_cache: remainder.max(limit / 8) }
+        let remainder = limit.saturating_sub(engine + merkle_history + registers + queues + reserve);
+        Self { engine, merkle_history, registers, requests, replication, key_cache: remainder.max(limit / 8) }
     }
 }
 
@@ -41,9 +48,9 @@ mod tests {
     #[test]
     fn shares_leave_room_for_the_program() {
         for (limit_mib, unassigned_mib) in [(64, 22), (128, 36), (512, 48), (4096, 160)] {
-            let MemoryBudget { engine, merkle_history, registers, requests, key_cache } =
+            let MemoryBudget { engine, merkle_history, registers, key_cache, .. } =
                 MemoryBudget::new(limit_mib << 20);
-            let assigned = engine + merkle_history + registers + requests + key_cache;
+            let assigned = engine + merkle_history + registers + (limit_mib << 20) / 32 + key_cache;
             assert_eq!(limit_mib - (assigned >> 20), unassigned_mib);
         }
     }

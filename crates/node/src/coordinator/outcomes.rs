@@ -216,9 +216,12 @@ fn respond_to_peer(reply: ReplyHandle, response: Result<Response, ErrorResponse>
 impl OutcomeCounters {
     /// Sends the response to a client and counts its outcome.
     pub(crate) fn respond(&self, reply: ClientReply, response: Result<Response, ErrorResponse>) {
-        self.count(response.as_ref().err().map(|error| error.code));
-        self.durations.observe(reply.began.elapsed());
-        reply.send(response);
+        let error_code = response.as_ref().err().map(|error| error.code);
+        let duration = reply.began.elapsed();
+        if reply.try_send(response) {
+            self.count(error_code);
+            self.durations.observe(duration);
+        }
     }
 
     fn count(&self, error_code: Option<ErrorCode>) {

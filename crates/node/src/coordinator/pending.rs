@@ -8,7 +8,7 @@
 //!
 //! A request stays in the table after the client has its response, until all replicas have responded or the
 //! deadline passes. Late responses drive read repair and hinted handoff, and show whether the response
-//! missed a write.
+//! missed a write. If a slow replica lets such *background* requests use up their memory, the oldest ones time out early.
 
 mod get;
 mod put;
@@ -194,6 +194,11 @@ pub(super) enum CoordinatorAction<A> {
         tag: u64,
         replica: NodeId,
     },
+    /// Drop the unsent bytes of the request to a replica, whose response is no longer awaited.
+    Abandon {
+        tag: u64,
+        replica: NodeId,
+    },
     /// Restart the request, because its key now has other primaries.
     Restart(Box<CoordinatedRequest<A>>),
     /// The responses so far do not satisfy a session. Call [`PendingRequests::end_attempt`] after a delay.
@@ -285,6 +290,9 @@ pub(super) struct PendingRequests<A> {
     requests: BTreeMap<u64, Box<PendingRequest<A>>>,
     /// For each request, its next speculative retry or else its deadline.
     timers: BTreeSet<(Instant, u64)>,
+    /// The memory of the requests for which no client waits, and its limit.
+    background_bytes: u64,
+    background_bytes_max: u64,
     last_id: u64,
     is_closed: bool,
     pub(super) staleness: StalenessCounts,
@@ -293,9 +301,11 @@ pub(super) struct PendingRequests<A> {
     pub(super) checks_in_flight: usize,
 }
 
-impl<A> Default for PendingRequests<A> {
-    fn default() -> Self {
+impl<A> PendingRequests<A> {
+    pub(super) fn new(background_bytes_max: u64) -> Self {
         Self {
+            background_bytes: 0,
+            background_bytes_max,
             requests: BTreeMap::new(),
             timers: BTreeSet::new(),
             last_id: 0,
@@ -304,9 +314,7 @@ impl<A> Default for PendingRequests<A> {
             checks_in_flight: 0,
         }
     }
-}
 
-impl<A> PendingRequests<A> {
     /// Starts a request to `targets`. Returns the response tag of the first target, or `None` if the table is
     /// closed.
     pub(super) fn begin(
@@ -323,6 +331,7 @@ impl<A> PendingRequests<A> {
         let mut pending = Box::new(PendingRequest::new(self.last_id, request));
         self.timers.insert((pending.set_timer(now), self.last_id));
         actions.push(pending.send_to(targets));
+        self.background_bytes += pending.charge_if_background();
         self.requests.insert(self.last_id, pending);
         Some(self.last_id << REPLICA_INDEX_BITS)
     }
@@ -351,6 +360,25 @@ impl<A> PendingRequests<A> {
         pending.record_response(index, result, actions);
         if pending.advance(context, actions) {
             self.finish(id, context, actions);
+        } else {
+            self.background_bytes += pending.charge_if_background();
+        }
+        self.limit_background_requests(context, actions);
+    }
+
+    /// Times out the oldest background requests until the others fit in memory. A put then leaves a hint.
+    fn limit_background_requests(
+        &mut self,
+        context: &CoordinatorContext<'_>,
+        actions: &mut CoordinatorActions<A>,
+    ) {
+        while self.background_bytes > self.background_bytes_max
+            && let Some((&id, oldest)) =
+                self.requests.iter().find(|(_, pending)| pending.background_bytes > 0)
+            && oldest.background_bytes < self.background_bytes
+        {
+            oldest.abandon_replicas(actions);
+            self.time_out(id, context, actions);
         }
     }
 
@@ -460,12 +488,13 @@ impl<A> PendingRequests<A> {
 
     /// Drops all requests, and ignores any that start later.
     pub(super) fn close(&mut self) {
-        *self = Self { is_closed: true, staleness: std::mem::take(&mut self.staleness), ..Self::default() };
+        *self = Self { is_closed: true, staleness: std::mem::take(&mut self.staleness), ..Self::new(0) };
     }
 
     fn remove(&mut self, id: u64) -> Option<Box<PendingRequest<A>>> {
         let pending = self.requests.remove(&id)?;
         self.timers.remove(&(pending.timer, id));
+        self.background_bytes -= pending.background_bytes;
         Some(pending)
     }
 }

@@ -159,6 +159,11 @@ impl ReadQuorum {
         self.returned.is_some()
     }
 
+    /// Returns the size of the values that were returned to the client.
+    pub(super) fn returned_bytes(&self) -> usize {
+        self.returned.as_ref().map_or(0, |(state, _)| state.value_bytes())
+    }
+
     /// Returns the writes that later responses had and the client's result lacked, if there are any.
     pub(super) fn missed_writes(
         &self,

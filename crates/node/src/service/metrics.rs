@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use chinwag_membership::NodeId;
 use chinwag_protocol::admin::LinkState;
 use chinwag_protocol::auth::CredentialStatus;
+use chinwag_protocol::frame;
 use chinwag_protocol::metrics::{Metric, sample};
 use chinwag_protocol::wire::{MemberChangeKind, MemberState};
 use chinwag_storage::KeyCounts;
@@ -174,10 +175,8 @@ fn transport(service: &NodeService, metrics: &mut Vec<Metric>) {
     metrics.push(
         catalog::TRANSPORT_CONNECTIONS_REJECTED.with_samples(each(&|it| it.rejections.connections.value())),
     );
-    metrics.push(
-        catalog::TRANSPORT_REQUESTS_REJECTED
-            .with_value(service.listeners.endpoints.iter().map(|it| it.rejections.requests.value()).sum()),
-    );
+    metrics
+        .push(catalog::TRANSPORT_REQUESTS_REJECTED.with_value(service.listeners.admission.rejected.value()));
     metrics.push(catalog::STALLED_WRITES.with_value(service.context.stalls.rejected_writes()));
     let drops =
         |endpoint: &Endpoint| Some(sample(&[("channel", endpoint.channel.label())], endpoint.drops()?));
@@ -354,13 +353,14 @@ impl NodeService {
             bound: bound as u64,
         };
         let queues = &self.context.queues;
-        let frames = chinwag_protocol::frame::QUEUE_MAX;
+        // The requests in flight still get their responses when a full queue stops further requests.
+        let responses = frame::QUEUE_MAX + serve::REQUESTS_PER_STREAM_MAX;
         let (hints, hints_bound) = self.store.hint_bytes();
         vec![
             load("gossip inputs", &queues.gossip_inputs, gossip::INPUTS_MAX),
             load("gossip datagrams", &queues.datagrams, gossip::DATAGRAMS_MAX),
-            load("request frames, per stream", &queues.request_frames, frames),
-            load("response frames, per stream", &queues.response_frames, frames),
+            load("request frames, per stream", &queues.request_frames, frame::QUEUED_CALLS_MAX),
+            load("response frames, per stream", &queues.response_frames, responses),
             load("requests in flight, per stream", &queues.requests, serve::REQUESTS_PER_STREAM_MAX),
             QueueLoad { name: "bytes of hints, per target", high_water: hints, bound: hints_bound },
         ]

@@ -1,6 +1,8 @@
 //! The dispatch of the requests that other nodes send.
 
 use std::sync::Arc;
+use std::time::Duration;
+use std::vec::Drain;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
@@ -13,18 +15,72 @@ use tracing::Instrument;
 use super::NodeService;
 use crate::cluster::gossip::PushPullOutcome;
 use crate::cluster::time_sync;
-use crate::cluster::wire::{PeerRequest, PeerResponse};
+use crate::cluster::wire::{PeerRequest, PeerResponse, ScanRequest};
 use crate::coordinator::StalenessCounts;
 use crate::coordinator::outcomes::Responder;
 use crate::registers::state_transfer;
 use crate::repair::{anti_entropy, hints, reclamation};
 use crate::reply::{ReplyBatch, ReplyHandle};
+use crate::transport::admission::QueuePosition;
+use crate::transport::inbox::ReceivedRequest;
+
+/// A full queue of large responses delays a peer's further requests until one of those responses has waited this long.
+/// The link is then slow, and small requests must pass.
+const BACKPRESSURE_MAX: Duration = Duration::from_millis(250);
 
 impl NodeService {
+    /// Dispatches the requests of a batch for which the node has time, and rejects the others. Returns `None` if a
+    /// request is malformed.
+    pub(super) async fn admit_peer_requests(
+        self: &Arc<Self>,
+        batch: Drain<'_, ReceivedRequest>,
+        mut replies: ReplyBatch<'_>,
+    ) -> Option<()> {
+        replies.wait_for_capacity().await;
+        self.peers.rpcs_received.add(batch.len() as u64);
+        let now = Instant::now();
+        let mut admitted = Vec::with_capacity(batch.len());
+        for ReceivedRequest { frame, arrived_at, .. } in batch {
+            let mut request = replies.decode(&frame.body)?;
+            let position = QueuePosition { waited: now - arrived_at, ahead: admitted.len() };
+            match self.overload_response(&mut request, position) {
+                None => admitted.push((frame.call, request)),
+                Some(rejection) => replies.stream.send_error(frame.call, &rejection),
+            }
+        }
+        self.listeners.admission.simulate_service(admitted.len()).await;
+        if let count @ 1.. = admitted.iter().filter(|(_, request)| request.is_foreground()).count() {
+            self.context.foreground_load.record_requests(count as u64, now);
+        }
+        for (call, request) in admitted {
+            replies.stream.frames.wait_for_large_capacity(BACKPRESSURE_MAX).await;
+            self.dispatch_peer_request(request, call, &mut replies);
+        }
+        Some(())
+    }
+
+    /// Returns the rejection of a request that would wait too long. The number of background requests does not grow with
+    /// the clients' load, so those are always served.
+    fn overload_response(&self, request: &mut PeerRequest, position: QueuePosition) -> Option<PeerResponse> {
+        let admission = &self.listeners.admission;
+        let has_deadline = match request {
+            PeerRequest::Coordinate(PutRequest { options, .. }, ..) => {
+                let admitted = admission
+                    .check_backlog(Some(options.timeout_ms), position)
+                    .and_then(|()| admission.deduct_wait(Some(&mut options.timeout_ms), position.waited));
+                return admitted.err().map(|error| PeerResponse::Coordinated(Err(error)));
+            }
+            PeerRequest::Scan { scan, .. } => !matches!(scan, ScanRequest::Partition { .. }),
+            _ => request.is_foreground(),
+        };
+        (has_deadline && !admission.admits_replica_request(position))
+            .then(|| PeerResponse::failed("the replica is overloaded"))
+    }
+
     /// Serves the peer request with the number `call`. A read or a short query is served immediately. Other data
     /// requests are completed by the commit queue or the coordinator. Every remaining request gets its own task.
     #[expect(clippy::too_many_lines, reason = "the function is one table with a row for each request")]
-    pub(super) fn dispatch_peer_request(
+    fn dispatch_peer_request(
         self: &Arc<Self>,
         request: PeerRequest,
         call: u64,
@@ -33,7 +89,7 @@ impl NodeService {
         let stream = replies.stream;
         let send = |response| stream.send(call, &response, PeerResponse::failed);
         let safe_times = &self.coordinator.safe_times;
-        let mut reply = || replies.defer(call, None);
+        let mut reply = || replies.defer(call);
         match request {
             PeerRequest::Read { key, epoch_tag, options, known_hash, trace } => {
                 send(self.replica_handler.handle_read(&key, epoch_tag, options, known_hash, trace));

@@ -1,81 +1,232 @@
-//! Admission control: limits the memory of client requests in flight, and applies backpressure when it is
-//! used up. Requests are admitted in arrival order, so that no client can take all of the memory.
+//! Admission control: decides whether the node serves a request, or rejects it because it lacks time or memory.
+//!
+//! A request is rejected if it would wait for more than half of its timeout, so a short burst is served. Such a rejection
+//! shows a standing backlog, which only adds latency. While rejections continue, the limit is therefore an eighth of the
+//! timeout. The two states follow Nichols and Jacobson, "Controlling Queue Delay" (2012), which describes CoDel.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
+use chinwag_protocol::memory::{MemoryAccount, MemoryCharge, MemoryPool, WAIT_MAX};
+use chinwag_protocol::stall::StallDetector;
+use chinwag_protocol::wire::{ErrorResponse, Request};
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::Instant;
 
-/// The maximum time that a request waits for memory before it is rejected.
-pub(super) const ADMISSION_TIMEOUT: Duration = Duration::from_secs(2);
+use crate::config::NodeLimits;
+use crate::counters::Counter;
+use crate::environment::SimulatedProcessor;
+use crate::transport::endpoint::CLIENT_WINDOW_BYTES;
 
-/// A fair semaphore over the memory for client requests, with one permit per KiB.
-#[derive(Debug, Clone)]
-pub(crate) struct MemoryLimiter {
-    free: Arc<Semaphore>,
-    capacity_kib: u32,
+/// The longest wait of a replica's read or write, whose deadline the replica does not know. Clients are rejected before
+/// the node's backlog exceeds this time, because a replica request belongs to work that has already begun.
+const BACKLOG_MAX: Duration = Duration::from_secs(2);
+/// How long a backlog counts as standing after the last rejection.
+const SHEDDING_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of copies of a value that exist in memory while its request is in flight.
+const VALUE_COPIES: usize = 4;
+/// The memory of a request in flight, apart from its values.
+const REQUEST_OVERHEAD_BYTES: usize = 1 << 10;
+/// A node accepts one QUIC connection of a client for this much of its memory limit.
+const MEMORY_PER_CONNECTION: u64 = 64 << 10;
+
+/// The limits that apply to the requests of all of a node's connections.
+#[derive(Debug)]
+pub(crate) struct AdmissionControl {
+    pub(crate) memory: MemoryPool,
+    /// The number of client requests that were rejected as `overloaded`.
+    pub(crate) rejected: Counter,
+    connections: Semaphore,
+    /// Limits the streams that wait for memory, because QUIC buffers their further requests meanwhile.
+    waiting_streams: Semaphore,
+    stalls: Arc<StallDetector>,
+    processor: Option<Arc<dyn SimulatedProcessor>>,
+    /// The instant at which the backlog last caused a rejection.
+    last_shed: Mutex<Option<Instant>>,
 }
 
-impl MemoryLimiter {
-    pub(crate) fn new(bytes: u64) -> Self {
-        let capacity_kib = u32::try_from(bytes >> 10).unwrap_or(u32::MAX).max(1);
-        Self { free: Arc::new(Semaphore::new(capacity_kib as usize)), capacity_kib }
-    }
+/// The place of a request in the node's backlog.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct QueuePosition {
+    /// How long the request has waited in its stream.
+    pub(crate) waited: Duration,
+    /// The number of earlier requests of the same batch that will be served.
+    pub(crate) ahead: usize,
+}
 
-    /// Reserves `bytes` of memory, waiting at most the duration that `max_wait` returns. Returns `None` on
-    /// timeout. A request larger than the whole limit waits until no other request is in flight.
-    pub(crate) async fn acquire(
-        &self,
-        bytes: usize,
-        max_wait: impl FnOnce() -> Duration,
-    ) -> Option<OwnedSemaphorePermit> {
-        let kib = u32::try_from(bytes >> 10).unwrap_or(u32::MAX).saturating_add(1).min(self.capacity_kib);
-        match self.free.clone().try_acquire_many_owned(kib) {
-            Ok(permit) => Some(permit),
-            Err(_exhausted) => {
-                let max_wait = Some(max_wait()).filter(|it| !it.is_zero())?;
-                timeout(max_wait, self.free.clone().acquire_many_owned(kib)).await.ok()?.ok()
-            }
+impl AdmissionControl {
+    pub(crate) fn new(
+        limits: &NodeLimits,
+        stalls: Arc<StallDetector>,
+        processor: Option<Arc<dyn SimulatedProcessor>>,
+    ) -> Self {
+        let to_usize = |count| usize::try_from(count).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
+        let capacity = to_usize(limits.memory_budget().requests);
+        Self {
+            memory: MemoryPool::new(capacity),
+            rejected: Counter::default(),
+            connections: Semaphore::new(to_usize(limits.memory / MEMORY_PER_CONNECTION)),
+            waiting_streams: Semaphore::new(capacity / CLIENT_WINDOW_BYTES as usize),
+            stalls,
+            processor,
+            last_shed: Mutex::default(),
         }
     }
+
+    /// Counts a client's QUIC connection for as long as the permit exists.
+    pub(crate) fn admit_connection(&self) -> Result<SemaphorePermit<'_>, ErrorResponse> {
+        self.connections.try_acquire().map_err(|_exhausted| {
+            ErrorResponse::unavailable("the node has too many client connections")
+                .with_hint("share one client among the tasks of a process, or raise the node's --memory")
+        })
+    }
+
+    /// Fails if a client's request would wait too long. Administrative requests have no timeout, and are always served.
+    pub(crate) fn check_backlog(
+        &self,
+        timeout_ms: Option<u32>,
+        position: QueuePosition,
+    ) -> Result<(), ErrorResponse> {
+        let Some(timeout_ms) = timeout_ms else { return Ok(()) };
+        let limit = Duration::from_millis(timeout_ms.into()) / 2;
+        let backlog = self.backlog(position);
+        let wait = position.waited + backlog;
+        let exceeds = |divisor| wait > limit / divisor || backlog > BACKLOG_MAX / divisor;
+        let is_shedding = || self.last_shed.lock().is_some_and(|at| at.elapsed() < SHEDDING_INTERVAL);
+        if !(exceeds(4) && (exceeds(1) || is_shedding())) {
+            return Ok(());
+        }
+        *self.last_shed.lock() = Some(Instant::now());
+        Err(self.reject(format!(
+            "this node has more requests than it can serve, and is {} ms behind",
+            wait.as_millis()
+        )))
+    }
+
+    /// Returns true unless a replica's read or write would wait too long.
+    pub(crate) fn admits_replica_request(&self, position: QueuePosition) -> bool {
+        let is_admitted = position.waited + self.backlog(position) <= BACKLOG_MAX;
+        if !is_admitted {
+            *self.last_shed.lock() = Some(Instant::now());
+        }
+        is_admitted
+    }
+
+    /// Returns the time for which the node's thread is busy with earlier work.
+    fn backlog(&self, position: QueuePosition) -> Duration {
+        let simulated = self.processor.as_ref().map(|processor| processor.backlog(to_u32(position.ahead)));
+        self.stalls.standing_delay() + simulated.unwrap_or_default()
+    }
+
+    /// In a simulation, waits for as long as the node needs for this many admitted requests.
+    pub(crate) async fn simulate_service(&self, requests: usize) {
+        if let Some(processor) = self.processor.as_ref().filter(|_| requests > 0) {
+            processor.serve(to_u32(requests)).await;
+        }
+    }
+
+    /// Reserves the memory for a request whose request or response has `length` bytes. The caller's stream serves no other
+    /// request meanwhile, for at most the time that `max_wait` returns.
+    pub(crate) async fn reserve(
+        &self,
+        account: &MemoryAccount,
+        length: usize,
+        max_wait: impl FnOnce() -> Duration,
+    ) -> Option<MemoryCharge> {
+        let bytes = memory_for(length);
+        if let Some(memory) = account.try_reserve(bytes) {
+            return Some(memory);
+        }
+        let max_wait = Some(max_wait()).filter(|wait| !wait.is_zero())?;
+        let _waiting = self.waiting_streams.try_acquire().ok()?;
+        account.reserve(bytes, max_wait).await
+    }
+
+    /// Subtracts the time that a request has `waited` from its timeout. Fails if no time is left.
+    pub(crate) fn deduct_wait(
+        &self,
+        timeout_ms: Option<&mut u32>,
+        waited: Duration,
+    ) -> Result<(), ErrorResponse> {
+        if let (Some(timeout_ms), waited_ms @ 1..) = (timeout_ms, to_u32(waited.as_millis())) {
+            *timeout_ms = timeout_ms.saturating_sub(waited_ms);
+            if *timeout_ms == 0 {
+                return Err(self.reject("the request's timeout expired before this node could serve it"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts a request for which there was no memory, and returns its error.
+    pub(crate) fn reject_for_memory(&self) -> ErrorResponse {
+        self.reject("this connection has reached its memory limit for requests and unread responses")
+    }
+
+    fn reject(&self, reason: impl Into<String>) -> ErrorResponse {
+        self.rejected.increment();
+        ErrorResponse::overloaded(reason)
+            .with_hint("retry after a short delay, or send fewer requests at a time")
+    }
+}
+
+/// Returns the memory of a request in flight whose request or response has `length` bytes.
+pub(crate) const fn memory_for(length: usize) -> usize {
+    REQUEST_OVERHEAD_BYTES + VALUE_COPIES * length
+}
+
+/// Returns how much longer a request may wait for memory, so that a rejection arrives well before its deadline.
+pub(crate) fn memory_wait(request: &mut Request, arrived_at: Instant) -> Duration {
+    let timeout = request.timeout_ms_mut().map_or(Duration::MAX, |ms| Duration::from_millis((*ms).into()));
+    (timeout / 2).saturating_sub(arrived_at.elapsed()).min(WAIT_MAX)
+}
+
+fn to_u32(count: impl TryInto<u32>) -> u32 {
+    count.try_into().unwrap_or(u32::MAX)
 }
 
 #[cfg(test)]
 mod tests {
+    use tokio::task::yield_now;
+    use tokio::time::advance;
+
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn waiting_request_times_out_and_oversized_request_is_admitted_alone() {
-        let limiter = MemoryLimiter::new(10 << 10);
-        let all = limiter.acquire(1 << 20, || ADMISSION_TIMEOUT).await.unwrap();
-        assert!(limiter.acquire(1, || ADMISSION_TIMEOUT).await.is_none());
-        let began = tokio::time::Instant::now();
-        assert!(limiter.acquire(1, || ADMISSION_TIMEOUT / 10).await.is_none());
-        assert_eq!(began.elapsed(), ADMISSION_TIMEOUT / 10);
-        drop(all);
-        let some =
-            [limiter.acquire(1, || Duration::ZERO).await, limiter.acquire(4 << 10, || Duration::ZERO).await];
-        assert!(some.iter().all(Option::is_some));
-        assert!(limiter.acquire(5 << 10, || Duration::ZERO).await.is_none(), "6 of 10 KiB are taken");
+    fn admission() -> AdmissionControl {
+        AdmissionControl::new(&NodeLimits::default(), Arc::new(StallDetector::new(|| Duration::ZERO)), None)
     }
 
     #[tokio::test(start_paused = true)]
-    async fn large_request_is_not_starved_by_small_ones() {
-        let limiter = MemoryLimiter::new(10 << 10);
-        let first = limiter.acquire(1, || ADMISSION_TIMEOUT).await;
-        let large = tokio::spawn({
-            let limiter = limiter.clone();
-            async move { limiter.acquire(1 << 20, || ADMISSION_TIMEOUT).await.is_some() }
-        });
-        tokio::task::yield_now().await;
-        let small = tokio::spawn({
-            let limiter = limiter.clone();
-            async move { limiter.acquire(1, || ADMISSION_TIMEOUT).await.is_some() }
-        });
-        tokio::task::yield_now().await;
-        assert!(!small.is_finished(), "it came later");
-        drop(first);
-        assert!(large.await.unwrap() && small.await.unwrap());
+    async fn limit_is_lower_while_a_backlog_stands() {
+        let admission = admission();
+        let admits = |ms| {
+            admission
+                .check_backlog(Some(1000), QueuePosition { waited: Duration::from_millis(ms), ahead: 0 })
+                .is_ok()
+        };
+        assert_eq!([500, 501, 126, 125].map(admits), [true, false, false, true]);
+        advance(SHEDDING_INTERVAL).await;
+        assert!(admits(500));
+        assert_eq!(admission.rejected.value(), 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn thread_that_stays_behind_sheds_load_but_a_single_pause_does_not() {
+        let admission = admission();
+        let stalls = admission.stalls.clone();
+        tokio::spawn(async move { stalls.run(|| Duration::ZERO).await });
+        yield_now().await;
+        for (busy_ms, is_admitted) in [(900, true), (900, false), (250, true)] {
+            advance(Duration::from_millis(busy_ms)).await;
+            yield_now().await;
+            assert_eq!(admission.check_backlog(Some(1000), QueuePosition::default()).is_ok(), is_admitted);
+            assert!(admission.check_backlog(None, QueuePosition::default()).is_ok());
+        }
+    }
+
+    #[test]
+    fn connections_are_limited_by_the_memory() {
+        let admission = admission();
+        assert_eq!(Vec::from_iter(std::iter::from_fn(|| admission.admit_connection().ok())).len(), 8192);
     }
 }

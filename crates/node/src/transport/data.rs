@@ -7,10 +7,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_protocol::frame::{CallError, Caller, Frame, FrameReader, FrameSender, ResponseListener, framed};
+use chinwag_protocol::frame::{
+    CallError, Caller, Frame, FrameReader, FrameSender, ResponseListener, SMALL_BYTES_MAX, framed,
+};
 use chinwag_protocol::socket::canonical;
 use chinwag_protocol::tls::{DialError, certificate_rejection};
-use chinwag_protocol::{PeerCluster, protocol_level};
+use chinwag_protocol::{PeerCluster, codec, protocol_level};
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::oneshot;
@@ -22,7 +24,7 @@ use crate::counters::QueueHighWaterMarks;
 use crate::transport::endpoint::Endpoint;
 use crate::transport::serve::OPENING_CALL;
 
-/// The number of streams for requests per connection. With several, one lost packet does not block every request.
+/// The number of streams for small requests per connection. With several, one lost packet does not block every request.
 const STREAMS: usize = 4;
 /// The handshake timeout. Without it, dialling a closed port would take 30 s to fail.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -40,10 +42,19 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(8);
 pub(crate) enum CallKind {
     /// A call with a deadline.
     Request,
+    /// A call with a deadline and a large request. QUIC serves streams in turn, so these calls delay no small request.
+    LargeRequest,
     /// A call of any size, which fails only if it stalls. Transfers have their own stream, so they delay no request.
     Transfer,
     /// A call that compares two clusters. No other call is sent to a node of another cluster.
     Identification,
+}
+
+impl CallKind {
+    /// Returns the kind of a call whose encoded request is `body`.
+    const fn with_body(self, body: &Bytes) -> Self {
+        if matches!(self, Self::Request) && body.len() > SMALL_BYTES_MAX { Self::LargeRequest } else { self }
+    }
 }
 
 /// A request to a peer that received no response.
@@ -120,6 +131,7 @@ enum ConnectionState {
 struct OpenConnection {
     connection: quinn::Connection,
     callers: Vec<Caller>,
+    large_requests: Caller,
     transfers: Caller,
     cluster: PeerCluster,
     /// The index of the stream that carried the last request.
@@ -154,8 +166,10 @@ impl OpenConnection {
                 reason: "the node at this address belongs to another cluster".to_owned(),
             });
         }
-        if kind == CallKind::Transfer {
-            return Ok(&self.transfers);
+        match kind {
+            CallKind::Transfer => return Ok(&self.transfers),
+            CallKind::LargeRequest => return Ok(&self.large_requests),
+            CallKind::Request | CallKind::Identification => {}
         }
         if !self.is_batching() {
             self.current = (self.current + 1) % self.callers.len();
@@ -171,7 +185,11 @@ impl OpenConnection {
     fn is_usable(&self) -> bool {
         // Querying the connection takes QUIC's lock, so do it only once per batch.
         let is_open = self.is_batching() || self.connection.close_reason().is_none();
-        is_open && !self.callers.iter().chain([&self.transfers]).any(Caller::is_closed)
+        is_open && !self.all_callers().any(Caller::is_closed)
+    }
+
+    fn all_callers(&self) -> impl Iterator<Item = &Caller> {
+        self.callers.iter().chain([&self.large_requests, &self.transfers])
     }
 }
 
@@ -203,6 +221,7 @@ impl ConnectionPool {
         deadline: Instant,
         body: &Bytes,
     ) {
+        let kind = kind.with_body(body);
         let enqueue = |open: &mut OpenConnection| {
             let caller = open.next(kind).ok()?;
             caller.send_tagged(tag, deadline, body).ok().map(|()| caller.queued())
@@ -227,6 +246,11 @@ impl ConnectionPool {
             }
         };
         self.tasks.spawn(sending.in_current_span());
+    }
+
+    /// Drops the unsent bytes of the request that was [sent](Self::send) with `tag`.
+    pub(crate) fn abandon(&self, address: SocketAddr, tag: u64) {
+        self.if_open(address, |open| open.all_callers().for_each(|caller| caller.abandon_tagged(tag)));
     }
 
     /// Calls `using` with the open connection to `address`, if there is one.
@@ -300,9 +324,10 @@ impl ConnectionPool {
         kind: CallKind,
         request: &(impl Serialize + Sync),
     ) -> Result<Bytes, PeerConnectionError> {
-        let (connection, caller) = self.open(address, kind).await?;
+        let body = codec::encode(request);
+        let (connection, caller) = self.open(address, kind.with_body(&body)).await?;
         self.queues.request_frames.record(caller.queued() + 1);
-        caller.request(request).await.map_err(|error| from_call_error(address, &connection, &error))
+        caller.call(&body).await.map_err(|error| from_call_error(address, &connection, &error))
     }
 
     /// Opens a dedicated stream to the peer at `address` for an anti-entropy exchange.
@@ -315,7 +340,7 @@ impl ConnectionPool {
         let (connection, _) = self.open(address, CallKind::Transfer).await?;
         let (send, recv) = connection.open_bi().await.map_err(|error| not_sent(error.to_string()))?;
         let tap = self.endpoint.message_tap.as_ref().map(|tap| tap.on_stream(&connection, send.id()));
-        let (reader, writer, writing) = framed(send, recv, tap);
+        let (reader, writer, writing) = framed(&connection, send, recv, tap);
         self.tasks.spawn(writing.in_current_span());
         let frame = Frame { call: OPENING_CALL, body: opening };
         writer.send(frame).await.map_err(|closed| not_sent(closed.to_string()))?;
@@ -405,7 +430,7 @@ impl ConnectionPool {
         let listener =
             handler.map(|handler| Arc::new(connection_handler(handler)) as Arc<dyn ResponseListener>);
         let mut callers = Vec::new();
-        for _ in 0..=STREAMS {
+        for _ in 0..STREAMS + 2 {
             let (send, recv) = connection.open_bi().await?;
             let tap = self.endpoint.message_tap.as_ref().map(|tap| tap.on_stream(&connection, send.id()));
             let (caller, driver) = Caller::with_tap(connection.clone(), send, recv, listener.clone(), tap);
@@ -416,6 +441,7 @@ impl ConnectionPool {
         Ok(OpenConnection {
             cluster: PeerCluster::of(&connection),
             connection,
+            large_requests: callers.remove(STREAMS),
             callers,
             transfers,
             current: 0,

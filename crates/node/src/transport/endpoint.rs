@@ -27,6 +27,13 @@ const GOSSIP_SEGMENTS_MAX: usize = 10;
 /// With this many open connections, further clients may delay their ACKs; see [`Endpoint::accept`].
 const MANY_CONNECTIONS: usize = 32;
 
+/// The most bytes of one client's requests that QUIC buffers until the node reads them.
+pub(crate) const CLIENT_WINDOW_BYTES: u32 = 256 << 10;
+/// The number of streams that a client may open, and a peer until it is authenticated.
+const CLIENT_STREAMS_MAX: u8 = 8;
+/// The number of streams that a peer may open. Each has QUIC's default window of 1.25 MB.
+const PEER_STREAMS_MAX: u8 = 100;
+
 /// The time after which a node closes a connection for requests that carries no traffic.
 pub const DATA_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -328,7 +335,13 @@ fn transport(channel: Channel, side: Side, has_jumbos: bool) -> quinn::Transport
     // QUIC allocates state for every stream that the other side may open. The only streams are bidirectional
     // ones, which the dialing side of a data connection opens.
     transport.max_concurrent_uni_streams(0_u8.into());
-    if !matches!((channel, side), (Channel::Data, Side::Server)) {
+    if matches!((channel, side), (Channel::Data, Side::Server)) {
+        transport
+            .max_concurrent_bidi_streams(CLIENT_STREAMS_MAX.into())
+            .receive_window(CLIENT_WINDOW_BYTES.into());
+        // Nothing would read these datagrams.
+        transport.datagram_receive_buffer_size(None);
+    } else {
         transport.max_concurrent_bidi_streams(0_u8.into());
     }
     if has_jumbos {
@@ -360,6 +373,18 @@ fn transport(channel: Channel, side: Side, has_jumbos: bool) -> quinn::Transport
         }
     }
     transport
+}
+
+/// Lifts the limits with which every inbound connection begins, once the other side is known to be a peer.
+pub(super) fn apply_peer_limits(connection: &quinn::Connection) {
+    connection.set_max_concurrent_bi_streams(PEER_STREAMS_MAX.into());
+    connection.set_receive_window(u32::MAX.into());
+}
+
+/// Lets a client send `bytes` beyond its window, once. QUIC never takes back the credit that a larger window has given.
+pub(super) fn allow_extra_bytes(connection: &quinn::Connection, bytes: usize) {
+    connection.set_receive_window((CLIENT_WINDOW_BYTES + u32::try_from(bytes).unwrap_or_default()).into());
+    connection.set_receive_window(CLIENT_WINDOW_BYTES.into());
 }
 
 fn idle(timeout: Duration) -> IdleTimeout {

@@ -2,7 +2,6 @@
 //! their requests to a [`StreamService`]. It applies backpressure per stream, and authorization and
 //! admission control to clients.
 
-use std::iter::{from_fn, once};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -10,7 +9,8 @@ use std::vec::Drain;
 
 use bytes::Bytes;
 use chinwag_protocol::auth::{Authorizer, Principal};
-use chinwag_protocol::frame::{Frame, FrameError, FrameReader, FrameSender, GOODBYE, framed};
+use chinwag_protocol::frame::{Frame, FrameReader, FrameSender, GOODBYE, framed};
+use chinwag_protocol::memory::{MemoryAccount, MemoryCharge};
 use chinwag_protocol::protocol_level;
 use chinwag_protocol::tls::{CLOSE_INVALIDATED, RemoteParty, reject_connection};
 use chinwag_protocol::wire::{ErrorResponse, Request};
@@ -21,42 +21,42 @@ use tracing::Instrument;
 
 use crate::context::TaskGroup;
 use crate::counters::{QueueHighWaterMarks, RejectionCounters};
-use crate::environment::SimulatedProcessor;
-use crate::reply::{ReplyBatch, ReplyHandle, ResponseStream};
+use crate::reply::{ReadRepeater, RepeatableRead, ReplyBatch, ReplyHandle, ResponseStream};
 use crate::tracer::MessageTap;
-use crate::transport::admission::{ADMISSION_TIMEOUT, MemoryLimiter};
-use crate::transport::endpoint::Endpoint;
+use crate::transport::admission::{AdmissionControl, QueuePosition, memory_wait};
+use crate::transport::endpoint::{Endpoint, apply_peer_limits};
+use crate::transport::inbox::{CLIENT_STALL_TIMEOUT, Inbox, ReceivedRequest};
 
 /// The timeout for an inbound handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a stopping node waits for the other side to receive its last responses.
 const GOODBYE_TIMEOUT: Duration = Duration::from_millis(500);
-/// The maximum number of requests in flight on one stream. Further requests stay unread, which applies
-/// backpressure to the sender.
+/// The maximum number of requests in flight on one stream. Further requests wait in the stream's inbox.
 pub(crate) const REQUESTS_PER_STREAM_MAX: usize = 512;
 
 /// The maximum number of requests that are dispatched as one batch.
 const BATCH_MAX: usize = 64;
 
-/// The minimum number of copies of a value that exist in memory while its request is in flight.
-const VALUE_COPIES: usize = 4;
+/// How long a request waits for the memory that the stream's last response has needed. The request's own response may
+/// be much smaller.
+const ESTIMATE_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// A stream whose first frame has this call number is an anti-entropy exchange, and is handed to the service.
 pub(crate) const OPENING_CALL: u64 = 0;
 
 /// The handler for the requests that arrive on streams.
-pub(crate) trait StreamService: Send + Sync + 'static {
+pub(crate) trait StreamService: ReadRepeater + 'static {
     /// Fails if the peer that has opened `connection` must be rejected.
     fn check_peer(&self, connection: &quinn::Connection) -> Result<(), ErrorResponse>;
     /// Dispatches a batch of peer requests. Each gets its response through `replies`, immediately or later.
     /// Returns `None` if a request is malformed.
     fn dispatch_peer_batch(
         self: &Arc<Self>,
-        frames: Drain<'_, Frame>,
+        batch: Drain<'_, ReceivedRequest>,
         replies: ReplyBatch<'_>,
     ) -> impl Future<Output = Option<()>> + Send;
     /// Dispatches a client request. The response goes to `reply`, immediately or later.
-    fn dispatch_client_request(self: &Arc<Self>, request: Request, reply: ReplyHandle);
+    fn dispatch_client_request(self: &Arc<Self>, request: Request, arrived_at: Instant, reply: ReplyHandle);
     /// Rejects a client request that was not authorized or not admitted. The request had no effect.
     fn reject_client_request(&self, request: &Request, reply: ReplyHandle, error: ErrorResponse);
     /// Serves a peer's stream that began with [`OPENING_CALL`] until it ends. Returns `None` on a protocol error,
@@ -128,19 +128,17 @@ pub(crate) struct ServerContext {
     /// Authenticates clients.
     pub(crate) authorizer: Authorizer,
     /// Admission control for client requests.
-    pub(crate) memory_limiter: MemoryLimiter,
+    pub(crate) admission: Arc<AdmissionControl>,
     /// Once cancelled, no more requests are read. Responses are still written.
     pub(crate) closing: CancellationToken,
     /// Once cancelled, requests are dropped without a response.
     pub(crate) stop: CancellationToken,
     /// Tracks the streams that have not been closed gracefully yet.
     pub(crate) streams: TaskGroup,
-    /// Counts protocol errors and rejected requests.
+    /// Counts protocol errors and rejected connections.
     pub(crate) rejections: Arc<RejectionCounters>,
     /// Observes the streams that peers open.
     pub(crate) message_tap: Option<Arc<dyn MessageTap>>,
-    /// Delays requests in a simulation.
-    pub(crate) processor: Option<Arc<dyn SimulatedProcessor>>,
 }
 
 /// Authenticates the other side of a connection, and serves it until the connection closes or the client's
@@ -154,7 +152,10 @@ pub(crate) async fn serve_connection<S: StreamService>(
     let remote = connection.remote_address().ip().to_canonical();
     let principal = match party {
         RemoteParty::Member => match service.check_peer(&connection) {
-            Ok(()) => return serve_streams(&service, Requester::Peer, &connection, &context).await,
+            Ok(()) => {
+                apply_peer_limits(&connection);
+                return serve_streams(&service, Requester::Peer, &connection, &context).await;
+            }
             Err(error) => Err(error),
         },
         RemoteParty::Client(identity) => context.authorizer.authenticate(identity, remote),
@@ -163,8 +164,8 @@ pub(crate) async fn serve_connection<S: StreamService>(
             .reject_unidentified(remote, "the certificate does not have exactly one common name")
             .with_hint("issue a certificate with the credential's name as its common name (CN)")),
     };
-    match principal {
-        Ok(principal) => tokio::select! {
+    match principal.and_then(|principal| Ok((principal, context.admission.admit_connection()?))) {
+        Ok((principal, _permit)) => tokio::select! {
             biased;
             error = principal.invalidated() => connection.close(CLOSE_INVALIDATED, error.message.as_bytes()),
             () = serve_streams(&service, Requester::Client(principal.clone()), &connection, &context) => {}
@@ -183,15 +184,34 @@ async fn serve_streams<S: StreamService>(
     connection: &quinn::Connection,
     context: &ServerContext,
 ) {
-    let message_tap = context.message_tap.as_ref().filter(|_| matches!(requester, Requester::Peer));
+    let is_peer = matches!(requester, Requester::Peer);
+    let message_tap = context.message_tap.as_ref().filter(|_| is_peer);
+    let protocol = if is_peer { "peer" } else { "quic" };
+    let memory = context.admission.memory.open_account(protocol, connection.remote_address().ip().into());
     while let Ok((send, recv)) = connection.accept_bi().await {
         let tap = message_tap.map(|tap| tap.on_stream(connection, send.id()));
-        let (reader, writer, writing) = framed(send, recv, tap);
+        let (reader, writer, writing) = framed(connection, send, recv, tap);
+        let stalled = writer.stalled(CLIENT_STALL_TIMEOUT);
         let service = service.clone();
         let context = context.clone();
         let connection = connection.clone();
         let tasks = context.tasks.clone();
-        let stream = serve_stream(service, requester.clone(), connection, reader, writer, context);
+        let stream = serve_stream(
+            service,
+            requester.clone(),
+            connection.clone(),
+            reader,
+            writer,
+            memory.clone(),
+            context,
+        );
+        let writing = async move {
+            tokio::select! {
+                biased;
+                () = writing => {}
+                () = stalled, if !is_peer => connection.close(0u32.into(), b"the client does not read its responses"),
+            }
+        };
         tasks.spawn(stream.in_current_span());
         tasks.spawn(writing.in_current_span());
     }
@@ -204,6 +224,7 @@ async fn serve_stream<S: StreamService>(
     connection: quinn::Connection,
     mut reader: FrameReader,
     writer: FrameSender,
+    memory: MemoryAccount,
     context: ServerContext,
 ) {
     let permits = Arc::new(Semaphore::new(REQUESTS_PER_STREAM_MAX));
@@ -215,6 +236,8 @@ async fn serve_stream<S: StreamService>(
         level: protocol_level(&connection),
         connection,
         frames: writer,
+        memory,
+        repeater: Arc::<S>::downgrade(&service),
         queues,
         rejections,
         last_response_bytes,
@@ -249,8 +272,15 @@ async fn close_gracefully(
 ) {
     let all = REQUESTS_PER_STREAM_MAX.try_into().expect("the request limit fits in 32 bits");
     stop.run_until_cancelled(permits.acquire_many(all)).await;
-    if !stop.is_cancelled() && stream.frames.push_bytes(GOODBYE, &[]).is_ok() {
-        timeout(GOODBYE_TIMEOUT, async { while let Ok(Some(_)) = reader.next().await {} }).await.ok();
+    let goodbye = async {
+        // The goodbye must not overtake a large response.
+        stream.frames.wait_until_empty().await;
+        if stream.frames.send(Frame { call: GOODBYE, body: Bytes::new() }).await.is_ok() {
+            while let Ok(Some(_)) = reader.next().await {}
+        }
+    };
+    if !stop.is_cancelled() {
+        timeout(GOODBYE_TIMEOUT, goodbye).await.ok();
     }
 }
 
@@ -263,98 +293,89 @@ async fn read_requests<S: StreamService>(
     reader: &mut FrameReader,
     stream: &Arc<ResponseStream>,
     permits: &Arc<Semaphore>,
-    ServerContext { request_tasks, memory_limiter, processor, .. }: &ServerContext,
+    ServerContext { request_tasks, admission, .. }: &ServerContext,
 ) -> Option<Bytes> {
-    let mut next = next_frame(reader, stream).await?;
-    if next.call == OPENING_CALL {
-        return Some(next.body);
+    let mut inbox =
+        Inbox::new(reader, stream, matches!(requester, Requester::Client(_)).then_some(admission));
+    if let Frame { call: OPENING_CALL, body } = inbox.peek().await? {
+        return Some(body.clone());
     }
-    // The instant since which this stream's requests have been waiting for memory.
-    let mut starved_since = None;
     let mut batch = Vec::new();
     loop {
-        let batch_limit = permits.available_permits().clamp(1, BATCH_MAX);
-        // A malformed frame is ignored here, and reported when it is read as the next frame.
-        batch.extend(once(next).chain(from_fn(|| reader.next_buffered().ok()?)).take(batch_limit));
-        let frames = batch.drain(..);
-        let count = frames.len().try_into().ok()?;
-        if let Some(processor) = processor {
-            processor.serve(count).await;
-        }
-        let acquired = permits.clone().acquire_many_owned(count).await.ok()?;
-        stream.queues.requests.record(REQUESTS_PER_STREAM_MAX - permits.available_permits());
-        stream.update_round_trip();
-        let replies = ReplyBatch::new(stream, acquired, request_tasks);
-        match requester {
-            // Peer requests bypass admission control. They are part of client requests that were already
-            // admitted, so making them wait could deadlock.
-            Requester::Peer => service.dispatch_peer_batch(frames, replies).await?,
-            Requester::Client(principal) => {
-                admit_client_requests(service, principal, frames, replies, memory_limiter, &mut starved_since)
-                    .await?
+        inbox.take_batch(permits.available_permits().clamp(1, BATCH_MAX), &mut batch);
+        let dispatch = async {
+            let acquired = permits.clone().acquire_many_owned(batch.len().try_into().ok()?).await.ok()?;
+            stream.queues.requests.record(REQUESTS_PER_STREAM_MAX - permits.available_permits());
+            stream.update_round_trip();
+            let replies = ReplyBatch::new(stream, acquired, request_tasks);
+            match requester {
+                Requester::Peer => service.dispatch_peer_batch(batch.drain(..), replies).await,
+                Requester::Client(principal) => {
+                    admit_client_requests(service, principal, batch.drain(..), replies, admission).await
+                }
             }
+        };
+        tokio::select! {
+            biased;
+            dispatched = dispatch => dispatched?,
+            never = inbox.read_ahead() => match never {},
         }
-        next = next_frame(reader, stream).await?;
+        inbox.peek().await?;
     }
 }
 
-/// Returns the next frame, or `None` at the end of the stream.
-async fn next_frame(reader: &mut FrameReader, stream: &ResponseStream) -> Option<Frame> {
-    let ended = |error: &FrameError| {
-        tracing::debug!(remote = %stream.connection.remote_address(), %error, "stream ended");
-        if matches!(error, FrameError::TooLong(_)) {
-            stream.close_for_protocol_error();
-        }
-    };
-    reader.next().await.inspect_err(ended).ok()?
-}
-
-/// Dispatches the authorized requests of a batch, each once admission control has reserved its memory. Returns
-/// `None` if a request is malformed.
+/// Dispatches the authorized requests of a batch for which the node has time and memory, and rejects the others.
+/// Returns `None` if a request is malformed.
 async fn admit_client_requests<S: StreamService>(
     service: &Arc<S>,
     principal: &Principal,
-    frames: Drain<'_, Frame>,
+    batch: Drain<'_, ReceivedRequest>,
     mut replies: ReplyBatch<'_>,
-    memory_limiter: &MemoryLimiter,
-    starved_since: &mut Option<Instant>,
+    admission: &AdmissionControl,
 ) -> Option<()> {
-    for Frame { call, body } in frames {
-        replies.wait_for_capacity().await;
-        let bytes = VALUE_COPIES * body.len().max(replies.stream.last_response_bytes.load(Ordering::Relaxed));
-        let request = replies.decode(body)?;
-        if let Err(denial) = principal.authorize(&request) {
-            service.reject_client_request(&request, replies.defer(call, None), denial);
-            continue;
+    replies.wait_for_capacity().await;
+    let now = Instant::now();
+    let mut admitted = Vec::with_capacity(batch.len());
+    for received in batch {
+        let mut request: Request = replies.decode(&received.frame.body)?;
+        let position = QueuePosition { waited: now - received.arrived_at, ahead: admitted.len() };
+        let timeout_ms = request.timeout_ms_mut().copied();
+        match principal.authorize(&request).and_then(|()| admission.check_backlog(timeout_ms, position)) {
+            Ok(()) => admitted.push((request, received)),
+            Err(error) => service.reject_client_request(&request, replies.defer(received.frame.call), error),
         }
-        // Requests queued behind one that waited for memory have waited just as long.
-        let remaining = || {
-            admission_timeout(&request)
-                .saturating_sub(starved_since.get_or_insert_with(Instant::now).elapsed())
-        };
-        let memory = memory_limiter.acquire(bytes, remaining).await.inspect(|_| *starved_since = None);
-        let reply = replies.defer(call, memory);
-        if starved_since.is_some() {
-            replies.stream.rejections.requests.increment();
-            let error =
-                ErrorResponse::overloaded("this node has reached its memory limit for in-flight requests")
-                    .with_hint("retry after a short delay, or connect to another node");
-            service.reject_client_request(&request, reply, error);
+    }
+    admission.simulate_service(admitted.len()).await;
+    for (mut request, ReceivedRequest { frame, arrived_at, mut memory }) in admitted {
+        if memory.is_none() {
+            let max_wait = || memory_wait(&mut request, arrived_at);
+            memory = reserve_memory(admission, replies.stream, frame.body.len(), max_wait).await;
+        }
+        let mut reply = replies.defer(frame.call);
+        if memory.is_some() {
+            reply.memory = memory;
+            reply.read = request.is_read().then_some(RepeatableRead { body: frame.body, arrived_at });
+            service.dispatch_client_request(request, arrived_at, reply);
         } else {
-            service.dispatch_client_request(request, reply);
+            service.reject_client_request(&request, reply, admission.reject_for_memory());
         }
     }
     Some(())
 }
 
-/// Returns how long a client request may wait for memory, so that a rejection arrives well before the
-/// request's deadline.
-fn admission_timeout(request: &Request) -> Duration {
-    let timeout_ms = match request {
-        Request::Get { options, .. } => options.timeout_ms,
-        Request::Put(request) => request.options.timeout_ms,
-        Request::Register(request) => request.timeout_ms,
-        _ => u32::MAX,
-    };
-    ADMISSION_TIMEOUT.min(Duration::from_millis(timeout_ms.into()) / 2)
+/// Reserves the memory for a request of `length` bytes and, if possible, for a response like the stream's last one.
+async fn reserve_memory(
+    admission: &AdmissionControl,
+    stream: &ResponseStream,
+    length: usize,
+    mut max_wait: impl FnMut() -> Duration,
+) -> Option<MemoryCharge> {
+    let estimate = stream.last_response_bytes.load(Ordering::Relaxed);
+    if estimate > length
+        && let Some(memory) =
+            admission.reserve(&stream.memory, estimate, || max_wait().min(ESTIMATE_WAIT_MAX)).await
+    {
+        return Some(memory);
+    }
+    admission.reserve(&stream.memory, length, max_wait).await
 }

@@ -17,7 +17,7 @@ use chinwag_node::membership::{
 use chinwag_node::storage::{BucketId, MemoryEngine, StoreKey};
 use chinwag_node::topology::ReplicaGroup;
 use chinwag_protocol::codec::{self, PROTOCOL_VERSION};
-use chinwag_protocol::frame::{Caller, FrameReader, frame_writer};
+use chinwag_protocol::frame::{Caller, Frame, framed};
 use chinwag_protocol::wire::{LocateResponse, Request, RequestOptions};
 
 use super::support::{
@@ -258,7 +258,10 @@ async fn malformed_frame_is_counted_once_and_closes_the_connection() {
 async fn large_responses_are_subject_to_backpressure() {
     const READ: u32 = 0;
     const CALLS: u64 = 40;
-    let a = start(quiet_config("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
+    let mut config = quiet_config("a", 1, &[]);
+    // One connection may hold a sixteenth of the memory.
+    config.limits.memory = 256 << 20;
+    let a = start(config, Arc::new(MemoryEngine::new())).await;
     client(&a).put("key", vec![7; 1 << 20]).await.unwrap();
     let LocateResponse { position, partition, .. } = client(&a).locate("key").await.unwrap();
     let key = StoreKey::new(BucketId::DEFAULT, position, "key");
@@ -284,10 +287,9 @@ async fn large_responses_are_subject_to_backpressure() {
     for (role, request) in [(EndpointKind::Member, read), (EndpointKind::Client, get)] {
         let connection = connect(&data_endpoint(&secret(), role), a.address()).await;
         let (send, recv) = connection.open_bi().await.unwrap();
-        let (requests, writing) = frame_writer(send);
-        let mut responses = FrameReader::new(recv);
+        let (mut responses, requests, writing) = framed(&connection, send, recv, None);
         for call in 1..=CALLS {
-            requests.push_bytes(call, &request).unwrap();
+            requests.send(Frame { call, body: request.clone() }).await.unwrap();
         }
         drop(requests);
         writing.await;

@@ -1,5 +1,5 @@
 //! The calling side of a stream: multiplexes concurrent calls, dispatches their responses, and closes a
-//! connection that has gone silent.
+//! connection that has gone silent. The request of a call that is abandoned or has expired is removed from the queue.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,11 +13,14 @@ use serde::Serialize;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until};
 
-use super::{EnqueueError, Frame, FrameReader, FrameSender, GOODBYE, SenderHandle, StreamTap, framed};
+use super::{
+    Arrival, EnqueueError, Frame, FrameAdmission, FrameReader, FrameSender, GOODBYE, QueuedFrames,
+    SenderHandle, StreamTap, framed,
+};
 use crate::codec::MESSAGE_BYTES_MAX;
 
-/// If more bytes than this are queued, calls that cannot wait are rejected.
-const QUEUED_BYTES_MAX: usize = 32 << 20;
+/// With this many queued requests, calls that no task awaits are rejected.
+pub const QUEUED_CALLS_MAX: usize = 16 << 10;
 /// The interval between liveness checks of a connection with calls in flight, in addition to four round-trip
 /// times. If nothing arrives for one interval while a call waits, a keepalive is sent. If nothing arrives for
 /// another, the connection is closed. QUIC alone would wait for its backed-off probe timer, which after a
@@ -39,7 +42,7 @@ pub enum CallError {
     /// another connection.
     #[error("the connection was closed before the request was sent")]
     NotSent,
-    /// The send queue is full. The request was not sent.
+    /// The request would wait too long in the send queue. The request was not sent.
     #[error("the connection's send queue is full")]
     Busy,
     /// The stream failed after the request was sent. The request may have been executed.
@@ -58,6 +61,7 @@ impl From<EnqueueError> for CallError {
     fn from(error: EnqueueError) -> Self {
         match error {
             EnqueueError::Closed => Self::NotSent,
+            EnqueueError::Full => Self::Busy,
             EnqueueError::TooLong => Self::TooLong,
         }
     }
@@ -86,6 +90,10 @@ struct CallState {
     /// Notified when a call starts while no other is in flight.
     busy: Notify,
     listener: Option<Arc<dyn ResponseListener>>,
+    /// A weak reference, so that the writer ends when the last caller is dropped.
+    sender: Weak<SenderHandle>,
+    /// True once the stream has carried a large response. Only then is a cancellation worth a message.
+    has_large_responses: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -132,15 +140,15 @@ impl Caller {
         listener: Option<Arc<dyn ResponseListener>>,
         tap: Option<Arc<dyn StreamTap>>,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
-        let (reader, frames, writer) = framed(send, recv, tap);
+        let (reader, frames, writer) = framed(&connection, send, recv, tap);
         let calls = Arc::new(CallState {
             pending: Mutex::default(),
             is_closed: false.into(),
             busy: Notify::new(),
             listener,
+            sender: Arc::downgrade(&frames.0),
+            has_large_responses: false.into(),
         });
-        // A weak reference, so that the writer ends when the last caller is dropped.
-        let keepalive_sender = Arc::downgrade(&frames.0);
         let driven = calls.clone();
         let chunks_read = reader.chunks_read.clone();
         let driver = async move {
@@ -150,7 +158,7 @@ impl Caller {
                 biased;
                 () = writer => CallError::Lost,
                 error = read_responses(reader, &driven) => error,
-                () = detect_silence(&connection, &driven, &chunks_read, &keepalive_sender) => {
+                () = detect_silence(&connection, &driven, &chunks_read) => {
                     connection.close(0u32.into(), b"silent");
                     CallError::Lost
                 }
@@ -177,8 +185,8 @@ impl Caller {
     ///
     /// # Errors
     /// Returns a [`CallError`], which tells whether the request may have been executed.
-    pub async fn call(&self, body: &[u8]) -> Result<Bytes, CallError> {
-        self.call_with(|call| self.frames.push_bytes(call, body)).await
+    pub async fn call(&self, body: &Bytes) -> Result<Bytes, CallError> {
+        self.call_with(|call| self.frames.push_encoded(call, body, |_, _| Ok(None))).await
     }
 
     /// Encodes and sends a request, and waits for its response. Dropping the future abandons the call.
@@ -186,14 +194,21 @@ impl Caller {
     /// # Errors
     /// Returns a [`CallError`], which tells whether the request may have been executed.
     pub async fn request<T: Serialize>(&self, request: &T) -> Result<Bytes, CallError> {
-        self.call_with(|call| self.frames.push(call, request)).await
+        self.call_with(|call| self.frames.push(call, request, |_, _| Ok(None))).await
+    }
+
+    /// Like [`request`](Self::request), for a request that its sender will abandon at `deadline`.
+    ///
+    /// # Errors
+    /// Also returns [`CallError::Busy`] at once, if earlier requests have been queued for half of the remaining time.
+    pub async fn request_by<T: Serialize>(&self, request: &T, deadline: Instant) -> Result<Bytes, CallError> {
+        self.call_with(|call| self.frames.push(call, request, |_, ahead| admit_by(deadline, ahead))).await
     }
 
     async fn call_with(
         &self,
-        push: impl FnOnce(u64) -> Result<usize, EnqueueError>,
+        push: impl FnOnce(u64) -> Result<(), EnqueueError>,
     ) -> Result<Bytes, CallError> {
-        self.frames.wait_for_capacity().await;
         let (sender, response) = oneshot::channel();
         let call = self.calls.register(ResponseTarget::Task(sender))?;
         let guard = CancelGuard { caller: self, call };
@@ -210,14 +225,26 @@ impl Caller {
     /// # Errors
     /// Returns a [`CallError`] if the request was not sent. The listener is not called in that case.
     pub fn send_tagged(&self, tag: u64, deadline: Instant, body: &Bytes) -> Result<(), CallError> {
-        if self.frames.0.0.bytes.load(Relaxed) > QUEUED_BYTES_MAX {
+        if self.queued() >= QUEUED_CALLS_MAX {
             return Err(CallError::Busy);
         }
         let call = self.calls.register(ResponseTarget::Listener { tag, deadline })?;
-        self.frames.push_shared(call, body).map(drop).map_err(|error| {
+        self.frames.push_encoded(call, body, |_, ahead| admit_by(deadline, ahead)).map_err(|error| {
             self.calls.pending.lock().waiting.remove(&call);
             CallError::from(error)
         })
+    }
+
+    /// Abandons the call that was sent with `tag`, unless the queue is empty. The listener is not called.
+    pub fn abandon_tagged(&self, tag: u64) {
+        if self.queued() == 0 {
+            return;
+        }
+        let has_tag = |target: &_| matches!(target, ResponseTarget::Listener { tag: own, .. } if *own == tag);
+        let call = self.calls.pending.lock().waiting.iter().find(|it| has_tag(it.1)).map(|it| *it.0);
+        if let Some(call) = call {
+            self.calls.abandon(call);
+        }
     }
 
     /// Returns the number of requests that wait to be written.
@@ -236,7 +263,36 @@ impl Caller {
     }
 }
 
+/// Rejects a request that would probably expire in the queue, where it would only delay later requests.
+fn admit_by(deadline: Instant, ahead: QueuedFrames) -> FrameAdmission {
+    let is_too_late = |since| {
+        let now = Instant::now();
+        now - since > (deadline - now) / 2
+    };
+    if ahead.since.is_some_and(is_too_late) { Err(EnqueueError::Full) } else { Ok(None) }
+}
+
 impl CallState {
+    /// Unregisters a call, and returns its recipient. The unsent bytes of its request or its response are dropped.
+    fn abandon(&self, call: u64) -> Option<ResponseTarget> {
+        let target = self.pending.lock().waiting.remove(&call)?;
+        if let Some(sender) = self.sender.upgrade() {
+            FrameSender(sender).if_open(|queue| {
+                if !queue.remove(call) && self.has_large_responses.load(Relaxed) && !queue.small().is_full() {
+                    queue.push_cancellation(call, false);
+                }
+            });
+        }
+        Some(target)
+    }
+
+    /// Abandons the calls that `select` accepts, and returns their recipients.
+    fn abandon_where(&self, select: impl Fn(&ResponseTarget) -> bool) -> Vec<ResponseTarget> {
+        let calls =
+            Vec::from_iter(self.pending.lock().waiting.iter().filter(|it| select(it.1)).map(|it| *it.0));
+        calls.into_iter().filter_map(|call| self.abandon(call)).collect()
+    }
+
     /// Registers a call and returns its id.
     fn register(&self, waiting: ResponseTarget) -> Result<u64, CallError> {
         let mut pending = self.pending.lock();
@@ -277,14 +333,13 @@ impl CallState {
     }
 
     fn fail_all(&self, error: CallError) {
-        let waiting = std::mem::take(&mut self.pending.lock().waiting);
-        for waiting in waiting.into_values() {
+        for waiting in self.abandon_where(|_| true) {
             self.deliver(waiting, Err(error));
         }
     }
 }
 
-/// Unregisters a call when its future is dropped.
+/// Abandons a call when its future is dropped.
 struct CancelGuard<'a> {
     caller: &'a Caller,
     call: u64,
@@ -292,16 +347,18 @@ struct CancelGuard<'a> {
 
 impl Drop for CancelGuard<'_> {
     fn drop(&mut self) {
-        self.caller.calls.pending.lock().waiting.remove(&self.call);
+        self.caller.calls.abandon(self.call);
     }
 }
 
 /// Dispatches responses until the stream ends, and returns the error for the calls that are still in flight.
 async fn read_responses(mut reader: FrameReader, calls: &CallState) -> CallError {
     loop {
-        match reader.next().await {
-            Ok(Some(Frame { call: GOODBYE, .. })) => return CallError::NotSent,
-            Ok(Some(frame)) => calls.dispatch(frame),
+        match reader.next_arrival().await {
+            Ok(Some(Arrival::Frame(Frame { call: GOODBYE, .. }))) => return CallError::NotSent,
+            Ok(Some(Arrival::Frame(frame))) => calls.dispatch(frame),
+            Ok(Some(Arrival::Announced { .. })) => calls.has_large_responses.store(true, Relaxed),
+            Ok(Some(Arrival::Cancelled(_))) => {}
             Ok(None) => return CallError::Lost,
             Err(error) => {
                 tracing::debug!(%error, "failed to read from the stream");
@@ -312,13 +369,8 @@ async fn read_responses(mut reader: FrameReader, calls: &CallState) -> CallError
 }
 
 /// Returns when nothing has arrived on `connection` for several checks, although a call was in flight and a
-/// keepalive was sent. Meanwhile enforces the stall timeout.
-async fn detect_silence(
-    connection: &quinn::Connection,
-    calls: &CallState,
-    chunks_read: &AtomicUsize,
-    keepalive_sender: &Weak<SenderHandle>,
-) {
+/// keepalive was sent. Meanwhile enforces the deadlines and the stall timeout.
+async fn detect_silence(connection: &quinn::Connection, calls: &CallState, chunks_read: &AtomicUsize) {
     let datagrams_received = || connection.stats().udp_rx.datagrams;
     let mut silent_checks = 0;
     let mut stalled_for = Duration::ZERO;
@@ -335,11 +387,11 @@ async fn detect_silence(
         let due = Instant::now() + interval;
         sleep_until(due).await;
         let is_late = due.elapsed() > CHECK_DELAY_MAX;
-        let mut pending = calls.pending.lock();
         let now = Instant::now();
-        pending.waiting.retain(
-            |_, target| !matches!(target, ResponseTarget::Listener { deadline, .. } if *deadline <= now),
+        calls.abandon_where(
+            |target| matches!(target, ResponseTarget::Listener { deadline, .. } if *deadline <= now),
         );
+        let pending = calls.pending.lock();
         let waited = pending.waiting.first_key_value().is_some_and(|(&call, _)| call <= last_call);
         let is_stalled = waited && chunks_read.load(Relaxed) == chunks_before;
         stalled_for = if is_stalled { stalled_for + interval } else { Duration::ZERO };
@@ -354,9 +406,8 @@ async fn detect_silence(
             continue;
         }
         silent_checks += 1;
-        let Some(sender) = keepalive_sender.upgrade().map(FrameSender) else { return };
-        let limit =
-            if sender.0.0.queue.lock().is_writing { SILENT_CHECKS_MAX_BLOCKED } else { SILENT_CHECKS_MAX };
+        let Some(sender) = calls.sender.upgrade().map(FrameSender) else { return };
+        let limit = if sender.is_blocked() { SILENT_CHECKS_MAX_BLOCKED } else { SILENT_CHECKS_MAX };
         if silent_checks >= limit {
             return;
         }

@@ -4,9 +4,7 @@ use std::fmt;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
-use bytes::BytesMut;
-
-use super::{Frame, KEEPALIVE, split_frame};
+use super::{Arrival, Frame, FrameParser};
 
 /// Observes one end of a stream, and may delay, reorder or drop the frames that arrive there. Keepalive frames
 /// are not reported. The tap is dropped when this end has stopped reading and writing.
@@ -53,11 +51,11 @@ pub(super) fn poll_input(
     }
 }
 
-/// Reports the frames that end in `chunk`. `partial` holds the start of a frame that spans several chunks.
-pub(super) fn report_sent(tap: &dyn StreamTap, partial: &mut BytesMut, chunk: &[u8]) {
-    partial.extend_from_slice(chunk);
-    while let Ok(Some(frame)) = split_frame(partial) {
-        if frame.call != KEEPALIVE {
+/// Reports the frames that end in `chunk`. `parser` has seen all earlier chunks.
+pub(super) fn report_sent(tap: &dyn StreamTap, parser: &mut FrameParser, chunk: &[u8]) {
+    parser.append(chunk);
+    while let Ok(Some(arrival)) = parser.next() {
+        if let Arrival::Frame(frame) = arrival {
             tap.on_send(&frame);
         }
     }

@@ -1,127 +1,161 @@
-//! Tests that frames arrive intact and in order, however the stream is split and the frames are queued.
+//! Tests that frames arrive intact, however they are queued, cancelled and split, and that small frames do not wait.
 
-use std::task::{Context, Poll, Waker};
+use std::collections::BTreeMap;
+use std::iter::from_fn;
+use std::net::IpAddr;
+use std::pin::pin;
+use std::task::{Context, Waker};
 
-use bytes::BufMut;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
+use super::parser::{FrameHeader, HeaderKind, SPARE_BYTES_MAX};
+use super::queue::SendQueue;
 use super::*;
+use crate::memory::MemoryPool;
 
-fn framed(call: u64, body: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    bytes.put_u32_le(u32::try_from(body.len()).unwrap());
-    bytes.put_u64_le(call);
-    bytes.put_slice(body);
-    bytes
+fn push(queue: &mut SendQueue, call: u8, length: usize) {
+    queue.push(call.into(), |bytes| [bytes, vec![call; length]].concat(), |_, _| Ok(None)).unwrap();
+}
+
+fn pop(queue: &mut SendQueue) -> Vec<u8> {
+    let mut chunks = Vec::new();
+    queue.pop(SMALL_BYTES_MAX / 2, &mut chunks);
+    chunks.concat()
+}
+
+fn pop_all(queue: &mut SendQueue) -> Vec<u8> {
+    Vec::from_iter(from_fn(|| (queue.len() > 0).then(|| pop(queue)))).concat()
+}
+
+fn parse(parser: &mut FrameParser, bytes: &[u8]) -> Vec<Frame> {
+    parser.append(bytes);
+    let arrivals = from_fn(|| parser.next().unwrap());
+    arrivals
+        .filter_map(|arrival| if let Arrival::Frame(frame) = arrival { Some(frame) } else { None })
+        .collect()
 }
 
 #[test]
-fn frames_are_reassembled_at_any_split_point() {
-    let bytes = [framed(7, b"first"), framed(8, b""), framed(9, b"third")].concat();
-    for cut in 0..bytes.len() {
-        let mut buffer = BytesMut::new();
-        let mut calls = Vec::new();
-        for part in [&bytes[..cut], &bytes[cut..]] {
-            buffer.extend_from_slice(part);
-            while let Some(frame) = split_frame(&mut buffer).unwrap() {
-                calls.push((frame.call, frame.body));
-            }
-        }
-        let expected: [(u64, &[u8]); 3] = [(7, b"first"), (8, b""), (9, b"third")];
-        assert_eq!(calls.iter().map(|(call, body)| (*call, &body[..])).collect::<Vec<_>>(), expected);
-        assert!(buffer.is_empty());
+fn small_frame_overtakes_every_large_frame_that_the_receiver_allows() {
+    for (has_parts, order) in [(true, [3, 1, 2]), (false, [1, 3, 2])] {
+        let mut queue = SendQueue::new(has_parts);
+        push(&mut queue, 1, 100_000);
+        push(&mut queue, 2, 100_000);
+        let first_part = pop(&mut queue);
+        push(&mut queue, 3, 1);
+        let frames = parse(&mut FrameParser::default(), &[first_part, pop_all(&mut queue)].concat());
+        assert_eq!(Vec::from_iter(frames.iter().map(|frame| frame.call)), order);
     }
 }
 
 #[test]
-fn reader_releases_allocation_of_large_frame() {
-    let next = framed(8, b"next");
-    let mut buffer = BytesMut::from(&[&framed(7, &vec![0; 1 << 20]), &next[..5]].concat()[..]);
-    assert!(split_frame(&mut buffer).unwrap().unwrap().body.is_unique());
-    assert_eq!(buffer, next[..5]);
+fn receiver_at_level_2_gets_only_a_length_a_call_and_a_body() {
+    let mut queue = SendQueue::new(false);
+    push(&mut queue, 7, 100_000);
+    queue.push_cancellation(6, false);
+    assert_eq!(
+        pop_all(&mut queue),
+        [&100_000_u32.to_le_bytes()[..], &7_u64.to_le_bytes(), &vec![7; 100_000]].concat()
+    );
 }
 
 #[test]
-fn large_frame_is_not_reallocated_for_next_frame() {
-    let bytes = framed(7, &vec![0; 1 << 20]).repeat(3);
-    for chunk_max in [1200, PACKET_BYTES, usize::MAX] {
-        let mut rest = &bytes[..];
-        let mut buffer = BytesMut::new();
-        let mut frames = 0;
-        while let Some(chunk) = rest
-            .split_off(..next_read_size(&buffer).min(chunk_max).min(rest.len()))
-            .filter(|it| !it.is_empty())
-        {
-            let held = buffer.len();
-            let capacity = buffer.capacity();
-            append(&mut buffer, chunk);
-            assert!(held <= 2 * PACKET_BYTES || buffer.capacity() == capacity, "{held} bytes were moved");
-            frames += std::iter::from_fn(|| split_frame(&mut buffer).unwrap()).count();
-        }
-        assert_eq!(frames, 3);
+fn frame_holds_its_memory_until_its_last_chunk_is_dropped() {
+    let pool = MemoryPool::new(1 << 20);
+    let account = pool.open_account("quic", IpAddr::from([10, 0, 0, 1]).into());
+    let mut queue = SendQueue::new(true);
+    for length in [1, 20, 30_000] {
+        queue
+            .push(1, |bytes| [bytes, vec![0; length]].concat(), |length, _| Ok(Some(account.charge(length))))
+            .unwrap();
     }
+    let mut chunks = Vec::new();
+    queue.pop(usize::MAX, &mut chunks);
+    assert_eq!((queue.len(), pool.in_use()), (0, 30_021));
+    chunks.clear();
+    assert_eq!(pool.in_use(), 0);
 }
 
 #[test]
-fn reader_shrinks_buffer_after_burst() {
-    let mut buffer = BytesMut::with_capacity(4 * SPARE_BYTES_MAX);
-    append(&mut buffer, &framed(7, b"short"));
-    assert!(buffer.capacity() <= SPARE_BYTES_MAX);
+fn discarded_frame_is_skipped_and_the_buffer_shrinks_afterwards() {
+    let mut queue = SendQueue::new(true);
+    let mut parser = FrameParser::default();
+    push(&mut queue, 1, 4 * SPARE_BYTES_MAX);
+    parser.append(&pop_all(&mut queue));
+    assert_eq!(parser.next().unwrap(), Some(Arrival::Announced { call: 1, length: 4 * SPARE_BYTES_MAX }));
+    parser.discard_announced();
+    assert_eq!(parser.next().unwrap(), None);
+    for _ in 0..2 {
+        push(&mut queue, 2, 1);
+        assert_eq!(parse(&mut parser, &pop_all(&mut queue)).len(), 1);
+    }
+    assert!(parser.buffer.capacity() <= SPARE_BYTES_MAX);
+}
+
+#[test]
+fn malformed_headers_are_rejected_before_buffering() {
+    use HeaderKind::{Begin, Cancel, Part, Whole};
+    let cases: [&[_]; 5] = [
+        &[(Whole, MESSAGE_BYTES_MAX + 1)],
+        &[(Part, 1)],
+        &[(Begin, 1), (Part, 2)],
+        &[(Begin, 1); 2],
+        &[(Cancel, 1)],
+    ];
+    for headers in cases {
+        let mut parser = FrameParser::default();
+        headers
+            .iter()
+            .for_each(|&(kind, length)| parser.append(&FrameHeader { kind, length, call: 1 }.encode()));
+        assert!(from_fn(|| parser.next().transpose()).any(|result| result.is_err()), "{headers:?}");
+    }
 }
 
 #[tokio::test]
 async fn capacity_returns_when_queue_is_drained_or_closed() {
-    let (sender, mut queue) = frame_queue();
+    let (sender, mut queue) = frame_queue(true);
     let has_capacity =
         || pin!(sender.wait_for_capacity()).poll(&mut Context::from_waker(Waker::noop())).is_ready();
-    for (frames, bytes) in [(QUEUE_MAX, 0), (1, QUEUE_BYTES_MAX)] {
+    let send = |bytes| sender.send(Frame { call: 1, body: vec![0; bytes].into() });
+    for (frames, bytes) in [(QUEUE_MAX, 0), (1, 4 << 20)] {
         for _ in 0..frames {
             assert!(has_capacity());
-            sender.push_bytes(1, &vec![0; bytes]).unwrap();
+            send(bytes).await.unwrap();
         }
         assert_eq!((has_capacity(), sender.queued()), (false, frames));
-        queue.next().await.unwrap();
+        assert!(queue.next(1, &mut Vec::new()).await);
     }
-    sender.push_bytes(1, &vec![0; QUEUE_BYTES_MAX]).unwrap();
+    send(4 << 20).await.unwrap();
     drop(queue);
-    assert_eq!((has_capacity(), sender.push_bytes(1, &[])), (true, Err(EnqueueError::Closed)));
-}
-
-#[test]
-fn oversized_frame_is_rejected_before_buffering() {
-    let mut buffer = BytesMut::new();
-    buffer.put_u32_le(u32::MAX);
-    buffer.put_u64_le(1);
-    assert!(matches!(split_frame(&mut buffer), Err(FrameError::TooLong(_))));
+    assert_eq!(send(0).await, Err(StreamClosed));
 }
 
 proptest! {
     #[test]
-    fn frames_leave_in_order_whether_they_are_copied_or_shared(
-        steps in vec((prop_oneof![0..9_usize, SPARE_BYTES_MAX..SPARE_BYTES_MAX + 3], any::<[bool; 2]>()), 0..12),
+    fn exactly_the_frames_that_were_not_removed_arrive(
+        steps in vec((prop_oneof![0..9_usize, SMALL_BYTES_MAX - 1..SMALL_BYTES_MAX + 3], any::<bool>(), 1..16_u64), 0..12),
+        has_parts: bool,
+        chunk_bytes in prop_oneof![5..30_usize, 1000..40_000_usize],
     ) {
-        let (sender, mut queue) = frame_queue();
-        let mut take = || match pin!(queue.next()).poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(piece) => piece,
-            Poll::Pending => None,
-        };
-        let mut expected = Vec::new();
-        let mut pieces = Vec::new();
-        let mut shared = Vec::new();
-        for (call, (length, [is_shared, is_taken])) in (1_u8..).zip(steps) {
-            let body = Bytes::from(vec![call; length]);
-            expected.extend(framed(call.into(), &body));
-            if is_shared {
-                sender.push_shared(call.into(), &body).unwrap();
-                shared.extend((length > SPARE_BYTES_MAX).then_some(body));
-            } else {
-                sender.push_bytes(call.into(), &body).unwrap();
+        let mut queue = SendQueue::new(has_parts);
+        let mut expected = BTreeMap::new();
+        let mut stream = Vec::new();
+        for (call, (length, is_written, removed)) in (1_u8..).zip(steps) {
+            push(&mut queue, call, length);
+            expected.insert(u64::from(call), Frame { call: call.into(), body: vec![call; length].into() });
+            if is_written {
+                stream.append(&mut pop(&mut queue));
             }
-            pieces.extend(is_taken.then(&mut take).flatten());
+            if queue.remove(removed) {
+                prop_assert!(expected.remove(&removed).is_some());
+            }
         }
-        pieces.extend(std::iter::from_fn(take));
-        prop_assert!(pieces.concat() == expected && sender.queued() == 0);
-        prop_assert!(shared.iter().all(|body| pieces.iter().any(|it| std::ptr::eq(&**it, &**body))));
+        stream.append(&mut pop_all(&mut queue));
+        let mut parser = FrameParser::default();
+        let mut frames = Vec::from_iter(stream.chunks(chunk_bytes).flat_map(|chunk| parse(&mut parser, chunk)));
+        frames.sort_by_key(|frame| frame.call);
+        prop_assert!(frames.iter().eq(expected.values()) && !parser.is_within_frame());
+        prop_assert_eq!((queue.small().bytes, queue.large().bytes), (0, 0));
     }
 }

@@ -2,6 +2,7 @@
 
 mod broken_links;
 mod other_clusters;
+mod queues;
 mod slow_links;
 
 use chinwag_fuzz_net::NodeSelector;

@@ -33,6 +33,8 @@ pub(super) struct PendingRequest<A> {
     resending: u64,
     /// The instant of the next speculative retry, or else the deadline.
     pub(super) timer: Instant,
+    /// The memory that the request holds after its client has the response, and 0 until then.
+    pub(super) background_bytes: u64,
 }
 
 /// The parts of a request that do not depend on its kind, as the handlers see them.
@@ -98,6 +100,7 @@ impl<A> PendingRequest<A> {
             waiting: 0,
             overdue: 0,
             resending: 0,
+            background_bytes: 0,
         }
     }
 
@@ -121,6 +124,30 @@ impl<A> PendingRequest<A> {
             RequestKind::Put(put) => put.client.is_waiting(),
             RequestKind::ReadRepair(repair) => repair.blocked.is_some(),
         }
+    }
+
+    /// Sets and returns [`background_bytes`](Self::background_bytes) the first time that no client waits. Otherwise
+    /// returns 0.
+    pub(super) fn charge_if_background(&mut self) -> u64 {
+        if self.background_bytes > 0 || self.is_awaited() {
+            return 0;
+        }
+        // The state of a write also exists in encoded form.
+        let value_bytes = match &self.request.kind {
+            RequestKind::Get(get) => get.read_quorum.returned_bytes(),
+            RequestKind::Put(put) => 2 * put.state.value_bytes(),
+            RequestKind::ReadRepair(repair) => 2 * repair.state.value_bytes(),
+        };
+        self.background_bytes = (size_of::<Self>() + value_bytes) as u64;
+        self.background_bytes
+    }
+
+    /// Emits the actions that withdraw the request from the replicas that have not responded.
+    pub(super) fn abandon_replicas(&self, actions: &mut CoordinatorActions<A>) {
+        actions.extend((0..self.contacted.len()).filter_map(|index| {
+            let tag = self.id << REPLICA_INDEX_BITS | index as u64;
+            Some(CoordinatorAction::Abandon { tag, replica: self.awaited_target(index)?.replica })
+        }));
     }
 
     /// Returns the replica that was contacted at position `index`, unless it has responded.

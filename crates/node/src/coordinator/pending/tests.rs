@@ -59,7 +59,7 @@ impl Fixture {
         let request =
             CoordinatedRequest { location, view: view.clone(), trace: None, deadline: begun + TIMEOUT, kind };
         let mut fixture = Self {
-            pending: PendingRequests::default(),
+            pending: PendingRequests::new(u64::MAX),
             view,
             begun,
             contacted: Vec::new(),

@@ -58,7 +58,8 @@ fn new_replica(me: u64) -> ExchangeContext {
 fn frames_of(queue: FrameQueue) -> InboundFrames {
     let next = async |(mut queue, mut bytes): (FrameQueue, Bytes)| {
         if bytes.is_empty() {
-            bytes = queue.next().await?;
+            let mut chunks = Vec::new();
+            bytes = queue.next(usize::MAX, &mut chunks).await.then(|| chunks.concat().into())?;
         }
         let length = bytes.get_u32_le();
         let call = bytes.get_u64_le();
@@ -72,8 +73,8 @@ fn frames_of(queue: FrameQueue) -> InboundFrames {
 async fn run_exchange(a: &ExchangeContext, b: &ExchangeContext) -> Result<ExchangeOutcome, ExchangeError> {
     let opening = a.prepare(GROUP, Cutoff::NONE).await?;
     let message = opening.opening_frame(EpochTag::default());
-    let (to_b, from_a) = frame_queue();
-    let (to_a, from_b) = frame_queue();
+    let (to_b, from_a) = frame_queue(true);
+    let (to_a, from_b) = frame_queue(true);
     let (opened, served) = tokio::join!(
         a.initiate(b.me, opening, ExchangeStream::new(&a.bandwidth, frames_of(from_b), to_b), None, |_| {}),
         b.respond(
@@ -226,8 +227,8 @@ async fn responder_at_its_concurrency_limit_reports_busy() {
 async fn protocol_error_is_distinguished_from_a_closed_stream() {
     let b = new_replica(2);
     let respond = async |opening: Bytes| {
-        let (_, nothing) = frame_queue();
-        let (writer, _) = frame_queue();
+        let (_, nothing) = frame_queue(true);
+        let (writer, _) = frame_queue(true);
         b.respond(
             codec::decode(&opening).unwrap(),
             ExchangeStream::new(&b.bandwidth, frames_of(nothing), writer),

@@ -66,8 +66,8 @@ chinwag_protocol::describe_metrics! {
         "Writes rejected because they may have waited during a stall of this node, and could have replaced newer \
          writes.";
     TRANSPORT_REQUESTS_REJECTED = Counter("chinwag_transport_requests_rejected_total", []),
-        "Client requests rejected by admission control because in-flight requests had reached their memory \
-         limit.";
+        "Client requests rejected as overloaded, because they would have waited too long, or because their \
+         connection had reached its memory limit.";
     TRANSPORT_UDP_DROPS = Counter("chinwag_transport_udp_drops_total", ["channel"]),
         "Datagrams dropped by Linux because the socket's receive buffer was full. If this grows, raise \
          net.core.rmem_max.";

@@ -82,7 +82,7 @@ fn request_metrics_match_the_requests() {
 
         fixture.reset_counters("a").await;
         let put = |key: u32| all.put(key.to_string(), vec![0; 100_000]).timeout(Duration::from_millis(500));
-        let results = join_all((0..10).map(|key| put(key).into_future())).await;
+        let results = join_all((0..24).map(|key| put(key).into_future())).await;
         let errors = results.into_iter().filter_map(Result::err);
         let rejected = errors.filter(|error| error.code() == ErrorCode::Overloaded).count() as f64;
         assert!(rejected > 0.0);

@@ -1,0 +1,175 @@
+//! The requests that have arrived on one stream and wait to be served. The inbox keeps reading while earlier requests
+//! are served, so that admission control knows how long each request has waited.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::future::pending;
+use std::time::Duration;
+
+use chinwag_protocol::frame::{Arrival, Frame, FrameError, FrameReader};
+use chinwag_protocol::memory::{MemoryCharge, WAIT_MAX};
+use chinwag_protocol::wire::Response;
+use tokio::time::{Instant, timeout};
+
+use super::admission::AdmissionControl;
+use super::endpoint::{CLIENT_WINDOW_BYTES, allow_extra_bytes};
+use crate::reply::ResponseStream;
+
+/// The most bytes that an inbox reads ahead. QUIC buffers fewer, so most of a backlog is visible.
+const READ_AHEAD_BYTES_MAX: usize = 2 << 20;
+/// A client is disconnected once a request or its responses have made no progress for one to two times this long.
+pub(super) const CLIENT_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A request that has not been decoded yet.
+#[derive(Debug)]
+pub(crate) struct ReceivedRequest {
+    pub(crate) frame: Frame,
+    pub(crate) arrived_at: Instant,
+    /// The memory of a large client request, which was reserved before its body was read.
+    pub(super) memory: Option<MemoryCharge>,
+}
+
+impl ReceivedRequest {
+    const fn size(&self) -> usize {
+        size_of::<Self>() + self.frame.body.len()
+    }
+}
+
+/// A client's request that is larger than the receive window, and has not arrived completely.
+#[derive(Debug)]
+struct LargeRequest {
+    call: u64,
+    length: usize,
+    /// The stream is not read until this memory is reserved.
+    memory: Option<MemoryCharge>,
+}
+
+#[derive(Debug)]
+pub(super) struct Inbox<'a> {
+    reader: &'a mut FrameReader,
+    stream: &'a ResponseStream,
+    /// `None` for a peer. Its requests belong to client requests that were already admitted, so making them wait for
+    /// memory could deadlock.
+    admission: Option<&'a AdmissionControl>,
+    requests: VecDeque<ReceivedRequest>,
+    bytes: usize,
+    /// Covers the requests that were read ahead.
+    memory: MemoryCharge,
+    large: Option<LargeRequest>,
+    has_ended: bool,
+}
+
+impl<'a> Inbox<'a> {
+    pub(super) fn new(
+        reader: &'a mut FrameReader,
+        stream: &'a ResponseStream,
+        admission: Option<&'a AdmissionControl>,
+    ) -> Self {
+        let memory = stream.memory.charge(0);
+        Self {
+            reader,
+            stream,
+            admission,
+            requests: VecDeque::new(),
+            bytes: 0,
+            memory,
+            large: None,
+            has_ended: false,
+        }
+    }
+
+    /// Waits for the oldest request, and reads nothing beyond it. Returns `None` at the end of the stream.
+    pub(super) async fn peek(&mut self) -> Option<&Frame> {
+        while self.requests.is_empty() && !self.has_ended {
+            match &self.large {
+                None => self.receive().await,
+                Some(LargeRequest { memory: None, .. }) => self.reserve_large().await,
+                Some(_) => self.receive_unless_stalled().await,
+            }
+        }
+        self.requests.front().map(|request| &request.frame)
+    }
+
+    /// Moves up to `limit` requests that have arrived to `batch`.
+    pub(super) fn take_batch(&mut self, limit: usize, batch: &mut Vec<ReceivedRequest>) {
+        // Buffered bytes have arrived together with the latest request.
+        let Some(arrived_at) = self.requests.back().map(|request| request.arrived_at) else { return };
+        // A malformed frame is ignored here, and reported by the next read.
+        while self.requests.len() < limit
+            && self.may_read()
+            && let Ok(Some(arrival)) = self.reader.next_buffered()
+        {
+            self.record(arrival, arrived_at);
+        }
+        let count = limit.min(self.requests.len());
+        batch.extend(self.requests.drain(..count).inspect(|request| self.bytes -= request.size()));
+        self.memory.set(self.memory.bytes().min(self.bytes));
+        if self.requests.is_empty() {
+            self.requests.shrink_to(2 * limit);
+        }
+    }
+
+    /// Reads further requests, within the bound and the connection's memory. This method is cancel-safe.
+    pub(super) async fn read_ahead(&mut self) -> Infallible {
+        while self.may_read() && self.bytes < READ_AHEAD_BYTES_MAX && self.memory.try_set(self.bytes) {
+            self.receive().await;
+        }
+        pending().await
+    }
+
+    fn may_read(&self) -> bool {
+        !self.has_ended && self.large.as_ref().is_none_or(|large| large.memory.is_some())
+    }
+
+    async fn receive(&mut self) {
+        match self.reader.next_arrival().await {
+            Ok(Some(arrival)) => return self.record(arrival, Instant::now()),
+            Ok(None) => {}
+            Err(FrameError::TooLong(_) | FrameError::UnexpectedHeader) => {
+                self.stream.close_for_protocol_error()
+            }
+            Err(error) => {
+                tracing::debug!(remote = %self.stream.connection.remote_address(), %error, "stream ended")
+            }
+        }
+        self.has_ended = true;
+    }
+
+    async fn receive_unless_stalled(&mut self) {
+        let progress = self.reader.progress();
+        if timeout(CLIENT_STALL_TIMEOUT, self.receive()).await.is_err() && self.reader.progress() == progress
+        {
+            self.stream.connection.close(0u32.into(), b"the request has stalled");
+        }
+    }
+
+    fn record(&mut self, arrival: Arrival, arrived_at: Instant) {
+        match arrival {
+            Arrival::Frame(frame) => {
+                let memory =
+                    self.large.take_if(|large| large.call == frame.call).and_then(|large| large.memory);
+                let request = ReceivedRequest { frame, arrived_at, memory };
+                self.bytes += request.size();
+                self.requests.push_back(request);
+            }
+            Arrival::Announced { call, length } => {
+                let needs_memory = self.admission.is_some() && length > CLIENT_WINDOW_BYTES as usize;
+                self.large = needs_memory.then_some(LargeRequest { call, length, memory: None });
+            }
+            Arrival::Cancelled(call) => drop(self.large.take_if(|large| large.call == call)),
+        }
+    }
+
+    /// Reserves the memory of the large request, or rejects that request without storing its body.
+    async fn reserve_large(&mut self) {
+        let Some((admission, large)) = self.admission.zip(self.large.take()) else { return };
+        if let Some(memory) = admission.reserve(&self.stream.memory, large.length, || WAIT_MAX).await {
+            allow_extra_bytes(&self.stream.connection, large.length);
+            self.large = Some(LargeRequest { memory: Some(memory), ..large });
+        } else {
+            self.reader.discard_announced();
+            self.stream.frames.wait_for_capacity().await;
+            self.stream.send_error(large.call, &Response::Error(admission.reject_for_memory()));
+        }
+    }
+}
