@@ -12,7 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_client::{Client, Consistency, EndpointKind, RequestError};
 use chinwag_fuzz_net::{NodeSupervisor as _, Slowdown};
-use chinwag_protocol::frame::frame_writer;
+use chinwag_protocol::codec;
+use chinwag_protocol::frame::{Frame, framed};
 use chinwag_protocol::staleness::MaxStaleness;
 use chinwag_protocol::wire::{Request, RequestOptions};
 use futures_util::future::try_join_all;
@@ -264,16 +265,16 @@ impl LoadGenerator<'_> {
             config.transport_config(Arc::new(transport));
             let connection =
                 endpoint.connect_with(config, address, EndpointKind::Member.server_name())?.await?;
-            let (send, responses) = connection.open_bi().await?;
-            let (requests, writing) = frame_writer(send);
+            let (send, recv) = connection.open_bi().await?;
+            let (responses, requests, writing) = framed(&connection, send, recv, None);
             self.tasks.spawn(writing);
-            let get = local_get(key.clone());
+            let get = codec::encode(&local_get(key.clone()));
             self.tasks.spawn(async move {
                 let _unread = responses;
                 for (call, at) in (1..).zip(schedule(UNREAD_GETS_PER_SECOND)) {
                     sleep_until(at).await;
                     // The node may close the connection of a stalled reader.
-                    requests.push(call, &get).ok();
+                    requests.send(Frame { call, body: get.clone() }).await.ok();
                 }
                 connection.closed().await;
             });
