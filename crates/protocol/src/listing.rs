@@ -100,7 +100,8 @@ pub struct ChangesRequest {
 /// The new entries in the replicas' change logs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangesResponse {
-    /// The entries of each replica, by node id. `None` if the replica did not respond.
+    /// The entries of each replica, by node id. A replica that did not respond has `None`, or an empty range
+    /// at the offset up to which its log was read.
     pub change_logs: BTreeMap<u64, Option<ChangeLogSegment>>,
     /// True if the keys are registers.
     pub has_registers: bool,

@@ -96,7 +96,7 @@ pub(crate) struct Topology {
     round: tokio::sync::Mutex<u64>,
     /// For each peer, whether the last catch-up succeeded. The inner lock is held during a catch-up, so
     /// concurrent requests share one.
-    catching_up: Mutex<BTreeMap<NodeId, Arc<tokio::sync::Mutex<bool>>>>,
+    catching_up: Mutex<BTreeMap<NodeId, Arc<tokio::sync::Mutex<Option<bool>>>>>,
     /// The peers whose configuration has diverged from this node's. Each is logged only once.
     diverged_peers: Mutex<BTreeSet<NodeId>>,
     /// The reason why this node cannot make progress with a move.
@@ -393,12 +393,17 @@ impl Topology {
     /// then have the same one.
     pub(crate) async fn catch_up(&self, node: NodeId) -> bool {
         let shared = self.catching_up.lock().entry(node).or_default().clone();
-        let Ok(mut agree) = shared.try_lock() else { return *shared.lock().await };
-        *agree = self
-            .sync_configuration(node)
-            .await
-            .is_some_and(|report| report.configuration_id == *self.peers.view().configuration.id());
-        *agree
+        let is_running = shared.try_lock().is_err();
+        let mut outcome = shared.lock().await;
+        // A sync leaves no outcome if its caller is cancelled.
+        if is_running && let Some(agree) = *outcome {
+            return agree;
+        }
+        *outcome = None;
+        let report = self.sync_configuration(node).await;
+        *outcome.insert(
+            report.is_some_and(|report| report.configuration_id == *self.peers.view().configuration.id()),
+        )
     }
 }
 

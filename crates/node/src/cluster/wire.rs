@@ -185,12 +185,6 @@ pub enum ScanRequest {
 }
 
 impl ScanRequest {
-    /// Returns true if the coordinator repeats the scan after a lost connection. The clients of watches and exports
-    /// repeat their requests themselves.
-    pub(crate) const fn is_resent(&self) -> bool {
-        matches!(self, Self::Index { .. } | Self::Versions(_))
-    }
-
     /// Sets the hash of the coordinator's own page, if this is a request for a page of a partition.
     pub(crate) fn with_known_hash(mut self, hash: Option<u128>) -> Self {
         if let Self::Partition { known_hash, .. } = &mut self {

@@ -17,7 +17,9 @@ use chinwag_protocol::session::{Guarantees, TOKEN_BYTES_MAX, WireSessionToken};
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse};
 use chinwag_storage::{Actor, ContextKey, Dependencies, ReplicaClocks, SessionState, Store};
 use chinwag_topology::{Epoch, EpochTag};
+use futures_util::StreamExt as _;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
@@ -168,8 +170,10 @@ impl SessionTokens {
             if missing.is_empty() || !members.iter().all(|&it| view.is_reachable(it)) {
                 return None;
             }
-            for response in
-                join_all(members.iter().map(|&node| self.fetch_clocks(&view, node, &actors))).await
+            let mut responses: FuturesUnordered<_> =
+                members.iter().map(|&node| self.fetch_clocks(&view, node, &actors)).collect();
+            while !missing.is_empty()
+                && let Some(response) = responses.next().await
             {
                 for (group, seen) in response.filter(|it| it.is_complete)?.seen {
                     missing.versions.entry(group).or_default().subtract(&seen);

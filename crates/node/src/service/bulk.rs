@@ -81,9 +81,8 @@ impl NodeService {
         let coverage = Coverage { bucket: Some(bucket.name), consistency, timeout_ms: TRANSFER_TIMEOUT_MS };
         // Level `one` is the last resort after a disaster, and saves the data of any replica that responds.
         let is_strict = consistency != Consistency::One;
-        let scan =
-            |_| ScanRequest::Partition { partition, after: after.clone(), is_strict, known_hash: None };
-        let result = self.coverage_query(&coverage, Some(partition), scan).await?;
+        let scan = ScanRequest::Partition { partition, after, is_strict, known_hash: None };
+        let result = self.query_all_replicas(&coverage, partition, scan).await?;
         let shortfall = result.shortfall(Some(partition));
         if let Some(reason) = &shortfall
             && (is_strict

@@ -36,7 +36,7 @@ impl NodeService {
                 locations.iter().filter(|it| stores(node, it)).map(|it| it.key.clone()).collect(),
             )
         };
-        let result = self.coverage_query(&request.coverage, None, scan).await?;
+        let result = self.coverage_query(&request.coverage, scan).await?;
         let mut replicas =
             Vec::from_iter(result.responses.iter().filter_map(|(&node, response)| match response {
                 Ok((ScanResponse::Versions(states), _)) => Some((node, states.iter())),

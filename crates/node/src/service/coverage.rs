@@ -1,7 +1,9 @@
 //! Coverage queries, as in Riak: a request to all primaries of a bucket, and the check that enough of them
-//! responded for every partition. A replica that is still streaming does not count.
+//! responded for every partition. A replica that is still streaming does not count. A query, except that of an
+//! export, ends as soon as [`CoverageResult::has_quorums`] is true, so that a slow primary delays only the
+//! requests that need it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,7 +13,9 @@ use chinwag_protocol::listing::{Coverage, PAGE_KEYS_MAX};
 use chinwag_protocol::wire::{Consistency, ErrorResponse};
 use chinwag_storage::{PartitionPage, ReadError};
 use chinwag_topology::{EpochTag, Placement, QuorumRule};
+use futures_util::StreamExt as _;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::NodeService;
@@ -37,18 +41,33 @@ pub(super) enum ScanError {
     Rpc(#[from] RpcError),
     #[error("node is unreachable")]
     Unreachable,
+    /// The primary had not responded when the query ended.
     #[error("request timed out")]
     TimedOut,
 }
 
+impl ScanError {
+    /// Returns true if the primary might respond on a new connection.
+    const fn is_connection_failure(&self) -> bool {
+        match self {
+            Self::Rpc(error) => error.is_connection_failure(),
+            Self::Unreachable => true,
+            Self::Bucket(_) | Self::Read(_) | Self::NotDurable(_) | Self::TimedOut => false,
+        }
+    }
+}
+
+/// A primary's response, with the partitions of which its replica is incomplete.
+pub(super) type ScanResult = Result<(ScanResponse, Vec<u16>), ScanError>;
+
 /// The responses to a coverage query.
 pub(super) struct CoverageResult {
-    view: Arc<ClusterView>,
+    pub(super) view: Arc<ClusterView>,
     pub(super) bucket: Arc<Bucket>,
     /// The responses required for each partition.
     rule: QuorumRule,
-    /// Each primary's response, with the partitions of which its replica is incomplete.
-    pub(super) responses: BTreeMap<NodeId, Result<(ScanResponse, Vec<u16>), ScanError>>,
+    /// The result of each primary that the query covers.
+    pub(super) responses: BTreeMap<NodeId, ScanResult>,
 }
 
 impl CoverageResult {
@@ -58,15 +77,6 @@ impl CoverageResult {
             Ok((ScanResponse::States(page), _)) => Some(page),
             Ok(_) | Err(_) => None,
         }
-    }
-
-    /// Returns the primaries that might respond on a new connection.
-    fn disconnected(&self) -> Vec<NodeId> {
-        let failed = self.responses.iter().filter(|(_, response)| match response {
-            Err(ScanError::Rpc(error)) => error.is_connection_failure(),
-            _ => matches!(response, Err(ScanError::Unreachable)),
-        });
-        failed.map(|(&primary, _)| primary).collect()
     }
 
     /// Returns, for each partition, the primaries whose responses count.
@@ -87,10 +97,9 @@ impl CoverageResult {
         })
     }
 
-    /// Returns an error message if too few primaries responded for some partition, or for the partition
-    /// `only` if that is set.
-    pub(super) fn shortfall(&self, only: Option<u16>) -> Option<String> {
-        let short = placements(&self.view, &self.bucket).filter(|&(group, placement)| {
+    /// Returns the selected partitions for which too few primaries have responded.
+    fn without_quorum(&self, only: Option<u16>) -> impl Iterator<Item = (ReplicaGroup, &Placement)> {
+        placements(&self.view, &self.bucket).filter(move |&(group, placement)| {
             is_selected(group, only)
                 && self
                     .view
@@ -98,7 +107,18 @@ impl CoverageResult {
                     .read_requirement(group, &self.rule)
                     .shortfall(|_, quorum| quorum.count(self.counted_replicas_of(group, placement)))
                     .is_some()
-        });
+        })
+    }
+
+    /// Returns true if enough primaries have responded for every partition, or for the partition `only` if that
+    /// is set.
+    pub(super) fn has_quorums(&self, only: Option<u16>) -> bool {
+        self.without_quorum(only).next().is_none()
+    }
+
+    /// Returns an error message if too few primaries responded for some partition, or for the partition
+    /// `only` if that is set.
+    pub(super) fn shortfall(&self, only: Option<u16>) -> Option<String> {
         let reasons = self.responses.iter().filter_map(|(&primary, response)| match response {
             Ok((_, incomplete)) if incomplete.is_empty() => None,
             Ok(_) => {
@@ -106,7 +126,7 @@ impl CoverageResult {
             }
             Err(reason) => Some(format!("; {}: {reason}", self.view.name(primary))),
         });
-        let count = short.count();
+        let count = self.without_quorum(only).count();
         (count > 0).then(|| {
             let required = match &self.rule {
                 QuorumRule::Count(count) => format!("{count} of the replicas"),
@@ -137,72 +157,106 @@ pub(super) fn placements<'a>(
 }
 
 impl NodeService {
-    /// Runs a scan on every read replica of the bucket that counts towards the consistency level, or on
-    /// the replicas of the partition `only` if that is set. In the latter case this node scans first, so that
-    /// the other replicas need not send a page that equals its own.
-    pub(super) async fn coverage_query(
+    /// Returns a result in which no primary has responded yet. The result covers the read replicas that count
+    /// towards the consistency level, of the whole bucket or of the partition `only`.
+    pub(super) fn plan_coverage(
         &self,
         coverage: &Coverage,
         only: Option<u16>,
-        scan: impl Fn(NodeId) -> ScanRequest,
     ) -> Result<CoverageResult, ErrorResponse> {
         let view = self.peers.view();
         let bucket = view.buckets()?.bucket(coverage.bucket.as_deref())?.clone();
         let consistency =
             if bucket.kind.has_registers() { Consistency::Quorum } else { coverage.consistency };
         let rule = view.quorum_rule(consistency, &bucket, self.coordinator.zone(&view))?;
-        let mut primaries = BTreeSet::<NodeId>::new();
+        let mut responses = BTreeMap::new();
         for (group, _) in placements(&view, &bucket).filter(|(group, _)| is_selected(*group, only)) {
             let requirement = view.configuration.read_requirement(group, &rule);
-            primaries.extend(requirement.quorums().iter().flat_map(|quorum| quorum.replicas.iter()));
+            let primaries = requirement.quorums().iter().flat_map(|quorum| quorum.replicas.iter());
+            responses.extend(primaries.map(|&primary| (primary, Err(ScanError::TimedOut))));
         }
+        Ok(CoverageResult { view, bucket, rule, responses })
+    }
+
+    /// Sends a scan to the bucket's primaries, and returns once every partition has its quorum or no further
+    /// response can arrive. A scan whose connection fails is repeated.
+    pub(super) async fn coverage_query(
+        &self,
+        coverage: &Coverage,
+        scan: impl Fn(NodeId) -> ScanRequest,
+    ) -> Result<CoverageResult, ErrorResponse> {
+        let mut result = self.plan_coverage(coverage, None)?;
+        let view = result.view.clone();
+        let bucket = result.bucket.clone();
         let deadline = deadline(coverage.timeout_ms);
-        let mut result =
-            CoverageResult { view: view.clone(), bucket: bucket.clone(), rule, responses: BTreeMap::new() };
-        let run = async |primary, scan| {
-            let response = timeout_at(deadline, self.scan_at(&view, primary, &bucket.name, scan)).await;
-            (primary, response.unwrap_or(Err(ScanError::TimedOut)))
-        };
-        let me = self.peers.me;
-        if only.is_some() && primaries.remove(&me) {
-            result.responses.extend([run(me, scan(me)).await]);
-        }
-        let own_hash = result.own_page(me).map(|page| page.hash);
-        let scans =
-            primaries.into_iter().map(|primary| run(primary, scan(primary).with_known_hash(own_hash)));
-        result.responses.extend(join_all(scans).await);
-        loop {
-            let mut failed = result.disconnected();
-            failed.retain(|&primary| self.peers.view().is_reachable(primary) && scan(primary).is_resent());
-            if failed.is_empty()
-                || result.shortfall(only).is_none()
-                || Instant::now() + RESEND_PAUSE >= deadline
-            {
-                break;
+        let run = async |primary, is_resent| {
+            if is_resent {
+                sleep(RESEND_PAUSE).await;
             }
-            sleep(RESEND_PAUSE).await;
-            result
-                .responses
-                .extend(join_all(failed.into_iter().map(|primary| run(primary, scan(primary)))).await);
+            (primary, self.scan_at(&view, primary, &bucket.name, scan(primary), deadline).await)
+        };
+        let mut scans = FuturesUnordered::new();
+        for &primary in result.responses.keys() {
+            scans.push(run(primary, false));
+        }
+        while !result.has_quorums(None)
+            && let Some((primary, response)) = scans.next().await
+        {
+            if response.as_ref().is_err_and(ScanError::is_connection_failure)
+                && self.peers.view().is_reachable(primary)
+                && Instant::now() + RESEND_PAUSE < deadline
+            {
+                scans.push(run(primary, true));
+            }
+            result.responses.insert(primary, response);
         }
         Ok(result)
     }
 
-    async fn scan_at(
+    /// Runs a scan on all reachable replicas of `partition`, because a backup also contains the writes that only
+    /// one replica has. This node scans first, so that the other replicas need not send a page that equals its own.
+    pub(super) async fn query_all_replicas(
+        &self,
+        coverage: &Coverage,
+        partition: u16,
+        scan: ScanRequest,
+    ) -> Result<CoverageResult, ErrorResponse> {
+        let mut result = self.plan_coverage(coverage, Some(partition))?;
+        let view = result.view.clone();
+        let bucket = result.bucket.clone();
+        let deadline = deadline(coverage.timeout_ms);
+        let run =
+            async |primary, scan| (primary, self.scan_at(&view, primary, &bucket.name, scan, deadline).await);
+        let me = self.peers.me;
+        if result.responses.contains_key(&me) {
+            result.responses.extend([run(me, scan.clone()).await]);
+        }
+        let scan = scan.with_known_hash(result.own_page(me).map(|page| page.hash));
+        let others = Vec::from_iter(result.responses.keys().copied().filter(|&primary| primary != me));
+        result.responses.extend(join_all(others.into_iter().map(|primary| run(primary, scan.clone()))).await);
+        Ok(result)
+    }
+
+    /// Runs a scan on `primary`, which may be this node.
+    pub(super) async fn scan_at(
         &self,
         view: &ClusterView,
         primary: NodeId,
         bucket: &str,
         scan: ScanRequest,
-    ) -> Result<(ScanResponse, Vec<u16>), ScanError> {
-        if primary == self.peers.me {
-            self.scan_local(view, bucket, scan).await
-        } else if view.is_reachable(primary) && self.peers.voting_address(view, primary).is_some() {
-            let epoch_tag = view.configuration.id().epoch_tag();
-            Ok(self.topology.replica_rpc().scan(primary, epoch_tag, bucket.to_owned(), scan).await?)
-        } else {
-            Err(ScanError::Unreachable)
-        }
+        deadline: Instant,
+    ) -> ScanResult {
+        let response = async {
+            if primary == self.peers.me {
+                self.scan_local(view, bucket, scan).await
+            } else if view.is_reachable(primary) && self.peers.voting_address(view, primary).is_some() {
+                let epoch_tag = view.configuration.id().epoch_tag();
+                Ok(self.topology.replica_rpc().scan(primary, epoch_tag, bucket.to_owned(), scan).await?)
+            } else {
+                Err(ScanError::Unreachable)
+            }
+        };
+        timeout_at(deadline, response).await.unwrap_or(Err(ScanError::TimedOut))
     }
 
     pub(super) async fn handle_scan(
@@ -221,12 +275,7 @@ impl NodeService {
         }
     }
 
-    async fn scan_local(
-        &self,
-        view: &ClusterView,
-        bucket: &str,
-        scan: ScanRequest,
-    ) -> Result<(ScanResponse, Vec<u16>), ScanError> {
+    async fn scan_local(&self, view: &ClusterView, bucket: &str, scan: ScanRequest) -> ScanResult {
         let bucket = view.buckets().and_then(|it| it.bucket(Some(bucket))).map_err(ScanError::Bucket)?;
         let (only, is_strict) = match scan {
             ScanRequest::Partition { partition, is_strict, .. } => (Some(partition), is_strict),

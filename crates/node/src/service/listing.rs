@@ -1,4 +1,4 @@
-//! Key listing: merges the pages of all primaries into one page of a bucket's keys.
+//! Key listing: merges the pages of the primaries into one page of a bucket's keys.
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
@@ -45,7 +45,7 @@ impl NodeService {
             after: self.stored_key(&after)?,
             limit,
         };
-        let result = self.coverage_query(&coverage, None, |_| scan.clone()).await?;
+        let result = self.coverage_query(&coverage, |_| scan.clone()).await?;
         let pages = result.responses.iter().filter_map(|(&primary, response)| match response {
             Ok((ScanResponse::Index(page), _)) => Some((primary, page)),
             Ok(_) | Err(_) => None,

@@ -1,6 +1,8 @@
 //! Watches: tells clients which keys have changed. The coordinator reads the change logs of all primaries,
 //! and each primary sends one notification when its log grows, so no request between nodes has to wait. Nodes
-//! keep no state per client, because each request carries its offsets.
+//! need no state per client, because each request carries its offsets.
+
+mod reader;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,9 +19,9 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use self::reader::{ChangeLogReader, LateScans};
 use super::NodeService;
 use crate::buckets::bucket_id;
-use crate::cluster::wire::{ScanRequest, ScanResponse};
 
 /// The maximum number of watch requests that wait at one node.
 const WAITING_MAX: usize = 1024;
@@ -53,6 +55,7 @@ pub(crate) struct WatchRegistry {
     /// For each bucket, the notification that clients' requests wait for.
     waiting: Mutex<BTreeMap<BucketId, Arc<Notify>>>,
     wait_permits: Semaphore,
+    late_scans: Mutex<LateScans>,
 }
 
 /// A waker that signals that some change log has grown.
@@ -75,6 +78,7 @@ impl WatchRegistry {
             readers: Mutex::default(),
             waiting: Mutex::default(),
             wait_permits: Semaphore::new(WAITING_MAX),
+            late_scans: Mutex::default(),
         }
     }
 
@@ -180,8 +184,8 @@ impl NodeService {
     /// Serves a watch request. Responds once there are changes, the client's wait time is over, or the node
     /// shuts down.
     pub(super) async fn changes(
-        &self,
-        mut request: ChangesRequest,
+        self: &Arc<Self>,
+        request: ChangesRequest,
     ) -> Result<ChangesResponse, ErrorResponse> {
         let _permit = self.watches.wait_permits.try_acquire().map_err(|_full| {
             ErrorResponse::overloaded(format!(
@@ -192,25 +196,28 @@ impl NodeService {
         let deadline = Instant::now() + WAIT_MAX.min(Duration::from_millis(request.wait_ms.into()));
         let bucket = bucket_id(self.peers.view().buckets()?.bucket(request.coverage.bucket.as_deref())?);
         let waiting = self.watches.waiting.lock().entry(bucket).or_default().clone();
+        let mut reader = ChangeLogReader::new(self, bucket, request)?;
         let mut linger = LINGER;
         loop {
             // Register before reading, so that no later notification is missed.
             let notified = waiting.notified();
-            let changed = self.read_change_logs(&request).await?;
+            let changed = reader.read().await?;
             let has_changes = changed
                 .change_logs
                 .values()
                 .flatten()
                 .any(|it| it.has_more || it.entries.as_ref().is_some_and(|it| !it.is_empty()));
-            if has_changes || changed.has_gap(&request.after) || Instant::now() >= deadline {
+            if has_changes || changed.has_gap(reader.offsets()) || Instant::now() >= deadline {
                 return Ok(changed);
             }
-            request.after.extend(
-                changed
-                    .change_logs
-                    .iter()
-                    .filter_map(|(&primary, excerpt)| Some((primary, excerpt.as_ref()?.end))),
-            );
+            reader.advance(&changed);
+            let notified = async {
+                tokio::select! {
+                    biased;
+                    () = notified => {}
+                    () = reader.wait_for_late_entries() => {}
+                }
+            };
             match self
                 .listeners
                 .closing
@@ -225,38 +232,5 @@ impl NodeService {
                 None => return Ok(changed),
             }
         }
-    }
-
-    /// Reads the change logs of all primaries. Fails if too few respond, because an empty result would then
-    /// be unreliable.
-    async fn read_change_logs(
-        &self,
-        ChangesRequest { coverage, keys, after, .. }: &ChangesRequest,
-    ) -> Result<ChangesResponse, ErrorResponse> {
-        let (keys, only) = match keys {
-            KeySelector::Prefix(prefix) => (KeySelector::Prefix(self.stored_prefix(prefix)?), None),
-            KeySelector::One(key) => {
-                let location = self.peers.view().locate(coverage.bucket.as_deref(), key)?;
-                (KeySelector::One(location.key.key), Some(location.group.partition))
-            }
-        };
-        let scan = |primary: NodeId| ScanRequest::ChangeLog {
-            keys: keys.clone(),
-            after: after.get(&primary.0).copied(),
-            reader: self.peers.me,
-        };
-        let result = self.coverage_query(coverage, None, scan).await?;
-        if let Some(reason) = result.shortfall(only) {
-            return Err(ErrorResponse::unavailable(reason));
-        }
-        let change_logs = result.responses.into_iter().map(|(primary, response)| {
-            let Ok((ScanResponse::ChangeLog(mut excerpt), _)) = response else { return (primary.0, None) };
-            excerpt.entries.iter_mut().flatten().for_each(|(_, key)| *key = self.client_key(key));
-            (primary.0, Some(excerpt))
-        });
-        Ok(ChangesResponse {
-            change_logs: change_logs.collect(),
-            has_registers: result.bucket.kind.has_registers(),
-        })
     }
 }
