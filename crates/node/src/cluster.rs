@@ -4,7 +4,7 @@
 //! - [`Peers`] holds the current `view`, the snapshot from which preference lists are computed, and the
 //!   connections. `rpc` sends the requests that `wire` defines. `gossip` updates the view's liveness
 //!   information, `changes` logs membership changes for watchers, `links` probes the connections, and
-//!   `full_disks` tracks peers that reject writes.
+//!   `full_disks` tracks peers that reject writes. `responsiveness` finds the peers that are slow.
 //! - [`Topology`] takes part in deciding the cluster configuration, and publishes each decision in the view.
 //!   `replica_rpc` sends the requests that are valid under one configuration only.
 //!
@@ -20,6 +20,7 @@ pub(crate) mod levels;
 pub(crate) mod links;
 mod peers;
 mod replica_rpc;
+mod responsiveness;
 mod rpc;
 pub(crate) mod time_sync;
 pub(crate) mod topology;

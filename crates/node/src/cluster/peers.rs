@@ -4,8 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_membership::{Name, NodeId};
-use chinwag_merkle::ReplicaGroup;
+use chinwag_membership::NodeId;
 use chinwag_topology::ClusterVersion;
 use parking_lot::Mutex;
 use rand::RngExt;
@@ -15,6 +14,7 @@ use super::changes::MembershipChanges;
 use super::full_disks::FullPeers;
 use super::gossip::GossipInput;
 use super::links::Links;
+use super::responsiveness::ResponseTimes;
 use super::view::ClusterView;
 use crate::config::Config;
 use crate::context::NodeContext;
@@ -46,6 +46,7 @@ pub(crate) struct Peers {
     /// The peers whose disks are full.
     pub(super) full_peers: FullPeers,
     pub(super) links: Links,
+    pub(super) response_times: ResponseTimes,
     /// The seed addresses known so far. `None` stands for a host name that has not been resolved.
     seeds: Mutex<Vec<Option<SocketAddr>>>,
 }
@@ -78,6 +79,7 @@ impl Peers {
             view: Mutex::new(Arc::new(view)),
             full_peers: FullPeers::default(),
             links: Links::default(),
+            response_times: ResponseTimes::default(),
         }
     }
 
@@ -137,24 +139,5 @@ impl Peers {
     /// Returns the estimated round-trip time to a peer, or `None` if no connection to it is open.
     pub(crate) fn round_trip(&self, view: &ClusterView, node: NodeId) -> Option<Duration> {
         self.connections.round_trip(view.address(node)?)
-    }
-
-    /// Returns the reachable primaries of `group`, with those most likely to respond first. Among equally
-    /// responsive primaries, those in `zone` come first.
-    pub(crate) fn primaries_by_responsiveness(
-        &self,
-        view: &ClusterView,
-        group: ReplicaGroup,
-        zone: Option<&Name>,
-    ) -> Vec<NodeId> {
-        let mut primaries = view.reachable_primaries(group);
-        primaries.sort_by_key(|&node| {
-            (
-                self.is_connection_failing(view, node),
-                view.is_suspect(node),
-                view.configuration.zone_of(node) != zone,
-            )
-        });
-        primaries
     }
 }

@@ -277,12 +277,9 @@ impl Coordinator {
                 return Some(Err(error));
             }
             put.options.timeout_ms = remaining_ms(deadline);
-            match timeout_at(
-                deadline,
-                topology.replica_rpc().forward_put(primary, view.epoch_tag(location.group), put.clone()),
-            )
-            .await
-            {
+            let response =
+                topology.replica_rpc().forward_put(primary, view.epoch_tag(location.group), put.clone());
+            match timeout_at(deadline, peers.ping_if_overdue(location.group, response)).await {
                 Ok(Ok(Err(error))) if error.code.is_unavailable() => last_error = Some(error),
                 Ok(Ok(outcome)) => return Some(outcome),
                 Ok(Err(RpcError::EpochMismatch))

@@ -2,6 +2,7 @@
 
 mod broken_links;
 mod distant_node;
+mod forwarding;
 mod other_clusters;
 mod slow_links;
 
