@@ -571,11 +571,14 @@ fn transport_config() -> quinn::TransportConfig {
     // trigger an ACK, and would stall until the node's ACK timer fires.
     let mut ack = quinn::AckFrequencyConfig::default();
     ack.ack_eliciting_threshold(3_u8.into());
+    // The node must acknowledge a reordered packet at once. After the ACK delay, the packet would count as lost.
+    ack.reordering_threshold(1_u8.into());
     transport.ack_frequency_config(Some(ack));
     // Nodes open no streams to clients, and QUIC allocates state for every stream that it allows.
     transport.max_concurrent_bidi_streams(0_u8.into()).max_concurrent_uni_streams(0_u8.into());
     // Jumbo datagrams never exceed the size that the node accepts.
     socket::enable_jumbo_discovery(&mut transport);
+    socket::tolerate_reordering(&mut transport);
     transport.keep_alive_interval(Some(Duration::from_secs(3)));
     transport.max_idle_timeout(Some(quinn::IdleTimeout::from(quinn::VarInt::from_u32(10_000))));
     transport

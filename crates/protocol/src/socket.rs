@@ -94,6 +94,13 @@ pub fn enable_jumbo_discovery(transport: &mut quinn::TransportConfig) {
     transport.mtu_discovery_config(Some(discovery));
 }
 
+/// Makes connections detect a lost packet only by its age, which must exceed 9/8 of the round-trip time (RFC 9002,
+/// section 6.1.2). By default, a packet also counts as lost once it is three packets behind, so that slight
+/// reordering keeps the congestion window small.
+pub fn tolerate_reordering(transport: &mut quinn::TransportConfig) {
+    transport.packet_threshold(u32::MAX);
+}
+
 /// Converts an IPv4-mapped IPv6 address, which a dual-stack socket reports for an IPv4 peer, to the IPv4 address.
 pub fn canonical(mut address: SocketAddr) -> SocketAddr {
     address.set_ip(address.ip().to_canonical());

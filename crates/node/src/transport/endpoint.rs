@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use chinwag_protocol::ids::{SeededIds, initial_id_provider, is_client_initial_id};
-use chinwag_protocol::socket::{accept_jumbo_datagrams, enable_jumbo_discovery, limit_receive_segments};
+use chinwag_protocol::socket::{
+    accept_jumbo_datagrams, enable_jumbo_discovery, limit_receive_segments, tolerate_reordering,
+};
 use chinwag_protocol::tls::{DialError, NodeTls, TlsMode};
 use chinwag_protocol::{ClusterSecret, EndpointKind, TlsEnvironment, TlsError, TlsIdentity};
 use parking_lot::Mutex;
@@ -350,6 +352,7 @@ fn transport(channel: Channel, side: Side, has_jumbos: bool) -> quinn::Transport
         Channel::Data => {
             // Outlast a short network partition, so that service resumes immediately when it heals.
             transport.max_idle_timeout(Some(idle(DATA_IDLE_TIMEOUT)));
+            tolerate_reordering(&mut transport);
             // The default ACK delay of 25 ms would add to the recovery time of every lost packet.
             let mut ack = AckFrequencyConfig::default();
             ack.max_ack_delay(Some(Duration::from_millis(1)));

@@ -4,6 +4,7 @@ mod broken_links;
 mod distant_node;
 mod forwarding;
 mod other_clusters;
+mod reordering;
 mod slow_links;
 
 use std::time::Duration;
