@@ -29,7 +29,8 @@ const FAILURES_MAX: u32 = 3;
 /// node is safe to stop if four conditions hold. No cluster change, such as a rebalance, is in progress.
 /// Every partition keeps a majority of its replicas without the node. The voters, which are the members that
 /// decide configuration changes, also keep a majority without the node. The node and its peers accept each
-/// other's cluster secret. For each remaining node, the majorities count only the peers to which its links work.
+/// other's cluster secret, and the peers' certificates are valid. For each remaining node, the majorities count
+/// only the peers to which its links work.
 ///
 /// With zones, the node's zone must also keep its local quorums. If the zone has too few replicas ever to do so,
 /// the node is safe to stop, and the status names the consistency levels at which requests can fail.

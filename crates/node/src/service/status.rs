@@ -1,6 +1,7 @@
 //! Cluster status, assembled from the reports of all nodes. A node that does not respond is treated as
 //! holding no data.
 
+mod certificates;
 mod links;
 mod transfers;
 mod warnings;
@@ -22,6 +23,7 @@ use chinwag_topology::{
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
+use self::certificates::CertificateProblems;
 use self::links::LinkReports;
 use super::NodeService;
 use super::metrics::count_partitions;
@@ -50,13 +52,14 @@ impl NodeService {
                 .filter(|node| node.may_be_recreated)
                 .map(|node| (node.name.id(), node.report.clone())),
         );
-        let (staleness, settings, transfers, refusals, links) = tokio::join!(
+        let (staleness, settings, transfers, refusals, links, certificates) = tokio::join!(
             biased;
             self.staleness(&reports),
             self.settings_of(&reports),
             self.transfers(&view, &reports),
             self.refusals_of(reports.keys().copied()),
             self.collect_links(reports.keys().copied().collect()),
+            self.check_certificates(&view, &reports),
         );
         let clock_offsets_ms = self.context.cluster_time.skewed_offsets_ms(self.peers.me);
         let snapshot = StatusSnapshot {
@@ -71,6 +74,7 @@ impl NodeService {
             clock_offsets_ms,
             refusals,
             links,
+            certificates,
             foreign,
         };
         Response::Status(Box::new(snapshot.status(self.peers.me, staleness)))
@@ -187,6 +191,7 @@ struct StatusSnapshot<'a> {
     /// The number of recent refusals of each Redis command.
     refusals: BTreeMap<String, u64>,
     links: LinkReports,
+    certificates: CertificateProblems,
     foreign: Vec<ForeignNode>,
 }
 
@@ -232,6 +237,7 @@ impl StatusSnapshot<'_> {
             stop_warnings: [
                 self.lost_zone_quorums(me, &BTreeSet::new(), ZoneShortage::Permanent),
                 Vec::from_iter(self.link_stop_warning(me)),
+                Vec::from_iter(self.certificates.own.clone()),
             ]
             .concat(),
             staleness,
@@ -415,6 +421,7 @@ impl StatusSnapshot<'_> {
         if self.has_incompatible_secret(me) {
             reasons.push("this node could not reconnect to peers with another cluster secret".to_owned());
         }
+        reasons.extend(self.certificates.of_peers.iter().cloned());
         let takes_part =
             self.newest.is_current_member(me) || self.reports.get(&me).is_some_and(|it| it.outgoing > 0);
         if takes_part && !self.in_progress().is_empty() {

@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail by panicking, as tests do")]
 
 mod acks;
+mod certificates;
 mod formats;
 mod intruders;
 #[cfg(target_os = "linux")]

@@ -66,6 +66,12 @@ impl TimeProvider for TestClock {
     }
 }
 
+impl TimeProvider for ManualClock {
+    fn current_time(&self) -> Option<UnixTime> {
+        Some(UnixTime::since_unix_epoch(WallClock::now(self)))
+    }
+}
+
 pub(crate) fn tls() -> TlsEnvironment {
     TlsEnvironment { time: Arc::new(TestClock), ..TlsEnvironment::default() }
 }
@@ -103,7 +109,7 @@ pub(crate) async fn start_with_clock(
     Node::start(config, &secret(), environment).await.unwrap()
 }
 
-fn environment_with(engine: Arc<dyn Engine>) -> Environment {
+pub(crate) fn environment_with(engine: Arc<dyn Engine>) -> Environment {
     Environment {
         sockets: Arc::new(UdpSockets),
         runtime: Arc::new(quinn::TokioRuntime),
@@ -155,8 +161,13 @@ pub(crate) async fn until_converged(nodes: &[&Node]) {
 }
 
 pub(crate) async fn until(what: &str, condition: impl Fn() -> bool) {
+    poll_until(what, async || condition()).await;
+}
+
+/// Like `until`, for a condition that sends requests.
+pub(crate) async fn poll_until(what: &str, condition: impl AsyncFn() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
-    while !condition() {
+    while !condition().await {
         assert!(Instant::now() < deadline, "waited in vain until {what}");
         sleep(Duration::from_millis(5)).await;
     }

@@ -76,6 +76,7 @@ impl StatusSnapshot<'_> {
         warnings.extend(self.unbalanced_zones());
         warnings.extend(self.differing_settings());
         warnings.extend(self.differing_secrets());
+        warnings.extend(self.certificates.own.iter().chain(&self.certificates.of_peers).cloned());
         warnings.extend(self.unknown_settings());
         warnings.extend(self.skewed_clocks());
         warnings.extend(self.refused_commands());
