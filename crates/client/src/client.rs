@@ -15,7 +15,7 @@ mod typed;
 mod update;
 mod watch;
 
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,6 +46,7 @@ pub use watch::{ChangeBatch, ChangeCursor, CursorError, Watch};
 use crate::ErrorCode;
 use crate::connections::{ConnectionManager, NodeConnection};
 use crate::context::Context;
+use crate::endpoint::ClientEndpoint;
 use crate::ids::OperationIdGenerator;
 use crate::route::Routing;
 use crate::system::ClientIdentity;
@@ -161,7 +162,7 @@ impl Client {
         addresses: &[SocketAddr],
     ) -> Result<Self, SetupError> {
         Ok(Self::with_transport(Transport::Quic(
-            ConnectionManager::new(endpoint, config, addresses, false)?.into(),
+            ConnectionManager::new(ClientEndpoint::Supplied(endpoint), config, addresses, false)?.into(),
         )))
     }
 
@@ -175,7 +176,8 @@ impl Client {
         config: quinn::ClientConfig,
         addresses: &[SocketAddr],
     ) -> Result<Self, SetupError> {
-        let connections = ConnectionManager::new(endpoint, config, addresses, true)?;
+        let connections =
+            ConnectionManager::new(ClientEndpoint::Supplied(endpoint), config, addresses, true)?;
         Ok(Self::with_transport(Transport::Quic(connections.into())))
     }
 
@@ -538,14 +540,7 @@ fn bind_connections(
     addresses: &[SocketAddr],
     identity: &TlsIdentity,
 ) -> Result<ConnectionManager, SetupError> {
-    // The nodes may advertise another address family than that of `addresses`.
-    let socket = socket::bind((Ipv6Addr::UNSPECIFIED, 0).into())?;
-    let runtime = Arc::new(quinn::TokioRuntime);
-    let mut config = quinn::EndpointConfig::default();
-    let socket =
-        socket::accept_jumbo_datagrams(&mut config, quinn::Runtime::wrap_udp_socket(&*runtime, socket)?);
-    let endpoint = quinn::Endpoint::new_with_abstract_socket(config, None, socket, runtime)?;
-    ConnectionManager::new(endpoint, quic_config(identity)?, addresses, true)
+    ConnectionManager::new(ClientEndpoint::bind()?, quic_config(identity)?, addresses, true)
 }
 
 /// Returns the QUIC configuration of a client that authenticates with `identity`. Connections send a

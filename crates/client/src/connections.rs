@@ -19,6 +19,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use zone::ClientZone;
 
 use crate::client::{SetupError, quic_config};
+use crate::endpoint::ClientEndpoint;
 use crate::happy_eyeballs::first_success;
 use crate::route::{RouteTo, Routing, RoutingTable};
 use crate::system::{ConnectConfig, random};
@@ -36,7 +37,7 @@ type ConnectFailure = (SocketAddr, DialError);
 
 #[derive(Debug)]
 pub(crate) struct ConnectionManager {
-    endpoint: quinn::Endpoint,
+    endpoint: parking_lot::Mutex<ClientEndpoint>,
     config: parking_lot::Mutex<quinn::ClientConfig>,
     /// The configured or resolved addresses of the possible contact nodes. Never empty.
     addresses: parking_lot::Mutex<Vec<SocketAddr>>,
@@ -89,7 +90,7 @@ pub(crate) struct NodeConnection {
 impl ConnectionManager {
     /// Creates a manager for the nodes at `addresses`, without connecting.
     pub(crate) fn new(
-        endpoint: quinn::Endpoint,
+        endpoint: ClientEndpoint,
         config: quinn::ClientConfig,
         addresses: &[SocketAddr],
         routes_by_key: bool,
@@ -99,7 +100,7 @@ impl ConnectionManager {
         }
         let replicas = routes_by_key.then(parking_lot::Mutex::default);
         Ok(Self {
-            endpoint,
+            endpoint: endpoint.into(),
             config: config.into(),
             addresses: addresses.to_vec().into(),
             connect_config: None,
@@ -113,7 +114,7 @@ impl ConnectionManager {
 
     /// Creates a manager with this one's socket and identity that connects only to `address`.
     pub(crate) fn pinned_to(&self, address: SocketAddr) -> Result<Self, SetupError> {
-        Self::new(self.endpoint.clone(), self.config(), &[address], false)
+        Self::new(self.endpoint.lock().share(), self.config(), &[address], false)
     }
 
     /// Returns the number of possible contact nodes.
@@ -402,8 +403,8 @@ impl ConnectionManager {
         deadline: Instant,
     ) -> Result<(Arc<NodeConnection>, impl Future<Output = ()> + Send + 'static), ConnectFailure> {
         let handshake = async {
-            let connecting = self
-                .endpoint
+            let endpoint = self.endpoint.lock().for_dial(address);
+            let connecting = endpoint
                 .connect_with(self.config(), address, EndpointKind::Member.server_name())
                 .map_err(|error| DialError::Failed(error.to_string()))?;
             let connection = connecting.await?;

@@ -42,6 +42,7 @@
 pub mod client;
 mod connections;
 pub mod context;
+mod endpoint;
 mod happy_eyeballs;
 mod ids;
 pub mod merge;

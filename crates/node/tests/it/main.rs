@@ -10,6 +10,7 @@ mod intruders;
 #[cfg(target_os = "linux")]
 mod jumbos;
 mod support;
+mod translated_addresses;
 
 use std::sync::Arc;
 use std::time::Duration;
