@@ -175,6 +175,7 @@ fn report(event: &MembershipEvent, from_timer: bool) -> Option<ViewChange> {
         | MembershipEvent::MetadataChanged { .. }
         | MembershipEvent::SelfAccused { .. }
         | MembershipEvent::Rejected(_)
+        | MembershipEvent::ReachedSelf { .. }
         | MembershipEvent::SeedUnreachable { .. } => None,
     }
 }

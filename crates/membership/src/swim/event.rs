@@ -142,6 +142,11 @@ pub enum MembershipEvent {
     },
     /// This node cannot be part of the cluster. The driver should report the reason and stop.
     Rejected(JoinRejection),
+    /// An address other than the advertised one leads to this node. The address is not contacted again.
+    ReachedSelf {
+        /// The contacted address, which is usually that of a seed.
+        address: SocketAddr,
+    },
     /// An attempt to reach a seed failed. The seed will be retried.
     SeedUnreachable {
         /// The seed's address.

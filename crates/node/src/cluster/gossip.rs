@@ -465,6 +465,11 @@ impl GossipTask {
                     .fail(NodeFailure::Rejected { reason: rejection.to_string(), hint: rejection.hint() });
                 return None;
             }
+            MembershipEvent::ReachedSelf { address } => {
+                self.peers.record_own_seed(address);
+                self.topology.wake();
+                return None;
+            }
             MembershipEvent::SeedUnreachable { address, attempts } => {
                 // The seed is retried every few seconds forever, so log with exponential backoff.
                 if attempts.is_power_of_two() {

@@ -1,5 +1,6 @@
 //! This node's peers: the current view of the cluster, and the connections to the other nodes.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,6 +50,8 @@ pub(crate) struct Peers {
     pub(super) response_times: ResponseTimes,
     /// The seed addresses known so far. `None` stands for a host name that has not been resolved.
     seeds: Mutex<Vec<Option<SocketAddr>>>,
+    /// The seeds at which this node has reached itself, for example through address translation.
+    own_seeds: Mutex<BTreeSet<SocketAddr>>,
 }
 
 impl Peers {
@@ -67,6 +70,7 @@ impl Peers {
             me: config.name.id(),
             supported_version,
             seeds: Mutex::new(seeds.collect()),
+            own_seeds: Mutex::default(),
             changes: MembershipChanges::new(context.with_rng(|rng| rng.random())),
             view_changed: Notify::new(),
             inbound_connections: Counter::default(),
@@ -99,19 +103,33 @@ impl Peers {
 
     /// Replaces the seed list. `None` stands for a host name that has not been resolved.
     pub(crate) fn set_seeds(&self, seeds: Vec<Option<SocketAddr>>) {
+        self.own_seeds.lock().retain(|&seed| seeds.contains(&Some(seed)));
         *self.seeds.lock() = seeds;
     }
 
-    /// Returns true if this node's own address is the first seed.
-    pub(super) fn is_first_seed(&self) -> bool {
-        let own = self.view().address(self.me);
-        self.seeds.lock().first() == Some(&own)
+    /// Records that this node has responded to its own request at `seed`.
+    pub(super) fn record_own_seed(&self, seed: SocketAddr) {
+        self.own_seeds.lock().insert(seed);
     }
 
-    /// Returns the known seeds, except this node's own address.
+    /// Returns true if the first seed is this node.
+    pub(super) fn is_first_seed(&self) -> bool {
+        let others = self.other_seeds();
+        self.seeds.lock().first().is_some_and(|first| !others.contains(first))
+    }
+
+    /// Returns the known seeds, except those that are this node.
     pub(super) fn other_seeds(&self) -> Vec<Option<SocketAddr>> {
-        let own = self.view().address(self.me);
-        self.seeds.lock().iter().copied().filter(|seed| *seed != own).collect()
+        let advertised = self.view().address(self.me);
+        let mut seeds = self.seeds.lock().clone();
+        seeds.retain(|seed| *seed != advertised);
+        let own_seeds = self.own_seeds.lock();
+        let is_other = |seed: &Option<SocketAddr>| seed.is_none_or(|seed| !own_seeds.contains(&seed));
+        // A sole seed may be the load balancer of an existing cluster, which has chosen this node by chance.
+        if seeds.iter().any(is_other) {
+            seeds.retain(is_other);
+        }
+        seeds
     }
 
     /// Returns true if attempts to connect to `node` have been failing for a while. The attempts continue.

@@ -6,11 +6,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use chinwag_client::Client;
+use chinwag_node::membership::Partitions;
 use chinwag_node::storage::MemoryEngine;
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
 
-use crate::support::{credential, poll_until, quiet_config, start};
+use crate::support::{credential, poll_until, quiet_config, start, until_converged};
 
 /// Starts a UDP proxy that pins each source port to a backend. Returns the proxy's address, and a sender that sets
 /// the backend for new source ports.
@@ -53,4 +54,22 @@ async fn client_leaves_a_dead_node_behind_a_load_balancer_that_pins_flows() {
     backend.send_replace(b.address());
     a.shutdown().await.unwrap();
     poll_until("the client reaches b", async || reaches("b").await).await;
+}
+
+#[tokio::test]
+async fn cluster_forms_although_the_seeds_are_not_the_advertised_addresses() {
+    let mut nodes = Vec::new();
+    let mut seeds = Vec::new();
+    for name in ["a", "b", "c"] {
+        let mut config = quiet_config(name, 3, &[]);
+        config.parameters.partitions = Partitions::new(4).unwrap();
+        config.more_seeds = true;
+        let node = start(config, Arc::new(MemoryEngine::new())).await;
+        seeds.push(Some(start_proxy(node.address()).await.0));
+        nodes.push(node);
+    }
+    for node in &nodes {
+        node.join(seeds.clone()).await;
+    }
+    until_converged(&Vec::from_iter(&nodes)).await;
 }

@@ -321,7 +321,10 @@ impl Membership {
                 self.emit(MembershipEvent::Rejected(JoinRejection::NameInUse { name, address }));
             }
             SyncRejection::NameCheckPending => {}
-            SyncRejection::SelfConnection => self.contacts.forget(by),
+            SyncRejection::SelfConnection => {
+                self.contacts.forget(by);
+                self.emit(MembershipEvent::ReachedSelf { address: by });
+            }
         }
         match purpose {
             // The peer was reachable, so the attempt does not count as failed. The next attempt may be

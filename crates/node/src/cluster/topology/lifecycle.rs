@@ -1,6 +1,7 @@
 //! A node's lifecycle in the cluster: it bootstraps or joins a cluster, verifies that it missed no
 //! configuration, and finishes its decommission.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -76,7 +77,11 @@ async fn bootstrap_cluster(topology: &Topology) {
     let others = topology.peers.other_seeds();
     let sync = |&seed| async move { timeout(RPC_TIMEOUT, topology.sync_configuration_at(seed)).await.ok()? };
     let responses = join_all(others.iter().flatten().map(sync)).await;
-    let is_majority = 2 * (responses.iter().flatten().count() + 1) > others.len() + 1;
+    // Several seeds may lead to the same node.
+    let responders =
+        BTreeSet::from_iter(responses.iter().flatten().map(|(node, _)| *node).chain([topology.me]));
+    let silent = others.len() - responses.iter().flatten().count();
+    let is_majority = responders.len() > silent;
     if is_majority && topology.peers.view().configuration.members().is_empty() {
         let versions = responses.iter().flatten().map(|(_, report)| report.supported_version);
         let version = versions.fold(topology.peers.supported_version, Ord::min);
