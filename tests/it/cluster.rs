@@ -97,6 +97,11 @@ impl TestCluster {
         self.node_mut(name).flags = flags.iter().map(|&flag| flag.to_owned()).collect();
     }
 
+    /// Replaces the address at which a node is restarted.
+    pub(crate) fn set_address(&mut self, name: &str, address: SocketAddr) {
+        self.node_mut(name).address = address;
+    }
+
     /// Restarts stopped nodes concurrently, each with its previous data directory, port and flags.
     pub(crate) async fn restart(&mut self, names: &[&str]) {
         let stopped = |&name: &&str| {

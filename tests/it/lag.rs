@@ -2,7 +2,7 @@
 //! the speed of the machine.
 
 use std::fs::{self, File};
-use std::net::{TcpListener, TcpStream};
+use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -164,6 +164,27 @@ async fn chinwag_cluster_is_measured_on_the_owners_of_the_key() {
     stored.retain(|entry| entry.hint_for.is_none());
     assert_eq!(stored.len(), 2, "{stored:?}");
     assert!(stored.iter().flat_map(|entry| &entry.versions).all(|(_, value)| value.is_none()), "{stored:?}");
+}
+
+#[tokio::test]
+async fn chinwag_nodes_are_found_through_the_url_after_all_have_moved() {
+    let mut cluster = TestCluster::start(&["a", "b"], &["--n", "2"]).await;
+    let reserved = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let new_address = reserved.local_addr().unwrap();
+    let directory = TempDir::new().unwrap();
+    let mut command = continuous_lag(&format!("chinwag://{},{new_address}", cluster.address("a")));
+    let lag = LagProcess::start(command.arg("--secret").arg(cluster.secret_path()), directory.path()).await;
+    lag.wait_for("visibility_seconds_count", "b", |writes| writes > Some(0.0)).await;
+    cluster.interrupt("b").await;
+    lag.wait_for("measured", "b", |measured| measured == Some(0.0)).await;
+    cluster.interrupt("a").await;
+
+    cluster.set_address("a", new_address);
+    cluster.set_address("b", (new_address.ip(), 0).into());
+    cluster.set_flags("b", &["--n", "2", "--seed-node", &new_address.to_string()]);
+    drop(reserved);
+    cluster.restart(&["a", "b"]).await;
+    lag.wait_for("measured", "b", |measured| measured == Some(1.0)).await;
 }
 
 #[cfg(feature = "long")]

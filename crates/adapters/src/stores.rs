@@ -76,7 +76,10 @@ pub struct ExternalStore {
 
 #[derive(Debug, Clone)]
 enum StoreDriver {
-    Chinwag(BTreeMap<String, Client>),
+    Chinwag {
+        clients: BTreeMap<String, Client>,
+        contact: Box<Client>,
+    },
     /// Holds the names of the server programs, in order of preference.
     #[cfg(feature = "store-redis")]
     Redis(&'static [&'static str]),
@@ -86,14 +89,15 @@ enum StoreDriver {
 }
 
 impl ExternalStore {
-    /// Selects a running chinwag cluster. `clients` has a client for each node, by node name.
+    /// Selects a running chinwag cluster. `clients` has a client for each node, by node name. `contact` is
+    /// a client of the cluster's host names, through which a measurement of lag finds nodes that have moved.
     ///
     /// # Panics
     /// If `clients` is empty.
     #[must_use]
-    pub fn running_cluster(clients: BTreeMap<String, Client>) -> Self {
+    pub fn running_cluster(clients: BTreeMap<String, Client>, contact: Client) -> Self {
         assert!(!clients.is_empty(), "a cluster has at least one node");
-        Self { driver: StoreDriver::Chinwag(clients), url: None }
+        Self { driver: StoreDriver::Chinwag { clients, contact: Box::new(contact) }, url: None }
     }
 
     /// Selects a built-in driver. The schemes `rediss`, `valkeys` and `etcds` select TLS. The path of a Redis URL
@@ -234,7 +238,7 @@ impl ExternalStore {
                 });
                 discovering.await?
             }
-            StoreDriver::Exec(_) | StoreDriver::Chinwag(_) => return Ok(url.addresses().to_vec()),
+            StoreDriver::Exec(_) | StoreDriver::Chinwag { .. } => return Ok(url.addresses().to_vec()),
         };
         topology.experiment_nodes(url, context)
     }
@@ -255,7 +259,7 @@ impl ExternalStore {
         if !cluster.regions.is_empty() {
             return Err(ExternalStoreError::Regions);
         }
-        if !matches!(self.driver, StoreDriver::Chinwag(_)) {
+        if !matches!(self.driver, StoreDriver::Chinwag { .. }) {
             if workload.max_staleness.is_some() {
                 return Err(ExternalStoreError::ChinwagOnly("bounded reads"));
             }
@@ -301,8 +305,10 @@ impl ExternalStore {
     ) -> Result<(), ExternalStoreError> {
         let timeout = monitor.timeout();
         match (&self.driver, self.url.as_ref()) {
-            (StoreDriver::Chinwag(clients), _) => {
-                monitor.measure(&chinwag::ChinwagReplicas::new(clients, context, timeout), context).await
+            (StoreDriver::Chinwag { clients, contact }, _) => {
+                monitor
+                    .measure(&chinwag::ChinwagReplicas::new(clients, contact, context, timeout), context)
+                    .await
             }
             (_, None) => Err(ExternalStoreError::NotRunning),
             #[cfg(feature = "store-redis")]
@@ -329,7 +335,7 @@ impl ExternalStore {
 
     /// Returns the names of the nodes if the store is already running.
     fn running_nodes(&self) -> Option<Vec<String>> {
-        if let StoreDriver::Chinwag(clients) = &self.driver {
+        if let StoreDriver::Chinwag { clients, .. } = &self.driver {
             return Some(clients.keys().cloned().collect());
         }
         self.url.as_ref().map(|url| url.addresses().to_vec())
@@ -381,7 +387,7 @@ impl ExternalStore {
 
     fn can_lose_disk(&self) -> bool {
         match &self.driver {
-            StoreDriver::Chinwag(_) => false,
+            StoreDriver::Chinwag { .. } => false,
             #[cfg(feature = "store-redis")]
             StoreDriver::Redis(_) => true,
             #[cfg(feature = "store-etcd")]
@@ -418,7 +424,7 @@ impl ExternalStore {
         node_count: usize,
     ) -> Result<(), ExternalStoreError> {
         match &self.driver {
-            StoreDriver::Chinwag(_) => chinwag::check_level(kind, level),
+            StoreDriver::Chinwag { .. } => chinwag::check_level(kind, level),
             #[cfg(feature = "store-redis")]
             StoreDriver::Redis(_) => redis::check_level(kind, level, node_count),
             #[cfg(feature = "store-etcd")]
@@ -441,7 +447,7 @@ impl ExternalStore {
             result
         };
         match (&self.driver, self.url.as_ref()) {
-            (StoreDriver::Chinwag(clients), _) => {
+            (StoreDriver::Chinwag { clients, .. }, _) => {
                 run_task(Box::pin(chinwag::attach(clients, context, &plan.levels))).await
             }
             #[cfg(feature = "store-redis")]

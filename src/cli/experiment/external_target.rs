@@ -22,7 +22,7 @@ use super::bundled_adapters::{BundledAdapter, python};
 use super::settings::quote;
 use super::{ExperimentCommandError, data_directory};
 use crate::cli::auth::identity::{IdentityArgs, StoreAccessArgs};
-use crate::cli::connection::{LiveNodes, client_at};
+use crate::cli::connection::{LiveNodes, client_at, with_port};
 use crate::cli::failure::{CliError, Diagnostic};
 use crate::cli::output;
 use crate::cli::signals::shutdown_signal;
@@ -238,7 +238,8 @@ async fn discover_cluster(identity: &IdentityArgs, addresses: &[String]) -> Resu
     if clients.is_empty() {
         return Err(ExperimentCommandError::NoLiveNodes.into());
     }
-    Ok(ExternalStore::running_cluster(clients))
+    let names = Vec::from_iter(addresses.iter().filter_map(|name| with_port(name).ok()));
+    Ok(ExternalStore::running_cluster(clients, identity.connect(&names)?))
 }
 
 fn warn(message: &str) {

@@ -20,6 +20,8 @@ use crate::stores::{Member, MemberRole, ReplicatedStore, StoreContext, Topology}
 #[derive(Debug)]
 pub(in crate::stores) struct ChinwagReplicas {
     key: String,
+    /// A client that resolves the cluster's host names again when its node does not respond.
+    contact: Client,
     /// A client for each node, and the address of that node if the client was created by a discovery.
     clients: Mutex<BTreeMap<String, (Option<SocketAddr>, Client)>>,
 }
@@ -27,12 +29,17 @@ pub(in crate::stores) struct ChinwagReplicas {
 impl ChinwagReplicas {
     pub(in crate::stores) fn new(
         clients: &BTreeMap<String, Client>,
+        contact: &Client,
         context: &StoreContext,
         timeout: Duration,
     ) -> Self {
         let clients =
             clients.iter().map(|(name, client)| (name.clone(), (None, client.clone().with_timeout(timeout))));
-        Self { key: context.key_prefix() + LAG_KEY, clients: Mutex::new(clients.collect()) }
+        Self {
+            key: context.key_prefix() + LAG_KEY,
+            contact: contact.clone().with_timeout(timeout),
+            clients: Mutex::new(clients.collect()),
+        }
     }
 
     fn client(&self, node: &str) -> Result<Client, OperationOutcome> {
@@ -40,7 +47,7 @@ impl ChinwagReplicas {
         client.ok_or_else(|| OperationOutcome::Rejected { reason: format!("{node} has left the cluster") })
     }
 
-    /// Returns the first successful result of sending `request` through every node.
+    /// Returns the first successful result of sending `request` through every known node and the contact.
     async fn ask_any<T>(
         &self,
         request: impl AsyncFn(&Client) -> Result<T, RequestError>,
@@ -49,6 +56,7 @@ impl ChinwagReplicas {
         let request = &request;
         let attempts = clients
             .into_iter()
+            .chain([self.contact.clone()])
             .map(|client| Box::pin(async move { request(&client).await.map(|response| (client, response)) }));
         let first = select_ok(attempts).await.map(|(first, _others)| first);
         first.map_err(|error| node_error("every node", format!("failed to respond: {error}")))
