@@ -152,6 +152,27 @@ class Network(ExitStack):
     def received_bytes(self, machine: str) -> int:
         return int(self.shell(machine, "cat /sys/class/net/eth0/statistics/rx_bytes"))
 
+    def peak_mib(self, machine: str) -> int:
+        status = Path(f"/proc/{self.nodes[machine].pid}/status").read_text()
+        return int(status.split("VmHWM:")[1].split()[0]) >> 10
+
+    def spawn(self, machine: str, line: str) -> subprocess.Popen[bytes]:
+        """Starts a load in the background."""
+        quiet = subprocess.DEVNULL
+        process = self.enter_context(subprocess.Popen(self.command(machine, line), stdout=quiet, stderr=quiet))
+        self.callback(process.kill)
+        return process
+
+    def time_gets(self, key: str, count: int = 60) -> str:
+        """Reads a key through `a`, where every get must succeed, and describes the times."""
+        times = []
+        for _ in range(count):
+            time.sleep(0.2)
+            began = time.monotonic()
+            self.chinwag("a", f"get {key} --raw >/dev/null")
+            times.append(1000 * (time.monotonic() - began))
+        return f"median {sorted(times)[count // 2]:.0f} ms, slowest {max(times):.0f} ms"
+
     def write_values(self) -> None:
         for key in range(VALUES):
             (self.directory / "value").write_bytes(os.urandom(VALUE_BYTES))
@@ -191,6 +212,58 @@ def slow_backup(network: Network) -> None:
     network.limit("a", 2)
     network.chinwag("a", "cluster restore backup --bucket default --into copy")
     expect(network.chinwag("b", "list --bucket copy").count("large-") == VALUES, "keys are missing")
+
+
+def expired_writes(network: Network) -> str:
+    network.start_cluster()
+    network.limit("c", 5)
+    network.chinwag("a", "put small value")
+    control = network.time_gets("small --consistency all", 10)
+    for key in range(60):
+        (network.directory / "value").write_bytes(os.urandom(VALUE_BYTES))
+        network.chinwag("a", f"put large-{key} - < value")
+    time.sleep(10)
+    network.stop("b")
+    times = network.time_gets("small")
+
+    def has_all_keys() -> bool:
+        return bool((network.status("c")["members"][2]["usage"] or {}).get("keys") == 61)
+
+    wait_until("c has every write", has_all_keys, 200)
+    return f"{times}; idle link: {control}"
+
+
+UNREAD_BATCHES = r"""
+import json, socket, time
+sockets = [socket.create_connection(("127.0.0.1", 8001)) for _ in range(40)]
+body = json.dumps([f"zeros-{key}" for key in range(4)])
+head = "POST /v1/buckets/default/batch/get HTTP/1.1\r\nContent-Type: application/json"
+for connection in sockets:
+    connection.sendall(f"{head}\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode())
+time.sleep(300)
+"""
+
+
+def slow_readers(network: Network, protocol: str) -> str:
+    network.start_cluster(flags="--memory 512MiB --http 127.0.0.1:8001 --kind lww")
+    network.chinwag("a", "put small value")
+    (network.directory / "value").write_bytes(bytes(VALUE_BYTES))
+    for key in range(4):
+        network.chinwag("a", f"put zeros-{key} - < value")
+    control = f"{network.peak_mib('a')} MiB, {network.time_gets('small', 10)}"
+    if protocol == "http":
+        (network.directory / "load.py").write_text(UNREAD_BATCHES)
+        load = network.spawn("a", f"{sys.executable} load.py")
+    else:
+        network.limit("x", 20)
+        flags = f"--connections 200 --clients 1800 --reads 1 --records 2 --value-bytes {VALUE_BYTES}"
+        load = network.spawn("x", f"{network.binary} cluster bench --connect a.example --duration 5m {flags}")
+    times = network.time_gets("small", 100)
+    network.time_gets("zeros-0", 5)
+    expect(load.poll() is None, "the load has ended early")
+    peak = max(network.peak_mib(machine) for machine in "abc")
+    expect(peak <= 512, f"a node has used {peak} MiB")
+    return f"{peak} MiB, {times}; without the readers: {control}"
 
 
 def broken_link(network: Network) -> None:
@@ -283,6 +356,9 @@ CHECKS: dict[str, Callable[[Network], str | None]] = {
     "anti-entropy-10mbit": partial(slow_link, mbits=10, flags="--hinted-handoff off"),
     "rebuild-2mbit": partial(slow_link, mbits=2, data="new"),
     "backup-2mbit": slow_backup,
+    "expired-writes": expired_writes,
+    "unread-http": partial(slow_readers, protocol="http"),
+    "slow-quic-readers": partial(slow_readers, protocol="quic"),
     "broken-link": broken_link,
     "lossy-link": lossy_link,
     "equal-names": partial(reused_address, names="abc"),

@@ -6,7 +6,7 @@
 //! `get` and `put` start requests and build the responses. `quorum` counts responses towards the read quorum
 //! and the write quorum. `read_policy` decides which replicas a get contacts and repairs. `typed` adds a read
 //! to the writes of typed buckets. `staleness` counts stale reads. `bounded` serves gets with a maximum
-//! staleness, which `safe_time` proves.
+//! staleness, which `safe_time` proves. `large_reads` limits the memory of the values that gets hold.
 //!
 //! Session guarantees are implemented in `session`, `session_wait` and `session_tokens`. Registers use
 //! CASPaxos instead of quorum reads and writes: see the `registers` module.
@@ -14,6 +14,7 @@
 mod bounded;
 mod error;
 mod get;
+mod large_reads;
 pub(crate) mod outcomes;
 mod pending;
 mod put;
@@ -170,6 +171,9 @@ impl Coordinator {
 
     /// Records a replica's response or failure.
     fn record_response(&self, tag: u64, result: Result<ReplicaResponse, ReplicaError>) {
+        if let Ok(response) = &result {
+            self.charge_or_postpone(tag, response);
+        }
         self.handle_event(|pending, context, actions| pending.record_response(tag, result, context, actions));
     }
 

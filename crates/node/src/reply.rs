@@ -225,7 +225,7 @@ pub(crate) struct ClientReply {
 #[derive(Debug)]
 enum Recipient {
     Stream(ReplyHandle),
-    InProcess { sender: oneshot::Sender<Response>, _in_flight: TaskTrackerToken },
+    InProcess { sender: oneshot::Sender<Response>, memory: MemoryCharge, _in_flight: TaskTrackerToken },
 }
 
 impl From<ReplyHandle> for ClientReply {
@@ -235,8 +235,12 @@ impl From<ReplyHandle> for ClientReply {
 }
 
 impl ClientReply {
-    pub(crate) fn in_process(sender: oneshot::Sender<Response>, in_flight: TaskTrackerToken) -> Self {
-        Self { to: Recipient::InProcess { sender, _in_flight: in_flight }, began: Instant::now() }
+    pub(crate) fn in_process(
+        sender: oneshot::Sender<Response>,
+        memory: MemoryCharge,
+        in_flight: TaskTrackerToken,
+    ) -> Self {
+        Self { to: Recipient::InProcess { sender, memory, _in_flight: in_flight }, began: Instant::now() }
     }
 
     pub(crate) fn send(self, response: Result<Response, ErrorResponse>) {
@@ -283,6 +287,14 @@ impl ClientReply {
             if let Recipient::Stream(reply) = &self.to {
                 reply.stream.frames.push_keepalive();
             }
+        }
+    }
+
+    /// Returns the request's memory, unless it has been released.
+    pub(crate) const fn memory(&mut self) -> Option<&mut MemoryCharge> {
+        match &mut self.to {
+            Recipient::Stream(reply) => reply.memory.as_mut(),
+            Recipient::InProcess { memory, .. } => Some(memory),
         }
     }
 

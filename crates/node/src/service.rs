@@ -115,6 +115,14 @@ impl Listeners {
             closing: context.stop.child_token(),
         }
     }
+
+    fn in_process_reply(&self, sender: oneshot::Sender<Response>) -> ClientReply {
+        ClientReply::in_process(
+            sender,
+            self.admission.in_process_memory.charge(0),
+            self.request_tasks.token(),
+        )
+    }
 }
 
 impl ResponseHandler for NodeService {
@@ -187,7 +195,7 @@ impl ReadRepeater for NodeService {
 impl RequestHandler for NodeService {
     fn handle_request(self: Arc<Self>, mut request: Request) -> oneshot::Receiver<Response> {
         let (sender, receiver) = oneshot::channel();
-        let reply = ClientReply::in_process(sender, self.listeners.request_tasks.token());
+        let reply = self.listeners.in_process_reply(sender);
         let admitted = if self.listeners.closing.is_cancelled() {
             Err(ErrorResponse::unavailable("this node is shutting down").with_hint("connect to another node"))
         } else {

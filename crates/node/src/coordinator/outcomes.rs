@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
+use chinwag_protocol::memory::MemoryCharge;
 use chinwag_protocol::metrics::Histogram;
 use chinwag_protocol::register::RegisterOperation;
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse, GetResponse, PutResponse, Request, Response};
@@ -129,6 +130,14 @@ impl Responder {
             Self::Get { reply, .. } | Self::Put { reply, .. } => reply.began,
             Self::Peer { began, .. } => *began,
             Self::Write(write) => write.responder.began(),
+        }
+    }
+
+    /// Returns the memory of a client's get.
+    pub(super) const fn read_memory(&mut self) -> Option<&mut MemoryCharge> {
+        match self {
+            Self::Get { reply, .. } => reply.memory(),
+            Self::Put { .. } | Self::Peer { .. } | Self::Write(_) => None,
         }
     }
 

@@ -366,6 +366,17 @@ impl<A> PendingRequests<A> {
         self.limit_background_requests(context, actions);
     }
 
+    /// Removes and returns the get that `tag` belongs to, if its client waits and `condition` holds for that client.
+    pub(super) fn remove_get_if(
+        &mut self,
+        tag: u64,
+        condition: impl FnOnce(&mut A) -> bool,
+    ) -> Option<CoordinatedRequest<A>> {
+        let id = split_tag(tag).0;
+        let RequestKind::Get(get) = &mut self.requests.get_mut(&id)?.request.kind else { return None };
+        if condition(get.client.responder.as_mut()?) { Some(self.remove(id)?.request) } else { None }
+    }
+
     /// Times out the oldest background requests until the others fit in memory. A put then leaves a hint.
     fn limit_background_requests(
         &mut self,

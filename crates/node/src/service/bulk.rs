@@ -33,7 +33,6 @@ use crate::cluster::wire::{ScanRequest, ScanResponse};
 use crate::coordinator::TRANSFER_TIMEOUT_MS;
 use crate::coordinator::outcomes::Responder;
 use crate::key_location::KeyLocation;
-use crate::reply::ClientReply;
 
 /// An exported page ends once it has this many bytes.
 const PAGE_BYTES: usize = 4 << 20;
@@ -224,7 +223,7 @@ impl NodeService {
                 )
         })?;
         let (sender, receiver) = oneshot::channel();
-        let reply = ClientReply::in_process(sender, self.listeners.request_tasks.token());
+        let reply = self.listeners.in_process_reply(sender);
         let responder = Responder::Put { reply, is_delete: false };
         self.coordinator.import(location, Arc::new(state), first_dot, responder);
         match receiver.await {

@@ -4,10 +4,11 @@
 //! shows a standing backlog, which only adds latency. While rejections continue, the limit is therefore an eighth of the
 //! timeout. The two states follow Nichols and Jacobson, "Controlling Queue Delay" (2012), which describes CoDel.
 
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_protocol::memory::{MemoryAccount, MemoryCharge, MemoryPool, WAIT_MAX};
+use chinwag_protocol::memory::{ClientIp, MemoryAccount, MemoryCharge, MemoryPool, WAIT_MAX};
 use chinwag_protocol::stall::StallDetector;
 use chinwag_protocol::wire::{ErrorResponse, Request};
 use parking_lot::Mutex;
@@ -35,6 +36,8 @@ const MEMORY_PER_CONNECTION: u64 = 64 << 10;
 #[derive(Debug)]
 pub(crate) struct AdmissionControl {
     pub(crate) memory: MemoryPool,
+    /// Holds the large values that in-process clients read, until a gateway charges them to a connection.
+    pub(crate) in_process_memory: MemoryAccount,
     /// The number of client requests that were rejected as `overloaded`.
     pub(crate) rejected: Counter,
     connections: Semaphore,
@@ -63,8 +66,10 @@ impl AdmissionControl {
     ) -> Self {
         let to_usize = |count| usize::try_from(count).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
         let capacity = to_usize(limits.memory_budget().requests);
+        let memory = MemoryPool::new(capacity);
         Self {
-            memory: MemoryPool::new(capacity),
+            in_process_memory: memory.open_account("in-process", ClientIp(Ipv4Addr::LOCALHOST.into())),
+            memory,
             rejected: Counter::default(),
             connections: Semaphore::new(to_usize(limits.memory / MEMORY_PER_CONNECTION)),
             waiting_streams: Semaphore::new(capacity / CLIENT_WINDOW_BYTES as usize),

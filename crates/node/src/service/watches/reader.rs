@@ -20,15 +20,15 @@ use futures_util::future::{MaybeDone, maybe_done};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::{LINGER, NodeService, WAITING_MAX};
+use super::{LINGER, NodeService};
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{ScanRequest, ScanResponse};
 use crate::coordinator::deadline;
 use crate::service::coverage::{CoverageResult, ScanError, ScanResult};
 
-/// The most scans that a node keeps between requests. Each holds at most one excerpt. A watch whose scan is
-/// evicted reads that excerpt again.
-const LATE_SCANS_MAX: usize = WAITING_MAX;
+/// A node keeps one scan between requests for this much of its memory for replication. Each scan holds at most one excerpt
+/// of about this size. A watch whose scan is evicted reads that excerpt again.
+const LATE_SCAN_BYTES: u64 = 64 << 10;
 
 /// The scans that have outlasted their requests, oldest first.
 pub(super) type LateScans = VecDeque<(BucketId, KeySelector, NodeId, PendingScan)>;
@@ -61,6 +61,8 @@ pub(super) struct ChangeLogReader<'a> {
     /// The partition of the key, if the watch has only one key.
     partition: Option<u16>,
     scans: BTreeMap<NodeId, PendingScan>,
+    /// The responses of late scans. They may lack an acknowledged write, and so count towards no quorum.
+    late_responses: BTreeMap<NodeId, ScanResult>,
     /// Whether the last read has used a late scan, whose primary may have sent its notification already.
     has_used_late_scan: bool,
 }
@@ -79,7 +81,15 @@ impl<'a> ChangeLogReader<'a> {
             }
         };
         let request = ChangesRequest { keys, ..request };
-        Ok(Self { node, bucket, request, partition, scans: BTreeMap::new(), has_used_late_scan: false })
+        Ok(Self {
+            node,
+            bucket,
+            request,
+            partition,
+            scans: BTreeMap::new(),
+            late_responses: BTreeMap::new(),
+            has_used_late_scan: false,
+        })
     }
 
     /// Returns the offsets from which the next read starts.
@@ -116,13 +126,13 @@ impl<'a> ChangeLogReader<'a> {
         // A change that all logs show in the same read is reported only once.
         let linger_until = deadline.min(Instant::now() + LINGER);
         while self.receive(&mut result, linger_until).await {}
-        let changed = self.response(&result);
+        let changed = self.response(&mut result);
         if !changed.has_gap(self.offsets()) {
             return Ok(changed);
         }
         // A reset needs an offset in every log. Each offset that arrived later would cause another reset.
         while self.receive(&mut result, deadline).await {}
-        Ok(self.response(&result))
+        Ok(self.response(&mut result))
     }
 
     /// Completes once a primary that the last read did not wait for may have further entries.
@@ -145,8 +155,12 @@ impl<'a> ChangeLogReader<'a> {
         if let Some(scan) = self.scans.remove(&primary)
             && let MaybeDone::Done(Ok(response)) = scan.response
         {
-            self.has_used_late_scan |= scan.is_late;
-            result.responses.insert(primary, response);
+            if scan.is_late {
+                self.late_responses.insert(primary, response);
+                self.scans.insert(primary, self.start_scan(result.view.clone(), primary));
+            } else {
+                result.responses.insert(primary, response);
+            }
         }
         true
     }
@@ -208,7 +222,15 @@ impl<'a> ChangeLogReader<'a> {
         late_scans.remove(index).map(|(.., scan)| scan)
     }
 
-    fn response(&self, result: &CoverageResult) -> ChangesResponse {
+    /// Builds the response, with a late excerpt for each primary that has sent no current one.
+    fn response(&mut self, result: &mut CoverageResult) -> ChangesResponse {
+        for (primary, late) in std::mem::take(&mut self.late_responses) {
+            if let Some(response @ Err(_)) = result.responses.get_mut(&primary) {
+                *response = late;
+                self.scans.remove(&primary);
+                self.has_used_late_scan = true;
+            }
+        }
         let change_logs = result.responses.iter().map(|(&primary, response)| {
             let Ok((ScanResponse::ChangeLog(excerpt), _)) = response else {
                 // An earlier read of this request may have passed entries of unwatched keys.
@@ -229,9 +251,10 @@ impl<'a> ChangeLogReader<'a> {
 impl Drop for ChangeLogReader<'_> {
     /// Keeps the pending scans for the watch's next request.
     fn drop(&mut self) {
+        let limit = self.node.config.limits.memory_budget().replication / LATE_SCAN_BYTES;
         let mut late_scans = self.node.watches.late_scans.lock();
         for (primary, scan) in std::mem::take(&mut self.scans) {
-            if late_scans.len() == LATE_SCANS_MAX {
+            if late_scans.len() as u64 >= limit {
                 late_scans.pop_front();
             }
             late_scans.push_back((self.bucket, self.request.keys.clone(), primary, scan));

@@ -313,3 +313,22 @@ fn slowdown_multiplies_the_service_time_of_a_node() {
     let periods = summary.faults.iter().map(|period| (period.kind, (period.to_ms - period.from_ms).round()));
     assert_eq!(Vec::from_iter(periods), [(FaultKind::Slow, 500.0)]);
 }
+
+#[cfg(feature = "long")]
+#[test]
+fn nodes_promptly_reject_little_more_than_the_load_beyond_their_capacity() {
+    // Each request is served three times, so the three nodes can serve 278 requests per second.
+    for (rate, allowed) in [(220, 0.0..=0.0), (300, 0.05..=0.2)] {
+        let text = format!(
+            "duration = '30s'\ntopology.nodes = 3\nlinks.latency = '1ms'\nsimulation.service_time = '3600us'\n\
+             bucket.kind = 'lww'\nworkload.consistency = 'one'\nworkload.rate = {rate}"
+        );
+        let operations = super::simulate(&text, 1).history.operations;
+        let failed = Vec::from_iter(operations.iter().filter(|it| !it.outcome.reason().is_empty()));
+        assert!(allowed.contains(&(failed.len() as f64 / operations.len() as f64)), "{}", failed.len());
+        for operation in failed {
+            assert!(operation.outcome.reason().contains("more requests than it can serve"), "{operation:?}");
+            assert!(operation.done.unwrap() - operation.sent < 550_000_000, "{operation:?}");
+        }
+    }
+}

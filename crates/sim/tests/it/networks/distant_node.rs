@@ -104,3 +104,18 @@ async fn watch_is_woken_by_a_change_that_only_a_distant_replica_has() {
     let changes = tokio::time::timeout(Duration::from_millis(400), watch.next()).await.unwrap().unwrap();
     assert!(!changes.is_reset && changes.entries[0].key == "key", "{changes:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn response_to_an_earlier_poll_counts_towards_no_quorum() {
+    let mut cluster = start(|_| ()).await;
+    set_round_trip(&cluster, "ab", "c", 300);
+    let mut watch = cluster.client("a").watch(KeySelector::Prefix("watched".into()));
+    watch.next().await.unwrap();
+    cluster.client("a").put("other", "value").consistency(Consistency::All).await.unwrap();
+    watch.poll(Duration::ZERO).await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    for name in ["b", "c"] {
+        cluster.nodes.stop(name).await.unwrap();
+    }
+    assert!(watch.poll(Duration::ZERO).await.unwrap_err().code().is_unavailable());
+}

@@ -1,26 +1,13 @@
 //! The choice of the primary to which a node forwards a put.
 
-use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use chinwag_node::SimulatedProcessor;
+use chinwag_fuzz_net::Slowdown;
 use chinwag_node::membership::Partitions;
 use tokio::time::sleep;
 
 use super::{latency, set_round_trip};
 use crate::support::{RestartableCluster, poll_until};
-
-/// Delays each request by a number of milliseconds, but does not delay QUIC's acknowledgements.
-#[derive(Debug, Default)]
-struct RequestDelay(AtomicU64);
-
-impl SimulatedProcessor for RequestDelay {
-    fn serve(&self, _requests: u32) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-        Box::pin(sleep(Duration::from_millis(self.0.load(Ordering::Relaxed))))
-    }
-}
 
 #[tokio::test(start_paused = true)]
 async fn puts_are_not_forwarded_to_a_distant_or_slow_primary_until_it_recovers() {
@@ -31,20 +18,13 @@ async fn puts_are_not_forwarded_to_a_distant_or_slow_primary_until_it_recovers()
     .await;
     let owners = cluster.client("a").locate("key").await.unwrap().owners;
     let first = &owners[0];
-    let delay = Arc::<RequestDelay>::default();
-    cluster.nodes.stop(first).await.unwrap();
-    let config = cluster.configs[first].clone();
-    Box::pin(cluster.nodes.start_with(config, |environment| environment.processor = Some(delay.clone())))
-        .await
-        .unwrap();
-    cluster.wait_until_stable().await;
     let client = cluster.client(names.iter().find(|&name| owners.iter().all(|owner| owner != name)).unwrap());
     let first_actor = cluster.client(first).put("key", "value").await.unwrap().dot.0;
     let put = async || client.put("key", "value").context(client.get("key").await?.context).await;
 
-    for (round_trip_ms, delay_ms) in [(300, 0), (0, 300)] {
+    for (round_trip_ms, factor) in [(300, 1), (0, 25_000)] {
         set_round_trip(&cluster, first, "abcd", round_trip_ms);
-        delay.0.store(delay_ms, Ordering::Relaxed);
+        cluster.nodes.set_slowdown(first, Slowdown::new(factor).unwrap());
         let mut slow_puts = 0;
         for _ in 0..10 {
             sleep(Duration::from_secs(1)).await;
@@ -53,7 +33,7 @@ async fn puts_are_not_forwarded_to_a_distant_or_slow_primary_until_it_recovers()
         assert!(slow_puts <= 1, "{slow_puts}");
 
         set_round_trip(&cluster, first, "abcd", 0);
-        delay.0.store(0, Ordering::Relaxed);
+        cluster.nodes.set_slowdown(first, Slowdown::NONE);
         poll_until("the first primary coordinates again", async || put().await.unwrap().dot.0 == first_actor)
             .await;
     }

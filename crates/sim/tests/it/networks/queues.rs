@@ -6,12 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_client::{Client, Consistency, ErrorCode};
 use chinwag_fuzz_net::{Bandwidth, Latency, LinkFaults, NodeSelector, Slowdown};
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::{Instant, sleep};
 
-use super::start;
+use super::{latency, set_round_trip, start};
 use crate::support::{RestartableCluster, until};
 
 /// The quick suite uses a tenth of the bytes and a tenth of the bandwidth.
@@ -207,4 +207,16 @@ async fn slow_replica_keeps_a_short_backlog_and_its_rejections_change_nothing() 
     let client = client.consistency(Consistency::All);
     assert!(slowest_small_get(&client, 3).await < Duration::from_millis(500));
     assert!(!client.get("rejected").await.unwrap().exists());
+}
+
+#[tokio::test(start_paused = true)]
+async fn gets_that_wait_for_their_quorums_take_turns_with_the_memory_for_their_values() {
+    let cluster = small_cluster().await;
+    let client =
+        Client::in_process(cluster.nodes.node("a").unwrap().in_process()).consistency(Consistency::All);
+    client.put("large", vec![0; 1_000_000]).await.unwrap();
+    set_round_trip(&cluster, "ab", "c", 100);
+    // Half of the pool holds eight values, so the gets need three round trips.
+    let duration = latency(try_join_all((0..24).map(|_| client.get("large").into_future()))).await;
+    assert_eq!(duration.as_millis() / 100, 3);
 }

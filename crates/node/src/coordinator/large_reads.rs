@@ -1,0 +1,50 @@
+//! Charges a large value to its client's memory as soon as one replica has returned it. Admission control cannot know
+//! the size of a value, and many gets may hold theirs while they wait for their quorums.
+
+use chinwag_protocol::frame::SMALL_BYTES_MAX;
+use chinwag_protocol::memory::WAIT_MAX;
+use chinwag_protocol::wire::ErrorResponse;
+use tokio::time::Instant;
+
+use super::Coordinator;
+use super::outcomes::Responder;
+use super::pending::{CoordinatedRequest, PendingGet, ReplicaResponse, RequestKind};
+
+impl Coordinator {
+    /// Charges the values in `response`. If they do not fit, the get is dropped with all its responses, and starts again
+    /// once the memory is reserved.
+    pub(super) fn charge_or_postpone(&self, tag: u64, response: &ReplicaResponse) {
+        let bytes = match response {
+            ReplicaResponse::State(state)
+            | ReplicaResponse::IncompleteState(state)
+            | ReplicaResponse::StateWithClock(Some(state), _) => state.value_bytes(),
+            ReplicaResponse::StateWithClock(None, _)
+            | ReplicaResponse::SameState
+            | ReplicaResponse::Stored => 0,
+        };
+        if bytes <= SMALL_BYTES_MAX {
+            return;
+        }
+        let lacks_memory = |responder: &mut Responder| {
+            responder.read_memory().is_some_and(|memory| memory.bytes() < bytes && !memory.try_set(bytes))
+        };
+        let removed = self.pending.lock().remove_get_if(tag, lacks_memory);
+        let Some(CoordinatedRequest { location, deadline, kind: RequestKind::Get(get), .. }) = removed else {
+            return;
+        };
+        let PendingGet { client, session, .. } = get;
+        let Some((mut responder, this)) = client.responder.zip(self.this.upgrade()) else { return };
+        self.context.tasks.spawn(async move {
+            let Some(memory) = responder.read_memory() else { return };
+            let reserve = memory.replace(bytes, WAIT_MAX.min((deadline - Instant::now()) / 2));
+            if this.context.run_until_cancelled(reserve).await == Some(true) {
+                this.start_get(location, this.peers.view(), client.options, deadline, session, responder);
+            } else {
+                let error =
+                    ErrorResponse::overloaded("this client has reached its memory limit for large values")
+                        .with_hint("retry after a short delay, or send fewer requests at a time");
+                responder.reject(&this.outcomes, error);
+            }
+        });
+    }
+}
