@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-/// The longest time for which a request waits for memory.
+/// The longest time for which a request waits for memory if its timeout is not known.
 pub const WAIT_MAX: Duration = Duration::from_secs(2);
 /// A charge can always grow to this size, so that a short response never fails.
 pub const SMALL_BYTES: usize = 4 << 10;

@@ -1,47 +1,8 @@
-//! Charges the body of every request and response to the memory of its connection, until the response has been sent.
+//! Waiting for the memory of a connection.
 
-use axum_core::body::Body;
-use axum_core::response::{IntoResponse, Response};
-use chinwag_protocol::memory::{MemoryAccount, MemoryCharge, SMALL_BYTES, WAIT_MAX};
-use futures_util::FutureExt;
-use http_body_util::BodyExt;
-use hyper::body::Body as HttpBody;
+use chinwag_protocol::memory::{MemoryAccount, MemoryCharge, WAIT_MAX};
 
-use super::call::{Access, ApiCall, HandlerResult};
 use super::problem::{Code, Problem};
-use super::route::Route;
-
-/// Reads the request's body, and runs the handler of `route`.
-pub(crate) async fn respond_within_memory(route: &Route, mut call: ApiCall, body: Body) -> HandlerResult {
-    // Boxed, so that the future of a request without a body stays small.
-    let body_memory = if route.body.is_some() { Some(Box::pin(call.read_body(body)).await?) } else { None };
-    let handle = || (route.handler)(call.clone()).map(|result| result.unwrap_or_else(Problem::into_response));
-    let (response, memory) = if route.method == "GET" || route.access == Access::Read {
-        read_within_memory(&call.memory, handle, charged_length).await?
-    } else {
-        let response = handle().await;
-        let mut memory = body_memory.unwrap_or_else(|| call.memory.charge(0));
-        if !memory.try_overdraw(charged_length(&response)) {
-            let detail = "the server has served the request, but has no memory for the response";
-            return Err(Problem::new(Code::Unknown, detail));
-        }
-        (response, memory)
-    };
-    if memory.bytes() == 0 {
-        return Ok(response);
-    }
-    Ok(response.map(|body| {
-        let collected = body.collect().now_or_never().and_then(Result::ok);
-        memory.attach(collected.expect("a body whose length is known is in memory").to_bytes()).into()
-    }))
-}
-
-/// Returns the length of a response's body. Returns 0 for a small body, which hyper's buffer of fixed size accepts at once,
-/// and for a stream, whose events are charged one by one.
-fn charged_length(response: &Response) -> usize {
-    let length = response.body().size_hint().exact().and_then(|length| length.try_into().ok());
-    length.filter(|&length| length > SMALL_BYTES).unwrap_or_default()
-}
 
 /// Returns the result of `read` with its memory. A result that does not fit is dropped, and is read again once there is
 /// memory for it.

@@ -1,10 +1,17 @@
-//! The description of one endpoint, which is an entry of the route table.
+//! The description of one endpoint, which is an entry of the route table, and the execution of its handler.
 
+use axum_core::body::Body;
+use axum_core::response::{IntoResponse, Response};
+use chinwag_protocol::memory::SMALL_BYTES;
+use futures_util::FutureExt;
+use http_body_util::BodyExt;
+use hyper::body::Body as HttpBody;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 
-use super::call::{Access, ApiCall, HandlerFuture};
+use super::call::{Access, ApiCall, HandlerFuture, HandlerResult};
+use super::memory::read_within_memory;
 use super::parameters::Parameter;
-use super::problem::Code;
+use super::problem::{Code, Problem};
 
 /// One method on one path.
 pub(crate) struct Route {
@@ -26,6 +33,41 @@ impl Route {
     pub(crate) fn is_administrative_change(&self) -> bool {
         matches!(self.access, Access::BucketAdmin | Access::Admin) && self.method != "GET"
     }
+
+    /// Reads the request's body, and runs the handler. Both bodies count against the connection's memory, the
+    /// response until it has been sent.
+    pub(crate) async fn respond(&self, mut call: ApiCall, body: Body) -> HandlerResult {
+        // Boxed, so that the future of a request without a body stays small.
+        let body_memory =
+            if self.body.is_some() { Some(Box::pin(call.read_body(body)).await?) } else { None };
+        let handle =
+            || (self.handler)(call.clone()).map(|result| result.unwrap_or_else(Problem::into_response));
+        let (response, memory) = if self.method == "GET" || self.access == Access::Read {
+            read_within_memory(&call.memory, handle, charged_length).await?
+        } else {
+            let response = handle().await;
+            let mut memory = body_memory.unwrap_or_else(|| call.memory.charge(0));
+            if !memory.try_overdraw(charged_length(&response)) {
+                let detail = "the server has served the request, but has no memory for the response";
+                return Err(Problem::new(Code::Unknown, detail));
+            }
+            (response, memory)
+        };
+        if memory.bytes() == 0 {
+            return Ok(response);
+        }
+        Ok(response.map(|body| {
+            let collected = body.collect().now_or_never().and_then(Result::ok);
+            memory.attach(collected.expect("a body whose length is known is in memory").to_bytes()).into()
+        }))
+    }
+}
+
+/// Returns the length of a response's body. Returns 0 for a small body, which hyper's buffer of fixed size accepts at once,
+/// and for a stream, whose events are charged one by one.
+fn charged_length(response: &Response) -> usize {
+    let length = response.body().size_hint().exact().and_then(|length| length.try_into().ok());
+    length.filter(|&length| length > SMALL_BYTES).unwrap_or_default()
 }
 
 pub(crate) type Handler = fn(ApiCall) -> HandlerFuture;

@@ -11,7 +11,6 @@ use hyper::http::Method;
 use hyper::http::header::ALLOW;
 
 use super::call::{Access, ApiCall, HandlerFuture, HandlerResult, RequestSource};
-use super::memory::respond_within_memory;
 use super::parameters::{
     BUCKET, CONSISTENCY, FLAG_SCHEMA, IDEMPOTENCY_KEY, KEY_IN_QUERY, MAX_STALENESS, PREFIX, Parameter,
     ParameterLocation, STRICT, TEXT_SCHEMA, TIMEOUT, parameter,
@@ -332,7 +331,7 @@ pub(crate) fn dispatch(
     });
     let handler_future: HandlerFuture = match admitted {
         Err(problem) => Box::pin(ready(Err(problem))),
-        Ok(call) => Box::pin(respond_within_memory(route, call, body)),
+        Ok(call) => Box::pin(route.respond(call, body)),
     };
     (Some(index), handler_future)
 }

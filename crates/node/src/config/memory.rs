@@ -6,7 +6,7 @@ const FIXED_BYTES: u64 = 32 << 20;
 /// The shares of [`NodeLimits::memory`](super::NodeLimits::memory), in bytes.
 ///
 /// `requests` and `replication` are nearly empty unless a client or a replica is slow, so only 1/32 of the limit is set
-/// aside for them. The [governor](crate::runtime::MemoryGovernor) takes the rest from the key cache when it is needed.
+/// aside for them. The memory governor takes the rest from the key cache when it is needed.
 ///
 /// The shares leave 32 MiB and 1/32 of the limit for the program, its connections and the allocator. Below a
 /// limit of 103 MiB they leave less, so that the key cache stays useful.

@@ -2,7 +2,6 @@
 //! the size of a value, and many gets may hold theirs while they wait for their quorums.
 
 use chinwag_protocol::frame::SMALL_BYTES_MAX;
-use chinwag_protocol::memory::WAIT_MAX;
 use chinwag_protocol::wire::ErrorResponse;
 use tokio::time::Instant;
 
@@ -36,7 +35,7 @@ impl Coordinator {
         let Some((mut responder, this)) = client.responder.zip(self.this.upgrade()) else { return };
         self.context.tasks.spawn(async move {
             let Some(memory) = responder.read_memory() else { return };
-            let reserve = memory.replace(bytes, WAIT_MAX.min((deadline - Instant::now()) / 2));
+            let reserve = memory.replace(bytes, (deadline - Instant::now()) / 2);
             if this.context.run_until_cancelled(reserve).await == Some(true) {
                 this.start_get(location, this.peers.view(), client.options, deadline, session, responder);
             } else {

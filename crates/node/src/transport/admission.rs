@@ -182,8 +182,8 @@ pub(crate) const fn memory_for(length: usize) -> usize {
 
 /// Returns how much longer a request may wait for memory, so that a rejection arrives well before its deadline.
 pub(crate) fn memory_wait(request: &mut Request, arrived_at: Instant) -> Duration {
-    let timeout = request.timeout_ms_mut().map_or(Duration::MAX, |ms| Duration::from_millis((*ms).into()));
-    (timeout / 2).saturating_sub(arrived_at.elapsed()).min(WAIT_MAX)
+    let limit = request.timeout_ms_mut().map_or(WAIT_MAX, |ms| Duration::from_millis((*ms).into()) / 2);
+    limit.saturating_sub(arrived_at.elapsed())
 }
 
 fn to_u32(count: impl TryInto<u32>) -> u32 {
