@@ -65,7 +65,12 @@ impl ResponseStream {
 
     /// Sends the response to a peer's `call`. Sends the result of `failure` instead if the response exceeds the message
     /// size limit, or if it is large and earlier responses have used up the peer's memory.
-    pub(crate) fn send<T: LeveledResponse>(&self, call: u64, response: &T, failure: impl FnOnce(&str) -> T) {
+    pub(crate) fn send<T: LeveledResponse>(
+        &self,
+        call: u64,
+        response: &T,
+        failure: impl FnOnce(EnqueueError) -> T,
+    ) {
         let admit = |length, ahead: QueuedFrames| {
             if length <= SMALL_BYTES_MAX || !ahead.is_full() {
                 return Ok(Some(self.memory.charge(length)));
@@ -73,7 +78,7 @@ impl ResponseStream {
             self.memory.try_reserve(length).map(Some).ok_or(EnqueueError::Full)
         };
         if let Err(error) = self.push(call, response, admit) {
-            self.send_error(call, &failure(&format!("cannot send the response: {error}")));
+            self.send_error(call, &failure(error));
         }
     }
 
@@ -116,7 +121,7 @@ pub(crate) struct ReplyHandle {
 
 impl ReplyHandle {
     /// See [`ResponseStream::send`].
-    pub(crate) fn send<T: LeveledResponse>(self, response: &T, failure: impl FnOnce(&str) -> T) {
+    pub(crate) fn send<T: LeveledResponse>(self, response: &T, failure: impl FnOnce(EnqueueError) -> T) {
         self.stream.send(self.call, response, failure);
     }
 

@@ -208,6 +208,7 @@ fn peer_response(response: PeerResponse, names: &Names) -> String {
         | PeerResponse::RespReport(_)
         | PeerResponse::Links(_)
         | PeerResponse::Origin(_)
+        | PeerResponse::ResponseDropped
         | PeerResponse::AccessPolicy(_) => "report the node's status".to_owned(),
     }
 }

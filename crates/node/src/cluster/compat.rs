@@ -17,6 +17,7 @@ use super::{Peers, RpcError};
 impl LeveledResponse for PeerResponse {
     fn to_level_2(&self) -> Option<Self> {
         match self {
+            Self::ResponseDropped => Some(Self::failed("too many large responses are waiting to be sent")),
             Self::ConfigurationSynced { member, report, configuration: Some(configuration) }
                 if configuration.version() > ClusterVersion::V0_3 =>
             {

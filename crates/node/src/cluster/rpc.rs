@@ -68,6 +68,9 @@ impl RpcError {
             PeerResponse::Failed(reason) => Self::Failed(reason),
             PeerResponse::NoSpace(reason) => Self::NoSpace(Box::new(reason)),
             PeerResponse::EpochMismatch => Self::EpochMismatch,
+            PeerResponse::ResponseDropped => {
+                Self::NoResponse("the peer has too many large responses to send".to_owned())
+            }
             PeerResponse::State(_)
             | PeerResponse::Incomplete(_)
             | PeerResponse::ConfigurationSynced { .. }

@@ -11,6 +11,7 @@ use chinwag_merkle::{Cutoff, EntryHash, MerkleMessage, RootHashes};
 use chinwag_protocol::admin::LinkStatus;
 use chinwag_protocol::auth::{AccessPolicy, Fingerprint};
 use chinwag_protocol::codec::{self, DecodeError};
+use chinwag_protocol::frame::EnqueueError;
 use chinwag_protocol::listing::{ChangeLogSegment, KeySelector, WireChangeLogOffset};
 use chinwag_protocol::staleness::StaleReads;
 use chinwag_protocol::wire::{ErrorResponse, PutRequest, PutResponse};
@@ -380,6 +381,8 @@ pub enum PeerResponse {
     Links(BTreeMap<NodeId, LinkStatus>),
     /// The response to `Origin`.
     Origin(ClusterOrigin),
+    /// The request was executed, but its response was dropped, because too many large responses are waiting to be sent.
+    ResponseDropped,
 }
 
 /// The facts that tell whether one cluster can have replaced another.
@@ -455,6 +458,16 @@ pub struct RespReport {
 }
 
 impl PeerResponse {
+    /// Returns the response that replaces one which could not be queued.
+    pub(crate) fn unsent(error: EnqueueError) -> Self {
+        match error {
+            EnqueueError::Full => Self::ResponseDropped,
+            EnqueueError::TooLong | EnqueueError::Closed => {
+                Self::Failed(format!("cannot send the response: {error}"))
+            }
+        }
+    }
+
     /// Decodes a response. Unlike [`codec::decode`], this function is not compiled again in each calling crate.
     ///
     /// # Errors

@@ -219,7 +219,7 @@ fn respond_to_peer(reply: ReplyHandle, response: Result<Response, ErrorResponse>
         Ok(_) => return reply.close_for_protocol_error(),
         Err(error) => PeerResponse::Coordinated(Err(error)),
     };
-    reply.send(&response, PeerResponse::failed);
+    reply.send(&response, PeerResponse::unsent);
 }
 
 impl OutcomeCounters {

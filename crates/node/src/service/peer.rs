@@ -41,33 +41,31 @@ impl NodeService {
         let now = Instant::now();
         let mut admitted = Vec::with_capacity(batch.len());
         for ReceivedRequest { frame, arrived_at, .. } in batch {
-            let mut request = replies.decode(&frame.body)?;
+            let request = replies.decode(&frame.body)?;
             let position = QueuePosition { waited: now - arrived_at, ahead: admitted.len() };
-            match self.overload_response(&mut request, position) {
-                None => admitted.push((frame.call, request)),
+            match self.overload_response(&request, position) {
+                None => admitted.push((frame.call, request, arrived_at)),
                 Some(rejection) => replies.stream.send_error(frame.call, &rejection),
             }
         }
         self.listeners.admission.simulate_service(admitted.len()).await;
-        if let count @ 1.. = admitted.iter().filter(|(_, request)| request.is_foreground()).count() {
+        if let count @ 1.. = admitted.iter().filter(|(_, request, _)| request.is_foreground()).count() {
             self.context.foreground_load.record_requests(count as u64, now);
         }
-        for (call, request) in admitted {
+        for (call, request, arrived_at) in admitted {
             replies.stream.frames.wait_for_large_capacity(BACKPRESSURE_MAX).await;
-            self.dispatch_peer_request(request, call, &mut replies);
+            self.dispatch_peer_request(request, call, arrived_at, &mut replies);
         }
         Some(())
     }
 
     /// Returns the rejection of a request that would wait too long. The number of background requests does not grow with
     /// the clients' load, so those are always served.
-    fn overload_response(&self, request: &mut PeerRequest, position: QueuePosition) -> Option<PeerResponse> {
+    fn overload_response(&self, request: &PeerRequest, position: QueuePosition) -> Option<PeerResponse> {
         let admission = &self.listeners.admission;
         let has_deadline = match request {
             PeerRequest::Coordinate(PutRequest { options, .. }, ..) => {
-                let admitted = admission
-                    .check_backlog(Some(options.timeout_ms), position)
-                    .and_then(|()| admission.deduct_wait(Some(&mut options.timeout_ms), position.waited));
+                let admitted = admission.check_backlog(Some(options.timeout_ms), position);
                 return admitted.err().map(|error| PeerResponse::Coordinated(Err(error)));
             }
             PeerRequest::Scan { scan, .. } => !matches!(scan, ScanRequest::Partition { .. }),
@@ -84,10 +82,11 @@ impl NodeService {
         self: &Arc<Self>,
         request: PeerRequest,
         call: u64,
+        arrived_at: Instant,
         replies: &mut ReplyBatch<'_>,
     ) {
         let stream = replies.stream;
-        let send = |response| stream.send(call, &response, PeerResponse::failed);
+        let send = |response| stream.send(call, &response, PeerResponse::unsent);
         let safe_times = &self.coordinator.safe_times;
         let mut reply = || replies.defer(call);
         match request {
@@ -104,7 +103,7 @@ impl NodeService {
                 self.replica_handler.handle_delta_write(&key, epoch_tag, *delta, trace, responder(reply()));
             }
             PeerRequest::Coordinate(put, epoch_tag, forwarder) => {
-                self.handle_forwarded_put(put, epoch_tag, forwarder, reply())
+                self.handle_forwarded_put(put, epoch_tag, forwarder, arrived_at, reply())
             }
             PeerRequest::Register { key, epoch_tag, request } => {
                 self.registers.paxos.handle_request(&key, epoch_tag, request, responder(reply()));
@@ -231,11 +230,17 @@ impl NodeService {
     /// Coordinates a put on behalf of a peer that has the same configuration.
     fn handle_forwarded_put(
         &self,
-        put: PutRequest,
+        mut put: PutRequest,
         epoch_tag: EpochTag,
         forwarder: NodeId,
+        arrived_at: Instant,
         reply: ReplyHandle,
     ) {
+        if let Err(error) =
+            self.listeners.admission.deduct_wait(Some(&mut put.options.timeout_ms), arrived_at.elapsed())
+        {
+            return respond(reply, &PeerResponse::Coordinated(Err(error)));
+        }
         let view = self.peers.view();
         let location = view.locate(put.bucket.as_deref(), &put.key);
         let epoch_matches = location.is_ok_and(|location| view.epoch_tag(location.group) == epoch_tag);
@@ -269,7 +274,7 @@ impl NodeService {
 
 /// Sends a response to a peer.
 fn respond(reply: ReplyHandle, response: &PeerResponse) {
-    reply.send(response, PeerResponse::failed);
+    reply.send(response, PeerResponse::unsent);
 }
 
 /// Returns a callback that sends its argument as the response to a peer.

@@ -14,6 +14,7 @@ use chinwag_node::Node;
 use chinwag_node::membership::{
     self, Generation, Member, MemberRecord, Membership, MonotonicTime, Name, SwimInput, SwimOutput, Tokens,
 };
+use chinwag_node::peer_protocol::PeerResponse;
 use chinwag_node::storage::{BucketId, MemoryEngine, StoreKey};
 use chinwag_node::topology::ReplicaGroup;
 use chinwag_protocol::codec::{self, PROTOCOL_VERSION};
@@ -291,10 +292,20 @@ async fn large_responses_are_subject_to_backpressure() {
         for call in 1..=CALLS {
             requests.send(Frame { call, body: request.clone() }).await.unwrap();
         }
-        drop(requests);
-        writing.await;
-        for _ in 0..CALLS {
-            assert!(responses.next().await.unwrap().unwrap().body.len() > 1 << 20);
+        tokio::spawn(writing);
+        let mut values = 0;
+        while values < CALLS {
+            let Frame { call, body } = responses.next().await.unwrap().unwrap();
+            if body.len() > 1 << 20 {
+                values += 1;
+            } else {
+                // If the responses leave slowly, a peer must repeat some reads.
+                assert_eq!(
+                    (role, body),
+                    (EndpointKind::Member, codec::encode(&PeerResponse::ResponseDropped))
+                );
+                requests.send(Frame { call, body: request.clone() }).await.unwrap();
+            }
         }
         let load = a.queues().into_iter().find(|it| it.name.contains("response")).unwrap();
         assert!(load.high_water < CALLS / 2, "{role:?}: {load:?}");
