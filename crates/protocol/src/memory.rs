@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-/// The longest time for which a request waits for memory.
+/// The longest time for which a request waits for memory if its timeout is not known.
 pub const WAIT_MAX: Duration = Duration::from_secs(2);
 /// A charge can always grow to this size, so that a short response never fails.
 pub const SMALL_BYTES: usize = 4 << 10;
@@ -238,6 +238,12 @@ impl MemoryCharge {
     /// a request that cannot be repeated.
     pub fn try_overdraw(&mut self, bytes: usize) -> bool {
         self.try_set(bytes) || self.set_if(bytes, |pool, _| pool.in_use < pool.capacity)
+    }
+
+    /// Releases the charge, and [reserves](MemoryAccount::reserve) `bytes` instead. Returns false after `max_wait`.
+    pub async fn replace(&mut self, bytes: usize, max_wait: Duration) -> bool {
+        self.set(0);
+        self.account.reserve(bytes, max_wait).await.map(|reserved| self.merge(reserved)).is_some()
     }
 
     /// Returns true if the charge is not small, and its account may not grow any further.

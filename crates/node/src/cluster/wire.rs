@@ -11,6 +11,7 @@ use chinwag_merkle::{Cutoff, EntryHash, MerkleMessage, RootHashes};
 use chinwag_protocol::admin::LinkStatus;
 use chinwag_protocol::auth::{AccessPolicy, Fingerprint};
 use chinwag_protocol::codec::{self, DecodeError};
+use chinwag_protocol::frame::EnqueueError;
 use chinwag_protocol::listing::{ChangeLogSegment, KeySelector, WireChangeLogOffset};
 use chinwag_protocol::staleness::StaleReads;
 use chinwag_protocol::wire::{ErrorResponse, PutRequest, PutResponse};
@@ -185,12 +186,6 @@ pub enum ScanRequest {
 }
 
 impl ScanRequest {
-    /// Returns true if the coordinator repeats the scan after a lost connection. The clients of watches and exports
-    /// repeat their requests themselves.
-    pub(crate) const fn is_resent(&self) -> bool {
-        matches!(self, Self::Index { .. } | Self::Versions(_))
-    }
-
     /// Sets the hash of the coordinator's own page, if this is a request for a page of a partition.
     pub(crate) fn with_known_hash(mut self, hash: Option<u128>) -> Self {
         if let Self::Partition { known_hash, .. } = &mut self {
@@ -386,6 +381,8 @@ pub enum PeerResponse {
     Links(BTreeMap<NodeId, LinkStatus>),
     /// The response to `Origin`.
     Origin(ClusterOrigin),
+    /// The request was executed, but its response was dropped, because too many large responses are waiting to be sent.
+    ResponseDropped,
 }
 
 /// The facts that tell whether one cluster can have replaced another.
@@ -461,6 +458,16 @@ pub struct RespReport {
 }
 
 impl PeerResponse {
+    /// Returns the response that replaces one which could not be queued.
+    pub(crate) fn unsent(error: EnqueueError) -> Self {
+        match error {
+            EnqueueError::Full => Self::ResponseDropped,
+            EnqueueError::TooLong | EnqueueError::Closed => {
+                Self::Failed(format!("cannot send the response: {error}"))
+            }
+        }
+    }
+
     /// Decodes a response. Unlike [`codec::decode`], this function is not compiled again in each calling crate.
     ///
     /// # Errors

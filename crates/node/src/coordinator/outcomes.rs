@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
+use chinwag_protocol::memory::MemoryCharge;
 use chinwag_protocol::metrics::Histogram;
 use chinwag_protocol::register::RegisterOperation;
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse, GetResponse, PutResponse, Request, Response};
@@ -132,6 +133,14 @@ impl Responder {
         }
     }
 
+    /// Returns the memory of a client's get.
+    pub(super) const fn read_memory(&mut self) -> Option<&mut MemoryCharge> {
+        match self {
+            Self::Get { reply, .. } => reply.memory(),
+            Self::Put { .. } | Self::Peer { .. } | Self::Write(_) => None,
+        }
+    }
+
     pub(super) fn is_disconnected(&self) -> bool {
         match self {
             Self::Get { reply, .. } | Self::Put { reply, .. } => reply.is_abandoned(),
@@ -210,7 +219,7 @@ fn respond_to_peer(reply: ReplyHandle, response: Result<Response, ErrorResponse>
         Ok(_) => return reply.close_for_protocol_error(),
         Err(error) => PeerResponse::Coordinated(Err(error)),
     };
-    reply.send(&response, PeerResponse::failed);
+    reply.send(&response, PeerResponse::unsent);
 }
 
 impl OutcomeCounters {

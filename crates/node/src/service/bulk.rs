@@ -33,7 +33,6 @@ use crate::cluster::wire::{ScanRequest, ScanResponse};
 use crate::coordinator::TRANSFER_TIMEOUT_MS;
 use crate::coordinator::outcomes::Responder;
 use crate::key_location::KeyLocation;
-use crate::reply::ClientReply;
 
 /// An exported page ends once it has this many bytes.
 const PAGE_BYTES: usize = 4 << 20;
@@ -81,9 +80,8 @@ impl NodeService {
         let coverage = Coverage { bucket: Some(bucket.name), consistency, timeout_ms: TRANSFER_TIMEOUT_MS };
         // Level `one` is the last resort after a disaster, and saves the data of any replica that responds.
         let is_strict = consistency != Consistency::One;
-        let scan =
-            |_| ScanRequest::Partition { partition, after: after.clone(), is_strict, known_hash: None };
-        let result = self.coverage_query(&coverage, Some(partition), scan).await?;
+        let scan = ScanRequest::Partition { partition, after, is_strict, known_hash: None };
+        let result = self.query_all_replicas(&coverage, partition, scan).await?;
         let shortfall = result.shortfall(Some(partition));
         if let Some(reason) = &shortfall
             && (is_strict
@@ -225,7 +223,7 @@ impl NodeService {
                 )
         })?;
         let (sender, receiver) = oneshot::channel();
-        let reply = ClientReply::in_process(sender, self.listeners.request_tasks.token());
+        let reply = self.listeners.in_process_reply(sender);
         let responder = Responder::Put { reply, is_delete: false };
         self.coordinator.import(location, Arc::new(state), first_dot, responder);
         match receiver.await {

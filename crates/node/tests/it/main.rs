@@ -4,11 +4,13 @@
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail by panicking, as tests do")]
 
 mod acks;
+mod certificates;
 mod formats;
 mod intruders;
 #[cfg(target_os = "linux")]
 mod jumbos;
 mod support;
+mod translated_addresses;
 
 use std::sync::Arc;
 use std::time::Duration;

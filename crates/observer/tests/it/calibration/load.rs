@@ -293,3 +293,22 @@ fn run_is_undecided_only_beyond_the_capacity_of_the_processors() {
         assert_eq!((results.undecided.is_some(), results.violations.len()), (is_overloaded, 0));
     }
 }
+
+#[cfg(feature = "long")]
+#[test]
+fn nodes_promptly_reject_little_more_than_the_load_beyond_their_capacity() {
+    // Each request is served three times, so the three nodes can serve 278 requests per second.
+    for (rate, allowed) in [(220, 0.0..=0.0), (300, 0.05..=0.2)] {
+        let text = format!(
+            "duration = '30s'\ntopology.nodes = 3\nlinks.latency = '1ms'\nsimulation.service_time = '3600us'\n\
+             replication.kind = 'lww'\nreplication.consistency = 'one'\nworkload.rate = {rate}"
+        );
+        let operations = super::simulate(&text, 1).history.operations;
+        let failed = Vec::from_iter(operations.iter().filter(|it| !it.outcome.reason().is_empty()));
+        assert!(allowed.contains(&(failed.len() as f64 / operations.len() as f64)), "{}", failed.len());
+        for operation in failed {
+            assert!(operation.outcome.reason().contains("more requests than it can serve"), "{operation:?}");
+            assert!(operation.done.unwrap() - operation.sent < 550_000_000, "{operation:?}");
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! The choice of the primary to which a node forwards a put.
+
+use std::time::Duration;
+
+use chinwag_fuzz_net::Slowdown;
+use chinwag_node::membership::Partitions;
+use tokio::time::sleep;
+
+use super::{latency, set_round_trip};
+use crate::support::{RestartableCluster, poll_until};
+
+#[tokio::test(start_paused = true)]
+async fn puts_are_not_forwarded_to_a_distant_or_slow_primary_until_it_recovers() {
+    let names = ["a", "b", "c", "d"];
+    let mut cluster = RestartableCluster::start(&names, |config| {
+        config.parameters.partitions = Partitions::new(4).unwrap()
+    })
+    .await;
+    let owners = cluster.client("a").locate("key").await.unwrap().owners;
+    let first = &owners[0];
+    let client = cluster.client(names.iter().find(|&name| owners.iter().all(|owner| owner != name)).unwrap());
+    let first_actor = cluster.client(first).put("key", "value").await.unwrap().dot.0;
+    let put = async || client.put("key", "value").context(client.get("key").await?.context).await;
+
+    for (round_trip_ms, factor) in [(300, 1), (0, 25_000)] {
+        set_round_trip(&cluster, first, "abcd", round_trip_ms);
+        cluster.nodes.set_slowdown(first, Slowdown::new(factor).unwrap());
+        let mut slow_puts = 0;
+        for _ in 0..10 {
+            sleep(Duration::from_secs(1)).await;
+            slow_puts += u32::from(latency(put()).await.as_millis() > 10);
+        }
+        assert!(slow_puts <= 1, "{slow_puts}");
+
+        set_round_trip(&cluster, first, "abcd", 0);
+        cluster.nodes.set_slowdown(first, Slowdown::NONE);
+        poll_until("the first primary coordinates again", async || put().await.unwrap().dot.0 == first_actor)
+            .await;
+    }
+}
