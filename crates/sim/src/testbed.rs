@@ -45,6 +45,8 @@ const STARTUP_SYNCS_MAX: usize = 16;
 const SIMULATED_START: Duration = Duration::from_secs(1_800_000_000);
 /// The address of all simulated clients.
 const SIMULATED_CLIENT_IP: Ipv4Addr = Ipv4Addr::new(10, 255, 0, 1);
+/// The address of the client hosts that have a name in the fault table.
+const NAMED_CLIENT_IP: Ipv4Addr = Ipv4Addr::new(10, 255, 0, 2);
 /// The one-way delay between a client and a node, unless a scenario sets it.
 const CLIENT_LATENCY: Duration = Duration::from_millis(1);
 /// The port on which a simulated node accepts clients and peers.
@@ -304,7 +306,7 @@ impl Testbed {
             }
             TestbedKind::Simulated { net, .. } => {
                 let socket = match host {
-                    Some(host) => net.bind((SIMULATED_CLIENT_IP, 0).into(), host)?,
+                    Some(host) => net.bind((NAMED_CLIENT_IP, 0).into(), host)?,
                     None => net.bind_client((SIMULATED_CLIENT_IP, SIMULATED_PORT).into())?,
                 };
                 let reset_key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &rng.random::<[u8; 32]>());
