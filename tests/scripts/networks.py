@@ -159,7 +159,9 @@ class Network(ExitStack):
     def spawn(self, machine: str, line: str) -> subprocess.Popen[bytes]:
         """Starts a load in the background."""
         quiet = subprocess.DEVNULL
-        process = self.enter_context(subprocess.Popen(self.command(machine, line), stdout=quiet, stderr=quiet))
+        process = self.enter_context(
+            subprocess.Popen(self.command(machine, line), stdout=quiet, stderr=quiet)
+        )
         self.callback(process.kill)
         return process
 
