@@ -149,17 +149,9 @@ impl StreamService for NodeService {
         self.admit_peer_requests(batch, replies).await
     }
 
-    fn dispatch_client_request(
-        self: &Arc<Self>,
-        mut request: Request,
-        arrived_at: Instant,
-        reply: ReplyHandle,
-    ) {
+    fn dispatch_client_request(self: &Arc<Self>, request: Request, arrived_at: Instant, reply: ReplyHandle) {
         let reply = ClientReply::from(reply);
-        match self.listeners.admission.deduct_wait(request.timeout_ms_mut(), reply.began - arrived_at) {
-            Ok(()) => self.handle_client_request(request, reply),
-            Err(error) => self.coordinator.outcomes.reject(&request, reply, error),
-        }
+        self.handle_after_wait(request, reply.began - arrived_at, reply);
     }
 
     fn reject_client_request(&self, request: &Request, reply: ReplyHandle, error: ErrorResponse) {
@@ -195,15 +187,23 @@ impl ReadRepeater for NodeService {
 impl RequestHandler for NodeService {
     fn handle_request(self: Arc<Self>, mut request: Request) -> oneshot::Receiver<Response> {
         let (sender, receiver) = oneshot::channel();
-        let reply = self.listeners.in_process_reply(sender);
+        let mut reply = self.listeners.in_process_reply(sender);
+        let timeout_ms = request.timeout_ms_mut().copied();
         let admitted = if self.listeners.closing.is_cancelled() {
             Err(ErrorResponse::unavailable("this node is shutting down").with_hint("connect to another node"))
         } else {
-            self.listeners
-                .admission
-                .check_backlog(request.timeout_ms_mut().copied(), QueuePosition::default())
+            self.listeners.admission.check_backlog(timeout_ms, QueuePosition::default())
         };
         match admitted {
+            Ok(()) if timeout_ms.is_some() && self.listeners.admission.has_simulated_service_time() => {
+                self.context.tasks.clone().spawn(async move {
+                    let service = self.listeners.admission.simulate_service(1);
+                    if self.context.run_until_cancelled(service).await.is_some() {
+                        let waited = std::mem::replace(&mut reply.began, Instant::now()).elapsed();
+                        self.handle_after_wait(request, waited, reply);
+                    }
+                });
+            }
             Ok(()) => self.handle_client_request(request, reply),
             Err(error) => self.coordinator.outcomes.reject(&request, reply, error),
         }
@@ -226,6 +226,14 @@ impl NodeService {
         }
         infos.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         infos
+    }
+
+    /// Handles a client request with the rest of its timeout, or rejects the request if no time is left.
+    fn handle_after_wait(self: &Arc<Self>, mut request: Request, waited: Duration, reply: ClientReply) {
+        match self.listeners.admission.deduct_wait(request.timeout_ms_mut(), waited) {
+            Ok(()) => self.handle_client_request(request, reply),
+            Err(error) => self.coordinator.outcomes.reject(&request, reply, error),
+        }
     }
 
     /// Handles a client request. Gets, puts and register operations go to the coordinator. Every other

@@ -237,7 +237,7 @@ impl SimCluster {
         self.testbed.pause(name, duration);
     }
 
-    /// Multiplies the processor time that a node needs for each request that arrives over the network, including
+    /// Multiplies the processor time that a node needs for each request of a client or a peer, including
     /// the requests that are already waiting. Gossip, timers and the disk keep their speed.
     ///
     /// The factor applies to the [service time](Testbed::with_speed), or to 4 µs if the nodes otherwise need no

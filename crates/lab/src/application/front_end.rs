@@ -45,7 +45,7 @@ impl FrontEnd {
         });
         let mut response = Vec::new();
         let exchange = async {
-            process.wait_until_ready().await;
+            process.resumed().await;
             let mut stream = gateway.connect_in_memory(Protocol::Http);
             // A gateway that rejects a request may respond before it has read the body.
             stream.write_all(request).await.ok();

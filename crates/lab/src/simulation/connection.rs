@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_node::{Node, SimulatedProcessor};
+use chinwag_node::Node;
 use chinwag_protocol::wire::{ErrorResponse, Request, RequestHandler, Response};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -23,17 +23,15 @@ const RESPONSE_GRACE: Duration = Duration::from_millis(500);
 pub(crate) struct Process {
     pub(crate) name: String,
     pub(crate) handler: Arc<dyn RequestHandler>,
-    processor: Option<Arc<dyn SimulatedProcessor>>,
     paused_until: Mutex<Instant>,
     pub(crate) killed: CancellationToken,
 }
 
 impl Process {
-    pub(super) fn new(name: &str, node: &Node, processor: Option<Arc<dyn SimulatedProcessor>>) -> Self {
+    pub(super) fn new(name: &str, node: &Node) -> Self {
         Self {
             name: name.to_owned(),
             handler: node.in_process(),
-            processor,
             paused_until: Mutex::new(Instant::now()),
             killed: CancellationToken::new(),
         }
@@ -52,11 +50,7 @@ impl Process {
         self.killed.cancel();
     }
 
-    /// Delays one request of a client for as long as the node is busy or paused.
-    pub(crate) async fn wait_until_ready(&self) {
-        if let Some(processor) = &self.processor {
-            processor.serve(1).await;
-        }
+    pub(crate) async fn resumed(&self) {
         while self.is_paused() {
             let until = *self.paused_until.lock();
             sleep_until(until).await;
@@ -80,7 +74,7 @@ impl ClientConnection {
     async fn call(self: Arc<Self>, request: Request, id: u64) -> Option<Response> {
         let Process { name, handler, killed, .. } = &*self.process;
         sleep(TICK).await;
-        killed.run_until_cancelled(self.process.wait_until_ready()).await;
+        killed.run_until_cancelled(self.process.resumed()).await;
         if killed.is_cancelled() {
             self.traffic.lock().log.set_state(id, MessageState::Lost);
             return None;

@@ -203,13 +203,10 @@ impl Simulation {
             .testbed()
             .is_simulated()
             .then(|| NodeTap { node: name.to_owned(), traffic: self.traffic.clone() });
-        let mut processor = None;
-        let customize = |environment: &mut Environment| {
-            environment.message_tap = tap.map(|tap| Arc::new(tap) as _);
-            processor.clone_from(&environment.processor);
-        };
+        let customize =
+            |environment: &mut Environment| environment.message_tap = tap.map(|tap| Arc::new(tap) as _);
         let node = self.cluster.start_with(config, customize).await?;
-        let (process, address) = (Process::new(name, node, processor), node.address());
+        let (process, address) = (Process::new(name, node), node.address());
         self.node_mut(name).config.listen = address;
         self.node_mut(name).lifecycle = Lifecycle::Started(Arc::new(process));
         Ok(())

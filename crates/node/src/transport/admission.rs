@@ -124,6 +124,11 @@ impl AdmissionControl {
         self.stalls.standing_delay() + simulated.unwrap_or_default()
     }
 
+    /// Returns true in a simulation in which requests take processor time.
+    pub(crate) fn has_simulated_service_time(&self) -> bool {
+        self.processor.as_ref().is_some_and(|processor| !processor.backlog(1).is_zero())
+    }
+
     /// In a simulation, waits for as long as the node needs for this many admitted requests.
     pub(crate) async fn simulate_service(&self, requests: usize) {
         if let Some(processor) = self.processor.as_ref().filter(|_| requests > 0) {

@@ -1,15 +1,19 @@
 //! Tests that a slow link, replica or client delays only the requests that need it.
 
 use std::cell::Cell;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_client::{Client, Consistency, ErrorCode};
+use chinwag_client::{Client, Consistency, EndpointKind, ErrorCode};
 use chinwag_fuzz_net::{Bandwidth, Latency, LinkFaults, NodeSelector, Slowdown};
+use chinwag_protocol::codec;
+use chinwag_protocol::frame::{Frame, framed};
+use chinwag_protocol::wire::Request;
 use futures_util::future::{join_all, try_join_all};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{latency, set_round_trip, start};
 use crate::support::{RestartableCluster, until};
@@ -164,6 +168,27 @@ async fn slow_readers_stay_within_the_memory_and_delay_no_other_client() {
     };
     let peak = beside(readers.len(), read, measurement).await;
     assert!((POOL_BYTES / 2..POOL_BYTES).contains(&peak), "{peak}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_that_reads_nothing_is_disconnected() {
+    let mut cluster = small_cluster().await;
+    let nodes = &mut cluster.nodes;
+    let (endpoint, mut config) =
+        nodes.testbed().client_host("remote", nodes.secret(), &mut StdRng::seed_from_u64(2)).unwrap();
+    let mut transport = quinn::TransportConfig::default();
+    transport.stream_receive_window(8_u32.into()).keep_alive_interval(Some(Duration::from_secs(3)));
+    config.transport_config(Arc::new(transport));
+    let connecting = endpoint.connect_with(config, nodes.address("a"), EndpointKind::Member.server_name());
+    let connection = connecting.unwrap().await.unwrap();
+    let (send, recv) = connection.open_bi().await.unwrap();
+    let (_unread, requests, writing) = framed(&connection, send, recv, None);
+    tokio::spawn(writing);
+    requests.send(Frame { call: 1, body: codec::encode(&Request::Members) }).await.unwrap();
+    assert!(timeout(Duration::from_secs(30), connection.closed()).await.is_err());
+    let reason = timeout(Duration::from_secs(31), connection.closed()).await.unwrap().to_string();
+    assert!(reason.contains("does not read its responses"), "{reason}");
+    until("the memory is free", || nodes.node("a").unwrap().request_memory().in_use() == 0).await;
 }
 
 #[tokio::test(start_paused = true)]
