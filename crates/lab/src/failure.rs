@@ -10,6 +10,7 @@ use crate::text::{key_values, utf8};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FailureCode {
     Unavailable,
+    Overloaded,
     Unknown,
     Unreachable,
     DependencyNotMet,
@@ -21,8 +22,9 @@ pub(crate) enum FailureCode {
 }
 
 impl FailureCode {
-    pub(crate) const ALL: [Self; 9] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::Unavailable,
+        Self::Overloaded,
         Self::Unknown,
         Self::Unreachable,
         Self::DependencyNotMet,
@@ -36,6 +38,7 @@ impl FailureCode {
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Unavailable => "unavailable",
+            Self::Overloaded => "overloaded",
             Self::Unknown => "unknown",
             Self::Unreachable => "unreachable",
             Self::DependencyNotMet => "dependency-not-met",
@@ -50,6 +53,7 @@ impl FailureCode {
     pub(crate) const fn meaning(self) -> &'static str {
         match self {
             Self::Unavailable => "Too few replicas are reachable. Nothing was written.",
+            Self::Overloaded => "The node cannot serve the request in time. Nothing was written.",
             Self::Unknown => "Too few replicas responded in time. A write may have been applied.",
             Self::Unreachable => "The client has no link to a running node. Nothing was sent.",
             Self::DependencyNotMet => "The session needs earlier writes that no reachable replica has.",
@@ -106,7 +110,8 @@ impl From<RequestError> for Failure {
             | ErrorCode::Unauthenticated
             | ErrorCode::Forbidden
             | ErrorCode::DataAtRisk => FailureCode::Invalid,
-            ErrorCode::Unavailable | ErrorCode::Overloaded | ErrorCode::DiskFull => FailureCode::Unavailable,
+            ErrorCode::Overloaded => FailureCode::Overloaded,
+            ErrorCode::Unavailable | ErrorCode::DiskFull => FailureCode::Unavailable,
             ErrorCode::Unknown => FailureCode::Unknown,
             ErrorCode::Internal => FailureCode::Internal,
             ErrorCode::DependencyNotMet => FailureCode::DependencyNotMet,

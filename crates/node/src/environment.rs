@@ -56,8 +56,8 @@ pub trait WallClock: fmt::Debug + Send + Sync {
 
 /// The processor of a simulated node. Without one, a node's work takes no simulated time.
 pub trait SimulatedProcessor: fmt::Debug + Send + Sync {
-    /// Waits for as long as the node needs for this many requests, after those that arrived earlier.
-    fn serve(&self, requests: u32) -> Pin<Box<dyn Future<Output = ()> + Send>>;
+    /// Waits for as long as the node needs for one request, after those that arrived earlier.
+    fn serve(&self) -> Pin<Box<dyn Future<Output = ()> + Send>>;
 
     /// Returns the time that the node needs for the requests that are waiting, and for `further_requests`.
     fn backlog(&self, further_requests: u32) -> Duration;

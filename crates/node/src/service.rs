@@ -32,6 +32,7 @@ use chinwag_protocol::wire::{
     ErrorResponse, LocateResponse, MemberInfo, Request, RequestHandler, Response, RingInfo, ZoneInfo,
 };
 use chinwag_storage::Store;
+use futures_util::StreamExt as _;
 use rand::RngExt;
 pub(crate) use resp::RespFrontEnds;
 use tokio::sync::oneshot;
@@ -197,7 +198,7 @@ impl RequestHandler for NodeService {
         match admitted {
             Ok(()) if timeout_ms.is_some() && self.listeners.admission.has_simulated_service_time() => {
                 self.context.tasks.clone().spawn(async move {
-                    let service = self.listeners.admission.simulate_service(1);
+                    let service = self.listeners.admission.simulate_service(1).count();
                     if self.context.run_until_cancelled(service).await.is_some() {
                         let waited = std::mem::replace(&mut reply.began, Instant::now()).elapsed();
                         self.handle_after_wait(request, waited, reply);

@@ -74,14 +74,14 @@ fn rescale(end: Instant, old: Duration, new: Duration) -> Instant {
 }
 
 impl SimulatedProcessor for Processor {
-    fn serve(&self, requests: u32) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+    fn serve(&self) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         let mut service_time = *self.speed.service_time.lock();
         let mut busy = self.busy.lock();
         let now = Instant::now();
         if busy.end < now {
             *busy = now..now;
         }
-        busy.end += service_time * requests;
+        busy.end += service_time;
         if service_time == self.normal_service_time {
             let mut longest_busy = self.longest_busy.lock();
             *longest_busy = (busy.end - busy.start).max(*longest_busy);
@@ -113,7 +113,7 @@ mod tests {
 
     async fn micros_for(processor: &Processor, requests: u32) -> u128 {
         let start = Instant::now();
-        processor.serve(requests).await;
+        futures_util::future::join_all((0..requests).map(|_| processor.serve())).await;
         start.elapsed().as_micros()
     }
 

@@ -9,6 +9,7 @@ use chinwag_membership::NodeId;
 use chinwag_protocol::socket::canonical;
 use chinwag_protocol::wire::PutRequest;
 use chinwag_topology::EpochTag;
+use futures_util::StreamExt as _;
 use tokio::time::Instant;
 use tracing::Instrument;
 
@@ -48,11 +49,12 @@ impl NodeService {
                 Some(rejection) => replies.stream.send_error(frame.call, &rejection),
             }
         }
-        self.listeners.admission.simulate_service(admitted.len()).await;
+        let mut simulated_service = self.listeners.admission.simulate_service(admitted.len());
         if let count @ 1.. = admitted.iter().filter(|(_, request, _)| request.is_foreground()).count() {
             self.context.foreground_load.record_requests(count as u64, now);
         }
         for (call, request, arrived_at) in admitted {
+            simulated_service.next().await;
             replies.stream.frames.wait_for_large_capacity(BACKPRESSURE_MAX).await;
             self.dispatch_peer_request(request, call, arrived_at, &mut replies);
         }

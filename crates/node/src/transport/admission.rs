@@ -11,6 +11,7 @@ use std::time::Duration;
 use chinwag_protocol::memory::{ClientIp, MemoryAccount, MemoryCharge, MemoryPool, WAIT_MAX};
 use chinwag_protocol::stall::StallDetector;
 use chinwag_protocol::wire::{ErrorResponse, Request};
+use futures_util::stream::{self, FuturesOrdered, Stream, StreamExt as _};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
@@ -129,11 +130,14 @@ impl AdmissionControl {
         self.processor.as_ref().is_some_and(|processor| !processor.backlog(1).is_zero())
     }
 
-    /// In a simulation, waits for as long as the node needs for this many admitted requests.
-    pub(crate) async fn simulate_service(&self, requests: usize) {
-        if let Some(processor) = self.processor.as_ref().filter(|_| requests > 0) {
-            processor.serve(to_u32(requests)).await;
-        }
+    /// In a simulation, queues this many admitted requests for the processor. The stream yields whenever one of them has
+    /// been served. Without a simulated processor, the stream is empty.
+    pub(crate) fn simulate_service(&self, requests: usize) -> impl Stream<Item = ()> + Unpin + use<> {
+        let served = self
+            .processor
+            .as_ref()
+            .map(|processor| FuturesOrdered::from_iter((0..requests).map(|_| processor.serve())));
+        stream::iter(served).flatten()
     }
 
     /// Reserves the memory for a request whose request or response has `length` bytes. The caller's stream serves no other

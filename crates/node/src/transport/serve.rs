@@ -14,6 +14,7 @@ use chinwag_protocol::memory::{MemoryAccount, MemoryCharge};
 use chinwag_protocol::protocol_level;
 use chinwag_protocol::tls::{CLOSE_INVALIDATED, RemoteParty, reject_connection};
 use chinwag_protocol::wire::{ErrorResponse, Request};
+use futures_util::StreamExt as _;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -345,8 +346,9 @@ async fn admit_client_requests<S: StreamService>(
             Err(error) => service.reject_client_request(&request, replies.defer(received.frame.call), error),
         }
     }
-    admission.simulate_service(admitted.len()).await;
+    let mut simulated_service = admission.simulate_service(admitted.len());
     for (mut request, ReceivedRequest { frame, arrived_at, mut memory }) in admitted {
+        simulated_service.next().await;
         if memory.is_none() {
             let max_wait = || memory_wait(&mut request, arrived_at);
             memory = reserve_memory(admission, replies.stream, frame.body.len(), max_wait).await;

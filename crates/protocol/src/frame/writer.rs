@@ -27,6 +27,8 @@ pub const QUEUE_MAX: usize = 1024;
 const QUEUE_BYTES_MAX: usize = 4 << 20;
 /// The bytes that QUIC may hold beyond its congestion window.
 const UNSENT_BYTES_MAX: usize = 32 << 10;
+/// The time for which one part of a large frame occupies a link with a long round trip.
+const PART_TIME: Duration = Duration::from_millis(10);
 
 impl QueuedFrames {
     /// Returns true if there are [`QUEUE_MAX`] frames, or 4 MiB.
@@ -298,9 +300,12 @@ impl UnacknowledgedBytes {
     /// frame. Acknowledgements show only for whole chunks, so the size of the `last_write` is tolerated in addition.
     async fn wait_for_demand(&self, connection: &quinn::Connection, last_write: usize) -> usize {
         while let excess @ 1.. = self.count.load(Relaxed).saturating_sub(last_write.max(UNSENT_BYTES_MAX)) {
-            let window = usize::try_from(connection.stats().path.cwnd).unwrap_or(usize::MAX);
+            let path = connection.stats().path;
+            let window = usize::try_from(path.cwnd).unwrap_or(usize::MAX);
             if excess <= window {
-                return (window / 4).max(SMALL_BYTES_MAX);
+                let parts =
+                    usize::try_from(path.rtt.as_millis() / PART_TIME.as_millis()).unwrap_or(usize::MAX);
+                return (window / parts.max(4)).max(SMALL_BYTES_MAX);
             }
             tokio::select! {
                 biased;

@@ -301,7 +301,7 @@ fn nodes_promptly_reject_little_more_than_the_load_beyond_their_capacity() {
     for (rate, allowed) in [(220, 0.0..=0.0), (300, 0.05..=0.2)] {
         let text = format!(
             "duration = '30s'\ntopology.nodes = 3\nlinks.latency = '1ms'\nsimulation.service_time = '3600us'\n\
-             replication.kind = 'lww'\nreplication.consistency = 'one'\nworkload.rate = {rate}"
+             replication.kind = 'lww'\nreplication.consistency = 'one'\nworkload = {{ workload = 'a', rate = {rate} }}"
         );
         let operations = super::simulate(&text, 1).history.operations;
         let failed = Vec::from_iter(operations.iter().filter(|it| !it.outcome.reason().is_empty()));

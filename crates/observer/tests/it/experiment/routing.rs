@@ -119,7 +119,7 @@ fn immediate_reads_are_fresh_at_the_first_replica_and_at_one_of_three_random_rep
 #[test]
 fn overloaded_nodes_violate_no_invariant() {
     let results = simulate_file("duration = '5s'\nsimulation.service_time = '100ms'\nworkload.rate = 1000");
-    assert_eq!((results.converged_after, results.describe_violation()), (None, None));
+    assert_eq!((results.undecided.is_some(), results.describe_violation()), (true, None));
     let text = overview(&[results.summarize(String::new(), String::new())]);
     assert!(text.contains("overloaded") && !text.contains("No invariant"), "{text}");
 }
