@@ -102,6 +102,8 @@ pub enum IoFaultKind {
     NearlyFull,
     /// Some reads fail.
     ReadErrors,
+    /// Each read takes this long. The fault empties the node's key cache, and replaces an earlier fault of this kind.
+    SlowReads(Duration),
     /// Writes fail. The node exits, and is restarted.
     WriteErrors,
     /// Syncs fail. The node exits, and is restarted.
@@ -109,6 +111,9 @@ pub enum IoFaultKind {
     /// No write makes progress.
     Stall,
 }
+
+/// The default of [`IoFaultKind::SlowReads`], which is typical of network block storage.
+const DEFAULT_READ_LATENCY: Duration = Duration::from_millis(1);
 
 /// The name of a disk fault in a scenario file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -124,6 +129,7 @@ pub(crate) enum DiskFaultName {
     Full,
     NearlyFull,
     ReadErrors,
+    SlowReads,
     WriteErrors,
     SyncErrors,
     Stall,
@@ -144,6 +150,9 @@ impl DiskFaultName {
             Self::Full => DiskFault::Io { problem: IoFaultKind::Full, lasting },
             Self::NearlyFull => DiskFault::Io { problem: IoFaultKind::NearlyFull, lasting },
             Self::ReadErrors => DiskFault::Io { problem: IoFaultKind::ReadErrors, lasting },
+            Self::SlowReads => {
+                DiskFault::Io { problem: IoFaultKind::SlowReads(DEFAULT_READ_LATENCY), lasting }
+            }
             Self::WriteErrors => DiskFault::Io { problem: IoFaultKind::WriteErrors, lasting },
             Self::SyncErrors => DiskFault::Io { problem: IoFaultKind::SyncErrors, lasting },
             Self::Stall => DiskFault::Io { problem: IoFaultKind::Stall, lasting },
@@ -173,6 +182,7 @@ impl DiskFault {
             Self::Io { problem: IoFaultKind::Full, .. } => DiskFaultName::Full,
             Self::Io { problem: IoFaultKind::NearlyFull, .. } => DiskFaultName::NearlyFull,
             Self::Io { problem: IoFaultKind::ReadErrors, .. } => DiskFaultName::ReadErrors,
+            Self::Io { problem: IoFaultKind::SlowReads(_), .. } => DiskFaultName::SlowReads,
             Self::Io { problem: IoFaultKind::WriteErrors, .. } => DiskFaultName::WriteErrors,
             Self::Io { problem: IoFaultKind::SyncErrors, .. } => DiskFaultName::SyncErrors,
             Self::Io { problem: IoFaultKind::Stall, .. } => DiskFaultName::Stall,
@@ -207,6 +217,7 @@ impl fmt::Display for DiskFault {
                     IoFaultKind::Full => "is full",
                     IoFaultKind::NearlyFull => "is nearly full",
                     IoFaultKind::ReadErrors => "fails reads",
+                    IoFaultKind::SlowReads(latency) => &format!("takes {} per read", human(*latency)),
                     IoFaultKind::WriteErrors => "fails writes",
                     IoFaultKind::SyncErrors => "fails syncs",
                     IoFaultKind::Stall => "stalls",

@@ -12,6 +12,7 @@ use chinwag_protocol::socket;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{DuplexStream, duplex};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
@@ -121,8 +122,12 @@ impl Port {
         let Self { protocol, socket, address } = self;
         let mut reserved = VecDeque::<JoinHandle<_>>::new();
         let mut next_warning_at = Instant::now();
+        let current = Handle::current();
+        let mut runtimes = gateway.settings.runtimes.iter().cycle();
         loop {
-            let accepted = socket.accept().await;
+            // The runtime that serves the connection registers its socket again.
+            let accepted = socket.accept().await.and_then(|(stream, from)| Ok((stream.into_std()?, from)));
+            let runtime = runtimes.next().unwrap_or(&current);
             let Ok((stream, from)) = accepted
                 .inspect_err(|error| tracing::warn!(%address, %error, "failed to accept a connection"))
             else {
@@ -157,7 +162,7 @@ impl Port {
                         from.ip(),
                         stream,
                     );
-                    reserved.push_back(gateway.tasks.spawn(timeout(RESERVED_LIFETIME, serving)));
+                    reserved.push_back(gateway.tasks.spawn_on(timeout(RESERVED_LIFETIME, serving), runtime));
                 } else if gateway.certificate.lock().is_none() {
                     SockRef::from(&stream).send(resp::TOO_MANY_CLIENTS).ok();
                 }
@@ -165,7 +170,7 @@ impl Port {
             };
             let this = gateway.clone();
             let resp_state = resp_state.clone();
-            gateway.tasks.spawn(async move {
+            let serving = async move {
                 let open = &this.metrics.connections(protocol).open;
                 open.fetch_add(1, Relaxed);
                 serve_connection(
@@ -179,7 +184,8 @@ impl Port {
                 .await;
                 open.fetch_sub(1, Relaxed);
                 drop(permit);
-            });
+            };
+            gateway.tasks.spawn_on(serving, runtime);
         }
     }
 }
@@ -190,8 +196,9 @@ async fn serve_connection(
     protocol: Protocol,
     class: ConnectionClass,
     remote: IpAddr,
-    stream: TcpStream,
+    stream: std::net::TcpStream,
 ) {
+    let Ok(stream) = TcpStream::from_std(stream) else { return };
     let Ok(local) = stream.local_addr() else { return };
     stream.set_nodelay(true).ok();
     SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE).ok();

@@ -11,12 +11,14 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use chinwag_storage::ReadAttempts;
 use tokio::sync::Mutex;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
 
 use crate::environment::IdleTimer;
 use crate::foreground_load::ForegroundLoad;
+use crate::prefetch::Prefetcher;
 
 /// The number of keys that one step writes or looks up. Requests wait until a step has ended, so this number
 /// determines their tail latency during background work.
@@ -69,6 +71,7 @@ pub(crate) struct BackgroundBudget {
     pub(crate) throttled: ElapsedTime,
     foreground_load: Arc<ForegroundLoad>,
     idle_timer: Arc<IdleTimer>,
+    prefetcher: Arc<Prefetcher>,
     /// Locked while a step waits and runs. The lock is fair, so no task's work can starve that of another.
     pace: Mutex<Pace>,
 }
@@ -102,7 +105,11 @@ impl ThreadUsage {
 }
 
 impl BackgroundBudget {
-    pub(crate) fn new(foreground_load: Arc<ForegroundLoad>, idle_timer: Arc<IdleTimer>) -> Self {
+    pub(crate) fn new(
+        foreground_load: Arc<ForegroundLoad>,
+        idle_timer: Arc<IdleTimer>,
+        prefetcher: Arc<Prefetcher>,
+    ) -> Self {
         let now = Instant::now();
         let window_start =
             ThreadUsage { at: now, idle: idle_timer.total(), background: Duration::ZERO, requests: 0 };
@@ -111,6 +118,7 @@ impl BackgroundBudget {
             throttled: ElapsedTime::default(),
             foreground_load,
             idle_timer,
+            prefetcher,
             pace: Mutex::new(Pace { share: 1.0, next_step: now, window_start }),
         }
     }
@@ -120,7 +128,22 @@ impl BackgroundBudget {
     ///
     /// Other tasks run before `step`, so `step` must itself check the conditions that they can change. No
     /// task runs between `step` and the return of this function.
-    pub(crate) async fn run<T>(&self, step: impl FnOnce() -> T) -> T {
+    ///
+    /// A step that would wait for a slow disk is repeated after a prefetch, so it must follow the rule of
+    /// [`ReadAttempts::run`]. Other steps run during the prefetch.
+    pub(crate) async fn run<T>(&self, mut step: impl FnMut() -> T) -> T {
+        let mut attempts = ReadAttempts::default();
+        loop {
+            let reads = match self.run_once(|| attempts.run(&mut step)).await {
+                Ok(output) => return output,
+                Err(reads) => reads,
+            };
+            self.prefetcher.load(reads).await;
+        }
+    }
+
+    /// Like [`run`](Self::run), for a step that does not read the store.
+    pub(crate) async fn run_once<T>(&self, step: impl FnOnce() -> T) -> T {
         let mut pace = self.pace.lock().await;
         let waiting_since = Instant::now();
         if pace.next_step > waiting_since + TIMER_RESOLUTION {
@@ -136,25 +159,30 @@ impl BackgroundBudget {
     }
 
     /// Calls `visit` for each of `items`, until a call fails. A step ends after [`KEYS_PER_STEP`] items, or sooner if
-    /// the items take long.
+    /// the items take long. A call is repeated like the step of [`run`](Self::run).
     pub(crate) async fn try_for_each<T: Sync, E>(
         &self,
-        items: &[T],
+        mut items: &[T],
         mut visit: impl FnMut(&T) -> Result<(), E>,
     ) -> Result<(), E> {
-        let mut items = items.iter();
-        while items.len() > 0 {
+        let mut attempts = ReadAttempts::default();
+        while !items.is_empty() {
             let step = || {
                 let end = Instant::now() + STEP_TIME;
-                for item in items.by_ref().take(KEYS_PER_STEP) {
-                    visit(item)?;
+                for item in items.iter().take(KEYS_PER_STEP) {
+                    match attempts.run(|| visit(item)) {
+                        Ok(visited) => visited?,
+                        Err(reads) => return Ok(reads),
+                    }
+                    items = &items[1..];
                     if Instant::now() >= end {
                         break;
                     }
                 }
-                Ok(())
+                Ok(Vec::new())
             };
-            self.run(step).await?;
+            let reads = self.run_once(step).await?;
+            self.prefetcher.load(reads).await;
         }
         Ok(())
     }
@@ -192,6 +220,14 @@ mod tests {
 
     const STEP: Duration = Duration::from_micros(250);
 
+    fn new_budget(load: Arc<ForegroundLoad>, idle_timer: Arc<IdleTimer>) -> BackgroundBudget {
+        BackgroundBudget::new(
+            load,
+            idle_timer,
+            Arc::new(Prefetcher::new(Arc::new(chinwag_storage::MemoryEngine::new()))),
+        )
+    }
+
     /// Lets `duration` pass on the paused clock without running other tasks, as work on the thread does.
     fn occupy_thread(duration: Duration) {
         // The clock advances in the first poll.
@@ -203,7 +239,7 @@ mod tests {
     async fn background_share(rate: u32, cost: Duration) -> f64 {
         let load = Arc::<ForegroundLoad>::default();
         let idle_timer = Arc::<IdleTimer>::default();
-        let budget = BackgroundBudget::new(load.clone(), idle_timer.clone());
+        let budget = new_budget(load.clone(), idle_timer.clone());
         let start = Instant::now();
         let mut served = 0;
         while start.elapsed() < Duration::from_secs(10) {
@@ -235,7 +271,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn other_tasks_run_between_concurrent_steps() {
-        let budget = Arc::new(BackgroundBudget::new(Arc::default(), Arc::default()));
+        let budget = Arc::new(new_budget(Arc::default(), Arc::default()));
         let events = Arc::new(parking_lot::Mutex::new(String::new()));
         let steps = (0..4).map(|_| {
             let budget = budget.clone();
@@ -256,7 +292,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn step_over_several_items_ends_by_count_or_by_time() {
         for (cost, steps) in [(Duration::ZERO, 2), (STEP, KEYS_PER_STEP)] {
-            let budget = BackgroundBudget::new(Arc::default(), Arc::default());
+            let budget = new_budget(Arc::default(), Arc::default());
             let visit = |&(): &()| {
                 occupy_thread(cost);
                 Ok::<_, ()>(())
@@ -272,7 +308,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn suspended_step_delays_the_next_one_only_briefly() {
         let load = Arc::<ForegroundLoad>::default();
-        let budget = BackgroundBudget::new(load.clone(), Arc::default());
+        let budget = new_budget(load.clone(), Arc::default());
         load.record_requests(1_000_000, Instant::now());
         occupy_thread(Duration::from_secs(600));
         budget.run(|| occupy_thread(Duration::from_secs(60))).await;

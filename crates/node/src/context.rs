@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use chinwag_protocol::stall::StallDetector;
 use chinwag_safety::without_rule;
+use chinwag_storage::Engine;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -20,6 +21,7 @@ use crate::cluster_time::ClusterTime;
 use crate::counters::QueueHighWaterMarks;
 use crate::environment::{IdleTimer, WallClock};
 use crate::foreground_load::ForegroundLoad;
+use crate::prefetch::Prefetcher;
 
 /// The runtime services that all components of one node share.
 #[derive(Debug)]
@@ -32,6 +34,7 @@ pub(crate) struct NodeContext {
     pub(crate) foreground_load: Arc<ForegroundLoad>,
     /// Runs every step of background work.
     pub(crate) background: BackgroundBudget,
+    pub(crate) prefetcher: Arc<Prefetcher>,
     pub(crate) stalls: Arc<StallDetector>,
     pub(crate) queues: Arc<QueueHighWaterMarks>,
     /// See [`Environment::scheduling_delay`](crate::Environment::scheduling_delay).
@@ -76,17 +79,20 @@ impl NodeContext {
         wall_clock: Arc<dyn WallClock>,
         cluster_time: Arc<ClusterTime>,
         idle_timer: Arc<IdleTimer>,
+        engine: Arc<dyn Engine>,
         scheduling_delay: Duration,
         rng: StdRng,
     ) -> Self {
         let foreground_load = Arc::<ForegroundLoad>::default();
+        let prefetcher = Arc::new(Prefetcher::new(engine));
         let clock = cluster_time.clone();
         Self {
             tasks,
             stop: CancellationToken::new(),
             stalls: Arc::new(StallDetector::new(move || clock.uptime())),
             cluster_time,
-            background: BackgroundBudget::new(foreground_load.clone(), idle_timer),
+            background: BackgroundBudget::new(foreground_load.clone(), idle_timer, prefetcher.clone()),
+            prefetcher,
             foreground_load,
             queues: Arc::default(),
             scheduling_delay,

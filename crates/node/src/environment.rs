@@ -86,7 +86,8 @@ impl IdleTimer {
         }
     }
 
-    pub(crate) fn total(&self) -> Duration {
+    /// Returns the total time for which the thread has slept.
+    pub fn total(&self) -> Duration {
         self.idle.total()
     }
 }

@@ -65,6 +65,7 @@ mod foreground_load;
 mod key_location;
 mod metadata;
 pub mod node;
+mod prefetch;
 mod registers;
 mod repair;
 mod replica;

@@ -48,7 +48,7 @@ use crate::repair::{
     removed_values, scrubber, subtotals,
 };
 use crate::replica::{Replica, ReplicaHandler};
-use crate::service::{Listeners, NodeService, RespFrontEnds, WatchRegistry};
+use crate::service::{Listeners, NodeService, RequestQueue, RespFrontEnds, WatchRegistry};
 use crate::transport::data::ConnectionPool;
 use crate::transport::endpoint::{CertificateSources, Endpoint, EndpointError};
 use crate::transport::gossip::GossipTransport;
@@ -178,6 +178,12 @@ impl Node {
     /// limit its own requests in flight.
     pub fn in_process(&self) -> Arc<dyn RequestHandler> {
         self.service.clone()
+    }
+
+    /// Like [`in_process`](Self::in_process), for clients on other threads. Their requests pass through a queue, and run on
+    /// the node's runtime.
+    pub fn request_queue(&self) -> Arc<dyn RequestHandler> {
+        Arc::new(RequestQueue::start(self.service.clone()))
     }
 
     /// Returns the advertised gossip address.
@@ -352,6 +358,7 @@ fn run(opened: OpenedNode, secret: &ClusterSecret) -> Node {
         environment.clock.clone(),
         cluster_time,
         environment.idle_timer.clone(),
+        environment.engine.clone(),
         environment.scheduling_delay,
         StdRng::from_rng(&mut rng),
     ));

@@ -56,7 +56,7 @@ impl RegisterService {
         coordinator: Arc<Coordinator>,
         tables: RegisterStore,
     ) -> Self {
-        let acceptor = Arc::new(RegisterAcceptor::new(tables));
+        let acceptor = Arc::new(RegisterAcceptor::new(tables, context.prefetcher.clone()));
         let memory = config.limits.memory_budget().registers;
         let paxos = PaxosDriver::new(
             context.clone(),

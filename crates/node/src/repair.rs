@@ -143,7 +143,7 @@ impl RepairService {
 
     /// Runs one step of background work; see
     /// [`BackgroundBudget::run`](crate::background::BackgroundBudget::run).
-    async fn step<T>(&self, step: impl FnOnce() -> T) -> T {
+    async fn step<T>(&self, step: impl FnMut() -> T) -> T {
         self.context.background.run(step).await
     }
 

@@ -154,6 +154,11 @@ impl ReplyHandle {
         true
     }
 
+    /// Returns a batch of only this request, for a dispatch that was postponed. The batch takes over the request's permit.
+    pub(crate) fn take_batch<'a>(&'a mut self, request_tasks: &'a TaskGroup) -> Option<ReplyBatch<'a>> {
+        Some(ReplyBatch::new(&self.stream, self.permit.take()?, request_tasks))
+    }
+
     /// Returns the estimated round-trip time to the requester.
     pub(crate) fn round_trip(&self) -> Duration {
         Duration::from_micros(self.stream.round_trip_us.load(Ordering::Relaxed))
@@ -223,7 +228,7 @@ impl<'a> ReplyBatch<'a> {
 #[derive(Debug)]
 pub(crate) struct ClientReply {
     to: Recipient,
-    /// The instant at which the node started to handle the request.
+    /// The instant at which the request arrived, before any wait in the node.
     pub(crate) began: Instant,
 }
 
@@ -233,19 +238,18 @@ enum Recipient {
     InProcess { sender: oneshot::Sender<Response>, memory: MemoryCharge, _in_flight: TaskTrackerToken },
 }
 
-impl From<ReplyHandle> for ClientReply {
-    fn from(reply: ReplyHandle) -> Self {
-        Self { to: Recipient::Stream(reply), began: Instant::now() }
-    }
-}
-
 impl ClientReply {
-    pub(crate) fn in_process(
+    pub(crate) const fn on_stream(reply: ReplyHandle, began: Instant) -> Self {
+        Self { to: Recipient::Stream(reply), began }
+    }
+
+    pub(crate) const fn in_process(
         sender: oneshot::Sender<Response>,
         memory: MemoryCharge,
         in_flight: TaskTrackerToken,
+        began: Instant,
     ) -> Self {
-        Self { to: Recipient::InProcess { sender, memory, _in_flight: in_flight }, began: Instant::now() }
+        Self { to: Recipient::InProcess { sender, memory, _in_flight: in_flight }, began }
     }
 
     pub(crate) fn send(self, response: Result<Response, ErrorResponse>) {

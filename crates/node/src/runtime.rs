@@ -12,6 +12,8 @@
 //! - The *gossip thread* runs the failure detector, so that a backlog of requests cannot delay a probe.
 //!   Gossip pauses while the node's tasks do not run at all, so that the peers mark a hung node as down.
 //!
+//! While the disk is slow, the blocking threads of the node's runtime prefetch data.
+//!
 //! # Examples
 //! ```no_run
 //! use std::error::Error;
@@ -86,12 +88,7 @@ impl NodeRuntime {
 
     fn with_hang_timeout(hang_timeout: Duration) -> io::Result<Self> {
         let idle_timer = Arc::<IdleTimer>::default();
-        let [on_park, on_unpark] = [(); 2].map(|()| idle_timer.clone());
-        let node = Builder::new_current_thread()
-            .enable_all()
-            .on_thread_park(move || on_park.start())
-            .on_thread_unpark(move || on_unpark.stop())
-            .build()?;
+        let node = timed_runtime(&idle_timer)?;
         let gossip = GossipThread::start(node.handle().clone(), hang_timeout)?;
         Ok(Self { node, idle_timer, gossip })
     }
@@ -142,6 +139,20 @@ impl NodeRuntime {
     ) -> io::Result<T> {
         watchdog::run(self.node, appender, main_task)
     }
+}
+
+/// Creates a runtime for one thread, which records its idle time in `idle_timer`.
+///
+/// # Errors
+/// Returns the operating system's error if the runtime cannot be created.
+pub fn timed_runtime(idle_timer: &Arc<IdleTimer>) -> io::Result<Runtime> {
+    let [on_park, on_unpark] = [(); 2].map(|()| idle_timer.clone());
+    Builder::new_current_thread()
+        .enable_all()
+        .thread_name("chinwag-reader")
+        .on_thread_park(move || on_park.start())
+        .on_thread_unpark(move || on_unpark.stop())
+        .build()
 }
 
 /// The thread that runs the gossip tasks. The thread exits when this value is dropped.

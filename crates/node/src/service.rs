@@ -3,16 +3,18 @@
 //! `peer` dispatches the requests of other nodes. `pages` serves dumps. `metrics` reports on this
 //! node and `status` on the cluster. `admin` executes operators' changes. `listing`, `conflicts` and `watches`
 //! cover many keys, and query all primaries through `coverage`. `bulk` exports and imports buckets. `resp` keeps
-//! track of the Redis front ends.
+//! track of the Redis front ends. `in_process` admits the clients in this process, and `parking` lets requests wait for a slow disk.
 
 mod admin;
 mod bucket_lifecycle;
 mod bulk;
 mod conflicts;
 mod coverage;
+mod in_process;
 mod listing;
 pub(crate) mod metrics;
 mod pages;
+mod parking;
 mod peer;
 mod resp;
 mod status;
@@ -29,10 +31,10 @@ use chinwag_protocol::codec;
 use chinwag_protocol::frame::FrameReader;
 use chinwag_protocol::register::OperationId;
 use chinwag_protocol::wire::{
-    ErrorResponse, LocateResponse, MemberInfo, Request, RequestHandler, Response, RingInfo, ZoneInfo,
+    ErrorResponse, LocateResponse, MemberInfo, Request, Response, RingInfo, ZoneInfo,
 };
 use chinwag_storage::Store;
-use futures_util::StreamExt as _;
+pub(crate) use in_process::RequestQueue;
 use rand::RngExt;
 pub(crate) use resp::RespFrontEnds;
 use tokio::sync::oneshot;
@@ -51,7 +53,7 @@ use crate::registers::{RegisterService, is_paxos_tag};
 use crate::repair::{RepairService, anti_entropy};
 use crate::replica::{Replica, ReplicaHandler};
 use crate::reply::{ClientReply, ReadRepeater, RepeatableRead, ReplyBatch, ReplyHandle, ResponseStream};
-use crate::transport::admission::{AdmissionControl, QueuePosition, memory_for, memory_wait};
+use crate::transport::admission::{AdmissionControl, memory_for, memory_wait};
 use crate::transport::endpoint::Endpoint;
 use crate::transport::gossip::DatagramCounters;
 use crate::transport::inbox::ReceivedRequest;
@@ -117,11 +119,12 @@ impl Listeners {
         }
     }
 
-    fn in_process_reply(&self, sender: oneshot::Sender<Response>) -> ClientReply {
+    fn in_process_reply(&self, sender: oneshot::Sender<Response>, arrived_at: Instant) -> ClientReply {
         ClientReply::in_process(
             sender,
             self.admission.in_process_memory.charge(0),
             self.request_tasks.token(),
+            arrived_at,
         )
     }
 }
@@ -151,12 +154,11 @@ impl StreamService for NodeService {
     }
 
     fn dispatch_client_request(self: &Arc<Self>, request: Request, arrived_at: Instant, reply: ReplyHandle) {
-        let reply = ClientReply::from(reply);
-        self.handle_after_wait(request, reply.began - arrived_at, reply);
+        self.handle_admitted_request(request, ClientReply::on_stream(reply, arrived_at));
     }
 
     fn reject_client_request(&self, request: &Request, reply: ReplyHandle, error: ErrorResponse) {
-        self.coordinator.outcomes.reject(request, reply.into(), error);
+        self.coordinator.outcomes.reject(request, ClientReply::on_stream(reply, Instant::now()), error);
     }
 
     async fn serve_exchange(
@@ -185,33 +187,6 @@ impl ReadRepeater for NodeService {
     }
 }
 
-impl RequestHandler for NodeService {
-    fn handle_request(self: Arc<Self>, mut request: Request) -> oneshot::Receiver<Response> {
-        let (sender, receiver) = oneshot::channel();
-        let mut reply = self.listeners.in_process_reply(sender);
-        let timeout_ms = request.timeout_ms_mut().copied();
-        let admitted = if self.listeners.closing.is_cancelled() {
-            Err(ErrorResponse::unavailable("this node is shutting down").with_hint("connect to another node"))
-        } else {
-            self.listeners.admission.check_backlog(timeout_ms, QueuePosition::default())
-        };
-        match admitted {
-            Ok(()) if timeout_ms.is_some() && self.listeners.admission.has_simulated_service_time() => {
-                self.context.tasks.clone().spawn(async move {
-                    let service = self.listeners.admission.simulate_service(1).count();
-                    if self.context.run_until_cancelled(service).await.is_some() {
-                        let waited = std::mem::replace(&mut reply.began, Instant::now()).elapsed();
-                        self.handle_after_wait(request, waited, reply);
-                    }
-                });
-            }
-            Ok(()) => self.handle_client_request(request, reply),
-            Err(error) => self.coordinator.outcomes.reject(&request, reply, error),
-        }
-        receiver
-    }
-}
-
 impl NodeService {
     /// Returns the member list as shown to clients, sorted by name.
     pub(crate) fn member_infos(&self) -> Vec<MemberInfo> {
@@ -229,9 +204,22 @@ impl NodeService {
         infos
     }
 
+    /// Handles a client request, after any wait for the disk.
+    fn handle_admitted_request(self: &Arc<Self>, mut request: Request, reply: ClientReply) {
+        let Some(parked) = self.park_client_request(&request) else {
+            return self.handle_unless_expired(request, reply);
+        };
+        self.resume_after_prefetch(parked, reply.began, request.timeout_ms_mut().copied(), |node, waited| {
+            match waited {
+                Ok(()) => node.handle_unless_expired(request, reply),
+                Err(error) => node.coordinator.outcomes.reject(&request, reply, error),
+            }
+        });
+    }
+
     /// Handles a client request with the rest of its timeout, or rejects the request if no time is left.
-    fn handle_after_wait(self: &Arc<Self>, mut request: Request, waited: Duration, reply: ClientReply) {
-        match self.listeners.admission.deduct_wait(request.timeout_ms_mut(), waited) {
+    fn handle_unless_expired(self: &Arc<Self>, mut request: Request, reply: ClientReply) {
+        match self.listeners.admission.deduct_wait(request.timeout_ms_mut(), reply.began.elapsed()) {
             Ok(()) => self.handle_client_request(request, reply),
             Err(error) => self.coordinator.outcomes.reject(&request, reply, error),
         }

@@ -47,10 +47,10 @@ impl WriteScope {
     }
 }
 
-/// Watches the thread that handles a server's requests.
+/// Watches the threads that handle a server's requests. A stall of any thread counts as a stall of the server.
 pub struct StallDetector {
     uptime: Box<dyn Fn() -> Duration + Send + Sync>,
-    state: Mutex<StallState>,
+    threads: Mutex<Vec<StallState>>,
     rejected_writes: AtomicU64,
     standing_delay_us: AtomicU64,
 }
@@ -63,6 +63,7 @@ struct StallState {
     draining_since: Option<Duration>,
     /// The time at which the sockets were last drained.
     drained_at: Duration,
+    standing_delay: Duration,
 }
 
 impl StallDetector {
@@ -71,19 +72,20 @@ impl StallDetector {
     pub fn new(uptime: impl Fn() -> Duration + Send + Sync + 'static) -> Self {
         Self {
             uptime: Box::new(uptime),
-            state: Mutex::default(),
+            threads: Mutex::default(),
             rejected_writes: AtomicU64::new(0),
             standing_delay_us: AtomicU64::new(0),
         }
     }
 
-    /// Records that the calling thread is running. Never returns. `idle_time` returns the total time for which the
-    /// thread has had no work, or zero if that time is not measured.
+    /// Records that the calling thread is running. Each thread calls this method once, and the call never returns.
+    /// `idle_time` returns the total time for which the thread has had no work, or zero if that time is not measured.
     pub async fn run(&self, idle_time: impl Fn() -> Duration) {
+        let thread = WatchedThread::new(self);
         let mut was_idle = true;
         let mut last_delay = Duration::ZERO;
         loop {
-            let stall = self.state.lock().tick((self.uptime)(), was_idle);
+            let stall = self.threads.lock()[thread.index].tick((self.uptime)(), was_idle);
             if let Some(stall) = stall {
                 tracing::warn!(
                     hint = "check whether the process or its machine was paused, or lacks memory or CPU time",
@@ -94,13 +96,12 @@ impl StallDetector {
             let due = Instant::now() + TICK;
             sleep_until(due).await;
             let delay = due.elapsed();
-            let standing = delay.min(std::mem::replace(&mut last_delay, delay));
-            self.standing_delay_us.store(standing.as_micros().try_into().unwrap_or(u64::MAX), Relaxed);
+            thread.set_standing_delay(delay.min(std::mem::replace(&mut last_delay, delay)));
             was_idle = idle.is_zero() || idle_time() > idle;
         }
     }
 
-    /// Returns how long a task has lately waited for the thread: the shorter delay of the last two ticks. A single pause
+    /// Returns how long a task has lately waited for the busiest thread: the shorter delay of the last two ticks. A single pause
     /// therefore does not count.
     pub fn standing_delay(&self) -> Duration {
         Duration::from_micros(self.standing_delay_us.load(Relaxed))
@@ -108,7 +109,9 @@ impl StallDetector {
 
     /// Returns true if the server was stalled, or was draining its sockets, at any time in the last `period`.
     pub fn has_stalled_within(&self, period: Duration) -> bool {
-        self.state.lock().may_have_waited((self.uptime)(), period)
+        let threads = self.threads.lock();
+        let now = (self.uptime)();
+        threads.iter().any(|thread| thread.may_have_waited(now, period))
     }
 
     /// Applies the stall rule to a write that the server received at `received_at`.
@@ -132,9 +135,38 @@ impl StallDetector {
     }
 }
 
+/// A thread's entry in a detector. A thread that has ended does not count as stalled.
+struct WatchedThread<'a> {
+    detector: &'a StallDetector,
+    index: usize,
+}
+
+impl<'a> WatchedThread<'a> {
+    fn new(detector: &'a StallDetector) -> Self {
+        let mut threads = detector.threads.lock();
+        threads.push(StallState::default());
+        Self { detector, index: threads.len() - 1 }
+    }
+
+    fn set_standing_delay(&self, delay: Duration) {
+        let mut threads = self.detector.threads.lock();
+        threads[self.index].standing_delay = delay;
+        let longest = threads.iter().map(|thread| thread.standing_delay).fold(delay, Duration::max);
+        self.detector.standing_delay_us.store(longest.as_micros().try_into().unwrap_or(u64::MAX), Relaxed);
+    }
+}
+
+impl Drop for WatchedThread<'_> {
+    fn drop(&mut self) {
+        let state = &mut self.detector.threads.lock()[self.index];
+        state.tick((self.detector.uptime)(), false);
+        state.last_tick = None;
+    }
+}
+
 impl fmt::Debug for StallDetector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("StallDetector").field("state", &self.state).finish_non_exhaustive()
+        f.debug_struct("StallDetector").field("threads", &self.threads).finish_non_exhaustive()
     }
 }
 
@@ -172,6 +204,25 @@ mod tests {
 
     const fn seconds(count: u64) -> Duration {
         Duration::from_secs(count)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn idle_thread_does_not_end_the_stall_of_a_busy_one() {
+        let start = Instant::now();
+        let detector = StallDetector::new(move || start.elapsed());
+        let checks = async {
+            tokio::time::advance(seconds(20)).await;
+            for (time, is_draining) in [(29, true), (31, false)] {
+                sleep_until(start + seconds(time)).await;
+                assert_eq!(detector.has_stalled_within(Duration::ZERO), is_draining);
+            }
+        };
+        tokio::select! {
+            biased;
+            () = detector.run(|| start.elapsed()) => unreachable!(),
+            () = detector.run(|| seconds(1)) => unreachable!(),
+            () = checks => {}
+        }
     }
 
     #[test]

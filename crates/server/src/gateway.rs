@@ -1,5 +1,7 @@
 //! The gateway inside a node, which serves HTTP and the Redis protocol.
 
+mod threads;
+
 use std::net::{Ipv4Addr, SocketAddr};
 
 use chinwag_client::{Client, ClusterSecret, EndpointKind, SetupError, TlsIdentity};
@@ -8,6 +10,7 @@ use chinwag_node::runtime::{SystemClock, resident_bytes};
 use chinwag_node::{Node, WallClock};
 use chinwag_protocol::auth::Authorizer;
 use chinwag_protocol::tls::NodeTls;
+pub use threads::GatewayThreads;
 
 /// The gateway's client of the cluster could not be created.
 #[derive(Debug, thiserror::Error)]
@@ -58,12 +61,13 @@ impl GatewayOptions {
     }
 }
 
-/// A node's gateway. It hands requests for keys to the node directly. Requests for registers go through a
+/// A node's gateway. It hands requests for keys to the node in memory. Requests for registers go through a
 /// QUIC client, which sends them to the replica that all other clients use.
 #[derive(Debug)]
 pub struct NodeGateway {
     gateway: Gateway,
     register_client: Client,
+    _threads: GatewayThreads,
 }
 
 impl NodeGateway {
@@ -75,20 +79,23 @@ impl NodeGateway {
         secret: &ClusterSecret,
         tls: Option<&NodeTls>,
         options: GatewayOptions,
+        threads: GatewayThreads,
     ) -> Result<Self, NodeGatewayError> {
         if address.ip().is_unspecified() {
             // A socket on `[::]` also accepts IPv4, whereas `::1` is missing where IPv6 is disabled.
             address.set_ip(Ipv4Addr::LOCALHOST.into());
         }
         let register_client = Client::new(&[address], &mint_client_identity(secret, tls)?)?;
+        let handler = if threads.runtimes.is_empty() { node.in_process() } else { node.request_queue() };
         let gateway = listener.serve(GatewaySettings {
             is_embedded: true,
             stall_detector: Some(node.stall_detector()),
+            runtimes: threads.runtimes.clone(),
             memory: node.request_memory(),
             register_client: register_client.clone(),
-            ..options.into_settings(Client::in_process(node.in_process()), node.authorizer())
+            ..options.into_settings(Client::in_process(handler), node.authorizer())
         });
-        Ok(Self { gateway, register_client })
+        Ok(Self { gateway, register_client, _threads: threads })
     }
 
     /// Rereads the TLS certificate, and renews the client's identity from the current `secret` and `tls`.

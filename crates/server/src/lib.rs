@@ -15,7 +15,9 @@ mod server;
 mod tls;
 
 pub use addresses::{AddressesError, LastResolution, PersistedAddresses};
-pub use gateway::{GatewayOptions, NodeGateway, NodeGatewayError, reload_gateway_certificate};
+pub use gateway::{
+    GatewayOptions, GatewayThreads, NodeGateway, NodeGatewayError, reload_gateway_certificate,
+};
 pub use reachability::{UnreachableError, check_addresses};
 pub use resolver::AddressResolver;
 pub use secret::{ReloadableSecret, SecretFileError, read_secret};

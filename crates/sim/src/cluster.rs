@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_client::{Client, ClusterSecret};
-use chinwag_fuzz_net::{ClockOffset, DiskFault, FaultTable, Slowdown};
+use chinwag_fuzz_net::{ClockOffset, DiskFault, FaultTable, IoFaultKind, Slowdown};
 use chinwag_node::{Config, CrashReport, Environment, Node};
 use futures_util::future::join_all;
 use rand::rngs::StdRng;
@@ -212,11 +212,17 @@ impl SimCluster {
         self.testbed.wait_until_released(name, address).await;
     }
 
-    /// Applies `fault` to a node's disk. Returns false if the testbed's disks cannot fail.
+    /// Applies `fault` to a node's disk. Returns false if the testbed's disks cannot have that fault. Slow reads work
+    /// in every simulation.
     ///
     /// # Errors
     /// Fails if the node's files cannot be changed.
     pub fn disk_fault(&mut self, name: &str, fault: DiskFault) -> Result<bool, ClusterError> {
+        if let (DiskFault::Io { problem: IoFaultKind::SlowReads(_), .. }, Some(node)) =
+            (fault, self.node(name))
+        {
+            node.store().clear_cache();
+        }
         self.testbed.disk_fault(name, fault)
     }
 

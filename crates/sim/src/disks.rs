@@ -1,5 +1,6 @@
 //! The disks of simulated nodes: in memory by default, or the real storage engine on a disk that can fail.
 
+mod reads;
 mod syncs;
 
 use std::collections::BTreeMap;
@@ -17,6 +18,7 @@ use chinwag_node::storage::{
 };
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
+use reads::ReadLatency;
 use syncs::SyncSchedule;
 use tempfile::TempDir;
 use tokio::time::Instant;
@@ -30,6 +32,7 @@ pub struct Disks {
     pub(crate) sync_time: Duration,
     /// The syncs of each node's latest process.
     syncs: BTreeMap<String, Arc<SyncSchedule>>,
+    reads: BTreeMap<String, Arc<ReadLatency>>,
 }
 
 #[derive(Debug)]
@@ -53,7 +56,12 @@ pub(crate) struct FaultyDisks {
 impl Disks {
     /// Creates in-memory engines, which never fail and take no time.
     pub const fn in_memory() -> Self {
-        Self { kind: DiskKind::InMemory(BTreeMap::new()), sync_time: Duration::ZERO, syncs: BTreeMap::new() }
+        Self {
+            kind: DiskKind::InMemory(BTreeMap::new()),
+            sync_time: Duration::ZERO,
+            syncs: BTreeMap::new(),
+            reads: BTreeMap::new(),
+        }
     }
 
     /// Creates simulated disks with `settings`, whose faults are determined by `seed`. Without settings, the
@@ -78,7 +86,12 @@ impl Disks {
             rng: StdRng::seed_from_u64(seed),
             directory: tempfile::Builder::new().prefix("chinwag-disks-").tempdir()?,
         }));
-        Ok(Self { kind, sync_time: SimulationSettings::default().sync_time, syncs: BTreeMap::new() })
+        Ok(Self {
+            kind,
+            sync_time: SimulationSettings::default().sync_time,
+            syncs: BTreeMap::new(),
+            reads: BTreeMap::new(),
+        })
     }
 
     /// Opens the engine of a starting node. The engine's disk work runs on `runtime`, and therefore pauses
@@ -107,7 +120,21 @@ impl Disks {
                 engine
             }
         };
+        let reads = self.reads.entry(node.to_owned()).or_default().clone();
+        let inner = Arc::new(InterceptedEngine { inner, interceptor: reads });
         Ok(Arc::new(InterceptedEngine { inner, interceptor: syncs }))
+    }
+
+    /// Applies `fault` to a node's disk. Returns false if the engines are in memory, and cannot have that fault.
+    pub(crate) fn apply(&mut self, node: &str, fault: DiskFault) -> io::Result<bool> {
+        match (fault, &mut self.kind) {
+            (DiskFault::Io { problem: IoFaultKind::SlowReads(latency), lasting }, _) => {
+                self.reads.entry(node.to_owned()).or_default().set(latency, lasting);
+            }
+            (_, DiskKind::Faulty(disks)) => disks.apply(node, fault)?,
+            (_, DiskKind::InMemory(_)) => return Ok(false),
+        }
+        Ok(true)
     }
 
     /// Returns the time at which all scheduled syncs will have ended, or `None` if no disk is syncing.
@@ -140,7 +167,7 @@ impl Disks {
 
 impl FaultyDisks {
     /// Applies `fault` to a node's disk.
-    pub(crate) fn apply(&mut self, node: &str, fault: DiskFault) -> io::Result<()> {
+    fn apply(&mut self, node: &str, fault: DiskFault) -> io::Result<()> {
         match fault {
             DiskFault::PowerLoss => self.disk(node).lose_power(),
             DiskFault::Snapshot => self.disk(node).snapshot(),
@@ -149,7 +176,9 @@ impl FaultyDisks {
                 self.damage(node, to_corruption(damage), to_file_kind(file), distinct)
             }
             DiskFault::Io { problem, lasting } => {
-                self.disk(node).inject(to_io_fault(problem), lasting);
+                if let Some(fault) = to_io_fault(problem) {
+                    self.disk(node).inject(fault, lasting);
+                }
                 Ok(())
             }
         }
@@ -203,13 +232,15 @@ const fn to_file_kind(file: DiskFile) -> FileKind {
     }
 }
 
-const fn to_io_fault(problem: IoFaultKind) -> IoFault {
-    match problem {
+/// Returns `None` for a fault that applies above the engine.
+const fn to_io_fault(problem: IoFaultKind) -> Option<IoFault> {
+    Some(match problem {
         IoFaultKind::Full => IoFault::Full,
         IoFaultKind::NearlyFull => IoFault::NearlyFull,
         IoFaultKind::ReadErrors => IoFault::ReadErrors,
         IoFaultKind::WriteErrors => IoFault::WriteErrors,
         IoFaultKind::SyncErrors => IoFault::SyncErrors,
         IoFaultKind::Stall => IoFault::Stall,
-    }
+        IoFaultKind::SlowReads(_) => return None,
+    })
 }

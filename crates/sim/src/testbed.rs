@@ -395,13 +395,8 @@ impl Testbed {
 
     /// Applies `fault` to a node's disk. Returns false if the disks cannot fail.
     pub(crate) fn disk_fault(&mut self, node: &str, fault: DiskFault) -> Result<bool, ClusterError> {
-        let TestbedKind::Simulated { disks: Disks { kind: DiskKind::Faulty(disks), .. }, .. } =
-            &mut self.kind
-        else {
-            return Ok(false);
-        };
-        disks.apply(node, fault).map_err(|source| ClusterError::Disk { member: node.to_owned(), source })?;
-        Ok(true)
+        let TestbedKind::Simulated { disks, .. } = &mut self.kind else { return Ok(false) };
+        disks.apply(node, fault).map_err(|source| ClusterError::Disk { member: node.to_owned(), source })
     }
 
     /// Stops the disk work of a simulated node that is crashing.

@@ -17,6 +17,7 @@ mod losses;
 mod memory;
 mod memtable;
 mod mirror;
+mod reader;
 mod scan;
 mod simulated;
 mod sstables;
@@ -38,6 +39,7 @@ pub(crate) use faulty_disk::{FaultyDisk, InjectedFault};
 pub use intercepted::{EngineInterceptor, InterceptedEngine};
 pub use losses::{KeyRange, LossReport, LostRange};
 pub use memory::MemoryEngine;
+pub use reader::{DiskReader, EngineRead, ReadKind};
 pub use scan::{RecordPage, ScanLimit, ScanPage};
 use serde::{Deserialize, Serialize};
 pub use simulated::{CorruptedRecords, CorruptionKind, FileKind, IoFault, SimulatedDisk};
@@ -210,6 +212,11 @@ pub trait Engine: Send + Sync + Debug {
         records: usize,
     ) -> Result<RecordPage, ReadError> {
         scan::join_pages(from, records, |from, limit| self.scan_page(family, from, to, limit))
+    }
+
+    /// Returns the interface for prefetching, or `None` if reads never wait for a disk.
+    fn reader(&self) -> Option<&dyn DiskReader> {
+        None
     }
 
     /// Admission control: checks whether the engine accepts another batch now.
@@ -393,6 +400,10 @@ pub enum ReadError {
         /// The operating system's error message.
         reason: String,
     },
+    /// The read would wait for a slow disk. This error occurs only within [`ReadAttempts`](crate::ReadAttempts), which
+    /// reports the read to prefetch.
+    #[error("the read would wait for the disk")]
+    WouldBlock,
     /// The engine was closed or poisoned; see [`AdmissionError`].
     #[error(transparent)]
     Rejected(#[from] AdmissionError),

@@ -57,9 +57,10 @@ mod format;
 pub use chinwag_merkle::{ReplicaGroup, TreeKey};
 pub use engine::{
     AdmissionError, CloseError, ColumnFamily, Commit, CommitError, CorruptedRecords, CorruptionKind,
-    DiskEngine, DiskOptions, Durability, Engine, EngineHealth, EngineInterceptor, EngineOpenError,
-    EngineStatistics, FileKind, InterceptedEngine, IoFault, KeyRange, LossReport, LostRange, MemoryEngine,
-    RESTORED_FILE, ReadError, RecordPage, ScanLimit, ScanPage, SimulatedDisk, WalAppender, WriteBatch,
+    DiskEngine, DiskOptions, DiskReader, Durability, Engine, EngineHealth, EngineInterceptor,
+    EngineOpenError, EngineRead, EngineStatistics, FileKind, InterceptedEngine, IoFault, KeyRange,
+    LossReport, LostRange, MemoryEngine, RESTORED_FILE, ReadError, ReadKind, RecordPage, ScanLimit, ScanPage,
+    SimulatedDisk, WalAppender, WriteBatch,
 };
 pub use format::RecordError;
 pub use key::{BucketId, RegisterKey, StoreKey};
@@ -67,10 +68,10 @@ pub use store::{
     BucketPurge, ChangeLogOffset, ChangeLogs, ColumnFamilySize, DroppedPage, EntryScan, ExchangeSnapshot,
     ExpiredPage, ExpiredVersions, HintBacklog, IndexPage, IndexedKey, InspectedRecord, Inspection,
     InspectionFault, KeyCounts, KeyStateChange, LossRecovery, NodeGeneration, OfferResponse, PartitionPage,
-    PurgeResult, RegisterAbsence, RegisterBatch, RegisterPage, RegisterPresence, RegisterStore, ScrubStats,
-    StateExchange, StateExchangeError, StatePage, Store, StoreCounters, StoreHintError, StoreIdentity,
-    StoreMergeResult, StoreOpenError, StoreOptions, StorePutResult, StoreStatistics, StoredHint,
-    StoredLayout, VoteIntegrity, WriteError, inspect,
+    PurgeResult, ReadAttempts, RegisterAbsence, RegisterBatch, RegisterPage, RegisterPresence, RegisterStore,
+    ScrubStats, StateExchange, StateExchangeError, StatePage, Store, StoreCounters, StoreHintError,
+    StoreIdentity, StoreMergeResult, StoreOpenError, StoreOptions, StorePutResult, StoreStatistics,
+    StoredHint, StoredLayout, VoteIntegrity, WriteError, inspect,
 };
 pub use version::{
     Actor, ClientContext, Content, ContextKey, ContextTokenError, Dependencies, Dot, DotSet, Element,

@@ -23,6 +23,7 @@ mod leaf_scan;
 mod lww;
 mod merkle_forest;
 mod metadata;
+mod nonblocking;
 mod opening;
 mod ownership;
 mod purged_deletes;
@@ -52,6 +53,8 @@ pub use identity::StoreIdentity;
 pub use index::{IndexPage, IndexedKey};
 pub use inspect::{ColumnFamilySize, InspectedRecord, Inspection, InspectionFault, inspect};
 pub use leaf_scan::EntryScan;
+use nonblocking::AttemptInterceptor;
+pub use nonblocking::ReadAttempts;
 pub use opening::{StoreOpenError, StoreOptions};
 pub use ownership::DroppedPage;
 pub use reclamation::{ExpiredPage, ExpiredVersions};
@@ -65,7 +68,9 @@ pub use time_index::KeyCounts;
 pub use tombstone_gc::{NodeGeneration, PurgeResult};
 pub use vote_losses::VoteIntegrity;
 
-use crate::engine::{AdmissionError, CloseError, Commit, Engine, EngineStatistics, ReadError, WriteBatch};
+use crate::engine::{
+    AdmissionError, CloseError, Commit, Engine, EngineStatistics, InterceptedEngine, ReadError, WriteBatch,
+};
 use crate::key::StoreKey;
 use crate::version::{
     Actor, ClientContext, Content, Dot, DotSet, HlcTimestamp, KeyState, NewVersion, ReplicaClocks, WrittenAt,
@@ -82,7 +87,7 @@ const RELEASE_STEP_BYTES: u64 = 16 << 20;
 ///
 /// All methods are synchronous and short. A method that writes returns a [`Commit`]. The change is visible to
 /// every later call immediately, and durable when the commit resolves; only then may it be acknowledged. A
-/// commit need not be awaited before the next call.
+/// commit need not be awaited before the next call. A read waits for the disk, unless it runs within [`ReadAttempts`].
 ///
 /// Dropping a store without [`close`](Self::close) is equivalent to a crash: the durable state is consistent.
 #[derive(Debug)]
@@ -189,9 +194,10 @@ impl From<ReadError> for WriteError {
     fn from(error: ReadError) -> Self {
         match error {
             ReadError::Rejected(admission_error) => Self::Rejected(admission_error),
-            ReadError::Corrupt { .. } | ReadError::Salvaging { .. } | ReadError::Io { .. } => {
-                Self::Read(error)
-            }
+            ReadError::Corrupt { .. }
+            | ReadError::Salvaging { .. }
+            | ReadError::Io { .. }
+            | ReadError::WouldBlock => Self::Read(error),
         }
     }
 }
@@ -203,6 +209,8 @@ impl Store {
     /// # Errors
     /// See [`StoreOpenError`].
     pub fn open(engine: Arc<dyn Engine>, options: &StoreOptions) -> Result<Self, StoreOpenError> {
+        let engine: Arc<dyn Engine> =
+            Arc::new(InterceptedEngine { inner: engine, interceptor: Arc::new(AttemptInterceptor) });
         let inner = opening::open(&engine, options)?;
         Ok(Self { engine, inner: Mutex::new(inner) })
     }
@@ -500,6 +508,11 @@ impl Store {
             cache.evict(RELEASE_STEP_BYTES);
         }
         self.engine.release_memory();
+    }
+
+    /// Empties the key cache, so that the next access to each key reads the engine.
+    pub fn clear_cache(&self) {
+        self.lock().cache.evict(u64::MAX);
     }
 
     /// Shrinks the key cache by `bytes`, at most 16 MiB, until [`grow_cache`](Self::grow_cache) lets it grow

@@ -21,8 +21,8 @@ use chinwag_node::storage::{DiskEngine, DiskOptions, EngineOpenError, WalAppende
 use chinwag_node::{Config, ConfigError, EndpointError, Node, NodeFailure, StartError};
 use chinwag_server::kubernetes::KubernetesError;
 use chinwag_server::{
-    AddressesError, LastResolution, NodeGateway, NodeGatewayError, PersistedAddresses, ReloadableSecret,
-    Server, ShutdownError, UnreachableError,
+    AddressesError, GatewayThreads, LastResolution, NodeGateway, NodeGatewayError, PersistedAddresses,
+    ReloadableSecret, Server, ShutdownError, UnreachableError,
 };
 
 use self::buckets::BucketTableError;
@@ -272,16 +272,14 @@ impl NodeCommand {
         announce(&startup_config, &node, listener.as_ref(), &directory, is_new);
         let address = listen_address(&startup_config, &node);
         let serve = |listener| {
-            NodeGateway::start(
-                listener,
-                &node,
-                address,
-                &secret_file.secret,
-                startup_config.tls.as_ref(),
-                gateway_options,
-            )
+            let count = settings.gateway_threads.map(usize::from);
+            let threads = GatewayThreads::start(count, &node.stall_detector(), allocator::release_memory)
+                .map_err(NodeCommandError::Thread)?;
+            let tls = startup_config.tls.as_ref();
+            NodeGateway::start(listener, &node, address, &secret_file.secret, tls, gateway_options, threads)
+                .map_err(NodeCommandError::from)
         };
-        let gateway = listener.map(serve).transpose().map_err(NodeCommandError::from)?;
+        let gateway = listener.map(serve).transpose()?;
         log_if_alone(&startup_config, &node);
         let memory = MemoryGovernor::new(startup_config.limits.memory, allocator::release_memory)
             .with_huge_pages(allocator::allow_huge_pages);

@@ -328,6 +328,7 @@ fn scenario_round_trips_through_toml() {
         "crash = { node = 'a', lose_disk = true }",
         "pause = { node = 'a', for = '2s' }",
         "slow = { node = 'a', factor = 1000 }",
+        "disk = { node = 'a', fault = 'slow_reads', latency = '5ms', for = '1s' }",
         "clock_skew = { node = 'a', by = '-300ms' }",
         "clock_jump = { node = 'a', by = '1m 5s' }",
     ] {

@@ -16,7 +16,7 @@ use toml::de::DeTable;
 
 use super::{RingAction, Scenario, ScenarioAction, ScenarioError, ScenarioProblem, ScenarioStep};
 use crate::clock::ClockOffset;
-use crate::disk::{DiskFault, DiskFaultName, DiskFile, DiskSettings};
+use crate::disk::{DiskFault, DiskFaultName, DiskFile, DiskSettings, IoFaultKind};
 use crate::faults::{Bandwidth, GilbertElliott, Latency, LinkFaults, mtu, probability, travel_time};
 use crate::nemesis::Nemesis;
 use crate::selector::{ALL, NodeSelector};
@@ -272,23 +272,41 @@ struct DiskWire {
     distinct: bool,
     #[serde(rename = "for", skip_serializing_if = "Option::is_none")]
     lasting: Option<HumanDuration>,
+    /// The time of one read during `slow_reads`. The default is 1ms.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    latency: Option<HumanDuration>,
 }
 
 impl DiskWire {
     fn new(node: &str, fault: DiskFault) -> Self {
-        let plain =
-            Self { node: node.to_owned(), fault: fault.name(), file: None, distinct: false, lasting: None };
+        let plain = Self {
+            node: node.to_owned(),
+            fault: fault.name(),
+            file: None,
+            distinct: false,
+            lasting: None,
+            latency: None,
+        };
         match fault {
             DiskFault::Damage { file, distinct, .. } => Self { file: Some(file), distinct, ..plain },
+            DiskFault::Io { problem: IoFaultKind::SlowReads(latency), lasting } => {
+                Self { lasting: Some(HumanDuration(lasting)), latency: Some(HumanDuration(latency)), ..plain }
+            }
             DiskFault::Io { lasting, .. } => Self { lasting: Some(HumanDuration(lasting)), ..plain },
             DiskFault::PowerLoss | DiskFault::Snapshot | DiskFault::Rollback => plain,
         }
     }
 
     fn into_action(self) -> Result<ScenarioAction, ScenarioProblem> {
-        let Self { node, fault, file, distinct, lasting } = self;
+        let Self { node, fault, file, distinct, lasting, latency } = self;
         let duration = lasting.as_ref().map_or(Duration::ZERO, |lasting| lasting.0);
-        let fault = fault.fault(file.unwrap_or(DiskFile::Wal), distinct, duration);
+        let fault = match (fault, latency) {
+            (_, None) => fault.fault(file.unwrap_or(DiskFile::Wal), distinct, duration),
+            (DiskFaultName::SlowReads, Some(HumanDuration(latency))) => {
+                DiskFault::Io { problem: IoFaultKind::SlowReads(latency), lasting: duration }
+            }
+            (_, Some(_)) => return Err(ScenarioProblem::DiskFields("only slow_reads takes `latency`")),
+        };
         let is_corruption = matches!(fault, DiskFault::Damage { .. });
         let has_duration = matches!(fault, DiskFault::Io { .. });
         let problem = if is_corruption && file.is_none() {
@@ -298,7 +316,7 @@ impl DiskWire {
         } else if !is_corruption && (file.is_some() || distinct) {
             "only flip_bit, zero_page, truncate and delete take `file` and `distinct`"
         } else if !has_duration && lasting.is_some() {
-            "only full, read_errors, write_errors, sync_errors and stall take `for`"
+            "only full, nearly_full, read_errors, slow_reads, write_errors, sync_errors and stall take `for`"
         } else {
             return Ok(ScenarioAction::Disk { node, fault });
         };

@@ -12,6 +12,7 @@ use chinwag_protocol::stall::StallDetector;
 use hyper::http::Uri;
 use hyper::http::uri::Authority;
 use serde::Deserialize;
+use tokio::runtime::Handle;
 
 use super::limits::BODIES_BYTES_MAX;
 
@@ -39,6 +40,9 @@ pub struct GatewaySettings {
     pub is_embedded: bool,
     /// The stall detector of the node in which the gateway runs. By default, the gateway runs a detector of its own.
     pub stall_detector: Option<Arc<StallDetector>>,
+    /// The runtimes among which the connections are divided. The stall detector must watch their threads. By default, the
+    /// runtime that accepts the connections also serves them.
+    pub runtimes: Vec<Handle>,
     /// The memory for requests and responses. A gateway in a node uses that node's pool. The default has 64 MiB.
     pub memory: MemoryPool,
     /// Returns the memory that the process occupies, in bytes, if it is known.
@@ -60,6 +64,7 @@ impl GatewaySettings {
             connections_max: 512,
             is_embedded: false,
             stall_detector: None,
+            runtimes: Vec::new(),
             memory: MemoryPool::new(BODIES_BYTES_MAX),
             resident_bytes: || None,
             authorizer,

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::mem;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
@@ -139,10 +140,13 @@ impl Coordinator {
         let (targets, spares) = read_policy::fan_out(policy, purpose, &requirement, candidates, distance);
         let repair = read_policy::repair(policy, purpose, self.config.repair.read_repair);
         let client_round_trip = responder.round_trip();
+        let queue_time =
+            (deadline - responder.began()).saturating_sub(Duration::from_millis(options.timeout_ms.into()));
         let client = WaitingClient::new(responder, options, allow_fallbacks);
         let mut get = PendingGet::new(client, requirement, repair, session);
         get.purpose = purpose;
         get.client_round_trip = client_round_trip;
+        get.queue_time = queue_time;
         get.spares = spares;
         let kind = RequestKind::Get(get);
         self.begin(CoordinatedRequest { location, view, trace: options.trace, deadline, kind }, &targets);

@@ -50,7 +50,7 @@ type Queries = BTreeMap<NodeId, Vec<(usize, MissedWrites)>>;
 pub(super) struct SuspectRead {
     pub(super) bucket: Arc<Bucket>,
     pub(super) level: Consistency,
-    /// The instant at which this node started the get.
+    /// The instant at which this node received the get.
     pub(super) began: Instant,
     /// The client is assumed to have sent the get at most this long before `began`.
     pub(super) client_round_trip: Duration,

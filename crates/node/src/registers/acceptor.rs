@@ -3,6 +3,7 @@
 //! that this node may vote, and keep that from changing during the call.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use chinwag_consensus::register::{
@@ -16,11 +17,13 @@ use chinwag_storage::{
 use parking_lot::Mutex;
 
 use crate::counters::Counter;
+use crate::prefetch::Prefetcher;
 
 /// This node's acceptor state for all registers.
 #[derive(Debug)]
 pub(crate) struct RegisterAcceptor {
     pub(crate) tables: RegisterStore,
+    prefetcher: Arc<Prefetcher>,
     /// The number of empty records that have been garbage collected since the start.
     pub(crate) collected: Counter,
     /// A cache of the stored GC watermarks.
@@ -30,9 +33,10 @@ pub(crate) struct RegisterAcceptor {
 }
 
 impl RegisterAcceptor {
-    pub(super) fn new(tables: RegisterStore) -> Self {
+    pub(super) fn new(tables: RegisterStore, prefetcher: Arc<Prefetcher>) -> Self {
         Self {
             tables,
+            prefetcher,
             collected: Counter::default(),
             gc_watermarks: Mutex::default(),
             gc_candidates: Mutex::default(),
@@ -113,7 +117,7 @@ impl RegisterAcceptor {
     ) -> Result<(), WriteError> {
         let mut after = None;
         loop {
-            let (page, ..) = self.page(group, after)?;
+            let (page, ..) = self.prefetcher.run(|| self.page(group, after.clone())).await?;
             let raise = |(key, record)| Some((key, register::raise_version(&record, version, epoch)?));
             let raised = page.records.into_iter().filter_map(raise).collect();
             // After a failed commit the store rejects every later write, including the one that lets this
@@ -136,7 +140,10 @@ impl RegisterAcceptor {
         only_corrupt: bool,
     ) -> Result<(), WriteError> {
         loop {
-            let (next, commit) = self.tables.drop_page(group, after, until, only_corrupt)?;
+            let (next, commit) = self
+                .prefetcher
+                .run(|| self.tables.drop_page(group, after.clone(), until, only_corrupt))
+                .await?;
             after = next;
             if after.is_none() {
                 return Ok(());
@@ -189,6 +196,11 @@ impl RegisterAcceptor {
         } else if absence(before, old_value.as_ref()).is_some() {
             batch.set_absence(key, None);
         }
+    }
+
+    /// Prefetches the record of a register on which this node is about to propose for a background task.
+    pub(super) async fn prefetch(&self, key: &RegisterKey) {
+        self.prefetcher.load(self.tables.slow_reads([key])).await;
     }
 
     fn gc_watermark(&self, group: ReplicaGroup) -> Result<GcWatermark, ReadError> {

@@ -66,7 +66,11 @@ async fn collect_group(
         if 2 * reachable <= acceptors.len() {
             return Ok(false);
         }
-        let page = registers.acceptor.tables.absences(group, after)?;
+        let page = registers
+            .context
+            .prefetcher
+            .run(|| registers.acceptor.tables.absences(group, after.clone()))
+            .await?;
         is_clean &= page.records.is_empty();
         *examined = examined.saturating_add(page.records.len().try_into().unwrap_or(u32::MAX));
         let now_ms = registers.context.cluster_time.now_ms();
@@ -83,7 +87,7 @@ async fn collect_group(
         };
         let due = page.records.iter().filter_map(|(key, absence)| Some((key, due_operation(*absence)?)));
         for batch in Vec::from_iter(due).chunks(CONCURRENT_MAX) {
-            join_all(batch.iter().map(|(key, operation)| start(registers, key, operation.clone()))).await;
+            join_all(batch.iter().map(|(key, operation)| propose(registers, key, operation.clone()))).await;
         }
         after = page.next;
         if after.is_none() {
@@ -93,13 +97,14 @@ async fn collect_group(
     }
 }
 
-fn start(
+async fn propose(
     registers: &RegisterService,
     key: &RegisterKey,
     operation: RegisterOperation,
-) -> oneshot::Receiver<ProposerResult> {
+) -> Option<ProposerResult> {
+    registers.acceptor.prefetch(key).await;
     let (sender, receiver) = oneshot::channel();
     let deadline = Instant::now() + PEER_TIMEOUT;
     registers.paxos.propose(key.clone(), operation, deadline, |result| drop(sender.send(result)));
-    receiver
+    receiver.await.ok()
 }

@@ -176,6 +176,7 @@ impl PaxosDriver {
         key: RegisterKey,
         operation: RegisterOperation,
     ) -> Option<RegisterOutcome> {
+        self.acceptor.prefetch(&key).await;
         let (sender, receiver) = oneshot::channel();
         let deadline = OperationDeadline::Transfer(self.origin.elapsed() + TRANSFER_RETRY_TIME);
         let completion = Completion(Box::new(|result| drop(sender.send(result))));

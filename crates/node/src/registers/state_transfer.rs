@@ -205,7 +205,12 @@ async fn transfer_group(
     loop {
         let fetches = sources.iter().map(|&source| fetch_page(registers, pending, source, after.clone()));
         let mut pages: BTreeMap<_, _> = sources.iter().copied().zip(try_join_all(fetches).await?).collect();
-        let own = acceptor.page(group, after.clone()).map_err(WriteError::from)?;
+        let own = registers
+            .context
+            .prefetcher
+            .run(|| acceptor.page(group, after.clone()))
+            .await
+            .map_err(WriteError::from)?;
         pages.insert(me, to_response(status, own));
         let until = pages.values().filter_map(|fetched| fetched.page.next.clone()).min();
         let copies = pages.iter().map(|(&id, fetched)| {
@@ -327,10 +332,12 @@ pub(crate) async fn serve(
     epoch_tag: EpochTag,
     after: Option<Bytes>,
 ) -> PeerResponse {
-    let fetched = match registers
-        .topology
-        .as_transfer_source(group, epoch_tag, || registers.acceptor.page(group, after))
-    {
+    let read = || {
+        registers
+            .topology
+            .as_transfer_source(group, epoch_tag, || registers.acceptor.page(group, after.clone()))
+    };
+    let fetched = match registers.context.prefetcher.run(read).await {
         Ok((status, Ok(page))) => to_response(status, page),
         Ok((_, Err(error))) => return PeerResponse::Failed(error.to_string()),
         Err(rejection) => return rejection.into(),

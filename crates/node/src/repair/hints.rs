@@ -9,7 +9,6 @@
 //! that write.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -339,12 +338,15 @@ pub(crate) async fn handle_delivery(
     let handler = ReplicaHandler::new(repair.peers.clone(), repair.topology.clone(), repair.replica.clone());
     let mut responses = Vec::with_capacity(hints.len());
     let write = |(key, state): &Hint| {
+        repair.store.require_keys([key])?;
         let (sender, response) = oneshot::channel();
         handler.handle_write(key, epoch_tag, state, None, None, move |response| drop(sender.send(response)));
         responses.push(response);
-        Ok::<_, Infallible>(())
+        Ok::<_, ReadError>(())
     };
-    let Ok(()) = repair.context.background.try_for_each(hints, write).await;
+    if let Err(error) = repair.context.background.try_for_each(hints, write).await {
+        return PeerResponse::Failed(error.to_string());
+    }
     let mut is_stored = Vec::with_capacity(hints.len());
     for response in responses {
         match response.await {

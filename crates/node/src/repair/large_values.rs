@@ -123,7 +123,7 @@ impl ExchangeContext {
             _ => return Err(ExchangeError::UnexpectedFrame),
         };
         states.retain(|_| is_wanted.next() != Some(false));
-        let packed = background.run(|| page::pack(states)).await?;
+        let packed = background.run_once(|| page::pack(states)).await?;
         if received_bytes > 0
             && packed.get(..received_bytes).is_none_or(|part| self.part_hash(part) != received_hash)
         {

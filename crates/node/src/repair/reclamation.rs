@@ -101,6 +101,7 @@ async fn reclaim_group(repair: &RepairService, group: ReplicaGroup) -> Result<()
         let reclaim = || {
             // The replicas may have changed or restarted during the requests.
             let Some(generations) = repair.other_primary_generations(group) else { return Ok(()) };
+            repair.store.require_keys(page.iter().map(|versions| &versions.key))?;
             for (_, versions) in page.iter().enumerate().filter(|(index, _)| is_confirmed(*index)) {
                 let is_purged =
                     repair.store.reclaim_expired(versions, &generations, horizon_ms, |state| {
@@ -123,6 +124,10 @@ pub(crate) async fn handle_query(
     epoch_tag: EpochTag,
     query: ReclamationQuery,
 ) -> PeerResponse {
+    if let ReclamationQuery::ConfirmExpiry { versions, .. } = &query {
+        let keys = || versions.iter().map(|versions| &versions.key);
+        repair.context.prefetcher.run(|| repair.store.require_keys(keys())).await.ok();
+    }
     if repair.peers.view().epoch_tag(group) != epoch_tag {
         return PeerResponse::EpochMismatch;
     }

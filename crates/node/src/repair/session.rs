@@ -119,7 +119,7 @@ impl<'a> ExchangeSession<'a> {
     /// Adds the page that `read` returns to the current offer. Returns the cursor of the next page.
     async fn offer_page(
         &mut self,
-        read: impl FnOnce(&StateExchange, &Store) -> Result<StatePage, StateExchangeError>,
+        mut read: impl FnMut(&StateExchange, &Store) -> Result<StatePage, StateExchangeError>,
     ) -> Result<Option<StoreKey>, ExchangeError> {
         let read_and_pack = || {
             let StatePage { states, next } = read(&self.state_exchange, &self.shared.store)?;

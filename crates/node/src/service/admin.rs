@@ -39,7 +39,7 @@ impl NodeService {
         let Some((next, partitions_at_risk, reports)) = planned else { return Ok(RebalancePlan::default()) };
         let usage = reports.into_keys().map(|node| async move {
             if node == self.peers.me {
-                return Some(self.storage_usage());
+                return Some(self.storage_usage().await);
             }
             timeout(PEER_TIMEOUT, self.peers.storage_usage(node)).await.ok()?.ok()
         });
@@ -84,12 +84,18 @@ impl NodeService {
     }
 
     /// Returns this node's key counts and mean key size.
-    pub(super) fn storage_usage(&self) -> StorageUsage {
+    pub(super) async fn storage_usage(&self) -> StorageUsage {
         let groups = self.store.groups_with_data();
         let sampled = groups.iter().step_by(groups.len() / SAMPLE_SIZE + 1);
-        let pages = sampled.filter_map(|&group| self.store.states_of(group, None, SAMPLE_SIZE).ok());
+        let sample = |&group| {
+            self.context.prefetcher.run(move || {
+                let page = self.store.states_of(group, None, SAMPLE_SIZE).unwrap_or_default();
+                (page.states.len() as u64, page.bytes())
+            })
+        };
+        let sizes = join_all(sampled.map(sample)).await;
         let (keys, bytes) =
-            pages.fold((0, 0), |(keys, bytes), page| (keys + page.states.len() as u64, bytes + page.bytes()));
+            sizes.into_iter().fold((0, 0), |total, page| (total.0 + page.0, total.1 + page.1));
         StorageUsage {
             keys: groups.into_iter().map(|group| (group, self.store.keys_in(group))).collect(),
             bytes_per_key: bytes / keys.max(1),

@@ -24,6 +24,7 @@ use chinwag_storage::{
 use futures_util::future::try_join_all;
 use rand::RngExt;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::NodeService;
 use crate::background::KEYS_PER_PAGE;
@@ -155,8 +156,9 @@ impl NodeService {
     ) -> Result<ScanResponse, ReadError> {
         let group = self.group_of(bucket, partition);
         if bucket.kind.has_registers() {
-            let keys = self.registers.stored_keys(group, bucket_id(bucket), &after.unwrap_or_default())?;
-            return Ok(ScanResponse::Index(keys));
+            let after = after.unwrap_or_default();
+            let read = || self.registers.stored_keys(group, bucket_id(bucket), &after);
+            return self.context.prefetcher.run(read).await.map(ScanResponse::Index);
         }
         let id = bucket_id(bucket);
         let after =
@@ -222,8 +224,9 @@ impl NodeService {
                      cluster",
                 )
         })?;
+        self.context.prefetcher.load(self.slow_reads(&location)).await;
         let (sender, receiver) = oneshot::channel();
-        let reply = self.listeners.in_process_reply(sender);
+        let reply = self.listeners.in_process_reply(sender, Instant::now());
         let responder = Responder::Put { reply, is_delete: false };
         self.coordinator.import(location, Arc::new(state), first_dot, responder);
         match receiver.await {

@@ -270,6 +270,8 @@ impl NodeService {
             return PeerResponse::EpochMismatch;
         }
         match self.scan_local(&view, bucket, scan).await {
+            // The scan may have waited for the disk.
+            _ if epoch_tag != self.peers.view().configuration.id().epoch_tag() => PeerResponse::EpochMismatch,
             Ok((scanned, incomplete)) => PeerResponse::Scanned(Box::new(scanned), incomplete),
             Err(error) => PeerResponse::Failed(error.to_string()),
         }
@@ -289,13 +291,9 @@ impl NodeService {
                 ScanResponse::Index(self.scan_index(id, &prefix, &after, limit.min(PAGE_KEYS_MAX)).await?)
             }
             ScanRequest::ChangeLog { keys, after, reader } => {
-                let excerpt = self.watches.read(
-                    id,
-                    &keys,
-                    after,
-                    view.members.contains_key(&reader).then_some(reader),
-                )?;
-                ScanResponse::ChangeLog(excerpt)
+                let reader = view.members.contains_key(&reader).then_some(reader);
+                let read = || self.watches.read(id, &keys, after, reader);
+                ScanResponse::ChangeLog(self.context.prefetcher.run(read).await?)
             }
             ScanRequest::Versions(keys) => self.scan_versions(&keys).await?,
             ScanRequest::Partition { partition, after, known_hash, .. } => {

@@ -25,7 +25,7 @@ impl NodeService {
         let list = |after: &[u8], limit| {
             self.store.list(bucket, prefix, after, limit, self.context.cluster_time.now_ms())
         };
-        let IndexPage { mut keys, mut next } = list(after, limit)?;
+        let IndexPage { mut keys, mut next } = self.context.prefetcher.run(|| list(after, limit)).await?;
         for _ in 0..SKIPPING_STEPS_MAX {
             let Some(after) = next.as_ref().filter(|_| keys.len() < limit) else { break };
             let page = self.context.background.run(|| list(after, limit - keys.len())).await?;

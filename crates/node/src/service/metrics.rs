@@ -320,6 +320,12 @@ fn caches_and_engine(service: &NodeService, metrics: &mut Vec<Metric>) {
     let lookups =
         lookups.map(|(cache, result, count)| sample(&[("cache", cache), ("result", result)], count));
     metrics.push(catalog::STORAGE_CACHE_LOOKUPS.with_samples(lookups.into()));
+    let prefetcher = &service.context.prefetcher;
+    metrics.push(
+        catalog::STORAGE_READ_WAIT
+            .with_value(u64::try_from(prefetcher.blocked_time().as_millis()).unwrap_or(u64::MAX)),
+    );
+    metrics.push(catalog::STORAGE_WAITING_REQUESTS.with_value(prefetcher.parked() as u64));
     metrics.push(catalog::STORAGE_FLUSHES.with_value(engine.flushes));
     metrics.push(catalog::STORAGE_COMPACTIONS.with_value(engine.compactions));
     metrics.push(catalog::STORAGE_LEVEL0_FILES.with_value(engine.level0_files));

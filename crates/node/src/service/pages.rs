@@ -30,7 +30,7 @@ impl NodeService {
     /// Returns one page of a dump, which lists the node's records in order and then its hints.
     pub(super) async fn dump(&self, after: Option<Bytes>) -> Result<DumpPage, ErrorResponse> {
         let cursor = read_cursor(after)?;
-        after_salvage(|| self.dump_page(cursor.clone())).await
+        after_salvage(|| self.context.prefetcher.run(|| self.dump_page(cursor.clone()))).await
     }
 
     fn dump_page(&self, cursor: Option<DumpCursor>) -> Result<DumpPage, ReadError> {
@@ -76,10 +76,12 @@ impl NodeService {
 
 /// Calls `read`, and again while it fails because a corrupt file is being salvaged, for up to
 /// [`SALVAGE_TIMEOUT`].
-async fn after_salvage<T>(read: impl Fn() -> Result<T, ReadError>) -> Result<T, ErrorResponse> {
+async fn after_salvage<T, F: Future<Output = Result<T, ReadError>>>(
+    read: impl Fn() -> F,
+) -> Result<T, ErrorResponse> {
     let deadline = Instant::now() + SALVAGE_TIMEOUT;
     loop {
-        match read() {
+        match read().await {
             Err(ReadError::Salvaging { .. }) if Instant::now() < deadline => sleep(SALVAGE_POLL).await,
             result => return result.map_err(|error| ErrorResponse::internal(error.to_string())),
         }

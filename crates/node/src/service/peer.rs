@@ -6,8 +6,9 @@ use std::vec::Drain;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
+use chinwag_protocol::frame::Frame;
 use chinwag_protocol::socket::canonical;
-use chinwag_protocol::wire::PutRequest;
+use chinwag_protocol::wire::{ErrorResponse, PutRequest};
 use chinwag_topology::EpochTag;
 use futures_util::StreamExt as _;
 use tokio::time::Instant;
@@ -19,10 +20,11 @@ use crate::cluster::time_sync;
 use crate::cluster::wire::{PeerRequest, PeerResponse, ScanRequest};
 use crate::coordinator::StalenessCounts;
 use crate::coordinator::outcomes::Responder;
+use crate::prefetch::ParkedRequest;
 use crate::registers::state_transfer;
 use crate::repair::{anti_entropy, hints, reclamation};
 use crate::reply::{ReplyBatch, ReplyHandle};
-use crate::transport::admission::QueuePosition;
+use crate::transport::admission::{QueuePosition, REQUEST_OVERHEAD_BYTES};
 use crate::transport::inbox::ReceivedRequest;
 
 /// A full queue of large responses delays a peer's further requests until one of those responses has waited this long.
@@ -41,39 +43,78 @@ impl NodeService {
         self.peers.rpcs_received.add(batch.len() as u64);
         let now = Instant::now();
         let mut admitted = Vec::with_capacity(batch.len());
-        for ReceivedRequest { frame, arrived_at, .. } in batch {
+        for received in batch {
+            let ReceivedRequest { ref frame, arrived_at, .. } = received;
             let request = replies.decode(&frame.body)?;
-            let position = QueuePosition { waited: now - arrived_at, ahead: admitted.len() };
+            let position = QueuePosition::new(now - arrived_at, admitted.len());
             match self.overload_response(&request, position) {
-                None => admitted.push((frame.call, request, arrived_at)),
+                None => admitted.push((request, received)),
                 Some(rejection) => replies.stream.send_error(frame.call, &rejection),
             }
         }
         let mut simulated_service = self.listeners.admission.simulate_service(admitted.len());
-        if let count @ 1.. = admitted.iter().filter(|(_, request, _)| request.is_foreground()).count() {
+        if let count @ 1.. = admitted.iter().filter(|(request, _)| request.is_foreground()).count() {
             self.context.foreground_load.record_requests(count as u64, now);
         }
-        for (call, request, arrived_at) in admitted {
+        for (request, received) in admitted {
             simulated_service.next().await;
             replies.stream.frames.wait_for_large_capacity(BACKPRESSURE_MAX).await;
-            self.dispatch_peer_request(request, call, arrived_at, &mut replies);
+            let call = received.frame.call;
+            match self.park_peer_request(&request) {
+                None => self.dispatch_peer_request(request, call, received.arrived_at, &mut replies),
+                Some(parked) => self.dispatch_after_prefetch(request, &received, parked, replies.defer(call)),
+            }
         }
         Some(())
     }
 
+    /// Dispatches a request that waits for the disk, or rejects it if the node lacks the time or the memory.
+    fn dispatch_after_prefetch(
+        self: &Arc<Self>,
+        request: PeerRequest,
+        received: &ReceivedRequest,
+        parked: ParkedRequest,
+        mut reply: ReplyHandle,
+    ) {
+        let ReceivedRequest { frame: Frame { call, ref body }, arrived_at, .. } = *received;
+        let timeout_ms = match &request {
+            PeerRequest::Coordinate(put, ..) => Some(put.options.timeout_ms),
+            _ => None,
+        };
+        reply.memory = reply.stream.memory.try_reserve(REQUEST_OVERHEAD_BYTES + body.len());
+        let has_memory = reply.memory.is_some();
+        let resume = move |node: &Arc<Self>, waited: Result<(), ErrorResponse>| match waited {
+            Ok(()) => {
+                if let Some(mut replies) = reply.take_batch(&node.listeners.request_tasks) {
+                    node.dispatch_peer_request(request, call, arrived_at, &mut replies);
+                }
+            }
+            Err(error) if timeout_ms.is_some() => respond(reply, &PeerResponse::Coordinated(Err(error))),
+            Err(error) => respond(reply, &PeerResponse::Failed(error.message)),
+        };
+        if has_memory {
+            self.resume_after_prefetch(parked, arrived_at, timeout_ms, resume);
+        } else {
+            resume(self, Err(self.listeners.admission.reject_for_disk(timeout_ms.is_some())));
+        }
+    }
+
     /// Returns the rejection of a request that would wait too long. The number of background requests does not grow with
     /// the clients' load, so those are always served.
-    fn overload_response(&self, request: &PeerRequest, position: QueuePosition) -> Option<PeerResponse> {
+    fn overload_response(&self, request: &PeerRequest, mut position: QueuePosition) -> Option<PeerResponse> {
         let admission = &self.listeners.admission;
         let has_deadline = match request {
             PeerRequest::Coordinate(PutRequest { options, .. }, ..) => {
                 let admitted = admission.check_backlog(Some(options.timeout_ms), position);
                 return admitted.err().map(|error| PeerResponse::Coordinated(Err(error)));
             }
-            PeerRequest::Scan { scan, .. } => !matches!(scan, ScanRequest::Partition { .. }),
+            PeerRequest::Scan { scan, .. } => {
+                position.disk_backlog = self.context.prefetcher.step_backlog();
+                !matches!(scan, ScanRequest::Partition { .. })
+            }
             _ => request.is_foreground(),
         };
-        (has_deadline && !admission.admits_replica_request(position))
+        (has_deadline && !admission.admits(None, position))
             .then(|| PeerResponse::failed("the replica is overloaded"))
     }
 
@@ -193,7 +234,8 @@ impl NodeService {
             }),
             PeerRequest::Settings => send(PeerResponse::Settings(self.settings())),
             PeerRequest::RespReport => send(PeerResponse::RespReport(self.resp_report())),
-            PeerRequest::StorageUsage => send(PeerResponse::StorageUsage(self.storage_usage())),
+            PeerRequest::StorageUsage => self
+                .spawn_handler(reply(), async |node| PeerResponse::StorageUsage(node.storage_usage().await)),
         }
     }
 
@@ -249,7 +291,7 @@ impl NodeService {
         match self.replica_handler.write_rejection(put.mutation.is_delete()) {
             _ if !epoch_matches => respond(reply, &PeerResponse::EpochMismatch),
             Some(rejection) => respond(reply, &rejection),
-            None => self.coordinator.put(put, Responder::Peer { reply, forwarder, began: Instant::now() }),
+            None => self.coordinator.put(put, Responder::Peer { reply, forwarder, began: arrived_at }),
         }
     }
 

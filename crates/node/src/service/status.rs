@@ -133,7 +133,7 @@ impl NodeService {
         }
         let requests = reports.keys().map(|&node| async move {
             if node == self.peers.me {
-                return Some((node, self.storage_usage()));
+                return Some((node, self.storage_usage().await));
             }
             Some((node, timeout(DETAILS_TIMEOUT, self.peers.storage_usage(node)).await.ok()?.ok()?))
         });

@@ -156,7 +156,7 @@ impl NodeService {
     pub(crate) async fn record_expiries(self: Arc<Self>) {
         let recording = async {
             loop {
-                match self.record_some_expiries() {
+                match self.record_some_expiries().await {
                     Ok(true) => tokio::task::yield_now().await,
                     Ok(false) => sleep(EXPIRY_INTERVAL).await,
                     Err(error) => {
@@ -170,13 +170,17 @@ impl NodeService {
     }
 
     /// Returns true if there is more to do at once.
-    fn record_some_expiries(&self) -> Result<bool, WriteError> {
+    async fn record_some_expiries(&self) -> Result<bool, WriteError> {
         let mut has_more =
             self.store.record_expiries(self.context.cluster_time.now_ms().saturating_sub(EXPIRY_DELAY_MS))?;
         for bucket in
             self.peers.view().configuration.buckets().iter().filter(|bucket| !bucket.kind.has_registers())
         {
-            has_more |= self.store.schedule_stored_expiries(bucket_id(bucket))?;
+            has_more |= self
+                .context
+                .prefetcher
+                .run(|| self.store.schedule_stored_expiries(bucket_id(bucket)))
+                .await?;
         }
         Ok(has_more)
     }

@@ -23,13 +23,13 @@ use crate::transport::endpoint::CLIENT_WINDOW_BYTES;
 
 /// The longest wait of a replica's read or write, whose deadline the replica does not know. Clients are rejected before
 /// the node's backlog exceeds this time, because a replica request belongs to work that has already begun.
-const BACKLOG_MAX: Duration = Duration::from_secs(2);
+pub(crate) const BACKLOG_MAX: Duration = Duration::from_secs(2);
 /// How long a backlog counts as standing after the last rejection.
 const SHEDDING_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of copies of a value that exist in memory while its request is in flight.
 const VALUE_COPIES: usize = 4;
 /// The memory of a request in flight, apart from its values.
-const REQUEST_OVERHEAD_BYTES: usize = 1 << 10;
+pub(crate) const REQUEST_OVERHEAD_BYTES: usize = 1 << 10;
 /// A node accepts one QUIC connection of a client for this much of its memory limit.
 const MEMORY_PER_CONNECTION: u64 = 64 << 10;
 
@@ -57,6 +57,14 @@ pub(crate) struct QueuePosition {
     pub(crate) waited: Duration,
     /// The number of earlier requests of the same batch that will be served.
     pub(crate) ahead: usize,
+    /// How long the request would wait for earlier reads of the disk.
+    pub(crate) disk_backlog: Duration,
+}
+
+impl QueuePosition {
+    pub(crate) const fn new(waited: Duration, ahead: usize) -> Self {
+        Self { waited, ahead, disk_backlog: Duration::ZERO }
+    }
 }
 
 impl AdmissionControl {
@@ -94,35 +102,33 @@ impl AdmissionControl {
         timeout_ms: Option<u32>,
         position: QueuePosition,
     ) -> Result<(), ErrorResponse> {
-        let Some(timeout_ms) = timeout_ms else { return Ok(()) };
-        let limit = Duration::from_millis(timeout_ms.into()) / 2;
-        let backlog = self.backlog(position);
-        let wait = position.waited + backlog;
-        let exceeds = |divisor| wait > limit / divisor || backlog > BACKLOG_MAX / divisor;
-        let is_shedding = || self.last_shed.lock().is_some_and(|at| at.elapsed() < SHEDDING_INTERVAL);
-        if !(exceeds(4) && (exceeds(1) || is_shedding())) {
+        if timeout_ms.is_none() || self.admits(timeout_ms, position) {
             return Ok(());
         }
-        *self.last_shed.lock() = Some(Instant::now());
-        Err(self.reject(format!(
-            "this node has more requests than it can serve, and is {} ms behind",
-            wait.as_millis()
-        )))
+        let wait_ms = (position.waited + self.backlog(position)).as_millis();
+        Err(self.reject(format!("this node has more requests than it can serve, and is {wait_ms} ms behind")))
     }
 
-    /// Returns true unless a replica's read or write would wait too long.
-    pub(crate) fn admits_replica_request(&self, position: QueuePosition) -> bool {
-        let is_admitted = position.waited + self.backlog(position) <= BACKLOG_MAX;
+    /// Returns true unless a request would wait too long. `timeout_ms` is `None` for a replica's read or write.
+    pub(crate) fn admits(&self, timeout_ms: Option<u32>, position: QueuePosition) -> bool {
+        let backlog = self.backlog(position);
+        let wait = position.waited + backlog;
+        let is_admitted = timeout_ms.map_or(wait <= BACKLOG_MAX, |timeout_ms| {
+            let limit = Duration::from_millis(timeout_ms.into()) / 2;
+            let fits = |divisor| wait <= limit / divisor && backlog <= BACKLOG_MAX / divisor;
+            let is_shedding = || self.last_shed.lock().is_some_and(|at| at.elapsed() < SHEDDING_INTERVAL);
+            fits(4) || fits(1) && !is_shedding()
+        });
         if !is_admitted {
             *self.last_shed.lock() = Some(Instant::now());
         }
         is_admitted
     }
 
-    /// Returns the time for which the node's thread is busy with earlier work.
+    /// Returns the time for which the node is busy with earlier work.
     fn backlog(&self, position: QueuePosition) -> Duration {
         let simulated = self.processor.as_ref().map(|processor| processor.backlog(to_u32(position.ahead)));
-        self.stalls.standing_delay() + simulated.unwrap_or_default()
+        self.stalls.standing_delay() + simulated.unwrap_or_default() + position.disk_backlog
     }
 
     /// Returns true in a simulation in which requests take processor time.
@@ -177,7 +183,15 @@ impl AdmissionControl {
         self.reject("this connection has reached its memory limit for requests and unread responses")
     }
 
-    fn reject(&self, reason: impl Into<String>) -> ErrorResponse {
+    /// Returns the error for a request that the disk cannot serve in time. Only the request of a client is counted.
+    pub(crate) fn reject_for_disk(&self, is_client_request: bool) -> ErrorResponse {
+        self.rejected.add(is_client_request.into());
+        ErrorResponse::overloaded("this node's disk is too slow for the reads that are waiting")
+            .with_hint("retry after a short delay, or give the node more memory or a faster disk")
+    }
+
+    /// Counts a rejected request, and returns its error.
+    pub(crate) fn reject(&self, reason: impl Into<String>) -> ErrorResponse {
         self.rejected.increment();
         ErrorResponse::overloaded(reason)
             .with_hint("retry after a short delay, or send fewer requests at a time")
@@ -214,9 +228,7 @@ mod tests {
     async fn limit_is_lower_while_a_backlog_stands() {
         let admission = admission();
         let admits = |ms| {
-            admission
-                .check_backlog(Some(1000), QueuePosition { waited: Duration::from_millis(ms), ahead: 0 })
-                .is_ok()
+            admission.check_backlog(Some(1000), QueuePosition::new(Duration::from_millis(ms), 0)).is_ok()
         };
         assert_eq!([500, 501, 126, 125].map(admits), [true, false, false, true]);
         advance(SHEDDING_INTERVAL).await;

@@ -339,7 +339,7 @@ async fn admit_client_requests<S: StreamService>(
     let mut admitted = Vec::with_capacity(batch.len());
     for received in batch {
         let mut request: Request = replies.decode(&received.frame.body)?;
-        let position = QueuePosition { waited: now - received.arrived_at, ahead: admitted.len() };
+        let position = QueuePosition::new(now - received.arrived_at, admitted.len());
         let timeout_ms = request.timeout_ms_mut().copied();
         match principal.authorize(&request).and_then(|()| admission.check_backlog(timeout_ms, position)) {
             Ok(()) => admitted.push((request, received)),

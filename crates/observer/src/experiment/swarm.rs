@@ -115,7 +115,7 @@ impl SwarmRun {
             let testbed = Testbed::simulated_with(FaultTable::new(seed), disks);
             let mut cluster = Box::pin(start_cluster(&plan, testbed, seed)).await?;
             let state = SwarmState::new(plan, cluster.clients().clone());
-            let slow_nodes = SlowNodeInjector::new(&state.plan, separate_rng(seed, "slow nodes"));
+            let slow_nodes = SlowNodeInjector::new(&state.plan, seed);
             let violation = Box::pin(run(&mut cluster, &state, slow_nodes, rng)).await.err();
             Ok(state.finish(violation))
         })

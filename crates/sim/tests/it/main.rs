@@ -12,6 +12,7 @@ mod merge_siblings;
 mod networks;
 mod replication;
 mod rules;
+mod slow_disks;
 mod support;
 mod testing;
 mod upgrades;

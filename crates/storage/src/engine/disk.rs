@@ -11,6 +11,8 @@
 //! that a failed sync left only in the page cache. Corruption is repaired where a second copy exists, and
 //! reported as [`LossReport`] otherwise.
 
+mod prefetch;
+
 use std::num::NonZeroUsize;
 use std::path::Path;
 use std::sync::Arc;
@@ -20,7 +22,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 
 use super::background::{BackgroundWorkers, FlushJob, Flusher, MaintenanceQueue, PendingMaintenance};
 use super::device::{Device, SystemDevice};
@@ -28,6 +30,7 @@ use super::directory::{EngineOpenError, LockedDirectory};
 use super::garbage_collector::GarbageCollector;
 use super::losses::{KeyRange, LossReport, LostRange};
 use super::mirror::mirror_sstables;
+use super::reader::{DiskReader, ReadKind, ReadMonitor};
 use super::scan::join_pages;
 use super::sstables::{SsTables, describe_error, is_corruption};
 use super::wal::{self, FlushedState, RecoveredWal, Wal, WalBuffer, WalDirectories};
@@ -96,6 +99,9 @@ pub struct DiskEngine {
     writer: WalWriter,
     memtables: Memtables,
     durability: Durability,
+    monitor: Arc<ReadMonitor>,
+    /// Shared by the prefetches that are using `files`.
+    prefetches: Arc<RwLock<()>>,
     /// `None` once the engine is closed, so that the directory can be reopened while handles to this engine
     /// still exist.
     files: Mutex<Option<Arc<EngineFiles>>>,
@@ -281,6 +287,8 @@ impl RecoveredEngine {
                 memtables: writer.memtables(),
                 writer,
                 durability: options.durability,
+                monitor: Arc::default(),
+                prefetches: Arc::default(),
                 files: Mutex::new(Some(files)),
             },
             stepper,
@@ -297,9 +305,8 @@ impl Engine for DiskEngine {
         if let Some(memtable) = self.memtables.get(family, key)? {
             return Ok(memtable);
         }
-        files
-            .sstables
-            .get(family, key)
+        self.monitor
+            .observe_blocking(ReadKind::Lookup, || files.sstables.get(family, key))
             .inspect_err(|error| files.schedule_salvage(error, || KeyRange::single(key)))
     }
 
@@ -317,11 +324,15 @@ impl Engine for DiskEngine {
         // The memtables are read first, so a record that is flushed meanwhile is still found in the SSTables.
         let MemtablePage { changes, next } = self.memtables.range(family, from, to, limit)?;
         let keys = KeyRange::new(from, next.as_deref().or(to));
-        let page = files
-            .sstables
-            .scan_page(family, &keys, changes, limit)
+        let page = self
+            .monitor
+            .observe_blocking(ReadKind::Scan, || files.sstables.scan_page(family, &keys, changes, limit))
             .inspect_err(|error| files.schedule_salvage(error, || keys))?;
         Ok(ScanPage { next: page.next.or(next), ..page })
+    }
+
+    fn reader(&self) -> Option<&dyn DiskReader> {
+        Some(self)
     }
 
     fn admit(&self) -> Result<(), AdmissionError> {
@@ -394,6 +405,7 @@ impl Engine for DiskEngine {
     fn close(&self) -> Result<(), CloseError> {
         let outcome = self.writer.close();
         drop(self.files.lock().take());
+        self.wait_for_prefetches();
         outcome
     }
 }

@@ -1,4 +1,4 @@
-//! A storage engine that wraps another engine, so that a simulation or a test can change parts of its behavior.
+//! A storage engine that wraps another engine, so that the store, a simulation or a test can change parts of its behavior.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{
-    AdmissionError, CloseError, ColumnFamily, Commit, Durability, Engine, EngineHealth, EngineStatistics,
-    LossReport, ReadError, ScanLimit, ScanPage, WriteBatch,
+    AdmissionError, CloseError, ColumnFamily, Commit, DiskReader, Durability, Engine, EngineHealth,
+    EngineRead, EngineStatistics, LossReport, ReadError, ScanLimit, ScanPage, WriteBatch,
 };
 
 /// The behavior that an [`InterceptedEngine`] changes. The default methods change nothing.
@@ -17,13 +17,16 @@ pub trait EngineInterceptor: Debug + Send + Sync {
         inner.commit(batch)
     }
 
-    /// Returns the error with which a get fails. `None` lets the inner engine respond.
-    fn get_error(&self, _family: ColumnFamily) -> Option<ReadError> {
-        None
+    /// Runs before each read of `inner`.
+    ///
+    /// # Errors
+    /// Returns the error with which the read must fail.
+    fn check_read(&self, _inner: &dyn Engine, _read: EngineRead<&[u8]>) -> Result<(), ReadError> {
+        Ok(())
     }
 
-    /// Returns the error with which a scan fails. `None` lets the inner engine respond.
-    fn scan_error(&self, _family: ColumnFamily) -> Option<ReadError> {
+    /// Returns the interface for prefetching. `None` selects that of the inner engine.
+    fn reader(&self) -> Option<&dyn DiskReader> {
         None
     }
 
@@ -59,7 +62,8 @@ pub struct InterceptedEngine {
 
 impl Engine for InterceptedEngine {
     fn get(&self, family: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
-        self.interceptor.get_error(family).map_or_else(|| self.inner.get(family, key), Err)
+        self.interceptor.check_read(&*self.inner, EngineRead::lookup(family, key))?;
+        self.inner.get(family, key)
     }
 
     fn scan_page(
@@ -69,13 +73,17 @@ impl Engine for InterceptedEngine {
         to: Option<&[u8]>,
         limit: ScanLimit,
     ) -> Result<ScanPage, ReadError> {
-        if let Some(error) = self.interceptor.scan_error(family) {
-            Err(error)
-        } else if self.interceptor.hides(family) {
+        self.interceptor
+            .check_read(&*self.inner, EngineRead { family, key: from, scan: Some((to, limit)) })?;
+        if self.interceptor.hides(family) {
             Ok(ScanPage::default())
         } else {
             self.inner.scan_page(family, from, to, limit)
         }
+    }
+
+    fn reader(&self) -> Option<&dyn DiskReader> {
+        self.interceptor.reader().or_else(|| self.inner.reader())
     }
 
     fn admit(&self) -> Result<(), AdmissionError> {

@@ -30,8 +30,8 @@ use super::files::if_present;
 use super::sstables::describe_error;
 use super::writer::WriterStep;
 use super::{
-    ColumnFamily, DiskEngine, DiskOptions, Engine, EngineInterceptor, EngineOpenError, InterceptedEngine,
-    ReadError,
+    ColumnFamily, DiskEngine, DiskOptions, Engine, EngineInterceptor, EngineOpenError, EngineRead,
+    InterceptedEngine, ReadError,
 };
 
 /// The unit in which unsynced data reaches the disk, or does not.
@@ -397,13 +397,16 @@ impl SimulatedEngine {
 }
 
 impl EngineInterceptor for SimulatedEngine {
-    fn get_error(&self, family: ColumnFamily) -> Option<ReadError> {
+    fn check_read(
+        &self,
+        _inner: &dyn Engine,
+        EngineRead { family, scan, .. }: EngineRead<&[u8]>,
+    ) -> Result<(), ReadError> {
         // The engine serves metadata from memory.
-        if family == ColumnFamily::Meta { None } else { self.scan_error(family) }
-    }
-
-    fn scan_error(&self, family: ColumnFamily) -> Option<ReadError> {
-        self.device.check_read().err().map(|error| ReadError::Io { family, reason: error.to_string() })
+        if family == ColumnFamily::Meta && scan.is_none() {
+            return Ok(());
+        }
+        self.device.check_read().map_err(|error| ReadError::Io { family, reason: error.to_string() })
     }
 
     fn closed(&self) {

@@ -70,7 +70,8 @@ pub(super) struct SsTables {
     /// Shared by flushes and compactions, and held exclusively by salvage and while the tree is reopened.
     maintenance: RwLock<()>,
     inventory: Mutex<SsTableInventory>,
-    /// Locked during each read, so that no file is replaced meanwhile.
+    /// Locked during each read, so that no file is replaced meanwhile. The engine's caller locks it recursively, and so
+    /// does not wait behind a writer that waits for a prefetch.
     current: RwLock<CurrentTree>,
     flushes: AtomicU64,
     compactions: AtomicU64,
@@ -129,9 +130,19 @@ impl SsTables {
     }
 
     pub(super) fn get(&self, family: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
-        let current = self.current.read();
+        let current = self.current.read_recursive();
         current.check_readable(family, |lost| lost.contains(key))?;
         current.get(&prefixed_key(family, key)).map_err(|error| read_error(family, &error))
+    }
+
+    /// Returns false if the key ranges and filters in memory show that no file has the key.
+    pub(super) fn may_contain(&self, family: ColumnFamily, key: &[u8]) -> bool {
+        runs::may_contain(&self.current.read_recursive().runs, &prefixed_key(family, key))
+    }
+
+    /// Waits for any change of the files, which overlapping prefetches could otherwise delay forever.
+    pub(super) fn begin_prefetch(&self) -> impl Drop {
+        self.current.read()
     }
 
     /// Returns one page of the records of `family` in `keys`, overlaid with the memtables' `changes` in that range.
@@ -142,7 +153,7 @@ impl SsTables {
         changes: Vec<(Bytes, Option<Bytes>)>,
         limit: ScanLimit,
     ) -> Result<ScanPage, ReadError> {
-        let current = self.current.read();
+        let current = self.current.read_recursive();
         current.check_readable(family, |lost| lost.overlaps(keys))?;
         current
             .scan_page(&within_tree(family, keys), changes, limit)
@@ -171,6 +182,8 @@ impl SsTables {
                 .map(|(family, key, record)| entry(prefixed_key(family, key.as_ref()), record))
                 .chain([entry(LAST_BATCH.to_vec(), Some(last_batch.to_le_bytes().to_vec().into()))]);
             if let Some((files, _no_blob_files)) = tree.flush_to_tables(entries.map(Ok))? {
+                // The maintenance worker repeats an outline that fails.
+                files.iter().for_each(|file| drop(Outline::write(&self.opener, file)));
                 tree.register_tables(&files, None, None, &[], 0)?;
             }
             self.flushes.fetch_add(1, Relaxed);
@@ -187,6 +200,7 @@ impl SsTables {
         let strategy =
             Arc::new(Leveled::default().with_table_target_size(FILE_BYTES).with_l0_threshold(l0_threshold));
         self.reopen_if_outdated()?;
+        let old_ids = BTreeSet::from_iter(self.runs().iter().flatten().map(|table| table.file.id()));
         let compacted = self.change(|tree| {
             let shape =
                 || (Vec::from_iter((0..7).map(|level| tree.level_table_count(level))), tree.disk_space());
@@ -201,7 +215,19 @@ impl SsTables {
             self.current.write().needs_reopening = true;
             self.reopen_if_outdated()?;
         }
+        self.outline_new_files(|id| !old_ids.contains(&id));
         compacted
+    }
+
+    /// Writes the outlines of the files that a compaction or a rewrite has just created. The maintenance worker repeats
+    /// an outline that fails.
+    fn outline_new_files(&self, is_new: impl Fn(u64) -> bool) {
+        let _shared = self.maintenance.read_recursive();
+        for table in
+            self.runs().iter().flatten().filter(|table| is_new(table.file.id()) && !table.has_outline())
+        {
+            table.write_outline(&self.opener).ok();
+        }
     }
 
     /// True if level 0 has twice the files at which a compaction starts.
@@ -212,11 +238,14 @@ impl SsTables {
     /// Writes the outline of one file that has none. Returns false if all files have one, and then removes the
     /// outlines of the files that are gone.
     pub(super) fn write_outline(&self) -> lsm_tree::Result<bool> {
-        let _shared = self.maintenance.read();
-        let runs = self.runs();
-        if let Some(table) = runs.iter().flatten().find(|table| !table.has_outline()) {
+        let shared = self.maintenance.read();
+        if let Some(table) = self.runs().iter().flatten().find(|table| !table.has_outline()) {
             return table.write_outline(&self.opener).map(|()| true);
         }
+        drop(shared);
+        // A flush writes its outline before the file is among the runs.
+        let Some(_exclusive) = self.maintenance.try_write() else { return Ok(false) };
+        let runs = self.runs();
         let root = &self.opener.root;
         let live = BTreeSet::from_iter(runs.iter().flatten().map(|table| Outline::path(root, &table.file)));
         salvage::list_files(&root.join(OUTLINES))?
@@ -326,7 +355,7 @@ impl SsTables {
 
     /// True if salvage has found corruption since the last call of [`take_losses`](Self::take_losses).
     pub(super) fn has_unreported_losses(&self) -> bool {
-        !self.current.read().unreported.is_empty()
+        !self.current.read_recursive().unreported.is_empty()
     }
 
     /// See [`Engine::take_losses`](super::Engine::take_losses).
@@ -353,7 +382,7 @@ impl SsTables {
     }
 
     pub(super) fn statistics(&self) -> EngineStatistics {
-        let CurrentTree { tree, earlier_reads, .. } = &*self.current.read();
+        let CurrentTree { tree, earlier_reads, .. } = &*self.current.read_recursive();
         EngineStatistics {
             flushes: self.flushes.load(Relaxed),
             compactions: self.compactions.load(Relaxed),

@@ -82,6 +82,8 @@ impl StoreState {
     ) -> bool {
         let is_new = self.known_corrupt.insert((family, raw_key.clone()));
         if is_new {
+            // The recovery that follows runs only once.
+            super::nonblocking::allow_blocking();
             self.counters.corrupt_records += 1;
             let raw_key = format::describe_key(family, raw_key);
             tracing::error!(table = family.name(), place = %raw_key, bad = %cause, "found a corrupt \

@@ -210,9 +210,10 @@ impl StateExchange {
     pub fn offer_keys(
         &self,
         store: &Store,
-        keys: &mut impl Iterator<Item = StoreKey>,
+        keys: &mut std::vec::IntoIter<StoreKey>,
         limit: usize,
     ) -> Result<StatePage, StateExchangeError> {
+        store.require_keys(keys.as_slice().iter().filter(|key| !self.received.contains(key)).take(limit))?;
         let page = store.states_of_keys(&mut keys.filter(|key| !self.received.contains(key)), limit)?;
         self.check(store)?;
         Ok(page)
@@ -248,11 +249,12 @@ impl StateExchange {
         store.admit_write(states.iter().all(|(_, state)| state.is_deleted())).map_err(WriteError::from)?;
         let mut inner = store.lock();
         let stored_keys = inner.few_stored_keys_around(states)?;
+        let is_absent = |key| stored_keys.as_ref().is_some_and(|stored| stored.binary_search(key).is_err());
+        inner.require_keys(states.iter().map(|(key, _)| key).filter(|key| !is_absent(key)))?;
         let mut results = Vec::with_capacity(states.len());
         let loaded_bytes_max = inner.loaded_bytes + PAGE.bytes as u64;
         for (key, state) in states {
-            let is_absent = stored_keys.as_ref().is_some_and(|stored| stored.binary_search(key).is_err());
-            let merged = if is_absent && inner.cache.get(key).is_none() {
+            let merged = if is_absent(key) && inner.cache.get(key).is_none() {
                 let absent = LoadedState { bypasses_cache: true, ..LoadedState::default() };
                 inner.merge_into(key, &absent, state, self.superseding_clock())
             } else {
@@ -311,6 +313,7 @@ impl StateExchange {
         store: &Store,
         limit: usize,
     ) -> Result<Option<OfferResponse>, StateExchangeError> {
+        store.require_keys(self.differing.iter().take(limit))?;
         let mut response = OfferResponse::default();
         let mut bytes = 0;
         while response.states.len() + response.absent.len() < limit.max(1)

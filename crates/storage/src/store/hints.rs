@@ -3,10 +3,11 @@
 //!
 //! A hint's target is an opaque node number that the caller chooses.
 
+use super::nonblocking::require;
 use super::replica::{RecordLookup, StoreState};
 use super::scan::{RecordCursor, StatePageBuilder};
 use super::{StatePage, Store, WriteError};
-use crate::engine::{ColumnFamily, Commit, ReadError, WriteBatch};
+use crate::engine::{ColumnFamily, Commit, EngineRead, ReadError, ReadKind, WriteBatch};
 use crate::format::{self, HintBody, RecordError};
 use crate::key::StoreKey;
 use crate::version::KeyState;
@@ -228,6 +229,10 @@ impl StoreState {
         target: u64,
         delivered: &[(StoreKey, Arc<KeyState>)],
     ) -> Result<Commit, WriteError> {
+        let reads = delivered
+            .iter()
+            .map(|(key, _)| EngineRead::lookup(ColumnFamily::Hints, format::hint_key(target, key)));
+        require(&*self.engine, ReadKind::Lookup, reads)?;
         // A corrupt hint causes a recount, so all hints are read before the backlog changes.
         let mut unchanged = Vec::with_capacity(delivered.len());
         for (key, state) in delivered {
@@ -317,6 +322,10 @@ impl HintBacklogs {
         if totals.hints_by_time.is_empty() {
             self.targets.remove(&target);
         }
+    }
+
+    pub(super) fn targets(&self) -> impl Iterator<Item = u64> {
+        self.targets.keys().copied()
     }
 
     pub(super) fn is_empty(&self) -> bool {

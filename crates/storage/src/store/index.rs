@@ -164,6 +164,8 @@ impl StoreState {
             Some(from) => Some(IndexRebuild { phase, from }),
             None => next_phase.map(|phase| IndexRebuild { phase, from: Bytes::new() }),
         };
+        // The counts of the time index change before the batch is committed.
+        super::nonblocking::allow_blocking();
         let count = page.records.len();
         for (raw_key, record) in page.records {
             // A corrupt record is skipped here, and reported when its own key is read.

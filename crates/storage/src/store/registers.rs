@@ -3,9 +3,12 @@
 //! Votes are stored apart from key states and are in no Merkle tree, because promises cannot be merged. The
 //! store does not interpret a vote, and never treats a corrupt one as absent.
 
+use super::nonblocking::slow_reads;
 use super::vote_losses::{VoteIntegrity, VoteLosses};
 use super::{ChangeLogs, Store, WriteError, admit_delete, admit_from_reserve, index};
-use crate::engine::{ColumnFamily, Commit, Engine, ReadError, RecordPage, ScanLimit, WriteBatch};
+use crate::engine::{
+    ColumnFamily, Commit, Engine, EngineRead, ReadError, ReadKind, RecordPage, ScanLimit, WriteBatch,
+};
 use crate::format;
 use crate::key::RegisterKey;
 use bytes::Bytes;
@@ -126,6 +129,12 @@ impl RegisterBatch {
 }
 
 impl RegisterStore {
+    /// Returns the reads for which a [`get`](Self::get) of each of `keys` may have to wait, if the disk is slow.
+    pub fn slow_reads<'a>(&self, keys: impl IntoIterator<Item = &'a RegisterKey>) -> Vec<EngineRead> {
+        let reads = keys.into_iter().map(|key| EngineRead::lookup(ColumnFamily::Registers, key.0.clone()));
+        slow_reads(&*self.engine, ReadKind::Lookup, reads).collect()
+    }
+
     /// Reads a register's record.
     pub fn get<T: DeserializeOwned>(&self, key: &RegisterKey) -> Result<Option<T>, ReadError> {
         self.read(key.group(), &key.0)

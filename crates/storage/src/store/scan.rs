@@ -1,9 +1,10 @@
 //! Paged scans over the store's records. Corrupt records are reported and skipped.
 
 use super::Store;
+use super::nonblocking::require;
 use super::replica::StoreState;
 use super::scrub::entries_within;
-use crate::engine::{ColumnFamily, Engine, ReadError, RecordPage, ScanLimit};
+use crate::engine::{ColumnFamily, Engine, EngineRead, ReadError, ReadKind, RecordPage, ScanLimit};
 use crate::format::{self, RecordError};
 use crate::key::{BucketId, StoreKey};
 use crate::version::KeyState;
@@ -149,7 +150,7 @@ impl Store {
     ) -> Result<StatePage, ReadError> {
         let mut inner = self.lock();
         let buckets: Vec<_> = inner.forest.buckets_of(group).collect();
-        let mut page = StatePageBuilder::new(limit);
+        let mut ranges = Vec::new();
         for &position in positions {
             for &bucket in &buckets {
                 let from = match after
@@ -159,9 +160,16 @@ impl Store {
                     Some((Ordering::Equal, after)) => format::successor(&format::state_key(after)),
                     Some((Ordering::Greater, _)) | None => format::position_bound(bucket, position),
                 };
-                let to = format::after_position(bucket, position);
-                page.fill(&mut inner, ColumnFamily::Keys, from, to.as_deref(), read_state)?;
+                ranges.push((from, format::after_position(bucket, position)));
             }
+        }
+        let family = ColumnFamily::Keys;
+        let reads =
+            ranges.iter().cloned().map(|(key, to)| EngineRead { family, key, scan: Some((to, PAGE)) });
+        require(&*self.engine, ReadKind::Scan, reads)?;
+        let mut page = StatePageBuilder::new(limit);
+        for (from, to) in ranges {
+            page.fill(&mut inner, family, from, to.as_deref(), read_state)?;
         }
         Ok(page.finish())
     }

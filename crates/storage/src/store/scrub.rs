@@ -8,7 +8,7 @@ use chinwag_merkle::{PrefixInterval, RefineOutcome, ReplicaGroup, TreeEntry};
 use super::Store;
 use super::leaf_scan::{LeafScan, ScannedRange};
 use super::replica::StoreState;
-use crate::engine::ReadError;
+use crate::engine::{ReadError, ReadKind};
 
 /// The scrubber's statistics since the store was opened.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -57,13 +57,16 @@ impl Store {
             let unfinished = inner.leaves.rebuild.take();
             let Some(leaf) = inner.forest.next_dirty_leaf() else { return Ok(false) };
             let mut scan = unfinished.unwrap_or_else(|| inner.begin_leaf_scan(leaf));
-            match inner.step_scan(&mut scan)? {
-                None => inner.leaves.rebuild = Some(scan),
+            match inner.step_scan(&mut scan) {
                 // Another call would fail on the same leaf. The reason has been logged.
-                Some(entries) if inner.refine_leaves(&scan.range, &entries).contains(&None) => {
+                Ok(Some(entries)) if inner.refine_leaves(&scan.range, &entries).contains(&None) => {
                     return Ok(false);
                 }
-                Some(_) => {}
+                Ok(Some(_)) => {}
+                unfinished => {
+                    inner.leaves.rebuild = Some(scan);
+                    unfinished?;
+                }
             }
         }
         Ok(self.has_dirty_leaves())
@@ -119,8 +122,12 @@ impl StoreState {
         }
     }
 
-    /// Takes one step of splitting, for a write that has found `leaf` much too large. Logs a failure.
+    /// Takes one step of splitting, for a write that has found `leaf` much too large. Logs a failure. With a slow disk, only
+    /// [`Store::split_leaves`] splits leaves.
     pub(super) fn help_to_split(&mut self, group: ReplicaGroup, leaf: PrefixInterval) {
+        if self.engine.reader().is_some_and(|reader| reader.is_slow(ReadKind::Scan)) {
+            return;
+        }
         let scan = self.leaves.split.take().unwrap_or_else(|| self.begin_leaf_scan((group, leaf)));
         if let Err(error) = self.step_split(scan) {
             tracing::warn!(%error, "failed to split a Merkle leaf; retrying at the next write to the leaf");
@@ -128,11 +135,13 @@ impl StoreState {
     }
 
     fn step_split(&mut self, mut scan: LeafScan) -> Result<(), ReadError> {
-        match self.step_scan(&mut scan)? {
-            Some(entries) => drop(self.refine_leaves(&scan.range, &entries)),
-            None => self.leaves.split = Some(scan),
+        let stepped = self.step_scan(&mut scan);
+        match &stepped {
+            Ok(Some(entries)) => drop(self.refine_leaves(&scan.range, entries)),
+            Ok(None) | Err(ReadError::WouldBlock) => self.leaves.split = Some(scan),
+            Err(_) => {}
         }
-        Ok(())
+        stepped.map(drop)
     }
 
     fn step_scrub(&mut self) -> Result<(), ReadError> {

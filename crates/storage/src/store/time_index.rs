@@ -373,7 +373,7 @@ impl TimeIndex {
         now_ms: u64,
         limit: usize,
     ) -> Result<Vec<TimeEntry>, ReadError> {
-        let cursor = self.cursors.remove(&(group, pass)).unwrap_or_default();
+        let cursor = self.cursors.get(&(group, pass)).cloned().unwrap_or_default();
         let mut raw_keys = Vec::new();
         for (&section, SectionState { start, .. }) in
             self.sections.range_mut(Section::all_of(group)).filter(|(section, _)| pass.visits(**section))
@@ -384,11 +384,14 @@ impl TimeIndex {
                 *start = Bytes::copy_from_slice(page.first().unwrap_or(&end));
             }
             raw_keys.extend(page);
-            if let Some(last) = raw_keys.get(limit - 1) {
-                self.cursors.insert((group, pass), format::successor(last));
+            if raw_keys.len() == limit {
                 break;
             }
         }
+        match raw_keys.get(limit - 1) {
+            Some(last) => self.cursors.insert((group, pass), format::successor(last)),
+            None => self.cursors.remove(&(group, pass)),
+        };
         Ok(raw_keys.into_iter().filter_map(TimeEntry::parse).collect())
     }
 

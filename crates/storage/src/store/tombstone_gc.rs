@@ -147,6 +147,10 @@ impl StoreState {
         mut visit: impl FnMut(&mut Self, StoreKey, LoadedState),
     ) -> Result<bool, ReadError> {
         let entries = self.time_index.next_due(&*self.engine, (group, pass), now_ms, limit)?;
+        if let Some(first) = entries.first() {
+            self.require_keys(entries.iter().map(|entry| &entry.key))
+                .inspect_err(|_| self.time_index.continue_at(pass, first))?;
+        }
         let is_full_page = entries.len() == limit;
         let mut bytes = 0;
         for entry in entries {

@@ -126,6 +126,13 @@ pub(super) struct NodeSettings {
     #[arg(long, env = "CHINWAG_CONNECTIONS_MAX", value_name = "COUNT")]
     #[arg(help_heading = "Network", hide_short_help = true)]
     connections_max: Option<NonZeroUsize>,
+
+    /// Number of threads for HTTP and Redis connections [default: half of the cores, at most 4]
+    ///
+    /// With 0, the node's request thread also serves these connections. That setting uses the least CPU time in total.
+    #[arg(long, env = "CHINWAG_GATEWAY_THREADS", value_name = "COUNT")]
+    #[arg(help_heading = "Network", hide_short_help = true)]
+    pub(super) gateway_threads: Option<u8>,
     /// Address of a node through which to join the cluster, as HOST or HOST:PORT; may be repeated
     #[arg(long, value_name = "ADDR", value_delimiter = ',')]
     #[arg(env = "CHINWAG_SEED_NODE")]
@@ -327,6 +334,7 @@ impl NodeSettings {
                 self.http_allow_host
             },
             connections_max: self.connections_max.or(file.connections_max),
+            gateway_threads: self.gateway_threads.or(file.gateway_threads),
             seed_node: if self.seed_node.is_empty() { file.seed_node } else { self.seed_node },
             preset: self.preset.or(file.preset),
             replicas: self.replicas.or(file.replicas),

@@ -40,6 +40,8 @@ pub(in crate::coordinator) struct PendingGet<A> {
     pub(in crate::coordinator) purpose: ReadPurpose,
     /// The estimated round-trip time to the client.
     pub(in crate::coordinator) client_round_trip: Duration,
+    /// How long the get waited in this node before its timeout was shortened by that time.
+    pub(in crate::coordinator) queue_time: Duration,
     pub(in crate::coordinator) spares: SpareReplicas,
     read_repair: ReadRepair,
     /// The state that a blocking read repair writes, and the primaries to which it is sent.
@@ -62,6 +64,7 @@ impl<A> PendingGet<A> {
             session,
             purpose: ReadPurpose::Get,
             client_round_trip: Duration::ZERO,
+            queue_time: Duration::ZERO,
             spares: SpareReplicas::default(),
             read_repair,
             repaired: None,
@@ -285,7 +288,7 @@ impl<A> PendingGet<A> {
         let read = SuspectRead {
             bucket: location.bucket.clone(),
             level,
-            began: deadline - Duration::from_millis(self.client.options.timeout_ms.into()),
+            began: deadline - Duration::from_millis(self.client.options.timeout_ms.into()) - self.queue_time,
             client_round_trip: self.client_round_trip,
             primaries,
             has_all_primaries,

@@ -48,6 +48,7 @@ fn new_replica(me: u64) -> ExchangeContext {
         Arc::new(FixedClock),
         cluster_time,
         Arc::default(),
+        Arc::new(MemoryEngine::new()),
         Duration::ZERO,
         rng,
     ));

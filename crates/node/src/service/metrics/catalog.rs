@@ -158,6 +158,11 @@ chinwag_protocol::describe_metrics! {
     STORAGE_CACHE_LOOKUPS = Counter("chinwag_storage_cache_lookups_total", ["cache", "result"]),
         "Lookups in the `key` cache and the `block` cache, by result: `hit` or `miss`. A miss in the key cache \
          searches the memtable and the SSTables. A miss in the block cache reads from a file.";
+    STORAGE_READ_WAIT = Counter("chinwag_storage_read_wait_milliseconds_total", []),
+        "Time for which the node's request thread has waited for disk reads, and has served nothing else. On systems \
+         other than Linux, the time includes long reads of cached data.";
+    STORAGE_WAITING_REQUESTS = Gauge("chinwag_storage_waiting_requests", []),
+        "Requests that wait while other threads read their keys from a slow disk.";
     STORAGE_FLUSHES = Counter("chinwag_storage_flushes_total", []),
         "Memtables written to SSTables.";
     STORAGE_COMPACTIONS = Counter("chinwag_storage_compactions_total", []),

@@ -43,7 +43,11 @@ impl Supervisor {
                 lasting >= DiskOptions::default().stall_timeout
             }
             DiskFault::Io {
-                problem: IoFaultKind::Full | IoFaultKind::NearlyFull | IoFaultKind::ReadErrors,
+                problem:
+                    IoFaultKind::Full
+                    | IoFaultKind::NearlyFull
+                    | IoFaultKind::ReadErrors
+                    | IoFaultKind::SlowReads(_),
                 ..
             }
             | DiskFault::PowerLoss

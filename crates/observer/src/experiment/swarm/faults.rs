@@ -84,7 +84,8 @@ impl<'a> FaultInjector<'a> {
     /// Injects faults while the cases run. Returns when the last episode has ended.
     pub(super) async fn run(mut self, mut slow_nodes: SlowNodeInjector) -> Result<(), ClusterError> {
         let end = Instant::now() + START_PERIOD + self.state.plan.outage() + FINAL_PERIOD;
-        while Instant::now() < end || !self.episodes.is_empty() || slow_nodes.active_fault().is_some() {
+        while Instant::now() < end || !self.episodes.is_empty() || slow_nodes.active_faults().next().is_some()
+        {
             let pause = Duration::from_millis(self.rng.random_range(0..6000));
             self.cluster.wait_until(Instant::now() + pause).await?;
             self.cluster.replicas().record_configurations();
@@ -98,9 +99,9 @@ impl<'a> FaultInjector<'a> {
                 self.episodes.push(episode);
                 self.state.fault_begun.notify_waiters();
             }
-            slow_nodes.step(self.cluster, self.state, end);
+            slow_nodes.step(self.cluster, self.state, end)?;
             let faults = self.episodes.iter().map(|episode| episode.fault);
-            self.state.set_active_faults(faults.chain(slow_nodes.active_fault()).collect());
+            self.state.set_active_faults(faults.chain(slow_nodes.active_faults()).collect());
         }
         Ok(())
     }
@@ -135,7 +136,7 @@ impl<'a> FaultInjector<'a> {
             SwarmFault::Crash | SwarmFault::LongOutage | SwarmFault::Removal => self.kill(node).await?,
             SwarmFault::Shutdown => self.cluster.stop(node).await?,
             SwarmFault::Pause => self.cluster.pause(node, lasting),
-            SwarmFault::SlowNode => unreachable!("no plan lists this fault"),
+            SwarmFault::SlowNode | SwarmFault::SlowDisk => unreachable!("no plan lists this fault"),
             SwarmFault::NetworkPartition => {
                 let companion = pick(&mut self.rng, &self.state.plan.nodes);
                 let (left, right): (Vec<_>, Vec<_>) = self
@@ -249,6 +250,7 @@ impl<'a> FaultInjector<'a> {
             }
             SwarmFault::Pause
             | SwarmFault::SlowNode
+            | SwarmFault::SlowDisk
             | SwarmFault::ClockCorrection
             | SwarmFault::FullDisk
             | SwarmFault::IoErrors => {}

@@ -114,6 +114,8 @@ pub enum SwarmFault {
     Removal,
     /// A node's processor is slow.
     SlowNode,
+    /// A node's disk is slow to read, and its key cache is emptied.
+    SlowDisk,
 }
 
 impl SwarmFault {
@@ -180,8 +182,9 @@ impl SwarmPlan {
         let faults: Vec<_> = SwarmFault::VARIANTS
             .iter()
             .copied()
-            // `SlowNodeInjector` draws its fault from a separate generator.
-            .filter(|&fault| fault != SwarmFault::SlowNode && rng.random_bool(fault.probability()))
+            // `SlowNodeInjector` draws its faults from separate generators.
+            .filter(|&fault| !matches!(fault, SwarmFault::SlowNode | SwarmFault::SlowDisk))
+            .filter(|fault| rng.random_bool(fault.probability()))
             .collect();
         let fewest_nodes = if faults.iter().any(|fault| fault.changes_the_ring()) { 4 } else { 3 };
         let shape = ClusterShape::Nodes(rng.random_range(fewest_nodes..=5));

@@ -199,7 +199,10 @@ impl SsTables {
         self.compactions.fetch_add(1, Relaxed);
         // A later rewrite may drop the deletion markers of the records that this one has dropped.
         path.parent().map_or(Ok(()), files::sync_directory)?;
-        Ok(inventory.store_catalog()?)
+        inventory.store_catalog()?;
+        drop(inventory);
+        self.outline_new_files(|new| new == id);
+        Ok(())
     }
 }
 

@@ -5,7 +5,7 @@
 //! record, whose keys and small records the outline repeats, or some consecutive small blocks. The last keys of the
 //! segments also serve as a sample of the SSTable.
 //!
-//! An outline is derived from its SSTable in the background. Reads are correct without it, so an outline that is
+//! An outline is written together with its SSTable. Reads are correct without it, so an outline that is
 //! missing or corrupt is simply written again.
 
 use std::fs;

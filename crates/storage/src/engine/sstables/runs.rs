@@ -130,10 +130,12 @@ impl SsTable {
         segments.flatten()
     }
 
+    fn may_contain(&self, key_hash: u64) -> lsm_tree::Result<bool> {
+        self.file.pinned_filter_block.as_ref().map_or(Ok(true), |filter| filter.maybe_contains_hash(key_hash))
+    }
+
     fn get(&self, key: &[u8], key_hash: u64) -> lsm_tree::Result<Option<Entry>> {
-        if let Some(filter) = &self.file.pinned_filter_block
-            && !filter.maybe_contains_hash(key_hash)?
-        {
+        if !self.may_contain(key_hash)? {
             return Ok(None);
         }
         match self.segment_at(key).and_then(|segment| segment.entries) {
@@ -161,14 +163,23 @@ impl SsTable {
 /// Returns the newest entry of `key` in `runs`, and its file.
 pub(super) fn lookup<'a>(runs: &'a [Run], key: &[u8]) -> lsm_tree::Result<Option<(Entry, &'a SsTable)>> {
     let key_hash = BloomFilter::get_hash(key);
-    for table in
-        runs.iter().filter_map(|run| files_from(run, key).first()).filter(|table| table.first_key() <= key)
-    {
+    for table in files_around(runs, key) {
         if let Some(entry) = table.get(key, key_hash)? {
             return Ok(Some((entry, table)));
         }
     }
     Ok(None)
+}
+
+/// Returns false if a lookup of `key` would load no block.
+pub(super) fn may_contain(runs: &[Run], key: &[u8]) -> bool {
+    let key_hash = BloomFilter::get_hash(key);
+    files_around(runs, key).any(|table| table.may_contain(key_hash).unwrap_or(true))
+}
+
+/// Returns the files whose key ranges contain `key`, beginning with the newest one.
+fn files_around<'a>(runs: &'a [Run], key: &[u8]) -> impl Iterator<Item = &'a Arc<SsTable>> {
+    runs.iter().filter_map(|run| files_from(run, key).first()).filter(move |table| table.first_key() <= key)
 }
 
 /// Returns the newest entry of each key in `keys`, and its file, in key order. The caller must stop at the first error.

@@ -41,7 +41,7 @@ fn matches_model(seed: u64) -> bool {
         match rng.random_range(0..10) {
             0 => sstables = open(),
             1 => drop(sstables.compact(0).unwrap()),
-            2 | 3 => while sstables.write_outline().unwrap() {},
+            2 | 3 => assert!(!sstables.write_outline().unwrap(), "every file is written with its outline"),
             4..7 if !ids.is_empty() => sstables.drop_garbage(ids[rng.random_range(0..ids.len())]).unwrap(),
             _ => {
                 let lengths = [None, None, Some(10), Some(3000), Some(LARGE)];
@@ -95,7 +95,6 @@ fn scan_loads_each_large_record_once_and_survives_corrupt_outlines() {
         assert!(read_all(&sstables) == expected);
         sstables.tree().metrics().data_block_load_count() - before
     };
-    while sstables.write_outline().unwrap() {}
     let with_outlines = loaded_blocks();
     // Near its end, the scan also reads the small block with each run's batch number.
     assert!((16..16 + 4 * 8).contains(&with_outlines), "{with_outlines}");

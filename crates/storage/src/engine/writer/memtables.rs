@@ -10,7 +10,7 @@ use crate::engine::scan::PageBudget;
 use crate::engine::{AdmissionError, ColumnFamily, ScanLimit};
 
 /// A handle to the memtables of a writer.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(in crate::engine) struct Memtables(pub(super) Arc<WriteQueue>);
 
 /// The memtable entries of one column family, in key order: a record, or `None` for a deletion.

@@ -1,0 +1,61 @@
+//! The threads that serve a node's HTTP and Redis connections, including their TLS.
+
+use std::sync::Arc;
+use std::time::Duration;
+use std::{io, thread};
+
+use chinwag_node::IdleTimer;
+use chinwag_node::runtime::timed_runtime;
+use chinwag_protocol::stall::StallDetector;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+/// The highest default number of threads. The node's own thread limits the throughput beyond it.
+const DEFAULT_COUNT_MAX: usize = 4;
+/// The interval at which a thread returns its free memory to the operating system.
+const RELEASE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The threads of a node's gateway, each with its own tokio runtime. The threads exit when this value is dropped.
+#[derive(Debug)]
+pub struct GatewayThreads {
+    pub(super) runtimes: Vec<Handle>,
+    _stop_on_drop: watch::Sender<()>,
+}
+
+impl GatewayThreads {
+    /// Starts `count` threads, which the node's detector `stalls` watches. The default is half of the available cores,
+    /// and at most 4. Without threads, the node's thread serves the connections. `release_memory` makes the allocator
+    /// return the calling thread's free memory.
+    ///
+    /// # Errors
+    /// Returns the operating system's error if a runtime or a thread cannot be created.
+    pub fn start(
+        count: Option<usize>,
+        stalls: &Arc<StallDetector>,
+        release_memory: fn(),
+    ) -> io::Result<Self> {
+        let default_count =
+            || DEFAULT_COUNT_MAX.min(thread::available_parallelism().map_or(1, usize::from) / 2);
+        let stop = watch::Sender::new(());
+        let mut runtimes = Vec::new();
+        for _ in 0..count.unwrap_or_else(default_count) {
+            let idle_timer = Arc::<IdleTimer>::default();
+            let runtime = timed_runtime(&idle_timer)?;
+            let stalls = stalls.clone();
+            runtime.spawn(async move { stalls.run(|| idle_timer.total()).await });
+            runtime.spawn(async move {
+                loop {
+                    sleep(RELEASE_INTERVAL).await;
+                    release_memory();
+                }
+            });
+            runtimes.push(runtime.handle().clone());
+            let mut stop = stop.subscribe();
+            thread::Builder::new()
+                .name("chinwag-gateway".to_owned())
+                .spawn(move || runtime.block_on(stop.changed()))?;
+        }
+        Ok(Self { runtimes, _stop_on_drop: stop })
+    }
+}
