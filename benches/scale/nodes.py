@@ -32,17 +32,21 @@ def key_of(number: int) -> bytes:
     return b"key:%012d" % number
 
 
-def value_of(number: int) -> bytes:
-    return hashlib.shake_128(key_of(number)).digest(VALUE_BYTES)
+def value_of(number: int, length: int = VALUE_BYTES) -> bytes:
+    return hashlib.shake_128(key_of(number)).digest(length)
 
 
-def load(port: int, numbers: Sequence[int]) -> float:
+def set_command(number: int, length: int) -> bytes:
+    return b"*3\r\n$3\r\nSET\r\n$16\r\n%s\r\n$%d\r\n%s\r\n" % (key_of(number), length, value_of(number, length))
+
+
+def load(port: int, numbers: Sequence[int], length: int = VALUE_BYTES) -> float:
     """Writes the keys with these numbers to chinwag or Redis, and returns the seconds that it took."""
     began = time.monotonic()
     command = ["redis-cli", "-p", str(port), "-n", str(LWW), "--pipe"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as pipe:
         for number in numbers:
-            pipe.stdin.write(b"*3\r\n$3\r\nSET\r\n$16\r\n%s\r\n$100\r\n%s\r\n" % (key_of(number), value_of(number)))
+            pipe.stdin.write(set_command(number, length))
         report, _ = pipe.communicate()
     if f"errors: 0, replies: {len(numbers)}".encode() not in report:
         raise RuntimeError(f"some writes failed: {report[-500:]!r}")
@@ -94,11 +98,11 @@ class Node:
     http_address: str
     resp_port: int
 
-    def metric(self, name: str) -> int:
+    def metric(self, name: str) -> float:
         """Returns the sum of all samples of a metric."""
         with urllib.request.urlopen(f"http://{self.http_address}/metrics") as response:
             text = response.read().decode()
-        return sum(map(int, re.findall(rf"^chinwag_{name}(?:{{.*}})? (\d+)$", text, re.MULTILINE)))
+        return sum(map(float, re.findall(rf"^chinwag_{name}(?:{{.*}})? ([\d.]+)$", text, re.MULTILINE)))
 
     def wait_for_metric(self, name: str, value: int) -> None:
         wait_until(f"{name} is {value} at {self.address}", lambda: self.metric(name) == value)
@@ -112,6 +116,12 @@ class Node:
     def io_mib(self, field: str) -> float:
         """Returns the file I/O since the start, including that which the page cache serves: `rchar` or `wchar`."""
         return int(re.findall(rf"{field}: (\d+)", Path(f"/proc/{self.process.pid}/io").read_text())[0]) / MIB
+
+    def request_thread_seconds(self) -> float:
+        """Returns the CPU time of the thread that runs the node's logic."""
+        tasks = Path(f"/proc/{self.process.pid}/task").iterdir()
+        thread = next(task for task in tasks if (task / "comm").read_text() == "chinwag-member\n")
+        return int((thread / "schedstat").read_text().split()[0]) / 1e9
 
     def peak_mib(self) -> float:
         return self._status_mib("VmHWM")

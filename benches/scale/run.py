@@ -3,7 +3,7 @@
 
 Three nodes store every key, and the values are 100 incompressible bytes, unless a part says otherwise. The script needs
 Linux, an otherwise idle machine, redis-server, redis-cli and redis-benchmark. The part `python` also needs
-`pip install ./clients/python`, and the part `mixed` needs 20 GB of disk space.
+`pip install ./clients/python`, the part `mixed` needs 20 GB of disk space, and the parts with a slow disk need `cc`.
 A ratio that exceeds its target is marked, but only a wrong result makes the script fail.
 """
 
@@ -25,34 +25,14 @@ from pathlib import Path
 
 sys.path += [str(Path(__file__).resolve().parents[2] / folder) for folder in ("benches", "tests/scripts")]
 
+import slow_disk
+from figures import FIGURES, TURNS, medians, report, seconds
 from nodes import LWW, MIB, ScaleCluster, key_of, load, put_and_delete, verify, wait_until
 from resp.servers import Connection, start_reference
 
-TURNS = 3
 CLIENT_KEYS = 2000
 # The time over which one percentile of the clients' latency is measured.
 INTERVAL = "3s"
-# The figures that were reported under each label, and their unit.
-FIGURES: dict[tuple[str, str], list[float]] = {}
-
-
-def report(label: str, measured: float, baseline: float, unit: str, target: float | None) -> None:
-    FIGURES.setdefault((label, unit), []).append(measured)
-    ratio = measured / baseline
-    verdict = "" if target is None else f"{'missed' if ratio > target else 'target'} {target}"
-    print(f"{label:<66}{ratio:6.2f}  {verdict:<12}{measured:.4g} and {baseline:.4g} {unit}", flush=True)
-
-
-def seconds(action: Callable[[], object]) -> float:
-    began = time.monotonic()
-    action()
-    return time.monotonic() - began
-
-
-def medians(*cases: Callable[[], float]) -> list[float]:
-    """Runs the cases in turns, so that a change in the machine's speed affects all of them."""
-    turns = [[case() for case in cases] for _ in range(TURNS)]
-    return [statistics.median(samples) for samples in zip(*turns, strict=True)]
 
 
 def loaded_cluster(options: argparse.Namespace, cleanup: ExitStack, **settings: object) -> ScaleCluster:
@@ -335,8 +315,12 @@ def idle_costs(cluster: ScaleCluster) -> tuple[float, float]:
     before = cluster.cpu_seconds()
     elapsed = seconds(lambda: time.sleep(20))
     cpu_percent = 100 * (cluster.cpu_seconds() - before) / elapsed
+    return cpu_percent, small_p99_ms(cluster)
+
+
+def small_p99_ms(cluster: ScaleCluster) -> float:
     results = json.loads(cluster.command("cluster bench --json --records 2000 --rate 1000 --consistency one"))
-    return cpu_percent, max(results["get"]["p99_ms"], results["put"]["p99_ms"])
+    return max(results["get"]["p99_ms"], results["put"]["p99_ms"])
 
 
 def store_large_values(options: argparse.Namespace, cleanup: ExitStack, count: int, kib: int) -> ScaleCluster:
@@ -373,6 +357,34 @@ def mixed(options: argparse.Namespace, cleanup: ExitStack) -> None:
     report("peak memory of a node, to --memory", cluster.peak_mib(), cluster.memory_mib, "MiB", 1)
 
 
+def loaded(options: argparse.Namespace, cleanup: ExitStack) -> None:
+    """Sends small requests to a node that has just stored 4,000 x 1 MiB, and to an empty node beside it."""
+    clusters = [ScaleCluster(options.binary, cleanup, size=1) for _ in range(2)]
+    clusters[0].load_large(4000, MIB)
+    with ThreadPoolExecutor() as pool:
+        full, empty = pool.map(small_p99_ms, clusters)
+    report("p99 of small requests just after a load, to an empty node", full, empty, "ms", 3)
+
+
+def connections(options: argparse.Namespace, cleanup: ExitStack) -> None:
+    """Sends gets and puts for cached keys to one node, over 255 Redis connections and over one."""
+    cluster = ScaleCluster(options.binary, cleanup, size=1)
+    load(cluster.first.resp_port, range(10_000))
+
+    def costs_us(clients: int, requests: int) -> list[float]:
+        clocks = [time.monotonic, cluster.first.request_thread_seconds, cluster.cpu_seconds]
+        before = [clock() for clock in clocks]
+        cpu_us(cluster, requests, f"--dbnum {LWW} -c {clients} -r 10000 -d 100", "-t get,set")
+        return [(clock() - start) / (2 * requests) * 1e6 for clock, start in zip(clocks, before, strict=True)]
+
+    turns = [[*costs_us(255, 100_000), costs_us(1, 10_000)[0]] for _ in range(TURNS)]
+    interval, thread, total, lone = map(statistics.median, zip(*turns, strict=True))
+    report("throughput of 255 connections, to one connection", 1e6 / interval, 1e6 / lone, "per s", None)
+    report("CPU of the request thread, to all threads", thread, total, "µs", None)
+    report("CPU of all threads, to the request thread", total, thread, "µs", None)
+    report("time of a lone request, to the CPU of a request under load", lone, total, "µs", None)
+
+
 def scrub(options: argparse.Namespace, cleanup: ExitStack) -> None:
     """Waits for up to an hour until the scrubber has read 4,000 x 1 MiB, of which one value is corrupt."""
     count = 4000
@@ -384,7 +396,7 @@ def scrub(options: argparse.Namespace, cleanup: ExitStack) -> None:
     cluster.wait_until_compacted()
     cluster.corrupt_largest_sstable("n0")
     while node.metric("scrub_rounds_total") == 0:
-        print(f"{node.metric('scrub_keys_remaining')} keys remain", end="  \r", file=sys.stderr)
+        print(f"{node.metric('scrub_keys_remaining'):.0f} keys remain", end="  \r", file=sys.stderr)
         time.sleep(5)
     report("duration of a full scrub, to an hour", time.monotonic() - began, 3600, "s", 1)
     if node.metric("storage_corrupt_records_total") == 0:
@@ -450,7 +462,7 @@ def overwrites(options: argparse.Namespace, cleanup: ExitStack) -> None:
 
 DEFAULT_PARTS = [transfers, hints, collections, experiments, python, requests]
 OTHER_PARTS = [latency, distance, lifecycle, deletes, expiries, documents, mixed, scrub, removals, queue, overwrites]
-PARTS = {part.__name__: part for part in [*DEFAULT_PARTS, *OTHER_PARTS]}
+PARTS = {part.__name__: part for part in [*DEFAULT_PARTS, *OTHER_PARTS, loaded, connections, *slow_disk.PARTS]}
 
 
 def main() -> None:
@@ -471,7 +483,7 @@ def main() -> None:
             with ExitStack() as cleanup:
                 part(argparse.Namespace(binary=binary.resolve(), keys=options.keys), cleanup)
         for (label, unit), figures in list(FIGURES.items()):
-            if options.baseline and len(figures) == 2:
+            if options.baseline and len(figures) == 2 and figures[0]:
                 report(f"{label.rpartition(', to ')[0]}, to the baseline", figures[1], figures[0], unit, None)
         FIGURES.clear()
 

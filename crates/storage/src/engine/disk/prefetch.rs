@@ -62,3 +62,41 @@ fn load(
     let keys = KeyRange::new(key, next.as_deref().or(to.as_deref()));
     Some(files.sstables.scan_page(*family, &keys, changes, *limit).ok()?.bytes())
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::oneshot;
+
+    use super::*;
+    use crate::engine::{DiskOptions, Engine as _, ScanLimit, WriteBatch};
+
+    #[tokio::test]
+    async fn read_after_its_prefetch_loads_no_block() {
+        let directory = tempfile::tempdir().unwrap();
+        let engine = DiskEngine::open(directory.path(), DiskOptions::default()).unwrap();
+        let family = ColumnFamily::Keys;
+        let mut batch = WriteBatch::default();
+        (0..100).for_each(|key| batch.put(family, [key], vec![key; 1000]));
+        engine.commit(batch).await.unwrap();
+        let lookup = |key| EngineRead::lookup(family, vec![key].into());
+        assert!(engine.is_in_memory(&lookup(20)));
+        engine.flush();
+        assert!(!engine.is_in_memory(&lookup(20)) && engine.is_in_memory(&lookup(200)));
+
+        let limit = ScanLimit { records: 30, bytes: usize::MAX };
+        for (read, bytes) in
+            [(lookup(20), 1000), (EngineRead { scan: Some((None, limit)), ..lookup(50) }, 30_000)]
+        {
+            let (sender, done) = oneshot::channel();
+            engine.prefetch(read, Box::new(|bytes| sender.send(bytes).unwrap()));
+            assert_eq!(done.await, Ok(bytes));
+        }
+        // The garbage collector would load blocks of its own.
+        let files = engine.files().unwrap();
+        let _paused = files.garbage_collector.lock();
+        let misses = engine.statistics().block_cache_misses;
+        engine.get(family, &[20]).unwrap();
+        engine.scan_page(family, &[50], None, limit).unwrap();
+        assert_eq!(engine.statistics().block_cache_misses, misses);
+    }
+}
