@@ -11,7 +11,7 @@ use chinwag_consensus::register::{
 };
 use chinwag_merkle::ReplicaGroup;
 use chinwag_storage::{
-    Commit, ReadError, RegisterBatch, RegisterKey, RegisterPage, RegisterPresence, RegisterStore,
+    Commit, EngineRead, ReadError, RegisterBatch, RegisterKey, RegisterPage, RegisterPresence, RegisterStore,
     VoteIntegrity, WriteError,
 };
 use parking_lot::Mutex;
@@ -163,11 +163,32 @@ impl RegisterAcceptor {
     }
 
     /// Returns and clears the set of replica groups that may have gained records that need garbage collection.
-    pub(crate) fn take_gc_candidates(&self) -> Vec<ReplicaGroup> {
-        let mut gc_candidates = self.gc_candidates.lock();
-        let groups = gc_candidates.take().map(Vec::from_iter).or_else(|| self.tables.groups().ok());
-        *gc_candidates = groups.as_ref().map(|_| BTreeSet::new());
-        groups.unwrap_or_default()
+    pub(crate) async fn take_gc_candidates(&self) -> Vec<ReplicaGroup> {
+        let candidates = self.gc_candidates.lock().replace(BTreeSet::new());
+        match candidates {
+            Some(groups) => Vec::from_iter(groups),
+            None => self
+                .stored_groups()
+                .await
+                .inspect_err(|_| *self.gc_candidates.lock() = None)
+                .unwrap_or_default(),
+        }
+    }
+
+    /// Like [`RegisterStore::groups`], but does not block the thread.
+    pub(super) async fn stored_groups(&self) -> Result<Vec<ReplicaGroup>, ReadError> {
+        let mut groups = Vec::new();
+        while let Some(group) =
+            self.prefetcher.run(|| self.tables.group_after(groups.last().copied())).await?
+        {
+            groups.push(group);
+        }
+        Ok(groups)
+    }
+
+    /// Returns the reads for which a vote on `key` may have to wait, if the disk is slow.
+    pub(crate) fn slow_reads(&self, key: &RegisterKey) -> Vec<EngineRead> {
+        self.tables.slow_reads(key, !self.gc_watermarks.lock().contains_key(&key.group()))
     }
 
     pub(crate) fn add_gc_candidate(&self, group: ReplicaGroup) {
@@ -200,7 +221,7 @@ impl RegisterAcceptor {
 
     /// Prefetches the record of a register on which this node is about to propose for a background task.
     pub(super) async fn prefetch(&self, key: &RegisterKey) {
-        self.prefetcher.load(self.tables.slow_reads([key])).await;
+        self.prefetcher.load(self.slow_reads(key)).await;
     }
 
     fn gc_watermark(&self, group: ReplicaGroup) -> Result<GcWatermark, ReadError> {

@@ -36,7 +36,7 @@ pub(crate) async fn run(registers: Arc<RegisterService>) {
         let mut examined = 0;
         loop {
             sleep(PAUSE + PAUSE_PER_REGISTER * std::mem::take(&mut examined)).await;
-            for group in acceptor.take_gc_candidates() {
+            for group in acceptor.take_gc_candidates().await {
                 if collect_group(&registers, group, &mut examined).await != Ok(true) {
                     acceptor.add_gc_candidate(group);
                 }

@@ -301,7 +301,7 @@ fn to_response(
 async fn drop_unowned(registers: &RegisterService) -> Result<bool, WriteError> {
     let RegisterService { peers, topology, .. } = registers;
     let acceptor = &registers.acceptor;
-    let groups = acceptor.tables.groups()?;
+    let groups = acceptor.stored_groups().await?;
     // The cluster did not wait for a removed node, so that node may hold the last copy. It first checks that
     // the primaries have theirs.
     let is_removed = peers.view().configuration.ring_status(peers.me) == Some(RingStatus::Removed);

@@ -39,7 +39,8 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
 
 /// Removes all records of a deleted bucket.
 async fn purge(repair: &RepairService, bucket: &Bucket) -> Result<(), WriteError> {
-    let mut purge = repair.store.purge_bucket(bucket_id(bucket), bucket.kind.has_registers())?;
+    let begin = || repair.store.purge_bucket(bucket_id(bucket), bucket.kind.has_registers());
+    let mut purge = repair.context.prefetcher.run(begin).await?;
     loop {
         match repair.step(|| purge.step(&repair.store)).await {
             Ok(Some(commit)) => {

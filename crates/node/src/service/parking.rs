@@ -39,8 +39,9 @@ impl NodeService {
             | PeerRequest::BoundedRead { read: BoundedRead { key, .. }, .. }
             | PeerRequest::Write { key, .. }
             | PeerRequest::WriteDelta { key, .. } => prefetcher.park(&key.key, self.store.slow_reads(key)),
-            PeerRequest::Register { key, .. } => prefetcher
-                .park(&Bytes::copy_from_slice(key.key()), self.registers.acceptor.tables.slow_reads([key])),
+            PeerRequest::Register { key, .. } => {
+                prefetcher.park(&Bytes::copy_from_slice(key.key()), self.registers.acceptor.slow_reads(key))
+            }
             PeerRequest::Coordinate(put, ..) => self.park_by_name(put.bucket.as_deref(), &put.key),
             _ => None,
         }
@@ -56,7 +57,7 @@ impl NodeService {
         if !self.peers.view().is_primary(*group, self.peers.me) {
             Vec::new()
         } else if bucket.kind.has_registers() {
-            self.registers.acceptor.tables.slow_reads([&RegisterKey::new(*group, key)])
+            self.registers.acceptor.slow_reads(&RegisterKey::new(*group, key))
         } else {
             self.store.slow_reads(key)
         }

@@ -180,8 +180,7 @@ async fn no_request_or_background_task_blocks_the_thread() {
             client.bucket("register").write(key, "1").await.unwrap();
         }
     };
-    // An acceptor reads the garbage collection watermark of each partition once.
-    assert_nonblocking(cluster, "writes", 4, &write).await;
+    assert_nonblocking(cluster, "writes", 0, &write).await;
     assert_nonblocking(cluster, "reads", 0, async |_| {
         for key in keys(KEYS) {
             client.get(key.clone()).await.unwrap();
@@ -209,8 +208,7 @@ async fn no_request_or_background_task_blocks_the_thread() {
     cluster.wait_until_down("d").await;
     // Only the first hint for a target is not prefetched.
     assert_nonblocking(cluster, "hints", 1, &write).await;
-    // Each change of the configuration looks for the partitions that have registers.
-    assert_nonblocking(cluster, "a rebuild", 5, async |cluster| {
+    assert_nonblocking(cluster, "a rebuild", 0, async |cluster| {
         cluster.nodes.wipe("d").unwrap();
         cluster.restart(&["d"]).await;
         cluster.wait_until_stable().await;
@@ -225,7 +223,7 @@ async fn no_request_or_background_task_blocks_the_thread() {
         client.resolve_conflict(key.clone(), |_| Ok(None)).await.unwrap();
         client.bucket("lww").put(key, "1").ttl(Duration::from_secs(1)).await.unwrap();
     }
-    assert_nonblocking(cluster, "purges", 5, async |cluster| {
+    assert_nonblocking(cluster, "purges", 0, async |cluster| {
         for bucket in ["siblings", "typed", "register"] {
             client.admin().delete_bucket(bucket).await.unwrap();
         }

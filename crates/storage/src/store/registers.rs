@@ -129,9 +129,15 @@ impl RegisterBatch {
 }
 
 impl RegisterStore {
-    /// Returns the reads for which a [`get`](Self::get) of each of `keys` may have to wait, if the disk is slow.
-    pub fn slow_reads<'a>(&self, keys: impl IntoIterator<Item = &'a RegisterKey>) -> Vec<EngineRead> {
-        let reads = keys.into_iter().map(|key| EngineRead::lookup(ColumnFamily::Registers, key.0.clone()));
+    /// Returns the reads for which a [`get`](Self::get) of `key` may have to wait, if the disk is slow. `with_watermark` adds
+    /// the read of the group's [`gc_watermark`](Self::gc_watermark).
+    #[must_use]
+    pub fn slow_reads(&self, key: &RegisterKey, with_watermark: bool) -> Vec<EngineRead> {
+        let watermark = with_watermark.then(|| Bytes::copy_from_slice(&RegisterKey::prefix(key.group())));
+        let reads = watermark
+            .into_iter()
+            .chain([key.0.clone()])
+            .map(|key| EngineRead::lookup(ColumnFamily::Registers, key));
         slow_reads(&*self.engine, ReadKind::Lookup, reads).collect()
     }
 
@@ -228,15 +234,25 @@ impl RegisterStore {
     /// to the next.
     pub fn groups(&self) -> Result<Vec<ReplicaGroup>, ReadError> {
         let mut groups = Vec::new();
-        let mut from = [0; 3];
-        while let Some((raw_key, _)) = self.engine.scan(ColumnFamily::Registers, &from, None, 1)?.first()
-            && let [high, low, n, ..] = raw_key[..]
-            && n < u8::MAX
-        {
-            groups.push(ReplicaGroup { partition: u16::from_be_bytes([high, low]), n });
-            from = [high, low, n + 1];
+        while let Some(group) = self.group_after(groups.last().copied())? {
+            groups.push(group);
         }
         Ok(groups)
+    }
+
+    /// Returns the first of the [`groups`](Self::groups) after `previous`, or the very first one, with one read.
+    ///
+    /// # Errors
+    /// See [`ReadError`].
+    pub fn group_after(&self, previous: Option<ReplicaGroup>) -> Result<Option<ReplicaGroup>, ReadError> {
+        let from = previous.map_or([0; 3], |group| {
+            RegisterKey::prefix(ReplicaGroup { n: group.n.saturating_add(1), ..group })
+        });
+        let first = self.engine.scan(ColumnFamily::Registers, &from, None, 1)?.pop();
+        Ok(first.and_then(|(raw_key, _)| {
+            let &[high, low, n] = raw_key.first_chunk()?;
+            (n < u8::MAX).then_some(ReplicaGroup { partition: u16::from_be_bytes([high, low]), n })
+        }))
     }
 
     /// Deletes one page of a replica group's registers, after the raw key `after` and up to `until`

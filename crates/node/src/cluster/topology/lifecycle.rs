@@ -141,7 +141,7 @@ fn finish_decommission(topology: &Topology) -> bool {
         return true;
     }
     let report = topology.own_report();
-    let has_no_registers = topology.store.registers().groups().is_ok_and(|groups| groups.is_empty());
+    let has_no_registers = topology.store.registers().group_after(None) == Ok(None);
     if report.outgoing == 0 && report.hints == 0 && has_no_registers {
         topology.decommissioned.cancel();
     }
