@@ -188,8 +188,8 @@ class ScaleCluster(local_cluster.Cluster):
             flags += f" --seed-node {self.first.address}"
         return self.start(name, flags)
 
-    def start(self, name: str, flags: str) -> Node:
-        process = self.spawn(f"node {flags} --http 127.0.0.1:0 --resp 127.0.0.1:0")
+    def start(self, name: str, flags: str, **variables: str) -> Node:
+        process = self.spawn(f"node {flags} --http 127.0.0.1:0 --resp 127.0.0.1:0", **variables)
         ports = re.search(r"http://(\S+), redis://127\.0\.0\.1:(\d+)", process.stdout.readline())
         if ports is None:
             self.fail(f"the node {name} did not start")
@@ -209,6 +209,15 @@ class ScaleCluster(local_cluster.Cluster):
             shutil.rmtree(Path(self.directory, name))
         yield
         self.start(name, node.flags)
+
+    def restart_with_gateway_threads(self, name: str, count: int) -> Node:
+        """Restarts a node cleanly. Version 0.3.0 ignores the setting."""
+        node = self.nodes[name]
+        node.process.terminate()
+        node.process.wait()
+        self.start(name, node.flags, CHINWAG_GATEWAY_THREADS=str(count))
+        self.wait_until_stable()
+        return self.nodes[name]
 
     def restart(self, name: str, wipe: bool = False) -> Node:
         with self.killed(name, wipe):

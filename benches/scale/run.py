@@ -367,9 +367,9 @@ def loaded(options: argparse.Namespace, cleanup: ExitStack) -> None:
 
 
 def connections(options: argparse.Namespace, cleanup: ExitStack) -> None:
-    """Sends gets and puts for cached keys to one node, over 255 Redis connections and over one."""
+    """Sends gets and puts for cached keys to a node with one gateway thread, over 255 Redis connections and over one."""
     cluster = ScaleCluster(options.binary, cleanup, size=1)
-    load(cluster.first.resp_port, range(10_000))
+    load(cluster.restart_with_gateway_threads("n0", 1).resp_port, range(10_000))
 
     def costs_us(clients: int, requests: int) -> list[float]:
         clocks = [time.monotonic, cluster.first.request_thread_seconds, cluster.cpu_seconds]

@@ -33,7 +33,7 @@ SECONDS = 3
 class SlowDiskCluster(ScaleCluster):
     """Loaded nodes whose reads pass through slow_disk.c. The disks are fast outside of `slow`."""
 
-    def __init__(self, binary: Path, cleanup: ExitStack, size: int, keys: int = KEYS) -> None:
+    def __init__(self, binary: Path, cleanup: ExitStack, size: int) -> None:
         folder = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))
         self.library = folder / "slow_disk.so"
         self.control = folder / "control"
@@ -41,9 +41,9 @@ class SlowDiskCluster(ScaleCluster):
         source = Path(__file__).with_suffix(".c")
         subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-o", self.library, source], check=True)
         super().__init__(binary, cleanup, size, memory_mib=128)
-        load(self.first.resp_port, range(keys), VALUE_BYTES)
+        load(self.first.resp_port, range(KEYS), VALUE_BYTES)
         for name in self.nodes:
-            self.wait_until_rebuilt(name, keys)
+            self.wait_until_rebuilt(name, KEYS)
         self.wait_until_compacted()
 
     def spawn(self, arguments: str, **variables: str) -> subprocess.Popen[str]:
@@ -156,6 +156,7 @@ def disk(options: argparse.Namespace, cleanup: ExitStack) -> None:
     report("CPU of a get from the page cache, to a slow disk", fast, slow, "µs", None)
     report("disk reads, to the gets", cluster.slow_reads() - reads, TURNS * 5000, "reads", None)
     cluster.compare("overwrites over 64 connections", partial(cluster.throughput, ["set"]), "per s")
+    report("peak memory with a slow disk, to --memory", cluster.peak_mib(), cluster.memory_mib, "MiB", 1)
     began = time.monotonic()
     waited, unscrubbed = node.metric("storage_read_wait_seconds_total"), node.metric("scrub_keys_remaining")
     with cluster.slow():
@@ -166,7 +167,7 @@ def disk(options: argparse.Namespace, cleanup: ExitStack) -> None:
     # Version 0.3.0 lacks this metric.
     if total := node.metric("storage_read_wait_seconds_total"):
         report("wait of the request thread meanwhile, to the duration", total - waited, elapsed, "s", 0.1)
-    report("peak memory with a slow disk, to --memory", cluster.peak_mib(), cluster.memory_mib, "MiB", 1)
+    report("peak memory with 1,500 connections, to --memory", cluster.peak_mib(), cluster.memory_mib, "MiB", 1.25)
 
 
 def disks(options: argparse.Namespace, cleanup: ExitStack) -> None:
@@ -204,9 +205,8 @@ def disks(options: argparse.Namespace, cleanup: ExitStack) -> None:
 
 def pause(options: argparse.Namespace, cleanup: ExitStack) -> None:
     """Stops a node with SIGSTOP, and fails if a write that has waited there replaces a newer one."""
-    cluster = SlowDiskCluster(options.binary, cleanup, 3, 20_000)
-    node = cluster.restart("n0")
-    cluster.wait_until_stable()
+    cluster = SlowDiskCluster(options.binary, cleanup, 3)
+    node = cluster.restart_with_gateway_threads("n0", 2)
 
     def open_writer(protocol: str) -> Callable[[str], object]:
         """Connects, and returns a function that sends a put without waiting for its response."""
@@ -233,8 +233,9 @@ def pause(options: argparse.Namespace, cleanup: ExitStack) -> None:
     # The consoles exit before the node resumes, because a client that still waits may repeat its write.
     with ExitStack() as consoles:
         writes = list(zip(map(open_writer, ["quic", "http", "redis"] * 2), keys, strict=True))
-        with cluster.slow():
-            connect(node.resp_port).call("MGET", *(key_of(number).decode() for number in range(10, 20)))
+        # These reads show the node that its disk is slow.
+        with cluster.slow(100):
+            connect(node.resp_port).pipeline([("GET", key_of(number).decode()) for number in range(10, 20)])
         with cluster.slow(900_000):
             for write, key in writes[:3]:
                 write(key)

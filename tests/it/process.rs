@@ -25,7 +25,8 @@ pub(crate) fn chinwag() -> Command {
     {
         command.env_remove(variable);
     }
-    command.stdin(Stdio::null());
+    // The default depends on the machine.
+    command.env("CHINWAG_GATEWAY_THREADS", "2").stdin(Stdio::null());
     command
 }
 

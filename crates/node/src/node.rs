@@ -180,10 +180,10 @@ impl Node {
         self.service.clone()
     }
 
-    /// Like [`in_process`](Self::in_process), for clients on other threads. Their requests pass through a queue, and run on
+    /// Like [`in_process`](Self::in_process), for clients on other tokio runtimes. Their requests pass through a queue, and run on
     /// the node's runtime.
     pub fn request_queue(&self) -> Arc<dyn RequestHandler> {
-        Arc::new(RequestQueue::start(self.service.clone()))
+        RequestQueue::start(self.service.clone())
     }
 
     /// Returns the advertised gossip address.

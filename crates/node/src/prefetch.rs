@@ -16,10 +16,12 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
-/// The number of concurrent reads for requests on single keys.
-const REQUEST_READERS: u8 = 32;
+/// The number of concurrent reads for requests on single keys. Each read needs a thread, for which the allocator keeps memory.
+const REQUEST_READERS: u8 = 16;
 /// The number of concurrent reads for all other work. Scans have their own readers, because they take much longer.
-const STEP_READERS: u8 = 8;
+const STEP_READERS: u8 = 4;
+/// The most prefetches that run at once.
+pub(crate) const READERS_MAX: usize = (REQUEST_READERS + STEP_READERS) as usize;
 /// The number of concurrent reads for one step.
 const READS_PER_STEP: usize = 4;
 /// The most requests that wait for the disk.

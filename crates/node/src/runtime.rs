@@ -62,9 +62,12 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::environment::{Environment, IdleTimer, UdpSockets};
+use crate::prefetch::READERS_MAX;
 
 /// Gossip pauses once the node's runtime has run no task for between one and two times this long.
 const HANG_TIMEOUT: Duration = Duration::from_secs(2);
+/// A reader thread exits after this time without work, and so returns its memory.
+const READER_IDLE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The threads and tokio runtimes of one node. See the [module documentation](self) for an example.
 ///
@@ -150,6 +153,9 @@ pub fn timed_runtime(idle_timer: &Arc<IdleTimer>) -> io::Result<Runtime> {
     Builder::new_current_thread()
         .enable_all()
         .thread_name("chinwag-reader")
+        // One further thread keeps a hung disk from delaying DNS lookups.
+        .max_blocking_threads(READERS_MAX + 1)
+        .thread_keep_alive(READER_IDLE_TIMEOUT)
         .on_thread_park(move || on_park.start())
         .on_thread_unpark(move || on_unpark.stop())
         .build()

@@ -26,6 +26,8 @@ use crate::shared::state::GatewayState;
 
 /// The maximum size of one read from the socket.
 const READ_BYTES: usize = 16 << 10;
+/// The buffer size of a connection that sends only short commands.
+const SHORT_READ_BYTES: usize = 2 << 10;
 /// A nearly empty buffer is replaced if it has grown to this capacity.
 const IDLE_BUFFER_BYTES_MAX: usize = 64 << 10;
 
@@ -46,6 +48,7 @@ struct CommandReader {
     memory: MemoryCharge,
     /// When the commands in the buffer arrived.
     arrived_at: Instant,
+    last_read_bytes: usize,
 }
 
 struct ReplyWriter {
@@ -68,6 +71,7 @@ impl RespTransport {
             parser: CommandParser::default(),
             memory: memory.charge(0),
             arrived_at: Instant::now(),
+            last_read_bytes: 0,
         };
         let output = ReplyWriter {
             stream: writer,
@@ -231,9 +235,14 @@ impl CommandReader {
     /// Reads more input, and returns its length. Cancel safe.
     async fn receive(&mut self) -> io::Result<usize> {
         shrink(&mut self.buffer);
-        self.buffer.reserve(READ_BYTES);
+        self.buffer.reserve(if self.last_read_bytes < SHORT_READ_BYTES {
+            SHORT_READ_BYTES
+        } else {
+            READ_BYTES
+        });
         let length = self.stream.read_buf(&mut (&mut self.buffer).limit(READ_BYTES)).await?;
         self.arrived_at = Instant::now();
+        self.last_read_bytes = length;
         Ok(length)
     }
 }

@@ -23,8 +23,8 @@ const HEADROOM_BYTES: u64 = 32 << 20;
 /// comes in bursts.
 const REGROWTH_MS: u64 = 10_000;
 /// Huge pages are forbidden within this distance of the limit, because the kernel would otherwise fill the
-/// gaps that released memory leaves.
-const HUGE_PAGE_HEADROOM_BYTES: u64 = 64 << 20;
+/// gaps that released memory leaves, and would give each reader thread a huge page of its own.
+const HUGE_PAGE_HEADROOM_BYTES: u64 = 128 << 20;
 
 /// A process whose memory use can be measured and reduced. All sizes are in bytes.
 trait MemoryControl {
@@ -118,7 +118,7 @@ impl MemoryGovernor {
     /// Lets the governor switch transparent huge pages on and off, by calling `allow_huge_pages` at each poll.
     ///
     /// Huge pages save a busy node CPU time, but partly used ones waste memory. The governor therefore allows
-    /// them only while the node is not [idle](Node::is_idle) and is at least 64 MiB below the limit.
+    /// them only while the node is not [idle](Node::is_idle) and is at least 128 MiB below the limit.
     #[must_use]
     pub fn with_huge_pages(self, allow_huge_pages: fn(bool)) -> Self {
         Self { allow_huge_pages, ..self }

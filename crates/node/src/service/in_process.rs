@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use chinwag_protocol::wire::{ErrorResponse, Request, RequestHandler, Response};
 use futures_util::StreamExt as _;
-use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::{mpsc, oneshot};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot};
 use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
 use tracing::Instrument as _;
@@ -15,8 +15,6 @@ use crate::transport::admission::{AdmissionControl, QueuePosition};
 
 /// The most requests of other threads that wait for the node's thread. The senders account for their memory.
 const QUEUED_MAX: usize = 1 << 16;
-/// The most requests that leave the queue together.
-const BATCH_MAX: usize = 64;
 
 #[derive(Debug)]
 struct InProcessRequest {
@@ -35,43 +33,63 @@ impl InProcessRequest {
 /// Passes the requests of any thread to the node's thread, in order.
 #[derive(Debug)]
 pub(crate) struct RequestQueue {
-    requests: mpsc::Sender<InProcessRequest>,
+    /// `None` once the node has stopped.
+    requests: Mutex<Option<Vec<InProcessRequest>>>,
+    has_requests: Notify,
     admission: Arc<AdmissionControl>,
 }
 
 impl RequestQueue {
-    /// Starts the task that serves the queue, until the node stops or the queue is dropped.
-    pub(crate) fn start(service: Arc<NodeService>) -> Self {
-        let (requests, mut receiver) = mpsc::channel(QUEUED_MAX);
-        let queue = Self { requests, admission: service.listeners.admission.clone() };
-        let tasks = service.context.tasks.clone();
-        let task = async move {
-            let mut batch = Vec::new();
-            while let Some(1..) =
-                service.context.run_until_cancelled(receiver.recv_many(&mut batch, BATCH_MAX)).await
-            {
-                for request in batch.drain(..) {
-                    service.admit_in_process(request);
-                    consume_budget().await;
-                }
-            }
-        };
-        tasks.spawn(task.in_current_span());
+    /// Starts the task that serves the queue until the node stops.
+    pub(crate) fn start(service: Arc<NodeService>) -> Arc<Self> {
+        let admission = service.listeners.admission.clone();
+        let queue =
+            Arc::new(Self { requests: Mutex::new(Some(Vec::new())), has_requests: Notify::new(), admission });
+        service.context.tasks.clone().spawn(queue.clone().serve(service).in_current_span());
         queue
+    }
+
+    async fn serve(self: Arc<Self>, service: Arc<NodeService>) {
+        let mut is_running = true;
+        while is_running {
+            is_running = service.context.run_until_cancelled(self.has_requests.notified()).await.is_some();
+            let batch = std::mem::replace(&mut *self.requests.lock(), is_running.then(Vec::new));
+            for request in batch.into_iter().flatten() {
+                service.admit_in_process(request);
+                consume_budget().await;
+            }
+        }
+    }
+}
+
+/// Wakes the task of a queue when dropped, and so even if the sender's runtime shuts down.
+struct QueueWakeup(Arc<RequestQueue>);
+
+impl Drop for QueueWakeup {
+    fn drop(&mut self) {
+        self.0.has_requests.notify_one();
     }
 }
 
 impl RequestHandler for RequestQueue {
     fn handle_request(self: Arc<Self>, request: Request) -> oneshot::Receiver<Response> {
         let (request, receiver) = InProcessRequest::new(request);
-        let (rejected, error) = match self.requests.try_send(request) {
-            Ok(()) => return receiver,
-            Err(TrySendError::Full(request)) => {
-                (request, self.admission.reject("too many requests wait for this node"))
+        let error = match &mut *self.requests.lock() {
+            None => shutting_down(),
+            Some(requests) if requests.len() == QUEUED_MAX => {
+                self.admission.reject("too many requests wait for this node")
             }
-            Err(TrySendError::Closed(request)) => (request, shutting_down()),
+            Some(requests) => {
+                requests.push(request);
+                if requests.len() == 1 {
+                    // Waking a thread costs more than a request. The sender's other ready tasks therefore add their requests first.
+                    let wakeup = QueueWakeup(self.clone());
+                    tokio::spawn(async move { drop(wakeup) });
+                }
+                return receiver;
+            }
         };
-        rejected.sender.send(Response::Error(error)).ok();
+        request.sender.send(Response::Error(error)).ok();
         receiver
     }
 }

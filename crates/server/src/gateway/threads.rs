@@ -11,7 +11,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// The highest default number of threads. The node's own thread limits the throughput beyond it.
+/// The highest default number of threads.
 const DEFAULT_COUNT_MAX: usize = 4;
 /// The interval at which a thread returns its free memory to the operating system.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(10);
@@ -25,7 +25,7 @@ pub struct GatewayThreads {
 
 impl GatewayThreads {
     /// Starts `count` threads, which the node's detector `stalls` watches. The default is half of the available cores,
-    /// and at most 4. Without threads, the node's thread serves the connections. `release_memory` makes the allocator
+    /// and at most 4, but none with one or two cores. Without threads, the node's thread serves the connections. `release_memory` makes the allocator
     /// return the calling thread's free memory.
     ///
     /// # Errors
@@ -35,8 +35,6 @@ impl GatewayThreads {
         stalls: &Arc<StallDetector>,
         release_memory: fn(),
     ) -> io::Result<Self> {
-        let default_count =
-            || DEFAULT_COUNT_MAX.min(thread::available_parallelism().map_or(1, usize::from) / 2);
         let stop = watch::Sender::new(());
         let mut runtimes = Vec::new();
         for _ in 0..count.unwrap_or_else(default_count) {
@@ -57,5 +55,13 @@ impl GatewayThreads {
                 .spawn(move || runtime.block_on(stop.changed()))?;
         }
         Ok(Self { runtimes, _stop_on_drop: stop })
+    }
+}
+
+/// Passing requests between threads costs CPU time, which a machine with two cores does not have to spare.
+fn default_count() -> usize {
+    match thread::available_parallelism().map_or(1, usize::from) {
+        ..=2 => 0,
+        cores => DEFAULT_COUNT_MAX.min(cores / 2),
     }
 }

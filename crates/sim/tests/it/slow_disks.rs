@@ -71,8 +71,8 @@ async fn uncached_keys_are_read_concurrently_and_delay_no_cached_key() {
     let (uncached, ()) =
         tokio::join!(biased; try_join_all(keys(96).map(|key| client.get(key).into_future())), cached);
     uncached.unwrap();
-    // There are 32 readers.
-    assert_eq!(began.elapsed().as_millis() / 100, 3);
+    // There are 16 readers.
+    assert_eq!(began.elapsed().as_millis() / 100, 6);
     assert_eq!([metric(&client, WAITING).await, metric(&client, READ_WAIT).await], [0, 0]);
     cluster.nodes.node("a").unwrap().store().scan(None, 1).unwrap();
     assert_eq!(metric(&client, READ_WAIT).await, 100, "a read without a prefetch blocks");
@@ -133,7 +133,7 @@ async fn load_beyond_the_disk_is_rejected_at_once_and_the_rest_is_served() {
     let mut cluster = start(&["a", "b", "c"]).await;
     let client = &local_client(&cluster).with_timeout(Duration::from_secs(4));
     // The disk serves 160 reads a second, and 500 arrive.
-    slow_down(&mut cluster, "a", 200);
+    slow_down(&mut cluster, "a", 100);
     let gets = (0..).zip(keys(2000)).map(async |(index, key)| {
         sleep(Duration::from_millis(2 * index)).await;
         let began = Instant::now();
