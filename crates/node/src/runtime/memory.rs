@@ -231,7 +231,7 @@ mod tests {
 
     #[test]
     fn huge_pages_need_load_and_spare_memory() {
-        for (is_idle, mib, expected) in [(true, 20, false), (false, 448, true), (false, 449, false)] {
+        for (is_idle, mib, expected) in [(true, 20, false), (false, 384, true), (false, 385, false)] {
             let model = FakeProcess { is_idle, ..FakeProcess::in_mib(0, 0, mib) };
             MemoryGovernor::new(512 * MIB, || {}).poll_once(&model);
             assert_eq!(model.has_huge_pages.get(), Some(expected), "{mib} MiB");
