@@ -213,7 +213,9 @@ def pause(options: argparse.Namespace, cleanup: ExitStack) -> None:
         if protocol == "quic":
             arguments = [cluster.binary, *f"console --bucket lww --timeout 60s --connect {node.address}".split()]
             pipe = subprocess.PIPE
-            console = subprocess.Popen(arguments, cwd=cluster.directory, stdin=pipe, stdout=pipe, bufsize=0)
+            console = subprocess.Popen(
+                arguments, cwd=cluster.directory, stdin=pipe, stdout=pipe, stderr=pipe, bufsize=0
+            )
             consoles.enter_context(console)
             consoles.callback(console.kill)
             console.stdin.write(b"members\n")
@@ -243,13 +245,14 @@ def pause(options: argparse.Namespace, cleanup: ExitStack) -> None:
             node.process.send_signal(signal.SIGSTOP)
         for write, key in writes[3:]:
             write(key)
-        # The pause must count as a stall, and must end before the requests expire.
+        # The pause must count as a stall.
         time.sleep(2)
     other = connect(cluster.nodes["n1"].resp_port)
     for key in keys:
         other.call("SET", key, "newer")
     node.process.send_signal(signal.SIGCONT)
-    node.wait_for_metric("transport_stalled_writes_total", len(keys))
+    rejections = ["transport_stalled_writes_total", "transport_requests_rejected_total"]
+    wait_until("all writes are rejected", lambda: sum(map(node.metric, rejections)) == len(keys))
     values = [connect(node.resp_port, "all").call("GET", key) for key in keys]
     if set(values) != {"newer"}:
         cluster.fail(f"a late write has replaced a newer one: {values}")

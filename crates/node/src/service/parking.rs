@@ -80,7 +80,9 @@ impl NodeService {
         if !is_admitted {
             return resume(self, Err(admission.reject_for_disk(timeout_ms.is_some())));
         }
-        let deadline = arrived_at + timeout_ms.map_or(BACKLOG_MAX, |ms| Duration::from_millis(ms.into()));
+        // The rest of the timeout is left for the replicas, or for the rejection to reach the client.
+        let deadline =
+            arrived_at + timeout_ms.map_or(BACKLOG_MAX, |ms| Duration::from_millis(ms.into()) * 3 / 4);
         let this = self.clone();
         let task = async move {
             if let Some(waited) = this.context.run_until_cancelled(timeout_at(deadline, parked.wait())).await
