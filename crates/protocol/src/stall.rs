@@ -88,7 +88,7 @@ impl StallDetector {
             let stall = self.threads.lock()[thread.index].tick((self.uptime)(), was_idle);
             if let Some(stall) = stall {
                 tracing::warn!(
-                    hint = "check whether the process or its machine was paused, or lacks memory or CPU time",
+                    hint = "check whether the process or its machine was paused, lacks memory or CPU time, or waits for a disk",
                     "this server has stalled for {stall:.1?}; rejecting the waiting writes that could replace newer ones"
                 );
             }

@@ -223,6 +223,11 @@ fn node_fault_errors_report_their_line() {
             "expected the name of a node, or a table with `node` and `lose_disk`",
         ),
         ("[[step]]\nat = '1s'\ncrash = { node = 'a', lose_disc = true }", 5, "unknown field `lose_disc`"),
+        (
+            "[[step]]\nat = '1s'\ndisk = { node = 'a', fault = 'slow_reads', latency = '2h', for = '1s' }",
+            5,
+            "cannot exceed 1h",
+        ),
         ("[[step]]\nat = '1s'\nslow = { node = 'a', factor = 0 }", 5, "a whole number from 1"),
         ("[[step]]\nat = '1s'\nslow = { node = 'a', factor = 1.5 }", 5, "a whole number from 1"),
         ("[[step]]\nat = '1s'\nslow = { node = 'a', factor = 1000001 }", 5, "a whole number from 1"),

@@ -302,6 +302,11 @@ impl DiskWire {
         let duration = lasting.as_ref().map_or(Duration::ZERO, |lasting| lasting.0);
         let fault = match (fault, latency) {
             (_, None) => fault.fault(file.unwrap_or(DiskFile::Wal), distinct, duration),
+            (DiskFaultName::SlowReads, Some(HumanDuration(latency)))
+                if latency > Duration::from_secs(3600) =>
+            {
+                return Err(ScenarioProblem::DiskFields("the `latency` of slow_reads cannot exceed 1h"));
+            }
             (DiskFaultName::SlowReads, Some(HumanDuration(latency))) => {
                 DiskFault::Io { problem: IoFaultKind::SlowReads(latency), lasting: duration }
             }

@@ -11,13 +11,13 @@ use chinwag_consensus::register::{
 };
 use chinwag_merkle::ReplicaGroup;
 use chinwag_storage::{
-    Commit, EngineRead, ReadError, RegisterBatch, RegisterKey, RegisterPage, RegisterPresence, RegisterStore,
+    Commit, ReadError, RegisterBatch, RegisterKey, RegisterPage, RegisterPresence, RegisterStore,
     VoteIntegrity, WriteError,
 };
 use parking_lot::Mutex;
 
 use crate::counters::Counter;
-use crate::prefetch::Prefetcher;
+use crate::prefetch::{ParkedRequest, Prefetcher};
 
 /// This node's acceptor state for all registers.
 #[derive(Debug)]
@@ -186,9 +186,13 @@ impl RegisterAcceptor {
         Ok(groups)
     }
 
-    /// Returns the reads for which a vote on `key` may have to wait, if the disk is slow.
-    pub(crate) fn slow_reads(&self, key: &RegisterKey) -> Vec<EngineRead> {
-        self.tables.slow_reads(key, !self.gc_watermarks.lock().contains_key(&key.group()))
+    /// Parks a request for a vote on `key`, if the vote needs a slow disk.
+    pub(crate) fn park(&self, key: &RegisterKey) -> Option<ParkedRequest> {
+        if !self.prefetcher.is_active() {
+            return None;
+        }
+        let reads = self.tables.slow_reads(key, !self.gc_watermarks.lock().contains_key(&key.group()));
+        self.prefetcher.park(&Bytes::copy_from_slice(key.as_ref()), reads)
     }
 
     pub(crate) fn add_gc_candidate(&self, group: ReplicaGroup) {
@@ -217,11 +221,6 @@ impl RegisterAcceptor {
         } else if absence(before, old_value.as_ref()).is_some() {
             batch.set_absence(key, None);
         }
-    }
-
-    /// Prefetches the record of a register on which this node is about to propose for a background task.
-    pub(super) async fn prefetch(&self, key: &RegisterKey) {
-        self.prefetcher.load(self.slow_reads(key)).await;
     }
 
     fn gc_watermark(&self, group: ReplicaGroup) -> Result<GcWatermark, ReadError> {

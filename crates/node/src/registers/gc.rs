@@ -87,7 +87,7 @@ async fn collect_group(
         };
         let due = page.records.iter().filter_map(|(key, absence)| Some((key, due_operation(*absence)?)));
         for batch in Vec::from_iter(due).chunks(CONCURRENT_MAX) {
-            join_all(batch.iter().map(|(key, operation)| propose(registers, key, operation.clone()))).await;
+            join_all(batch.iter().map(|(key, operation)| start(registers, key, operation.clone()))).await;
         }
         after = page.next;
         if after.is_none() {
@@ -97,14 +97,13 @@ async fn collect_group(
     }
 }
 
-async fn propose(
+fn start(
     registers: &RegisterService,
     key: &RegisterKey,
     operation: RegisterOperation,
-) -> Option<ProposerResult> {
-    registers.acceptor.prefetch(key).await;
+) -> oneshot::Receiver<ProposerResult> {
     let (sender, receiver) = oneshot::channel();
     let deadline = Instant::now() + PEER_TIMEOUT;
     registers.paxos.propose(key.clone(), operation, deadline, |result| drop(sender.send(result)));
-    receiver.await.ok()
+    receiver
 }

@@ -16,8 +16,8 @@ use chinwag_storage::{AdmissionError, ReadError, RegisterKey, WriteError};
 use chinwag_topology::EpochTag;
 use parking_lot::Mutex;
 use rand::RngExt;
-use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, timeout_at};
+use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::acceptor::RegisterAcceptor;
 use crate::cluster::view::ClusterView;
@@ -33,6 +33,9 @@ use crate::replica::{Replica, write_rejection};
 const PAXOS_TAG_BIT: u64 = 1 << 63;
 /// The time for which a transfer repeats failed rounds.
 const TRANSFER_RETRY_TIME: Duration = Duration::from_secs(10);
+/// The longest time for which the local acceptor waits for its disk, and the most bytes of requests that wait meanwhile.
+const LOCAL_VOTE_WAIT_MAX: Duration = Duration::from_secs(2);
+const PARKED_BYTES_MAX: usize = 8 << 20;
 
 /// Returns true if `tag` belongs to a CASPaxos request.
 pub(crate) const fn is_paxos_tag(tag: u64) -> bool {
@@ -64,6 +67,8 @@ pub(crate) struct PaxosDriver {
     origin: Instant,
     /// Notified when the proposer's next deadline changes.
     deadline_changed: Notify,
+    /// Limits the requests that wait for the local acceptor, which can outlive their operations.
+    parked_bytes: Arc<Semaphore>,
 }
 
 /// The context of one proposer step, under one view. It collects the proposer's actions, which are executed
@@ -137,6 +142,7 @@ impl PaxosDriver {
             proposer: Mutex::new(Some(proposer)),
             origin: Instant::now(),
             deadline_changed: Notify::new(),
+            parked_bytes: Arc::new(Semaphore::new(PARKED_BYTES_MAX)),
         }
     }
 
@@ -176,7 +182,6 @@ impl PaxosDriver {
         key: RegisterKey,
         operation: RegisterOperation,
     ) -> Option<RegisterOutcome> {
-        self.acceptor.prefetch(&key).await;
         let (sender, receiver) = oneshot::channel();
         let deadline = OperationDeadline::Transfer(self.origin.elapsed() + TRANSFER_RETRY_TIME);
         let completion = Completion(Box::new(|result| drop(sender.send(result))));
@@ -273,16 +278,45 @@ impl PaxosDriver {
             (PAXOS_TAG_BIT | call << u8::BITS..).zip(view.placement(key.group()).read_replicas().iter())
         {
             if acceptor == self.peers.me {
-                let this = self.clone();
-                self.handle_request(key, epoch_tag, request.clone(), move |response| {
-                    this.handle_response(tag, Some(response))
-                });
+                self.vote_locally(key.clone(), epoch_tag, request.clone(), tag, encoded.len());
             } else if let Some(address) = self.peers.voting_address(view, acceptor) {
                 self.peers.send_request(address, kind, tag, deadline, &encoded);
             } else {
                 self.handle_response(tag, None);
             }
         }
+    }
+
+    /// Passes a request of `length` bytes to this node's acceptor. If that acceptor waits for its disk, the others can
+    /// decide without it.
+    fn vote_locally(
+        self: &Arc<Self>,
+        key: RegisterKey,
+        epoch_tag: EpochTag,
+        request: AcceptorRequest,
+        tag: u64,
+        length: usize,
+    ) {
+        let parked = self.acceptor.park(&key);
+        let vote = move |driver: &Arc<Self>| {
+            let this = driver.clone();
+            driver.handle_request(&key, epoch_tag, request, move |response| {
+                this.handle_response(tag, Some(response))
+            });
+        };
+        let Some(parked) = parked else { return vote(self) };
+        let has_time =
+            self.context.prefetcher.request_backlog().is_some_and(|backlog| backlog <= LOCAL_VOTE_WAIT_MAX);
+        let memory = self.parked_bytes.clone().try_acquire_many_owned(length.try_into().unwrap_or(u32::MAX));
+        let Some(memory) = memory.ok().filter(|_| has_time) else { return self.handle_response(tag, None) };
+        let this = self.clone();
+        self.context.tasks.spawn(async move {
+            match this.context.run_until_cancelled(timeout(LOCAL_VOTE_WAIT_MAX, parked.wait())).await {
+                Some(Ok(())) => vote(&this),
+                Some(Err(_)) | None => this.handle_response(tag, None),
+            }
+            drop(memory);
+        });
     }
 
     /// Handles a proposer's request as an acceptor. `on_response` is called once the response may be sent.

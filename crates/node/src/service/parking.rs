@@ -6,9 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_protocol::register::RegisterRequest;
 use chinwag_protocol::wire::{ErrorResponse, PutRequest, Request};
-use chinwag_storage::{EngineRead, RegisterKey};
+use chinwag_storage::EngineRead;
 use tokio::time::{Instant, timeout_at};
 use tracing::Instrument as _;
 
@@ -22,9 +21,7 @@ impl NodeService {
     pub(super) fn park_client_request(&self, request: &Request) -> Option<ParkedRequest> {
         match request {
             _ if !self.context.prefetcher.is_active() => None,
-            Request::Get { bucket, key, .. }
-            | Request::Put(PutRequest { bucket, key, .. })
-            | Request::Register(RegisterRequest { bucket, key, .. }) => {
+            Request::Get { bucket, key, .. } | Request::Put(PutRequest { bucket, key, .. }) => {
                 self.park_by_name(bucket.as_deref(), key)
             }
             _ => None,
@@ -39,9 +36,7 @@ impl NodeService {
             | PeerRequest::BoundedRead { read: BoundedRead { key, .. }, .. }
             | PeerRequest::Write { key, .. }
             | PeerRequest::WriteDelta { key, .. } => prefetcher.park(&key.key, self.store.slow_reads(key)),
-            PeerRequest::Register { key, .. } => {
-                prefetcher.park(&Bytes::copy_from_slice(key.key()), self.registers.acceptor.slow_reads(key))
-            }
+            PeerRequest::Register { key, .. } => self.registers.acceptor.park(key),
             PeerRequest::Coordinate(put, ..) => self.park_by_name(put.bucket.as_deref(), &put.key),
             _ => None,
         }
@@ -53,13 +48,11 @@ impl NodeService {
     }
 
     /// Returns the reads for which this node may have to wait when it coordinates a request.
-    pub(super) fn slow_reads(&self, KeyLocation { bucket, group, key, .. }: &KeyLocation) -> Vec<EngineRead> {
-        if !self.peers.view().is_primary(*group, self.peers.me) {
-            Vec::new()
-        } else if bucket.kind.has_registers() {
-            self.registers.acceptor.slow_reads(&RegisterKey::new(*group, key))
-        } else {
+    pub(super) fn slow_reads(&self, KeyLocation { group, key, .. }: &KeyLocation) -> Vec<EngineRead> {
+        if self.peers.view().is_primary(*group, self.peers.me) {
             self.store.slow_reads(key)
+        } else {
+            Vec::new()
         }
     }
 

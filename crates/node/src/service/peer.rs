@@ -243,14 +243,19 @@ impl NodeService {
         PeerResponse::Time(time_sync::time_response(&self.context.cluster_time, &self.peers))
     }
 
-    /// Runs `handler` in a task of its own, and sends its response.
+    /// Runs `handler` in a task of its own, and sends its response unless the node stops first.
     fn spawn_handler<F: Future<Output = PeerResponse> + Send + 'static>(
         self: &Arc<Self>,
         reply: ReplyHandle,
         handler: impl FnOnce(Arc<Self>) -> F,
     ) {
         let response = handler(self.clone());
-        let task = async move { respond(reply, &response.await) };
+        let context = self.context.clone();
+        let task = async move {
+            if let Some(response) = context.run_until_cancelled(response).await {
+                respond(reply, &response);
+            }
+        };
         self.context.tasks.spawn(task.in_current_span());
     }
 

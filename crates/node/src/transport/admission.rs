@@ -106,7 +106,9 @@ impl AdmissionControl {
             return Ok(());
         }
         let wait_ms = (position.waited + self.backlog(position)).as_millis();
-        Err(self.reject(format!("this node has more requests than it can serve, and is {wait_ms} ms behind")))
+        Err(self.reject(format!(
+            "the coordinator has more requests than it can serve, and is {wait_ms} ms behind"
+        )))
     }
 
     /// Returns true unless a request would wait too long. `timeout_ms` is `None` for a replica's read or write.
@@ -186,7 +188,7 @@ impl AdmissionControl {
     /// Returns the error for a request that the disk cannot serve in time. Only the request of a client is counted.
     pub(crate) fn reject_for_disk(&self, is_client_request: bool) -> ErrorResponse {
         self.rejected.add(is_client_request.into());
-        ErrorResponse::overloaded("this node's disk is too slow for the reads that are waiting")
+        ErrorResponse::overloaded("the node's disk is too slow for the reads that are waiting")
             .with_hint("retry after a short delay, or give the node more memory or a faster disk")
     }
 

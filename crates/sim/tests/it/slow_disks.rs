@@ -146,6 +146,19 @@ async fn load_beyond_the_disk_is_rejected_at_once_and_the_rest_is_served() {
     assert!((4 * 160..5 * 160).contains(&served), "{served}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn register_does_not_wait_for_the_disk_of_its_proposer() {
+    let mut cluster = start(&["a", "b", "c"]).await;
+    let client = local_client(&cluster).bucket("register");
+    slow_down(&mut cluster, "a", 500);
+    let began = Instant::now();
+    client.write("key", "1").await.unwrap();
+    assert!(client.read("key").await.unwrap().is_some());
+    assert!(began.elapsed() < Duration::from_millis(100));
+    cluster.nodes.crash("b").await.unwrap();
+    assert!(client.read("key").await.unwrap().is_some(), "the slow acceptor still votes");
+}
+
 /// Runs `work` with empty key caches, and asserts that no node has made more than `allowed` blocking reads.
 async fn assert_nonblocking(
     cluster: &mut RestartableCluster,
@@ -203,8 +216,15 @@ async fn no_request_or_background_task_blocks_the_thread() {
         client.admin().copy_bucket("default", "siblings", |_| {}).await.unwrap();
     })
     .await;
+    // A bucket's N can change only if the bucket has no record.
+    assert_nonblocking(cluster, "a new bucket", 1, async |cluster| {
+        let settings = BucketSettings { name: "pairs".to_owned(), n: Some(2), ..BucketSettings::default() };
+        client.admin().create_bucket(settings).await.unwrap();
+        cluster.wait_until_stable().await;
+    })
+    .await;
     let stored = cluster.nodes.node("d").unwrap().store().len();
-    cluster.nodes.stop("d").await.unwrap();
+    cluster.nodes.crash("d").await.unwrap();
     cluster.wait_until_down("d").await;
     // Only the first hint for a target is not prefetched.
     assert_nonblocking(cluster, "hints", 1, &write).await;

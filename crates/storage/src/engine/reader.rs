@@ -14,6 +14,8 @@ const WAIT_MIN: Duration = Duration::from_micros(50);
 /// After a caller has waited, reads count as slow for this many times the wait. Rare misses therefore block the caller
 /// for a twentieth of its time at most.
 const BACKOFF_FACTOR: u32 = 20;
+/// The factor for the wait of a prefetch. It is lower, because reader threads also wait for each other.
+const PREFETCH_BACKOFF_FACTOR: u32 = 4;
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 /// The arguments of one call of [`Engine::get`](super::Engine::get) or [`Engine::scan_page`](super::Engine::scan_page).
@@ -98,7 +100,7 @@ impl ReadMonitor {
     /// Runs a read on a reader thread.
     pub(super) fn observe_prefetch<T>(&self, kind: ReadKind, read: impl FnOnce() -> T) -> T {
         let (output, wait) = measure_wait(read);
-        self.history(kind).lock().count(kind, wait.is_some());
+        self.history(kind).lock().record(kind, wait.map(|wait| PREFETCH_BACKOFF_FACTOR * wait));
         output
     }
 
@@ -114,12 +116,8 @@ impl ReadMonitor {
 
     fn record_blocking(&self, kind: ReadKind, wait: Option<Duration>) {
         let mut history = self.history(kind).lock();
-        history.count(kind, wait.is_some());
-        if let Some(wait) = wait {
-            history.blocked_time += wait;
-            history.slow_until =
-                history.slow_until.max(Some(Instant::now() + BACKOFF_MAX.min(BACKOFF_FACTOR * wait)));
-        }
+        history.record(kind, wait.map(|wait| BACKOFF_FACTOR * wait));
+        history.blocked_time += wait.unwrap_or_default();
     }
 
     const fn history(&self, kind: ReadKind) -> &Mutex<ReadHistory> {
@@ -131,9 +129,12 @@ impl ReadMonitor {
 }
 
 impl ReadHistory {
-    const fn count(&mut self, kind: ReadKind, has_waited: bool) {
+    /// Records a read. `backoff` is `None` if the read has not waited.
+    fn record(&mut self, kind: ReadKind, backoff: Option<Duration>) {
+        self.slow_until =
+            self.slow_until.max(backoff.map(|backoff| Instant::now() + backoff.min(BACKOFF_MAX)));
         self.fast_reads_needed = match kind {
-            _ if !has_waited => self.fast_reads_needed.saturating_sub(1),
+            _ if backoff.is_none() => self.fast_reads_needed.saturating_sub(1),
             ReadKind::Lookup => 128,
             // A scan that misses the caches waits for many blocks.
             ReadKind::Scan => 2048,

@@ -106,8 +106,12 @@ impl Store {
         let mut inner = self.lock();
         if *inner.forest.layout().bucket_n() != bucket_n {
             self.admit_metadata()?;
-            for bucket in self.stored_layout()?.buckets_in_use {
-                match inner.forest.layout().bucket_n().get(&bucket) {
+            let current = inner.forest.layout().bucket_n();
+            for bucket in BTreeSet::from_iter(current.keys().chain(bucket_n.keys()).copied()) {
+                if current.get(&bucket) == bucket_n.get(&bucket) || !inner.has_records_of(bucket)? {
+                    continue;
+                }
+                match current.get(&bucket) {
                     Some(&n) => bucket_n.insert(bucket, n),
                     None => bucket_n.remove(&bucket),
                 };

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::Store;
+use super::replica::StoreState;
 use crate::engine::{ColumnFamily, Engine, ReadError};
 use crate::format;
 use crate::key::BucketId;
@@ -29,6 +30,20 @@ impl Store {
     /// See [`ReadError`].
     pub fn stored_layout(&self) -> Result<StoredLayout, ReadError> {
         StoredLayout::of(&*self.engine)
+    }
+}
+
+impl StoreState {
+    /// Returns true if `bucket` has a key or a hint. Unlike [`Store::stored_layout`], this method reads no other bucket.
+    pub(super) fn has_records_of(&self, bucket: BucketId) -> Result<bool, ReadError> {
+        let hints = self.backlogs.targets().map(|target| (ColumnFamily::Hints, format::hint_prefix(target)));
+        for (family, target) in hints.chain([(ColumnFamily::Keys, Bytes::new())]) {
+            let prefix = [&target[..], &bucket.0.to_be_bytes()].concat();
+            if !self.engine.scan(family, &prefix, format::after_prefix(&prefix).as_deref(), 1)?.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 }
 

@@ -127,7 +127,7 @@ pub(super) struct NodeSettings {
     #[arg(help_heading = "Network", hide_short_help = true)]
     connections_max: Option<NonZeroUsize>,
 
-    /// Number of threads for HTTP and Redis connections [default: half of the cores, at most 4; 0 with up to two cores]
+    /// Number of threads for HTTP and Redis connections, up to 255 [default: half of the cores, at most 4; 0 with up to two cores]
     ///
     /// With 0, the node's request thread also serves these connections. That setting uses the least CPU time in total.
     #[arg(long, env = "CHINWAG_GATEWAY_THREADS", value_name = "COUNT")]

@@ -231,7 +231,9 @@ fn node_tolerates_its_own_alias_as_seed() {
         membership.handle(now, crate::swim::SwimInput::Join { seeds: vec![alias] }).unwrap()
     });
     cluster.run(SECOND * 30);
-    assert_eq!(cluster.events, []);
+    assert!(
+        matches!(cluster.events[..], [(_, 0, MembershipEvent::ReachedSelf { address })] if address == alias)
+    );
     assert_eq!(cluster.node(0).members().count(), 1);
 }
 
