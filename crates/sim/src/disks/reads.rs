@@ -26,8 +26,8 @@ pub(super) struct ReadLatency(Arc<Mutex<ReadState>>);
 struct ReadState {
     /// The latency, and the instant at which it ends.
     fault: Option<(Duration, Instant)>,
-    /// The first keys of the recent reads and writes, beginning with the newest one.
-    cached: VecDeque<(ColumnFamily, Vec<u8>)>,
+    /// The first key and the number of records of the recent reads and writes, beginning with the newest one.
+    cached: VecDeque<(ColumnFamily, Vec<u8>, usize)>,
     blocked_time: Duration,
 }
 
@@ -45,9 +45,9 @@ impl ReadState {
         self.fault.filter(|&(_, end)| Instant::now() < end).map(|(latency, _)| latency)
     }
 
-    fn add_to_cache(&mut self, family: ColumnFamily, key: &[u8]) {
+    fn add_to_cache(&mut self, family: ColumnFamily, key: &[u8], records: usize) {
         self.cached.truncate(CACHED_MAX - 1);
-        self.cached.push_front((family, key.to_vec()));
+        self.cached.push_front((family, key.to_vec(), records));
     }
 }
 
@@ -55,7 +55,7 @@ impl EngineInterceptor for ReadLatency {
     fn commit(&self, inner: &dyn Engine, batch: WriteBatch) -> Commit {
         let mut state = self.0.lock();
         if state.latency().is_some() {
-            batch.changes().for_each(|(family, key, _)| state.add_to_cache(family, key));
+            batch.changes().for_each(|(family, key, _)| state.add_to_cache(family, key, 1));
         }
         inner.commit(batch)
     }
@@ -63,15 +63,16 @@ impl EngineInterceptor for ReadLatency {
     fn check_read(
         &self,
         _inner: &dyn Engine,
-        EngineRead { family, key, .. }: EngineRead<&[u8]>,
+        EngineRead { family, key, scan }: EngineRead<&[u8]>,
     ) -> Result<(), ReadError> {
         let mut state = self.0.lock();
+        let records = scan.map_or(1, |(_, limit)| limit.records);
         if let Some(latency) = state.latency()
             && family != ColumnFamily::Meta
-            && !state.cached.iter().any(|cached| cached.0 == family && cached.1 == key)
+            && !state.cached.iter().any(|cached| cached.0 == family && cached.1 == key && cached.2 >= records)
         {
             state.blocked_time += latency;
-            state.add_to_cache(family, key);
+            state.add_to_cache(family, key, records);
         }
         Ok(())
     }
@@ -95,7 +96,11 @@ impl DiskReader for ReadLatency {
         let end = Instant::now() + state.lock().latency().unwrap_or_default();
         tokio::spawn(async move {
             PreciseTimer::simulated().sleep_until(end).await;
-            state.lock().add_to_cache(read.family, &read.key);
+            state.lock().add_to_cache(
+                read.family,
+                &read.key,
+                read.scan.map_or(1, |(_, limit)| limit.records),
+            );
             done(0);
         });
     }

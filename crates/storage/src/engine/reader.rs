@@ -31,7 +31,7 @@ pub struct EngineRead<K = Bytes> {
 }
 
 /// The kinds of read. One kind may be slow while the other finds its data in a cache.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReadKind {
     /// A read of one key.
     Lookup,

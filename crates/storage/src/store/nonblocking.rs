@@ -52,8 +52,8 @@ struct Attempt {
 /// ```
 #[derive(Debug, Default)]
 pub struct ReadAttempts {
-    /// The reads that earlier attempts have returned. The end of a scan is ignored, because it may depend on the time.
-    prefetched: BTreeSet<(ReadKind, ColumnFamily, Bytes)>,
+    /// The reads that earlier attempts have returned.
+    prefetched: BTreeSet<ReadIdentity>,
     count: usize,
 }
 
@@ -90,8 +90,11 @@ impl ReadAttempts {
     pub const STEP_BYTES: usize = super::scan::PAGE.bytes;
 }
 
-fn identify(read: &EngineRead) -> (ReadKind, ColumnFamily, Bytes) {
-    (read.kind(), read.family, read.key.clone())
+/// The column family, the first key and the limits of a read. The end of a scan is left out, because it may depend on the time.
+type ReadIdentity = (ColumnFamily, Bytes, Option<[usize; 2]>);
+
+fn identify(read: &EngineRead) -> ReadIdentity {
+    (read.family, read.key.clone(), read.scan.as_ref().map(|(_, limit)| [limit.records, limit.bytes]))
 }
 
 /// Applies the current attempt to every read of a store.
