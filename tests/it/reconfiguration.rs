@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::cluster::TestCluster;
-use crate::process::CommandOutput;
+use crate::process::{CommandOutput, satisfied, wait_until};
 use crate::turnover::replace_all_nodes;
 
 /// Returns one field of each member's status, sorted by name.
@@ -117,7 +117,13 @@ async fn bootstrap_node_rejoins_after_losing_its_disk() {
     cluster.restart(&["a"]).await;
     cluster.wait_until_stable().await;
     assert_eq!(cluster.run("a", &["get", "k", "--local", "--raw"]).await.text(), "v");
-    assert_output(&cluster.run("b", &["cluster", "status"]).await, 0, "safe to stop b       yes");
+    // The ring can be stable before c has connected to the new process of a.
+    wait_until("b is safe to stop", async || {
+        let status = cluster.run("b", &["cluster", "status"]).await;
+        let text = String::from_utf8_lossy(&status.stdout);
+        satisfied(status.code == Some(0) && text.contains("safe to stop b       yes"), text)
+    })
+    .await;
 }
 
 #[tokio::test]
