@@ -280,11 +280,12 @@ def test_each_quorum_write_is_read_locally_in_every_zone(client: Client, urls: l
 
 
 def test_winning_delete_keeps_a_value_that_was_written_after_it(client: Client) -> None:
-    draft = client.put("recreated", "draft")
-    client.delete("recreated", draft.context)
-    client.put("recreated", "new")
-    client.put("recreated", "edit", draft.context)
-    assert client.update("recreated", max, conflicting_delete="wins") == b"new"
+    draft = client.put("rewritten", "draft")
+    # A put without a context follows only the deletes that its coordinator has received.
+    client.consistency("all").delete("rewritten", draft.context)
+    client.put("rewritten", "new")
+    client.put("rewritten", "edit", draft.context)
+    assert client.update("rewritten", max, conflicting_delete="wins") == b"new"
 
 
 def test_conflicts_are_listed_and_resolved(client: Client) -> None:
