@@ -16,21 +16,27 @@ pub(crate) fn release_memory() {
 /// memory is kept.
 const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
 
-/// Makes the allocator keep freed memory for five seconds instead of ten milliseconds, unless
-/// `MIMALLOC_PURGE_DELAY` is set.
+/// Allows or forbids the allocator to save CPU time at the cost of memory.
+pub(crate) fn allow_overhead(is_allowed: bool) {
+    keep_freed_memory(is_allowed);
+    allow_huge_pages(is_allowed);
+}
+
+/// Makes the allocator keep freed memory for five seconds, or else for its default of ten milliseconds. Does nothing
+/// if `MIMALLOC_PURGE_DELAY` is set.
 ///
-/// A busy node needs the memory of a flushed memtable again within that time, and the kernel would otherwise
-/// have to map and zero every page again. Call this function before starting a second thread.
+/// A busy node needs the memory of a flushed memtable again within five seconds, and the kernel would otherwise
+/// have to map and zero every page again.
 #[expect(unsafe_code, reason = "the library has no safe way to set it")]
-pub(crate) fn keep_freed_memory() {
-    // SAFETY: the call sets an integer that mimalloc reads without a lock, and either value is valid.
-    unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY, 5000) }
+fn keep_freed_memory(is_kept: bool) {
+    // SAFETY: the call sets an aligned integer that mimalloc reads without a lock, and either value is valid.
+    unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY, if is_kept { 5000 } else { 10 }) }
 }
 
 /// Allows or forbids transparent huge pages for the memory that this process touches from now on. Does nothing
 /// if they were forbidden before the first call, for example by `MIMALLOC_ALLOW_THP=0`.
 #[cfg(target_os = "linux")]
-pub(crate) fn allow_huge_pages(is_allowed: bool) {
+fn allow_huge_pages(is_allowed: bool) {
     use std::sync::LazyLock;
 
     use nix::sys::prctl::{get_thp_disable, set_thp_disable};
@@ -43,7 +49,7 @@ pub(crate) fn allow_huge_pages(is_allowed: bool) {
 
 /// Does nothing, because only Linux has transparent huge pages.
 #[cfg(not(target_os = "linux"))]
-pub(crate) fn allow_huge_pages(_is_allowed: bool) {}
+fn allow_huge_pages(_is_allowed: bool) {}
 
 #[cfg(test)]
 mod tests {
@@ -55,7 +61,9 @@ mod tests {
         // SAFETY: the call only reads an integer.
         let delay = || unsafe { libmimalloc_sys::mi_option_get(PURGE_DELAY) };
         assert_eq!(delay(), 10);
-        keep_freed_memory();
+        keep_freed_memory(true);
         assert_eq!(delay(), 5000);
+        keep_freed_memory(false);
+        assert_eq!(delay(), 10);
     }
 }

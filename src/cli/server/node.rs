@@ -213,8 +213,7 @@ impl NodeCommand {
 
     pub(crate) fn run(self) -> Result<Exit, CliError> {
         panics::exit_on_panic();
-        allocator::keep_freed_memory();
-        allocator::allow_huge_pages(false);
+        allocator::allow_overhead(false);
         let runtime = NodeRuntime::new().map_err(RuntimeError)?;
         let (process, signals, appender) = runtime.block_on(self.start(&runtime))?;
         Ok(runtime.run(appender, process.serve(signals)).map_err(NodeCommandError::Thread)??)
@@ -282,7 +281,7 @@ impl NodeCommand {
         let gateway = listener.map(serve).transpose()?;
         log_if_alone(&startup_config, &node);
         let memory = MemoryGovernor::new(startup_config.limits.memory, allocator::release_memory)
-            .with_huge_pages(allocator::allow_huge_pages);
+            .with_overhead_control(allocator::allow_overhead);
         let scaling = pod.map(|pod| pod.spawn(Client::in_process(node.in_process())));
         let server = Server { node, directory, secret_file, tls, resolver, gateway, memory, scaling };
         let process = NodeProcess { command: self, initial_settings, log, server };

@@ -2,7 +2,7 @@
 //!
 //! Caches and queues have [fixed shares](crate::MemoryBudget) of the limit, but the memory of compaction,
 //! connections and the allocator is only estimated. This module therefore polls the process's resident set
-//! size, and shrinks the key cache to compensate. It also decides when the process may use huge pages.
+//! size, and shrinks the key cache to compensate. It also decides when the allocator may trade memory for speed.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -22,9 +22,9 @@ const HEADROOM_BYTES: u64 = 32 << 20;
 /// The time in which the cache would grow by all the spare memory. Regrowth is slow because memory pressure
 /// comes in bursts.
 const REGROWTH_MS: u64 = 10_000;
-/// Huge pages are forbidden within this distance of the limit, because the kernel would otherwise fill the
-/// gaps that released memory leaves, and would give each reader thread a huge page of its own.
-const HUGE_PAGE_HEADROOM_BYTES: u64 = 128 << 20;
+/// The allocator's overhead is forbidden within this distance of the limit. Each thread has such overhead, and the
+/// governor can release only that of its own thread.
+const OVERHEAD_HEADROOM_BYTES: u64 = 128 << 20;
 
 /// A process whose memory use can be measured and reduced. All sizes are in bytes.
 trait MemoryControl {
@@ -37,7 +37,7 @@ trait MemoryControl {
     fn grow_cache(&self, bytes: u64);
     /// Returns true if the node has had no recent request for data.
     fn is_idle(&self) -> bool;
-    fn allow_huge_pages(&self, is_allowed: bool);
+    fn allow_overhead(&self, is_allowed: bool);
 }
 
 /// Returns the resident set size of this process in bytes, or `None` on systems other than Linux.
@@ -51,7 +51,7 @@ pub fn resident_bytes() -> Option<u64> {
 struct CurrentProcess<'a> {
     node: &'a Node,
     release_memory: fn(),
-    allow_huge_pages: fn(bool),
+    allow_overhead: fn(bool),
 }
 
 impl MemoryControl for CurrentProcess<'_> {
@@ -75,8 +75,8 @@ impl MemoryControl for CurrentProcess<'_> {
         self.node.is_idle()
     }
 
-    fn allow_huge_pages(&self, is_allowed: bool) {
-        (self.allow_huge_pages)(is_allowed);
+    fn allow_overhead(&self, is_allowed: bool) {
+        (self.allow_overhead)(is_allowed);
     }
 }
 
@@ -88,7 +88,7 @@ impl MemoryControl for CurrentProcess<'_> {
 #[derive(Debug)]
 pub struct MemoryGovernor {
     release_memory: fn(),
-    allow_huge_pages: fn(bool),
+    allow_overhead: fn(bool),
     limit_bytes: u64,
     /// The resident set size, in bytes, above which memory is reclaimed.
     high_watermark: u64,
@@ -107,7 +107,7 @@ impl MemoryGovernor {
         let low_watermark = high_watermark - limit_bytes / 32;
         Self {
             release_memory,
-            allow_huge_pages: |_| {},
+            allow_overhead: |_| {},
             limit_bytes,
             high_watermark,
             low_watermark,
@@ -115,22 +115,19 @@ impl MemoryGovernor {
         }
     }
 
-    /// Lets the governor switch transparent huge pages on and off, by calling `allow_huge_pages` at each poll.
+    /// Lets the governor switch the allocator's optional overhead on and off, by calling `allow_overhead` at each poll.
     ///
-    /// Huge pages save a busy node CPU time, but partly used ones waste memory. The governor therefore allows
-    /// them only while the node is not [idle](Node::is_idle) and is at least 128 MiB below the limit.
+    /// Transparent huge pages, and a delay before freed memory is returned, save a busy node CPU time but take memory.
+    /// The governor allows them only while the node is not [idle](Node::is_idle) and is at least 128 MiB below the limit.
     #[must_use]
-    pub fn with_huge_pages(self, allow_huge_pages: fn(bool)) -> Self {
-        Self { allow_huge_pages, ..self }
+    pub fn with_overhead_control(self, allow_overhead: fn(bool)) -> Self {
+        Self { allow_overhead, ..self }
     }
 
     /// Enforces the limit until the future is dropped, polling every 20 ms to 1 s. Cancel-safe.
     pub async fn enforce(&mut self, node: &Node) -> Infallible {
-        let process = CurrentProcess {
-            node,
-            release_memory: self.release_memory,
-            allow_huge_pages: self.allow_huge_pages,
-        };
+        let process =
+            CurrentProcess { node, release_memory: self.release_memory, allow_overhead: self.allow_overhead };
         loop {
             let interval_ms = self.poll_once(&process).unwrap_or(POLL_INTERVAL_MS_MAX);
             sleep(Duration::from_millis(interval_ms)).await;
@@ -141,8 +138,8 @@ impl MemoryGovernor {
     /// next poll, or `None` if the resident set size is unavailable.
     fn poll_once(&mut self, process: &impl MemoryControl) -> Option<u64> {
         let mut resident = process.resident_bytes()?;
-        let has_room = resident + HUGE_PAGE_HEADROOM_BYTES <= self.limit_bytes;
-        process.allow_huge_pages(has_room && !process.is_idle());
+        let has_room = resident + OVERHEAD_HEADROOM_BYTES <= self.limit_bytes;
+        process.allow_overhead(has_room && !process.is_idle());
         if resident > self.high_watermark {
             process.release_memory();
             resident = process.resident_bytes()?;
@@ -186,13 +183,13 @@ mod tests {
         freed: Cell<u64>,
         rest: Cell<u64>,
         is_idle: bool,
-        has_huge_pages: Cell<Option<bool>>,
+        has_overhead: Cell<Option<bool>>,
     }
 
     impl FakeProcess {
         fn in_mib(cache: u64, freed: u64, rest: u64) -> Self {
             let [cache, freed, rest] = [cache, freed, rest].map(|mib| Cell::new(mib * MIB));
-            Self { cache, freed, rest, is_idle: false, has_huge_pages: Cell::new(None) }
+            Self { cache, freed, rest, is_idle: false, has_overhead: Cell::new(None) }
         }
 
         fn mib(&self) -> [u64; 3] {
@@ -224,17 +221,17 @@ mod tests {
             self.is_idle
         }
 
-        fn allow_huge_pages(&self, is_allowed: bool) {
-            self.has_huge_pages.set(Some(is_allowed));
+        fn allow_overhead(&self, is_allowed: bool) {
+            self.has_overhead.set(Some(is_allowed));
         }
     }
 
     #[test]
-    fn huge_pages_need_load_and_spare_memory() {
+    fn overhead_needs_load_and_spare_memory() {
         for (is_idle, mib, expected) in [(true, 20, false), (false, 384, true), (false, 385, false)] {
             let model = FakeProcess { is_idle, ..FakeProcess::in_mib(0, 0, mib) };
             MemoryGovernor::new(512 * MIB, || {}).poll_once(&model);
-            assert_eq!(model.has_huge_pages.get(), Some(expected), "{mib} MiB");
+            assert_eq!(model.has_overhead.get(), Some(expected), "{mib} MiB");
         }
     }
 
