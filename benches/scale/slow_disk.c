@@ -12,12 +12,12 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-enum { PAGE_BITS = 12, CACHED_PAGES = 4096, SLOT_BITS = 16 };
+enum { PAGE_BITS = 12, CACHED_PAGES = 4096, SET_BITS = 12, WAYS = 8 };
 
 static struct control { _Atomic int64_t read_us, slow_reads; } *disk;
 
 // A page is cached until CACHED_PAGES others have been loaded after its last use.
-static struct slot { _Atomic uint64_t page, until; } slots[1 << SLOT_BITS];
+static struct slot { _Atomic uint64_t page, until; } slots[1 << SET_BITS][WAYS];
 static _Atomic uint64_t pages_loaded;
 
 __attribute__((constructor)) static void start(void) {
@@ -26,11 +26,21 @@ __attribute__((constructor)) static void start(void) {
     if (disk == MAP_FAILED) abort();
 }
 
+// Returns the slot of `page`, or else the least recently used one of the slots that the page may have.
+static struct slot *find_slot(uint64_t page) {
+    struct slot *set = slots[page * 0x9e3779b97f4a7c15 >> (64 - SET_BITS)], *oldest = set;
+    for (struct slot *slot = set; slot < set + WAYS; slot++) {
+        if (slot->page == page) return slot;
+        if (slot->until < oldest->until) oldest = slot;
+    }
+    return oldest;
+}
+
 static int missing_pages(int file, off_t offset, size_t bytes, bool loads) {
     int missing = 0;
     for (uint64_t number = offset >> PAGE_BITS; number << PAGE_BITS < offset + bytes; number++) {
         uint64_t page = (uint64_t)file << 40 | number;
-        struct slot *slot = &slots[page * 0x9e3779b97f4a7c15 >> (64 - SLOT_BITS)];
+        struct slot *slot = find_slot(page);
         missing += slot->page != page || slot->until < pages_loaded;
         if (loads) {
             slot->page = page;

@@ -14,7 +14,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
@@ -33,7 +33,7 @@ SECONDS = 3
 class SlowDiskCluster(ScaleCluster):
     """Loaded nodes whose reads pass through slow_disk.c. The disks are fast outside of `slow`."""
 
-    def __init__(self, binary: Path, cleanup: ExitStack, size: int) -> None:
+    def __init__(self, binary: Path, cleanup: ExitStack, size: int, keys: int = KEYS) -> None:
         folder = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))
         self.library = folder / "slow_disk.so"
         self.control = folder / "control"
@@ -41,9 +41,9 @@ class SlowDiskCluster(ScaleCluster):
         source = Path(__file__).with_suffix(".c")
         subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-o", self.library, source], check=True)
         super().__init__(binary, cleanup, size, memory_mib=128)
-        load(self.first.resp_port, range(KEYS), VALUE_BYTES)
+        load(self.first.resp_port, range(keys), VALUE_BYTES)
         for name in self.nodes:
-            self.wait_until_rebuilt(name, KEYS)
+            self.wait_until_rebuilt(name, keys)
         self.wait_until_compacted()
 
     def spawn(self, arguments: str, **variables: str) -> subprocess.Popen[str]:
@@ -180,7 +180,8 @@ def disks(options: argparse.Namespace, cleanup: ExitStack) -> None:
         with subprocess.Popen(
             line, shell=True, cwd=cluster.directory, stdout=quiet, stderr=quiet, start_new_session=True
         ) as work:
-            p99_ms = get_p99_ms(cluster.first.resp_port)
+            # The first scan blocks the node's thread, and shows the node that its disk has become slow.
+            _, p99_ms = (get_p99_ms(cluster.first.resp_port) for _ in range(2))
             if work.poll() is not None:
                 cluster.fail(f"`{command}` has failed")
             os.killpg(work.pid, signal.SIGKILL)
@@ -201,6 +202,38 @@ def disks(options: argparse.Namespace, cleanup: ExitStack) -> None:
     ]:
         cluster.compare(f"p99 of cached keys during a {name}", measure, "ms", 2)
     report("peak memory with slow disks, to --memory", cluster.peak_mib(), cluster.memory_mib, "MiB", 1)
+
+
+def blobs(options: argparse.Namespace, cleanup: ExitStack) -> None:
+    """Reads 400 values of 1 MiB over 32 connections from one node with 1 ms per read."""
+    cluster = SlowDiskCluster(options.binary, cleanup, 1, CACHED_KEYS)
+    cluster.load_large(400, 1 << 20)
+    cluster.wait_until_compacted()
+    node = cluster.restart("n0")
+    cluster.killed_peak_mib = 0
+    pool = cleanup.enter_context(ThreadPoolExecutor(32))
+
+    def client(end: float) -> int:
+        count = 0
+        with (
+            socket.create_connection(("127.0.0.1", node.resp_port)) as connection,
+            connection.makefile("rb") as replies,
+        ):
+            connection.sendall(b"SELECT %d\r\n" % LWW)
+            replies.readline()
+            while time.monotonic() < end:
+                connection.sendall(b"GET bench:%d\r\n" % random.randrange(400))
+                if (reply := replies.readline()).startswith(b"$"):
+                    replies.read(int(reply[1:]) + 2)
+                    count += 1
+        return count
+
+    cluster.compare(
+        "gets of 1 MiB", lambda: sum(pool.map(client, [time.monotonic() + SECONDS] * 32)) / SECONDS, "per s"
+    )
+    if waited := node.metric("storage_read_wait_seconds_total"):
+        report("wait of the request thread for 1 MiB, to the duration", waited, TURNS * SECONDS, "s", 0.1)
+    report("peak memory with values of 1 MiB, to --memory", cluster.peak_mib(), cluster.memory_mib, "MiB", 1)
 
 
 def pause(options: argparse.Namespace, cleanup: ExitStack) -> None:
@@ -259,4 +292,4 @@ def pause(options: argparse.Namespace, cleanup: ExitStack) -> None:
     print("on each protocol, a write that waited for the disk and one that waited in a socket were rejected")
 
 
-PARTS = [disk, disks, pause]
+PARTS = [disk, disks, blobs, pause]

@@ -22,8 +22,9 @@ const REQUEST_READERS: u8 = 16;
 const STEP_READERS: u8 = 4;
 /// The most prefetches that run at once.
 pub(crate) const READERS_MAX: usize = (REQUEST_READERS + STEP_READERS) as usize;
-/// The number of concurrent reads for one step.
-const READS_PER_STEP: usize = 4;
+/// A read occupies one reader for each time that its records are expected to have this length. Concurrent reads
+/// therefore take about 5 MiB, and do not evict each other from the caches before they are used.
+const BYTES_PER_READER: usize = ReadAttempts::STEP_BYTES;
 /// The most requests that wait for the disk.
 const PARKED_MAX: usize = 8192;
 
@@ -39,13 +40,20 @@ pub(crate) struct Prefetcher {
     waiting_steps: TaskTracker,
 }
 
-/// Limits the number of concurrent reads.
+/// Limits the number and the bytes of concurrent reads.
 #[derive(Debug)]
 struct ReaderPool {
     size: u8,
-    permits: Arc<Semaphore>,
-    /// The moving average of the time of one read.
-    read_time: Arc<Mutex<Duration>>,
+    /// The next read holds this lock while it waits for readers, and so is sized by a recent average.
+    permits: tokio::sync::Mutex<Arc<Semaphore>>,
+    average: Arc<Mutex<AverageRead>>,
+}
+
+/// The moving averages of recent reads. The length of a record is not known before the record is read.
+#[derive(Debug, Clone, Copy, Default)]
+struct AverageRead {
+    time: Duration,
+    bytes: usize,
 }
 
 /// A fair lock, which holds the reads that were made for the key's earlier requests.
@@ -90,7 +98,7 @@ impl Prefetcher {
         let _waiting = self.waiting_steps.token();
         let mut results = stream::iter(reads)
             .map(|read| self.step_readers.read(&*self.engine, read))
-            .buffered(READS_PER_STEP);
+            .buffered(STEP_READERS.into());
         let mut total_bytes = 0;
         while total_bytes < ReadAttempts::STEP_BYTES
             && let Some(bytes) = results.next().await
@@ -138,31 +146,46 @@ impl Prefetcher {
 
 impl ReaderPool {
     fn new(size: u8) -> Self {
-        Self { size, permits: Arc::new(Semaphore::new(size.into())), read_time: Arc::default() }
+        Self { size, permits: Arc::new(Semaphore::new(size.into())).into(), average: Arc::default() }
+    }
+
+    /// Returns the number of readers that the next read occupies.
+    fn readers_per_read(&self) -> u8 {
+        let readers = (self.average.lock().bytes + BYTES_PER_READER / 2) / BYTES_PER_READER;
+        u8::try_from(readers).unwrap_or(u8::MAX).clamp(1, self.size)
     }
 
     /// Estimates how long the last of this many reads waits for a reader.
     fn backlog(&self, reads: usize) -> Duration {
-        let waiting = u32::try_from(reads.saturating_sub(self.size.into())).unwrap_or(u32::MAX);
-        self.read_time.lock().saturating_mul(waiting) / u32::from(self.size)
+        let concurrent = self.size / self.readers_per_read();
+        let waiting = u32::try_from(reads.saturating_sub(concurrent.into())).unwrap_or(u32::MAX);
+        self.average.lock().time.saturating_mul(waiting) / u32::from(concurrent)
     }
 
-    /// Prefetches `read`, and returns the length of its records. A read that has begun keeps its reader until it ends, even
-    /// if the caller gives up.
+    /// Prefetches `read`, and returns the length of its records. A read that has begun keeps its readers until it ends,
+    /// even if the caller gives up.
     async fn read(&self, engine: &dyn Engine, read: EngineRead) -> usize {
         let Some(reader) = engine.reader() else { return 0 };
-        let permit = self.permits.clone().acquire_owned().await;
-        let (sender, bytes) = oneshot::channel();
-        let read_time = self.read_time.clone();
+        let permits = self.permits.lock().await;
+        let permit = permits.clone().acquire_many_owned(self.readers_per_read().into()).await;
+        drop(permits);
+        let (sender, result) = oneshot::channel();
+        let average = self.average.clone();
         let began = Instant::now();
         let done = move |bytes| {
-            let mut average = read_time.lock();
-            *average = (*average * 15 + began.elapsed()) / 16;
-            drop((average, permit));
-            sender.send(bytes).ok();
+            average.lock().record(began.elapsed(), bytes);
+            // The caller releases the readers, so that no further read begins for a step that has enough.
+            sender.send((bytes, permit)).ok();
         };
         reader.prefetch(read, Box::new(done));
-        bytes.await.unwrap_or(0)
+        result.await.map_or(0, |(bytes, _permit)| bytes)
+    }
+}
+
+impl AverageRead {
+    fn record(&mut self, time: Duration, bytes: usize) {
+        self.time = (self.time * 15 + time) / 16;
+        self.bytes = (self.bytes * 3 + bytes) / 4;
     }
 }
 
@@ -187,6 +210,75 @@ impl Drop for ParkedRequest {
         // The map has the other reference.
         if Arc::strong_count(&self.queue) == 2 {
             keys.remove(&self.key);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chinwag_storage::{ColumnFamily, EngineInterceptor, InterceptedEngine, MemoryEngine};
+    use futures_util::future::join_all;
+
+    use super::*;
+
+    /// A disk that takes one second to read a record.
+    #[derive(Debug)]
+    struct SlowDisk {
+        record_bytes: usize,
+        reads: Arc<AtomicUsize>,
+    }
+
+    impl EngineInterceptor for SlowDisk {
+        fn reader(&self) -> Option<&dyn DiskReader> {
+            Some(self)
+        }
+    }
+
+    impl DiskReader for SlowDisk {
+        fn is_slow(&self, _kind: ReadKind) -> bool {
+            true
+        }
+
+        fn is_in_memory(&self, _read: &EngineRead) -> bool {
+            false
+        }
+
+        fn prefetch(&self, _read: EngineRead, done: Box<dyn FnOnce(usize) + Send>) {
+            self.reads.fetch_add(1, Relaxed);
+            let bytes = self.record_bytes;
+            tokio::spawn(async move {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                done(bytes);
+            });
+        }
+
+        fn blocked_time(&self) -> Duration {
+            Duration::ZERO
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_records_are_read_fewer_at_a_time_and_end_a_step() {
+        let lookups =
+            Vec::from_iter((0..32).map(|key| EngineRead::lookup(ColumnFamily::Keys, vec![key].into())));
+        for (record_bytes, concurrent, per_step) in [(1000, 16, 32), (1 << 20, 4, 1), (16 << 20, 1, 1)] {
+            let reads = Arc::<AtomicUsize>::default();
+            let disk = SlowDisk { record_bytes, reads: reads.clone() };
+            let engine =
+                InterceptedEngine { inner: Arc::new(MemoryEngine::default()), interceptor: Arc::new(disk) };
+            let prefetcher = Arc::new(Prefetcher::new(Arc::new(engine)));
+            let measure = async || {
+                let began = Instant::now();
+                let parked = lookups.iter().filter_map(|read| prefetcher.park(&read.key, vec![read.clone()]));
+                join_all(parked.map(async |request| request.wait().await)).await;
+                let concurrent = 32 / began.elapsed().as_secs();
+                reads.store(0, Relaxed);
+                prefetcher.load(lookups.clone()).await;
+                (concurrent, reads.load(Relaxed))
+            };
+            // The first reads reveal the length of the records.
+            measure().await;
+            assert_eq!(measure().await, (concurrent, per_step), "{record_bytes} bytes");
         }
     }
 }
