@@ -76,7 +76,7 @@ const READER_IDLE_TIMEOUT: Duration = Duration::from_millis(200);
 pub struct NodeRuntime {
     node: Runtime,
     idle_timer: Arc<IdleTimer>,
-    gossip: GossipThread,
+    gossip: RuntimeThread,
 }
 
 impl NodeRuntime {
@@ -92,7 +92,9 @@ impl NodeRuntime {
     fn with_hang_timeout(hang_timeout: Duration) -> io::Result<Self> {
         let idle_timer = Arc::<IdleTimer>::default();
         let node = timed_runtime(&idle_timer)?;
-        let gossip = GossipThread::start(node.handle().clone(), hang_timeout)?;
+        let gossip =
+            RuntimeThread::start("chinwag-gossip", Builder::new_current_thread().enable_all().build()?)?;
+        gossip.runtime.spawn(block_while_hung(node.handle().clone(), hang_timeout));
         Ok(Self { node, idle_timer, gossip })
     }
 
@@ -161,22 +163,24 @@ pub fn timed_runtime(idle_timer: &Arc<IdleTimer>) -> io::Result<Runtime> {
         .build()
 }
 
-/// The thread that runs the gossip tasks. The thread exits when this value is dropped.
+/// A thread that runs the tasks of one tokio runtime. The thread exits when this value is dropped.
 #[derive(Debug)]
-struct GossipThread {
-    runtime: Handle,
+pub struct RuntimeThread {
+    /// The handle with which tasks are spawned on the thread.
+    pub runtime: Handle,
     _stop_on_drop: DropGuard,
 }
 
-impl GossipThread {
-    fn start(node: Handle, hang_timeout: Duration) -> io::Result<Self> {
-        let runtime = Builder::new_current_thread().enable_all().build()?;
+impl RuntimeThread {
+    /// Starts a thread called `name` for `runtime`.
+    ///
+    /// # Errors
+    /// Returns the operating system's error if the thread cannot be created.
+    pub fn start(name: &str, runtime: Runtime) -> io::Result<Self> {
         let stop = CancellationToken::new();
-        let gossip = Self { runtime: runtime.handle().clone(), _stop_on_drop: stop.clone().drop_guard() };
-        thread::Builder::new().name("chinwag-gossip".to_owned()).spawn(move || {
-            runtime.block_on(stop.run_until_cancelled(block_while_hung(node, hang_timeout)))
-        })?;
-        Ok(gossip)
+        let this = Self { runtime: runtime.handle().clone(), _stop_on_drop: stop.clone().drop_guard() };
+        thread::Builder::new().name(name.to_owned()).spawn(move || runtime.block_on(stop.cancelled()))?;
+        Ok(this)
     }
 }
 

@@ -480,11 +480,11 @@ pub enum CloseError {
         /// The error message of the failed commit.
         reason: String,
     },
-    /// The writer thread made no progress within the stall timeout, and was abandoned. Unacknowledged writes
+    /// The writer thread or a prefetch made no progress in time, and was abandoned. Unacknowledged writes
     /// may be lost, and the data directory stays locked until the process exits.
     #[error("the storage engine did not close within {timeout:?}")]
     Stalled {
-        /// The configured stall timeout.
+        /// The time for which the engine has waited.
         timeout: Duration,
     },
 }

@@ -27,14 +27,14 @@ use crate::context::NodeContext;
 use crate::coordinator::{self, TRANSFER_TIMEOUT_MS};
 use crate::counters::Counter;
 use crate::replica::{Replica, write_rejection};
+use crate::transport::admission::BACKLOG_MAX;
 
 /// Marks the response tags of CASPaxos requests. A tag consists of this bit, the proposer's call number, and
 /// the acceptor's index in the lowest byte.
 const PAXOS_TAG_BIT: u64 = 1 << 63;
 /// The time for which a transfer repeats failed rounds.
 const TRANSFER_RETRY_TIME: Duration = Duration::from_secs(10);
-/// The longest time for which the local acceptor waits for its disk, and the most bytes of requests that wait meanwhile.
-const LOCAL_VOTE_WAIT_MAX: Duration = Duration::from_secs(2);
+/// The most bytes of requests that wait for the disk of the local acceptor.
 const PARKED_BYTES_MAX: usize = 8 << 20;
 
 /// Returns true if `tag` belongs to a CASPaxos request.
@@ -306,12 +306,12 @@ impl PaxosDriver {
         };
         let Some(parked) = parked else { return vote(self) };
         let has_time =
-            self.context.prefetcher.request_backlog().is_some_and(|backlog| backlog <= LOCAL_VOTE_WAIT_MAX);
+            self.context.prefetcher.request_backlog().is_some_and(|backlog| backlog <= BACKLOG_MAX);
         let memory = self.parked_bytes.clone().try_acquire_many_owned(length.try_into().unwrap_or(u32::MAX));
         let Some(memory) = memory.ok().filter(|_| has_time) else { return self.handle_response(tag, None) };
         let this = self.clone();
         self.context.tasks.spawn(async move {
-            match this.context.run_until_cancelled(timeout(LOCAL_VOTE_WAIT_MAX, parked.wait())).await {
+            match this.context.run_until_cancelled(timeout(BACKLOG_MAX, parked.wait())).await {
                 Some(Ok(())) => vote(&this),
                 Some(Err(_)) | None => this.handle_response(tag, None),
             }

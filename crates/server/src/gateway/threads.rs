@@ -5,10 +5,8 @@ use std::time::Duration;
 use std::{io, thread};
 
 use chinwag_node::IdleTimer;
-use chinwag_node::runtime::timed_runtime;
+use chinwag_node::runtime::{RuntimeThread, timed_runtime};
 use chinwag_protocol::stall::StallDetector;
-use tokio::runtime::Handle;
-use tokio::sync::watch;
 use tokio::time::sleep;
 
 /// The highest default number of threads.
@@ -18,10 +16,7 @@ const RELEASE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The threads of a node's gateway, each with its own tokio runtime. The threads exit when this value is dropped.
 #[derive(Debug)]
-pub struct GatewayThreads {
-    pub(super) runtimes: Vec<Handle>,
-    _stop_on_drop: watch::Sender<()>,
-}
+pub struct GatewayThreads(pub(super) Vec<RuntimeThread>);
 
 impl GatewayThreads {
     /// Starts `count` threads, which the node's detector `stalls` watches. The default is half of the available cores,
@@ -35,8 +30,7 @@ impl GatewayThreads {
         stalls: &Arc<StallDetector>,
         release_memory: fn(),
     ) -> io::Result<Self> {
-        let stop = watch::Sender::new(());
-        let mut runtimes = Vec::new();
+        let mut threads = Vec::new();
         for _ in 0..count.unwrap_or_else(default_count) {
             let idle_timer = Arc::<IdleTimer>::default();
             let runtime = timed_runtime(&idle_timer)?;
@@ -48,13 +42,9 @@ impl GatewayThreads {
                     release_memory();
                 }
             });
-            runtimes.push(runtime.handle().clone());
-            let mut stop = stop.subscribe();
-            thread::Builder::new()
-                .name("chinwag-gateway".to_owned())
-                .spawn(move || runtime.block_on(stop.changed()))?;
+            threads.push(RuntimeThread::start("chinwag-gateway", runtime)?);
         }
-        Ok(Self { runtimes, _stop_on_drop: stop })
+        Ok(Self(threads))
     }
 }
 

@@ -317,18 +317,12 @@ impl Engine for DiskEngine {
         to: Option<&[u8]>,
         limit: ScanLimit,
     ) -> Result<ScanPage, ReadError> {
-        if to.is_some_and(|to| to <= from) {
-            return Ok(ScanPage::default());
-        }
         let files = self.files()?;
-        // The memtables are read first, so a record that is flushed meanwhile is still found in the SSTables.
-        let MemtablePage { changes, next } = self.memtables.range(family, from, to, limit)?;
-        let keys = KeyRange::new(from, next.as_deref().or(to));
-        let page = self
-            .monitor
-            .observe_blocking(ReadKind::Scan, || files.sstables.scan_page(family, &keys, changes, limit))
-            .inspect_err(|error| files.schedule_salvage(error, || keys))?;
-        Ok(ScanPage { next: page.next.or(next), ..page })
+        self.memtables.scan_page(family, from, to, limit, |keys, changes| {
+            self.monitor
+                .observe_blocking(ReadKind::Scan, || files.sstables.scan_page(family, &keys, changes, limit))
+                .inspect_err(|error| files.schedule_salvage(error, || keys))
+        })
     }
 
     fn reader(&self) -> Option<&dyn DiskReader> {
@@ -405,8 +399,28 @@ impl Engine for DiskEngine {
     fn close(&self) -> Result<(), CloseError> {
         let outcome = self.writer.close();
         drop(self.files.lock().take());
-        self.wait_for_prefetches();
-        outcome
+        let unlocked = self.wait_for_prefetches();
+        outcome.and(unlocked)
+    }
+}
+
+impl Memtables {
+    /// Returns one page of a scan. `scan_files` reads a range of the SSTables, and applies the memtables' changes.
+    fn scan_page(
+        &self,
+        family: ColumnFamily,
+        from: &[u8],
+        to: Option<&[u8]>,
+        limit: ScanLimit,
+        scan_files: impl FnOnce(KeyRange, Vec<(Bytes, Option<Bytes>)>) -> Result<ScanPage, ReadError>,
+    ) -> Result<ScanPage, ReadError> {
+        if to.is_some_and(|to| to <= from) {
+            return Ok(ScanPage::default());
+        }
+        // The memtables are read first, so a record that is flushed meanwhile is still found in the SSTables.
+        let MemtablePage { changes, next } = self.range(family, from, to, limit)?;
+        let page = scan_files(KeyRange::new(from, next.as_deref().or(to)), changes)?;
+        Ok(ScanPage { next: page.next.or(next), ..page })
     }
 }
 

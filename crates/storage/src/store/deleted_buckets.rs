@@ -38,10 +38,8 @@ impl Store {
 
     /// Starts to remove the records of a [deleted](Self::set_deleted_buckets) bucket. Registers are searched
     /// only if `has_registers` is true.
-    ///
-    /// # Errors
-    /// See [`ReadError`].
-    pub fn purge_bucket(&self, bucket: BucketId, has_registers: bool) -> Result<BucketPurge, ReadError> {
+    #[must_use]
+    pub fn purge_bucket(&self, bucket: BucketId, has_registers: bool) -> BucketPurge {
         let with_prefix = |family, prefix: Bytes| (family, prefix.clone(), format::after_prefix(&prefix));
         // The ranges are taken from the end. The index precedes the keys, whose removal would fill it with
         // deletion markers that the scan would have to skip.
@@ -54,12 +52,13 @@ impl Store {
             with_prefix(ColumnFamily::Index, format::index_key(bucket, b"")),
             with_prefix(ColumnFamily::ChangeLog, format::index_key(bucket, b"")),
         ];
-        let register_groups = if has_registers { self.registers().groups()? } else { Vec::new() };
-        for group in register_groups {
+        let inner = self.lock();
+        let layout = inner.forest.layout();
+        for group in layout.groups().filter(|group| has_registers && group.n == layout.n_of(bucket)) {
             let families = [ColumnFamily::Registers, ColumnFamily::RegisterTombstones];
             ranges.extend(families.map(|family| with_prefix(family, RegisterKey::of(group, bucket, b"").0)));
         }
-        Ok(BucketPurge { ranges, removed: 0 })
+        BucketPurge { ranges, removed: 0 }
     }
 }
 

@@ -4,15 +4,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{DiskEngine, EngineFiles};
-use crate::engine::writer::{MemtablePage, Memtables};
-use crate::engine::{ColumnFamily, DiskReader, EngineRead, KeyRange, ReadKind};
+use crate::engine::writer::Memtables;
+use crate::engine::{CloseError, ColumnFamily, DiskReader, EngineRead, ReadKind};
 
 /// How long a closing engine waits for the prefetches that keep its directory locked.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl DiskEngine {
-    pub(super) fn wait_for_prefetches(&self) {
-        drop(self.prefetches.try_write_for(CLOSE_TIMEOUT));
+    pub(super) fn wait_for_prefetches(&self) -> Result<(), CloseError> {
+        self.prefetches
+            .try_write_for(CLOSE_TIMEOUT)
+            .map(drop)
+            .ok_or(CloseError::Stalled { timeout: CLOSE_TIMEOUT })
     }
 }
 
@@ -55,12 +58,8 @@ fn load(
 ) -> Option<usize> {
     let _turn = files.sstables.begin_prefetch();
     let Some((to, limit)) = scan else { return Some(files.sstables.get(*family, key).ok()??.len()) };
-    if to.as_ref().is_some_and(|to| to <= key) {
-        return None;
-    }
-    let MemtablePage { changes, next } = memtables.range(*family, key, to.as_deref(), *limit).ok()?;
-    let keys = KeyRange::new(key, next.as_deref().or(to.as_deref()));
-    Some(files.sstables.scan_page(*family, &keys, changes, *limit).ok()?.bytes())
+    let scan_files = |keys, changes| files.sstables.scan_page(*family, &keys, changes, *limit);
+    Some(memtables.scan_page(*family, key, to.as_deref(), *limit, scan_files).ok()?.bytes())
 }
 
 #[cfg(test)]

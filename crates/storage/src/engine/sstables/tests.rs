@@ -36,12 +36,25 @@ fn matches_model(seed: u64) -> bool {
     let open = || SsTables::open(directory.path(), 1 << 20).unwrap();
     let mut sstables = open();
     let mut model = BTreeMap::new();
+    let mut may_lack_outlines = false;
     (0..40).all(|step| {
         let ids = sstables.file_ids();
         match rng.random_range(0..10) {
-            0 => sstables = open(),
+            0 => {
+                // The files of older releases may lack their outlines.
+                for path in salvage::list_files(&directory.path().join(OUTLINES)).unwrap_or_default() {
+                    if rng.random() {
+                        fs::remove_file(path).unwrap();
+                        may_lack_outlines = true;
+                    }
+                }
+                sstables = open();
+            }
             1 => drop(sstables.compact(0).unwrap()),
-            2 | 3 => assert!(!sstables.write_outline().unwrap(), "every file is written with its outline"),
+            2 | 3 => assert!(
+                !sstables.write_outline().unwrap() || may_lack_outlines,
+                "every file is written with its outline"
+            ),
             4..7 if !ids.is_empty() => sstables.drop_garbage(ids[rng.random_range(0..ids.len())]).unwrap(),
             _ => {
                 let lengths = [None, None, Some(10), Some(3000), Some(LARGE)];

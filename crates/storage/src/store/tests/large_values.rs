@@ -62,7 +62,7 @@ fn steps_that_remove_large_values_take_one_value_each() {
         assert_eq!(page.more, position < 4);
     }
     assert_eq!(store.drop_page(group(0), None, 32).unwrap().keys, 1);
-    let mut purge = store.purge_bucket(BucketId::DEFAULT, false).unwrap();
+    let mut purge = store.purge_bucket(BucketId::DEFAULT, false);
     let mut sizes = Vec::from_iter(std::iter::from_fn(|| purge.step(&store).unwrap().map(|_| store.len())));
     sizes.dedup();
     assert_eq!((sizes, store.fingerprint()), (vec![3, 2, 1, 0], 0));
