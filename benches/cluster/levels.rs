@@ -105,7 +105,7 @@ fn worst_token_bytes(n: u8) -> usize {
     let mut dependencies = Dependencies::default();
     for (partition, owner) in (0..256).flat_map(|partition| (0..n).map(move |owner| (partition, owner))) {
         for seq in [1_000_000, 2_000_000] {
-            dependencies.insert(ReplicaGroup { partition, n }, Dot::new(Actor(owner.into()), seq));
+            dependencies.insert(ReplicaGroup { partition, class: n }, Dot::new(Actor(owner.into()), seq));
         }
     }
     let state = SessionState {

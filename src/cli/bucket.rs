@@ -1,6 +1,7 @@
 //! `chinwag bucket`: creates, changes, lists, copies and deletes the buckets of a running cluster.
 
 mod copy;
+mod replication;
 
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ use crate::cli::values::one_of;
 pub(crate) enum BucketCommand {
     /// Create a bucket
     ///
-    /// A bucket's kind and replication factor cannot be changed later.
+    /// A bucket's kind cannot be changed later.
     #[command(after_long_help = "Examples:
   # Create a last-writer-wins bucket whose values expire after an hour
   chinwag bucket create cache --kind lww --ttl 1h
@@ -45,7 +46,7 @@ pub(crate) enum BucketCommand {
         #[command(flatten)]
         request: BucketRequestArgs,
     },
-    /// Change a bucket's limits or its read policy
+    /// Change a bucket's limits, read policy or replication factor
     ///
     /// The new settings apply to future requests. Settings that are not specified keep their current values.
     #[command(after_long_help = "Examples:
@@ -53,11 +54,14 @@ pub(crate) enum BucketCommand {
   chinwag bucket set cache --ttl 1d
 
   # Read as Cassandra does
-  chinwag bucket set cache --read-fanout nearest --read-repair blocking")]
+  chinwag bucket set cache --read-fanout nearest --read-repair blocking
+
+  # Preview the change to three replicas of each key
+  chinwag bucket set default --n 3 --dry-run")]
     Set {
-        // These flags exist only so that the error can name the procedure.
-        #[arg(long, hide = true)]
-        n: Option<String>,
+        #[command(flatten)]
+        replication: replication::ReplicationArgs,
+        // This flag exists only so that the error can name the procedure.
         #[arg(long, hide = true)]
         kind: Option<String>,
         #[command(flatten)]
@@ -101,20 +105,17 @@ impl Diagnostic for UnconfirmedDeleteError {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum FixedSettingError {
-    #[error("the replication factor of a bucket cannot be changed")]
+enum SetBucketError {
+    #[error("--n cannot be combined with other settings")]
     ReplicationFactor,
     #[error("the kind of a bucket cannot be changed")]
     Kind,
 }
 
-impl Diagnostic for FixedSettingError {
+impl Diagnostic for SetBucketError {
     fn hint(&self) -> Option<String> {
         let hint = match self {
-            Self::ReplicationFactor => {
-                "create another bucket with --n, stop the writes, and run `chinwag bucket copy`; \
-                 docs/how-to/buckets.md#change-the-replication-factor has all steps"
-            }
+            Self::ReplicationFactor => "change the replication factor with a command of its own",
             Self::Kind => "create another bucket with --kind, and let the application write its keys there",
         };
         Some(hint.to_owned())
@@ -128,7 +129,7 @@ pub(crate) struct BucketOptions {
     /// Bucket name: 1 to 64 letters, digits, `.`, `_` or `-`
     #[serde(skip)]
     name: String,
-    // These two settings cannot change, so only `bucket create` has their flags.
+    // `bucket create` and `bucket set` have their own flags for these two settings.
     #[arg(skip)]
     kind: Option<BucketKind>,
     #[arg(skip)]
@@ -258,8 +259,20 @@ impl BucketCommand {
                 let settings = BucketSettings { kind, n, ..options.settings() };
                 request.send(async |client| client.admin().create_bucket(settings).await).await
             }
-            Self::Set { n: Some(_), .. } => Err(FixedSettingError::ReplicationFactor.into()),
-            Self::Set { kind: Some(_), .. } => Err(FixedSettingError::Kind.into()),
+            Self::Set { kind: Some(_), .. } => Err(SetBucketError::Kind.into()),
+            Self::Set {
+                replication: replication @ replication::ReplicationArgs { n: Some(n), .. },
+                options,
+                request,
+                ..
+            } => {
+                if options.settings()
+                    != (BucketSettings { name: options.name.clone(), ..BucketSettings::default() })
+                {
+                    return Err(SetBucketError::ReplicationFactor.into());
+                }
+                replication.run(options.name, n, &request).await
+            }
             Self::Set { options, request, .. } => {
                 request.send(async |client| client.admin().set_bucket(options.settings()).await).await
             }

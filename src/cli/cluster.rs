@@ -3,7 +3,7 @@
 mod anti_entropy;
 pub(crate) mod backup;
 mod bench;
-mod change;
+pub(super) mod change;
 mod dump;
 pub(crate) mod members;
 mod metrics;

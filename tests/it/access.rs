@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use chinwag_client::MaxStaleness;
-use chinwag_client::admin::{BucketKind, BucketSettings, RingChange};
+use chinwag_client::admin::{BucketKind, BucketSettings, ReplicationChange, RingChange};
 use chinwag_client::client::quic_config;
 use chinwag_client::typed::Expiry;
 use chinwag_client::{Consistency, EndpointKind, KeySelector, OperationId};
@@ -193,6 +193,7 @@ fn quic_samples() -> Vec<(Need, Request)> {
         (Nothing, Request::RespAddresses),
         (Monitor, Request::ReportRefusals(BTreeMap::new())),
         (Monitor, Request::Status),
+        (Monitor, Request::QuickStatus),
         (Monitor, Request::Links),
         (Monitor, Request::Metrics),
         (Monitor, Request::AntiEntropy { partition: None }),
@@ -216,6 +217,8 @@ fn quic_samples() -> Vec<(Need, Request)> {
         (Admin, Request::ChangeRing(RingChange { dry_run: true, ..RingChange::default() })),
         (Admin, Request::Recover { dry_run: true }),
         (Admin, Request::Upgrade),
+        (Admin, Request::ChangeReplication(ReplicationChange::default())),
+        (ReadBucket, bulk(BulkRequest::FindEmpty { bucket: bucket(), consistency: Consistency::One })),
         (Admin, Request::Salvage { dry_run: true }),
         (Admin, Request::Access(AccessRequest::Read)),
         (Admin, Request::Access(AccessRequest::Poll(None))),

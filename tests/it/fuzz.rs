@@ -201,8 +201,8 @@ async fn peer_seeds(connection: &mut FuzzConnection) -> Vec<Bytes> {
     let response = caller.call(&encode(&(7_u8, ConfigurationId::default(), none))).await.unwrap();
     let (_, member, report, configuration): (u8, NodeId, NodeReport, Option<ClusterConfiguration>) =
         codec::decode(&response).unwrap();
-    let group = ReplicaGroup { partition: 0, n: 1 };
-    let epoch_tag = configuration.unwrap().epoch_tag(ReplicaGroup { partition: 0, n: 1 });
+    let group = ReplicaGroup { partition: 0, class: 1 };
+    let epoch_tag = configuration.unwrap().epoch_tag(ReplicaGroup { partition: 0, class: 1 });
     let key = StoreKey::new(BucketId::DEFAULT, Partitioner::Md5.position(b"m").0, "m");
     let mut state = KeyState::default();
     state.put(&DotSet::default(), Dot { actor: Actor(1), seq: 1 }, Content::Value("v".into()), 1);
@@ -348,7 +348,10 @@ async fn fuzzed_input_causes_no_panic_leak_or_failure_of_other_clients() {
         // Skip valid administrative changes, which legitimately affect other clients.
         if !matches!(
             codec::decode(&request),
-            Ok(Request::ChangeRing(_) | Request::SetBucket(_) | Request::CreateBucket(_))
+            Ok(Request::ChangeRing(_)
+                | Request::ChangeReplication(_)
+                | Request::SetBucket(_)
+                | Request::CreateBucket(_))
         ) {
             answered[0] += u64::from(clients.send(request, rng).await);
         }

@@ -31,6 +31,8 @@ mod experiments;
 mod failure_detection;
 mod four_node;
 mod fuzz;
+#[cfg(feature = "long")]
+mod growth;
 mod http;
 mod ipv6;
 mod joining;

@@ -154,7 +154,7 @@ async fn buckets_can_be_created_and_changed_while_a_node_is_down() {
         cluster.run("a", &["bucket", "create", "seen", "--kind", "lww", "--n", "3"]).await.text();
     }
     cluster.run("a", &["bucket", "create", "seen"]).await.assert_failed(2, &["different settings"]);
-    cluster.run("a", &["bucket", "set", "seen", "--n", "2"]).await.assert_failed(2, &["chinwag bucket copy"]);
+    cluster.run("a", &["bucket", "set", "seen", "--n", "4"]).await.assert_failed(2, &["at least 4 members"]);
     cluster.run("a", &["bucket", "set", "sean", "--ttl", "1h"]).await.assert_failed(2, &["default, seen"]);
     for value in ["first", "last"] {
         cluster.run("b", &["put", "k", value, "--bucket", "seen"]).await.text();

@@ -72,11 +72,9 @@ fn assert_final_error(log: &str, words: &[&str]) {
 async fn node_with_different_cluster_parameters_is_rejected() {
     let mut cluster = TestCluster::start(&["a"], &[]).await;
     let seed = cluster.address("a").to_string();
-    for (name, flag, value, theirs) in [
-        ("b", "--partitions", "128", "256"),
-        ("c", "--n", "2", "3"),
-        ("d", "--partitioner", "byte-ordered", "md5"),
-    ] {
+    for (name, flag, value, theirs) in
+        [("b", "--partitions", "128", "256"), ("d", "--partitioner", "byte-ordered", "md5")]
+    {
         cluster.add(name, &["--seed-node", &seed, flag, value]).await;
         let (status, log) = cluster.wait_for_exit(name).await;
         assert_eq!(status.code(), Some(2), "{log}");
@@ -126,11 +124,11 @@ async fn node_adopts_cluster_buckets_unless_its_config_conflicts() {
         path.to_str().unwrap().to_owned()
     };
     let carts = file(&cluster, "carts.toml", "[buckets.carts]\nn = 1\n[buckets.seen]\nkind = \"lww\"\n");
-    let wider = file(&cluster, "wider.toml", "[buckets.carts]\nn = 2\n");
+    let wider = file(&cluster, "wider.toml", "[buckets.carts]\nn = 2\nkind = \"lww\"\n");
     cluster.add("a", &["--config", &carts]).await;
     let seed = cluster.address("a").to_string();
     for (name, flags, ours, theirs) in [
-        ("b", &["--config", &wider][..], "kind siblings and n 2", "`carts` has kind siblings and n 1"),
+        ("b", &["--config", &wider][..], "kind lww and n 2", "`carts` has kind siblings and n 1"),
         ("c", &["--kind", "lww"], "kind lww and n 3", "`default` has kind siblings and n 3"),
     ] {
         cluster.add(name, &[&["--seed-node", &seed], flags].concat()).await;

@@ -7,6 +7,7 @@ mod shrink;
 mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU8;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -169,11 +170,14 @@ pub enum ScenarioAction {
     },
 }
 
-/// The nodes to add to the ring or take out of it. The cluster may reject the change, as it may reject an
-/// operator's.
+/// The nodes to add to the ring or take out of it, and a new replication factor. The cluster may reject the change, as
+/// it may reject an operator's.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct RingAction {
+    /// The new nodes to add. Until this step, they run outside the ring and store nothing.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub add: Vec<String>,
     /// The nodes to join. They were decommissioned or removed earlier, and return with an empty disk.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub join: Vec<String>,
@@ -183,6 +187,9 @@ pub struct RingAction {
     /// The unresponsive nodes to remove without handoff.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub remove: Vec<String>,
+    /// The new replication factor.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub n: Option<NonZeroU8>,
 }
 
 /// A labeled time span of an experiment.
@@ -205,6 +212,18 @@ impl Scenario {
     pub fn parse(text: &str) -> Result<Self, ScenarioError> {
         let table = DeTable::parse(text).map_err(|error| wire::malformed(text, &error))?;
         Self::from_table(table.into_inner(), text)
+    }
+
+    /// Returns the ring changes of the steps, in order.
+    pub fn ring_changes(&self) -> impl Iterator<Item = &RingAction> {
+        self.steps.iter().filter_map(|step| {
+            if let ScenarioAction::Ring(change) = &step.action { Some(change) } else { None }
+        })
+    }
+
+    /// Returns the replication factors that the steps set, in order.
+    pub fn replication_factors(&self) -> impl Iterator<Item = u8> {
+        self.ring_changes().filter_map(|change| change.n).map(NonZeroU8::get)
     }
 
     /// Reads and validates a scenario that is part of a larger TOML document. `table` holds the scenario's
@@ -484,8 +503,8 @@ impl ScenarioAction {
             | Self::Disk { node, .. }
             | Self::ClockSkew { node, .. }
             | Self::ClockJump { node, .. } => vec![node],
-            Self::Ring(RingAction { join, leave, remove }) => {
-                join.iter().chain(leave).chain(remove).map(String::as_str).collect()
+            Self::Ring(RingAction { add, join, leave, remove, n: _ }) => {
+                add.iter().chain(join).chain(leave).chain(remove).map(String::as_str).collect()
             }
             Self::ClearLinks | Self::Heal => Vec::new(),
         }

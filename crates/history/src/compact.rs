@@ -92,7 +92,7 @@ impl CompactHistory {
             compare_and_set: header.compare_and_set,
             regions: header.regions.clone(),
             max_staleness_ns: header.max_staleness_ns,
-            n: header.configuration["n"].as_u64(),
+            n: header.configuration["n_max"].as_u64().or_else(|| header.configuration["n"].as_u64()),
             has_probes: header.configuration["workload"] == "probe",
             delete_retention_ns: header.delete_retention_ns,
             timeout_ns: header.timeout_ns,

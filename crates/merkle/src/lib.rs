@@ -56,7 +56,7 @@
 //!     (1000..1010 + 5 * number as u128).for_each(|key| replica.write(key << 100, record(key), now_ms));
 //! }
 //!
-//! let id = ReplicaGroup { partition: 0, n: 3 };
+//! let id = ReplicaGroup { partition: 0, class: 3 };
 //! let [here, there] =
 //!     sides.each_ref().map(|replica| replica.tree.snapshot_at(cutoff).expect("the horizon is older"));
 //! let (initiator, first) = MerkleExchange::initiate(id, here, tree_key.id(), 0x5A17, None);
@@ -153,6 +153,6 @@ pub use exchange::{
 };
 pub use interval::PrefixInterval;
 pub use leaf_index::{LeafIndex, LeafIndexJoinError, RefineError, RefineOutcome};
-pub use roots::{ROOTS_MAX, ReplicaGroup, RootHashes, TreeMismatchError};
+pub use roots::{ROOTS_MAX, ReplicaGroup, ReplicationClass, RootHashes, TreeMismatchError};
 pub use tree::{MerkleTree, TreeCheckpoint, TreeSnapshot};
 pub use wire::{MESSAGE_BYTES_MAX, MerkleDecodeError};

@@ -9,14 +9,19 @@ use crate::wire::{MerkleDecodeError, VERSION, decode, encode};
 /// The maximum number of Merkle trees whose roots one [`RootHashes`] message holds.
 pub const ROOTS_MAX: usize = 16_384;
 
-/// A replica group: the keys of one partition in all buckets with the same replication factor. These keys
+/// The id of a replication class: a set of buckets that share their replicas, and therefore their replication factor.
+/// The id is part of stored keys, and stays the same when the replication factor changes.
+pub type ReplicationClass = u8;
+
+/// A replica group: the keys of one partition in all buckets of one replication class. These keys
 /// share one set of replicas, and each replica keeps one Merkle tree for them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct ReplicaGroup {
     /// The partition of the ring.
     pub partition: u16,
-    /// The replication factor (N).
-    pub n: u8,
+    /// The class of the buckets.
+    #[serde(rename = "n")]
+    pub class: ReplicationClass,
 }
 
 /// The salted root hashes of the trees that two nodes share. The receiver responds with the trees that
@@ -149,7 +154,7 @@ mod tests {
     const CUTOFF: Cutoff = Cutoff::at(1_800_000_000_000, 5_000);
 
     fn tree(partition: u16) -> ReplicaGroup {
-        ReplicaGroup { partition, n: 3 }
+        ReplicaGroup { partition, class: 3 }
     }
 
     fn total(tree: ReplicaGroup) -> Digest {

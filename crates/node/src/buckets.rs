@@ -1,6 +1,6 @@
 //! The cluster's bucket table and the validation of bucket settings.
 //!
-//! The table is part of the cluster configuration. A bucket's kind and replication factor (N) never change,
+//! The table is part of the cluster configuration. A bucket's kind and replication class never change,
 //! because its stored records depend on them. Deleted buckets are not in the table.
 
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ use crate::config::ConfigError;
 /// The name of the bucket that every cluster has.
 pub const DEFAULT: &str = "default";
 /// The maximum number of buckets in a cluster.
-pub const BUCKETS_MAX: usize = 64;
+pub const BUCKETS_MAX: usize = 1000;
 /// The maximum length of a bucket name, in bytes.
 const NAME_BYTES_MAX: usize = 64;
 /// The maximum number of siblings that a put may leave, unless the bucket sets its own limit. Each put stores
@@ -204,7 +204,8 @@ impl BucketsError {
             Self::Bucket { reason, .. } => return reason.hint(),
             Self::IdCollision(..) => "choose another name for one of the buckets",
             Self::DuplicateDb(..) => "choose another number for one of the buckets",
-            Self::Duplicate(_) | Self::TooMany(_) => return None,
+            Self::TooMany(_) => "delete a bucket, or separate the keys of one bucket by prefixes",
+            Self::Duplicate(_) => return None,
         };
         Some(hint.to_owned())
     }
@@ -263,7 +264,9 @@ impl InvalidBucketReason {
         let hint = match self {
             Self::ReservedId => "choose another name",
             Self::DeleteRetentionUnsupported(_) => "remove the setting `delete_retention`",
-            Self::DefaultN => "remove the setting `n`",
+            Self::DefaultN => {
+                "remove the setting `n`; in a running cluster, use `chinwag bucket set default --n N`"
+            }
             Self::SiblingLimitUnsupported(_) => "remove the setting `siblings_max`",
             Self::RegisterWithTtl => "remove the setting `ttl`, and give each write its own time to live",
             Self::RegisterWithReadPolicy => {

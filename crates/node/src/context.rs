@@ -23,6 +23,10 @@ use crate::environment::{IdleTimer, WallClock};
 use crate::foreground_load::ForegroundLoad;
 use crate::prefetch::Prefetcher;
 
+/// The longest wait of a replica's read or write, whose deadline the replica does not know. Clients are rejected before
+/// the node's backlog exceeds this time, because a replica request belongs to work that has already begun.
+pub(crate) const BACKLOG_MAX: Duration = Duration::from_secs(2);
+
 /// The runtime services that all components of one node share.
 #[derive(Debug)]
 pub(crate) struct NodeContext {

@@ -45,7 +45,7 @@ impl Buckets {
         };
         let position = parameters.partitioner.position(&key);
         let partition = parameters.partitions.of(position).0;
-        let group = ReplicaGroup { partition, n: bucket.replication_factor(parameters.n).get() };
+        let group = ReplicaGroup { partition, class: bucket.class(parameters) };
         Ok(KeyLocation { key: StoreKey::new(bucket_id(&bucket), position.0, key), bucket, group })
     }
 }

@@ -49,7 +49,7 @@ use chinwag_protocol::codec;
 use chinwag_protocol::frame::{FrameReader, FrameSender};
 use chinwag_safety::without_rule;
 use chinwag_storage::{DotSet, NodeGeneration, Store};
-use exchange::{ExchangeContext, ExchangeError, ExchangeOutcome};
+use exchange::{ExchangeContext, ExchangeError, ExchangeOutcome, ExchangeScope};
 use exchange_status::ExchangeStatus;
 use log::RepairLog;
 use parking_lot::Mutex;
@@ -152,14 +152,13 @@ impl RepairService {
         &self.exchanges.log
     }
 
-    /// Runs an exchange of one replica group with a peer as of `cutoff`, beginning at the ring position
-    /// `start`.
+    /// Runs an exchange of one replica group with a peer as of `cutoff`.
     async fn exchange(
         &self,
         peer: NodeId,
         group: ReplicaGroup,
         cutoff: Cutoff,
-        start: Option<u128>,
+        scope: ExchangeScope,
     ) -> Result<ExchangeOutcome, ExchangeError> {
         let _initial_copy = self.exchanges.admit(group)?;
         let epoch_tag = self.peers.view().epoch_tag(group);
@@ -167,8 +166,11 @@ impl RepairService {
         let frame = opening.opening_frame(epoch_tag);
         let opening_bytes = frame.len() as u64;
         let stream = self.open_stream(peer, frame).await?;
-        let on_clock = |clock: &DotSet| self.record_peer_clock(group, peer, clock);
-        let outcome = self.exchanges.initiate(peer, opening, stream, start, on_clock).await?;
+        let on_clock = |clock: &DotSet| {
+            self.record_peer_clock(group, peer, clock);
+            self.is_departing(group)
+        };
+        let outcome = self.exchanges.initiate(peer, opening, stream, scope, on_clock).await?;
         Ok(ExchangeOutcome { bytes: opening_bytes + outcome.bytes, ..outcome })
     }
 
@@ -188,10 +190,10 @@ impl RepairService {
         let on_clock = |group, epoch_tag, peer, clock: &DotSet| {
             let agree = self.peers.view().epoch_tag(group) == epoch_tag;
             without_rule!(SyncInSameEpoch, let agree = true);
-            if agree {
+            agree.then(|| {
                 self.record_peer_clock(group, peer, clock);
-            }
-            agree
+                self.is_departing(group)
+            })
         };
         let stream = ExchangeStream::new(self.bandwidth(), stream::frames(reader), writer);
         let served = match codec::decode(opening).ok()? {
@@ -205,6 +207,13 @@ impl RepairService {
         }
         let is_protocol_error = served.is_err_and(|error| error.is_protocol_error());
         (!is_protocol_error).then_some(())
+    }
+
+    /// Returns true if this node is leaving `group` or has left it, and has no lost records to restore meanwhile.
+    fn is_departing(&self, group: ReplicaGroup) -> bool {
+        let (view, me) = (self.peers.view(), self.peers.me);
+        !view.is_primary(group, me)
+            || !view.placement(group).replicas().contains(&me) && self.store.synced_epoch(group).is_some()
     }
 
     /// Records a peer's replica clock of `group` for tombstone garbage collection, under the peer's current

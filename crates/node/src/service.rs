@@ -16,6 +16,7 @@ pub(crate) mod metrics;
 mod pages;
 mod parking;
 mod peer;
+mod rebalance_plan;
 mod resp;
 mod status;
 mod watches;
@@ -43,6 +44,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 pub(crate) use watches::WatchRegistry;
 
+use crate::cluster::links::LinkCheck;
 use crate::cluster::wire::PeerResponse;
 use crate::cluster::{AccessControl, Peers, ResponseHandler, RpcError, Topology};
 use crate::config::Config;
@@ -305,16 +307,18 @@ impl NodeService {
             Request::List(request) => self.list(request).await.map(Response::List),
             Request::ListConflicts(request) => self.list_conflicts(request).await.map(Response::List),
             Request::Access(request) => self.access.handle_request(request).await.map(Response::Access),
-            Request::Status => Ok(self.status().await),
+            Request::Status => Ok(self.status(LinkCheck::Probe).await),
+            Request::QuickStatus => Ok(self.status(LinkCheck::LastMeasured).await),
             Request::Links => Ok(Response::Links(self.cluster_links().await)),
             Request::ChangeRing(change) => self.change_ring(&change).await.map(Response::Plan),
+            Request::ChangeReplication(change) => self.change_replication(&change).await.map(Response::Plan),
             Request::Recover { dry_run } => {
                 self.topology.recover(dry_run).await?;
-                Ok(self.status().await)
+                Ok(self.status(LinkCheck::Probe).await)
             }
             Request::Upgrade => {
                 self.raise_version().await?;
-                Ok(self.status().await)
+                Ok(self.status(LinkCheck::Probe).await)
             }
             Request::FirstId => Ok(Response::FirstId(OperationId {
                 created_at_us: self.context.cluster_time.now_ms().saturating_mul(1000),
@@ -333,7 +337,9 @@ impl NodeService {
             Request::AntiEntropy { partition } => {
                 let view = self.peers.view();
                 let owned = anti_entropy::owned_pairs(&self.repair);
-                let status = self.repair.exchange_status.status(owned, partition, |member| view.name(member));
+                let n = |class| view.configuration.replication_factor(class).get();
+                let status =
+                    self.repair.exchange_status.status(owned, partition, |member| view.name(member), n);
                 Ok(Response::AntiEntropy(status))
             }
             Request::Metrics => Ok(Response::Metrics(metrics::metrics(self).await)),
@@ -398,7 +404,7 @@ impl NodeService {
         let view = self.peers.view();
         let parameters = &self.config.parameters;
         let bucket = view.buckets()?.bucket(bucket)?;
-        let n = bucket.replication_factor(parameters.n).get();
+        let n = view.replication_factor(bucket);
         let nodes: Vec<_> = view.configuration.current_members().collect();
         let index = |node| u16::try_from(nodes.binary_search(node).ok()?).ok();
         let placements = coverage::placements(&view, bucket);

@@ -34,6 +34,7 @@ mod ycsb;
 
 use chinwag_fuzz_net::Scenario;
 use chinwag_history::history::ConsistencyLevel;
+use chinwag_node::membership::N_MAX;
 use chinwag_node::{BucketKind, ReadFanout, ReadPolicy, ReadRepair};
 pub use document::Override;
 pub use error::{InvalidSetting, SpecError, SpecProblem};
@@ -151,9 +152,15 @@ impl ExperimentSpec {
             kind: self.kind(),
             data_type: self.workload.workload.data_type().unwrap_or(WorkloadDataType::Counter),
             regions,
+            added_later: scenario.ring_changes().flat_map(|change| change.add.clone()).collect(),
             ..ClusterPlan::new(shape)
         };
-        let configuration = self.configuration(&cluster, &scenario, &workload);
+        let n = self.replication.replication_factor().get();
+        check_growth(&scenario, n, names.len() - cluster.added_later.len())?;
+        let mut configuration = self.configuration(&cluster, &scenario, &workload);
+        if let Some(highest) = scenario.replication_factors().max() {
+            configuration["n_max"] = json!(highest.max(n));
+        }
         Ok(Experiment { cluster, scenario, workload, keys, seed, configuration })
     }
 
@@ -244,3 +251,22 @@ impl ExperimentSpec {
 
 #[cfg(test)]
 mod tests;
+
+/// Checks that a cluster that begins with `nodes` members and the replication factor `n` has enough members before
+/// `scenario` adds any, and for each replication factor that `scenario` sets.
+fn check_growth(scenario: &Scenario, n: u8, mut nodes: usize) -> Result<(), InvalidSetting> {
+    if scenario.ring_changes().any(|change| !change.add.is_empty()) && usize::from(n) > nodes {
+        return Err(SpecProblem::TooFewNodes { n, nodes }.at("replication.n"));
+    }
+    for change in scenario.ring_changes() {
+        nodes += change.add.len();
+        match change.n.map(u8::from) {
+            Some(n) if n > N_MAX => {
+                return Err(SpecProblem::Requires("a replication factor of at most 15").at("step"));
+            }
+            Some(n) if usize::from(n) > nodes => return Err(SpecProblem::TooFewNodes { n, nodes }.at("step")),
+            Some(_) | None => {}
+        }
+    }
+    Ok(())
+}

@@ -21,7 +21,7 @@ pub struct ClusterStatus {
     pub epoch: u64,
     /// All members, and all running nodes that are not members, sorted by name.
     pub members: Vec<MemberStatus>,
-    /// The number of partitions that get a new replica in the current move.
+    /// The number of partitions that are getting a new replica, or will get one in a later move.
     pub moving: u64,
     /// The number of moving partitions that have been streamed to all their new replicas.
     pub moved: u64,
@@ -46,6 +46,9 @@ pub struct ClusterStatus {
     /// The later version to which `chinwag cluster upgrade` would raise the cluster. Not set unless every member
     /// has responded and supports a later version.
     pub available_version: Option<String>,
+    /// True if the only reason in `unsafe_to_stop` is that the links were not probed for this status. A cluster with
+    /// more than five nodes probes its links only on request.
+    pub needs_probe: bool,
 }
 
 /// The state of the data connections between all members.
@@ -190,6 +193,21 @@ pub struct RingChange {
     pub dry_run: bool,
 }
 
+/// A request to change the replication factor of a bucket, and of all buckets that share its replicas.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicationChange {
+    /// The bucket's name.
+    pub bucket: String,
+    /// The new replication factor, 1 to 15.
+    pub n: u8,
+    /// Waiting nodes that join the ring in the same reconfiguration.
+    pub join: Vec<String>,
+    /// Allows the change even if other buckets share the replicas. By default, such a request fails.
+    pub includes_others: bool,
+    /// Returns the plan without changing the configuration.
+    pub dry_run: bool,
+}
+
 /// The partition moves that a ring change causes, including those that were already in progress.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
@@ -200,6 +218,26 @@ pub struct RebalancePlan {
     pub moves: Vec<MemberMove>,
     /// The partitions in which acknowledged writes may be lost.
     pub partitions_at_risk: Vec<u16>,
+    /// The buckets whose replication factor changes, sorted by name.
+    pub buckets: Vec<String>,
+    /// The replicas per zone. Empty if the cluster has no zones.
+    pub zones: Vec<ZoneReplicas>,
+    /// Human-readable descriptions of the consequences for the consistency levels.
+    pub warnings: Vec<String>,
+}
+
+/// The number of replicas that a partition has in one zone, for the buckets of one replication class.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ZoneReplicas {
+    /// The zone's name. Not set for the nodes without a zone.
+    pub zone: Option<String>,
+    /// The replication factor of the buckets after the change.
+    pub n: u8,
+    /// The lowest and the highest number among the partitions, before the change.
+    pub before: [usize; 2],
+    /// The lowest and the highest number after the change.
+    pub after: [usize; 2],
 }
 
 /// One member's part of a rebalance plan.
@@ -208,11 +246,9 @@ pub struct RebalancePlan {
 pub struct MemberMove {
     /// The member's name.
     pub member: String,
-    /// The number of partitions that the member gains. A partition counts once for each replication factor in
-    /// use.
+    /// The number of partitions that the member gains.
     pub partitions_in: u64,
-    /// The number of partitions that the member loses. A partition counts once for each replication factor in
-    /// use.
+    /// The number of partitions that the member loses.
     pub partitions_out: u64,
     /// The number of keys in the partitions that the member gains.
     pub keys: u64,
@@ -229,7 +265,7 @@ pub struct BucketSettings {
     pub name: String,
     /// How concurrent writes are resolved. It cannot be changed later.
     pub kind: Option<BucketKind>,
-    /// The replication factor, 1 to 15. It cannot be changed later.
+    /// The replication factor, 1 to 15. Only a [`ReplicationChange`] changes it later.
     pub n: Option<u8>,
     /// The time to live of values that are written from now on. Zero means that they never expire.
     pub ttl: Option<Duration>,

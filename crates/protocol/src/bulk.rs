@@ -4,6 +4,8 @@
 //! [`BucketCatalog`] and [`ExportedKey`] are also stored in backup files, so a change to their encodings
 //! needs a new version of the backup format.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use chinwag_membership::ClusterParameters;
 pub use chinwag_topology::Bucket;
@@ -44,6 +46,13 @@ pub enum BulkRequest {
     /// Fails unless all these buckets could be created or given these settings, and returns the catalog. Changes
     /// nothing.
     CheckBuckets(Vec<Bucket>),
+    /// Finds the partitions whose export would return nothing. This request needs protocol level 3.
+    FindEmpty {
+        /// The bucket to read.
+        bucket: BucketRef,
+        /// See [`ExportRequest::consistency`].
+        consistency: Consistency,
+    },
 }
 
 /// The response to a [`BulkRequest`].
@@ -55,6 +64,17 @@ pub enum BulkResponse {
     Exported(ExportPage),
     /// The response to `Import`.
     Imported,
+    /// The response to `FindEmpty`.
+    Empty(EmptyPartitions),
+}
+
+/// The partitions in which enough replicas have responded, and none of them has a record of a bucket.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EmptyPartitions {
+    /// All these partitions.
+    pub all: BTreeSet<u16>,
+    /// The empty partitions of which some replica has not responded. See [`ExportPage::is_degraded`].
+    pub degraded: BTreeSet<u16>,
 }
 
 /// A cluster's buckets at one time.
@@ -66,7 +86,7 @@ pub struct BucketCatalog {
     pub time_ms: u64,
     /// A random number that identifies the operation for which the catalog was requested.
     pub nonce: u64,
-    /// The parameters that map a key to its partition.
+    /// The parameters that map a key to its partition, with the current default replication factor.
     pub parameters: ClusterParameters,
     /// The buckets, sorted by name.
     pub buckets: Vec<Bucket>,

@@ -5,7 +5,8 @@ use std::time::Duration;
 use chinwag_topology::{ClusterVersion, EncodedKind, RAISE_VERSION_HINT, ReadFanout, ReadRepair};
 use serde::{Deserialize, Serialize};
 
-use crate::admin::{BucketSettings, ClusterStatus, MemberStatus};
+use crate::admin::{BucketSettings, ClusterStatus, MemberMove, MemberStatus, RebalancePlan};
+use crate::bulk::BulkRequest;
 use crate::staleness::StaleReads;
 use crate::wire::{ErrorResponse, Request, Response};
 
@@ -19,6 +20,10 @@ impl LeveledResponse for Response {
     fn to_level_2(&self) -> Option<Self> {
         match self {
             Self::Status(status) => Some(Self::Level2Status(Box::new(ClusterStatus::clone(status).into()))),
+            Self::Plan(plan) => {
+                let RebalancePlan { epoch, moves, partitions_at_risk, .. } = plan.clone();
+                Some(Self::Level2Plan(Level2Plan { epoch, moves, partitions_at_risk }))
+            }
             _ => None,
         }
     }
@@ -30,27 +35,45 @@ impl Response {
     pub fn into_current(self) -> Self {
         match self {
             Self::Level2Status(status) => Self::Status(Box::new((*status).into())),
+            Self::Level2Plan(Level2Plan { epoch, moves, partitions_at_risk }) => {
+                Self::Plan(RebalancePlan { epoch, moves, partitions_at_risk, ..RebalancePlan::default() })
+            }
             current => current,
         }
     }
 }
 
 impl Request {
-    /// Checks that a node with the protocol level `level` can decode this request.
+    /// Returns the form of this request that a node with the protocol level `level` can decode.
     ///
     /// # Errors
     /// Fails if the request needs a higher level. `node` names the node in the error.
-    pub fn check_level(&self, level: Option<u16>, node: impl std::fmt::Display) -> Result<(), ErrorResponse> {
-        match (self, level) {
-            (Self::Upgrade, Some(2)) => {
-                let message = format!(
-                    "cannot raise the cluster version, because the node at {node} runs an older release"
-                );
-                Err(ErrorResponse::invalid(message).with_hint(RAISE_VERSION_HINT))
+    pub fn for_level(
+        &self,
+        level: Option<u16>,
+        node: impl std::fmt::Display,
+    ) -> Result<&Self, ErrorResponse> {
+        let action = match self {
+            _ if level != Some(2) => return Ok(self),
+            Self::QuickStatus => return Ok(&Self::Status),
+            Self::Upgrade => "raise the cluster version",
+            Self::ChangeReplication(_) => "change a replication factor",
+            Self::Bulk(request) if matches!(**request, BulkRequest::FindEmpty { .. }) => {
+                "find the empty partitions"
             }
-            _ => Ok(()),
-        }
+            _ => return Ok(self),
+        };
+        let message = format!("cannot {action}, because the node at {node} runs an older release");
+        Err(ErrorResponse::invalid(message).with_hint(RAISE_VERSION_HINT))
     }
+}
+
+/// A [`RebalancePlan`] without its consequences for buckets, zones and consistency levels.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Level2Plan {
+    epoch: u64,
+    moves: Vec<MemberMove>,
+    partitions_at_risk: Vec<u16>,
 }
 
 /// A [`ClusterStatus`] without the cluster version.
@@ -94,6 +117,7 @@ impl From<Level2Status> for ClusterStatus {
         Self {
             version: (status.epoch > 0).then(|| ClusterVersion::V0_3.to_string()),
             available_version: None,
+            needs_probe: false,
             node: status.node,
             cluster: status.cluster,
             epoch: status.epoch,

@@ -12,10 +12,12 @@ pub use chinwag_membership::{MemberState, N_MAX};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
-use crate::admin::{BucketSettings, ClusterLinks, ClusterStatus, RebalancePlan, RingChange};
+use crate::admin::{
+    BucketSettings, ClusterLinks, ClusterStatus, RebalancePlan, ReplicationChange, RingChange,
+};
 use crate::auth::{AccessRequest, AccessResponse};
 use crate::bulk::{BulkRequest, BulkResponse};
-use crate::compat::Level2Status;
+use crate::compat::{Level2Plan, Level2Status};
 pub use crate::consistency::{Consistency, ConsistencyError};
 pub use crate::error::{ErrorCode, ErrorResponse};
 use crate::listing::{ChangesRequest, ChangesResponse, ListRequest, ListResponse};
@@ -119,7 +121,7 @@ pub enum Request {
         /// The maximum time to wait for a change, in milliseconds.
         wait_ms: u32,
     },
-    /// Returns the status of the cluster.
+    /// Returns the status of the cluster, after every member has probed its links.
     Status,
     /// Adds, decommissions or removes nodes. The response is sent once the new configuration is decided;
     /// partitions move afterwards.
@@ -170,6 +172,10 @@ pub enum Request {
     Links,
     /// Raises the cluster version to the newest one that this node supports. This request needs protocol level 3.
     Upgrade,
+    /// Changes a replication factor, and responds as `ChangeRing` does. This request needs protocol level 3.
+    ChangeReplication(ReplicationChange),
+    /// Like `Status`, but a large cluster does not probe its links. This request needs protocol level 3.
+    QuickStatus,
 }
 
 impl Request {
@@ -230,8 +236,8 @@ pub enum Response {
     WatchMembers(WatchResponse),
     /// The form of `Status` at protocol level 2.
     Level2Status(Box<Level2Status>),
-    /// The response to `ChangeRing`.
-    Plan(RebalancePlan),
+    /// The form of `Plan` at protocol level 2.
+    Level2Plan(Level2Plan),
     /// The response to all bucket requests: the settings of every bucket, sorted by name.
     Buckets(Vec<BucketSettings>),
     /// The response to `Ready`.
@@ -262,6 +268,8 @@ pub enum Response {
     Links(ClusterLinks),
     /// The response to `Status`, `Recover` and `Upgrade`.
     Status(Box<ClusterStatus>),
+    /// The response to `ChangeRing` and `ChangeReplication`.
+    Plan(RebalancePlan),
 }
 
 /// A dot, which identifies a version: the actor id of the replica that coordinated the write, and that

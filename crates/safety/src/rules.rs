@@ -224,6 +224,18 @@ pub enum SafetyRule {
     /// Once a move has switched reads to the new replicas, the set of replicas does not change until the move
     /// has ended.
     FreezeAfterSwitch,
+    /// A move adds one replica to a group, unless several replicas have failed.
+    OneReplicaAtATime,
+    /// A move does not start if a majority of its old replicas accepts writes, but no majority of its new ones.
+    MoveKeepsMajority,
+    /// If a group needs several moves, a replica with a full disk departs in the first one.
+    FullReplicaDepartsFirst,
+    /// A departing replica with a full disk takes part in exchanges without storing anything.
+    FullReplicaOnlySends,
+    /// A replica that has discarded its peer's states does not merge the peer's replica clock.
+    SenderMergesNoClock,
+    /// The levels `quorum` and `all` are counted for the old and for the new replicas by the size of each set.
+    QuorumOfEachSet,
     /// A move switches reads to the new replicas only when all of them have synchronized their data.
     SyncBeforeSwitch,
     /// A replica serves a request only if the coordinator used the same epoch of the partition's placement as

@@ -7,12 +7,12 @@
 //!         0            4               20
 //! hints   | target u64 | bucket u32    | position u128 | key ...    |
 //!         0            8               12              28
-//! clocks  | partition u16 | n u8 | actor u64 |
+//! clocks  | partition u16 | class u8 | actor u64 |
 //! meta    | name, UTF-8 |          "identity", "note/<name>"
-//! sums    | partition u16 | n u8 | first position u128 |
-//! marks   | partition u16 | n u8 | first position u128 | depth u8 |
+//! sums    | partition u16 | class u8 | first position u128 |
+//! marks   | partition u16 | class u8 | first position u128 | depth u8 |
 //! registers, absences
-//!         | partition u16 | n u8 | bucket u32 | key ... |      a group's GC watermark: the first two fields only
+//!         | partition u16 | class u8 | bucket u32 | key ... |      a group's GC watermark: the first two fields only
 //! index   | bucket u32 | key ... |      see `store::time_index` for the entries under the reserved bucket id
 //! journal | bucket u32 | entry number u64, with all bits inverted |
 //! ```
@@ -107,10 +107,10 @@ pub(crate) struct IdentityBody {
     pub(crate) generation: u64,
     /// The number of partitions for which replica clocks are kept.
     pub(crate) partitions: u32,
-    /// The default replication factor. With the per-bucket overrides in `bucket_n`, it assigns keys to
+    /// The default replication class. With the per-bucket overrides in `bucket_classes`, it assigns keys to
     /// replica groups.
-    pub(crate) n: u8,
-    pub(crate) bucket_n: BTreeMap<BucketId, u8>,
+    pub(crate) class: u8,
+    pub(crate) bucket_classes: BTreeMap<BucketId, u8>,
 }
 
 /// The reason why a record cannot be used. The store counts such a record, treats it as absent, and lets
@@ -196,15 +196,15 @@ pub(crate) fn hint_prefix(target: u64) -> Bytes {
 
 /// The raw key in `ColumnFamily::Clocks` of one actor's entry in a group's replica clock.
 pub(crate) fn clock_key(group: ReplicaGroup, actor: Actor) -> RawKey {
-    concat(&[&group.partition.to_be_bytes(), &[group.n], &actor.0.to_be_bytes()])
+    concat(&[&group.partition.to_be_bytes(), &[group.class], &actor.0.to_be_bytes()])
 }
 
 /// Parses the replica group from a raw key of `ColumnFamily::Clocks`. Returns `None` if the key is malformed.
 pub(crate) fn parse_clock_key(mut bytes: &[u8]) -> Option<ReplicaGroup> {
     let has_valid_length = bytes.len() == CLOCK_KEY_BYTES;
     let partition = bytes.try_get_u16().ok()?;
-    let n = bytes.try_get_u8().ok()?;
-    has_valid_length.then_some(ReplicaGroup { partition, n })
+    let class = bytes.try_get_u8().ok()?;
+    has_valid_length.then_some(ReplicaGroup { partition, class })
 }
 
 /// The raw key in `ColumnFamily::LeafDigests` of the digest of the Merkle leaf that begins at position
@@ -212,7 +212,7 @@ pub(crate) fn parse_clock_key(mut bytes: &[u8]) -> Option<ReplicaGroup> {
 pub(crate) fn leaf_digest_key(group: ReplicaGroup, first: u128) -> Bytes {
     let mut bytes = BytesMut::with_capacity(DIGEST_KEY_BYTES);
     bytes.put_u16(group.partition);
-    bytes.put_u8(group.n);
+    bytes.put_u8(group.class);
     bytes.put_u128(first);
     bytes.freeze()
 }
@@ -221,7 +221,7 @@ pub(crate) fn leaf_digest_key(group: ReplicaGroup, first: u128) -> Bytes {
 /// Returns `None` if it is malformed.
 pub(crate) fn parse_leaf_digest_key(mut bytes: &[u8]) -> Option<(ReplicaGroup, u128)> {
     let has_valid_length = bytes.len() == DIGEST_KEY_BYTES;
-    let group = ReplicaGroup { partition: bytes.try_get_u16().ok()?, n: bytes.try_get_u8().ok()? };
+    let group = ReplicaGroup { partition: bytes.try_get_u16().ok()?, class: bytes.try_get_u8().ok()? };
     let first = bytes.try_get_u128().ok()?;
     has_valid_length.then_some((group, first))
 }

@@ -59,7 +59,7 @@ impl StoreKey {
 pub struct RegisterKey(pub(crate) Bytes);
 
 impl RegisterKey {
-    /// The length of the encoded partition, replication factor and bucket.
+    /// The length of the encoded partition, replication class and bucket.
     const PREFIX_BYTES: usize = 7;
 
     /// Creates the key of the register `key` in the replica group `group`.
@@ -77,13 +77,13 @@ impl RegisterKey {
     /// The prefix that all register keys of a replica group share.
     pub(crate) const fn prefix(group: ReplicaGroup) -> [u8; 3] {
         let [high, low] = group.partition.to_be_bytes();
-        [high, low, group.n]
+        [high, low, group.class]
     }
 
     /// The register's replica group.
     #[must_use]
     pub fn group(&self) -> ReplicaGroup {
-        ReplicaGroup { partition: u16::from_be_bytes([self.0[0], self.0[1]]), n: self.0[2] }
+        ReplicaGroup { partition: u16::from_be_bytes([self.0[0], self.0[1]]), class: self.0[2] }
     }
 
     /// The register's bucket.
@@ -114,22 +114,22 @@ impl AsRef<[u8]> for RegisterKey {
 }
 
 /// The assignment of keys to replica groups. The ring is divided into Q equal partitions. Each partition has
-/// one replica group for every replication factor (N) in use, because the set of replicas depends on both the
-/// partition and N.
+/// one replica group for every replication class in use, because the set of replicas depends on both the
+/// partition and the class.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct GroupLayout {
     /// log2 of Q, from 0 to 16: the number of leading bits that the positions of a partition share.
     bits: u8,
-    /// The default replication factor, for buckets without an override.
-    n: u8,
-    bucket_n: BTreeMap<BucketId, u8>,
+    /// The default replication class, for buckets without an override.
+    class: u8,
+    bucket_classes: BTreeMap<BucketId, u8>,
 }
 
 impl GroupLayout {
     /// Returns `None` unless `partitions` is a power of two up to 65,536.
-    pub(crate) fn new(partitions: u32, n: u8, bucket_n: BTreeMap<BucketId, u8>) -> Option<Self> {
+    pub(crate) fn new(partitions: u32, class: u8, bucket_classes: BTreeMap<BucketId, u8>) -> Option<Self> {
         let bits = u8::try_from(partitions.checked_ilog2()?).ok()?;
-        (partitions.is_power_of_two() && bits <= 16).then_some(Self { bits, n, bucket_n })
+        (partitions.is_power_of_two() && bits <= 16).then_some(Self { bits, class, bucket_classes })
     }
 
     /// The number of partitions, Q.
@@ -137,22 +137,23 @@ impl GroupLayout {
         1 << self.bits
     }
 
-    /// The default replication factor, for buckets without an override.
-    pub(crate) const fn n(&self) -> u8 {
-        self.n
+    /// The default replication class, for buckets without an override.
+    pub(crate) const fn class(&self) -> u8 {
+        self.class
     }
 
-    pub(crate) const fn bucket_n(&self) -> &BTreeMap<BucketId, u8> {
-        &self.bucket_n
+    pub(crate) const fn bucket_classes(&self) -> &BTreeMap<BucketId, u8> {
+        &self.bucket_classes
     }
 
-    pub(crate) fn set_bucket_n(&mut self, bucket_n: BTreeMap<BucketId, u8>) {
-        self.bucket_n = bucket_n;
+    pub(crate) fn set_classes(&mut self, default: u8, bucket_classes: BTreeMap<BucketId, u8>) {
+        self.class = default;
+        self.bucket_classes = bucket_classes;
     }
 
     /// The replica group of a key.
     pub(crate) fn group_of(&self, key: &StoreKey) -> ReplicaGroup {
-        ReplicaGroup { partition: self.partition_of(key.position), n: self.n_of(key.bucket) }
+        ReplicaGroup { partition: self.partition_of(key.position), class: self.class_of(key.bucket) }
     }
 
     /// The partition that a position falls into: its top log2(Q) bits.
@@ -161,23 +162,24 @@ impl GroupLayout {
         u16::try_from(top).expect("a partition number fits in 16 bits")
     }
 
-    /// The replication factor of a bucket.
-    pub(crate) fn n_of(&self, bucket: BucketId) -> u8 {
-        self.bucket_n.get(&bucket).copied().unwrap_or(self.n)
+    /// The replication class of a bucket.
+    pub(crate) fn class_of(&self, bucket: BucketId) -> u8 {
+        self.bucket_classes.get(&bucket).copied().unwrap_or(self.class)
     }
 
     /// All replica groups, in order.
     pub(crate) fn groups(&self) -> impl Iterator<Item = ReplicaGroup> + use<> {
-        let every_n: BTreeSet<u8> = self.bucket_n.values().copied().chain([self.n]).collect();
+        let classes: BTreeSet<u8> = self.bucket_classes.values().copied().chain([self.class]).collect();
         let last = u16::try_from(self.partitions() - 1).expect("a partition number fits in 16 bits");
         (0..=last).flat_map(move |partition| {
-            every_n.clone().into_iter().map(move |n| ReplicaGroup { partition, n })
+            classes.clone().into_iter().map(move |class| ReplicaGroup { partition, class })
         })
     }
 
     /// The ring positions of a replica group's partition; `None` if the group does not exist.
     pub(crate) fn interval_of(&self, group: ReplicaGroup) -> Option<PrefixInterval> {
-        let is_used = group.n == self.n || self.bucket_n.values().any(|&n| n == group.n);
+        let is_used =
+            group.class == self.class || self.bucket_classes.values().any(|&class| class == group.class);
         if !is_used || u32::from(group.partition) >= self.partitions() {
             return None;
         }
@@ -201,7 +203,7 @@ mod tests {
             let mut next = Some(0);
             for partition in 0..partitions {
                 let partition = u16::try_from(partition).unwrap();
-                let interval = layout.interval_of(ReplicaGroup { partition, n: 3 }).unwrap();
+                let interval = layout.interval_of(ReplicaGroup { partition, class: 3 }).unwrap();
                 assert_eq!(Some(interval.first()), next);
                 assert_eq!(layout.partition_of(interval.first()), partition);
                 assert_eq!(layout.partition_of(interval.last()), partition);
@@ -216,13 +218,13 @@ mod tests {
         for partitions in [0, 3, 255, 131_072, u32::MAX] {
             assert_eq!(layout(partitions), None, "{partitions}");
         }
-        assert_eq!(layout(256).unwrap().interval_of(ReplicaGroup { partition: 256, n: 3 }), None);
+        assert_eq!(layout(256).unwrap().interval_of(ReplicaGroup { partition: 256, class: 3 }), None);
     }
 
     #[test]
     fn each_partition_has_a_group_for_every_replication_factor() {
         let layout = layout(2).unwrap();
-        let group = |partition, n| ReplicaGroup { partition, n };
+        let group = |partition, class| ReplicaGroup { partition, class };
         assert_eq!(layout.groups().collect::<Vec<_>>(), [group(0, 3), group(0, 5), group(1, 3), group(1, 5)]);
         let group_in = |bucket| layout.group_of(&StoreKey::new(BucketId(bucket), u128::MAX, "k"));
         assert_eq!([group_in(0), group_in(9), group_in(10)], [group(1, 3), group(1, 5), group(1, 3)]);

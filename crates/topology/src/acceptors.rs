@@ -158,13 +158,6 @@ impl AcceptorStatuses {
 }
 
 impl ClusterConfiguration {
-    /// Returns true if a register bucket has the replication factor of this replica group.
-    pub fn has_registers(&self, group: ReplicaGroup) -> bool {
-        self.buckets().iter().any(|bucket| {
-            bucket.kind.has_registers() && bucket.replication_factor(self.parameters.n).get() == group.n
-        })
-    }
-
     /// Returns the placements of the replica groups that have registers.
     pub fn register_placements(&self) -> impl Iterator<Item = (ReplicaGroup, &Placement)> {
         self.placements().filter(|(group, _)| self.has_registers(*group))
@@ -322,7 +315,7 @@ mod tests {
     };
     use chinwag_safety::SafetyRule;
 
-    const GROUP: ReplicaGroup = ReplicaGroup { partition: 0, n: 3 };
+    const GROUP: ReplicaGroup = ReplicaGroup { partition: 0, class: 3 };
 
     fn parameters() -> ClusterParameters {
         ClusterParameters {

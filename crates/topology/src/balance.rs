@@ -14,24 +14,75 @@
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::ClusterConfiguration;
-use chinwag_membership::{NodeId, PartitionId, Ring};
+use crate::{ClusterConfiguration, ReplicationClass};
+use chinwag_membership::{Name, NodeId, PartitionId, Ring};
 
-/// Returns the `n` target replicas of each partition. `current_replicas` lists the current replicas of each
-/// partition.
+/// The number of members in each zone.
+type ZoneSizes<'a> = BTreeMap<&'a Option<Name>, usize>;
+
+/// Counts the members of each zone, given the zone of each member.
+pub(crate) fn zone_sizes<'a>(zones: impl Iterator<Item = &'a Option<Name>>) -> ZoneSizes<'a> {
+    let mut sizes = ZoneSizes::new();
+    zones.for_each(|zone| *sizes.entry(zone).or_default() += 1);
+    sizes
+}
+
+/// Returns the number of replicas that a partition has in every zone with that many members, and the number of zones
+/// in which the partition has one more.
+pub(crate) fn replicas_per_zone(sizes: &ZoneSizes<'_>, n: usize) -> (usize, usize) {
+    let count = n.min(sizes.values().sum());
+    let placed = |each: usize| sizes.values().map(|&size| each.min(size)).sum::<usize>();
+    let per_zone = (0..=count).rfind(|&each| placed(each) <= count).unwrap_or(0);
+    (per_zone, count - placed(per_zone))
+}
+
+/// Reorders few of the replica `lists`, so that no member is first in over 4/3 of its share of them. The first
+/// replica coordinates the requests of clients that know the ring.
+pub(crate) fn spread_first_replicas(lists: &mut [Vec<NodeId>]) {
+    let Some(n) = lists.first().map(Vec::len).filter(|&n| n > 1) else { return };
+    // For each member, the number of lists that contain it, and the number that it leads.
+    let mut counts = BTreeMap::<NodeId, (usize, usize)>::new();
+    for (position, &member) in lists.iter().flat_map(|list| list.iter().enumerate()) {
+        let (load, led) = counts.entry(member).or_default();
+        *load += 1;
+        *led += usize::from(position == 0);
+    }
+    let mut excess = BTreeMap::from_iter(counts.into_iter().map(|(member, (load, led))| {
+        (member, led.cast_signed() - load.div_ceil(n).max(4 * load / (3 * n)).cast_signed())
+    }));
+    let mut has_changed = true;
+    while std::mem::take(&mut has_changed) {
+        for list in lists.iter_mut() {
+            let best = (1..list.len()).min_by_key(|&position| excess[&list[position]]).unwrap_or(0);
+            if excess[&list[0]] > (excess[&list[best]] + 1).max(0) {
+                excess.entry(list[0]).and_modify(|excess| *excess -= 1);
+                excess.entry(list[best]).and_modify(|excess| *excess += 1);
+                list[..=best].rotate_right(1);
+                has_changed = true;
+            }
+        }
+    }
+}
+
+/// Returns the target replicas of each partition of `class`. `current_replicas` lists the current replicas of each
+/// partition. A member in `avoided` gets a further partition only if no other member can take it.
 pub(crate) fn balance(
     configuration: &ClusterConfiguration,
-    ring: &Ring,
-    n: u8,
+    class: ReplicationClass,
     current_replicas: &[&[NodeId]],
+    avoided: &BTreeSet<NodeId>,
 ) -> Vec<Vec<NodeId>> {
-    let mut balancer = Balancer::new(configuration, ring, n, current_replicas);
+    let ring = configuration.ring();
+    let n = configuration.replication_factor(class).get();
+    let mut balancer = Balancer::new(configuration, &ring, n, current_replicas, avoided);
     for (partition, current_replicas) in current_replicas.iter().enumerate() {
-        for replica in *current_replicas {
-            if let Some(member) = balancer
-                .index_of(*replica)
-                .filter(|&candidate| balancer.zones_allow(partition, None, candidate))
-            {
+        let mut holders = Vec::from_iter(current_replicas.iter().filter_map(|&id| balancer.index_of(id)));
+        // If the replication factor was lowered, the least loaded replicas stay.
+        if holders.len() > balancer.replica_count {
+            holders.sort_by(|&a, &b| balancer.compare_marginal_cost((a, 1), (b, 1)));
+        }
+        for member in holders {
+            if balancer.zones_allow(partition, None, member) {
                 balancer.assign(partition, member);
             }
         }
@@ -50,6 +101,7 @@ struct MemberLoad {
     id: NodeId,
     zone: usize,
     weight: usize,
+    is_avoided: bool,
     partitions: BTreeSet<usize>,
 }
 
@@ -75,26 +127,18 @@ impl<'a> Balancer<'a> {
         ring: &'a Ring,
         n: u8,
         current_replicas: &'a [&'a [NodeId]],
+        avoided: &BTreeSet<NodeId>,
     ) -> Self {
-        let mut zones = Vec::new();
-        let mut members = Vec::new();
-        for (id, member) in configuration.active_members() {
-            let zone = zones.iter().position(|(name, _)| *name == &member.zone).unwrap_or_else(|| {
-                zones.push((&member.zone, 0));
-                zones.len() - 1
-            });
-            zones[zone].1 += 1;
-            members.push(MemberLoad {
-                id,
-                zone,
-                weight: member.weight.get().into(),
-                partitions: BTreeSet::new(),
-            });
-        }
+        let zones = zone_sizes(configuration.active_members().map(|(_, member)| &member.zone));
+        let members = Vec::from_iter(configuration.active_members().map(|(id, member)| MemberLoad {
+            id,
+            zone: zones.keys().take_while(|&&zone| *zone != member.zone).count(),
+            weight: member.weight.get().into(),
+            is_avoided: avoided.contains(&id),
+            partitions: BTreeSet::new(),
+        }));
         let replica_count = members.len().min(n.into());
-        let placed = |each: usize| zones.iter().map(|(_, size)| each.min(*size)).sum::<usize>();
-        let per_zone = (0..=replica_count).rfind(|&each| placed(each) <= replica_count).unwrap_or(0);
-        let zones_with_extra = replica_count - placed(per_zone);
+        let (per_zone, zones_with_extra) = replicas_per_zone(&zones, replica_count);
         let total_weight = members.iter().map(|it| it.weight).sum();
         Self {
             ring,
@@ -147,17 +191,25 @@ impl<'a> Balancer<'a> {
         }
         let share =
             |member: &MemberLoad| self.owners.len() * self.replica_count * member.weight / self.total_weight;
-        let is_under_share =
-            |&member: &usize| self.members[member].partitions.len() < share(&self.members[member]);
+        let is_under_share = |&member: &usize| {
+            !self.members[member].is_avoided
+                && self.members[member].partitions.len() < share(&self.members[member])
+        };
         let fits = |&member: &usize| self.zones_allow(partition, None, member);
         let near = self.clockwise(partition).iter().filter_map(|&id| self.index_of(id));
         let least_loaded = || {
             near.clone()
                 .chain(0..self.members.len())
                 .filter(fits)
-                .min_by(|&a, &b| self.compare_marginal_cost((a, 1), (b, 1)))
+                .min_by(|&a, &b| self.compare_as_receivers(a, b))
         };
         near.clone().filter(is_under_share).find(fits).or_else(least_loaded)
+    }
+
+    /// Orders two members so that the one that should get a further replica comes first.
+    fn compare_as_receivers(&self, a: usize, b: usize) -> Ordering {
+        let by_avoidance = self.members[a].is_avoided.cmp(&self.members[b].is_avoided);
+        by_avoidance.then_with(|| self.compare_marginal_cost((a, 1), (b, 1)))
     }
 
     /// Compares the marginal costs of two members. A member's marginal cost is the amount that its last
@@ -177,10 +229,10 @@ impl<'a> Balancer<'a> {
     /// Returns true if any replica moved.
     fn equalize_loads(&mut self) -> bool {
         let mut offers: BTreeMap<(usize, usize), Vec<usize>> = BTreeMap::new();
-        let mut receivers: BTreeSet<usize> = (0..self.members.len()).collect();
+        let mut receivers: BTreeSet<usize> =
+            (0..self.members.len()).filter(|&it| !self.members[it].is_avoided).collect();
         let mut has_moved = false;
-        while let Some(receiver) =
-            receivers.iter().copied().min_by(|&a, &b| self.compare_marginal_cost((a, 1), (b, 1)))
+        while let Some(receiver) = receivers.iter().copied().min_by(|&a, &b| self.compare_as_receivers(a, b))
         {
             let can_give = |&member: &usize| {
                 self.compare_marginal_cost((member, 0), (receiver, 1)).is_gt()

@@ -3,11 +3,11 @@
 use std::fmt;
 use std::time::Duration;
 
-use chinwag_membership::ReplicationFactor;
+use chinwag_membership::{ClusterParameters, ReplicationFactor};
 use serde::{Deserialize, Serialize};
 
-use crate::ReadPolicy;
 use crate::compat::EncodedBucket;
+use crate::{ReadPolicy, ReplicationClass};
 
 /// How a bucket resolves concurrent writes to a key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -132,6 +132,10 @@ pub struct BucketLifecycle {
     /// True until that import has finished. No other import may begin meanwhile, because two imports of one
     /// counter would add up.
     pub is_importing: bool,
+    /// The bucket's replication class, if its id differs from [`Bucket::n`]. The class has a meaning only within one
+    /// cluster, so it is encoded only as part of a configuration.
+    #[serde(skip)]
+    pub class: Option<ReplicationClass>,
 }
 
 impl Bucket {
@@ -158,9 +162,17 @@ impl Bucket {
         self.n.unwrap_or(n)
     }
 
-    /// Returns the settings that cannot change once the bucket exists, because its stored records depend on
-    /// them. `n` is the cluster's default replication factor.
-    pub fn immutable_settings(&self, n: ReplicationFactor) -> (BucketKind, ReplicationFactor) {
-        (self.kind, self.replication_factor(n))
+    /// Returns the bucket's replication class in the cluster that has `parameters`. The class never changes, because
+    /// dots are numbered per replica group.
+    pub fn class(&self, parameters: &ClusterParameters) -> ReplicationClass {
+        self.lifecycle.class.unwrap_or_else(|| self.n.unwrap_or(parameters.n).get())
+    }
+
+    /// Records that the bucket's `class` has the replication factor `n`, unless the bucket uses the cluster's default.
+    pub(crate) fn set_class(&mut self, class: ReplicationClass, n: ReplicationFactor) {
+        if self.n.is_some() {
+            self.n = Some(n);
+            self.lifecycle.class = (class != n.get()).then_some(class);
+        }
     }
 }

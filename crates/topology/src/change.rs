@@ -3,16 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU16;
 
-use chinwag_membership::{Name, NodeId, Tokens};
+use chinwag_membership::{N_MAX, Name, NodeId, ReplicationFactor, Tokens};
 use chinwag_safety::without_rule;
 use serde::{Deserialize, Serialize};
 
-use crate::balance::balance;
 use crate::configuration::digest;
+use crate::next_move::can_receive;
 use crate::{
     AcceptorStatus, AcceptorStatuses, Bucket, ClusterConfiguration, ClusterVersion, ConfigurationId,
-    ConfiguredMember, Placement, ReplicaGroup, RingStatus, StorageId,
+    ConfiguredMember, Placement, QuorumRule, RAISE_VERSION_HINT, ReplicaGroup, ReplicationClass, RingStatus,
+    StorageId,
 };
+
+/// The most buckets that a node of release 0.3 accepts.
+const V0_3_BUCKETS_MAX: usize = 64;
 
 /// A node's report of its own state. A node persists all of this state before it reports it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,6 +54,10 @@ pub struct NodeReport {
     /// sets the field from the protocol level of the connection.
     #[serde(skip)]
     pub supported_version: ClusterVersion,
+    /// True if the node's disk is full or stalled. This field is not encoded: the receiver of a report with a
+    /// `problem` asks the node.
+    #[serde(skip)]
+    pub rejects_writes: bool,
 }
 
 /// The reports of the nodes that responded.
@@ -58,7 +66,7 @@ pub type NodeReports = BTreeMap<NodeId, NodeReport>;
 /// A requested reconfiguration. Parts that are already in effect are skipped, so a request is safe to retry.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ConfigurationChange {
-    /// Nodes to add to the ring.
+    /// Nodes to add to the ring. A member in this list gets the zone that it has reported.
     pub join: Vec<(Name, Tokens)>,
     /// Members to decommission: they hand off their data and then leave.
     pub leave: Vec<Name>,
@@ -70,6 +78,8 @@ pub struct ConfigurationChange {
     pub accept_data_loss: bool,
     /// A bucket to create, or new settings for the existing bucket of that name.
     pub bucket: Option<Bucket>,
+    /// A replication class, and its new replication factor.
+    pub replication_factor: Option<(ReplicationClass, ReplicationFactor)>,
     /// The name of a bucket to delete.
     pub delete_bucket: Option<String>,
     /// A member whose acceptor state for registers was destroyed, so that it has forgotten its promises. Its
@@ -108,7 +118,13 @@ pub enum ChangeError {
     DataLoss(BTreeSet<u16>),
     /// A bucket of this name exists with another kind or replication factor.
     #[error("bucket `{0}` already exists with a different kind or replication factor")]
-    ImmutableBucketSettings(String),
+    ConflictingBucket(String),
+    /// The change, which the text describes, needs cluster version 0.4.
+    #[error("{0} requires cluster version 0.4")]
+    NeedsVersion(&'static str),
+    /// A new bucket needs a new replication class, and all ids are in use.
+    #[error("no bucket has this replication factor, and the cluster already has {N_MAX} replication classes")]
+    TooManyClasses,
     /// These members do not support the requested cluster version.
     #[error("cannot raise the cluster version, because these members run an older release: {}", list(.0))]
     OutdatedMembers(BTreeSet<Name>),
@@ -144,7 +160,12 @@ impl ChangeError {
                 "restart one of the failed nodes, or accept the loss with --data-is-lost (add --dry-run to \
                  list the partitions first)"
             }
-            Self::ImmutableBucketSettings(_) => "these settings cannot change; choose another name",
+            Self::ConflictingBucket(_) => {
+                "a bucket's kind cannot change; to change its replication factor, run \
+                 `chinwag bucket set NAME --n N` of release 0.4 or later"
+            }
+            Self::NeedsVersion(_) => RAISE_VERSION_HINT,
+            Self::TooManyClasses => "use the replication factor of an existing bucket",
             Self::OutdatedMembers(_) => "restart these members with the new release, one at a time",
             Self::UnresponsiveMembers(_) => {
                 "start these members with the new release or, if they are permanently lost, remove them with \
@@ -188,12 +209,14 @@ impl ClusterConfiguration {
         if !at_risk.is_empty() && !change.accept_data_loss {
             return Err(ChangeError::DataLoss(at_risk));
         }
+        if let Some((class, n)) = change.replication_factor {
+            next.set_replication_factor(class, n)?;
+        }
         next.ensure_enough_members(self, change)?;
-        next.apply_reports(self, &reports);
+        next.apply_reports(self, change, &reports);
         if let Some(member) = change.bump_epoch_for {
             next.bump_epochs_of(member);
         }
-        next.advance_rebalance(self, &reports);
         if let Some(bucket) = &change.bucket {
             next.set_bucket(bucket)?;
         }
@@ -203,9 +226,17 @@ impl ClusterConfiguration {
         if let Some(version) = change.version.filter(|&version| version > self.version) {
             next.raise_version(version, &reports)?;
         }
-        next.update_voters(&reports);
         if self.id.epoch() == 0 {
             next.version = reports.values().map(|it| it.supported_version).min().unwrap_or(self.version);
+        }
+        // Only an operator's request comes with the reports of all members that respond.
+        let is_requested =
+            !change.leave.is_empty() || !change.remove.is_empty() || change.replication_factor.is_some();
+        let avoided =
+            next.current_members().filter(|&id| is_requested && !can_receive(id, &reports)).collect();
+        next.advance_rebalance(self, &reports, &avoided);
+        next.update_voters(&reports);
+        if self.id.epoch() == 0 {
             next.id.begin_generation(digest(&next));
         }
         // If a voter has accepted a proposal, that proposal may have been chosen without any node learning
@@ -231,8 +262,8 @@ impl ClusterConfiguration {
                 .iter()
                 .filter(|&id| removing.contains(id) || !self.is_current_member(*id) || is_incomplete(id));
             read_replicas.iter().any(|id| removing.contains(id))
-                && self.uses_replication_factor(group.n)
-                && lost.count() >= read_replicas.len().min(usize::from(group.n / 2 + 1))
+                && self.uses_class(group.class)
+                && lost.count() >= read_replicas.len().min(self.needed_for_read(group, &QuorumRule::Majority))
         };
         self.placements().filter(is_at_risk).map(|(group, _)| group.partition).collect()
     }
@@ -245,12 +276,47 @@ impl ClusterConfiguration {
                 || self.acceptor_status(group, report) == Some(AcceptorStatus::Voting))
     }
 
-    /// Returns true if the node that sent `report` will join without an operator's request.
-    pub fn joins_automatically(&self, member: NodeId, report: &NodeReport) -> bool {
-        !self.is_current_member(member)
+    /// Returns the nodes in `reports` that will join without an operator's request.
+    pub fn automatic_joins(&self, reports: &NodeReports) -> BTreeSet<NodeId> {
+        let held = self.nodes_held_for_zones(reports);
+        let joining =
+            reports.iter().filter(|&(&id, report)| self.asks_to_join(id, report) && !held.contains_key(&id));
+        joining.map(|(&id, _)| id).collect()
+    }
+
+    fn asks_to_join(&self, node: NodeId, report: &NodeReport) -> bool {
+        !self.is_current_member(node)
             && !report.joins_manually
-            && !self.is_retired(member, report.storage_id)
+            && !self.is_retired(node, report.storage_id)
             && !self.has_zone_mismatch(report)
+    }
+
+    /// Returns the nodes whose join or new zone waits for an operator, each with the zones that it would
+    /// [weaken](Self::weakened_zones). No node waits if the cluster is known to have no keys.
+    pub fn nodes_held_for_zones(&self, reports: &NodeReports) -> BTreeMap<NodeId, BTreeSet<Name>> {
+        let mut held = BTreeMap::new();
+        if self.has_no_keys(reports) {
+            return held;
+        }
+        let mut accepted = BTreeMap::new();
+        for (&id, report) in reports {
+            let is_active = self.ring_status(id) == Some(RingStatus::Active);
+            let has_new_zone = report.zone.is_some() && report.zone.as_ref() != self.zone_of(id);
+            if is_active && has_new_zone || self.asks_to_join(id, report) {
+                accepted.insert(id, report.zone.clone());
+                let weakened = self.weakened_zones(&accepted);
+                if !weakened.is_empty() {
+                    accepted.remove(&id);
+                    held.insert(id, weakened);
+                }
+            }
+        }
+        held
+    }
+
+    /// Returns true if every current member has reported that it stores no key.
+    pub fn has_no_keys(&self, reports: &NodeReports) -> bool {
+        self.current_members().all(|id| reports.get(&id).is_some_and(|report| report.keys == 0))
     }
 
     /// Returns true if the joining node that sent `report` has no zone while members have one.
@@ -372,8 +438,7 @@ impl ClusterConfiguration {
         before: &Self,
         change: &ConfigurationChange,
     ) -> Result<(), ChangeError> {
-        let n =
-            self.placements.0.keys().copied().filter(|&n| self.uses_replication_factor(n)).max().unwrap_or(1);
+        let n = self.used_classes().map(|class| self.replication_factor(class).get()).max().unwrap_or(1);
         let remaining = self.active_members().count();
         let lacking = before.active_members().count().min(n.into()).saturating_sub(remaining);
         let leaving = self.members.values_mut().filter(|member| member.status == RingStatus::Leaving);
@@ -386,12 +451,18 @@ impl ClusterConfiguration {
 
     /// Applies the reports, which were made under `before`: records each member's storage id, zone and
     /// weight, and marks a leaving member as left once it is no longer needed.
-    fn apply_reports(&mut self, before: &Self, reports: &NodeReports) {
+    fn apply_reports(&mut self, before: &Self, change: &ConfigurationChange, reports: &NodeReports) {
+        let mut held = before.nodes_held_for_zones(reports);
+        held.retain(|&id, _| change.join.iter().all(|(name, _)| name.id() != id));
         let zones_apply = self.members_blocking_zones(reports).is_empty();
         for (&id, report) in reports {
             let Some(member) = self.members.get_mut(&id).filter(|it| !it.has_departed()) else { continue };
             member.storage_id = Some(report.storage_id);
-            member.zone = report.zone.clone().filter(|_| zones_apply).or_else(|| member.zone.take());
+            member.zone = report
+                .zone
+                .clone()
+                .filter(|_| zones_apply && !held.contains_key(&id))
+                .or_else(|| member.zone.take());
             member.weight = report.weight.unwrap_or(member.weight);
             if member.status == RingStatus::Leaving && !before.still_needs(id, report) {
                 member.status = RingStatus::Left;
@@ -400,32 +471,39 @@ impl ClusterConfiguration {
     }
 
     fn set_bucket(&mut self, bucket: &Bucket) -> Result<(), ChangeError> {
-        let n = self.parameters.n;
-        let members = self.active_members().count();
-        let bucket_n = bucket.replication_factor(n).get();
+        let n = self.default_replication_factor();
+        let mut bucket = bucket.clone();
         let count = self.buckets().len();
         // No two buckets have the same database number.
         for other in self.buckets[..count].iter_mut().filter(|other| other.db == bucket.db) {
             other.db = None;
         }
         match self.buckets[..count].iter_mut().find(|existing| existing.name == bucket.name) {
-            Some(known) if known.immutable_settings(n) != bucket.immutable_settings(n) => {
-                return Err(ChangeError::ImmutableBucketSettings(bucket.name.clone()));
+            Some(known)
+                if known.kind != bucket.kind
+                    || known.replication_factor(n) != bucket.replication_factor(n) =>
+            {
+                return Err(ChangeError::ConflictingBucket(bucket.name));
             }
             Some(known) => {
+                bucket.n = known.n;
+                bucket.lifecycle.class = known.lifecycle.class;
                 // No proposer may keep using an earlier version floor.
                 if std::mem::replace(known, bucket.clone()).lifecycle.version_floor
                     != bucket.lifecycle.version_floor
                 {
-                    self.bump_epochs_for(bucket);
+                    self.bump_epochs_for(&bucket);
                 }
             }
-            None if bucket_n > n.get() && usize::from(bucket_n) > members => {
-                return Err(ChangeError::TooFewMembers(members, bucket_n));
+            None if count >= V0_3_BUCKETS_MAX && self.version < ClusterVersion::V0_4 => {
+                return Err(ChangeError::NeedsVersion("having more than 64 buckets"));
             }
-            None => self.buckets.insert(count, bucket.clone()),
+            None => {
+                self.assign_class(&mut bucket)?;
+                self.buckets.insert(count, bucket);
+            }
         }
-        self.place_new_buckets();
+        self.place_new_classes();
         Ok(())
     }
 
@@ -435,30 +513,14 @@ impl ClusterConfiguration {
         bucket.lifecycle.is_deleted = true;
         self.bump_epochs_for(&bucket);
         self.buckets.push(bucket);
+        self.index_classes();
     }
 
     /// Bumps the epoch of the replica groups of `bucket`, so that a coordinator must learn of this configuration
     /// before the replicas serve it.
     fn bump_epochs_for(&mut self, bucket: &Bucket) {
-        let n = bucket.replication_factor(self.parameters.n).get();
-        for placement in self.placements.0.get_mut(&n).into_iter().flatten() {
+        for placement in self.placements.0.get_mut(&bucket.class(&self.parameters)).into_iter().flatten() {
             placement.bump_epoch(self.id.epoch());
-        }
-    }
-
-    /// Creates the placements for each replication factor that no bucket has used before.
-    pub(crate) fn place_new_buckets(&mut self) {
-        let replication_factors: Vec<_> =
-            self.buckets.iter().filter_map(|it| it.n).chain([self.parameters.n]).collect();
-        for n in replication_factors {
-            if !self.placements.0.contains_key(&n.get()) {
-                let no_replicas: Vec<&[NodeId]> =
-                    self.parameters.partitions.iter().map(|_| &[][..]).collect();
-                let owners = balance(self, &self.ring(), n.get(), &no_replicas).into_iter();
-                let placements =
-                    owners.map(|replicas| Placement::initial(replicas, self.id.epoch())).collect();
-                self.placements.set(n.get(), placements);
-            }
         }
     }
 }

@@ -7,10 +7,11 @@ use std::time::Duration;
 use chinwag_membership::{ClusterParameters, KeySpace, NodeId, Partitioner, Partitions, ReplicationFactor};
 use serde::{Deserialize, Serialize};
 
+use crate::classes::Classes;
 use crate::placement::Placements;
 use crate::{
     Bucket, BucketKind, BucketLifecycle, ClusterConfiguration, ClusterVersion, ConfigurationId,
-    ConfiguredMember, ReadPolicy, StorageId,
+    ConfiguredMember, ReadPolicy, ReplicaGroup, ReplicationClass, StorageId,
 };
 
 #[derive(Serialize, Deserialize)]
@@ -19,6 +20,7 @@ pub(crate) struct EncodedConfiguration {
     parameters: EncodedParameters,
     members: BTreeMap<NodeId, ConfiguredMember>,
     voters: BTreeMap<NodeId, Option<StorageId>>,
+    /// The field `n` of a bucket holds its class.
     buckets: Vec<Bucket>,
     placements: Placements,
 }
@@ -41,18 +43,39 @@ enum EncodedKeySpace {
     /// [`KeySpace::Integers`] at version 0.3.
     Integers,
     /// Version 0.4. The fields that this version adds to a configuration belong in this variant.
-    V0_4 { key_space: KeySpace },
+    V0_4 {
+        key_space: KeySpace,
+        factors: BTreeMap<ReplicationClass, ReplicationFactor>,
+        /// The targets that differ from the replicas. A replica is an index into the members.
+        targets: Vec<(ReplicaGroup, Vec<usize>)>,
+    },
 }
 
 impl From<ClusterConfiguration> for EncodedConfiguration {
     fn from(configuration: ClusterConfiguration) -> Self {
-        let ClusterConfiguration { id, version, parameters, members, voters, buckets, placements } =
-            configuration;
+        let ClusterConfiguration {
+            id,
+            version,
+            parameters,
+            members,
+            voters,
+            mut buckets,
+            classes,
+            placements,
+        } = configuration;
+        for bucket in &mut buckets {
+            bucket.n =
+                bucket.lifecycle.class.and_then(|class| ReplicationFactor::new(class).ok()).or(bucket.n);
+        }
         let ClusterParameters { partitions, partitioner, key_space, n } = parameters;
         let key_space = match (version, key_space) {
             (ClusterVersion::V0_3, KeySpace::Bytes) => EncodedKeySpace::Bytes,
             (ClusterVersion::V0_3, KeySpace::Integers) => EncodedKeySpace::Integers,
-            (ClusterVersion::V0_4, key_space) => EncodedKeySpace::V0_4 { key_space },
+            (ClusterVersion::V0_4, key_space) => EncodedKeySpace::V0_4 {
+                key_space,
+                factors: classes.factors,
+                targets: placements.pack_targets(&Vec::from_iter(members.keys().copied())),
+            },
         };
         let parameters = EncodedParameters { partitions, partitioner, key_space, n };
         Self { id, parameters, members, voters, buckets, placements }
@@ -61,15 +84,23 @@ impl From<ClusterConfiguration> for EncodedConfiguration {
 
 impl From<EncodedConfiguration> for ClusterConfiguration {
     fn from(encoded: EncodedConfiguration) -> Self {
-        let EncodedConfiguration { id, parameters, members, voters, buckets, placements } = encoded;
+        let EncodedConfiguration { id, parameters, members, voters, buckets, mut placements } = encoded;
+        let mut classes = Classes::default();
         let EncodedParameters { partitions, partitioner, key_space, n } = parameters;
         let (version, key_space) = match key_space {
             EncodedKeySpace::Bytes => (ClusterVersion::V0_3, KeySpace::Bytes),
             EncodedKeySpace::Integers => (ClusterVersion::V0_3, KeySpace::Integers),
-            EncodedKeySpace::V0_4 { key_space } => (ClusterVersion::V0_4, key_space),
+            EncodedKeySpace::V0_4 { key_space, factors, targets } => {
+                classes.factors = factors;
+                placements.unpack_targets(targets, &Vec::from_iter(members.keys().copied()));
+                (ClusterVersion::V0_4, key_space)
+            }
         };
         let parameters = ClusterParameters { partitions, partitioner, key_space, n };
-        Self { id, version, parameters, members, voters, buckets, placements }
+        let mut configuration =
+            Self { id, version, parameters, members, voters, buckets, classes, placements };
+        configuration.index_classes();
+        configuration
     }
 }
 

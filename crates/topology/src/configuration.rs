@@ -7,9 +7,10 @@ use std::num::NonZeroU16;
 use md5::{Digest, Md5};
 use serde::{Deserialize, Serialize};
 
+use crate::classes::Classes;
 use crate::compat::EncodedConfiguration;
 use crate::placement::Placements;
-use crate::{Bucket, ClusterVersion, ConfigurationId, EpochTag, Placement, ReplicaGroup};
+use crate::{Bucket, ClusterVersion, ConfigurationId, EpochTag, Placement, ReplicaGroup, ReplicationClass};
 use chinwag_membership::{ClusterParameters, Name, NodeId, Ring, Tokens};
 
 /// Identifies one data directory of a member. The id is random, so a node that has lost its disk restarts
@@ -30,6 +31,7 @@ pub struct ClusterConfiguration {
     pub(crate) voters: BTreeMap<NodeId, Option<StorageId>>,
     /// The existing buckets, followed by the deleted ones.
     pub(crate) buckets: Vec<Bucket>,
+    pub(crate) classes: Classes,
     pub(crate) placements: Placements,
 }
 
@@ -92,6 +94,7 @@ impl ClusterConfiguration {
             members: BTreeMap::new(),
             voters: BTreeMap::new(),
             buckets: Vec::new(),
+            classes: Classes::default(),
             placements: Placements::default(),
         }
     }
@@ -126,7 +129,7 @@ impl ClusterConfiguration {
                 .insert(name.id(), ConfiguredMember { zone, ..ConfiguredMember::new(name, tokens) });
         }
         configuration.id.begin_generation(digest(&configuration));
-        configuration.place_new_buckets();
+        configuration.place_new_classes();
         configuration
     }
 
@@ -170,20 +173,22 @@ impl ClusterConfiguration {
     /// cluster when it hears of it.
     ///
     /// The other cluster must also rank higher: a decided configuration ranks above epoch 0, then several
-    /// members rank above one, and then the lower cluster id wins. So when two single-node clusters meet,
-    /// exactly one adopts the other's configuration.
+    /// members rank above one, and then the lower replication factor or cluster id wins. So when two single-node
+    /// clusters meet, exactly one adopts the other's configuration.
     pub fn supersedes(&self, current: &Self) -> bool {
         let rank = |configuration: &Self| {
             (
                 configuration.id.epoch() > 0,
                 configuration.members.len() > 1,
+                // A single node is most likely to have data if it forms a quorum by itself.
+                Reverse(configuration.parameters.n.get()),
                 Reverse(configuration.id.cluster_id()),
             )
         };
         let may_switch_cluster = current.established_cluster().is_none();
         let is_other_cluster =
             self.id.cluster_id().is_some() && self.id.cluster_id() != current.id.cluster_id();
-        self.parameters == current.parameters
+        self.parameters.compare(&current.parameters).is_ok()
             && (self.id.descends_from(&current.id)
                 || is_other_cluster && may_switch_cluster && rank(self) > rank(current))
     }
@@ -263,22 +268,19 @@ impl ClusterConfiguration {
         &self.buckets[self.buckets().len()..]
     }
 
-    /// Returns true if an existing bucket has the replication factor `n`.
-    ///
-    /// The replica groups of a replication factor outlive its last bucket, because sessions may depend on their
-    /// replica clocks. Such groups hold no keys, so they must not restrict what an operator may do.
-    pub fn uses_replication_factor(&self, n: u8) -> bool {
-        self.buckets().iter().filter_map(|it| it.n).chain([self.parameters.n]).any(|used| used.get() == n)
-    }
-
     /// Returns the placement of a replica group. The placement is empty if the group does not exist.
     pub fn placement(&self, group: ReplicaGroup) -> &Placement {
         self.placements.get(group)
     }
 
-    /// Returns the placements of all replica groups, ordered by replication factor and then by partition.
+    /// Returns the placements of all replica groups, ordered by class and then by partition.
     pub fn placements(&self) -> impl Iterator<Item = (ReplicaGroup, &Placement)> {
         self.placements.iter()
+    }
+
+    /// Returns the placement of each partition of `class`, in ring order.
+    pub fn placements_of(&self, class: ReplicationClass) -> impl Iterator<Item = (ReplicaGroup, &Placement)> {
+        self.placements().filter(move |(group, _)| group.class == class)
     }
 
     /// Returns the other current members that share a replica group with `member`, as old or new replicas.
@@ -301,7 +303,7 @@ impl ClusterConfiguration {
     /// Builds the ring from the tokens of the active members.
     pub fn ring(&self) -> Ring {
         let tokens = self.active_members().map(|(id, member)| (id, member.tokens.positions(&member.name)));
-        Ring::build(self.parameters.partitions, self.parameters.n, tokens)
+        Ring::build(self.parameters.partitions, self.default_replication_factor(), tokens)
     }
 }
 

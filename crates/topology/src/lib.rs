@@ -9,16 +9,18 @@
 //! The crate does not consult a failure detector. It learns about members only from their [`NodeReport`]s. A
 //! member that sends no report can delay a change, but its silence never causes one.
 //!
-//! Replicas are assigned per [`ReplicaGroup`]: the keys of one partition that have the same replication
-//! factor.
+//! Replicas are assigned per [`ReplicaGroup`]: the keys of one partition in the buckets of one
+//! [`ReplicationClass`].
 //!
 //! Suggested reading order:
 //!
 //! - `configuration`: the state that all nodes agree on.
+//! - `classes`: the buckets that share their replicas, and their replication factor.
 //! - `placement`: the replicas of one replica group. `quorum` says how many of them must respond, and
 //!   `zones` in which zones.
 //! - `change`: reconfiguration, which computes the next configuration.
-//! - `rebalance`: the steps of a rebalance, in order. `balance` computes the assignment that they move to.
+//! - `rebalance`: the phases of a move, in order. `balance` computes the target of each replica group, and
+//!   `next_move` the next move towards that target.
 //! - `paxos`: how a configuration is decided. `voters` chooses the members that decide.
 //! - `configuration_id` and `rumor`: how configurations are compared and disseminated.
 //! - `acceptors`: the members that act as Paxos acceptors for linearizable registers.
@@ -29,9 +31,11 @@ mod acceptors;
 mod balance;
 mod bucket;
 mod change;
+mod classes;
 mod compat;
 mod configuration;
 mod configuration_id;
+mod next_move;
 mod paxos;
 mod placement;
 mod quorum;
@@ -47,7 +51,7 @@ mod zones;
 pub use acceptors::{AcceptorStatus, AcceptorStatuses, RangeCopy};
 pub use bucket::{Bucket, BucketKind, BucketLifecycle};
 pub use change::{ChangeError, ConfigurationChange, NodeReport, NodeReports};
-pub use chinwag_merkle::ReplicaGroup;
+pub use chinwag_merkle::{ReplicaGroup, ReplicationClass};
 pub use compat::EncodedKind;
 pub use configuration::{ClusterConfiguration, ConfiguredMember, RingStatus, StorageId};
 pub use configuration_id::{ConfigurationId, Epoch, EpochTag};

@@ -1,4 +1,4 @@
-//! The placement of one replica group: its replicas, its read and write quorums, and its move to other
+//! The placement of one replica group: its replicas and its move to other
 //! replicas. A move has three steps: it starts, reads switch from the old replicas to the new ones, and it
 //! ends. The `rebalance` module says when each step is taken.
 //!
@@ -7,11 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
 
-use chinwag_merkle::ReplicaGroup;
+use chinwag_merkle::{ReplicaGroup, ReplicationClass};
 use chinwag_safety::without_rule;
 use serde::{Deserialize, Serialize};
 
-use crate::{Epoch, MovePhase, Quorum, QuorumRequirement};
+use crate::{Epoch, MovePhase};
 use chinwag_membership::{N_MAX, NodeId};
 
 /// The replicas of a replica group. `M` is the type that identifies a member.
@@ -24,12 +24,22 @@ pub struct Placement<M = NodeId> {
     reads_switched: bool,
     move_epoch: Epoch,
     epoch: Epoch,
+    /// The replicas after all planned moves, if they differ from `replicas`. The configuration encodes them separately.
+    #[serde(skip)]
+    target: Option<Arc<[NodeId]>>,
 }
 
 impl Placement {
     /// Returns the placement of a new replica group, which has no data yet.
     pub(crate) fn initial(replicas: Vec<NodeId>, epoch: Epoch) -> Self {
-        Self { replicas: replicas.into(), old_replicas: None, reads_switched: false, move_epoch: 0, epoch }
+        Self {
+            replicas: replicas.into(),
+            old_replicas: None,
+            reads_switched: false,
+            move_epoch: 0,
+            epoch,
+            target: None,
+        }
     }
 
     /// Returns the replicas in preference order. During a move, these are the new replicas.
@@ -61,29 +71,37 @@ impl Placement {
         self.replicas.contains(&member) || self.old_replicas().contains(&member)
     }
 
-    /// Returns the quorum for a read that needs `r` responses.
-    pub fn read_quorum(&self, r: usize) -> Quorum {
-        without_rule!(ReadOldUntilSwitch, return self.quorum(&self.replicas, r));
-        self.quorum(self.read_replicas(), r)
+    /// Returns the replicas that the group has once all planned moves have ended, in preference order.
+    pub fn target(&self) -> &[NodeId] {
+        self.target.as_ref().unwrap_or(&self.replicas)
     }
 
-    /// Returns the quorums for a write that needs `w` acknowledgements: that of the new replicas and, during
-    /// a move, that of the old replicas.
-    pub fn write_quorums(&self, w: usize) -> QuorumRequirement {
+    pub(crate) fn set_target(&mut self, target: &[NodeId]) {
+        self.target = (*target != *self.replicas).then(|| target.into());
+    }
+
+    pub(crate) fn clear_target(&mut self) {
+        self.target = None;
+    }
+
+    /// Returns true if a move is in progress or planned.
+    pub fn is_moving(&self) -> bool {
+        self.old_replicas.is_some() || self.target.is_some()
+    }
+
+    /// Returns the set of which a read needs a quorum.
+    pub(crate) fn read_set(&self) -> &Arc<[NodeId]> {
+        without_rule!(ReadOldUntilSwitch, return &self.replicas);
+        self.read_replicas()
+    }
+
+    /// Returns the sets of which a write needs a quorum each: the new replicas and, during a move, the old ones.
+    pub(crate) fn write_sets(&self) -> impl Iterator<Item = &Arc<[NodeId]>> + Clone {
         let new = Some(&self.replicas);
         let old = self.old_replicas.as_ref();
         without_rule!(WriteToNewQuorum, let new = new.filter(|_| old.is_none()));
         without_rule!(WriteToOldQuorum, let old = None);
-        [new, old].into_iter().flatten().map(|replicas| self.quorum(replicas, w)).collect()
-    }
-
-    /// Returns the quorum of `level` of `replicas`.
-    ///
-    /// While a cluster grows to N members, a move may have fewer than `level` old replicas. If there are at
-    /// least `level` new replicas, the quorum is then lowered to all of the old ones.
-    fn quorum(&self, replicas: &Arc<[NodeId]>, level: usize) -> Quorum {
-        let needed = if level <= self.replicas.len() { level.min(replicas.len()) } else { level };
-        Quorum { replicas: replicas.clone(), needed }
+        [new, old].into_iter().flatten()
     }
 
     /// Returns the epoch in which the latest move started, which is when [`replicas`](Self::replicas) were
@@ -107,19 +125,29 @@ impl Placement {
     }
 
     /// Starts a move to `replicas`. A move in progress is redirected, or cancelled if `replicas` are the
-    /// current read replicas.
+    /// current read replicas. A group that has its target's replicas takes their order without a move.
     pub(crate) fn start_move(&mut self, replicas: Vec<NodeId>, epoch: Epoch) {
-        let is_target = |owners: &[NodeId]| {
-            owners.len() == replicas.len() && owners.iter().all(|id| replicas.contains(id))
-        };
-        if is_target(&self.replicas) {
-            return;
+        let target = self.target().to_vec();
+        if !is_same_set(&replicas, &self.replicas) {
+            let from = self.read_replicas().clone();
+            without_rule!(KeepOldReplicas, let from = self.replicas.clone());
+            let (replicas, old_replicas) =
+                if is_same_set(&replicas, &from) { (from, None) } else { (replicas.into(), Some(from)) };
+            *self = Self {
+                replicas,
+                old_replicas,
+                reads_switched: false,
+                move_epoch: epoch,
+                epoch,
+                target: None,
+            };
         }
-        let from = self.read_replicas().clone();
-        without_rule!(KeepOldReplicas, let from = self.replicas.clone());
-        let (replicas, old_replicas) =
-            if is_target(&from) { (from, None) } else { (replicas.into(), Some(from)) };
-        *self = Self { replicas, old_replicas, reads_switched: false, move_epoch: epoch, epoch };
+        if self.old_replicas.is_none() && *self.replicas != *target && is_same_set(&self.replicas, &target) {
+            self.replicas = target.as_slice().into();
+            // Proposers identify an acceptor by its position.
+            self.bump_epoch(epoch);
+        }
+        self.set_target(&target);
     }
 
     /// Advances a move by one phase: switches reads to the new replicas, or ends the move.
@@ -149,6 +177,11 @@ impl Placement {
     }
 }
 
+/// Returns true if both lists have the same replicas, in any order.
+pub(crate) fn is_same_set(one: &[NodeId], other: &[NodeId]) -> bool {
+    one.len() == other.len() && one.iter().all(|id| other.contains(id))
+}
+
 impl<M: Copy> Placement<M> {
     /// Converts the member ids with `convert`. Returns `None` if an id cannot be converted, or if a replica
     /// set does not have 1 to `N_MAX` members.
@@ -168,38 +201,66 @@ impl<M: Copy> Placement<M> {
             reads_switched,
             move_epoch,
             epoch,
+            target: None,
         })
     }
 }
 
-/// The placement of each partition, for each replication factor in use.
+/// The placement of each partition, for each replication class.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "Packed", try_from = "Packed")]
-pub(crate) struct Placements(pub(crate) BTreeMap<u8, Vec<Placement>>);
+pub(crate) struct Placements(pub(crate) BTreeMap<ReplicationClass, Vec<Placement>>);
 
 impl Placements {
     pub(crate) fn get(&self, group: ReplicaGroup) -> &Placement {
         static EMPTY: LazyLock<Placement> = LazyLock::new(|| Placement::initial(Vec::new(), 0));
         self.0
-            .get(&group.n)
+            .get(&group.class)
             .and_then(|placements| placements.get(usize::from(group.partition)))
             .unwrap_or_else(|| &EMPTY)
     }
 
-    /// Sets the placements for replication factor `n`. Equal replica sets share one allocation, which
+    /// Sets the placements of `class`. Equal replica sets share one allocation, which
     /// improves CPU cache locality for requests.
-    pub(crate) fn set(&mut self, n: u8, mut placements: Vec<Placement>) {
+    pub(crate) fn set(&mut self, class: ReplicationClass, mut placements: Vec<Placement>) {
         let mut interned = BTreeMap::new();
         for Placement { replicas, .. } in &mut placements {
             *replicas = Arc::clone(interned.entry(replicas.clone()).or_insert_with_key(Arc::clone));
         }
-        self.0.insert(n, placements);
+        self.0.insert(class, placements);
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (ReplicaGroup, &Placement)> {
-        self.0
-            .iter()
-            .flat_map(|(&n, all)| (0..=u16::MAX).map(move |partition| ReplicaGroup { partition, n }).zip(all))
+        self.0.iter().flat_map(|(&class, all)| {
+            (0..=u16::MAX).map(move |partition| ReplicaGroup { partition, class }).zip(all)
+        })
+    }
+
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (ReplicaGroup, &mut Placement)> {
+        self.0.iter_mut().flat_map(|(&class, all)| {
+            (0..=u16::MAX).map(move |partition| ReplicaGroup { partition, class }).zip(all)
+        })
+    }
+
+    /// Returns the targets that differ from the replicas, as indexes into the sorted `members`.
+    pub(crate) fn pack_targets(&self, members: &[NodeId]) -> Vec<(ReplicaGroup, Vec<usize>)> {
+        let pack =
+            |target: &[NodeId]| target.iter().filter_map(|id| members.binary_search(id).ok()).collect();
+        self.iter().filter_map(|(group, placement)| Some((group, pack(placement.target.as_ref()?)))).collect()
+    }
+
+    /// Reverses [`pack_targets`](Self::pack_targets), and ignores invalid targets.
+    pub(crate) fn unpack_targets(&mut self, targets: Vec<(ReplicaGroup, Vec<usize>)>, members: &[NodeId]) {
+        let targets = BTreeMap::from_iter(targets);
+        for (group, placement) in self.iter_mut() {
+            let Some(indexes) = targets.get(&group) else { continue };
+            let target = Vec::from_iter(indexes.iter().filter_map(|&index| members.get(index).copied()));
+            if (1..=usize::from(N_MAX)).contains(&target.len())
+                && BTreeSet::from_iter(&target).len() == indexes.len()
+            {
+                placement.set_target(&target);
+            }
+        }
     }
 
     pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut Placement> {
@@ -225,7 +286,8 @@ impl From<Placements> for Packed {
                 .map_members(|id| owners.binary_search(&id).ok())
                 .expect("a replica group has 1 to N_MAX replicas, all listed")
         };
-        let tables = placements.0.iter().map(|(&n, all)| (n, all.iter().map(pack).collect())).collect();
+        let tables =
+            placements.0.iter().map(|(&class, all)| (class, all.iter().map(pack).collect())).collect();
         Self { owners, tables }
     }
 }
@@ -235,10 +297,10 @@ impl TryFrom<Packed> for Placements {
 
     fn try_from(Packed { owners, tables }: Packed) -> Result<Self, Self::Error> {
         let mut placements = Self::default();
-        for (n, all) in tables {
-            let is_valid = (1..=N_MAX).contains(&n) && all.len() <= 1 << u16::BITS;
+        for (class, all) in tables {
+            let is_valid = (1..=N_MAX).contains(&class) && all.len() <= 1 << u16::BITS;
             let all: Option<_> = all.iter().map(|it| it.map_members(|at| owners.get(at).copied())).collect();
-            placements.set(n, all.filter(|_| is_valid).ok_or("invalid partition placement")?);
+            placements.set(class, all.filter(|_| is_valid).ok_or("invalid partition placement")?);
         }
         Ok(placements)
     }

@@ -1,13 +1,16 @@
-//! The steps of a rebalance, in order. A rebalance moves partitions to new replicas without interrupting
-//! requests. Each step is one decided configuration. A *move* is the change of one replica group from its old
-//! replicas to its new ones. The two sets may overlap.
+//! Rebalancing, which moves partitions to new replicas without interrupting requests.
+//!
+//! A change of the members or of a replication factor gives each replica group a *target*. The group reaches its
+//! target by one or more *moves*, each from its old replicas to its new ones. The two sets may overlap. Every group
+//! moves by itself, and one decided configuration takes the next step of all groups that are ready.
 //!
 //! | step | condition | then reads go to | and writes go to |
 //! |---|---|---|---|
-//! | 1. Start the moves | The members have changed. | the old replicas | both sets |
-//! | 2. Switch reads | All data has been streamed to the new replicas. | the new replicas | both sets |
-//! | 3. End the moves | All old replicas know of the switch. | the new replicas | the new replicas |
-//! | 4. Release a leaving member | The member has handed off all its data. | | |
+//! | 1. Start a move | The group differs from its target. | the old replicas | both sets |
+//! | 2. Switch reads | The data has been streamed to the new replicas. | the new replicas | both sets |
+//! | 3. End the move | All old replicas know of the switch. | the new replicas | the new replicas |
+//!
+//! A leaving member is released once it has handed off all its data.
 //!
 //! The nodes do the work between two steps, and describe their progress in a [`NodeReport`]:
 //!
@@ -16,19 +19,23 @@
 //! - After step 3, each node that is no longer a replica sends the new replicas any data that they still
 //!   lack, and then deletes its copy.
 
-use std::collections::BTreeSet;
-use std::fmt;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chinwag_membership::NodeId;
 use chinwag_safety::without_rule;
 
-use crate::balance::balance;
-use crate::{ClusterConfiguration, NodeReport, NodeReports, Placement, ReplicaGroup, RingStatus};
+use crate::balance::{balance, spread_first_replicas};
+use crate::next_move::can_receive;
+use crate::placement::is_same_set;
+use crate::{
+    ClusterConfiguration, ClusterVersion, NodeReport, NodeReports, Placement, ReplicaGroup, ReplicationClass,
+    RingStatus,
+};
 
-/// The progress of a partition move. All moving partitions go through the phases together.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// The progress of a replica group's move.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MovePhase {
-    /// No partition is moving.
+    /// No move is in progress.
     Stable,
     /// Data is streamed to the new replicas. Reads go to the old replicas, and writes go to both sets.
     Streaming,
@@ -37,48 +44,81 @@ pub enum MovePhase {
     ReadsSwitched,
 }
 
-impl fmt::Display for MovePhase {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Self::Stable => "no rebalance is in progress",
-            Self::Streaming => "streaming partitions to their new owners",
-            Self::ReadsSwitched => "reads have switched to the new owners",
-        })
-    }
-}
-
 impl ClusterConfiguration {
     /// Takes the rebalance steps whose conditions are met. `self` is the configuration that is being built as
     /// the successor of `before`. The nodes made `reports` while `before` was their newest configuration.
-    pub(crate) fn advance_rebalance(&mut self, before: &Self, reports: &NodeReports) {
-        let members_changed = self.members != before.members;
-        let phase = before.phase();
-        let is_phase_done = phase != MovePhase::Stable && before.blocking_members(reports).is_empty();
-        // If the members change during streaming, the new replicas may be about to be replaced, so reads must
-        // not switch to them. A move whose reads have already switched can end in any case.
-        if is_phase_done && (phase == MovePhase::ReadsSwitched || !members_changed) {
-            self.advance_moves(before);
+    /// New targets give no further partitions to the members in `avoided`.
+    pub(crate) fn advance_rebalance(
+        &mut self,
+        before: &Self,
+        reports: &NodeReports,
+        avoided: &BTreeSet<NodeId>,
+    ) {
+        // A node of release 0.3 may propose the next configuration, and expects all moves to be in the same phase.
+        let must_wait = self.version < ClusterVersion::V0_4 && !before.blocking_members(reports).is_empty();
+        if must_wait && self.placements().any(|(_, placement)| placement.phase() == MovePhase::ReadsSwitched)
+        {
+            return;
         }
-        // Once reads have switched, the replicas must not change until the moves end. A change of members in
-        // that phase is recorded now, and its moves start when the current ones end.
-        let is_frozen = self.phase() == MovePhase::ReadsSwitched;
-        without_rule!(FreezeAfterSwitch, let is_frozen = false);
-        if (is_phase_done || members_changed) && !is_frozen {
-            self.start_moves();
+        self.advance_ready_moves(MovePhase::ReadsSwitched, before, reports);
+        // The targets stay as they are during a rebalance, or data could move twice. They are checked at its end,
+        // because they may have avoided a member.
+        let are_targets_due = !self.balance_inputs().eq(before.balance_inputs())
+            || self.version != before.version
+            || before.is_rebalancing() && !self.is_rebalancing();
+        for class in Vec::from_iter(self.placements.0.keys().copied()) {
+            let is_new = !before.placements.0.contains_key(&class);
+            if are_targets_due || is_new || self.replication_factor(class) != before.replication_factor(class)
+            {
+                self.choose_targets(class, avoided);
+            }
+        }
+        self.start_moves(reports);
+        // A new data directory must learn that it is a new replica before reads switch to it.
+        if self.members == before.members && !must_wait {
+            self.advance_ready_moves(MovePhase::Streaming, before, reports);
         }
     }
 
-    /// Step 1: computes a balanced assignment and starts moving each replica group towards it.
-    fn start_moves(&mut self) {
-        let ring = self.ring();
-        for (n, mut placements) in std::mem::take(&mut self.placements.0) {
-            let current_replicas: Vec<&[NodeId]> =
-                placements.iter().map(|placement| &placement.read_replicas()[..]).collect();
-            let targets = balance(self, &ring, n, &current_replicas);
-            for (placement, target) in placements.iter_mut().zip(targets) {
-                placement.start_move(target, self.id.epoch());
+    fn balance_inputs(&self) -> impl Iterator<Item = impl PartialEq> {
+        self.active_members().map(|(id, member)| (id, &member.zone, member.weight))
+    }
+
+    fn choose_targets(&mut self, class: ReplicationClass, avoided: &BTreeSet<NodeId>) {
+        let current = Vec::from_iter(self.placements_of(class).map(|(_, it)| &it.read_replicas()[..]));
+        let mut targets = balance(self, class, &current, avoided);
+        for (target, current) in targets.iter_mut().zip(current) {
+            if is_same_set(target, current) {
+                current.clone_into(target);
             }
-            self.placements.set(n, placements);
+        }
+        spread_first_replicas(&mut targets);
+        for (placement, target) in self.placements.0.entry(class).or_default().iter_mut().zip(targets) {
+            placement.set_target(&target);
+        }
+    }
+
+    /// Step 1: starts, redirects or cancels the move of each group that does not have its target.
+    fn start_moves(&mut self, reports: &NodeReports) {
+        // A configuration of version 0.3 cannot store targets, so its groups reach theirs in one move.
+        let stores_targets = self.version >= ClusterVersion::V0_4;
+        for (class, mut placements) in std::mem::take(&mut self.placements.0) {
+            for placement in placements.iter_mut().filter(|placement| placement.is_moving()) {
+                let is_frozen = placement.phase() == MovePhase::ReadsSwitched;
+                without_rule!(FreezeAfterSwitch, let is_frozen = false);
+                if !is_frozen {
+                    let replicas = if stores_targets {
+                        self.next_replicas(placement, reports)
+                    } else {
+                        placement.target().to_vec()
+                    };
+                    placement.start_move(replicas, self.id.epoch());
+                }
+                if !stores_targets {
+                    placement.clear_target();
+                }
+            }
+            self.placements.set(class, placements);
         }
     }
 
@@ -110,10 +150,24 @@ impl ClusterConfiguration {
         unaware.chain(self.catching_up(group, reports)).collect()
     }
 
-    /// Steps 2 and 3: switches the reads of all moving replica groups, or ends their moves.
-    fn advance_moves(&mut self, before: &Self) {
-        for placement in self.placements.values_mut() {
-            placement.advance(self.id.epoch(), |replica| before.is_current_member(replica));
+    /// Returns the members that the next step of the move of `group` waits for.
+    fn members_blocking(&self, group: ReplicaGroup, reports: &NodeReports) -> Vec<NodeId> {
+        let placement = self.placement(group);
+        match placement.phase() {
+            MovePhase::Stable => Vec::new(),
+            MovePhase::Streaming => Self::members_blocking_switch(group, placement, reports),
+            MovePhase::ReadsSwitched => self.members_blocking_end(group, placement, reports),
+        }
+    }
+
+    /// Steps 2 and 3: advances the moves in `phase` that wait for no member, and that have not just started.
+    fn advance_ready_moves(&mut self, phase: MovePhase, before: &Self, reports: &NodeReports) {
+        let epoch = self.id.epoch();
+        for (group, placement) in self.placements.iter_mut() {
+            let is_reported = placement.phase() == phase && placement.move_epoch() < epoch;
+            if is_reported && before.members_blocking(group, reports).is_empty() {
+                placement.advance(epoch, |replica| before.is_current_member(replica));
+            }
         }
     }
 
@@ -128,31 +182,47 @@ impl ClusterConfiguration {
 
 /// The progress of a rebalance.
 impl ClusterConfiguration {
-    /// Returns the members that the next phase of the move waits for. `reports` must have been made under
+    /// Returns the members that the next step of some move waits for. `reports` must have been made under
     /// this configuration.
     ///
     /// During streaming, these are the new replicas whose data is not synchronized yet. After reads have
     /// switched to the new replicas, they are the old replicas that may not know of the switch, and the new
     /// replicas that have yet to copy the Paxos state of the registers.
     pub fn blocking_members(&self, reports: &NodeReports) -> BTreeSet<NodeId> {
-        self.placements()
-            .flat_map(|(group, placement)| match placement.phase() {
-                MovePhase::Stable => Vec::new(),
-                MovePhase::Streaming => Self::members_blocking_switch(group, placement, reports),
-                MovePhase::ReadsSwitched => self.members_blocking_end(group, placement, reports),
-            })
-            .collect()
+        self.placements().flat_map(|(group, _)| self.members_blocking(group, reports)).collect()
     }
 
-    /// Returns the phase of the move in progress.
-    pub fn phase(&self) -> MovePhase {
-        self.placements().map(|(_, placement)| placement.phase()).max().unwrap_or(MovePhase::Stable)
+    /// Returns the members that are down or reject writes, each with the partitions that cannot move without it.
+    pub fn stalled_partitions(&self, reports: &NodeReports) -> BTreeMap<NodeId, BTreeSet<u16>> {
+        let mut stalled = BTreeMap::<_, BTreeSet<_>>::new();
+        for (group, placement) in self.placements().filter(|(_, placement)| placement.is_moving()) {
+            let mut awaited = self.members_blocking(group, reports);
+            match placement.phase() {
+                MovePhase::Stable => awaited.extend(placement.target()),
+                MovePhase::Streaming => {
+                    awaited.extend(placement.old_replicas().iter().filter(|id| !reports.contains_key(id)))
+                }
+                MovePhase::ReadsSwitched => {}
+            }
+            for member in
+                awaited.into_iter().filter(|&id| self.is_current_member(id) && !can_receive(id, reports))
+            {
+                stalled.entry(member).or_default().insert(group.partition);
+            }
+        }
+        stalled
     }
 
-    /// Returns the old and new replicas of all moving replica groups, except removed members.
+    /// Returns true if a move of some replica group is in progress or planned.
+    pub fn is_rebalancing(&self) -> bool {
+        self.placements().any(|(_, placement)| placement.is_moving())
+    }
+
+    /// Returns the old, new and planned replicas of all moving replica groups, except removed members.
     pub fn moving_members(&self) -> BTreeSet<NodeId> {
-        let moving = self.placements().filter(|(_, placement)| placement.phase() != MovePhase::Stable);
-        moving.flat_map(|(_, it)| it.write_replicas()).filter(|&it| self.is_current_member(it)).collect()
+        let moving = self.placements().filter(|(_, placement)| placement.is_moving());
+        let replicas = moving.flat_map(|(_, it)| it.write_replicas().chain(it.target().iter().copied()));
+        replicas.filter(|&it| self.is_current_member(it)).collect()
     }
 
     /// Returns the active members that are receiving partitions and do not serve any reads yet.

@@ -1,5 +1,7 @@
 //! Tests of reconfiguration, with simulated members that report immediately.
 
+mod growth;
+
 use std::collections::BTreeSet;
 use std::num::NonZeroU16;
 
@@ -8,7 +10,8 @@ use proptest::prelude::*;
 
 use super::*;
 use chinwag_membership::{
-    ClusterParameters, KeySpace, Name, NodeId, Partitioner, Partitions, Preset, ReplicationFactor, Tokens,
+    ClusterParameters, KeySpace, N_MAX, Name, NodeId, Partitioner, Partitions, Preset, ReplicationFactor,
+    Tokens,
 };
 
 fn name(number: usize) -> Name {
@@ -83,7 +86,7 @@ impl TestCluster {
 
     fn run_until_stable(&mut self) {
         assert!(
-            (0..8).any(|_| !self.decide(&ConfigurationChange::default()).unwrap()),
+            (0..2 * N_MAX + 6).any(|_| !self.decide(&ConfigurationChange::default()).unwrap()),
             "decisions come to an end"
         );
     }
@@ -167,7 +170,7 @@ fn dead_joining_node_blocks_move_and_its_removal_cancels_move() {
         assert_eq!(cluster.decide(&ConfigurationChange::default()), Ok(false));
         assert_eq!(cluster.configuration.blocking_members(&cluster.running), [name(3).id()].into());
         cluster.decide(&remove).unwrap();
-        assert_eq!((cluster.configuration.phase(), cluster.owners()), (MovePhase::Stable, before));
+        assert_eq!((cluster.configuration.is_rebalancing(), cluster.owners()), (false, before));
     }
 }
 
@@ -187,7 +190,7 @@ fn unsafe_and_invalid_changes_are_rejected() {
     let one = cluster.stop(&[1]);
     assert_eq!(cluster.decide(&leave(1)), Err(ChangeError::Unreachable(name(1))));
     let wiped = cluster.running.get_mut(&name(2).id()).unwrap();
-    wiped.incoming.insert(ReplicaGroup { partition: 7, n: 3 }, false);
+    wiped.incoming.insert(ReplicaGroup { partition: 7, class: 3 }, false);
     assert_eq!(cluster.decide(&one), Err(ChangeError::DataLoss([7].into())));
     let two = cluster.stop(&[1, 2]);
     assert_eq!(cluster.decide(&two), Err(ChangeError::DataLoss((0..256).collect())));
@@ -235,6 +238,10 @@ fn single_node_cluster_yields_to_larger_cluster_and_ties_are_broken() {
     let b = single_node(1);
     let three = TestCluster::uniform(3).configuration;
     assert_ne!(a.supersedes(&b), b.supersedes(&a));
+    for [mut unreplicated, other] in [[a.clone(), b.clone()], [b, a.clone()]] {
+        unreplicated.parameters = parameters(256, 1);
+        assert!(unreplicated.supersedes(&other) && !other.supersedes(&unreplicated));
+    }
     assert!(three.supersedes(&a) && !a.supersedes(&three));
 }
 

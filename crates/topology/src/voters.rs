@@ -26,9 +26,13 @@ impl ClusterConfiguration {
             > self.voters.len() / 2
     }
 
-    /// Returns true if a better set of voters exists, assuming that every member is reachable.
+    /// Returns true if a better set of voters exists, assuming that every member is reachable. During a rebalance,
+    /// only a missing voter is a reason for a change, so that the old members can undo a join whose nodes have failed.
     pub fn needs_voter_change(&self) -> bool {
-        self.id.epoch() == 0 || self.best_voters(|_| true) != self.voters
+        let remaining =
+            self.active_members().filter(|(id, member)| self.voters.get(id) == Some(&member.storage_id));
+        let may_change = !self.is_rebalancing() || remaining.count() < self.voters.len();
+        self.id.epoch() == 0 || may_change && self.best_voters(|_| true) != self.voters
     }
 
     /// Switches to a better set of voters, if enough of them have reported.
@@ -57,7 +61,7 @@ impl ClusterConfiguration {
 
     /// Chooses voters among the current voters and the members that have reported. Voters are picked one by
     /// one, each from the zone that has the fewest so far. Among equally good candidates, current voters come
-    /// first. A joining member is not eligible until its data has been streamed to it.
+    /// first. A joining member is not eligible until it serves some reads.
     fn best_voters(&self, has_reported: impl Fn(NodeId) -> bool) -> BTreeMap<NodeId, Option<StorageId>> {
         let is_voter = |id: NodeId, member: &ConfiguredMember| {
             member.storage_id.is_some() && self.voters.get(&id) == Some(&member.storage_id)

@@ -2,9 +2,9 @@
 //! prints the rebalance plan, and waits until the change is complete.
 
 use bytesize::ByteSize;
-use chinwag_client::Client;
-use chinwag_client::admin::{ClusterStatus, MemberMove, NodeStatus, RebalancePlan, RingChange};
+use chinwag_client::admin::{ClusterStatus, MemberMove, NodeStatus, RebalancePlan, RingChange, ZoneReplicas};
 use chinwag_client::wire::MemberState;
+use chinwag_client::{Client, RequestError};
 
 use super::status;
 use crate::cli::connection::{ConnectionArgs, OutputArgs};
@@ -16,8 +16,8 @@ use crate::cli::request::{admin_failed, read_failed};
 /// Add waiting nodes to the ring
 ///
 /// Partitions are streamed to the new nodes before they serve reads. Use this command for nodes that were
-/// started with --join manual; other nodes normally join automatically. If you name a node that is being
-/// decommissioned, the command cancels the decommission.
+/// started with --join manual, or whose zone would take replicas from other zones; other nodes join automatically.
+/// If you name a member, the command cancels its decommission, and applies the zone that it was restarted with.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "Examples:
   # Add two nodes in one rebalance
@@ -208,13 +208,35 @@ impl ReplaceCommand {
 
 impl RingChangeArgs {
     async fn run(&self, client: Client, change: RingChange) -> Result<Exit, CliError> {
-        let mut staying = client.members().await.map_err(read_failed)?;
-        staying.retain(|member| member.state == MemberState::Alive && !change.leave.contains(&member.name));
-        let plan = client
-            .admin()
-            .change_ring(RingChange { dry_run: self.dry_run, ..change })
+        let leaving = change.leave.clone();
+        let request = async |client: &Client| {
+            client.admin().change_ring(RingChange { dry_run: self.dry_run, ..change }).await
+        };
+        Rebalance { connection: &self.connection, output: &self.output, dry_run: self.dry_run, leaving }
+            .run(client, request)
             .await
-            .map_err(admin_failed)?;
+    }
+}
+
+/// The settings of a command that starts a rebalance.
+pub(crate) struct Rebalance<'a> {
+    pub(crate) connection: &'a ConnectionArgs,
+    pub(crate) output: &'a OutputArgs,
+    pub(crate) dry_run: bool,
+    /// The nodes that stop at the end, and so cannot report it.
+    pub(crate) leaving: Vec<String>,
+}
+
+impl Rebalance<'_> {
+    /// Sends `request`, prints its plan, and waits until the rebalance is complete.
+    pub(crate) async fn run(
+        self,
+        client: Client,
+        request: impl AsyncFnOnce(&Client) -> Result<RebalancePlan, RequestError>,
+    ) -> Result<Exit, CliError> {
+        let mut staying = client.members().await.map_err(read_failed)?;
+        staying.retain(|member| member.state == MemberState::Alive && !self.leaving.contains(&member.name));
+        let plan = request(&client).await.map_err(admin_failed)?;
         if self.output.json {
             output::print_json(&plan)?;
         } else {
@@ -240,7 +262,7 @@ impl RingChangeArgs {
     }
 }
 
-fn render(plan: &RebalancePlan) -> String {
+pub(crate) fn render(plan: &RebalancePlan) -> String {
     use Align::{Left, Right};
     let row = |MemberMove { member, partitions_in, partitions_out, keys, bytes }: &MemberMove| {
         vec![
@@ -262,6 +284,13 @@ fn render(plan: &RebalancePlan) -> String {
         [] => "no partitions need to move\n".to_owned(),
         moves => table(&headings, &moves.iter().map(row).collect::<Vec<_>>()),
     };
+    if !plan.zones.is_empty() {
+        out += &format!("\n{}\n", render_zones(&plan.zones));
+    }
+    if !plan.buckets.is_empty() {
+        out += &format!("the replication factor changes for these buckets: {}\n", plan.buckets.join(", "));
+    }
+    out.extend(plan.warnings.iter().map(|warning| format!("warning: {warning}\n")));
     if !plan.partitions_at_risk.is_empty() {
         let range = |run: &[u16]| {
             if run.len() == 1 { run[0].to_string() } else { format!("{}-{}", run[0], run[run.len() - 1]) }
@@ -275,4 +304,16 @@ fn render(plan: &RebalancePlan) -> String {
         );
     }
     out
+}
+
+fn render_zones(zones: &[ZoneReplicas]) -> String {
+    use Align::{Left, Right};
+    let range = |&[least, most]: &[usize; 2]| {
+        if least == most { least.to_string() } else { format!("{least}-{most}") }
+    };
+    let row = |ZoneReplicas { zone, n, before, after }: &ZoneReplicas| {
+        vec![zone.as_deref().unwrap_or("-").to_owned(), n.to_string(), range(before), range(after)]
+    };
+    let headings = [("zone", Left), ("n", Right), ("replicas before", Right), ("replicas after", Right)];
+    table(&headings, &Vec::from_iter(zones.iter().map(row)))
 }

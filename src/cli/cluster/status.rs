@@ -35,7 +35,10 @@ const FAILURES_MAX: u32 = 3;
 /// With zones, the node's zone must also keep its local quorums. If the zone has too few replicas ever to do so,
 /// the node is safe to stop, and the status names the consistency levels at which requests can fail.
 ///
-/// Exits with 0 if the node is safe to stop. Otherwise prints the reasons and exits with 5.
+/// A cluster with more than five nodes probes its links only with --probe, --wait or --until-safe. Without a probe,
+/// the status says that it is unknown whether the node is safe to stop.
+///
+/// Exits with 0 if the node is known to be safe to stop. Otherwise prints the reasons and exits with 5.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "Examples:
   # Show the nodes and any warnings
@@ -50,9 +53,12 @@ pub(crate) struct StatusCommand {
     /// Wait until the node is safe to stop before printing the status; for rolling restarts
     #[arg(long, conflicts_with = "wait")]
     until_safe: bool,
+    /// Probe the links between all nodes, even in a large cluster
+    #[arg(long)]
+    probe: bool,
     /// Only check that the node has joined the cluster and knows the ring, without contacting its peers; for
     /// readiness probes
-    #[arg(long, conflicts_with_all = ["wait", "until_safe", "json"])]
+    #[arg(long, conflicts_with_all = ["wait", "until_safe", "probe", "json"])]
     ready: bool,
     #[command(flatten)]
     output: OutputArgs,
@@ -70,9 +76,14 @@ impl StatusCommand {
             return output::print("ready\n").map(|()| Exit::Success);
         }
         let status = if self.wait {
-            wait_until_stable(&client, 0).await
+            poll_until(&client, decided_status, |status| pending_changes(status, 0)).await
         } else if self.until_safe {
-            poll_until(&client, |it| Some(it.unsafe_to_stop.clone()).filter(|it| !it.is_empty())).await
+            poll_until(&client, decided_status, |it| {
+                Some(it.unsafe_to_stop.clone()).filter(|it| !it.is_empty())
+            })
+            .await
+        } else if self.probe {
+            client.admin().probed_status().await
         } else {
             client.admin().status().await
         };
@@ -89,27 +100,39 @@ impl StatusCommand {
 
 /// Waits until the configuration has reached at least `epoch` and no change is in progress.
 pub(super) async fn wait_until_stable(client: &Client, epoch: u64) -> Result<ClusterStatus, RequestError> {
-    poll_until(client, |status| {
-        (!status.in_progress.is_empty() || status.epoch < epoch).then(|| changes_in_progress(status))
-    })
-    .await
+    poll_until(client, async |client| client.admin().status().await, |status| pending_changes(status, epoch))
+        .await
+}
+
+fn pending_changes(status: &ClusterStatus, epoch: u64) -> Option<Vec<String>> {
+    (!status.in_progress.is_empty() || status.epoch < epoch).then(|| changes_in_progress(status))
+}
+
+/// Returns the status, and probes the links if nothing else makes the node unsafe to stop.
+async fn decided_status(client: &Client) -> Result<ClusterStatus, RequestError> {
+    let status = client.admin().status().await?;
+    if status.needs_probe { client.admin().probed_status().await } else { Ok(status) }
 }
 
 /// Polls the status until `pending_reasons` returns `None`. Shows progress, and prints each warning once.
 async fn poll_until(
     client: &Client,
+    request: impl AsyncFn(&Client) -> Result<ClusterStatus, RequestError>,
     pending_reasons: impl Fn(&ClusterStatus) -> Option<Vec<String>>,
 ) -> Result<ClusterStatus, RequestError> {
     let progress = ProgressReporter::new(100);
     let mut reported = BTreeSet::new();
     let mut failures = 0;
+    let mut most_moving = 0;
     let outcome = loop {
-        match client.admin().status().await {
+        match request(client).await {
             Ok(status) => {
                 let Some(reasons) = pending_reasons(&status) else { break Ok(status) };
                 failures = 0;
-                progress.show(percent_done(&status), &reasons.join("; "));
-                for warning in status.warnings.into_iter().filter(|warning| reported.insert(warning.clone()))
+                most_moving = status.moving.max(most_moving);
+                progress.show(percent_done(&status, most_moving), &reasons.join("; "));
+                for warning in
+                    status.warnings.into_iter().filter(|warning| reported.insert(without_figures(warning)))
                 {
                     progress.println(&format!("warning: {warning}"));
                 }
@@ -123,9 +146,14 @@ async fn poll_until(
     outcome
 }
 
+/// Returns the part of a warning that stays the same when, for example, the free space of a disk changes.
+fn without_figures(warning: &str) -> String {
+    warning.split(' ').filter(|word| word.trim_start_matches('(').parse::<f64>().is_err()).collect()
+}
+
 fn changes_in_progress(status: &ClusterStatus) -> Vec<String> {
-    let copied =
-        (status.moving > 0).then(|| format!("{} of {} partitions streamed", status.moved, status.moving));
+    let left = status.moving.saturating_sub(status.moved);
+    let copied = (left > 0).then(|| format!("{} left to stream", counted(left, "partition")));
     let transfers = status
         .members
         .iter()
@@ -133,11 +161,11 @@ fn changes_in_progress(status: &ClusterStatus) -> Vec<String> {
     transfers.chain(copied).chain(status.in_progress.iter().cloned()).collect()
 }
 
-/// Returns the progress of the slowest transfer of keys, or else that of the move.
-fn percent_done(status: &ClusterStatus) -> u64 {
+/// Returns the progress of a rebalance that began with `most_moving` partitions, or else that of the slowest rebuild.
+fn percent_done(status: &ClusterStatus, most_moving: u64) -> u64 {
     let transfers = status.members.iter().filter_map(|member| member.transfer.as_ref());
-    let slowest = transfers.map(percent_stored).min();
-    slowest.or_else(|| (100 * status.moved).checked_div(status.moving)).unwrap_or(100)
+    let streamed = most_moving - status.moving.saturating_sub(status.moved);
+    (100 * streamed).checked_div(most_moving).or_else(|| transfers.map(percent_stored).min()).unwrap_or(100)
 }
 
 fn percent_stored(transfer: &IncomingTransfer) -> u64 {
@@ -207,6 +235,8 @@ pub(super) fn render(status: &ClusterStatus) -> String {
     list("warnings", status.warnings.clone(), None);
     let (verdict, reasons) = if status.unsafe_to_stop.is_empty() {
         ("yes, but", &status.stop_warnings)
+    } else if status.needs_probe {
+        ("unknown:", &status.unsafe_to_stop)
     } else {
         ("no:", &status.unsafe_to_stop)
     };

@@ -9,7 +9,7 @@ use chinwag_observer::spec::ExperimentFile;
 use crate::cli::failure::{CliError, Diagnostic};
 
 /// Every scenario in `scenarios/`, by file stem.
-const BUILT_IN: [(&str, &str); 19] = [
+const BUILT_IN: [(&str, &str); 20] = [
     ("bounded-staleness", include_str!("../../../scenarios/bounded-staleness.toml")),
     ("calm", include_str!("../../../scenarios/calm.toml")),
     ("churn", include_str!("../../../scenarios/churn.toml")),
@@ -18,6 +18,7 @@ const BUILT_IN: [(&str, &str); 19] = [
     ("disk-faults", include_str!("../../../scenarios/disk-faults.toml")),
     ("disk-outage", include_str!("../../../scenarios/disk-outage.toml")),
     ("five-regions", include_str!("../../../scenarios/five-regions.toml")),
+    ("growth", include_str!("../../../scenarios/growth.toml")),
     ("halves", include_str!("../../../scenarios/halves.toml")),
     ("nemesis", include_str!("../../../scenarios/nemesis.toml")),
     ("one-way", include_str!("../../../scenarios/one-way.toml")),

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_protocol::admin::{BucketSettings, ClusterLinks, ClusterStatus, RebalancePlan, RingChange};
+use chinwag_protocol::admin::{
+    BucketSettings, ClusterLinks, ClusterStatus, RebalancePlan, ReplicationChange, RingChange,
+};
 use chinwag_protocol::wire::{AntiEntropyStatus, DumpPage, RepairReport, RepairScope, Request, Response};
 
 use super::{Client, RequestError, unexpected_response};
@@ -41,17 +43,28 @@ impl Client {
 }
 
 impl AdminClient<'_> {
-    /// Returns the cluster's status, which the contact node collects from all members.
+    /// Returns the cluster's status, which the contact node collects from all members. A cluster with more than five
+    /// nodes does not probe its links for this request, and so never reports that a node is safe to stop.
     ///
     /// # Errors
     /// [`RequestError`] if no node responds within the client's timeout (5 s by default). Nothing was
     /// changed.
     pub async fn status(self) -> Result<ClusterStatus, RequestError> {
+        self.request_status(Request::QuickStatus, self.client.timeout).await
+    }
+
+    /// Like [`status`](Self::status), but every member probes all its links first. Use this request before you stop
+    /// the contact node. Its cost grows with the square of the number of members.
+    ///
+    /// # Errors
+    /// The errors of [`status`](Self::status).
+    pub async fn probed_status(self) -> Result<ClusterStatus, RequestError> {
         self.request_status(Request::Status, self.client.timeout).await
     }
 
-    /// Returns the state, the round-trip time and the loss of the links between all members. Each member probes its
-    /// links for this request, which takes up to two seconds if a link or a member does not respond.
+    /// Returns the state, the round-trip time and the loss of the links between all members. Up to five members probe their
+    /// links for this request, which takes up to two seconds if a link or a member does not respond. A larger cluster
+    /// returns its last measurements, which [`probed_status`](Self::probed_status) renews.
     ///
     /// # Errors
     /// [`RequestError`] if no node responds within the client's timeout (5 s by default). Nothing was changed.
@@ -81,7 +94,30 @@ impl AdminClient<'_> {
     /// - [`ErrorCode::Unavailable`]: no majority of the voters is reachable.
     /// - [`ErrorCode::Unknown`]: the voters did not decide in time, and may still do so. A retry is safe.
     pub async fn change_ring(self, change: RingChange) -> Result<RebalancePlan, RequestError> {
-        match self.client.send(Request::ChangeRing(change), RECONFIGURATION_TIMEOUT).await? {
+        self.request_plan(Request::ChangeRing(change)).await
+    }
+
+    /// Raises or lowers the replication factor of a bucket while requests continue, and returns the rebalance plan.
+    /// The cluster must have version 0.4.
+    ///
+    /// # Errors
+    /// The errors of [`change_ring`](Self::change_ring).
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use chinwag_client::admin::ReplicationChange;
+    /// # async fn example(client: chinwag_client::Client) -> Result<(), chinwag_client::RequestError> {
+    /// let change = ReplicationChange { bucket: "default".into(), n: 3, dry_run: true, ..Default::default() };
+    /// println!("{:?} would change", client.admin().change_replication(change).await?.buckets);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn change_replication(self, change: ReplicationChange) -> Result<RebalancePlan, RequestError> {
+        self.request_plan(Request::ChangeReplication(change)).await
+    }
+
+    async fn request_plan(self, request: Request) -> Result<RebalancePlan, RequestError> {
+        match self.client.send(request, RECONFIGURATION_TIMEOUT).await? {
             Response::Plan(plan) => Ok(plan),
             other => Err(unexpected_response(other)),
         }

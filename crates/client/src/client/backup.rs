@@ -24,7 +24,6 @@ mod file;
 mod restore;
 mod transfer;
 
-use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,6 +45,8 @@ use super::{AdminClient, RequestError};
 
 /// The number of partitions that a backup reads at the same time. Each has one page in flight.
 const CONCURRENT_PARTITIONS: usize = 8;
+/// The number of buckets that a backup checks for keys at the same time.
+const CONCURRENT_LISTINGS: usize = 64;
 
 /// The progress of a backup, restore or copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,7 +86,10 @@ impl AdminClient<'_> {
         mut on_progress: impl FnMut(TransferProgress<'_>),
     ) -> Result<BackupManifest, TransferError> {
         let catalog = self.client.catalog().await?;
-        let were_empty = join_all(catalog.buckets.iter().map(|bucket| self.is_empty(bucket))).await;
+        let mut were_empty = Vec::new();
+        for buckets in catalog.buckets.chunks(CONCURRENT_LISTINGS) {
+            were_empty.extend(join_all(buckets.iter().map(|bucket| self.is_empty(bucket))).await);
+        }
         let header = BackupHeader {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             consistency: self.client.consistency,
@@ -131,10 +135,11 @@ impl AdminClient<'_> {
         retry_for: &mut Duration,
         mut on_page: impl FnMut(u16, Vec<ExportedKey>, TransferProgress<'_>) -> io::Result<()>,
     ) -> Result<BucketContents, TransferError> {
-        let mut found = BucketContents::default();
+        let [mut unfinished, degraded] = self.client.partitions_to_export(catalog, bucket).await;
+        let mut found = BucketContents { degraded, ..BucketContents::default() };
         let partitions = catalog.parameters.partitions;
-        let mut unfinished: BTreeSet<u16> = partitions.iter().map(|it| it.0).collect();
-        let mut waiting = partitions.iter().map(|it| PartitionExport::new(self.client, bucket, it.0));
+        let mut waiting =
+            unfinished.clone().into_iter().map(|it| PartitionExport::new(self.client, bucket, it));
         let mut requests: FuturesUnordered<_> = waiting
             .by_ref()
             .take(CONCURRENT_PARTITIONS)
@@ -217,8 +222,9 @@ impl AdminClient<'_> {
         let target = find(to)?;
         check_target(self.client, &catalog, source, target).await?;
         let mut import = BucketImport::prepare(self.client, from, target.clone(), catalog.nonce).await?;
-        let mut copied = BucketContents::default();
-        for partition in catalog.parameters.partitions.iter().map(|it| it.0) {
+        let [partitions, degraded] = self.client.partitions_to_export(&catalog, source).await;
+        let mut copied = BucketContents { degraded, ..BucketContents::default() };
+        for partition in partitions {
             let mut export = PartitionExport::new(self.client, source, partition);
             while let Some(page) = export.next_complete_page().await? {
                 copied.record(partition, &page);

@@ -79,7 +79,7 @@ impl Client {
                 }
             };
             let &NodeConnection { address, ref connection, ref caller, ref transfers, level } = &*node;
-            request.check_level(level, address)?;
+            let request = request.for_level(level, address)?;
             let result = if request.is_transfer() {
                 Ok(transfers.request(request).await)
             } else {

@@ -7,9 +7,17 @@ use hyper::http::StatusCode;
 use hyper::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE};
 
 use super::call::{ApiCall, HandlerResult};
+use super::parameters::{FLAG_SCHEMA, Parameter, ParameterLocation, parameter};
 use super::problem::Problem;
 use super::response::json;
 use crate::documents::{BucketList, MemberList, RingDocument};
+
+pub(super) const PROBE: Parameter = parameter(
+    ParameterLocation::Query,
+    "probe",
+    FLAG_SCHEMA,
+    "Probe the links between all nodes. A cluster with more than five nodes needs that to report a node as safe to stop.",
+);
 
 pub(crate) async fn members(call: ApiCall) -> HandlerResult {
     Ok(json(&MemberList { members: call.client().members().await.map_err(Problem::from_read_error)? }))
@@ -28,7 +36,13 @@ pub(crate) async fn ring(call: ApiCall) -> HandlerResult {
 }
 
 pub(crate) async fn status(call: ApiCall) -> HandlerResult {
-    Ok(json(&call.client().admin().status().await.map_err(Problem::from_read_error)?))
+    let client = call.client();
+    let status = if call.flag(PROBE.name)? {
+        client.admin().probed_status().await
+    } else {
+        client.admin().status().await
+    };
+    Ok(json(&status.map_err(Problem::from_read_error)?))
 }
 
 pub(crate) async fn links(call: ApiCall) -> HandlerResult {

@@ -228,13 +228,16 @@ pub(crate) static ROUTES: &[Route] = &[
             |call| Box::pin(cluster::ring(call)),
         )
     },
-    simple_get(
-        "status",
-        "/v1/status",
-        Access::Cluster,
-        &[ResponseSpec(200, "The cluster's status and warnings", &[json_of::<ClusterStatus>()], &[])],
-        |call| Box::pin(cluster::status(call)),
-    ),
+    Route {
+        parameters: &[cluster::PROBE],
+        ..simple_get(
+            "status",
+            "/v1/status",
+            Access::Cluster,
+            &[ResponseSpec(200, "The cluster's status and warnings", &[json_of::<ClusterStatus>()], &[])],
+            |call| Box::pin(cluster::status(call)),
+        )
+    },
     simple_get(
         "links",
         "/v1/links",

@@ -140,6 +140,7 @@ fn peer_request(request: PeerRequest, names: &Names) -> (MessageTopic, String) {
         | PeerRequest::Staleness
         | PeerRequest::RespReport
         | PeerRequest::Links
+        | PeerRequest::LastMeasuredLinks
         | PeerRequest::Origin { .. }
         | PeerRequest::Settings => (Cluster, "request the node's status".to_owned()),
         PeerRequest::AccessPolicy { .. } => (Cluster, "exchange roles and credentials".to_owned()),

@@ -98,8 +98,7 @@ impl Simulation {
     pub(super) fn ring(&self) -> Result<Vec<Vec<String>>, Failure> {
         let configuration = self.configuration()?;
         let names = &self.traffic.lock().names;
-        let placements =
-            configuration.placements().filter(|(group, _)| group.n == configuration.parameters().n.get());
+        let placements = configuration.placements_of(configuration.default_class());
         Ok(placements
             .map(|(_, placement)| placement.read_replicas().iter().map(|&id| names.node(id)).collect())
             .collect())

@@ -55,6 +55,7 @@ pub struct Membership {
     config: ValidatedConfig,
     parameters: ClusterParameters,
     parameters_digest: u64,
+    compatible_digests: Vec<u64>,
     me: Member,
     peers: MemberList,
     probe_order: ProbeOrder,
@@ -96,6 +97,7 @@ impl Membership {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut membership = Self {
             parameters_digest: parameters.digest(),
+            compatible_digests: parameters.compatible_digests(),
             parameters,
             me: Member::new(now, Arc::new(me), ClaimedState::Alive),
             peers: MemberList::default(),
@@ -166,7 +168,7 @@ impl Membership {
             SwimInput::Datagram { .. } | SwimInput::Request { .. } | SwimInput::Response { .. }
         );
         let result = match input {
-            SwimInput::Datagram { from, bytes } => Datagram::decode(bytes, self.parameters_digest)
+            SwimInput::Datagram { from, bytes } => Datagram::decode(bytes, &self.compatible_digests)
                 .map(|datagram| self.handle_datagram(now, from, datagram)),
             SwimInput::Request { exchange, bytes } => {
                 StreamRequest::decode(bytes).and_then(|request| self.handle_request(now, exchange, request))

@@ -4,10 +4,10 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::identity::md5_prefix;
-use crate::ring::{KeySpace, Partitioner, Partitions, ReplicationFactor};
+use crate::ring::{KeySpace, N_MAX, Partitioner, Partitions, ReplicationFactor};
 
-/// The parameters that are fixed when a cluster is bootstrapped. A node with different parameters is
-/// rejected.
+/// The parameters that are fixed when a cluster is bootstrapped. A node with different parameters, other
+/// than `n`, is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterParameters {
     /// The number of partitions of the ring.
@@ -16,7 +16,7 @@ pub struct ClusterParameters {
     pub partitioner: Partitioner,
     /// The set of valid keys.
     pub key_space: KeySpace,
-    /// The default replication factor.
+    /// The default replication factor at bootstrap. The cluster configuration has the current one.
     pub n: ReplicationFactor,
 }
 
@@ -46,7 +46,7 @@ impl ParameterMismatch {
 const ON_NEW_DIRECTORY: &str = ", and use a new data directory if the current one contains keys";
 
 impl ClusterParameters {
-    /// Compares this node's parameters with those of `cluster`.
+    /// Compares this node's parameters with those of `cluster`, except for `n`.
     ///
     /// # Errors
     ///
@@ -67,7 +67,6 @@ impl ClusterParameters {
         let flags = [
             ("partitions", "--partitions", self.partitions.to_string(), cluster.partitions.to_string()),
             ("partitioner", "--partitioner", self.partitioner.to_string(), cluster.partitioner.to_string()),
-            ("n", "--n", self.n.to_string(), cluster.n.to_string()),
         ];
         for (field, flag, ours, theirs) in flags {
             if ours != theirs {
@@ -77,6 +76,12 @@ impl ClusterParameters {
         }
 
         Ok(())
+    }
+
+    /// Returns the digests of all parameters that differ from these at most in `n`.
+    pub(super) fn compatible_digests(&self) -> Vec<u64> {
+        let factors = (1..=N_MAX).filter_map(|n| ReplicationFactor::new(n).ok());
+        factors.map(|n| Self { n, ..self.clone() }.digest()).collect()
     }
 
     /// Returns a hash of the parameters. Datagrams carry it, so that those from a cluster with other

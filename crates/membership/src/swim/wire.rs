@@ -147,12 +147,12 @@ pub(super) struct Datagram {
 }
 
 impl Datagram {
-    pub(super) fn decode(bytes: &[u8], parameters_digest: u64) -> Result<Self, WireError> {
+    pub(super) fn decode(bytes: &[u8], compatible_digests: &[u64]) -> Result<Self, WireError> {
         let rest = strip_version(bytes, DATAGRAM_BYTES_MAX)?;
         let Some((digest, rest)) = rest.split_first_chunk() else {
             return Err(WireError::Malformed("the digest of the cluster parameters is missing".to_owned()));
         };
-        if *digest != short_digest(parameters_digest) {
+        if !compatible_digests.iter().any(|&compatible| *digest == short_digest(compatible)) {
             return Err(WireError::ParameterMismatch);
         }
         Self::decode_body(rest)

@@ -270,7 +270,7 @@ fn misses(out: &mut impl Write, goals: &mut Goals) -> io::Result<()> {
 fn equal(out: &mut impl Write, goals: &mut Goals) -> io::Result<()> {
     let trees: u16 = 256;
     let tree = |partition| {
-        (ReplicaGroup { partition, n: 3 }, Digest { count: 4000, sum: u128::from(partition) << 80 })
+        (ReplicaGroup { partition, class: 3 }, Digest { count: 4000, sum: u128::from(partition) << 80 })
     };
     let cutoff = Cutoff::at(1_800_000_000_000, 5_000);
     let roots = RootHashes::new(key_id(), cutoff, SplitMix(1).next(), (0..trees).map(tree)).encode().len();

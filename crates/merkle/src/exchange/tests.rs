@@ -120,7 +120,7 @@ fn turn_with_too_many_offers_is_rejected() {
 #[test]
 fn cursor_without_progress_is_malformed() {
     let entry = TreeEntry { position: 1 << 100, entry_hash: EntryHash(1) };
-    let tree = ReplicaGroup { partition: 0, n: 1 };
+    let tree = ReplicaGroup { partition: 0, class: 1 };
     let key_id = TreeKey::new([0; 16]).id();
     let end_at = |end: u128| {
         let (mut initiator, _) = MerkleExchange::initiate(tree, snapshot(&[entry]), key_id, 9, Some(7));
@@ -178,7 +178,7 @@ fn lists_are_wider_where_they_meet_many_items() {
 fn message_encoding_is_stable() {
     let message = |turn, body| MerkleMessage {
         version: VERSION,
-        tree: ReplicaGroup { partition: 200, n: 3 },
+        tree: ReplicaGroup { partition: 200, class: 3 },
         salt: 0x0807_0605_0403_0201,
         turn,
         body,
@@ -250,7 +250,7 @@ fn run_with(
     salt: u64,
     start: Option<u128>,
 ) -> RunResult {
-    let tree = ReplicaGroup { partition: 0, n: 1 };
+    let tree = ReplicaGroup { partition: 0, class: 1 };
     let key_id = TreeKey::new([0; 16]).id();
     let (local, first) = MerkleExchange::initiate(tree, initiator, key_id, salt, start);
     let remote = MerkleExchange::respond(tree, responder, key_id);
@@ -346,7 +346,7 @@ proptest! {
         differences in 1usize..200,
     ) {
         let store: Vec<TreeEntry> = (0..4000_u128).map(|key| TreeEntry { position: key.wrapping_mul(0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835), entry_hash: EntryHash(key) }).collect::<BTreeSet<_>>().into_iter().collect();
-        let tree = ReplicaGroup { partition: 0, n: 1 };
+        let tree = ReplicaGroup { partition: 0, class: 1 };
         let key_id = TreeKey::new([0; 16]).id();
         let (mut side, _) = MerkleExchange::initiate(tree, snapshot(&store), key_id, 9, None);
         let limits = ExchangeLimits { differences, turn_bytes: 2_000, turn_leaves };

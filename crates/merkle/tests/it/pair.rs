@@ -7,7 +7,7 @@ use chinwag_merkle::{
     PrefixInterval, ReplicaGroup, TreeEntry, TreeKey, TreeKeyId, TreeSnapshot, entry_hash,
 };
 
-pub(crate) const TREE: ReplicaGroup = ReplicaGroup { partition: 5, n: 3 };
+pub(crate) const TREE: ReplicaGroup = ReplicaGroup { partition: 5, class: 3 };
 
 /// A small seeded generator (splitmix64) for test data, with the same output on every platform.
 #[derive(Clone)]

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use chinwag_membership::NodeId;
-use chinwag_protocol::wire::ErrorResponse;
+use chinwag_protocol::wire::{ErrorCode, ErrorResponse};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
@@ -35,6 +35,12 @@ impl Peers {
                 "peer is rejecting writes"
             );
         }
+    }
+
+    /// Asks `peer` whether its disk rejects writes. A peer that is only busy does not count.
+    pub(super) async fn rejects_writes(&self, peer: NodeId) -> bool {
+        let response = self.check_writable(peer).await;
+        matches!(response, Err(RpcError::NoSpace(error)) if error.code != ErrorCode::Overloaded)
     }
 
     /// Asks each full peer whether it accepts writes again. A peer that does not respond is dropped from the

@@ -20,32 +20,36 @@ impl ClusterView {
     }
 
     /// Returns the rule for a request to `bucket` that a node in `zone` coordinates. Fails if `consistency`
-    /// exceeds the replication factor, or if a member runs a release that lacks the level.
+    /// exceeds the replication factor.
     pub(crate) fn quorum_rule(
         &self,
         consistency: Consistency,
         bucket: &Bucket,
         zone: Option<&Name>,
     ) -> Result<QuorumRule, ErrorResponse> {
-        let zone_rule = match consistency {
-            Consistency::LocalOne => Some(QuorumRule::OneIn(zone.cloned())),
-            Consistency::LocalQuorum => Some(QuorumRule::MajorityIn(zone.cloned())),
-            Consistency::EachQuorum => Some(QuorumRule::MajorityInEachZone),
-            Consistency::One | Consistency::Quorum | Consistency::All | Consistency::Count(_) => None,
-        };
-        if let Some(rule) = zone_rule
-            && self.configuration.uses_zones()
-        {
-            return Ok(rule);
-        }
-        let n = bucket.replication_factor(self.configuration.parameters().n).get();
-        consistency.needed(n).map(|needed| QuorumRule::Count(needed.into())).ok_or_else(|| {
-            ErrorResponse::invalid(format!(
-                "consistency level {consistency} exceeds the replication factor of bucket {:?} (N = {n})",
-                bucket.name
-            ))
-            .with_hint(format!("use a consistency level of at most {n}"))
+        let uses_zones = self.configuration.uses_zones();
+        let n = self.replication_factor(bucket);
+        Ok(match consistency {
+            Consistency::LocalOne if uses_zones => QuorumRule::OneIn(zone.cloned()),
+            Consistency::LocalQuorum if uses_zones => QuorumRule::MajorityIn(zone.cloned()),
+            Consistency::EachQuorum if uses_zones => QuorumRule::MajorityInEachZone,
+            Consistency::One | Consistency::LocalOne => QuorumRule::Count(1),
+            Consistency::Quorum | Consistency::LocalQuorum | Consistency::EachQuorum => QuorumRule::Majority,
+            Consistency::All => QuorumRule::All,
+            Consistency::Count(count) if count.get() <= n => QuorumRule::Count(count.get().into()),
+            Consistency::Count(_) => {
+                return Err(ErrorResponse::invalid(format!(
+                    "consistency level {consistency} exceeds the replication factor of bucket {:?} (N = {n})",
+                    bucket.name
+                ))
+                .with_hint(format!("use a consistency level of at most {n}")));
+            }
         })
+    }
+
+    /// Returns the current replication factor of `bucket`.
+    pub(crate) fn replication_factor(&self, bucket: &Bucket) -> u8 {
+        bucket.replication_factor(self.configuration.default_replication_factor()).get()
     }
 }
 

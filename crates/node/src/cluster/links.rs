@@ -43,6 +43,15 @@ const FAILING: LinkStatus = LinkStatus { state: LinkState::Failing, round_trip_u
 /// The links from one node to the other members.
 pub(crate) type LinkReport = BTreeMap<NodeId, LinkStatus>;
 
+/// The source of a [`LinkReport`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LinkCheck {
+    /// Each link is probed now.
+    Probe,
+    /// The last probe of each link counts. Its age is up to [`PROBE_INTERVAL`] times the number of members.
+    LastMeasured,
+}
+
 /// The links to the members that gossip considers alive.
 #[derive(Debug, Default)]
 pub(super) struct Links(Mutex<BTreeMap<NodeId, Link>>);
@@ -103,16 +112,22 @@ impl Peers {
         self.current_links().values().map(|link| link.status).collect()
     }
 
-    /// Probes the links to all other members, and returns the results.
-    pub(crate) async fn report_links(self: &Arc<Self>) -> LinkReport {
+    /// Returns the links to all other members.
+    pub(crate) async fn report_links(self: &Arc<Self>, check: LinkCheck) -> LinkReport {
         let began = Instant::now();
-        let probes = join_all(
-            self.current_links().iter().map(|(&peer, link)| self.start_probe(peer, link, REPORT_PACKETS)),
-        );
-        timeout(REPORT_TIMEOUT, probes).await.ok();
+        if check == LinkCheck::Probe {
+            let links = self.current_links();
+            let probes =
+                join_all(links.iter().map(|(&peer, link)| self.start_probe(peer, link, REPORT_PACKETS)));
+            timeout(REPORT_TIMEOUT, probes).await.ok();
+        }
         let links = self.current_links();
         let status = |peer| match links.get(&peer) {
-            Some(link) if link.is_recent_at(began) || link.status == FAILING => link.status,
+            Some(link)
+                if check == LinkCheck::LastMeasured || link.is_recent_at(began) || link.status == FAILING =>
+            {
+                link.status
+            }
             Some(_) => LinkStatus::default(),
             None => FAILING,
         };

@@ -16,7 +16,7 @@ use chinwag_topology::{Epoch, ReplicaGroup};
 use tokio::time::{Instant, timeout_at};
 
 use super::Peers;
-use super::links::LinkReport;
+use super::links::{LinkCheck, LinkReport};
 use super::wire::{
     AcknowledgementReport, ClockReading, MissedWrites, NodeSettings, PeerRequest, PeerResponse, RespReport,
     ScanRequest, StorageUsage,
@@ -218,8 +218,12 @@ impl Peers {
     }
 
     /// Fetches the state of a peer's links.
-    pub(crate) async fn links_of(&self, node: NodeId) -> Result<LinkReport, RpcError> {
-        match self.send_and_wait(node, &PeerRequest::Links).await? {
+    pub(crate) async fn links_of(&self, node: NodeId, check: LinkCheck) -> Result<LinkReport, RpcError> {
+        let request = match check {
+            LinkCheck::Probe => PeerRequest::Links,
+            LinkCheck::LastMeasured => PeerRequest::LastMeasuredLinks,
+        };
+        match self.send_and_wait(node, &request).await? {
             PeerResponse::Links(links) => Ok(links),
             other => Err(RpcError::from_response(other)),
         }
@@ -321,7 +325,9 @@ impl Peers {
         let kind = match request {
             PeerRequest::DeliverHints { .. }
             | PeerRequest::FetchRegisters { .. }
-            | PeerRequest::Scan { scan: ScanRequest::Partition { .. }, .. } => CallKind::Transfer,
+            | PeerRequest::Scan { scan: ScanRequest::Partition { .. } | ScanRequest::Occupied, .. } => {
+                CallKind::Transfer
+            }
             _ => CallKind::Request,
         };
         self.call_as(kind, address, request).await

@@ -32,7 +32,7 @@ pub(crate) use acceptors::PendingAcceptor;
 use chinwag_membership::{Name, NodeId};
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_safety::without_rule;
-use chinwag_storage::{Store, WriteError};
+use chinwag_storage::{AdmissionError, Store, WriteError};
 use chinwag_topology::{
     ClusterConfiguration, ClusterVersion, ConfigurationId, NodeReport, NodeReports, RAISE_VERSION_HINT,
     ReplicaGroup, RingStatus, StorageId, VoterState,
@@ -240,6 +240,7 @@ impl Topology {
             hints: self.store.backlogs().iter().map(|it| it.hints).sum(),
             problem: self.problem(),
             supported_version: self.peers.supported_version,
+            rejects_writes: self.store.admit().is_err_and(|error| error != AdmissionError::Busy),
         }
     }
 
@@ -254,10 +255,14 @@ impl Topology {
         });
         let blocker = match self.store.admit() {
             Err(reason) => Some(format!(
-                "blocks rebalancing: {reason}. {}",
+                "rejects writes: {reason}. {}",
                 waiting_removals(&self.peers.view().configuration, &self.config.name)
             )),
-            Ok(()) => self.move_blocker.lock().as_ref().map(|reason| format!("blocks rebalancing: {reason}")),
+            Ok(()) => self
+                .move_blocker
+                .lock()
+                .as_ref()
+                .map(|reason| format!("cannot finish moving its partitions: {reason}")),
         };
         corruption.into_iter().chain(blocker).reduce(|first, second| format!("{first}. It also {second}"))
     }
@@ -280,6 +285,7 @@ impl Topology {
                 return Ok(());
             }
             tracing::info!(
+                replication_factor = %decided.default_replication_factor(),
                 "adopted the configuration of cluster {:016x}",
                 version.cluster_id().unwrap_or_default()
             );
@@ -364,7 +370,8 @@ impl Topology {
                 return self.store.barrier().await.ok().map(|()| report);
             }
             let (responder, report) = self.sync_configuration_at(self.peers.view().address(node)?).await?;
-            (responder == node).then_some(report)
+            let rejects_writes = report.problem.is_some() && self.peers.rejects_writes(node).await;
+            (responder == node).then_some(NodeReport { rejects_writes, ..report })
         };
         timeout(RPC_TIMEOUT, sync).await.ok()?
     }
@@ -436,8 +443,10 @@ fn log_changes(before: &ClusterConfiguration, after: &ClusterConfiguration) {
     if after.version() != before.version() && before.id().epoch() > 0 {
         tracing::info!(epoch, "the cluster has version {}", after.version());
     }
-    if after.phase() != before.phase() {
-        tracing::info!(epoch, "{}", after.phase());
+    match (before.is_rebalancing(), after.is_rebalancing()) {
+        (false, true) => tracing::info!(epoch, "streaming partitions to their new owners"),
+        (true, false) => tracing::info!(epoch, "no rebalance is in progress"),
+        (false, false) | (true, true) => {}
     }
 }
 

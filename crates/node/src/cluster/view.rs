@@ -258,8 +258,8 @@ impl ClusterView {
         primary: Option<NodeId>,
     ) -> Option<ReplicaGroup> {
         let parameters = self.configuration.parameters();
-        let n = self.buckets.by_id(key.bucket)?.replication_factor(parameters.n).get();
-        let group = ReplicaGroup { partition: parameters.partitions.of(Position(key.position)).0, n };
+        let class = self.buckets.by_id(key.bucket)?.class(parameters);
+        let group = ReplicaGroup { partition: parameters.partitions.of(Position(key.position)).0, class };
         let agree =
             self.epoch_tag(group) == epoch_tag && primary.is_none_or(|node| self.is_primary(group, node));
         without_rule!(CheckEpochTag, return Some(group));
@@ -432,6 +432,7 @@ pub(crate) mod tests {
     use chinwag_membership::{
         Generation, MonotonicTime, Name, Partitions, PersistedMember, ReplicationFactor, Tokens,
     };
+    use chinwag_topology::QuorumRule;
 
     use super::*;
     use crate::buckets::Bucket;
@@ -468,10 +469,15 @@ pub(crate) mod tests {
     }
 
     fn preference_list(view: &ClusterView, group: ReplicaGroup, sloppy: bool) -> PreferenceList {
-        view.preference_list(group, &view.placement(group).write_quorums(2), sloppy, |_| true)
+        view.preference_list(
+            group,
+            &view.configuration.write_requirement(group, &QuorumRule::Count(2)),
+            sloppy,
+            |_| true,
+        )
     }
 
-    pub(crate) const GROUP: ReplicaGroup = ReplicaGroup { partition: 0, n: 3 };
+    pub(crate) const GROUP: ReplicaGroup = ReplicaGroup { partition: 0, class: 3 };
 
     fn record(name: &str, generation: u64, port: u16) -> Arc<MemberRecord> {
         let address = SocketAddr::from(([127, 0, 0, 1], port));
@@ -521,7 +527,7 @@ pub(crate) mod tests {
         let (view, nodes) = view([Alive, Down, Alive, Alive, Alive]);
         let contacted = preference_list(&view, GROUP, true);
         let contacted = [contacted.primaries.to_vec(), contacted.fallbacks].concat();
-        let requirement = view.placement(GROUP).write_quorums(2);
+        let requirement = view.configuration.write_requirement(GROUP, &QuorumRule::Count(2));
         let extra = view.extra_fallbacks(GROUP, &requirement, &[nodes[2], nodes[0]], &contacted, |_| true);
         assert_eq!(extra, [ReplicaTarget { replica: nodes[4], hint_for: Some(nodes[2]) }]);
         assert_eq!(
@@ -536,7 +542,8 @@ pub(crate) mod tests {
         let (view, _) = view([Alive, Alive, Down, Alive, Alive]);
         let list = preference_list(&view, GROUP, true);
         let counted = |needed| {
-            let quorum = view.placement(GROUP).read_quorum(needed);
+            let quorum =
+                view.configuration.read_requirement(GROUP, &QuorumRule::Count(needed)).quorums()[0].clone();
             (list.countable_fallbacks(&quorum), list.countable(&quorum))
         };
         assert_eq!([counted(1), counted(2), counted(3)], [(0, 2), (0, 2), (1, 3)]);
@@ -581,12 +588,12 @@ pub(crate) mod tests {
     fn higher_replication_factor_gives_more_primaries_and_fewer_fallbacks() {
         use MemberState::{Alive, Down};
         let (view, nodes) = view([Alive, Down, Alive, Alive, Alive]);
-        let four = ReplicaGroup { n: 4, ..GROUP };
+        let four = ReplicaGroup { class: 4, ..GROUP };
         assert_eq!(Vec::from_iter(view.primaries(four)), nodes[..4]);
         assert_eq!(Vec::from_iter(view.fallbacks(four)), nodes[4..]);
         assert!(view.is_primary(four, nodes[3]) && !view.is_primary(GROUP, nodes[3]));
         assert_eq!(preference_list(&view, four, true).fallbacks[0].replica, nodes[4]);
-        assert_eq!(view.primaries(ReplicaGroup { n: 7, ..GROUP }).count(), 5, "no more than there are");
+        assert_eq!(view.primaries(ReplicaGroup { class: 7, ..GROUP }).count(), 5, "no more than there are");
     }
 
     #[test]

@@ -119,6 +119,8 @@ pub enum PeerRequest {
     Links,
     /// Asks about the origin of the peer's cluster, which may be another one.
     Origin { from: NodeId },
+    /// Like `Links`, but without new probes. This request needs cluster version 0.4.
+    LastMeasuredLinks,
 }
 
 impl PeerRequest {
@@ -183,6 +185,8 @@ pub enum ScanRequest {
     Partition { partition: u16, after: Option<Bytes>, is_strict: bool, known_hash: Option<u128> },
     /// Reads the states of keys without their values.
     Versions(Vec<StoreKey>),
+    /// Lists the partitions in which the bucket may have records. This scan needs cluster version 0.4.
+    Occupied,
 }
 
 impl ScanRequest {
@@ -207,6 +211,7 @@ pub enum ScanResponse {
     },
     /// The states of the first requested keys, in order. If the keys are large, the list is shorter than the request.
     Versions(Vec<KeyState>),
+    Occupied(Vec<u16>),
 }
 
 /// A measure of how far a data directory has progressed in voting. Peers use it to detect a rollback.

@@ -9,6 +9,7 @@ use chinwag_membership::NodeId;
 use chinwag_protocol::staleness::{MaxStaleness, Staleness};
 use chinwag_protocol::wire::{Consistency, ErrorResponse, GetResponse, RequestOptions};
 use chinwag_safety::without_rule;
+use chinwag_topology::QuorumRule;
 use tokio::time::{Instant, timeout_at};
 
 use super::get::FoundState;
@@ -64,10 +65,13 @@ impl Coordinator {
         mut get: BoundedGet,
         max_staleness: Duration,
     ) {
-        let n = get.location.group.n;
+        let replicas = view.placement(get.location.group).read_replicas().len();
+        let n = replicas.max(view.replication_factor(&get.location.bucket).into());
         get.options.consistency = level_for_bound(get.options.consistency, n);
         let rule = match self.quorum_rule(&view, &get.location, get.options) {
-            Ok(rule) => rule,
+            Ok(rule) if rule.is_per_zone() => rule,
+            // A replica of release 0.3 needs a number.
+            Ok(rule) => QuorumRule::Count(view.configuration.needed_for_read(get.location.group, &rule)),
             Err(error) => return get.responder.reject(&self.outcomes, error),
         };
         get.responder.set_max_staleness(max_staleness);
@@ -167,11 +171,11 @@ fn sloppy_writes_error(bucket: &str) -> ErrorResponse {
 
 /// Returns the level at which a get proves its bound, given its own `level` and the replication factor `n`. A strict
 /// read at the result finds all writes that a strict read at `level` finds, and also every strict quorum write.
-fn level_for_bound(level: Consistency, n: u8) -> Consistency {
+fn level_for_bound(level: Consistency, n: usize) -> Consistency {
     without_rule!(BoundCoversQuorumWrites, return level);
     match level {
         Consistency::One | Consistency::LocalOne => Consistency::Quorum,
-        Consistency::Count(count) if count.get() <= n / 2 => Consistency::Quorum,
+        Consistency::Count(count) if usize::from(count.get()) <= n / 2 => Consistency::Quorum,
         Consistency::LocalQuorum => Consistency::EachQuorum,
         Consistency::Quorum | Consistency::EachQuorum | Consistency::All | Consistency::Count(_) => level,
     }

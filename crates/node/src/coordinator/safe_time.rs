@@ -141,8 +141,7 @@ impl SafeTimes {
         if !is_same_epoch {
             return PeerResponse::EpochMismatch;
         }
-        let groups = view.configuration.placements().map(|(group, _)| group);
-        let shared = groups.filter(|&group| view.is_primary(group, to) && view.is_primary(group, from));
+        let shared = view.shared_groups().get(&from).into_iter().flatten().copied();
         let clocks = shared.map(|group| (group, self.clock_for_quorum(&view, group)));
         PeerResponse::ChangedClocks(self.published.lock().changes_since(since, clocks))
     }
@@ -168,7 +167,7 @@ impl SafeTimes {
                 () = sleep_until(next_round), if period.is_some() => {
                     last_round = Some(Instant::now());
                     let view = self.peers.view();
-                    for peer in view.configuration.replica_peers(self.peers.me) {
+                    for &peer in view.shared_groups().keys() {
                         let count = in_flight.entry(peer).or_default();
                         if view.is_reachable(peer) && *count < REQUESTS_PER_PEER_MAX {
                             *count += 1;

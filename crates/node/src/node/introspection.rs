@@ -10,7 +10,7 @@ use chinwag_merkle::Cutoff;
 use chinwag_protocol::staleness::FreshnessCounts;
 use chinwag_protocol::wire::{ErrorResponse, LocateResponse, MemberChange, MemberState, WireDot};
 use chinwag_storage::{KeyState, ReadError, ReplicaGroup, Store};
-use chinwag_topology::{ClusterConfiguration, MovePhase};
+use chinwag_topology::ClusterConfiguration;
 use tokio::time::Instant;
 
 use super::Node;
@@ -88,7 +88,7 @@ impl Node {
     pub fn is_stable(&self) -> bool {
         let topology = &self.service.topology;
         let report = topology.own_report();
-        self.configuration().phase() == MovePhase::Stable
+        !self.configuration().is_rebalancing()
             && topology.is_confirmed()
             && report.incoming.is_empty()
             && report.outgoing == 0
@@ -189,7 +189,7 @@ impl Node {
     }
 
     fn default_group(&self, partition: u16) -> ReplicaGroup {
-        ReplicaGroup { partition, n: self.service.config.parameters.n.get() }
+        ReplicaGroup { partition, class: self.configuration().default_class() }
     }
 
     /// Returns the node's store, for inspection. A write through this reference would bypass replication.

@@ -37,7 +37,7 @@ impl OpenedNode {
     /// Validates the settings, and opens the endpoints and the store. `listed` is the result of
     /// [`Config::listed_configuration`], if the caller has it already.
     pub(super) async fn open(
-        config: Config,
+        mut config: Config,
         secret: &ClusterSecret,
         environment: Environment,
         listed: Option<Arc<ClusterConfiguration>>,
@@ -52,7 +52,7 @@ impl OpenedNode {
             |channel, address| Endpoint::open(channel, name, address, &sources, &environment, &mut rng);
         let endpoints = [bind(Channel::Data, config.listen)?, bind(Channel::Gossip, config.gossip_bind())?];
         let addresses = advertised(&config, &endpoints);
-        let state = load(&config, secret, &environment, addresses, listed, &mut rng).await?;
+        let state = load(&mut config, secret, &environment, addresses, listed, &mut rng).await?;
         Ok(Self { config, environment, endpoints, state, rng })
     }
 }
@@ -112,7 +112,7 @@ pub(super) fn advertised(config: &Config, [data, gossip]: &[Endpoint; 2]) -> [So
 
 /// Opens the store and creates the membership state machine of a node with these advertised addresses.
 async fn load(
-    config: &Config,
+    config: &mut Config,
     secret: &ClusterSecret,
     environment: &Environment,
     [address, gossip]: [SocketAddr; 2],
@@ -125,8 +125,7 @@ async fn load(
     let now_ms = u64::try_from(environment.clock.now().as_millis()).unwrap_or(u64::MAX);
     let options = StoreOptions {
         partitions: config.parameters.partitions.count(),
-        n: config.parameters.n.get(),
-
+        class: config.parameters.n.get(),
         hlc: Some(hlc.clone()),
         register_presence: registers::encoded_presence,
         cache_bytes: budget.key_cache,
@@ -171,7 +170,7 @@ async fn load(
 /// Checks the data directory against the configured cluster parameters, then loads the membership state
 /// machine and the voter state.
 async fn load_membership(
-    config: &Config,
+    config: &mut Config,
     store: &Store,
     settings: ValidatedConfig,
     record: MemberRecord,
@@ -188,6 +187,9 @@ async fn load_membership(
     if let Some(stored_parameters) = read_metadata(store, metadata::CLUSTER_PARAMETERS)?.filter(|_| is_bound)
     {
         config.parameters.compare(&stored_parameters).map_err(StartError::ParameterMismatch)?;
+        // The configured replication factor applies only to a new cluster.
+        config.parameters.n =
+            stored.as_ref().map_or(stored_parameters.n, |it| it.configuration.parameters().n);
     }
     let stored = stored.filter(|state| *state.configuration.parameters() == config.parameters);
     // A node that has lost its voter state gets a new storage id, and so loses its right to vote.

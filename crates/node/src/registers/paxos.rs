@@ -23,11 +23,10 @@ use super::acceptor::RegisterAcceptor;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{PeerRequest, PeerResponse};
 use crate::cluster::{CallKind, Peers, Topology};
-use crate::context::NodeContext;
+use crate::context::{BACKLOG_MAX, NodeContext};
 use crate::coordinator::{self, TRANSFER_TIMEOUT_MS};
 use crate::counters::Counter;
 use crate::replica::{Replica, write_rejection};
-use crate::transport::admission::BACKLOG_MAX;
 
 /// Marks the response tags of CASPaxos requests. A tag consists of this bit, the proposer's call number, and
 /// the acceptor's index in the lowest byte.

@@ -12,6 +12,7 @@ use chinwag_protocol::stall::WriteScope;
 use chinwag_protocol::typed::Expiry;
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse, Response};
 use chinwag_storage::RegisterKey;
+use chinwag_topology::QuorumRule;
 use tokio::time::{Instant, sleep};
 
 use super::RegisterService;
@@ -62,7 +63,7 @@ impl RegisterService {
                 .iter()
                 .filter(|&&node| view.is_reachable(node));
             self.check_majority(&view, &location).is_err()
-                && alive.count() > usize::from(location.group.n / 2)
+                && alive.count() >= view.configuration.needed_for_read(location.group, &QuorumRule::Majority)
         })
     }
 
@@ -146,7 +147,7 @@ impl RegisterService {
         location: &KeyLocation,
     ) -> Result<(), ErrorResponse> {
         let acceptors = view.placement(location.group).read_replicas();
-        let needed = usize::from(location.group.n / 2 + 1);
+        let needed = view.configuration.needed_for_read(location.group, &QuorumRule::Majority);
         let unreachable: Vec<_> = acceptors
             .iter()
             .copied()

@@ -84,10 +84,12 @@ pub(crate) async fn run(registers: Arc<RegisterService>) {
         loop {
             let pending = topology.pending_acceptors();
             let version = peers.view().configuration.id().clone();
+            // A full disk may need the space of the unowned registers for its transfers.
+            let may_clean_up = pending.is_empty() || pause == PAUSE_MAX;
+            if may_clean_up && cleaned_up.as_ref() != Some(&version) {
+                cleaned_up = (drop_unowned(&registers).await == Ok(true)).then_some(version);
+            }
             if pending.is_empty() {
-                if cleaned_up.as_ref() != Some(&version) {
-                    cleaned_up = (drop_unowned(&registers).await == Ok(true)).then_some(version);
-                }
                 pause = PAUSE_FIRST;
                 match cleaned_up {
                     Some(_) => topology.pending_acceptors_changed().await,

@@ -23,7 +23,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::Instrument as _;
 
-use super::exchange::{ExchangeError, ExchangeOutcome};
+use super::exchange::{ExchangeError, ExchangeOutcome, ExchangeScope};
 use super::{RepairService, reclamation, scrubber};
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::PeerResponse;
@@ -36,6 +36,9 @@ const SLOW_ROUND: Duration = Duration::from_secs(30);
 /// The mean pause before retrying an exchange that the peer rejected as busy. The pause grows with each retry.
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
 const BUSY_RETRIES: u32 = 10;
+/// After this many incomplete passes over a group, both sides send all keys. The differences with a replica that only
+/// sends never shrink, and may be too many for one comparison.
+const COMPARING_PASSES_MAX: u32 = 2;
 
 /// How long a repair started by an operator waits for a peer to respond to a ping.
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
@@ -70,6 +73,13 @@ pub(super) enum RoundError {
     Rpc(#[from] RpcError),
     #[error(transparent)]
     Exchange(#[from] ExchangeError),
+}
+
+impl RoundError {
+    /// Returns false if the peer responds, and only the exchanges of some replica groups have failed.
+    pub(super) const fn concerns_all_groups(&self) -> bool {
+        !matches!(self, Self::Exchange(_) | Self::Rpc(RpcError::EpochMismatch))
+    }
 }
 
 /// Runs anti-entropy rounds until the node stops.
@@ -409,11 +419,17 @@ async fn exchange_group(
     cutoff: Cutoff,
 ) -> (ExchangeOutcome, Result<(), ExchangeError>) {
     let mut total = ExchangeOutcome::default();
-
     let mut busy_retries = 0;
+    let mut passes = 0;
     loop {
-        match repair.exchange(peer, group, cutoff, total.resume).await {
+        let scope = match total.resume {
+            Some(position) => ExchangeScope::DifferencesFrom(position),
+            None if passes < COMPARING_PASSES_MAX => ExchangeScope::Differences,
+            None => ExchangeScope::Everything,
+        };
+        match repair.exchange(peer, group, cutoff, scope).await {
             Ok(outcome) => {
+                passes += u32::from(outcome.resume.is_none());
                 repair.exchange_status.record_exchange(peer, group, &outcome);
                 repair.counters.bytes.add(outcome.bytes);
                 repair.counters.round_trips.add(outcome.round_trips);

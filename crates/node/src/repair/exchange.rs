@@ -167,6 +167,17 @@ impl Drop for InitialCopyGuard<'_> {
     }
 }
 
+/// How an exchange finds the keys that differ.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ExchangeScope {
+    /// The Merkle trees are compared, unless one side lacks most keys.
+    Differences,
+    /// The comparison continues at a ring position.
+    DifferencesFrom(u128),
+    /// Both sides send all their keys.
+    Everything,
+}
+
 /// An exchange that this node is about to start, with a snapshot of its replica as of the cutoff.
 pub(super) struct PreparedExchange {
     from: NodeId,
@@ -238,15 +249,15 @@ impl ExchangeContext {
         })
     }
 
-    /// Runs the initiator's side of an exchange whose opening frame has been sent, beginning at the ring
-    /// position `start`. `on_clock` is called with the peer's replica clock.
+    /// Runs the initiator's side of an exchange whose opening frame has been sent. `on_clock` is called with the
+    /// peer's replica clock, and returns whether this replica is [departing](StateExchange::departing).
     pub(super) async fn initiate(
         &self,
         peer: NodeId,
         opening: PreparedExchange,
         mut stream: ExchangeStream<'_>,
-        start: Option<u128>,
-        on_clock: impl FnOnce(&DotSet) + Send,
+        scope: ExchangeScope,
+        on_clock: impl FnOnce(&DotSet) -> bool + Send,
     ) -> Result<ExchangeOutcome, ExchangeError> {
         let PreparedExchange { group, cutoff, snapshot, .. } = opening;
         let (clock, recent_dots, peer_keys) = match stream.next().await? {
@@ -254,10 +265,12 @@ impl ExchangeContext {
             ExchangeFrame::Busy => return Err(ExchangeError::Busy),
             _ => return Err(ExchangeError::UnexpectedFrame),
         };
-        on_clock(&clock);
-        let state_exchange = StateExchange::new(&snapshot, clock, recent_dots);
+        let is_departing = on_clock(&clock);
+        let state_exchange = StateExchange::new(&snapshot, clock, recent_dots)
+            .departing(is_departing && cutoff == Cutoff::NONE);
         let mut session = ExchangeSession::new(self, (peer, group), cutoff, stream, state_exchange);
         let own_keys = snapshot.tree.leaf_index.total().count;
+        let start = if let ExchangeScope::DifferencesFrom(position) = scope { Some(position) } else { None };
         let is_bulk = |sender_keys: u64, receiver_keys| {
             // A comparison would read every record a second time, only to find that an empty replica lacks it.
             let lacks_all = sender_keys > 0 && receiver_keys == 0;
@@ -265,7 +278,7 @@ impl ExchangeContext {
         };
         let mut was_in_sync = false;
         let mut resume = None;
-        let covers_all_keys = if is_bulk(peer_keys, own_keys) {
+        let covers_all_keys = if scope == ExchangeScope::Everything || is_bulk(peer_keys, own_keys) {
             session.offer_everything().await?;
             session.end_turn_and_receive(true).await?;
             true
@@ -319,19 +332,17 @@ impl ExchangeContext {
     }
 
     /// Runs the responder's side of an exchange. `on_clock` is called with the peer's replica clock, and
-    /// returns whether the peer's epoch tag matches this node's.
+    /// returns whether this replica is [departing](StateExchange::departing), or `None` if the epoch tags differ.
     pub(super) async fn respond(
         &self,
         opening: ExchangeFrame,
         mut stream: ExchangeStream<'_>,
-        on_clock: impl FnOnce(ReplicaGroup, EpochTag, NodeId, &DotSet) -> bool + Send,
+        on_clock: impl FnOnce(ReplicaGroup, EpochTag, NodeId, &DotSet) -> Option<bool> + Send,
     ) -> Result<(), ExchangeError> {
         let ExchangeFrame::Open { from, group, epoch_tag, cutoff, clock, recent_dots } = opening else {
             return Err(ExchangeError::UnexpectedOpening);
         };
-        if !on_clock(group, epoch_tag, from, &clock) {
-            return Err(RpcError::EpochMismatch.into());
-        }
+        let is_departing = on_clock(group, epoch_tag, from, &clock).ok_or(RpcError::EpochMismatch)?;
         let (Ok(_permit), Ok(_initial_copy)) = (self.serving_permits.try_acquire(), self.admit(group)) else {
             return stream.send(&ExchangeFrame::Busy).await;
         };
@@ -343,7 +354,8 @@ impl ExchangeContext {
         };
         stream.send(&accepted).await?;
 
-        let state_exchange = StateExchange::new(&snapshot, clock, recent_dots);
+        let state_exchange = StateExchange::new(&snapshot, clock, recent_dots)
+            .departing(is_departing && cutoff == Cutoff::NONE);
         let mut exchange =
             MerkleExchange::respond(group, snapshot.tree, self.tree_key.id()).exact(cutoff == Cutoff::NONE);
         let mut session = ExchangeSession::new(self, (from, group), cutoff, stream, state_exchange);

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chinwag_membership::NodeId;
-use chinwag_merkle::ReplicaGroup;
+use chinwag_merkle::{ReplicaGroup, ReplicationClass};
 use chinwag_protocol::wire::AntiEntropyStatus;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -79,6 +79,7 @@ impl ExchangeStatus {
         owned: Vec<(ReplicaGroup, NodeId)>,
         partition: Option<u16>,
         name: impl Fn(NodeId) -> String,
+        replication_factor: impl Fn(ReplicationClass) -> u8,
     ) -> Vec<AntiEntropyStatus> {
         let now = Instant::now();
         let ago = |moment: Option<Instant>| {
@@ -95,7 +96,7 @@ impl ExchangeStatus {
         selected
             .map(|((group, peer), pair)| AntiEntropyStatus {
                 partition: group.partition,
-                n: group.n,
+                n: replication_factor(group.class),
                 peer: name(*peer),
                 compared_ago_ms: ago(pair.last_compared),
                 in_sync_ago_ms: ago(pair.last_in_sync),
@@ -135,8 +136,8 @@ mod tests {
 
     use super::*;
 
-    const PAIR: (ReplicaGroup, NodeId) = (ReplicaGroup { partition: 1, n: 3 }, NodeId(7));
-    const NEVER: (ReplicaGroup, NodeId) = (ReplicaGroup { partition: 2, n: 3 }, NodeId(7));
+    const PAIR: (ReplicaGroup, NodeId) = (ReplicaGroup { partition: 1, class: 3 }, NodeId(7));
+    const NEVER: (ReplicaGroup, NodeId) = (ReplicaGroup { partition: 2, class: 3 }, NodeId(7));
 
     #[tokio::test(start_paused = true)]
     async fn pair_that_was_never_in_sync_is_reported() {
@@ -149,9 +150,9 @@ mod tests {
             (pairs.longest_unsynced_secs(vec![PAIR]), pairs.longest_unsynced_secs(vec![PAIR, NEVER])),
             (Some(0), Some(60))
         );
-        let status = pairs.status(vec![PAIR, NEVER], None, |it| it.0.to_string());
+        let status = pairs.status(vec![PAIR, NEVER], None, |it| it.0.to_string(), |_| 3);
         assert_eq!(status.iter().map(|it| it.in_sync_ago_ms).collect::<Vec<_>>(), [Some(0), None]);
-        let status = pairs.status(vec![NEVER], None, |it| it.0.to_string());
+        let status = pairs.status(vec![NEVER], None, |it| it.0.to_string(), |_| 3);
         assert_eq!(status.len(), 1, "the other has another owner now");
     }
 }

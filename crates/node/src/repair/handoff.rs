@@ -41,13 +41,19 @@ const CONCURRENT_PEERS_MAX: usize = 4;
 
 /// Streams in and hands off replica groups until the node stops.
 pub(crate) async fn run(repair: Arc<RepairService>) {
-    let mut handoff = OwnershipHandoff { repair: &repair, groups: BTreeMap::new(), failed: BTreeMap::new() };
+    let mut handoff = OwnershipHandoff {
+        repair: &repair,
+        groups: BTreeMap::new(),
+        failed: BTreeMap::new(),
+        unresponsive: BTreeSet::new(),
+    };
     let working = async {
         let mut failed_passes = 0;
         loop {
             if let Err(error) = handoff.run_pass().await {
                 tracing::debug!(%error, "ownership handoff failed; retrying");
             }
+            handoff.unresponsive.clear();
             let failed = std::mem::take(&mut handoff.failed).pop_first();
             failed_passes = if failed.is_some() { failed_passes + 1 } else { 0 };
             let blocker = failed.filter(|_| failed_passes >= FAILED_PASSES_MAX);
@@ -55,7 +61,8 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
             repair.topology.set_move_blocker(blocker.map(|(peer, reason)| {
                 format!("data transfers with {} keep failing: {reason}", view.name(peer))
             }));
-            let pause = if handoff.groups.is_empty() { IDLE } else { RETRY };
+            let pause =
+                if handoff.groups.is_empty() || failed_passes >= FAILED_PASSES_MAX { IDLE } else { RETRY };
             timeout(pause, repair.peers.view_changed.notified()).await.ok();
         }
     };
@@ -65,9 +72,11 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
 struct OwnershipHandoff<'a> {
     repair: &'a RepairService,
     groups: BTreeMap<ReplicaGroup, HandoffProgress>,
-    /// The peers with which an exchange failed in this pass, with the reasons. They are not retried until the
-    /// next pass.
+    /// The peers with which an exchange failed in this pass, with the reasons.
     failed: BTreeMap<NodeId, String>,
+    /// The peers that are not retried until the next pass. A failure in single groups does not count, because a
+    /// peer with a full disk can still send the groups that it leaves.
+    unresponsive: BTreeSet<NodeId>,
 }
 
 /// The progress of one replica group.
@@ -95,10 +104,11 @@ impl OwnershipHandoff<'_> {
         let mut keys = 0;
         let mut bytes = 0;
         for batch in groups.chunks(BATCH_GROUPS_MIN.max(groups.len() / BATCHES)) {
-            if peers.view().configuration.id() != view.configuration.id() {
-                break;
-            }
-            let done = self.exchange(&view, batch).await;
+            // The steps of other groups do not end the pass, or its last groups might never have their turn.
+            let current = peers.view();
+            let batch =
+                batch.iter().copied().filter(|&group| current.epoch_tag(group) == view.epoch_tag(group));
+            let done = self.exchange(&view, &Vec::from_iter(batch)).await;
             let synced_epoch = |&group: &ReplicaGroup| {
                 (group, view.must_keep(group, peers.me).then(|| view.placement(group).move_epoch()))
             };
@@ -151,14 +161,17 @@ impl OwnershipHandoff<'_> {
         self.groups.extract_if(.., is_done).map(|(group, _)| group).collect()
     }
 
-    /// Exchanges the given groups with each peer, unless the peer has failed in this pass.
+    /// Exchanges the given groups with each peer, unless the peer does not respond.
     async fn exchange_concurrently(&mut self, mut groups_by_peer: BTreeMap<NodeId, Vec<ReplicaGroup>>) {
         let repair = self.repair;
         let paused = groups_by_peer.keys().filter(|&&peer| repair.backoff.is_paused(peer));
         self.failed
             .extend(paused.map(|&peer| (peer, "the transfers stall or lose their connection".to_owned())));
-        groups_by_peer
-            .retain(|&peer, _| repair.peers.view().is_reachable(peer) && !self.failed.contains_key(&peer));
+        groups_by_peer.retain(|&peer, _| {
+            repair.peers.view().is_reachable(peer)
+                && !repair.backoff.is_paused(peer)
+                && !self.unresponsive.contains(&peer)
+        });
         let exchanges = stream::iter(groups_by_peer).map(|(peer, groups)| async move {
             let cutoff = Cutoff::NONE;
             without_rule!(SyncWithoutCutoff, let cutoff = background_cutoff(repair));
@@ -173,6 +186,7 @@ impl OwnershipHandoff<'_> {
                 let member = repair.peers.view().name(peer);
                 tracing::debug!(%member, %reason, "ownership handoff with a peer failed");
                 self.failed.insert(peer, reason.to_string());
+                self.unresponsive.extend(reason.concerns_all_groups().then_some(peer));
             }
             for group in completed {
                 self.groups.entry(group).and_modify(|it| it.remaining.retain(|&it| it != peer));

@@ -87,7 +87,7 @@ mod tests {
     }
 
     fn group(partition: u16) -> ReplicaGroup {
-        ReplicaGroup { partition, n: 3 }
+        ReplicaGroup { partition, class: 3 }
     }
 
     #[tokio::test(start_paused = true)]

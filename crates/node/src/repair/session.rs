@@ -227,6 +227,9 @@ impl<'a> ExchangeSession<'a> {
                 if states.iter().any(|(key, _)| store.group_of(key) != self.peer_and_group.1) {
                     return Err(RpcError::EpochMismatch.into());
                 }
+                if self.state_exchange.discard_if_full(store, states) {
+                    return Ok(states.len());
+                }
                 let results = self.state_exchange.merge_states(store, states)?;
                 for ((key, _), merged) in states.iter().zip(&results) {
                     replica.trace_merge(key, merged, MergeSource::Exchange);
@@ -253,6 +256,9 @@ impl<'a> ExchangeSession<'a> {
     /// Drops the local versions of `keys` that the peer's replica clock supersedes.
     async fn apply_purged(&mut self, keys: &[StoreKey]) -> Result<(), ExchangeError> {
         let ExchangeContext { context, store, .. } = self.shared;
+        if self.state_exchange.check_only_sends(store) {
+            return Ok(());
+        }
         let purge = |key: &StoreKey| {
             let merged = self.state_exchange.merge_absent(store, key)?;
             self.record_merges(&[merged]);

@@ -2,16 +2,16 @@
 //! change buckets, and raise the cluster version. Each command becomes a configuration change, and a ring change
 //! returns the resulting rebalance plan.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use chinwag_membership::Name;
-use chinwag_protocol::admin::{BucketSettings, MemberMove, RebalancePlan, RingChange};
+use chinwag_membership::{Name, ReplicationFactor};
+use chinwag_protocol::admin::{BucketSettings, RebalancePlan, ReplicationChange, RingChange};
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse, Response};
 use chinwag_topology::{ChangeError, ClusterConfiguration, ConfigurationChange, NodeReports};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use super::NodeService;
+use super::{NodeService, rebalance_plan};
 use crate::buckets::{
     Bucket, Buckets, BucketsError, from_settings, has_settings, siblings_limit, with_settings,
 };
@@ -25,29 +25,78 @@ const SAMPLE_SIZE: usize = 8;
 impl NodeService {
     /// Proposes a ring change, unless it is a dry run, and returns the rebalance plan.
     pub(super) async fn change_ring(&self, request: &RingChange) -> Result<RebalancePlan, ErrorResponse> {
+        self.rebalance(request.dry_run, |view, _| to_configuration_change(view, request)).await
+    }
+
+    /// Like [`change_ring`](Self::change_ring), for the replication factor of a bucket's class.
+    pub(super) async fn change_replication(
+        &self,
+        request: &ReplicationChange,
+    ) -> Result<RebalancePlan, ErrorResponse> {
+        let n = ReplicationFactor::new(request.n).map_err(invalid)?;
+        let joins = RingChange { join: request.join.clone(), ..RingChange::default() };
+        let change = |view: &ClusterView, reports: &NodeReports| {
+            let configuration = &view.configuration;
+            let class = view.buckets()?.bucket(Some(&request.bucket))?.class(configuration.parameters());
+            let change = ConfigurationChange {
+                replication_factor: Some((class, n)),
+                ..to_configuration_change(view, &joins)?
+            };
+            let names = rebalance_plan::bucket_names(configuration, class);
+            if names.len() > 1
+                && n != configuration.replication_factor(class)
+                && !request.includes_others
+                && !request.dry_run
+            {
+                // An impossible change needs no consent.
+                configuration.next(&change, reports)?;
+                return Err(invalid(format!(
+                    "these buckets share their replicas, and can change their replication factor only \
+                     together: {}",
+                    names.join(", ")
+                ))
+                .with_hint(
+                    "pass --yes to change all of them, or use `chinwag bucket copy` to separate one",
+                ));
+            }
+            Ok(change)
+        };
+        self.rebalance(request.dry_run, change).await
+    }
+
+    async fn rebalance(
+        &self,
+        dry_run: bool,
+        change: impl Fn(&ClusterView, &NodeReports) -> Result<ConfigurationChange, ErrorResponse> + Sync,
+    ) -> Result<RebalancePlan, ErrorResponse> {
         let mut planned = None;
         let mut proposal_fn = |view: &ClusterView, reports: &NodeReports| {
             view.check_has_cluster()?;
             let newest = &view.configuration;
-            let change = to_configuration_change(view, request)?;
+            let change = change(view, reports)?;
             let next = newest.next(&change, reports)?;
             let partitions_at_risk = newest.partitions_at_risk(&change.remove, reports).into_iter().collect();
-            planned = Some((next.as_ref().unwrap_or(newest).clone(), partitions_at_risk, reports.clone()));
-            Ok(next.filter(|_| !request.dry_run))
+            planned = Some((
+                newest.clone(),
+                next.as_ref().unwrap_or(newest).clone(),
+                partitions_at_risk,
+                reports.clone(),
+            ));
+            Ok(next.filter(|_| !dry_run))
         };
         self.topology.decide(&mut proposal_fn).await?;
-        let Some((next, partitions_at_risk, reports)) = planned else { return Ok(RebalancePlan::default()) };
-        let usage = reports.into_keys().map(|node| async move {
+        let Some((before, next, partitions_at_risk, reports)) = planned else {
+            return Ok(RebalancePlan::default());
+        };
+        let usage = reports.keys().map(|&node| async move {
             if node == self.peers.me {
                 return Some(self.storage_usage().await);
             }
             timeout(PEER_TIMEOUT, self.peers.storage_usage(node)).await.ok()?.ok()
         });
-        Ok(RebalancePlan {
-            epoch: next.id().epoch(),
-            moves: plan_moves(&next, join_all(usage).await.into_iter().flatten()),
-            partitions_at_risk,
-        })
+        let mut plan = rebalance_plan::plan(&before, &next, join_all(usage).await.into_iter().flatten());
+        plan.warnings.extend(rebalance_plan::stalled_moves(&next, &reports));
+        Ok(RebalancePlan { partitions_at_risk, ..plan })
     }
 
     /// Raises the cluster version to the newest one that this node supports.
@@ -104,10 +153,11 @@ impl NodeService {
     }
 
     pub(super) fn buckets(&self) -> Result<Response, ErrorResponse> {
+        let view = self.peers.view();
         let policy = |bucket: &Bucket| (!bucket.kind.has_registers()).then_some(bucket.read_policy);
         let settings = |bucket: Bucket| BucketSettings {
             kind: Some(bucket.kind),
-            n: Some(bucket.replication_factor(self.config.parameters.n).get()),
+            n: Some(view.replication_factor(&bucket)),
             ttl: bucket.ttl,
             value_bytes_max: bucket.value_bytes_max.or(Some(self.config.limits.value_bytes)),
             siblings_max: siblings_limit(&bucket),
@@ -121,7 +171,7 @@ impl NodeService {
             moves_db: false,
             name: bucket.name,
         };
-        Ok(Response::Buckets(self.peers.view().buckets()?.to_vec().into_iter().map(settings).collect()))
+        Ok(Response::Buckets(view.buckets()?.to_vec().into_iter().map(settings).collect()))
     }
 
     pub(super) async fn create_bucket(&self, settings: &BucketSettings) -> Result<(), ErrorResponse> {
@@ -210,37 +260,6 @@ fn to_configuration_change(
         accept_data_loss: request.data_is_lost,
         ..ConfigurationChange::default()
     })
-}
-
-/// Returns the partitions that each member gains and loses under `next`. A replica group's size is taken from
-/// its largest replica.
-fn plan_moves(next: &ClusterConfiguration, usage: impl Iterator<Item = StorageUsage>) -> Vec<MemberMove> {
-    let mut largest = BTreeMap::new();
-    for StorageUsage { keys, bytes_per_key, .. } in usage {
-        for (group, keys) in keys {
-            let size = largest.entry(group).or_insert((0, 0));
-            *size = (keys, keys.saturating_mul(bytes_per_key)).max(*size);
-        }
-    }
-    let mut moves: BTreeMap<&Name, MemberMove> = BTreeMap::new();
-    // A partition has one replica group for each replication factor, but counts once.
-    let mut gained = BTreeSet::new();
-    let mut lost = BTreeSet::new();
-    for (group, placement) in next.placements() {
-        let (keys, bytes) = largest.get(&group).copied().unwrap_or_default();
-        for (id, member) in placement.write_replicas().filter_map(|id| next.members().get_key_value(&id)) {
-            if !placement.replicas().contains(id) {
-                moves.entry(&member.name).or_default().partitions_out +=
-                    u64::from(lost.insert((id, group.partition)));
-            } else if !placement.read_replicas().contains(id) {
-                let entry = moves.entry(&member.name).or_default();
-                entry.partitions_in += u64::from(gained.insert((id, group.partition)));
-                entry.keys = entry.keys.saturating_add(keys);
-                entry.bytes = entry.bytes.saturating_add(bytes);
-            }
-        }
-    }
-    moves.into_iter().map(|(name, entry)| MemberMove { member: name.to_string(), ..entry }).collect()
 }
 
 /// Returns the next configuration with `bucket` added or replaced. Fails if the resulting bucket table is

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_membership::PartitionId;
+use chinwag_membership::{ClusterParameters, PartitionId};
 use chinwag_merkle::ReplicaGroup;
 use chinwag_protocol::bulk::{
-    BULK_KEYS_MAX, BucketCatalog, BucketRef, BulkRequest, BulkResponse, ExportPage, ExportRequest,
-    ExportedData, ExportedKey, ImportRequest,
+    BULK_KEYS_MAX, BucketCatalog, BucketRef, BulkRequest, BulkResponse, EmptyPartitions, ExportPage,
+    ExportRequest, ExportedData, ExportedKey, ImportRequest,
 };
 use chinwag_protocol::listing::Coverage;
 use chinwag_protocol::wire::{Consistency, ErrorResponse, Response};
@@ -21,12 +21,14 @@ use chinwag_storage::{
     Actor, Dot, HlcTimestamp, IndexPage, KeyState, PartitionPage, ReadError, RegisterKey, StoreKey,
     StoredSibling,
 };
+use chinwag_topology::ClusterVersion;
 use futures_util::future::try_join_all;
 use rand::RngExt;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::NodeService;
+use super::coverage::placements;
 use crate::background::KEYS_PER_PAGE;
 use crate::buckets::{Bucket, bucket_id};
 use crate::cluster::view::ClusterView;
@@ -45,6 +47,9 @@ impl NodeService {
         match request {
             BulkRequest::Catalog => self.catalog().await.map(BulkResponse::Catalog),
             BulkRequest::Export(request) => self.export(request).await.map(BulkResponse::Exported),
+            BulkRequest::FindEmpty { bucket, consistency } => {
+                self.find_empty(bucket, consistency).await.map(BulkResponse::Empty)
+            }
             BulkRequest::Prepare { bucket, nonce } => {
                 self.prepare_bucket_for_import(&bucket, nonce).await?;
                 self.catalog().await.map(BulkResponse::Catalog)
@@ -68,8 +73,74 @@ impl NodeService {
             cluster: view.configuration.id().cluster_id().unwrap_or_default(),
             time_ms: self.context.cluster_time.now_ms(),
             nonce: self.context.with_rng(|rng| rng.random()),
-            parameters: self.config.parameters.clone(),
+            parameters: ClusterParameters {
+                n: view.configuration.default_replication_factor(),
+                ..self.config.parameters.clone()
+            },
         })
+    }
+
+    async fn find_empty(
+        &self,
+        bucket: BucketRef,
+        consistency: Consistency,
+    ) -> Result<EmptyPartitions, ErrorResponse> {
+        let mut empty = EmptyPartitions::default();
+        let view = self.peers.view();
+        check_bucket(&view, &bucket)?;
+        if view.configuration.version() < ClusterVersion::V0_4 {
+            return Ok(empty);
+        }
+        let coverage = Coverage { bucket: Some(bucket.name), consistency, timeout_ms: TRANSFER_TIMEOUT_MS };
+        let result = self.query_all_replicas(&coverage, None, ScanRequest::Occupied).await?;
+        let mut needed = BTreeSet::from_iter(result.without_quorum(None).map(|(group, _)| group.partition));
+        for (response, incomplete) in result.responses.values().flatten() {
+            let ScanResponse::Occupied(occupied) = response else { return Ok(empty) };
+            needed.extend(occupied.iter().chain(incomplete));
+        }
+        for ((group, placement), counted) in
+            placements(&result.view, &result.bucket).zip(result.counted_replicas())
+        {
+            if !needed.contains(&group.partition) {
+                empty.all.insert(group.partition);
+                let is_degraded =
+                    counted.len() < placement.read_replicas().len() && !result.bucket.kind.has_registers();
+                empty.degraded.extend(is_degraded.then_some(group.partition));
+            }
+        }
+        Ok(empty)
+    }
+
+    /// Returns the partitions in which this node may have a record of `bucket`.
+    pub(super) async fn occupied_partitions(
+        &self,
+        view: &ClusterView,
+        bucket: &Bucket,
+    ) -> Result<Vec<u16>, ReadError> {
+        let id = bucket_id(bucket);
+        let mut occupied = Vec::new();
+        if bucket.kind.has_registers() {
+            for (group, _) in
+                placements(view, bucket).filter(|(_, placement)| placement.contains(self.peers.me))
+            {
+                let page = self
+                    .context
+                    .background
+                    .run(|| self.registers.stored_keys(group, id, &Bytes::new()))
+                    .await?;
+                occupied.extend((!page.keys.is_empty() || page.next.is_some()).then_some(group.partition));
+            }
+        } else {
+            while let Some(next) = self
+                .context
+                .background
+                .run(|| self.store.next_occupied_partition(id, occupied.last().copied()))
+                .await?
+            {
+                occupied.push(next);
+            }
+        }
+        Ok(occupied)
     }
 
     async fn export(&self, request: ExportRequest) -> Result<ExportPage, ErrorResponse> {
@@ -82,7 +153,7 @@ impl NodeService {
         // Level `one` is the last resort after a disaster, and saves the data of any replica that responds.
         let is_strict = consistency != Consistency::One;
         let scan = ScanRequest::Partition { partition, after, is_strict, known_hash: None };
-        let result = self.query_all_replicas(&coverage, partition, scan).await?;
+        let result = self.query_all_replicas(&coverage, Some(partition), scan).await?;
         let shortfall = result.shortfall(Some(partition));
         if let Some(reason) = &shortfall
             && (is_strict
@@ -100,7 +171,7 @@ impl NodeService {
                 ScanResponse::States(page) => states.push(&**page),
                 ScanResponse::SameStates { absent: on_replica } => absent.push(on_replica),
                 ScanResponse::Index(page) => registers.push(page),
-                ScanResponse::ChangeLog(_) | ScanResponse::Versions(_) => {}
+                ScanResponse::ChangeLog(_) | ScanResponse::Versions(_) | ScanResponse::Occupied(_) => {}
             }
         }
         let group = self.group_of(&result.bucket, partition);
@@ -174,7 +245,7 @@ impl NodeService {
     }
 
     fn group_of(&self, bucket: &Bucket, partition: u16) -> ReplicaGroup {
-        ReplicaGroup { partition, n: bucket.replication_factor(self.config.parameters.n).get() }
+        ReplicaGroup { partition, class: bucket.class(self.peers.view().configuration.parameters()) }
     }
 
     async fn import(

@@ -98,7 +98,10 @@ impl CoverageResult {
     }
 
     /// Returns the selected partitions for which too few primaries have responded.
-    fn without_quorum(&self, only: Option<u16>) -> impl Iterator<Item = (ReplicaGroup, &Placement)> {
+    pub(super) fn without_quorum(
+        &self,
+        only: Option<u16>,
+    ) -> impl Iterator<Item = (ReplicaGroup, &Placement)> {
         placements(&self.view, &self.bucket).filter(move |&(group, placement)| {
             is_selected(group, only)
                 && self
@@ -127,9 +130,11 @@ impl CoverageResult {
             Err(reason) => Some(format!("; {}: {reason}", self.view.name(primary))),
         });
         let count = self.without_quorum(only).count();
-        (count > 0).then(|| {
+        self.without_quorum(only).next().map(|(group, _)| {
             let required = match &self.rule {
-                QuorumRule::Count(count) => format!("{count} of the replicas"),
+                QuorumRule::Count(_) | QuorumRule::Majority | QuorumRule::All => {
+                    format!("{} of the replicas", self.view.configuration.needed_for_read(group, &self.rule))
+                }
                 QuorumRule::OneIn(zone) => format!("one replica {}", in_zone(zone.as_ref())),
                 QuorumRule::MajorityIn(zone) => {
                     format!("a majority of the replicas {}", in_zone(zone.as_ref()))
@@ -152,8 +157,7 @@ pub(super) fn placements<'a>(
     view: &'a ClusterView,
     bucket: &Bucket,
 ) -> impl Iterator<Item = (ReplicaGroup, &'a Placement)> {
-    let n = bucket.replication_factor(view.configuration.parameters().n).get();
-    view.configuration.placements().filter(move |(group, _)| group.n == n)
+    view.configuration.placements_of(bucket.class(view.configuration.parameters()))
 }
 
 impl NodeService {
@@ -179,16 +183,31 @@ impl NodeService {
     }
 
     /// Sends a scan to the bucket's primaries, and returns once every partition has its quorum or no further
-    /// response can arrive. A scan whose connection fails is repeated.
+    /// response can arrive. A scan whose connection fails is repeated, and so is a query that a new configuration
+    /// has interrupted.
     pub(super) async fn coverage_query(
         &self,
         coverage: &Coverage,
         scan: impl Fn(NodeId) -> ScanRequest,
     ) -> Result<CoverageResult, ErrorResponse> {
-        let mut result = self.plan_coverage(coverage, None)?;
+        let deadline = deadline(coverage.timeout_ms);
+        loop {
+            let result = self.collect_quorums(self.plan_coverage(coverage, None)?, &scan, deadline).await;
+            let is_current = self.peers.view().configuration.id() == result.view.configuration.id();
+            if is_current || result.has_quorums(None) || deadline <= Instant::now() {
+                return Ok(result);
+            }
+        }
+    }
+
+    async fn collect_quorums(
+        &self,
+        mut result: CoverageResult,
+        scan: &impl Fn(NodeId) -> ScanRequest,
+        deadline: Instant,
+    ) -> CoverageResult {
         let view = result.view.clone();
         let bucket = result.bucket.clone();
-        let deadline = deadline(coverage.timeout_ms);
         let run = async |primary, is_resent| {
             if is_resent {
                 sleep(RESEND_PAUSE).await;
@@ -210,18 +229,20 @@ impl NodeService {
             }
             result.responses.insert(primary, response);
         }
-        Ok(result)
+        result
     }
 
-    /// Runs a scan on all reachable replicas of `partition`, because a backup also contains the writes that only
-    /// one replica has. This node scans first, so that the other replicas need not send a page that equals its own.
+    /// Runs a scan on all reachable replicas, or on those of the partition `only`, because a backup also contains the
+    /// writes that only one replica has.
+    ///
+    /// This node scans first, so that the other replicas need not send a page that equals its own.
     pub(super) async fn query_all_replicas(
         &self,
         coverage: &Coverage,
-        partition: u16,
+        only: Option<u16>,
         scan: ScanRequest,
     ) -> Result<CoverageResult, ErrorResponse> {
-        let mut result = self.plan_coverage(coverage, Some(partition))?;
+        let mut result = self.plan_coverage(coverage, only)?;
         let view = result.view.clone();
         let bucket = result.bucket.clone();
         let deadline = deadline(coverage.timeout_ms);
@@ -281,9 +302,10 @@ impl NodeService {
         let bucket = view.buckets().and_then(|it| it.bucket(Some(bucket))).map_err(ScanError::Bucket)?;
         let (only, is_strict) = match scan {
             ScanRequest::Partition { partition, is_strict, .. } => (Some(partition), is_strict),
-            ScanRequest::Index { .. } | ScanRequest::ChangeLog { .. } | ScanRequest::Versions(_) => {
-                (None, true)
-            }
+            ScanRequest::Index { .. }
+            | ScanRequest::ChangeLog { .. }
+            | ScanRequest::Versions(_)
+            | ScanRequest::Occupied => (None, true),
         };
         let id = bucket_id(bucket);
         let scanned = match scan {
@@ -295,6 +317,7 @@ impl NodeService {
                 let read = || self.watches.read(id, &keys, after, reader);
                 ScanResponse::ChangeLog(self.context.prefetcher.run(read).await?)
             }
+            ScanRequest::Occupied => ScanResponse::Occupied(self.occupied_partitions(view, bucket).await?),
             ScanRequest::Versions(keys) => self.scan_versions(&keys).await?,
             ScanRequest::Partition { partition, after, known_hash, .. } => {
                 self.scan_partition(bucket, partition, after, known_hash).await?

@@ -1,13 +1,17 @@
 //! Key listing: merges the pages of the primaries into one page of a bucket's keys.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
-use chinwag_membership::NodeId;
+use chinwag_membership::{NodeId, Partitioner};
 use chinwag_protocol::listing::{ListRequest, ListResponse, ListedKey, PAGE_KEYS_MAX};
 use chinwag_protocol::typed::Ttl;
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::{BucketId, IndexPage, ReadError};
 
 use super::NodeService;
+use super::coverage::placements;
+use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{ScanRequest, ScanResponse};
 
 /// The most steps in which a replica skips deleted or expired keys for one page. The client then gets a shorter page.
@@ -40,12 +44,14 @@ impl NodeService {
         ListRequest { coverage, prefix, after, limit }: ListRequest,
     ) -> Result<ListResponse, ErrorResponse> {
         check_page_size(limit)?;
-        let scan = ScanRequest::Index {
-            prefix: self.stored_prefix(&prefix)?,
-            after: self.stored_key(&after)?,
-            limit,
+        let (prefix, after) = (self.stored_prefix(&prefix)?, self.stored_key(&after)?);
+        let limits = replica_limits(&self.peers.view(), coverage.bucket.as_deref(), limit)?;
+        let scan = |primary| ScanRequest::Index {
+            prefix: prefix.clone(),
+            after: after.clone(),
+            limit: limits.get(&primary).copied().unwrap_or(limit),
         };
-        let result = self.coverage_query(&coverage, |_| scan.clone()).await?;
+        let result = self.coverage_query(&coverage, scan).await?;
         let pages = result.responses.iter().filter_map(|(&primary, response)| match response {
             Ok((ScanResponse::Index(page), _)) => Some((primary, page)),
             Ok(_) | Err(_) => None,
@@ -66,6 +72,31 @@ impl NodeService {
             has_registers: result.bucket.kind.has_registers(),
         })
     }
+}
+
+/// Returns the number of keys to request from each primary for a page of `limit` keys, if fewer are enough.
+///
+/// A hash spreads neighbouring keys evenly over the partitions. A primary sends its share of the page and four standard
+/// deviations more. In the rare case that the primary has still more keys, the client gets a shorter page.
+fn replica_limits(
+    view: &ClusterView,
+    bucket: Option<&str>,
+    limit: usize,
+) -> Result<BTreeMap<NodeId, usize>, ErrorResponse> {
+    let parameters = view.configuration.parameters();
+    let mut partitions = BTreeMap::<_, usize>::new();
+    if parameters.partitioner == Partitioner::Md5 {
+        for &primary in
+            placements(view, view.buckets()?.bucket(bucket)?).flat_map(|(_, it)| it.read_replicas().iter())
+        {
+            *partitions.entry(primary).or_default() += 1;
+        }
+    }
+    let with_limit = |(primary, partitions): (NodeId, usize)| {
+        let share = (limit * partitions).div_ceil(parameters.partitions.count() as usize);
+        (primary, limit.min(share + 4 * (share.isqrt() + 1)))
+    };
+    Ok(partitions.into_iter().map(with_limit).collect())
 }
 
 pub(super) fn check_page_size(limit: usize) -> Result<(), ErrorResponse> {

@@ -13,9 +13,10 @@ use tracing::Instrument as _;
 
 use super::NodeService;
 use crate::cluster::wire::{BoundedRead, PeerRequest};
+use crate::context::BACKLOG_MAX;
 use crate::key_location::KeyLocation;
 use crate::prefetch::ParkedRequest;
-use crate::transport::admission::{BACKLOG_MAX, QueuePosition};
+use crate::transport::admission::QueuePosition;
 
 impl NodeService {
     pub(super) fn park_client_request(&self, request: &Request) -> Option<ParkedRequest> {

@@ -16,6 +16,7 @@ use tracing::Instrument;
 
 use super::NodeService;
 use crate::cluster::gossip::PushPullOutcome;
+use crate::cluster::links::LinkCheck;
 use crate::cluster::time_sync;
 use crate::cluster::wire::{PeerRequest, PeerResponse, ScanRequest};
 use crate::coordinator::StalenessCounts;
@@ -226,9 +227,12 @@ impl NodeService {
             }),
             PeerRequest::Acknowledgements(reads) => self
                 .spawn_handler(reply(), async move |node| node.coordinator.report_acknowledgements(&reads)),
-            PeerRequest::Links => {
-                self.spawn_handler(reply(), async |node| PeerResponse::Links(node.peers.report_links().await))
-            }
+            PeerRequest::Links => self.spawn_handler(reply(), async |node| {
+                PeerResponse::Links(node.peers.report_links(LinkCheck::Probe).await)
+            }),
+            PeerRequest::LastMeasuredLinks => self.spawn_handler(reply(), async |node| {
+                PeerResponse::Links(node.peers.report_links(LinkCheck::LastMeasured).await)
+            }),
             PeerRequest::Origin { from } => self.spawn_handler(reply(), async move |node| {
                 PeerResponse::Origin(node.topology.origin_for(from).await)
             }),

@@ -17,7 +17,7 @@ use chinwag_protocol::tls::TlsMode;
 use chinwag_protocol::wire::Response;
 use chinwag_storage::Durability;
 use chinwag_topology::{
-    ClusterConfiguration, ClusterVersion, ConfigurationChange, MovePhase, NodeReports, Placement, QuorumRule,
+    ClusterConfiguration, ClusterVersion, ConfigurationChange, NodeReports, Placement, QuorumRule,
     ReplicaGroup, RingStatus,
 };
 use futures_util::future::join_all;
@@ -27,8 +27,10 @@ use self::certificates::CertificateProblems;
 use self::links::LinkReports;
 use super::NodeService;
 use super::metrics::count_partitions;
+use super::rebalance_plan::stalled_moves;
 use crate::cluster::compat;
 use crate::cluster::levels::in_zone;
+use crate::cluster::links::LinkCheck;
 use crate::cluster::topology::has_diverged;
 use crate::cluster::topology::other_clusters::ForeignNode;
 use crate::cluster::view::ClusterView;
@@ -39,7 +41,7 @@ use crate::coordinator::StalenessCounts;
 const DETAILS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl NodeService {
-    pub(super) async fn status(&self) -> Response {
+    pub(super) async fn status(&self, check: LinkCheck) -> Response {
         let (view, reports) = self.topology.collect_all_reports().await;
         let newest = &*view.configuration;
         let (mut diverged, reports): (NodeReports, NodeReports) =
@@ -58,7 +60,7 @@ impl NodeService {
             self.settings_of(&reports),
             self.transfers(&view, &reports),
             self.refusals_of(reports.keys().copied()),
-            self.collect_links(reports.keys().copied().collect()),
+            self.collect_links(reports.keys().copied().collect(), check),
             self.check_certificates(&view, &reports),
         );
         let clock_offsets_ms = self.context.cluster_time.skewed_offsets_ms(self.peers.me);
@@ -161,12 +163,11 @@ impl NodeService {
     }
 }
 
-/// Returns the nodes that the current move adds to a replica group.
+/// Returns the nodes that the current move and the planned moves add to a replica group.
 fn new_replicas(placement: &Placement) -> impl Iterator<Item = &NodeId> {
-    placement
-        .replicas()
-        .iter()
-        .filter(|node| placement.phase() != MovePhase::Stable && !placement.old_replicas().contains(node))
+    let old =
+        Some(placement.old_replicas()).filter(|old| !old.is_empty()).unwrap_or_else(|| placement.replicas());
+    placement.target().iter().filter(|node| !old.contains(node))
 }
 
 fn format_fingerprints<'a>(fingerprints: impl IntoIterator<Item = &'a u32>) -> String {
@@ -215,12 +216,19 @@ impl StatusSnapshot<'_> {
         members.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         let moving = self.partitions(|_, placement| new_replicas(placement).next().is_some());
         let unfinished = self.partitions(|group, placement| {
-            new_replicas(placement)
-                .any(|node| self.reports.get(node).is_none_or(|it| it.incoming.contains_key(&group)))
+            new_replicas(placement).any(|node| {
+                !placement.contains(*node)
+                    || self.reports.get(node).is_none_or(|it| it.incoming.contains_key(&group))
+            })
         });
         let version = (self.newest.id().epoch() > 0).then(|| self.newest.version());
         let is_upgrade_due = version.is_some_and(|version| version < self.supported_version)
             && self.newest.check_support(self.supported_version, &self.reports).is_ok();
+        let mut unsafe_to_stop = self.unsafe_to_stop(me);
+        let needs_probe = unsafe_to_stop.is_empty() && self.links.check == LinkCheck::LastMeasured;
+        unsafe_to_stop.extend(
+            needs_probe.then(|| "the links were not probed; run `chinwag cluster status --probe`".to_owned()),
+        );
         ClusterStatus {
             node: self.view.name(me),
             cluster: self.newest.id().cluster_id().map(|it| format!("{it:016x}")),
@@ -229,11 +237,13 @@ impl StatusSnapshot<'_> {
             moving,
             moved: moving - unfinished,
             under_replicated: self.partitions(|group, placement| {
-                self.serving_replicas(group, placement).count() < usize::from(group.n)
+                self.serving_replicas(group, placement).count()
+                    < usize::from(self.newest.replication_factor(group.class).get())
             }),
             in_progress: self.in_progress(),
             warnings: self.warnings(),
-            unsafe_to_stop: self.unsafe_to_stop(me),
+            unsafe_to_stop,
+            needs_probe,
             stop_warnings: [
                 self.lost_zone_quorums(me, &BTreeSet::new(), ZoneShortage::Permanent),
                 Vec::from_iter(self.link_stop_warning(me)),
@@ -249,9 +259,9 @@ impl StatusSnapshot<'_> {
     fn member(&self, id: NodeId, is_joining: bool) -> MemberStatus {
         let report = self.reports.get(&id);
         let member = self.newest.members().get(&id).filter(|it| !it.has_departed());
-        let n = self.newest.parameters().n.get();
+        let class = self.newest.default_class();
         let partitions =
-            self.partitions(|group, placement| group.n == n && placement.replicas().contains(&id));
+            self.partitions(|group, placement| group.class == class && placement.target().contains(&id));
         let status = match member.map(|it| it.status) {
             _ if self.diverged.contains_key(&id) => NodeStatus::Foreign,
             Some(RingStatus::Leaving) => NodeStatus::Leaving,
@@ -292,9 +302,10 @@ impl StatusSnapshot<'_> {
 
     /// Returns the number of partitions that have a replica group in use for which `predicate` is true.
     fn partitions(&self, predicate: impl Fn(ReplicaGroup, &Placement) -> bool) -> u64 {
-        let matching = self.newest.placements().filter(|&(group, placement)| {
-            self.newest.uses_replication_factor(group.n) && predicate(group, placement)
-        });
+        let matching = self
+            .newest
+            .placements()
+            .filter(|&(group, placement)| self.newest.uses_class(group.class) && predicate(group, placement));
         matching.map(|(group, _)| group.partition).collect::<BTreeSet<_>>().len() as u64
     }
 
@@ -311,8 +322,11 @@ impl StatusSnapshot<'_> {
         if self.newest.members().is_empty() {
             return vec!["this node is waiting to join a cluster".to_owned()];
         }
-        let phase = Some(self.newest.phase()).filter(|it| *it != MovePhase::Stable);
-        let mut in_progress = Vec::from_iter(phase.map(|it| it.to_string()));
+        let is_rebalancing = self.newest.is_rebalancing();
+        let mut in_progress =
+            Vec::from_iter(is_rebalancing.then(|| "partitions are moving to their new owners".to_owned()));
+        in_progress.extend(stalled_moves(self.newest, &self.reports));
+        let joining = self.newest.automatic_joins(&self.reports);
         for id in self
             .newest
             .current_members()
@@ -322,11 +336,11 @@ impl StatusSnapshot<'_> {
         }
         for (&id, report) in &self.reports {
             let name = self.view.name(id);
-            if self.newest.joins_automatically(id, report) {
+            if joining.contains(&id) {
                 in_progress.push(format!("{name} is about to join the ring"));
             } else if report.outgoing > 0 {
                 in_progress.push(format!("{name} is handing off {} partitions", report.outgoing));
-            } else if phase.is_none() && !report.incoming.is_empty() {
+            } else if !is_rebalancing && !report.incoming.is_empty() {
                 let count = count_partitions(report.incoming.keys().copied());
                 in_progress.push(format!("{name} is receiving {count} partitions"));
             }
@@ -399,7 +413,7 @@ impl StatusSnapshot<'_> {
                     .serving_replicas(group, placement)
                     .filter(|it| *it != me && !cut_off.contains(it))
                     .count()
-                    <= usize::from(group.n / 2)
+                    < self.newest.needed_for_read(group, &QuorumRule::Majority)
         };
         if let count @ 1.. = self.partitions(needs_me) {
             reasons.push(format!("{count} partitions would have no quorum without this node"));
@@ -415,7 +429,16 @@ impl StatusSnapshot<'_> {
 
     fn unsafe_to_stop(&self, me: NodeId) -> Vec<String> {
         let mut reasons = self.lost_quorums(me, &BTreeSet::new());
-        if reasons.is_empty() {
+        let full = BTreeSet::from_iter(
+            self.reports.iter().filter(|(id, it)| **id != me && it.rejects_writes).map(|(id, _)| *id),
+        );
+        if reasons.is_empty() && !full.is_empty() {
+            let loss = self.lost_quorums(me, &full).into_iter().next();
+            reasons.extend(
+                loss.map(|loss| format!("{loss}, because these nodes reject writes: {}", self.names(full))),
+            );
+        }
+        if reasons.is_empty() && self.links.check == LinkCheck::Probe {
             reasons.extend(self.quorum_lost_to_links(me));
         }
         if self.has_incompatible_secret(me) {

@@ -17,13 +17,11 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 use crate::config::NodeLimits;
+use crate::context::BACKLOG_MAX;
 use crate::counters::Counter;
 use crate::environment::SimulatedProcessor;
 use crate::transport::endpoint::CLIENT_WINDOW_BYTES;
 
-/// The longest wait of a replica's read or write, whose deadline the replica does not know. Clients are rejected before
-/// the node's backlog exceeds this time, because a replica request belongs to work that has already begun.
-pub(crate) const BACKLOG_MAX: Duration = Duration::from_secs(2);
 /// How long a backlog counts as standing after the last rejection.
 const SHEDDING_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of copies of a value that exist in memory while its request is in flight.

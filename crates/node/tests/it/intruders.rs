@@ -266,7 +266,7 @@ async fn large_responses_are_subject_to_backpressure() {
     client(&a).put("key", vec![7; 1 << 20]).await.unwrap();
     let LocateResponse { position, partition, .. } = client(&a).locate("key").await.unwrap();
     let key = StoreKey::new(BucketId::DEFAULT, position, "key");
-    let epoch_tag = a.configuration().epoch_tag(ReplicaGroup { partition, n: 1 });
+    let epoch_tag = a.configuration().epoch_tag(ReplicaGroup { partition, class: 1 });
     let read = codec::encode(&(READ, key, epoch_tag, [false; 3], None::<()>, None::<()>));
     let get = codec::encode(&Request::Get {
         entries: Vec::new(),

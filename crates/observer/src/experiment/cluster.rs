@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use chinwag_client::Client;
 use chinwag_client::wire::MemberChange;
-use chinwag_client::{Client, admin};
 use chinwag_fuzz_net::{ClockOffset, DiskFault, FaultTable, NodeSupervisor, RingAction, Slowdown};
 use chinwag_node::membership::Name;
 use chinwag_node::{Config, CrashReport, Node, NodeActivity, QueueLoad, RepairConfig, RepairLogEntry};
@@ -20,7 +20,7 @@ use futures_util::FutureExt as _;
 pub use plan::{ClusterPlan, ClusterShape};
 use rand::RngExt as _;
 use supervisor::Supervisor;
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::divergence::ReplicaInspector;
@@ -54,11 +54,13 @@ pub struct Cluster {
     /// The number of tasks that outlived a crash, by node.
     leaked_tasks: BTreeMap<String, usize>,
     replicas: ReplicaInspector,
-    /// The nodes that left the ring and were restarted with an empty disk. They join the cluster instead of
-    /// bootstrapping it.
-    rejoining: BTreeSet<String>,
+    /// The nodes that join the cluster instead of bootstrapping it: those that are added later, and those that left
+    /// the ring and were restarted with an empty disk.
+    joining: BTreeSet<String>,
     /// The ring change requests in flight. Each task returns an unjustified rejection, if it received one.
     ring_changes: JoinSet<Option<String>>,
+    /// The handles of those tasks.
+    ring_requests: Vec<AbortHandle>,
     supervisor: Supervisor,
 }
 
@@ -99,6 +101,7 @@ impl Cluster {
         }
         set_latencies(testbed.table(), &plan.regions);
         let mut cluster = Self {
+            joining: plan.added_later.clone(),
             plan,
             nodes: SimCluster::on_testbed(testbed, seed),
             traces,
@@ -109,16 +112,21 @@ impl Cluster {
             queues: BTreeMap::new(),
             leaked_tasks: BTreeMap::new(),
             replicas: ReplicaInspector::default(),
-            rejoining: BTreeSet::new(),
             ring_changes: JoinSet::new(),
+            ring_requests: Vec::new(),
             supervisor: Supervisor::default(),
         };
+        let (later, first): (Vec<_>, Vec<_>) =
+            cluster.plan.shape.names().into_iter().partition(|name| cluster.joining.contains(name.as_str()));
         if cluster.nodes.testbed().is_simulated() {
-            cluster.start_formed().await?;
+            cluster.start_formed(&first).await?;
         } else {
-            for name in cluster.plan.shape.names() {
-                cluster.start_node(&name).await?;
+            for name in &first {
+                cluster.start_node(name).await?;
             }
+        }
+        for name in &later {
+            cluster.start_node(name).await?;
         }
         cluster.clients = cluster.nodes.connect()?;
         cluster.wait_until_formed().await?;
@@ -315,6 +323,11 @@ impl Cluster {
             .collect()
     }
 
+    /// Returns true while a ring change is being requested.
+    pub(super) fn has_ring_requests(&self) -> bool {
+        !self.ring_requests.iter().all(AbortHandle::is_finished)
+    }
+
     /// Returns the hash of all traffic on a simulated network.
     pub(super) fn trace_hash(&self) -> Option<String> {
         self.nodes.trace_hash()
@@ -331,12 +344,11 @@ impl Cluster {
         Box::pin(self.nodes.shutdown()).await
     }
 
-    async fn start_formed(&mut self) -> Result<(), ClusterError> {
+    async fn start_formed(&mut self, names: &[Name]) -> Result<(), ClusterError> {
         let at = Instant::now();
-        let names = self.plan.shape.names();
         let configs = names.iter().map(|name| self.node_config(name)).collect();
         self.nodes.start_formed(configs).await?;
-        for name in &names {
+        for name in names {
             self.record_start(name, at);
         }
         self.connect_peers().await;
@@ -374,7 +386,8 @@ impl Cluster {
         };
         config.parameters.partitions = self.plan.partitions.unwrap_or(config.parameters.partitions);
         config.placement.zone = config.initial_zones.get(name).cloned();
-        if self.rejoining.contains(name.as_str()) {
+        config.initial_members.retain(|(member, _)| !self.plan.added_later.contains(member.as_str()));
+        if self.joining.contains(name.as_str()) {
             config.initial_members.clear();
             config.seeds = self.nodes.peer_addresses(name.as_str()).collect();
         }
@@ -453,20 +466,20 @@ impl NodeSupervisor for Cluster {
     async fn change_ring(&mut self, change: &RingAction) -> Result<(), ClusterError> {
         for name in &change.join {
             if self.is_decommissioned(name) {
-                self.rejoining.insert(name.clone());
+                self.joining.insert(name.clone());
                 self.crash(name).await?;
                 self.lose_disk(name).await?;
                 self.restart(name).await?;
             }
         }
-        let RingAction { join, leave, remove } = change.clone();
-        let change = admin::RingChange { join, leave, remove, ..admin::RingChange::default() };
+        let change = change.clone();
         let clients: Vec<Client> = self.nodes.running().map(|(name, _)| self.clients[name].clone()).collect();
         let first = self.nodes.rng().random_range(0..=clients.len());
         let replicas = self.replicas.clone();
-        self.ring_changes.spawn(async move {
+        let request = self.ring_changes.spawn(async move {
             ring_change::request(&clients, first, &change, || replicas.settled_without(&change.remove)).await
         });
+        self.ring_requests.push(request);
         Ok(())
     }
 

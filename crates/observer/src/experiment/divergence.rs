@@ -136,7 +136,7 @@ impl InspectorState {
 
 /// Returns the names of the nodes that serve the reads of a partition of the default bucket.
 fn primaries(configuration: &ClusterConfiguration, partition: u16) -> Vec<String> {
-    let group = ReplicaGroup { partition, n: configuration.parameters().n.get() };
+    let group = ReplicaGroup { partition, class: configuration.default_class() };
     configuration
         .placement(group)
         .read_replicas()
@@ -274,7 +274,7 @@ impl ReplicaInspector {
         let is_rest_running =
             self.nodes().iter().all(|(name, is_running)| *is_running || removed == [name.clone()]);
         let configuration = self.0.lock().running().first()?.1.configuration();
-        if configuration.uses_replication_factor(1) {
+        if configuration.used_classes().any(|class| configuration.replication_factor(class).get() == 1) {
             return None;
         }
         let epoch = configuration.id().epoch();

@@ -217,12 +217,16 @@ fn describe(action: &ScenarioAction) -> String {
         ScenarioAction::Crash { node, lose_disk: false } => format!("{node} crashes"),
         ScenarioAction::Crash { node, lose_disk: true } => format!("{node} crashes and loses its disk"),
         ScenarioAction::Ring(change) => {
-            let requested =
-                [(&change.join, "join"), (&change.leave, "decommission"), (&change.remove, "removal")];
+            let requested = [
+                (&change.add, "join"),
+                (&change.join, "join"),
+                (&change.leave, "decommission"),
+                (&change.remove, "removal"),
+            ];
             let requested = requested.iter().flat_map(|(nodes, action)| {
                 nodes.iter().map(move |node| format!("{action} of {node} is requested"))
             });
-            requested.collect::<Vec<_>>().join(", ")
+            requested.chain(change.n.map(|n| format!("N = {n} is requested"))).collect::<Vec<_>>().join(", ")
         }
         ScenarioAction::Disk { node, fault } => format!("the disk of {node} {fault}"),
         ScenarioAction::Restart(node) => format!("{node} restarts"),

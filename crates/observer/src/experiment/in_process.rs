@@ -258,7 +258,7 @@ fn ring_violations(cluster: &Cluster) -> impl Iterator<Item = InvariantViolation
 /// and so does each removal, except for a removal that the cluster would reject. A data loss that the node
 /// itself cannot detect ends the period at once.
 fn quorums_intact_until(scenario: &Scenario, plan: &ClusterPlan, workload: &Workload) -> Option<Duration> {
-    let n = usize::from(plan.shape.n().get());
+    let n = usize::from(scenario.replication_factors().fold(plan.shape.n().get(), u8::min));
     let mut levels = workload.consistency.iter().map(|(level, _)| *level).chain(workload.write_consistency);
     let fewest_in_region =
         plan.regions.iter().map(|region| region.nodes.len().min(n / plan.regions.len())).min();

@@ -21,6 +21,7 @@ mod overload;
 mod pauses;
 mod plan;
 mod purges;
+mod resizing;
 mod slow_nodes;
 
 use std::error::Error;
@@ -42,6 +43,7 @@ use plan::SwarmPlan;
 pub use plan::{SwarmFault, SwarmFeature};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
+use resizing::Resizer;
 use slow_nodes::SlowNodeInjector;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -110,13 +112,14 @@ impl SwarmRun {
     fn simulate_cases(seed: u64) -> Result<Self, ClusterError> {
         virtual_time_runtime().block_on(async {
             let mut rng = StdRng::seed_from_u64(seed);
-            let plan = SwarmPlan::draw(&mut rng);
+            let mut plan = SwarmPlan::draw(&mut rng);
+            let resizer = Resizer::draw(&mut plan, seed);
             let disks = Disks::new(plan.disk_settings(), seed).map_err(ClusterError::TempDirectory)?;
             let testbed = Testbed::simulated_with(FaultTable::new(seed), disks);
             let mut cluster = Box::pin(start_cluster(&plan, testbed, seed)).await?;
             let state = SwarmState::new(plan, cluster.clients().clone());
             let slow_nodes = SlowNodeInjector::new(&state.plan, seed);
-            let violation = Box::pin(run(&mut cluster, &state, slow_nodes, rng)).await.err();
+            let violation = Box::pin(run(&mut cluster, &state, slow_nodes, resizer, rng)).await.err();
             Ok(state.finish(violation))
         })
     }
@@ -169,6 +172,7 @@ async fn run(
     cluster: &mut Cluster,
     state: &SwarmState,
     slow_nodes: SlowNodeInjector,
+    mut resizer: Option<Resizer>,
     mut rng: StdRng,
 ) -> Result<(), SwarmViolation> {
     wait_for(cluster, unfinished_recovery).await?;
@@ -184,16 +188,21 @@ async fn run(
             cases.push(Box::pin(Case::new(state, feature, number, StdRng::from_rng(&mut rng)).run()));
         }
     }
+    let numeric_levels =
+        resizer.as_mut().map(|resizer| Box::pin(resizing::check_numeric_levels(resizer.case(state))));
     let faults = async {
         FaultInjector::new(cluster, state, StdRng::from_rng(&mut rng))
-            .run(slow_nodes)
+            .run(slow_nodes, resizer.as_mut())
             .await
             .map_err(SwarmViolation::of_cluster)?;
         wait_for(cluster, unfinished_recovery).await?;
+        if resizer.is_some() {
+            Box::pin(Resizer::restore(cluster, state)).await?;
+        }
         state.announce_recovery();
         Ok(())
     };
-    tokio::try_join!(biased; faults, try_join_all(cases))?;
+    tokio::try_join!(biased; faults, try_join_all(cases), try_join_all(numeric_levels))?;
 
     // A version that was lost with its only disk keeps later tombstones from being purged.
     if !state.plan.can_lose_a_replica() {

@@ -26,6 +26,13 @@ pub(super) fn log_administrative(principal: &str, remote: IpAddr, request: &Requ
             change.remove.join(", "),
             if change.dry_run { " (dry run)" } else { "" }
         )),
+        (Request::ChangeReplication(change), _) => Some(format!(
+            "bucket {}, n {}, join [{}]{}",
+            change.bucket,
+            change.n,
+            change.join.join(", "),
+            if change.dry_run { " (dry run)" } else { "" }
+        )),
         (Request::Recover { dry_run: true } | Request::Salvage { dry_run: true }, _) => {
             Some("dry run".to_owned())
         }
@@ -37,7 +44,10 @@ pub(super) fn log_administrative(principal: &str, remote: IpAddr, request: &Requ
             BulkRequest::Finish { bucket, .. } => Some(format!("bucket {}", bucket.name)),
             // Like other writes of keys, the pages of an import are too many to log.
             BulkRequest::Import(_) => return,
-            BulkRequest::Catalog | BulkRequest::CheckBuckets(_) | BulkRequest::Export(_) => None,
+            BulkRequest::Catalog
+            | BulkRequest::CheckBuckets(_)
+            | BulkRequest::Export(_)
+            | BulkRequest::FindEmpty { .. } => None,
         },
         (_, Permission::Keys { bucket, .. }) => Some(format!("bucket {bucket}")),
         _ => None,

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use super::is_valid_name;
-use crate::bulk::BulkRequest;
+use crate::bulk::{BulkRequest, ExportRequest};
 use crate::listing::KeySelector;
 use crate::register::RegisterOperation;
 use crate::wire::Request;
@@ -130,7 +130,7 @@ impl Request {
             Self::Buckets => ("buckets", Authenticated),
             Self::Ready => ("ready", Authenticated),
             Self::FirstId => ("operation-id", Authenticated),
-            Self::Status => ("status", Monitor),
+            Self::Status | Self::QuickStatus => ("status", Monitor),
             Self::Links => ("links", Monitor),
             Self::Metrics => ("metrics", Monitor),
             Self::AntiEntropy { .. } => ("anti-entropy-status", Monitor),
@@ -144,8 +144,8 @@ impl Request {
             Self::DeleteBucket(name) => ("delete-bucket", Permission::bucket_admin(name)),
             Self::Bulk(request) => match &**request {
                 BulkRequest::Catalog => ("begin-transfer", Admin),
-                BulkRequest::Export(export) => {
-                    ("export", Permission::Keys { level: Read, bucket: &export.bucket.name, prefix: &[] })
+                BulkRequest::Export(ExportRequest { bucket, .. }) | BulkRequest::FindEmpty { bucket, .. } => {
+                    ("export", Permission::Keys { level: Read, bucket: &bucket.name, prefix: &[] })
                 }
                 BulkRequest::Prepare { .. } => ("prepare-import", Admin),
                 BulkRequest::CheckBuckets(_) => ("check-import", Admin),
@@ -156,6 +156,7 @@ impl Request {
             Self::Dump { .. } => ("dump", Admin),
             Self::Repair(_) => ("repair", Admin),
             Self::ChangeRing(_) => ("change-ring", Admin),
+            Self::ChangeReplication(_) => ("change-replication", Admin),
             Self::Recover { .. } => ("recover", Admin),
             Self::Upgrade => ("upgrade", Admin),
             Self::Salvage { .. } => ("salvage", Admin),

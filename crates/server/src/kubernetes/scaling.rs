@@ -218,6 +218,9 @@ impl StatefulPod {
         };
         let n = highest_replication_factor(node).await?;
         match Termination::of(self.ordinal, &wanted, n) {
+            Termination::Restart if status.needs_probe => {
+                Ok(restart_state(&node.admin().probed_status().await?))
+            }
             Termination::Restart => Ok(restart_state(&status)),
             Termination::ScaleDown if is_leaving => Ok(DrainState::Decommissioning),
             Termination::ScaleDown => {

@@ -8,6 +8,7 @@
 )]
 
 mod failover;
+mod growth;
 mod merge_siblings;
 mod networks;
 mod replication;

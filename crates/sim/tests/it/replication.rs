@@ -31,7 +31,7 @@ use crate::support::{TestNet, client, quiet_config, two_node_config, until, unti
 /// Returns an engine that holds `keys` with the given values, as written by a node that never had a peer.
 fn engine_with(seed: u64, keys: impl Iterator<Item = (String, &'static str)>) -> Arc<MemoryEngine> {
     let engine = Arc::new(MemoryEngine::new());
-    let options = StoreOptions { n: 2, ..StoreOptions::new(TreeKey::new([0; 16]), seed, 1) };
+    let options = StoreOptions { class: 2, ..StoreOptions::new(TreeKey::new([0; 16]), seed, 1) };
     let store = Store::open(engine.clone(), &options).unwrap();
     for (key, value) in keys {
         let position = Partitioner::Md5.position(key.as_bytes()).0;

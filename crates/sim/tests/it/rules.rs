@@ -19,21 +19,30 @@ use std::time::Duration;
 use chinwag_client::Consistency::{All, One, Quorum};
 use chinwag_client::admin::{BucketSettings, NodeStatus};
 use chinwag_fuzz_net::ClockOffset;
+use chinwag_node::topology::ClusterVersion;
 use chinwag_safety::SafetyRule;
 use chinwag_sim::virtual_time_runtime;
 use test_cluster::{ALL, ScriptedCluster};
 
 /// Asserts that `goes_wrong` returns false with all rules enabled, and true with any one of `rules` disabled.
+///
+/// Some schedules go wrong only if one move replaces several running replicas, as it does at cluster version 0.3.
 fn assert_rules_needed(rules: &[SafetyRule], goes_wrong: impl AsyncFn(&mut ScriptedCluster) -> bool) {
-    let play = || {
+    let play = |version| {
         virtual_time_runtime().block_on(async {
-            goes_wrong(&mut ScriptedCluster::new(rules == [SafetyRule::RerouteHints]).await).await
+            goes_wrong(&mut ScriptedCluster::at_version(version, rules == [SafetyRule::RerouteHints]).await)
+                .await
         })
     };
-    assert!(!play(), "it goes wrong with all rules");
-    for rule in rules {
-        assert!(rule.with_disabled(play), "nothing goes wrong without {rule:?}");
+    let mut unproven = rules.to_vec();
+    for version in [ClusterVersion::NEWEST, ClusterVersion::V0_3] {
+        assert!(!play(version), "it goes wrong with all rules at version {version}");
+        unproven.retain(|rule| !rule.with_disabled(|| play(version)));
+        if unproven.is_empty() {
+            return;
+        }
     }
+    panic!("nothing goes wrong without {unproven:?}");
 }
 
 /// Returns true if `b` purges a tombstone that `owner` has missed, while `d` is replacing `a`.

@@ -10,7 +10,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-const GROUP: ReplicaGroup = ReplicaGroup { partition: 258, n: 3 };
+const GROUP: ReplicaGroup = ReplicaGroup { partition: 258, class: 3 };
 
 fn key() -> StoreKey {
     StoreKey::new(BucketId(1), 2, "k")
@@ -50,11 +50,11 @@ fn body_encoding_is_stable() {
         body_of(encode_record(ColumnFamily::Hints, b"", &hint)),
         "ac02".to_owned() + "0205030000000176060100000102050102060100"
     );
-    let bucket_n = BTreeMap::from([(BucketId(300), 5)]);
-    let identity = IdentityBody { directory: 1, generation: 2, partitions: 256, n: 3, bucket_n };
+    let bucket_classes = BTreeMap::from([(BucketId(300), 5)]);
+    let identity = IdentityBody { directory: 1, generation: 2, partitions: 256, class: 3, bucket_classes };
     assert_eq!(body_of(encode_record(ColumnFamily::Meta, IDENTITY, &identity)), "010280020301ac0205");
     assert_eq!(
-        body_of(encode_record(ColumnFamily::Meta, b"note/n", &Bytes::from_static(b"abc"))),
+        body_of(encode_record(ColumnFamily::Meta, b"note/class", &Bytes::from_static(b"abc"))),
         "03616263"
     );
 }

@@ -54,7 +54,7 @@ impl Store {
         ];
         let inner = self.lock();
         let layout = inner.forest.layout();
-        for group in layout.groups().filter(|group| has_registers && group.n == layout.n_of(bucket)) {
+        for group in layout.groups().filter(|group| has_registers && group.class == layout.class_of(bucket)) {
             let families = [ColumnFamily::Registers, ColumnFamily::RegisterTombstones];
             ranges.extend(families.map(|family| with_prefix(family, RegisterKey::of(group, bucket, b"").0)));
         }

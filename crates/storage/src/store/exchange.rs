@@ -32,13 +32,17 @@
 //! that arrived already superseded by one written after the cutoff. Both kinds are in the replica clock, but
 //! not in the trees that were compared.
 //!
+//! A replica that is leaving its group **only sends** once its disk is full. That replica discards the peer's states,
+//! and still responds with its own. The replica then merges no clock: it would claim versions that it lacks, and its
+//! peers would drop those versions as superseded.
+//!
 //! A record that is found corrupt during the exchange must not be mistaken for a superseded one, so it aborts
 //! the exchange.
 
 use super::replica::{LoadedState, StoreState};
 use super::scan::PAGE;
 use super::{StatePage, Store, StoreMergeResult, WriteError};
-use crate::engine::{ColumnFamily, Commit, ReadError, ScanLimit, ScanPage};
+use crate::engine::{AdmissionError, ColumnFamily, Commit, ReadError, ScanLimit, ScanPage};
 use crate::format;
 use crate::key::StoreKey;
 use crate::version::{DotSet, KeyState};
@@ -73,6 +77,9 @@ pub struct StateExchange {
     received: BTreeSet<StoreKey>,
     /// The received keys whose merged state differs from the peer's, and that no response has covered yet.
     differing: BTreeSet<StoreKey>,
+    is_departing: bool,
+    /// Whether this side has discarded something that the peer sent.
+    only_sends: bool,
 }
 
 /// The response to an offer of key states in an anti-entropy exchange.
@@ -172,7 +179,30 @@ impl StateExchange {
             recent_dots,
             received: BTreeSet::new(),
             differing: BTreeSet::new(),
+            is_departing: false,
+            only_sends: false,
         }
+    }
+
+    /// Sets whether this replica is leaving the group, and so may discard the states for which it has no space.
+    #[must_use]
+    pub fn departing(self, is_departing: bool) -> Self {
+        Self { is_departing, ..self }
+    }
+
+    /// Discards the peer's `states` if this replica only sends, and returns true in that case.
+    pub fn discard_if_full(&mut self, store: &Store, states: &[(StoreKey, Arc<KeyState>)]) -> bool {
+        if self.check_only_sends(store) {
+            self.differing.extend(states.iter().map(|(key, _)| key.clone()));
+        }
+        self.only_sends
+    }
+
+    /// Returns true if this replica must not merge what the peer sends next, or anything later.
+    pub fn check_only_sends(&mut self, store: &Store) -> bool {
+        without_rule!(FullReplicaOnlySends, return false);
+        self.only_sends |= self.is_departing && matches!(store.admit(), Err(AdmissionError::NoSpace { .. }));
+        self.only_sends
     }
 
     /// Checks that the replica group has lost no record since the snapshot. Call this before sending the peer
@@ -343,7 +373,9 @@ impl StateExchange {
         if is_complete && inner.loss_count(self.group) != self.loss_count {
             return Err(StateExchangeError::RecordLost);
         }
-        let mut proven_dots = if is_complete { self.peer_clock } else { DotSet::EMPTY };
+        let has_everything = is_complete && !self.only_sends;
+        without_rule!(SenderMergesNoClock, let has_everything = is_complete);
+        let mut proven_dots = if has_everything { self.peer_clock } else { DotSet::EMPTY };
         proven_dots.subtract(&self.recent_dots);
         Ok(inner.merge_clock(self.group, &proven_dots))
     }

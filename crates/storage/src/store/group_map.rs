@@ -4,7 +4,7 @@
 use chinwag_merkle::ReplicaGroup;
 use smallvec::SmallVec;
 
-/// For each partition, its replica groups in order of replication factor. Most partitions have one group.
+/// For each partition, its replica groups in order of replication class. Most partitions have one group.
 #[derive(Debug)]
 pub(super) struct GroupMap<V>(Vec<SmallVec<[(ReplicaGroup, V); 1]>>);
 
@@ -55,7 +55,7 @@ impl<V> GroupMap<V> {
 
     /// Iterates in order of replica group.
     pub(super) fn iter(&self) -> impl Iterator<Item = (ReplicaGroup, &V)> {
-        self.iter_from(ReplicaGroup { partition: 0, n: 0 })
+        self.iter_from(ReplicaGroup { partition: 0, class: 0 })
     }
 
     pub(super) fn iter_from(&self, first: ReplicaGroup) -> impl Iterator<Item = (ReplicaGroup, &V)> {
@@ -80,8 +80,8 @@ mod tests {
         fn group_map_behaves_like_an_ordered_map(steps in prop::collection::vec((0..6_u16, 1..4_u8, any::<Option<u8>>()), 0..40)) {
             let mut ours = GroupMap::new();
             let mut model = BTreeMap::new();
-            for (partition, n, value) in steps {
-                let group = ReplicaGroup { partition, n };
+            for (partition, class, value) in steps {
+                let group = ReplicaGroup { partition, class };
                 match value {
                     Some(value) => prop_assert_eq!(ours.insert(group, value), model.insert(group, value)),
                     None => prop_assert_eq!(ours.remove(group), model.remove(&group)),

@@ -30,8 +30,8 @@ pub struct StoreIdentity {
 pub(super) fn put_identity(batch: &mut WriteBatch, identity: &StoreIdentity, layout: &GroupLayout) {
     let StoreIdentity { directory, generation, actor: _ } = *identity;
     let partitions = layout.partitions();
-    let n = layout.n();
-    let bucket_n = layout.bucket_n().clone();
-    let body = IdentityBody { directory, generation, partitions, n, bucket_n };
+    let class = layout.class();
+    let bucket_classes = layout.bucket_classes().clone();
+    let body = IdentityBody { directory, generation, partitions, class, bucket_classes };
     batch.put(ColumnFamily::Meta, IDENTITY, format::encode_record(ColumnFamily::Meta, IDENTITY, &body));
 }

@@ -171,10 +171,10 @@ impl Inspection {
     }
 
     fn identify(&mut self, body: IdentityBody) {
-        let IdentityBody { directory, generation, partitions, n, bucket_n } = body;
+        let IdentityBody { directory, generation, partitions, class, bucket_classes } = body;
         self.identity = Some((directory, generation));
         self.partitions = Some(partitions);
-        self.layout = GroupLayout::new(partitions, n, bucket_n);
+        self.layout = GroupLayout::new(partitions, class, bucket_classes);
     }
 
     fn inspect_clocks(

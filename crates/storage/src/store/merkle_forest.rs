@@ -239,7 +239,7 @@ impl MerkleForest {
 
     /// The buckets whose keys may belong to a replica group, in order.
     pub(super) fn buckets_of(&self, group: ReplicaGroup) -> impl Iterator<Item = BucketId> {
-        self.buckets.iter().copied().filter(move |&bucket| self.layout.n_of(bucket) == group.n)
+        self.buckets.iter().copied().filter(move |&bucket| self.layout.class_of(bucket) == group.class)
     }
 
     /// The interval of the Merkle leaf that contains a key.

@@ -42,9 +42,9 @@ pub struct StoreOptions {
     /// The number of partitions of the ring: a power of two up to 65,536, fixed when the cluster is
     /// bootstrapped.
     pub partitions: u32,
-    /// The default replication factor, which [`Store::set_bucket_n`](super::Store::set_bucket_n) overrides
+    /// The default replication class, which [`Store::set_classes`](super::Store::set_classes) overrides
     /// for individual buckets. It is fixed like `partitions`.
-    pub n: u8,
+    pub class: u8,
     /// The cluster's key for the hashes in Merkle trees.
     pub tree_key: TreeKey,
     /// The seed of the ids that this store generates. It must differ at every open: a data directory and its
@@ -70,13 +70,13 @@ pub struct StoreOptions {
 }
 
 impl StoreOptions {
-    /// Creates options with 256 partitions, a replication factor of 3, a key cache of 16 MiB, 96 MiB of Merkle
+    /// Creates options with 256 partitions, the replication class 3, a key cache of 16 MiB, 96 MiB of Merkle
     /// history, and 256 MiB of hints per unreachable primary.
     #[must_use]
     pub const fn new(tree_key: TreeKey, seed: u64, first_generation: u64) -> Self {
         Self {
             partitions: 256,
-            n: 3,
+            class: 3,
 
             tree_key,
             seed,
@@ -163,11 +163,12 @@ fn open_with(
     let stored_layout = StoredLayout::of(&**engine)?;
     // Records stay in the replica groups for which they were written. A directory that has just lost all its
     // records needs those groups too, to mark them as damaged.
-    let (n, bucket_n) = match stored.as_ref().filter(|_| stored_layout.has_records || !losses.is_empty()) {
-        Some(stored) => (stored.n, stored.bucket_n.clone()),
-        None => (options.n, BTreeMap::new()),
-    };
-    let layout = GroupLayout::new(options.partitions, n, bucket_n)
+    let (class, bucket_classes) =
+        match stored.as_ref().filter(|_| stored_layout.has_records || !losses.is_empty()) {
+            Some(stored) => (stored.class, stored.bucket_classes.clone()),
+            None => (options.class, BTreeMap::new()),
+        };
+    let layout = GroupLayout::new(options.partitions, class, bucket_classes)
         .ok_or(StoreOpenError::InvalidPartitionCount { configured: options.partitions })?;
     let differs =
         |stored: &&IdentityBody| stored_layout.has_records && stored.partitions != options.partitions;

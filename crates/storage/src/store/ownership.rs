@@ -12,7 +12,7 @@ use super::{Store, WriteError, metadata};
 use crate::engine::{Commit, ReadError, WriteBatch};
 use crate::key::{BucketId, StoreKey};
 
-use chinwag_merkle::ReplicaGroup;
+use chinwag_merkle::{ReplicaGroup, ReplicationClass};
 use chinwag_safety::without_rule;
 
 /// The name of the metadata record that lists the synced replica groups.
@@ -97,26 +97,34 @@ impl Store {
         Ok(DroppedPage { keys: page.states.len() as u64, bytes: page.bytes(), next: page.next, commit })
     }
 
-    /// Sets the replication factors of the buckets that override the cluster's default. A bucket that has a
-    /// record keeps its current factor.
+    /// Sets the default replication class, and the classes of the buckets that override it. A bucket that has a
+    /// record keeps its current class.
     ///
     /// # Errors
     /// See [`WriteError`].
-    pub fn set_bucket_n(&self, mut bucket_n: BTreeMap<BucketId, u8>) -> Result<(), WriteError> {
+    pub fn set_classes(
+        &self,
+        mut default: ReplicationClass,
+        mut bucket_classes: BTreeMap<BucketId, ReplicationClass>,
+    ) -> Result<(), WriteError> {
         let mut inner = self.lock();
-        if *inner.forest.layout().bucket_n() != bucket_n {
+        let layout = inner.forest.layout();
+        if layout.class() != default && self.stored_layout()?.has_records {
+            default = layout.class();
+        }
+        if (layout.class(), layout.bucket_classes()) != (default, &bucket_classes) {
             self.admit_metadata()?;
-            let current = inner.forest.layout().bucket_n();
-            for bucket in BTreeSet::from_iter(current.keys().chain(bucket_n.keys()).copied()) {
-                if current.get(&bucket) == bucket_n.get(&bucket) || !inner.has_records_of(bucket)? {
+            let current = inner.forest.layout().bucket_classes();
+            for bucket in BTreeSet::from_iter(current.keys().chain(bucket_classes.keys()).copied()) {
+                if current.get(&bucket) == bucket_classes.get(&bucket) || !inner.has_records_of(bucket)? {
                     continue;
                 }
                 match current.get(&bucket) {
-                    Some(&n) => bucket_n.insert(bucket, n),
-                    None => bucket_n.remove(&bucket),
+                    Some(&class) => bucket_classes.insert(bucket, class),
+                    None => bucket_classes.remove(&bucket),
                 };
             }
-            inner.forest.layout_mut().set_bucket_n(bucket_n);
+            inner.forest.layout_mut().set_classes(default, bucket_classes);
             let mut batch = WriteBatch::default();
             put_identity(&mut batch, &inner.identity, inner.forest.layout());
             drop(self.engine.commit(batch));

@@ -164,7 +164,7 @@ impl StoreState {
                 keys.overlaps(&KeyRange { from, to: format::after_position(bucket, interval.last()) })
             })
         };
-        layout.groups().filter(|group| group.n == layout.n_of(bucket)).filter(is_affected).collect()
+        layout.groups().filter(|group| group.class == layout.class_of(bucket)).filter(is_affected).collect()
     }
 
     fn withdraw_claims(&mut self, plan: &RecoveryPlan) {

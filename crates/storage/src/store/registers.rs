@@ -246,12 +246,12 @@ impl RegisterStore {
     /// See [`ReadError`].
     pub fn group_after(&self, previous: Option<ReplicaGroup>) -> Result<Option<ReplicaGroup>, ReadError> {
         let from = previous.map_or([0; 3], |group| {
-            RegisterKey::prefix(ReplicaGroup { n: group.n.saturating_add(1), ..group })
+            RegisterKey::prefix(ReplicaGroup { class: group.class.saturating_add(1), ..group })
         });
         let first = self.engine.scan(ColumnFamily::Registers, &from, None, 1)?.pop();
         Ok(first.and_then(|(raw_key, _)| {
-            let &[high, low, n] = raw_key.first_chunk()?;
-            (n < u8::MAX).then_some(ReplicaGroup { partition: u16::from_be_bytes([high, low]), n })
+            let &[high, low, class] = raw_key.first_chunk()?;
+            (class < u8::MAX).then_some(ReplicaGroup { partition: u16::from_be_bytes([high, low]), class })
         }))
     }
 
@@ -316,8 +316,8 @@ impl RegisterStore {
         group: ReplicaGroup,
         after: Option<Bytes>,
     ) -> Result<(RecordPage, Option<Bytes>), ReadError> {
-        let [gc_watermark, end] =
-            [group.n, group.n.saturating_add(1)].map(|n| RegisterKey::prefix(ReplicaGroup { n, ..group }));
+        let [gc_watermark, end] = [group.class, group.class.saturating_add(1)]
+            .map(|class| RegisterKey::prefix(ReplicaGroup { class, ..group }));
         let from = format::successor(&after.unwrap_or_default().max(Bytes::copy_from_slice(&gc_watermark)));
         let page = self.engine.scan_page(family, &from, Some(&end), PAGE)?;
         let next = page.last_examined(PAGE).cloned();
@@ -331,9 +331,9 @@ mod tests {
     use crate::{BucketId, DiskEngine, DiskOptions, MemoryEngine, StoreKey, StoreOptions, TreeKey};
 
     const GROUPS: [ReplicaGroup; 3] = [
-        ReplicaGroup { partition: 1, n: 3 },
-        ReplicaGroup { partition: 1, n: 4 },
-        ReplicaGroup { partition: u16::MAX, n: 3 },
+        ReplicaGroup { partition: 1, class: 3 },
+        ReplicaGroup { partition: 1, class: 4 },
+        ReplicaGroup { partition: u16::MAX, class: 3 },
     ];
 
     fn key(group: ReplicaGroup, number: u64) -> RegisterKey {

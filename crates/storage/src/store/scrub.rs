@@ -36,7 +36,7 @@ pub(super) struct LeafMaintenance {
     stats: ScrubStats,
 }
 
-const FIRST_LEAF: (ReplicaGroup, u128) = (ReplicaGroup { partition: 0, n: 0 }, 0);
+const FIRST_LEAF: (ReplicaGroup, u128) = (ReplicaGroup { partition: 0, class: 0 }, 0);
 
 impl Store {
     /// True if some Merkle leaves must be [rebuilt](Self::rebuild_dirty_leaves) after a crash or a loss.
@@ -155,14 +155,14 @@ impl StoreState {
             self.leaves.scrub = Some(scan);
             return stepped.map(drop);
         };
-        let group @ ReplicaGroup { partition, n } = scan.range.group;
+        let group @ ReplicaGroup { partition, class } = scan.range.group;
         if self.refine_leaves(&scan.range, &entries).contains(&Some(RefineOutcome::Drifted)) {
             self.leaves.stats.mismatched += 1;
-            tracing::error!(partition, n, "Merkle leaf did not match the stored records; rebuilt it");
+            tracing::error!(partition, class, "Merkle leaf did not match the stored records; rebuilt it");
         }
         self.leaves.scrub = self.begin_scrub_at(match scan.range.positions.end().checked_add(1) {
             Some(position) => (group, position),
-            None => (ReplicaGroup { partition, n: n.saturating_add(1) }, 0),
+            None => (ReplicaGroup { partition, class: class.saturating_add(1) }, 0),
         });
         let LeafMaintenance { scrub: next_scan, stats, .. } = &mut self.leaves;
         stats.leaves += 1;

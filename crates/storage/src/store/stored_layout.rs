@@ -7,10 +7,12 @@ use std::collections::BTreeSet;
 
 use super::Store;
 use super::replica::StoreState;
-use crate::engine::{ColumnFamily, Engine, ReadError};
+use super::scan::PAGE;
+use crate::engine::{ColumnFamily, Engine, ReadError, ScanLimit};
 use crate::format;
 use crate::key::BucketId;
 use bytes::Bytes;
+use chinwag_merkle::ReplicaGroup;
 
 /// The settings that can no longer change, because a data directory has records that were written under them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -30,6 +32,37 @@ impl Store {
     /// See [`ReadError`].
     pub fn stored_layout(&self) -> Result<StoredLayout, ReadError> {
         StoredLayout::of(&*self.engine)
+    }
+
+    /// Returns the first partition after `previous`, or the very first one, in which `bucket` may have a key.
+    ///
+    /// # Errors
+    /// See [`ReadError`].
+    pub fn next_occupied_partition(
+        &self,
+        bucket: BucketId,
+        previous: Option<u16>,
+    ) -> Result<Option<u16>, ReadError> {
+        let inner = self.lock();
+        let layout = inner.forest.layout();
+        let Some(first) = previous.map_or(Some(0), |previous| previous.checked_add(1)) else {
+            return Ok(None);
+        };
+        let group = ReplicaGroup { partition: first, class: layout.class_of(bucket) };
+        let Some(interval) = layout.interval_of(group) else { return Ok(None) };
+        let from = format::position_bound(bucket, interval.first());
+        let to = format::after_position(bucket, u128::MAX);
+        let page = self.engine.scan_page(
+            ColumnFamily::Keys,
+            &from,
+            to.as_deref(),
+            ScanLimit { records: 1, ..PAGE },
+        )?;
+        // The page may end among deleted records.
+        let found = page.records.first().map(|(raw_key, _)| raw_key).or(page.next.as_ref());
+        Ok(found.map(|raw_key| {
+            format::parse_state_key(raw_key).map_or(first, |key| layout.group_of(&key).partition)
+        }))
     }
 }
 

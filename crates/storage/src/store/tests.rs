@@ -115,7 +115,7 @@ fn key(name: &'static str) -> StoreKey {
 
 /// The replica group of `partition` with the default replication factor.
 const fn group(partition: u16) -> ReplicaGroup {
-    ReplicaGroup { partition, n: 3 }
+    ReplicaGroup { partition, class: 3 }
 }
 
 /// An arbitrary wall time, in milliseconds since 1970.

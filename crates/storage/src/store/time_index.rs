@@ -138,7 +138,7 @@ impl Section {
         let mut prefix = Vec::new();
         prefix.put_u32(BucketId::RESERVED.0);
         prefix.put_u16(self.group.partition);
-        prefix.put_u8(self.group.n);
+        prefix.put_u8(self.group.class);
         prefix.put_u8(self.kind as u8);
         prefix.put_u32(self.bucket.0);
         prefix.put_u64(time_ms);
@@ -170,7 +170,8 @@ pub(super) struct TimeEntry {
 impl TimeEntry {
     fn parse(mut raw_key: Bytes) -> Option<Self> {
         let _reserved_id = raw_key.try_get_u32().ok()?;
-        let group = ReplicaGroup { partition: raw_key.try_get_u16().ok()?, n: raw_key.try_get_u8().ok()? };
+        let group =
+            ReplicaGroup { partition: raw_key.try_get_u16().ok()?, class: raw_key.try_get_u8().ok()? };
         let kind = *EntryKind::ALL.get(usize::from(raw_key.try_get_u8().ok()?))?;
         let bucket = BucketId(raw_key.try_get_u32().ok()?);
         let time_ms = raw_key.try_get_u64().ok()?;

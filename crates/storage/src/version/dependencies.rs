@@ -230,7 +230,7 @@ mod tests {
         let dot = (0..3u16, 0..3u64, 1..8u64);
         prop::collection::vec(
             dot.prop_map(|(partition, actor, seq)| {
-                (ReplicaGroup { partition, n: 3 }, Dot::new(Actor(actor), seq))
+                (ReplicaGroup { partition, class: 3 }, Dot::new(Actor(actor), seq))
             }),
             0..40,
         )
@@ -277,7 +277,7 @@ mod tests {
 
     #[test]
     fn encoding_is_stable() {
-        let group = ReplicaGroup { partition: 9, n: 3 };
+        let group = ReplicaGroup { partition: 9, class: 3 };
         let dependencies =
             Dependencies { epoch: 2, ..dependencies(&[5, 7].map(|seq| (group, Dot::new(Actor(4), seq)))) };
         assert_eq!(dependencies.encode()[..], [2, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 4, 1, 9, 3, 1, 1, 0, 5, 2]);

@@ -158,7 +158,7 @@ pub(super) struct NodeSettings {
     /// [default: md5]
     #[arg(long, env = "CHINWAG_PARTITIONER", help_heading = "Ring", hide_short_help = true)]
     partitioner: Option<String>,
-    /// Replication factor, from 1 to 15; must be the same on all nodes [default: 3]
+    /// Replication factor of a new cluster, from 1 to 15; `bucket set` changes it later [default: 3]
     #[arg(long, env = "CHINWAG_N")]
     n: Option<u8>,
     /// Kind of the `default` bucket, as in `chinwag bucket create`; applies only when this node bootstraps the

@@ -1,13 +1,13 @@
 //! The two halves of a backup, restore or copy: reading a partition, and writing keys to a bucket.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_membership::{ClusterParameters, PartitionId};
 use chinwag_protocol::bulk::{
-    Bucket, BucketCatalog, BucketRef, BulkRequest, BulkResponse, ExportPage, ExportRequest, ExportedData,
-    ExportedKey, ImportRequest,
+    Bucket, BucketCatalog, BucketRef, BulkRequest, BulkResponse, EmptyPartitions, ExportPage, ExportRequest,
+    ExportedData, ExportedKey, ImportRequest,
 };
 use chinwag_protocol::wire::{Consistency, ErrorResponse, Request, Response};
 use tokio::time::{Instant, sleep};
@@ -35,6 +35,22 @@ impl Client {
     /// Returns true if `bucket` was deleted, even if another bucket has its name now.
     pub(super) async fn is_deleted(&self, bucket: &Bucket) -> Result<bool, RequestError> {
         Ok(self.catalog().await?.bucket(&bucket.name).map(BucketRef::from) != Some(bucket.into()))
+    }
+
+    /// Returns the partitions of `bucket` that may have records, and the other partitions that are degraded.
+    pub(super) async fn partitions_to_export(
+        &self,
+        catalog: &BucketCatalog,
+        bucket: &Bucket,
+    ) -> [BTreeSet<u16>; 2] {
+        let request = BulkRequest::FindEmpty { bucket: bucket.into(), consistency: self.consistency };
+        let empty = match self.send_bulk(request, Duration::ZERO).await {
+            Ok(Response::Bulk(BulkResponse::Empty(empty))) => empty,
+            // The exports of the partitions report a lasting problem.
+            Ok(_) | Err(_) => EmptyPartitions::default(),
+        };
+        let all = catalog.parameters.partitions.iter().map(|partition| partition.0);
+        [all.filter(|partition| !empty.all.contains(partition)).collect(), empty.degraded]
     }
 
     async fn request_catalog(
@@ -149,8 +165,9 @@ pub(super) async fn check_target(
     }
     let mut has_tombstones = false;
     let mut has_retained_deletes = false;
-    for partition in catalog.parameters.partitions.iter() {
-        let mut export = PartitionExport::new(client, target, partition.0);
+    let [partitions, _] = client.partitions_to_export(catalog, target).await;
+    for partition in partitions {
+        let mut export = PartitionExport::new(client, target, partition);
         while let Some(page) = export.next_complete_page().await? {
             if page.keys.iter().any(ExportedKey::has_value) {
                 return Err(TransferError::NotEmpty(name));

@@ -62,8 +62,11 @@ export function showCluster(status, members) {
   const states = new Map(members.map(({ name, state }) => [name, state]));
   $("about").textContent = `cluster ${status.cluster ?? "not yet formed"}, epoch ${status.epoch}, reported by ${status.node}`;
   $("rebalance").hidden = !status.moving;
-  $("streamed").textContent = `${count(status.moved)} of ${count(status.moving)} partitions streamed`;
-  Object.assign($("progress"), { max: status.moving || 1, value: status.moved });
+  const left = status.moving - status.moved;
+  // A partition no longer counts as moving once it has arrived.
+  const max = status.moving ? Math.max($("progress").max, status.moving) : 1;
+  $("streamed").textContent = `${count(left)} partitions left to stream`;
+  Object.assign($("progress"), { max, value: max - left });
   fillTable("nodes", status.members.map((member) => nodeRow(member, states)), "no nodes");
   fillTable("staleness", status.staleness.map(stalenessRow), "no reads yet");
 }

@@ -105,7 +105,7 @@ impl Membership {
             StreamRequest::Compare { parameters_digest, .. }
             | StreamRequest::Fetch { parameters_digest, .. }
             | StreamRequest::Ping { parameters_digest, .. }
-                if parameters_digest != self.parameters_digest =>
+                if !self.compatible_digests.contains(&parameters_digest) =>
             {
                 return Err(WireError::ParameterMismatch);
             }

@@ -34,7 +34,7 @@ fn run(node: &mut SingleNode, span: Duration) -> Vec<SentFetch> {
             _ => node.fail(exchange),
         },
         SwimOutput::Datagram { to, bytes } => {
-            let message = Datagram::decode(&bytes, node.parameters_digest()).unwrap().message;
+            let message = Datagram::decode(&bytes, &[node.parameters_digest()]).unwrap().message;
             if let Message::Ping { seq, .. } = message {
                 node.receive(node.index_of(to), Message::Ack { seq }, &[]);
             }

@@ -97,7 +97,7 @@ fn ack_carries_refutation_that_sender_missed() {
     });
     let ack = sent.iter().find_map(|output| match output {
         SwimOutput::Datagram { to, bytes } if *to == from => {
-            Some(Datagram::decode(bytes, parameters_digest).unwrap())
+            Some(Datagram::decode(bytes, &[parameters_digest]).unwrap())
         }
         _ => None,
     });

@@ -24,7 +24,7 @@ enum ProbeOutput {
 fn probe_output(node: &SingleNode, output: SwimOutput) -> Option<ProbeOutput> {
     match output {
         SwimOutput::Datagram { to, bytes } => {
-            let message = Datagram::decode(&bytes, node.parameters_digest()).unwrap().message;
+            let message = Datagram::decode(&bytes, &[node.parameters_digest()]).unwrap().message;
             (message != Message::Gossip).then(|| ProbeOutput::Datagram(node.index_of(to), message))
         }
         SwimOutput::Open { exchange, bytes, .. } => match StreamRequest::decode(&bytes).unwrap() {
@@ -188,7 +188,7 @@ fn removed_node_that_still_probes_learns_it_has_left() {
         while node.membership.poll().is_some() {}
         node.receive(3, Message::Ping { seq: PEER_SEQ, target: node.membership.id().into() }, &[]);
         let Some(SwimOutput::Datagram { bytes, .. }) = node.membership.poll() else { panic!("no answer") };
-        let updates = Datagram::decode(&bytes, node.parameters_digest()).unwrap().updates;
+        let updates = Datagram::decode(&bytes, &[node.parameters_digest()]).unwrap().updates;
         assert!(updates.contains(&Update { claim: ClaimedState::Left, ..down }), "{updates:?}");
     }
 }
@@ -205,7 +205,7 @@ fn a_node_that_suspects_an_earlier_generation_is_told_of_the_current_one() {
         while node.membership.poll().is_some() {}
         node.receive(3, Message::Ping { seq: PEER_SEQ, target: node.membership.id().into() }, &[suspicion]);
         let Some(SwimOutput::Datagram { bytes, .. }) = node.membership.poll() else { panic!("no response") };
-        let updates = Datagram::decode(&bytes, node.parameters_digest()).unwrap().updates;
+        let updates = Datagram::decode(&bytes, &[node.parameters_digest()]).unwrap().updates;
         let is_current = |update: &Update| {
             update.subject == earlier.subject && update.record_version > earlier.record_version
         };

@@ -39,7 +39,7 @@ fn gossip(node: &mut SingleNode, span: Duration) -> Vec<Update> {
     node.run(span, |node, output| match output {
         SwimOutput::Datagram { to, bytes } => {
             let Datagram { message, updates, .. } =
-                Datagram::decode(&bytes, node.parameters_digest()).unwrap();
+                Datagram::decode(&bytes, &[node.parameters_digest()]).unwrap();
             gossip.extend(updates);
             if let Message::Ping { seq, .. } = message {
                 node.receive(node.index_of(to), Message::Ack { seq }, &[]);
@@ -222,7 +222,7 @@ fn count_push_pulls(node: &mut SingleNode, span: Duration) -> usize {
         }
         SwimOutput::Datagram { to, bytes } => {
             if let Message::Ping { seq, .. } =
-                Datagram::decode(&bytes, node.parameters_digest()).unwrap().message
+                Datagram::decode(&bytes, &[node.parameters_digest()]).unwrap().message
             {
                 node.receive(node.index_of(to), Message::Ack { seq }, &[]);
             }

@@ -106,7 +106,7 @@ fn datagram_is_filled_up_to_size_limit() {
     let pushed = (0..100).take_while(|_| writer.push(&greatest)).count();
     let bytes = writer.finish();
     assert!(bytes.len() <= DATAGRAM_BYTES_MAX && bytes.len() + UPDATE_BYTES_MAX > DATAGRAM_BYTES_MAX);
-    assert_eq!(Datagram::decode(&bytes, PARAMETERS_DIGEST).unwrap().updates.len(), pushed);
+    assert_eq!(Datagram::decode(&bytes, &[PARAMETERS_DIGEST]).unwrap().updates.len(), pushed);
 }
 
 #[test]
@@ -114,12 +114,12 @@ fn out_of_range_counters_are_rejected() {
     let mut writer = DatagramWriter::new(PARAMETERS_DIGEST, NodeId(5), Message::Gossip);
     assert!(writer.push(&update(1, 0, ClaimedState::Alive)));
     let bytes = writer.finish();
-    assert!(Datagram::decode(&bytes, PARAMETERS_DIGEST).is_ok());
+    assert!(Datagram::decode(&bytes, &[PARAMETERS_DIGEST]).is_ok());
     // Counting from the end, the incarnation is byte 2, the revision byte 11, and the generation byte 12.
     for counter in [2, 12] {
         let at = bytes.len() - counter;
         let forged = [&bytes[..at], &encode(&u64::MAX), &bytes[at + 1..]].concat();
-        let error = Datagram::decode(&forged, PARAMETERS_DIGEST).unwrap_err();
+        let error = Datagram::decode(&forged, &[PARAMETERS_DIGEST]).unwrap_err();
         assert!(matches!(error, WireError::OutOfRange(_)), "{error}");
     }
 }
@@ -127,13 +127,13 @@ fn out_of_range_counters_are_rejected() {
 #[test]
 fn wrong_version_parameters_and_length_give_distinct_errors() {
     let bytes = DatagramWriter::new(PARAMETERS_DIGEST, NodeId(5), Message::Gossip).finish();
-    assert_eq!(Datagram::decode(&bytes, !PARAMETERS_DIGEST), Err(WireError::ParameterMismatch));
+    assert_eq!(Datagram::decode(&bytes, &[!PARAMETERS_DIGEST]), Err(WireError::ParameterMismatch));
     assert_eq!(
-        Datagram::decode(&[&[9], &bytes[1..]].concat(), PARAMETERS_DIGEST),
+        Datagram::decode(&[&[9], &bytes[1..]].concat(), &[PARAMETERS_DIGEST]),
         Err(WireError::Version(9))
     );
-    assert_eq!(Datagram::decode(&[1; 1_101], PARAMETERS_DIGEST), Err(WireError::TooLong(1_101)));
-    assert!(matches!(Datagram::decode(&[], PARAMETERS_DIGEST), Err(WireError::Malformed(_))));
+    assert_eq!(Datagram::decode(&[1; 1_101], &[PARAMETERS_DIGEST]), Err(WireError::TooLong(1_101)));
+    assert!(matches!(Datagram::decode(&[], &[PARAMETERS_DIGEST]), Err(WireError::Malformed(_))));
     let long = vec![WIRE_VERSION; EXCHANGE_BYTES_MAX + 1];
     assert_eq!(StreamRequest::decode(&long), Err(WireError::TooLong(EXCHANGE_BYTES_MAX + 1)));
 }
@@ -182,7 +182,7 @@ proptest! {
         let message = Message::IndirectPing { seq: ProbeNumber(seq), target: NodeId(from) };
         let mut writer = DatagramWriter::new(PARAMETERS_DIGEST, NodeId(from), message);
         prop_assert!(updates.iter().all(|update| writer.push(update)));
-        let read = Datagram::decode(&writer.finish(), PARAMETERS_DIGEST);
+        let read = Datagram::decode(&writer.finish(), &[PARAMETERS_DIGEST]);
         prop_assert_eq!(read, Ok(Datagram { from: NodeId(from), message, updates }));
     }
 
@@ -201,7 +201,7 @@ proptest! {
     #[test]
     fn arbitrary_bytes_never_panic(mut bytes in vec(any::<u8>(), 0..400)) {
         for _ in 0..2 {
-            let results = (Datagram::decode(&bytes, PARAMETERS_DIGEST), StreamRequest::decode(&bytes), StreamResponse::decode(&bytes));
+            let results = (Datagram::decode(&bytes, &[PARAMETERS_DIGEST]), StreamRequest::decode(&bytes), StreamResponse::decode(&bytes));
             drop(results);
             // Repeat with a valid prefix, to get past the version and digest checks.
             bytes.splice(0..0, [WIRE_VERSION].into_iter().chain(short_digest(PARAMETERS_DIGEST)));

@@ -1,7 +1,7 @@
 //! Applies a new configuration to the data directory, and checks that the directory is compatible with it.
 
-use chinwag_membership::NodeId;
-use chinwag_storage::{ReadError, Store, WriteError};
+use chinwag_membership::{NodeId, ReplicationFactor};
+use chinwag_storage::{ReadError, Store, StoredLayout, WriteError};
 use chinwag_topology::{ClusterConfiguration, ClusterVersion, VoterState};
 
 use crate::buckets::{Bucket, DEFAULT, bucket_id, has_settings};
@@ -37,13 +37,20 @@ pub(crate) fn persist_configuration(
     if !after.members().is_empty() {
         // The records of a deleted bucket stay in their replica groups until they are removed.
         let buckets = after.buckets().iter().chain(after.deleted_buckets());
-        store.set_bucket_n(
-            buckets.filter_map(|bucket| Some((bucket_id(bucket), bucket.n?.get()))).collect(),
+        store.set_classes(
+            after.default_class(),
+            buckets
+                .filter(|bucket| bucket.n.is_some())
+                .map(|bucket| (bucket_id(bucket), bucket.class(after.parameters())))
+                .collect(),
         )?;
         store.set_deleted_buckets(after.deleted_buckets().iter().map(bucket_id).collect());
         store.set_delete_retentions(
             after.buckets().iter().map(|bucket| (bucket_id(bucket), bucket.delete_retention)),
         );
+    }
+    if after.parameters() != before.parameters() {
+        drop(store.put_metadata(metadata::CLUSTER_PARAMETERS, &metadata::encode(after.parameters()))?);
     }
     store.keep_repeated_attempts(after.version() < ClusterVersion::V0_4);
     // A replica group that had no registers had no votes to lose.
@@ -71,6 +78,8 @@ pub(crate) enum BucketCheckError {
          cluster"
     )]
     ForeignRegisters,
+    #[error("this node has n = {own}, but the cluster was created with {cluster}")]
+    DefaultClass { own: ReplicationFactor, cluster: ReplicationFactor },
     #[error(
         "the data directory contains keys of bucket `{name}` ({stored}), but the cluster has no bucket with \
          that name and those settings"
@@ -87,8 +96,11 @@ impl BucketCheckError {
     pub(crate) fn hint(&self) -> Option<String> {
         let hint = match self {
             Self::ForeignRegisters | Self::StoredKeys { .. } => "use a different data directory",
+            Self::DefaultClass { cluster, .. } => &format!(
+                "start the node with --n {cluster}, and use a new data directory if the current one contains keys"
+            ),
             Self::Settings { name, .. } => &format!(
-                "a bucket's kind and n cannot change; remove [buckets.{name}]{} from this node's settings",
+                "a bucket's kind cannot change; remove [buckets.{name}]{} from this node's settings",
                 if name == DEFAULT { " and --kind" } else { "" }
             ),
             Self::Read(_) => return None,
@@ -97,8 +109,8 @@ impl BucketCheckError {
     }
 }
 
-/// Fails if a bucket of the cluster has a different kind or N than this node's settings or stored keys
-/// require, or if the data directory holds registers of another cluster.
+/// Fails if a bucket of the cluster has another kind than this node's settings, or another kind or replication class
+/// than its stored keys, or if the data directory holds registers of another cluster.
 pub(crate) fn check_buckets(
     config: &Config,
     store: &Store,
@@ -108,7 +120,7 @@ pub(crate) fn check_buckets(
     if after.members().is_empty() {
         return Ok(());
     }
-    let n = config.parameters.n;
+    let n = after.default_replication_factor();
     let written = buckets_of(before);
     let buckets = buckets_of(after);
     let describe = |bucket: &Bucket| format!("kind {} and n {}", bucket.kind, bucket.replication_factor(n));
@@ -116,14 +128,19 @@ pub(crate) fn check_buckets(
     if !is_continuation && before.id().epoch() > 0 && !store.registers().groups()?.is_empty() {
         return Err(BucketCheckError::ForeignRegisters);
     }
-    let with_keys = store.stored_layout()?.buckets_in_use;
+    let StoredLayout { has_records, buckets_in_use: with_keys } = store.stored_layout()?;
+    let [own, cluster] = [before, after].map(|configuration| configuration.parameters().n);
+    // Nodes of release 0.3 ignore the gossip of a node that was started with another replication factor.
+    if own != cluster && (has_records || after.version() < ClusterVersion::V0_4) {
+        return Err(BucketCheckError::DefaultClass { own, cluster });
+    }
     for stored in
         with_keys.iter().filter_map(|&it| written.by_id(it)).filter(|_| !before.members().is_empty())
     {
-        if buckets
-            .by_id(bucket_id(stored))
-            .is_none_or(|current| current.immutable_settings(n) != stored.immutable_settings(n))
-        {
+        if buckets.by_id(bucket_id(stored)).is_none_or(|current| {
+            current.kind != stored.kind
+                || current.class(after.parameters()) != stored.class(before.parameters())
+        }) {
             return Err(BucketCheckError::StoredKeys { name: stored.name.clone(), stored: describe(stored) });
         }
     }
@@ -133,10 +150,7 @@ pub(crate) fn check_buckets(
         match buckets.by_name(&configured.name) {
             Some(current) if has_settings(current, configured) => {}
             // The settings may describe a deleted bucket whose name was reused.
-            Some(current)
-                if current.lifecycle.incarnation == 0
-                    && current.immutable_settings(n) != configured.immutable_settings(n) =>
-            {
+            Some(current) if current.lifecycle.incarnation == 0 && current.kind != configured.kind => {
                 return Err(BucketCheckError::Settings {
                     name: configured.name.clone(),
                     cluster: describe(current),

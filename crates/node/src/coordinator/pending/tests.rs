@@ -100,7 +100,7 @@ impl Fixture {
     }
 
     fn put(needed: usize) -> Self {
-        Self::put_with(|view| view.placement(GROUP).write_quorums(needed))
+        Self::put_with(|view| view.configuration.write_requirement(GROUP, &QuorumRule::Count(needed)))
     }
 
     fn put_with(requirement: impl Fn(&ClusterView) -> QuorumRequirement) -> Self {
@@ -456,7 +456,10 @@ proptest! {
 fn put_tries_fallbacks_without_waiting_for_replicas_that_do_not_count() {
     let mut put = Fixture::put_with(|view| {
         let local = Quorum { replicas: view.primaries(GROUP).take(2).collect(), needed: 2 };
-        QuorumRequirement::from_iter([local, view.placement(GROUP).read_quorum(0)])
+        QuorumRequirement::from_iter([
+            local,
+            view.configuration.read_requirement(GROUP, &QuorumRule::Count(0)).quorums()[0].clone(),
+        ])
     });
     put.respond(0, Ok(ReplicaResponse::Stored));
     put.respond(1, Err("the disk failed"));

@@ -6,7 +6,7 @@ const GROUPS: [ReplicaGroup; 3] = [group(0), group(1), group(2)];
 const DOT: Dot = Dot::new(Actor(7), 5);
 
 const fn group(partition: u16) -> ReplicaGroup {
-    ReplicaGroup { partition, n: 3 }
+    ReplicaGroup { partition, class: 3 }
 }
 
 fn session_read(guarantees: Guarantees) -> SessionRead {

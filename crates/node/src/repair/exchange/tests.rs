@@ -22,7 +22,7 @@ use crate::environment::WallClock;
 use crate::repair::stream::InboundFrames;
 use crate::replica::hlc::HybridLogicalClock;
 
-const GROUP: ReplicaGroup = ReplicaGroup { partition: 0, n: 3 };
+const GROUP: ReplicaGroup = ReplicaGroup { partition: 0, class: 3 };
 
 #[derive(Debug)]
 struct FixedClock;
@@ -77,11 +77,17 @@ async fn run_exchange(a: &ExchangeContext, b: &ExchangeContext) -> Result<Exchan
     let (to_b, from_a) = frame_queue(true);
     let (to_a, from_b) = frame_queue(true);
     let (opened, served) = tokio::join!(
-        a.initiate(b.me, opening, ExchangeStream::new(&a.bandwidth, frames_of(from_b), to_b), None, |_| {}),
+        a.initiate(
+            b.me,
+            opening,
+            ExchangeStream::new(&a.bandwidth, frames_of(from_b), to_b),
+            ExchangeScope::Differences,
+            |_| false
+        ),
         b.respond(
             codec::decode(&message).unwrap(),
             ExchangeStream::new(&b.bandwidth, frames_of(from_a), to_a),
-            |_, _, _, _| true
+            |_, _, _, _| Some(false)
         ),
     );
     served?;
@@ -233,7 +239,7 @@ async fn protocol_error_is_distinguished_from_a_closed_stream() {
         b.respond(
             codec::decode(&opening).unwrap(),
             ExchangeStream::new(&b.bandwidth, frames_of(nothing), writer),
-            |_, _, _, _| true,
+            |_, _, _, _| Some(false),
         )
         .await
         .unwrap_err()

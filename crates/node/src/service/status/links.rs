@@ -6,20 +6,24 @@ use std::time::Duration;
 use chinwag_membership::NodeId;
 use chinwag_protocol::admin::{ClusterLinks, LinkState, LinkStatus};
 use chinwag_safety::without_rule;
+use chinwag_topology::ClusterVersion;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::{NodeService, StatusSnapshot};
-use crate::cluster::links::LinkReport;
+use crate::cluster::links::{LinkCheck, LinkReport};
 
 /// The timeout for a member's report, which includes the member's probes.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A cluster of this size probes its links for every status, because that takes only a few hundred packets.
+const ALWAYS_PROBED_NODES_MAX: usize = 5;
 /// The most links that one warning names.
 const NAMED_LINKS_MAX: usize = 6;
 
 /// The links of the nodes that have reported them.
 pub(super) struct LinkReports {
     reports: BTreeMap<NodeId, LinkReport>,
+    pub(super) check: LinkCheck,
 }
 
 impl LinkReports {
@@ -37,21 +41,29 @@ impl NodeService {
     pub(in crate::service) async fn cluster_links(&self) -> ClusterLinks {
         let view = self.peers.view();
         let members = || view.configuration.current_members();
-        let reports = self.collect_links(members().filter(|&node| view.is_reachable(node)).collect()).await;
+        let reports = self
+            .collect_links(
+                members().filter(|&node| view.is_reachable(node)).collect(),
+                LinkCheck::LastMeasured,
+            )
+            .await;
         let row = |from| {
             members().filter(|&to| to != from).map(|to| (view.name(to), reports.between(from, to))).collect()
         };
         ClusterLinks { links: members().map(|from| (view.name(from), row(from))).collect() }
     }
 
-    pub(super) async fn collect_links(&self, nodes: BTreeSet<NodeId>) -> LinkReports {
+    pub(super) async fn collect_links(&self, nodes: BTreeSet<NodeId>, check: LinkCheck) -> LinkReports {
+        let must_probe = nodes.len() <= ALWAYS_PROBED_NODES_MAX
+            || self.peers.view().configuration.version() < ClusterVersion::V0_4;
+        let check = if must_probe { LinkCheck::Probe } else { check };
         let requests = nodes.iter().map(|&node| async move {
             if node == self.peers.me {
-                return Some((node, self.peers.report_links().await));
+                return Some((node, self.peers.report_links(check).await));
             }
-            Some((node, timeout(REPORT_TIMEOUT, self.peers.links_of(node)).await.ok()?.ok()?))
+            Some((node, timeout(REPORT_TIMEOUT, self.peers.links_of(node, check)).await.ok()?.ok()?))
         });
-        LinkReports { reports: join_all(requests).await.into_iter().flatten().collect() }
+        LinkReports { check, reports: join_all(requests).await.into_iter().flatten().collect() }
     }
 }
 
@@ -90,9 +102,12 @@ impl StatusSnapshot<'_> {
             (LinkState::Lossy, "lose packets", CHECK),
             (LinkState::Unknown, "have not answered a probe in time", "Request the status again"),
         ];
-        warnings.into_iter().filter_map(|(state, problem, remedy)| {
-            Some(format!("these links {problem}: {}. {remedy}", self.describe_links(state, None)?))
-        })
+        let is_probed = self.links.check == LinkCheck::Probe;
+        warnings.into_iter().filter(move |(state, ..)| is_probed || *state != LinkState::Unknown).filter_map(
+            |(state, problem, remedy)| {
+                Some(format!("these links {problem}: {}. {remedy}", self.describe_links(state, None)?))
+            },
+        )
     }
 
     /// Describes the first remaining node that could not form its quorums without `me`, because of its links.

@@ -9,7 +9,7 @@ use chinwag_topology::{NodeReports, ReplicaGroup};
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::StorageUsage;
 
-/// Returns the progress of each node that has fewer keys in one of its incoming partitions than another node
+/// Returns the progress of each node that has fewer keys in one of its incoming or planned partitions than another node
 /// has, or that needs a replica which is not in `usages`.
 pub(super) fn estimate(
     view: &ClusterView,
@@ -28,7 +28,12 @@ pub(super) fn estimate(
         let missing = filling
             .clone()
             .filter_map(|group| most_keys.get(group)?.checked_sub(*own_keys.get(group).unwrap_or(&0)));
-        let keys_remaining = missing.fold(0, u64::saturating_add);
+        let planned = view
+            .configuration
+            .placements()
+            .filter(|(_, it)| it.target().contains(&node) && !it.contains(node));
+        let planned = planned.filter_map(|(group, _)| most_keys.get(&group).copied());
+        let keys_remaining = missing.chain(planned).fold(0, u64::saturating_add);
         let sources: BTreeSet<NodeId> = filling.flat_map(|&group| view.primaries(group)).collect();
         let silent = sources.into_iter().filter(|source| !usages.contains_key(source));
         let mut waiting_for = Vec::from_iter(silent.map(|source| view.name(source)));

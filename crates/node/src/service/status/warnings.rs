@@ -227,6 +227,15 @@ impl StatusSnapshot<'_> {
                 ));
             }
         }
+        for (id, weakened) in self.newest.nodes_held_for_zones(&self.reports) {
+            let name = self.view.name(id);
+            let zone = self.reports[&id].zone.as_ref().map(Name::as_str).unwrap_or_default();
+            let weakened = Vec::from_iter(weakened.iter().map(Name::as_str)).join(", ");
+            warnings.push(format!(
+                "{name} has not joined the zone {zone}, because these zones would lose replicas: {weakened}. \
+                 Check the node's --zone, or preview the change with `chinwag cluster join {name} --dry-run`"
+            ));
+        }
         let blocking = self.newest.members_blocking_zones(&self.reports);
         if !blocking.is_empty() {
             warnings.push(format!(

@@ -1,6 +1,6 @@
 //! The plan of an experiment's cluster: its nodes, ring, regions and repair mechanisms.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -33,6 +33,8 @@ pub struct ClusterPlan {
     /// The regions, each of which becomes the zone of its nodes. Either every node is in one region, or the
     /// list is empty, which is the default.
     pub regions: Vec<Region>,
+    /// The nodes of `shape` that start outside the ring. The default is none.
+    pub added_later: BTreeSet<String>,
 }
 
 impl ClusterPlan {
@@ -54,6 +56,7 @@ impl ClusterPlan {
             delete_retention: Duration::ZERO,
             data_type: WorkloadDataType::Counter,
             regions: Vec::new(),
+            added_later: BTreeSet::new(),
         }
     }
 
@@ -155,7 +158,7 @@ impl ClusterShape {
         for key in keys {
             if let Ok(bytes) = founding.key_space.parse(key.as_bytes()) {
                 let partition = founding.partitions.of(founding.partitioner.position(&bytes));
-                let group = ReplicaGroup { partition: partition.0, n: founding.n.get() };
+                let group = ReplicaGroup { partition: partition.0, class: founding.n.get() };
                 lists.entry(ring.placement(group).replicas()).or_default().push(key.clone());
             }
         }

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use chinwag_client::admin::RingChange;
-use chinwag_client::{Client, ErrorCode};
+use chinwag_client::admin::{ReplicationChange, RingChange};
+use chinwag_client::{Client, ErrorCode, RequestError};
+use chinwag_fuzz_net::RingAction;
+use chinwag_node::buckets::DEFAULT;
 use tokio::time::sleep;
 
 /// The number of attempts for a rejected ring change, and the pause between them. Each attempt goes to the
@@ -17,12 +19,12 @@ const RING_CHANGE_RETRY: (usize, Duration) = (6, Duration::from_millis(500));
 pub(super) async fn request<S: PartialEq>(
     clients: &[Client],
     first: usize,
-    change: &RingChange,
+    change: &RingAction,
     settled_state: impl Fn() -> Option<S>,
 ) -> Option<String> {
     for client in clients.iter().cycle().skip(first).take(RING_CHANGE_RETRY.0) {
         let before = settled_state();
-        let error = client.admin().change_ring(change.clone()).await.err()?;
+        let error = send(client, change).await.err()?;
         if error.code() == ErrorCode::DataAtRisk && before.is_some() && before == settled_state() {
             return Some(format!("the removal of {} was rejected: {error}", change.remove.join(", ")));
         }
@@ -30,6 +32,27 @@ pub(super) async fn request<S: PartialEq>(
         sleep(RING_CHANGE_RETRY.1).await;
     }
     None
+}
+
+async fn send(client: &Client, change: &RingAction) -> Result<(), RequestError> {
+    let RingAction { add, mut join, leave, remove, n } = change.clone();
+    join.extend(add);
+    if let Some(n) = n {
+        let join = std::mem::take(&mut join);
+        let change = ReplicationChange {
+            bucket: DEFAULT.to_owned(),
+            n: n.get(),
+            join,
+            includes_others: true,
+            dry_run: false,
+        };
+        client.admin().change_replication(change).await?;
+    }
+    let change = RingChange { join, leave, remove, ..RingChange::default() };
+    if change != RingChange::default() {
+        client.admin().change_ring(change).await?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -54,7 +77,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_a_safe_removal_that_is_rejected_as_a_data_loss_is_reported() {
-        let change = RingChange { remove: vec!["a".to_owned()], ..RingChange::default() };
+        let change = RingAction { remove: vec!["a".to_owned()], ..RingAction::default() };
         for (code, state, expected) in [
             (ErrorCode::DataAtRisk, Some(1), Some("the removal of a was rejected: the cause")),
             (ErrorCode::DataAtRisk, None, None),

@@ -93,13 +93,14 @@ impl SwarmFeature {
             | Request::AntiEntropy { .. }
             | Request::Metrics
             | Request::Status
+            | Request::QuickStatus
             | Request::Links
             | Request::Upgrade
             | Request::Buckets
             | Request::SetBucket(_)
             | Request::Ready => Ok(Self::Administration),
-            Request::ChangeRing(_) => {
-                Err("ring changes are injected as the faults `decommission` and `removal`")
+            Request::ChangeRing(_) | Request::ChangeReplication(_) => {
+                Err("ring changes are injected as the faults `decommission`, `removal` and `resize`")
             }
             Request::Recover { .. } | Request::Salvage { .. } => {
                 Err("a forced recovery gives up the guarantees that the cases check")

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::case::SwarmState;
 use super::plan::{LONG_OUTAGE, START_PERIOD, pick};
+use super::resizing::Resizer;
 use super::slow_nodes::SlowNodeInjector;
 use super::{SwarmFault, links};
 use crate::experiment::cluster::Cluster;
@@ -82,7 +83,11 @@ impl<'a> FaultInjector<'a> {
     }
 
     /// Injects faults while the cases run. Returns when the last episode has ended.
-    pub(super) async fn run(mut self, mut slow_nodes: SlowNodeInjector) -> Result<(), ClusterError> {
+    pub(super) async fn run(
+        mut self,
+        mut slow_nodes: SlowNodeInjector,
+        mut resizer: Option<&mut Resizer>,
+    ) -> Result<(), ClusterError> {
         let end = Instant::now() + START_PERIOD + self.state.plan.outage() + FINAL_PERIOD;
         while Instant::now() < end || !self.episodes.is_empty() || slow_nodes.active_faults().next().is_some()
         {
@@ -100,7 +105,11 @@ impl<'a> FaultInjector<'a> {
                 self.state.fault_begun.notify_waiters();
             }
             slow_nodes.step(self.cluster, self.state, end)?;
-            let faults = self.episodes.iter().map(|episode| episode.fault);
+            if let Some(resizer) = resizer.as_mut().filter(|_| Instant::now() < end) {
+                resizer.step(self.cluster, self.state).await?;
+            }
+            let resize = resizer.as_ref().and_then(|_| Resizer::active_fault(self.cluster));
+            let faults = self.episodes.iter().map(|episode| episode.fault).chain(resize);
             self.state.set_active_faults(faults.chain(slow_nodes.active_faults()).collect());
         }
         Ok(())
@@ -136,7 +145,9 @@ impl<'a> FaultInjector<'a> {
             SwarmFault::Crash | SwarmFault::LongOutage | SwarmFault::Removal => self.kill(node).await?,
             SwarmFault::Shutdown => self.cluster.stop(node).await?,
             SwarmFault::Pause => self.cluster.pause(node, lasting),
-            SwarmFault::SlowNode | SwarmFault::SlowDisk => unreachable!("no plan lists this fault"),
+            SwarmFault::SlowNode | SwarmFault::SlowDisk | SwarmFault::Resize => {
+                unreachable!("no plan lists this fault")
+            }
             SwarmFault::NetworkPartition => {
                 let companion = pick(&mut self.rng, &self.state.plan.nodes);
                 let (left, right): (Vec<_>, Vec<_>) = self
@@ -251,6 +262,7 @@ impl<'a> FaultInjector<'a> {
             SwarmFault::Pause
             | SwarmFault::SlowNode
             | SwarmFault::SlowDisk
+            | SwarmFault::Resize
             | SwarmFault::ClockCorrection
             | SwarmFault::FullDisk
             | SwarmFault::IoErrors => {}

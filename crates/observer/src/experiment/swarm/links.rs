@@ -105,7 +105,7 @@ async fn stop_beside_a_broken_link(
     cut_one(cluster, state, &pick(rng, &running), rng);
     sleep(Duration::from_secs(pick(rng, &[1, 30]))).await;
     let stopped = running.swap_remove(rng.random_range(0..running.len()));
-    if !client_in(cluster, &stopped, BUCKET)?.admin().status().await?.unsafe_to_stop.is_empty() {
+    if !client_in(cluster, &stopped, BUCKET)?.admin().probed_status().await?.unsafe_to_stop.is_empty() {
         return Ok(());
     }
     cluster.stop(&stopped).await?;

@@ -116,6 +116,8 @@ pub enum SwarmFault {
     SlowNode,
     /// A node's disk is slow to read, and its key cache is emptied.
     SlowDisk,
+    /// The replication factor changes, and several nodes leave or join at once.
+    Resize,
 }
 
 impl SwarmFault {
@@ -170,6 +172,8 @@ pub(super) struct SwarmPlan {
     /// The only node that loses data, leaves the ring or has a wrong clock. The guarantees assume that these
     /// faults affect a minority.
     pub(super) victim: String,
+    /// The further nodes that [`SwarmFault::Resize`] lets leave and join together. They are members after the faults.
+    pub(super) optional_nodes: Vec<String>,
     /// The maximum staleness of bounded reads. The smallest bound of a run decides how often the nodes refresh.
     pub(super) max_staleness: Duration,
     /// The delete retention of the bucket `siblings`, which ends during the run.
@@ -182,8 +186,10 @@ impl SwarmPlan {
         let faults: Vec<_> = SwarmFault::VARIANTS
             .iter()
             .copied()
-            // `SlowNodeInjector` draws its faults from separate generators.
-            .filter(|&fault| !matches!(fault, SwarmFault::SlowNode | SwarmFault::SlowDisk))
+            // `SlowNodeInjector` and `Resizer` draw their faults from separate generators.
+            .filter(|&fault| {
+                !matches!(fault, SwarmFault::SlowNode | SwarmFault::SlowDisk | SwarmFault::Resize)
+            })
             .filter(|fault| rng.random_bool(fault.probability()))
             .collect();
         let fewest_nodes = if faults.iter().any(|fault| fault.changes_the_ring()) { 4 } else { 3 };
@@ -223,6 +229,7 @@ impl SwarmPlan {
             max_staleness,
             delete_retention,
             victim,
+            optional_nodes: Vec::new(),
             nodes,
         }
     }
@@ -231,7 +238,7 @@ impl SwarmPlan {
         self.faults.contains(&fault)
     }
 
-    /// Returns the nodes that stay in the ring with their data, which are all nodes but the victim.
+    /// Returns the nodes that are in the ring with their data after the faults, which are all nodes but the victim.
     pub(super) fn lasting_members(&self) -> Vec<&String> {
         self.nodes.iter().filter(|&node| *node != self.victim).collect()
     }

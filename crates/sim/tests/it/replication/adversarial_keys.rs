@@ -30,8 +30,11 @@ fn config(name: &str, seeds: &[&TestNode]) -> Config {
 
 fn store(seed: u64) -> (Store, MemoryEngine) {
     let engine = MemoryEngine::new();
-    let options =
-        StoreOptions { partitions: PARTITIONS, n: 2, ..StoreOptions::new(TreeKey::new([0; 16]), seed, 1) };
+    let options = StoreOptions {
+        partitions: PARTITIONS,
+        class: 2,
+        ..StoreOptions::new(TreeKey::new([0; 16]), seed, 1)
+    };
     (Store::open(Arc::new(engine.reopen()), &options).unwrap(), engine)
 }
 

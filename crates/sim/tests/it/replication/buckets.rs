@@ -392,7 +392,6 @@ async fn node_settings_cannot_change_existing_buckets() {
             bucket_table([Bucket { kind: BucketKind::Lww, ..bucket_with_n("carts", 2) }]),
             "configured with kind lww and n 2",
         ),
-        (bucket_table([bucket_with_n("carts", 5)]), "configured with kind siblings and n 5"),
         (
             bucket_table([
                 bucket_with_n("carts", 2),
@@ -407,6 +406,7 @@ async fn node_settings_cannot_change_existing_buckets() {
             "{error}"
         );
     }
+    put_and_stop(&config(bucket_table([bucket_with_n("carts", 5)])), "carts").await;
     put_and_stop(&config(Buckets::default()), "carts").await;
 }
 

@@ -125,7 +125,7 @@ async fn deleted_keys_are_purged_and_never_resurrected() {
 async fn hints_are_delivered_to_the_current_primaries() {
     let net = TestNet::new();
     let disk = MemoryEngine::new();
-    let options = StoreOptions { n: 1, ..StoreOptions::new(TreeKey::new([0; 16]), 77, 1) };
+    let options = StoreOptions { class: 1, ..StoreOptions::new(TreeKey::new([0; 16]), 77, 1) };
     let store = Store::open(Arc::new(disk.reopen()), &options).unwrap();
     let target = NodeId::of(&Name::new("a").unwrap()).0;
     for number in 0..KEYS {

@@ -223,7 +223,7 @@ async fn node_with_full_disk_can_start_vote_and_be_decommissioned() {
             .unwrap()
             .warnings
             .iter()
-            .any(|it| it.starts_with("b blocks rebalancing: the disk of /full is full"))
+            .any(|it| it.starts_with("b rejects writes: the disk of /full is full"))
     );
     full.admin()
         .change_ring(RingChange { leave: vec!["b".to_owned()], ..RingChange::default() })

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use chinwag_client::Consistency;
-use chinwag_node::membership::{Partitions, Preset, ReplicationFactor};
+use chinwag_node::membership::{Partitioner, Partitions, Preset};
 use chinwag_node::storage::{
     BucketId, ColumnFamily, Content, DotSet, Engine, MemoryEngine, Store, StoreKey, StoreOptions, TreeKey,
 };
@@ -53,7 +53,7 @@ async fn failed_start_leaves_the_data_directory_unchanged() {
         metadata
     };
     let before = metadata(&engine);
-    config.parameters.n = ReplicationFactor::new(2).unwrap();
+    config.parameters.partitioner = Partitioner::ByteOrdered;
     let error = net.start_error(config, Arc::new(engine.reopen())).await;
     assert!(matches!(error, StartError::ParameterMismatch(_)));
     assert_eq!(metadata(&engine), before);

@@ -68,11 +68,9 @@ impl ScriptedCluster {
     /// learned of that.
     async fn leave_and_on_read_switch(&self, nodes: &str, then: impl FnOnce()) {
         let watching = async {
-            while self
-                .nodes
-                .running()
-                .all(|(_, node)| node.configuration().phase() != MovePhase::ReadsSwitched)
-            {
+            while self.nodes.running().all(|(_, node)| {
+                node.configuration().placements().all(|(_, it)| it.phase() != MovePhase::ReadsSwitched)
+            }) {
                 sleep(Duration::from_millis(1)).await;
             }
             then();
@@ -108,7 +106,7 @@ impl ScriptedCluster {
     }
 
     fn epoch(&self) -> u64 {
-        self.node('1').configuration().placement(ReplicaGroup { partition: 0, n: 3 }).epoch()
+        self.node('1').configuration().placement(ReplicaGroup { partition: 0, class: 3 }).epoch()
     }
 }
 
@@ -202,7 +200,7 @@ fn acceptor_status_is_durable_before_the_move_ends() {
         cluster.leave_and_on_read_switch("abc", || cluster.partition("abc", "def")).await;
         cluster.stall("def", "seats");
         cluster.partition_only("", "").await;
-        cluster.node('1').configuration().phase() == MovePhase::Stable
+        !cluster.node('1').configuration().is_rebalancing()
     });
 }
 
@@ -523,7 +521,7 @@ fn expired_register_is_deleted_without_a_read_while_an_acceptor_is_down() {
         sleep(GC_TIME).await;
         assert!(registers.list("").await.unwrap().keys.is_empty());
         let records = |cluster: &ScriptedCluster| {
-            let group = ReplicaGroup { partition: 0, n: 3 };
+            let group = ReplicaGroup { partition: 0, class: 3 };
             cluster.node('b').store().registers().absences(group, None).unwrap().records
         };
         assert!(matches!(records(cluster)[..], [(_, RegisterAbsence::Since(_))]));

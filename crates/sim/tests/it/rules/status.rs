@@ -28,7 +28,7 @@ async fn start(cluster: &mut SimCluster, names: &[&str], n: u8, has_zones: bool)
 }
 
 async fn status(cluster: &SimCluster, name: &str) -> ClusterStatus {
-    Client::in_process(cluster.node(name).unwrap().in_process()).admin().status().await.unwrap()
+    Client::in_process(cluster.node(name).unwrap().in_process()).admin().probed_status().await.unwrap()
 }
 
 #[test]

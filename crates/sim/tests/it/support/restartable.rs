@@ -34,6 +34,24 @@ impl RestartableCluster {
         cluster
     }
 
+    /// Starts further nodes with the settings of `a`, as changed by `configure`, and waits until `a` knows them.
+    pub(crate) async fn add(&mut self, names: &[&str], configure: impl Fn(&mut Config)) {
+        for &name in names {
+            let mut config = Config {
+                name: Name::new(name).unwrap(),
+                listen: self.nodes.address(name),
+                ..self.configs["a"].clone()
+            };
+            configure(&mut config);
+            self.configs.insert(name.to_owned(), config);
+        }
+        self.restart(names).await;
+        until("the new nodes are known", || {
+            self.nodes.node("a").unwrap().alive_members().len() == self.nodes.running().count()
+        })
+        .await;
+    }
+
     pub(crate) async fn restart(&mut self, names: &[&str]) {
         for &name in names {
             Box::pin(self.nodes.start(self.configs[name].clone())).await.unwrap();

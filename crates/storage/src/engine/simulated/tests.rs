@@ -138,7 +138,7 @@ async fn a_power_loss_or_a_failed_write_loses_no_acknowledged_batch_and_is_not_c
     assert!(uncertain_tails > 0, "no run stopped between a write and its sync");
 }
 
-const GROUP: ReplicaGroup = ReplicaGroup { partition: 0, n: 3 };
+const GROUP: ReplicaGroup = ReplicaGroup { partition: 0, class: 3 };
 
 fn store_options() -> StoreOptions {
     StoreOptions { partitions: 1, cache_bytes: 0, ..StoreOptions::new(TreeKey::new([7; 16]), 1, 1) }

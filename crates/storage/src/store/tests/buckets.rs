@@ -6,11 +6,11 @@ use super::*;
 
 /// A bucket whose keys have five replicas.
 const BUCKET_N5: BucketId = BucketId(9);
-const GROUP_N5: ReplicaGroup = ReplicaGroup { partition: 0, n: 5 };
+const GROUP_N5: ReplicaGroup = ReplicaGroup { partition: 0, class: 5 };
 
 fn store_with_n5_bucket(engine: Arc<dyn Engine>) -> Store {
     let store = Store::open(engine, &options()).unwrap();
-    store.set_bucket_n([(BUCKET_N5, 5)].into()).unwrap();
+    store.set_classes(3, [(BUCKET_N5, 5)].into()).unwrap();
     scrub_all(&store);
     store
 }
@@ -36,7 +36,7 @@ fn replication_factors_have_separate_trees_and_clocks() {
         assert_eq!(counts(&store), [1, 2]);
         assert_eq!(store.groups_with_data(), [group(0), GROUP_N5]);
         assert!(
-            store.exchange_snapshot(ReplicaGroup { partition: 0, n: 4 }, Cutoff::NONE).is_none(),
+            store.exchange_snapshot(ReplicaGroup { partition: 0, class: 4 }, Cutoff::NONE).is_none(),
             "no bucket has this N"
         );
         let interval = store.exchange_snapshot(group(0), Cutoff::NONE).unwrap().tree.leaf_index.interval();

@@ -27,7 +27,7 @@ const SEEDS: u64 = if cfg!(feature = "long") { 1000 } else { 30 };
 const STEPS: usize = 100;
 const NODES: usize = 4;
 const CLIENTS: usize = 3;
-const GROUP: ReplicaGroup = ReplicaGroup { partition: 0, n: 3 };
+const GROUP: ReplicaGroup = ReplicaGroup { partition: 0, class: 3 };
 /// More rounds of anti-entropy than the cluster needs to converge.
 const ROUNDS_MAX: usize = 24;
 const PAGE: usize = 2;

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use super::super::published::PublishedClocks;
 use super::*;
 
-const GROUP: ReplicaGroup = ReplicaGroup { partition: 0, n: 3 };
+const GROUP: ReplicaGroup = ReplicaGroup { partition: 0, class: 3 };
 const ME: NodeId = NodeId(0);
 const PEER: NodeId = NodeId(1);
 const NOW: Duration = Duration::from_secs(100);

@@ -76,8 +76,9 @@ pub(super) async fn revoke(case: &mut Case<'_>) -> CaseResult {
     };
     let plan = case.plan;
     let may_forget = |node: &String| {
-        *node == plan.victim
-            && plan.faults.iter().any(|fault| fault.loses_a_replica() || fault.changes_the_ring())
+        plan.optional_nodes.contains(node)
+            || *node == plan.victim
+                && plan.faults.iter().any(|fault| fault.loses_a_replica() || fault.changes_the_ring())
     };
     let confirmed: Vec<_> = plan
         .nodes
