@@ -163,8 +163,8 @@ class ScaleCluster(local_cluster.Cluster):
     def first(self) -> Node:
         return self.nodes["n0"]
 
-    def command(self, arguments: str) -> str:
-        return self.run(f"{arguments} --connect {self.first.address} --timeout 30s")
+    def command(self, arguments: str, allowed_exits: Sequence[int] = (0,)) -> str:
+        return self.finish(self.spawn(f"{arguments} --connect {self.first.address} --timeout 30s"), allowed_exits)
 
     def wait_until_stable(self) -> None:
         def is_stable() -> bool:
@@ -177,7 +177,7 @@ class ScaleCluster(local_cluster.Cluster):
 
         wait_until("the cluster is stable", is_stable)
 
-    def add(self, name: str) -> Node:
+    def add(self, name: str, extra_flags: str = "") -> Node:
         with socket.socket(type=socket.SOCK_DGRAM) as probe:
             probe.bind(("127.0.0.1", 0))
             port = probe.getsockname()[1]
@@ -186,7 +186,7 @@ class ScaleCluster(local_cluster.Cluster):
             flags += f" --advertise 127.0.0.1:{start_relay(port, self.round_trip, self.cleanup)}"
         if self.nodes:
             flags += f" --seed-node {self.first.address}"
-        return self.start(name, flags)
+        return self.start(name, f"{flags} {extra_flags}")
 
     def start(self, name: str, flags: str, **variables: str) -> Node:
         process = self.spawn(f"node {flags} --http 127.0.0.1:0 --resp 127.0.0.1:0", **variables)

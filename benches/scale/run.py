@@ -25,6 +25,7 @@ from pathlib import Path
 
 sys.path += [str(Path(__file__).resolve().parents[2] / folder) for folder in ("benches", "tests/scripts")]
 
+import growth
 import slow_disk
 from figures import FIGURES, TURNS, medians, report, seconds
 from nodes import LWW, MIB, ScaleCluster, key_of, load, put_and_delete, verify, wait_until
@@ -462,7 +463,9 @@ def overwrites(options: argparse.Namespace, cleanup: ExitStack) -> None:
 
 DEFAULT_PARTS = [transfers, hints, collections, experiments, python, requests]
 OTHER_PARTS = [latency, distance, lifecycle, deletes, expiries, documents, mixed, scrub, removals, queue, overwrites]
-PARTS = {part.__name__: part for part in [*DEFAULT_PARTS, *OTHER_PARTS, loaded, connections, *slow_disk.PARTS]}
+PARTS = {
+    part.__name__: part for part in [*DEFAULT_PARTS, *OTHER_PARTS, loaded, connections, *slow_disk.PARTS, *growth.PARTS]
+}
 
 
 def main() -> None:

@@ -5,6 +5,7 @@ import re
 import subprocess
 import sys
 import tempfile
+from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -53,10 +54,10 @@ class Cluster:
     def run(self, arguments: str) -> str:
         return self.finish(self.spawn(arguments))
 
-    def finish(self, process: subprocess.Popen[str]) -> str:
+    def finish(self, process: subprocess.Popen[str], allowed_exits: Sequence[int] = (0,)) -> str:
         """Waits for a command to succeed, and returns its output."""
         output, _ = process.communicate()
-        if process.returncode != 0:
+        if process.returncode not in allowed_exits:
             self.fail(f"`{process.args[1]}` exited with {process.returncode}")
         return output
 
