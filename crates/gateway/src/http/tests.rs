@@ -365,7 +365,7 @@ async fn an_error_names_its_cause_and_has_a_separate_hint() {
     let cases = [
         ("GET /v1/buckets/b/keys/k?r=2", "", "invalid", "unknown query parameter `r`", "Use `consistency`"),
         ("GET /v1/buckets/b/keys/k?x", "", "invalid", "unknown query parameter `x`", "timeout, strict"),
-        ("GET /v1/status?r=2", "", "invalid", "unknown query parameter `r`", "no query parameters"),
+        ("GET /v1/links?r=2", "", "invalid", "unknown query parameter `r`", "no query parameters"),
         ("GET /v1/buckets/b/keys/k?local&local", "", "invalid", "`local` occurs more than once", "only once"),
         ("DELETE /v1/buckets/b/keys/k", "", "context-required", "requires a causal context", "GET the key"),
         ("PUT /v1/buckets/b/keys/k", "If-Match: \"1\"", "wrong-kind", "not support If-Match", "register"),

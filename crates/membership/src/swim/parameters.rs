@@ -118,9 +118,7 @@ mod tests {
         assert!(message(member).contains("start the node with --partitioner md5"));
         let member = ClusterParameters { key_space: KeySpace::Integers, ..cluster.clone() };
         assert!(message(member).contains("key-space = integers, but the cluster has bytes"));
-        assert!(
-            message(ClusterParameters { n: ReplicationFactor::new(5).unwrap(), ..cluster.clone() })
-                .contains("n = 5, but the cluster has 3")
-        );
+        let member = ClusterParameters { n: ReplicationFactor::new(5).unwrap(), ..cluster.clone() };
+        assert!(member.compare(&cluster).is_ok() && cluster.compatible_digests().contains(&member.digest()));
     }
 }

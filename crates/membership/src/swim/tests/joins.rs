@@ -201,7 +201,7 @@ fn parameter_mismatch_is_rejected_with_both_values() {
 fn misconfigured_seed_does_not_reject_larger_cluster() {
     let mut cluster = SimCluster::new(4, 0.0, 1);
     cluster.hosts[0].parameters =
-        ClusterParameters { n: crate::ReplicationFactor::new(5).unwrap(), ..parameters() };
+        ClusterParameters { partitions: Partitions::new(128).unwrap(), ..parameters() };
     (1..3).for_each(|host| cluster.start(host, &[3, 0]));
     cluster.start(3, &[0]);
     cluster.run(SECOND * 3);
