@@ -60,7 +60,7 @@ async fn recover(cluster: &TestCluster, node: &str) {
     wait_for_warnings(cluster, node, &["chinwag cluster recover --help"]).await;
     cluster.run(node, &["cluster", "recover", "--yes"]).await.text();
     wait_for_exit_code(cluster, node, &["cluster", "recover", "--registers", "--yes"], 0).await;
-    cluster.run(node, &["cluster", "status", "--wait"]).await.text();
+    cluster.run(node, &["cluster", "status", "--until-safe"]).await.text();
 }
 
 #[cfg(feature = "long")]
