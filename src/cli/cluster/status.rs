@@ -76,7 +76,10 @@ impl StatusCommand {
             return output::print("ready\n").map(|()| Exit::Success);
         }
         let status = if self.wait {
-            poll_until(&client, decided_status, |status| pending_changes(status, 0)).await
+            match wait_until_stable(&client, 0).await {
+                Ok(status) if status.needs_probe => client.admin().probed_status().await,
+                other => other,
+            }
         } else if self.until_safe {
             poll_until(&client, decided_status, |it| {
                 Some(it.unsafe_to_stop.clone()).filter(|it| !it.is_empty())

@@ -27,17 +27,19 @@ impl ClusterView {
         bucket: &Bucket,
         zone: Option<&Name>,
     ) -> Result<QuorumRule, ErrorResponse> {
-        let uses_zones = self.configuration.uses_zones();
-        let n = self.replication_factor(bucket);
+        let uses_zones = || self.configuration.uses_zones();
         Ok(match consistency {
-            Consistency::LocalOne if uses_zones => QuorumRule::OneIn(zone.cloned()),
-            Consistency::LocalQuorum if uses_zones => QuorumRule::MajorityIn(zone.cloned()),
-            Consistency::EachQuorum if uses_zones => QuorumRule::MajorityInEachZone,
+            Consistency::LocalOne if uses_zones() => QuorumRule::OneIn(zone.cloned()),
+            Consistency::LocalQuorum if uses_zones() => QuorumRule::MajorityIn(zone.cloned()),
+            Consistency::EachQuorum if uses_zones() => QuorumRule::MajorityInEachZone,
             Consistency::One | Consistency::LocalOne => QuorumRule::Count(1),
             Consistency::Quorum | Consistency::LocalQuorum | Consistency::EachQuorum => QuorumRule::Majority,
             Consistency::All => QuorumRule::All,
-            Consistency::Count(count) if count.get() <= n => QuorumRule::Count(count.get().into()),
+            Consistency::Count(count) if count.get() <= self.replication_factor(bucket) => {
+                QuorumRule::Count(count.get().into())
+            }
             Consistency::Count(_) => {
+                let n = self.replication_factor(bucket);
                 return Err(ErrorResponse::invalid(format!(
                     "consistency level {consistency} exceeds the replication factor of bucket {:?} (N = {n})",
                     bucket.name

@@ -65,9 +65,7 @@ impl Coordinator {
         mut get: BoundedGet,
         max_staleness: Duration,
     ) {
-        let replicas = view.placement(get.location.group).read_replicas().len();
-        let n = replicas.max(view.replication_factor(&get.location.bucket).into());
-        get.options.consistency = level_for_bound(get.options.consistency, n);
+        get.options.consistency = level_for_bound(get.options.consistency, &view, &get.location);
         let rule = match self.quorum_rule(&view, &get.location, get.options) {
             Ok(rule) if rule.is_per_zone() => rule,
             // A replica of release 0.3 needs a number.
@@ -169,10 +167,12 @@ fn sloppy_writes_error(bucket: &str) -> ErrorResponse {
     ))
 }
 
-/// Returns the level at which a get proves its bound, given its own `level` and the replication factor `n`. A strict
-/// read at the result finds all writes that a strict read at `level` finds, and also every strict quorum write.
-fn level_for_bound(level: Consistency, n: usize) -> Consistency {
+/// Returns the level at which a get proves its bound, given its own `level`. Under `view`, a strict read at the result
+/// finds all writes that a strict read at `level` finds, and also every strict quorum write.
+pub(super) fn level_for_bound(level: Consistency, view: &ClusterView, location: &KeyLocation) -> Consistency {
     without_rule!(BoundCoversQuorumWrites, return level);
+    let replicas = view.placement(location.group).read_replicas().len();
+    let n = replicas.max(view.replication_factor(&location.bucket).into());
     match level {
         Consistency::One | Consistency::LocalOne => Consistency::Quorum,
         Consistency::Count(count) if usize::from(count.get()) <= n / 2 => Consistency::Quorum,

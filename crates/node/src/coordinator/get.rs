@@ -21,7 +21,7 @@ use chinwag_topology::{ClusterVersion, Quorum, QuorumRequirement};
 use smallvec::smallvec;
 use tokio::time::Instant;
 
-use super::bounded::BoundedGet;
+use super::bounded::{BoundedGet, level_for_bound};
 use super::outcomes::Responder;
 use super::pending::{
     BlockedGet, CoordinatedRequest, GetOutcome, PendingGet, PendingRepair, RepairProgress, RequestKind,
@@ -99,11 +99,15 @@ impl Coordinator {
         &self,
         location: KeyLocation,
         view: Arc<ClusterView>,
-        options: RequestOptions,
+        mut options: RequestOptions,
         deadline: Instant,
         session: Option<Box<SessionRead>>,
         responder: Responder,
     ) {
+        // A get that is repeated under a newer view may have more replicas than when it began.
+        if matches!(responder, Responder::Get { max_staleness: Some(_), .. }) {
+            options.consistency = level_for_bound(options.consistency, &view, &location);
+        }
         // Sessions do not use fallbacks, which may lack the stable versions that were pruned from the session
         // token.
         let allow_fallbacks = self.is_sloppy(options) && session.is_none();

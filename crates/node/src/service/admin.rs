@@ -95,7 +95,7 @@ impl NodeService {
             timeout(PEER_TIMEOUT, self.peers.storage_usage(node)).await.ok()?.ok()
         });
         let mut plan = rebalance_plan::plan(&before, &next, join_all(usage).await.into_iter().flatten());
-        plan.warnings.extend(rebalance_plan::stalled_moves(&next, &reports));
+        plan.warnings.extend(rebalance_plan::stalled_moves(&next, &before, &reports));
         Ok(RebalancePlan { partitions_at_risk, ..plan })
     }
 

@@ -129,8 +129,9 @@ impl CoverageResult {
             }
             Err(reason) => Some(format!("; {}: {reason}", self.view.name(primary))),
         });
-        let count = self.without_quorum(only).count();
-        self.without_quorum(only).next().map(|(group, _)| {
+        let mut lacking = self.without_quorum(only);
+        lacking.next().map(|(group, _)| {
+            let count = 1 + lacking.count();
             let required = match &self.rule {
                 QuorumRule::Count(_) | QuorumRule::Majority | QuorumRule::All => {
                     format!("{} of the replicas", self.view.configuration.needed_for_read(group, &self.rule))

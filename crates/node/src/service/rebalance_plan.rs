@@ -34,9 +34,11 @@ pub(super) fn plan(
     plan
 }
 
-/// Describes the members without which some partitions cannot move, and the remedy.
+/// Describes the members without which some partitions of `configuration` cannot move, and the remedy. The `reports`
+/// were made under the configuration `reported`.
 pub(super) fn stalled_moves(
     configuration: &ClusterConfiguration,
+    reported: &ClusterConfiguration,
     reports: &NodeReports,
 ) -> impl Iterator<Item = String> {
     configuration.stalled_partitions(reports).into_iter().map(|(id, partitions)| {
@@ -44,7 +46,7 @@ pub(super) fn stalled_moves(
         let problem = if reports.contains_key(&id) {
             "rejects writes; if handing off its other partitions does not free enough space, enlarge its disk or \
              replace the node"
-        } else if configuration.partitions_at_risk(std::slice::from_ref(name), reports).is_empty() {
+        } else if reported.partitions_at_risk(std::slice::from_ref(name), reports).is_empty() {
             &format!(
                 "is not responding; start the node or, if it is permanently lost, run `chinwag cluster remove {name}`"
             )
@@ -98,9 +100,10 @@ fn describe_zones(
     plan: &mut RebalancePlan,
 ) {
     let [old_n, n] = [before, next].map(|it| it.replication_factor(class).get());
-    let zones = BTreeSet::from_iter(next.active_members().map(|(_, member)| member.zone.as_ref()));
+    let [old_zones, zones] = [before, next]
+        .map(|it| BTreeSet::from_iter(it.active_members().map(|(_, member)| member.zone.as_ref())));
     let mut essential = Vec::new();
-    for &zone in &zones {
+    for &zone in old_zones.union(&zones) {
         let [old_counts, counts] = [before, next].map(|configuration| {
             let in_zone =
                 |target: &[_]| target.iter().filter(|&&id| configuration.zone_of(id) == zone).count();
@@ -112,7 +115,9 @@ fn describe_zones(
             .map(|it| [it.iter().min(), it.iter().max()].map(|it| it.copied().unwrap_or(0)));
         let lacking = counts.iter().filter(|&&count| count == 0).count();
         let place = in_zone(zone);
-        if lacking > 0 && counts != old_counts {
+        if !zones.contains(&zone) {
+            plan.warnings.push(format!("with N = {n}, no replica will remain {place}"));
+        } else if lacking > 0 && counts != old_counts {
             plan.warnings.push(format!(
                 "with N = {n}, `local_one` and `local_quorum` will fail {place} \
                  for {lacking} of {} partitions",

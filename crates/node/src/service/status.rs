@@ -325,7 +325,7 @@ impl StatusSnapshot<'_> {
         let is_rebalancing = self.newest.is_rebalancing();
         let mut in_progress =
             Vec::from_iter(is_rebalancing.then(|| "partitions are moving to their new owners".to_owned()));
-        in_progress.extend(stalled_moves(self.newest, &self.reports));
+        in_progress.extend(stalled_moves(self.newest, self.newest, &self.reports));
         let joining = self.newest.automatic_joins(&self.reports);
         for id in self
             .newest

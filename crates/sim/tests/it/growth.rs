@@ -228,6 +228,14 @@ async fn node_with_a_mistyped_zone_waits_and_its_preview_names_the_levels() {
     cluster.nodes.stop("d").await.unwrap();
     cluster.add(&["d"], |config| config.placement.zone = Name::new("c").ok()).await;
     cluster.wait_until_stable().await;
+
+    cluster.nodes.kill("d").await.unwrap();
+    let plan =
+        client.admin().change_ring(RingChange { dry_run: true, ..ring_change("", "b", "") }).await.unwrap();
+    assert_eq!((plan.zones[1].before, plan.zones[1].after), ([1, 1], [0, 0]));
+    for expected in ["no replica will remain in zone b", "`chinwag cluster remove d`"] {
+        assert!(plan.warnings.iter().any(|warning| warning.contains(expected)), "{plan:?}");
+    }
 }
 
 /// Returns the output of `work`, and the packets and bytes that were sent meanwhile.
