@@ -190,17 +190,33 @@ class CouchDB(ManagedAdapter, DiscoveringAdapter):
         self.shard, self.owners = shard, owners
 
     async def get(self, request: Request) -> Siblings:
-        query = {"open_revs": "all", "revs": "true"}
+        query = {"revs": "true"}
         if request.level == "local":
             database = self.copy(request.node)
         else:
             database, query["r"] = DATABASE, request.level.removeprefix("r")
         path = f"{database}/{quote(self.document_id(request), safe='')}"
-        response = await self.send(request.node, "GET", path, params=query)
-        leaves = [] if response.status_code == httpx.codes.NOT_FOUND else body(response)
-        siblings = [leaf["ok"] for leaf in leaves if "_deleted" not in leaf["ok"]]
+        read = self.read_first_copy if request.level == "r1" else self.read_revisions
+        siblings = await read(request.node, path, query)
         values = [sibling["value"] for sibling in siblings if sibling["value"] is not None]
         return Siblings(values, json.dumps([sibling["_revisions"] for sibling in siblings]))
+
+    async def read_revisions(self, node: str, path: str, query: Message, which: str = "all") -> list[Message]:
+        response = await self.send(node, "GET", path, params=query | {"open_revs": which})
+        leaves = [] if response.status_code == httpx.codes.NOT_FOUND else body(response)
+        if any("missing" in leaf for leaf in leaves):
+            raise NotApplied("the copy that responded lacks a conflicting revision")
+        return [leaf["ok"] for leaf in leaves if "_deleted" not in leaf["ok"]]
+
+    async def read_first_copy(self, node: str, path: str, query: Message) -> list[Message]:
+        """Reads the siblings without `open_revs=all`, which waits for a second copy even if r is 1."""
+        response = await self.send(node, "GET", path, params=query | {"conflicts": "true"})
+        if response.status_code == httpx.codes.NOT_FOUND:
+            return []
+        winner = body(response)
+        if conflicts := winner.get("_conflicts"):
+            return [winner, *await self.read_revisions(node, path, query, json.dumps(conflicts))]
+        return [winner]
 
     async def put(self, request: Request) -> None:
         await self.write(request, request.value)
