@@ -8,11 +8,14 @@ use std::sync::Arc;
 use chinwag_gateway::Origin;
 use chinwag_lab::{DevCluster, DevController, DevDescription, DevError, DevSettings, serve_application};
 use chinwag_node::runtime::{SystemClock, resident_bytes};
+use chinwag_observer::spec::ExperimentSpec;
 use rustix::fs::{FileType, fstat};
 use rustix::process::getpgrp;
 use rustix::termios::{OptionalActions, tcgetattr, tcgetpgrp, tcsetattr};
 use tokio::sync::oneshot;
 
+use crate::cli::experiment::file;
+use crate::cli::experiment::settings::SettingsArgs;
 use crate::cli::failure::{CliError, Diagnostic, Exit, RandomnessError, SignalError};
 use crate::cli::input::{InputLine, PromptInput};
 use crate::cli::output;
@@ -86,12 +89,20 @@ impl Diagnostic for DevError {
     }
 }
 
+/// Loads an experiment for the Python package, as `chinwag experiment run` does with `--set` flags.
+fn load_experiment(name: &str, settings: Vec<(String, String)>) -> Result<ExperimentSpec, DevError> {
+    let overrides = SettingsArgs::from_assignments(settings).overrides();
+    let spec = file::load(name.as_ref()).and_then(|file| Ok(file.resolve(&overrides)?));
+    spec.map_err(|error| DevError::Failed { message: error.to_string(), hint: error.hint() })
+}
+
 impl DevCommand {
     pub(crate) fn run(self) -> Result<Exit, CliError> {
         if !self.simulate {
             return super::block_on(self.run_live());
         }
-        serve_application(&mut io::stdin().lock(), &mut io::stdout().lock()).map_err(ProtocolError)?;
+        serve_application(&mut io::stdin().lock(), &mut io::stdout().lock(), load_experiment)
+            .map_err(ProtocolError)?;
         Ok(Exit::Success)
     }
 

@@ -67,7 +67,11 @@ async fn demo_shows_the_trade_off_on_one_screen() {
     let bounded = &summary["treatments"][3]["repetitions"];
     let stalest_ms = |run: &Value| run["stalest_ms"].as_f64().unwrap();
     assert!(stalest_ms(bounded) <= 500.0 && stalest_ms(one) > 500.0, "{text}");
-    assert!(text.contains("stalest read"), "{text}");
+    assert!(text.contains("stalest read") && text.contains("6 keys, 30 operations per second"), "{text}");
+    assert_eq!(text.matches("14-17 s: network partition").count(), 2, "{text}");
+    let full = run(&directory, "experiment report --html copy.html").await;
+    assert!(text.lines().skip(1).take(20).all(|line| full.text().contains(line)), "{}", full.text());
+    assert!(std::fs::read_to_string(directory.path().join("copy.html")).unwrap().contains("17-20 s: healed"));
     assert!(text.contains("seeds 42 to 46") && text.contains("95 % interval"), "{text}");
     assert!(only_run(&directory, "chinwag-out").join("one/history-46.jsonl").exists());
 
@@ -96,6 +100,53 @@ async fn mistake_is_reported_before_anything_runs() {
     run(&directory, "experiment run typo.toml").await.assert_failed(2, &["typo.toml, line 2", "`siblings`"]);
     run(&directory, "experiment run --reads 2").await.assert_failed(2, &["--reads", "from 0 to 1"]);
     assert!(!directory.path().join("chinwag-out").exists());
+}
+
+/// Bailis et al. (2012), section 5.6, give these probabilities of a fresh read immediately after a write.
+#[cfg(feature = "long")]
+#[tokio::test]
+async fn published_fits_reproduce_their_paper_without_further_flags() {
+    let directory = TempDir::new().unwrap();
+    for flags in ["", " --coordinator random_replica"] {
+        let fits = run(&directory, &format!("experiment predict --r 1 --w 1 --trials 50000 --json{flags}"))
+            .await
+            .json();
+        for (index, published) in [0.974, 0.439, 0.893, 0.33].into_iter().enumerate() {
+            let prediction = &fits[index]["predictions"][0];
+            assert!(
+                (prediction["fresh_immediately"].as_f64().unwrap() - published).abs() < 0.01,
+                "{prediction}"
+            );
+            assert!(prediction["write_p99_9_ms"].as_f64() > Some(0.5), "{prediction}");
+        }
+    }
+}
+
+#[cfg(feature = "long")]
+#[tokio::test]
+async fn each_preset_works_in_each_command_and_states_its_limits() {
+    let directory = TempDir::new().unwrap();
+    for (store, setting) in
+        [("garage", "no hinted handoff"), ("couchdb", "every 5s"), ("cassandra", "hint window of 3h")]
+    {
+        for command in
+            ["run", "sweep quiet --seeds 2 --no-cache", "advise --fresh 50% --within 50ms --no-cache"]
+        {
+            let line = format!("experiment {command} --like {store} --read-repair off --duration 1s");
+            let output = run(&directory, &line).await;
+            for expected in [setting, "no read repair", "leaves out"] {
+                assert!(output.text().contains(expected), "{line}: {}", output.text());
+            }
+        }
+    }
+    for (flags, expected) in [
+        ("--like riak", "`garage`"),
+        ("--like garage --guarantee causal", "without --like"),
+        ("--like cassandra --kind siblings", "--like cassandra, which sets `timestamps`"),
+        ("--like garage --store redis", "without --store"),
+    ] {
+        run(&directory, &format!("experiment run {flags}")).await.assert_failed(2, &[expected]);
+    }
 }
 
 #[tokio::test]

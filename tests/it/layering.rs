@@ -15,7 +15,10 @@ const CRATE_DEPENDENCIES: &[(&str, &[&str])] = &[
             "protocol", "fuzz-net",
         ],
     ),
-    ("lab", &["sim", "gateway", "history", "node", "client", "protocol", "consensus", "fuzz-net"]),
+    (
+        "lab",
+        &["observer", "sim", "gateway", "history", "node", "client", "protocol", "consensus", "fuzz-net"],
+    ),
     ("observer", &["sim", "history", "node", "client", "protocol", "fuzz-net", "safety"]),
     // Only the tests of `sim` use `gateway`.
     ("sim", &["gateway", "node", "client", "protocol", "fuzz-net", "safety"]),
@@ -187,8 +190,8 @@ const EXPERIMENT_LAYERS: &[&[&str]] = &[
     &["recorder", "traffic"],
     &["store_client"],
     &["convergence", "results", "routing", "typed"],
-    &["cluster"],
-    &["registers", "session", "system", "watches"],
+    &["agreement", "cluster"],
+    &["divergence_cause", "registers", "session", "system", "watches"],
     &["session_pool"],
     &["driver"],
     &["final_reads", "probes"],

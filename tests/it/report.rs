@@ -208,8 +208,12 @@ async fn every_output_format_can_be_regenerated_from_the_summary() {
     let output =
         CommandOutput::run(promtool.args(["check", "metrics"]), regenerated["prometheus"].as_bytes()).await;
     assert_eq!((output.text(), output.stderr.as_str()), ("", ""));
-    let page = CommandOutput::run(chinwag().args(["experiment", "report"]).arg(&summary), &[]).await;
-    assert_eq!(page.text(), std::fs::read_to_string(results.join("report.html")).expect("a page"));
+    let copy = results.join("copy.html");
+    let table =
+        CommandOutput::run(chinwag().args(["experiment", "report", "--html"]).args([&copy, &summary]), &[])
+            .await;
+    assert!(table.text().contains("2-6 s: down") && !table.text().contains("<html"), "{}", table.text());
+    assert!(std::fs::read(copy).unwrap() == std::fs::read(results.join("report.html")).unwrap());
 
     let history =
         CommandOutput::run(chinwag().args(["experiment", "report"]).arg(results.join("history.jsonl")), &[])

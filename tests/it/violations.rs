@@ -9,6 +9,7 @@ use crate::process::{CommandOutput, chinwag};
 const LEFT_DOWN: &str = r#"
 name = "left down"
 duration = "4s"
+replication.require_convergence = true
 [[step]]
 at = "500ms"
 pause = { node = "node0", for = "300ms" }

@@ -1,4 +1,4 @@
-"""Runs the examples of the README, and requires every line of output that the README shows.
+"""Runs the examples of the README and of the guide to `--like`, and requires every line that they show.
 
 Usage: CHINWAG_BINARY=target/release/chinwag pytest tests/scripts/test_readme.py
 """
@@ -60,6 +60,13 @@ def test_demo_prints_the_table() -> None:
 @pytest.mark.parametrize("heading", ["Measure staleness", "Run nodes"])
 def test_commands_print_the_shown_output(heading: str) -> None:
     run_transcript(example(heading, "text"))
+
+
+def test_guide_to_presets_shows_the_real_answers() -> None:
+    transcripts = re.findall(r"```text\n(.*?)```", (ROOT / "docs/how-to/like.md").read_text(), re.DOTALL)
+    assert len(transcripts) >= 4
+    for transcript in transcripts:
+        run_transcript(transcript)
 
 
 def test_simulated_test_passes() -> None:

@@ -61,6 +61,16 @@ def test_sweep_agrees_with_quorum_theory_and_with_the_command(capsys: pytest.Cap
     assert result.configurations["failed_rate"].dtype == float
 
 
+@pytest.mark.parametrize("repeat", [1, 2])
+def test_phases_divide_the_requests_of_all_seeds(repeat: int) -> None:
+    steps = [{"at": "200ms", "pause": {"node": "node0", "for": "200ms"}}]
+    result = experiments.run("quiet", SMALL | {"r": "one", "step": steps}, repeat=repeat)
+    assert list(result.phases["name"]) == ["no faults", "node0 is paused", "no faults"]
+    assert list(result.phases["agreement_after_ms"].notna()) == [False, False, True]
+    for column in ("stale_count", "stale_n", "failed_n"):
+        assert result.phases[column].sum() == result.summary.loc["one", column]
+
+
 def test_run_covers_all_seeds_as_the_command_does() -> None:
     result = experiments.run("quiet", SMALL | {"consistency": ["one", "strict_quorum"]}, repeat=2)
     command = run_command("run", "--consistency=one,strict_quorum", "--repeat=2", "--json")
@@ -174,7 +184,7 @@ def test_hint_is_separate_from_the_message() -> None:
 def test_violated_invariant_raises_with_the_results() -> None:
     settings = SMALL | {"r": 1, "step": [{"at": "500ms", "crash": "node0"}]}
     with pytest.raises(ExperimentError, match="seed 1 failed: converged") as raised:
-        experiments.run("quiet", settings, flags=["--no-shrink"])
+        experiments.run("quiet", settings, flags=["--no-shrink", "--require-convergence"])
     assert raised.value.exit_code == 5 and isinstance(raised.value.result, RunResult)
     assert raised.value.result.summary["violations"].gt(0).all()
 

@@ -13,7 +13,7 @@ import pytest
 
 from chinwag import AsyncClient, Client, Unavailable, UnknownOutcome
 from chinwag.experiments import run_clients
-from chinwag.testing import BlockingSimulation, Simulation
+from chinwag.testing import BlockingSimulation, ClusterError, Simulation
 
 
 @pytest.mark.parametrize(
@@ -144,3 +144,74 @@ def test_notebook_plots_the_policies_and_agrees_with_the_counts_of_its_clients()
     notebook.cells[-1].source += "\nassert rows.stale_rate['R = 1'] > rows.stale_rate['adaptive'] > 0"
     nbclient.execute(notebook)
     assert "image/png" in notebook.cells[-1].outputs[-1]["data"]
+
+
+def test_operation_has_the_figures_that_the_application_sees() -> None:
+    def fall_back(sim: BlockingSimulation) -> tuple[int, float]:
+        writer, reader = (Client(sim.device(node, node, latency=0).urls) for node in "ab")
+        stale, seconds = 0, 0.0
+        for number in range(6):
+            # The second write of a key is missed, because the reader finds the first one.
+            key, value = f"key{number // 2}", str(number)
+            writer.consistency("one").put(key, value)
+            began = time.monotonic()
+            with sim.operation():
+                result = reader.consistency("one").get(key)
+                if result.value is None:
+                    with sim.operation():
+                        result = reader.consistency("quorum").get(key)
+            stale += result.value != value.encode()
+            seconds += time.monotonic() - began
+        return stale, seconds
+
+    run = run_clients(fall_back, cluster="a b c kind=lww latency=30ms", seeds=1).runs.iloc[0]
+    stale, seconds = run["result"]
+    assert (run["stale_count"], run["stale_n"], run["failed_n"]) == (stale, 6, 12) and stale == 3
+    assert run["reads_mean_ms"] == pytest.approx(1000 * seconds / 6, abs=0.01)
+
+
+def test_operation_fails_only_if_its_block_raises_and_must_see_its_own_write() -> None:
+    async def clients(sim: Simulation) -> None:
+        a, b, c = (AsyncClient(sim.device(node, node).urls).consistency("one") for node in "abc")
+        await sim.command("kill c")
+        with sim.operation():
+            await asyncio.gather(c.get("key"), a.get("key"), return_exceptions=True)
+        with suppress(Unavailable), sim.operation():
+            await a.get("key")
+            await c.get("key")
+        with sim.operation():
+            await a.put("key", "value")
+            assert (await b.get("key")).value is None
+
+    total = run_clients(clients, cluster="a b c latency=50ms", seeds=1).summary.iloc[0]
+    assert list(total[["failed_count", "failed_n", "stale_count", "stale_n", "writes_n"]]) == [1, 3, 1, 2, 1]
+
+
+def test_experiment_supplies_the_cluster_the_links_and_the_faults() -> None:
+    async def clients(sim: Simulation) -> list[int]:
+        assert (sim.nodes, sim.duration) == (["node0", "node1", "node2"], 50)
+        with pytest.raises(ClusterError, match="takes no commands"):
+            await sim.command("heal")
+        urls = sim.device("app", "node2", "node0", latency=0).urls
+
+        async def read_at(second: int) -> int:
+            await asyncio.sleep(second)
+            began = time.monotonic()
+            await AsyncClient(urls).consistency("quorum").get("key")
+            return round(1000 * (time.monotonic() - began))
+
+        return await asyncio.gather(*map(read_at, (5, 15, 35, 41)))
+
+    steps = [
+        {"at": "10s", "crash": "node2"},
+        {"at": "20s", "restart": "node2"},
+        {"at": "41s", "pause": {"node": "node2", "for": "500ms"}},
+    ]
+    settings = {"duration": "50s", "links.latency": "20ms", "step": steps}
+    result = run_clients(clients, experiment="outage", settings=settings, seeds=1)
+    # While its own node is down, the device also pays the link to the next one.
+    assert result.runs["result"][0] == pytest.approx([40, 80, 40, 540], abs=2)
+    assert list(result.phases["name"][1:4]) == ["node2 is down", "node2 restarts", "node2 is paused"]
+    assert list(result.phases["stale_n"]) == [1, 1, 1, 1, 0]
+    with pytest.raises(ClusterError, match="built-in experiments"):
+        run_clients(clients, experiment="missing.toml")

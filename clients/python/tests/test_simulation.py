@@ -163,11 +163,12 @@ def test_manual_shows_real_code_and_its_real_failure(tmp_path: Path) -> None:
 
     for block in blocks("test-conflicts.md", "python"):
         assert block in (EXAMPLES / "test_shopping_cart.py").read_text()
-    test, measurement = blocks("simulate.md", "python")
+    test, measurement, operations = blocks("simulate.md", "python")
     (tmp_path / "test_note.py").write_text(test)
     output = run_pytest(tmp_path)
     assert all(line in output for line in blocks("simulate.md", "text")[0].splitlines()), output
     exec(f"{measurement}\nassert list(result.summary.stale_count > 0) == [True, False]", {})
+    exec(f"{operations}\nassert list(result.phases.stale_n > 0) == [True] * 3", {})
 
 
 def retry_forever(action: Callable[[], object]) -> None:

@@ -124,6 +124,12 @@ impl Default for LinkFaults {
 }
 
 impl LinkFaults {
+    /// Returns true if the link delays packets at most, and has no other fault.
+    #[must_use]
+    pub fn has_only_latency(&self) -> bool {
+        *self == Self { latency: self.latency.clone(), ..Self::default() }
+    }
+
     /// Returns true if the link has no faults, so that packets pass unchanged and undelayed.
     #[must_use]
     pub fn is_clean(&self) -> bool {

@@ -231,9 +231,8 @@ impl Link {
             self.stats.overflowed += 1;
             return PacketVerdict::Overflowed;
         };
-        let sample = |(u1, u2)| self.base_latency + self.faults.latency.sample(u1, u2);
-        let again_after =
-            (draws.duplicate < self.faults.duplicate).then(|| queue_delay + sample(draws.duplicate_latency));
+        let again_after = (draws.duplicate < self.faults.duplicate)
+            .then(|| queue_delay + self.sample_latency(draws.duplicate_latency));
         let corruption = (draws.corrupt < self.faults.corrupt)
             .then(|| PacketCorruption::sample(len, draws.corrupt_position))
             .flatten();
@@ -247,6 +246,11 @@ impl Link {
         self.stats.corrupted += u64::from(corruption.is_some());
         self.stats.reordered += u64::from(reordered);
         PacketVerdict::Deliver { after, again_after, corruption }
+    }
+
+    /// Returns a latency that is independent of the link's other packets, given two uniform random values.
+    pub(crate) fn sample_latency(&self, (u1, u2): (f64, f64)) -> Duration {
+        self.base_latency + self.faults.latency.sample(u1, u2)
     }
 
     /// Returns the latency of a packet that is sent at `now_ns`, given two uniform random values.

@@ -315,6 +315,14 @@ impl Scenario {
             || self.steps.iter().any(|step| matches!(step.action, ScenarioAction::Slow { .. }))
     }
 
+    /// Returns true if a step changes a node's wall clock.
+    #[must_use]
+    pub fn changes_clocks(&self) -> bool {
+        self.steps.iter().any(|step| {
+            matches!(step.action, ScenarioAction::ClockSkew { .. } | ScenarioAction::ClockJump { .. })
+        })
+    }
+
     /// Returns the duration of the experiment.
     #[must_use]
     pub fn duration(&self) -> Duration {

@@ -196,6 +196,15 @@ impl FaultTable {
         self.change(|state| state.plan.pause(node, now_ns.saturating_add(nanos(duration))));
     }
 
+    /// Returns a one-way delay from the current latency of a link, given two independent random values from 0 to below 1.
+    /// The delay is zero if there is no such link. The call sends no packet, and ignores the link's other faults.
+    #[must_use]
+    pub fn sample_latency(&self, from: &str, to: &str, random: (f64, f64)) -> Duration {
+        let TableState { ids, links, .. } = &mut *self.0.state.lock();
+        let link = ids.get(from).zip(ids.get(to)).and_then(|(&from, &to)| links.get_mut((from, to)));
+        link.map_or(Duration::ZERO, |link| link.sample_latency(random))
+    }
+
     /// Returns the counters of every link that has evaluated a packet, ordered by node names.
     ///
     /// A [`FaultySocket`](crate::FaultySocket) bypasses the table while its node has no fault, so those

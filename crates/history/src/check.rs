@@ -27,7 +27,7 @@ mod messages;
 mod metric;
 mod per_read;
 mod reads;
-mod register;
+pub(crate) mod register;
 mod run;
 mod session_order;
 mod sessions;
@@ -97,7 +97,7 @@ impl CheckSettings {
             model,
             only: None,
             is_strict: false,
-            step_budget: 10_000_000,
+            step_budget: register::DEFAULT_STEP_BUDGET,
             seed: 1,
             listed_max: ANOMALIES_LISTED_MAX,
             missing: MissingInformation::default(),

@@ -48,6 +48,8 @@ pub struct CompactHistory {
     /// Whether each read was sent at a planned time after a write: the field `workload` of
     /// [`HistoryHeader::configuration`] is `probe`.
     pub(crate) has_probes: bool,
+    /// See [`HistoryHeader::has_wall_clock_timestamps`].
+    pub(crate) has_wall_clock_timestamps: bool,
     /// See [`HistoryHeader::delete_retention_ns`].
     pub(crate) delete_retention_ns: u64,
     timeout_ns: Option<u64>,
@@ -94,6 +96,7 @@ impl CompactHistory {
             max_staleness_ns: header.max_staleness_ns,
             n: header.configuration["n_max"].as_u64().or_else(|| header.configuration["n"].as_u64()),
             has_probes: header.configuration["workload"] == "probe",
+            has_wall_clock_timestamps: header.has_wall_clock_timestamps(),
             delete_retention_ns: header.delete_retention_ns,
             timeout_ns: header.timeout_ns,
             ..Self::new(header.model)

@@ -277,7 +277,10 @@ impl StaleReadExplanation {
             }
         }
         let replicas: Vec<ReplicaTimeline> = replicas.into_values().collect();
-        let causes = replicas.iter().filter_map(|it| it.cause.as_ref());
+        let skew = order
+            .only_source(read)
+            .and_then(|winner| StalenessCause::clock_skew(history, write, order.write(winner)));
+        let causes = replicas.iter().filter_map(|it| it.cause.as_ref()).chain(&skew);
         Self {
             key: read.key.clone(),
             read: OperationSummary::from_operation(read),
@@ -292,7 +295,12 @@ impl StaleReadExplanation {
                 .min_by_key(|it| it.kind)
                 .cloned()
                 .unwrap_or_else(|| StalenessCause::not_traced(write)),
-            fresh_if: counterfactual::fresh_if(history, write, read, &replicas, &newest),
+            // No other timing of the read brings back a write that has lost.
+            fresh_if: if skew.is_some() {
+                Vec::new()
+            } else {
+                counterfactual::fresh_if(history, write, read, &replicas, &newest)
+            },
             replicas,
         }
     }

@@ -73,6 +73,15 @@ pub struct HistoryHeader {
     pub delete_retention_ns: u64,
 }
 
+impl HistoryHeader {
+    /// Returns true if the store ordered writes by its nodes' wall clocks: the field `timestamps` of the
+    /// [configuration](Self::configuration) is `wall_clock`.
+    #[must_use]
+    pub fn has_wall_clock_timestamps(&self) -> bool {
+        self.configuration["timestamps"] == "wall_clock"
+    }
+}
+
 /// The data model of a history's keys: how a put combines with the current value.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -545,6 +554,33 @@ pub struct ScenarioEvent {
     /// Whether any fault is active from this event until the next.
     #[serde(default)]
     pub fault: bool,
+    /// The fault within one node that begins with this event. Crashes are recorded as [link changes](LinkChange).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node_fault: Option<NodeFault>,
+}
+
+/// A fault that acts within one node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NodeFault {
+    /// The node.
+    pub node: String,
+    /// The part of the node that is affected.
+    pub kind: NodeFaultKind,
+    /// The duration in nanoseconds. A fault that damages stored data has the duration 0.
+    pub duration_ns: u64,
+}
+
+/// The kind of a [`NodeFault`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NodeFaultKind {
+    /// The process is suspended.
+    Pause,
+    /// The processor is slowed down.
+    Slow,
+    /// The disk is slow, fails or loses data.
+    Disk,
 }
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::compact::{CompactHistory, CompactOperation};
-use crate::history::ConsistencyLevel;
+use crate::history::{ConsistencyLevel, Operation};
 use crate::statistics::{BlockedTrials, BootstrapBlock, Proportion, Rate};
 
 mod coordinators;
@@ -67,6 +67,9 @@ pub struct MetricsSettings {
     /// The width of a timeline bucket in nanoseconds, at least 1. `None`, the default, selects a width that
     /// gives at most 120 buckets.
     pub bucket_ns: Option<u64>,
+    /// The start of each phase in nanoseconds since the start of the run, in ascending order. A phase lasts until the
+    /// next one. The default is no phases.
+    pub phase_starts_ns: Vec<u64>,
 }
 
 /// All metrics of one history.
@@ -100,6 +103,17 @@ pub struct HistoryMetrics {
     /// The metrics of each region in the history's header.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub regions: Vec<RegionMetrics>,
+    /// The counts of each [phase](MetricsSettings::phase_starts_ns).
+    pub phases: Vec<PhaseCounts>,
+}
+
+/// The outcomes of the requests that were sent in one phase of a run.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub struct PhaseCounts {
+    /// The stale reads among the answered reads.
+    pub stale: Proportion,
+    /// The requests that were rejected or whose outcome is unknown, among all requests.
+    pub failed: Proportion,
 }
 
 /// The metrics of one consistency level.
@@ -181,14 +195,41 @@ pub fn local_reads(history: &CompactHistory) -> Proportion {
     Proportion::new(count(flags.clone()), flags.count() as u64)
 }
 
+/// Returns the fraction of acknowledged writes that have a lower [timestamp](crate::history::Operation::store_order) than
+/// a write to their key which was acknowledged before they were sent. Last-writer-wins discards such writes.
+///
+/// Returns `None` unless the timestamps came from wall clocks.
+#[must_use]
+pub fn lost_to_skew(history: &CompactHistory) -> Option<Proportion> {
+    let mut lost = history.has_wall_clock_timestamps.then(Proportion::default)?;
+    for (_, mut writes) in history.by_key() {
+        writes.retain(Operation::is_acknowledged_write);
+        writes.sort_by_key(|write| write.done);
+        // Entry i holds the highest timestamp of the first i writes.
+        let mut highest = vec![None];
+        for (count, write) in writes.iter().enumerate() {
+            highest.push(write.store_order.max(highest[count]));
+        }
+        for write in writes.iter().filter(|write| write.sent >= history.measured_from_ns()) {
+            let earlier = writes.partition_point(|other| other.done < Some(write.sent));
+            lost.record(write.store_order.map(|timestamp| Some(timestamp) < highest[earlier]));
+        }
+    }
+    Some(lost)
+}
+
 /// Computes the metrics of a history. Operations sent before the start of the measurement are not counted,
 /// but later reads are still expected to see their writes.
 #[must_use]
 pub fn measure(history: &CompactHistory, settings: &MetricsSettings) -> HistoryMetrics {
     let end_ns = history.end_ns();
-    let bucket_ns = settings.bucket_ns.unwrap_or_else(|| timeline::bucket_width(end_ns)).max(1);
-
     let from_ns = history.measured_from_ns();
+    let bucket_ns =
+        settings.bucket_ns.unwrap_or_else(|| timeline::bucket_width(end_ns.saturating_sub(from_ns))).max(1);
+    let mut phases = vec![PhaseCounts::default(); settings.phase_starts_ns.len()];
+    let phase_at =
+        |time_ns| settings.phase_starts_ns.partition_point(|&start| start <= time_ns).checked_sub(1);
+
     let timeout_ns = history.timeout_ns();
     let mut stale = BlockedTrials::default();
     let mut stalest_ns = None;
@@ -197,6 +238,10 @@ pub fn measure(history: &CompactHistory, settings: &MetricsSettings) -> HistoryM
     let entry_indexes: Vec<u32> = measured.map(|(entry_index, _)| entry_index).collect();
     for &entry_index in &entry_indexes {
         accumulators.entry(history.level(entry_index)).or_default().entry_indexes.push(entry_index);
+        let entry = &history.entries()[entry_index as usize];
+        if let Some(phase) = phase_at(entry.sent_ns) {
+            phases[phase].failed.record(Some(!entry.is_answered()));
+        }
     }
     let mut nodes = CoordinatorAccumulators::new(history, entry_indexes.iter().copied());
     for key in 0..history.key_count() {
@@ -209,6 +254,9 @@ pub fn measure(history: &CompactHistory, settings: &MetricsSettings) -> HistoryM
             let bucket_index = verdict.sent_ns / bucket_ns;
             let is_stale = verdict.is_stale;
             stale.add(block, is_stale);
+            if let Some(phase) = phase_at(verdict.sent_ns) {
+                phases[phase].stale.record(is_stale);
+            }
             stalest_ns = stalest_ns.max(Some(verdict.age_ns.unwrap_or(0)));
             let node_of = |at: usize| history.node(history.entry_indexes(key)[at]);
             nodes.add_read(node_of(at), bucket_index, is_stale);
@@ -240,6 +288,7 @@ pub fn measure(history: &CompactHistory, settings: &MetricsSettings) -> HistoryM
         latency,
         nodes: nodes.metrics(history, bucket_ns, timeout_ns),
         regions: regions::measure_regions(history, timeout_ns),
+        phases,
     }
 }
 

@@ -41,7 +41,8 @@ pub const N_MAX: usize = 15;
 /// The probabilities of a fresh read whose times are reported.
 const TARGET_PROBABILITIES: [f64; 3] = [0.9, 0.99, 0.999];
 
-/// The nodes that coordinate the write and the read. A coordinator reaches its own replica without any delay.
+/// The nodes that coordinate the write and the read. A coordinator reaches its own replica without any delay,
+/// unless the delays [include its processing](LatencyFit::includes_processing).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CoordinatorModel {
@@ -191,8 +192,12 @@ impl WarsTrial {
         let sample_delays = |delay: &DelayMixture, near: usize, rng: &mut StdRng| -> Vec<f64> {
             let sample = |replica| match coordinator {
                 _ if replica != near => delay.draw(rng) + fit.remote_delay_ms.unwrap_or(0.0),
-                CoordinatorModel::Separate => delay.draw(rng),
-                CoordinatorModel::OtherReplica | CoordinatorModel::RandomReplica => 0.0,
+                CoordinatorModel::OtherReplica | CoordinatorModel::RandomReplica
+                    if !fit.includes_processing =>
+                {
+                    0.0
+                }
+                _ => delay.draw(rng),
             };
             (0..n).map(sample).collect()
         };

@@ -39,7 +39,7 @@ mod simulation;
 mod text;
 mod web;
 
-pub use application::serve_application;
+pub use application::{ExperimentLoader, serve_application};
 pub use challenge::{BuiltInChallenge, CHALLENGES, Challenge, ChallengeError};
 pub use check::{ScriptCheck, ScriptProblem, junit_report};
 pub use dev::{DevCluster, DevController, DevDescription, DevError, DevNodeUrls, DevSettings};

@@ -59,6 +59,9 @@ pub struct Config {
     pub placement: PlacementConfig,
     /// The repair mechanisms that the node runs.
     pub repair: RepairConfig,
+    /// Whether last-writer-wins timestamps come from the node's uncorrected wall clock. Clock skew then loses
+    /// acknowledged writes, so only experiments use this setting. Off by default.
+    pub wall_clock_timestamps: bool,
     /// The limits on value size, repair bandwidth and memory.
     pub limits: NodeLimits,
     /// The node's initial certificates from the operator's authority. By default, certificates are derived from
@@ -95,6 +98,11 @@ pub struct RepairConfig {
     pub hinted_handoff: bool,
     /// The mean interval between anti-entropy rounds. `None` disables anti-entropy. The default is 10 s.
     pub anti_entropy: Option<Duration>,
+    /// If set, the node stores no further hints for a replica that has been down for this long. Quorums then use no
+    /// fallbacks, whose hints must always be stored. The default is no limit.
+    pub hint_window: Option<Duration>,
+    /// Whether the node runs an anti-entropy round with every peer after a restart. On by default.
+    pub catch_up: bool,
 }
 
 impl Default for RepairConfig {
@@ -103,6 +111,8 @@ impl Default for RepairConfig {
             read_repair: ReadRepair::Background,
             hinted_handoff: true,
             anti_entropy: Some(Duration::from_secs(10)),
+            hint_window: None,
+            catch_up: true,
         }
     }
 }
@@ -197,6 +207,7 @@ impl Config {
             more_seeds: false,
             tls: None,
             resp_address: None,
+            wall_clock_timestamps: false,
             parameters: ClusterParameters {
                 partitions: Partitions::default(),
                 partitioner: Partitioner::Md5,

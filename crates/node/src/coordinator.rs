@@ -400,7 +400,13 @@ impl Coordinator {
         if !self.config.repair.hinted_handoff || self.context.stop.is_cancelled() {
             return;
         }
-        for &primary in missed {
+        let is_in_window = |primary: &&NodeId| {
+            self.config
+                .repair
+                .hint_window
+                .is_none_or(|window| self.peers.view().downtime(**primary) <= Some(window))
+        };
+        for &primary in missed.iter().filter(is_in_window) {
             self.replica.write_with_callback(&location.key, state, Some(primary), None, |stored| {
                 if let Err(reason) = stored {
                     tracing::debug!(%reason, "failed to store a hint; anti-entropy will repair the replica");
@@ -472,9 +478,9 @@ impl Coordinator {
     }
 
     /// Returns true if the request may use a sloppy quorum. Fallbacks store hints, so this requires hinted
-    /// handoff.
+    /// handoff without a window.
     fn is_sloppy(&self, options: RequestOptions) -> bool {
-        !options.strict && self.config.repair.hinted_handoff
+        !options.strict && self.config.repair.hinted_handoff && self.config.repair.hint_window.is_none()
     }
 }
 

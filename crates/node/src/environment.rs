@@ -42,6 +42,9 @@ pub trait SocketFactory: fmt::Debug + Send + Sync {
     }
 }
 
+/// Creates the congestion controller of each connection for requests.
+pub trait CongestionControl: quinn::congestion::ControllerFactory + fmt::Debug + Send + Sync {}
+
 /// A source of wall clock time. A node never reads the system clock directly.
 pub trait WallClock: fmt::Debug + Send + Sync {
     /// Returns the time since the Unix epoch.
@@ -141,6 +144,8 @@ pub struct Environment {
     pub message_tap: Option<Arc<dyn MessageTap>>,
     /// The model of the time that requests take. Production uses none.
     pub processor: Option<Arc<dyn SimulatedProcessor>>,
+    /// Replaces QUIC's default congestion control. Production uses none.
+    pub congestion_control: Option<Arc<dyn CongestionControl>>,
     /// How long a node or a client may take to notice a message. A read that follows a missed write by less
     /// than this time is undecided instead of stale. Production uses [`Self::OS_SCHEDULING_DELAY`], and a
     /// simulation uses zero.

@@ -85,7 +85,9 @@ pub use chinwag_topology as topology;
 pub use config::{Config, ConfigError, MemoryBudget, NodeLimits, PlacementConfig, RepairConfig};
 pub use context::NodeFailure;
 pub use counters::QueueLoad;
-pub use environment::{Environment, IdleTimer, SimulatedProcessor, SocketFactory, UdpSockets, WallClock};
+pub use environment::{
+    CongestionControl, Environment, IdleTimer, SimulatedProcessor, SocketFactory, UdpSockets, WallClock,
+};
 pub use metadata::NodeMetadata;
 pub use node::{CrashReport, Node, NodeActivity, StartError};
 pub use repair::log::RepairLogEntry;

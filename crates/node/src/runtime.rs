@@ -113,6 +113,7 @@ impl NodeRuntime {
             tracer: None,
             message_tap: None,
             processor: None,
+            congestion_control: None,
             scheduling_delay: Environment::OS_SCHEDULING_DELAY,
         }
     }

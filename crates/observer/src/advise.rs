@@ -20,7 +20,7 @@ use chinwag_history::statistics::{Rate, average, pool_with_looks};
 use chinwag_node::membership::{N_MAX, ReplicationFactor};
 use serde::Serialize;
 
-use crate::conditions::describe_settings;
+use crate::conditions::{describe_saturation, describe_settings};
 use crate::experiment::PROBES_PER_REQUEST;
 use crate::spec::{ExperimentSpec, SamplingPlan, TimeOrOff};
 use crate::sweep::{Measurements, SeedBatch, SweepRun, TrialConfiguration};
@@ -41,6 +41,9 @@ const MIN_PROBES: f64 = 500.0;
 const MISSING_RUNS_LIMIT: f64 = 0.05;
 /// The shortest delay for which bounded reads are tried: four times the nodes' shortest refresh period.
 const BOUND_MIN: Duration = Duration::from_millis(40);
+
+/// The utilization from which the additional load of the probes decides their freshness.
+const SATURATED: f64 = 1.0 - PROBES_PER_REQUEST;
 
 /// A freshness target, and the experiment in which it must be met.
 #[derive(Debug, Clone)]
@@ -115,6 +118,8 @@ pub enum AdviceVerdict {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum InconclusiveReason {
+    /// A node was busy for at least nine tenths of a run.
+    Saturated,
     /// Most reads or most writes failed, or most operations were never sent.
     WorkloadNotServed,
     /// No probe succeeded, for example because the workload has no writes.
@@ -132,6 +137,7 @@ pub enum InconclusiveReason {
 impl fmt::Display for InconclusiveReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
+            Self::Saturated => "a node was saturated; lower --rate",
             Self::WorkloadNotServed => "most reads or most writes failed, or were never sent",
             Self::NoProbes => "no write was followed by a successful probe",
             Self::IntervalContainsTarget => "the confidence interval contains the target",
@@ -178,6 +184,8 @@ pub struct CandidateResult {
     pub read_p99_is_lower_bound: bool,
     /// True if `write_p99_ms` falls among timeouts.
     pub write_p99_is_lower_bound: bool,
+    /// The highest [utilization](crate::summary::RunSummary::utilization) of any run.
+    pub utilization: Option<f64>,
     /// The number of seeds that were simulated.
     pub seeds: usize,
     /// Whether `fresh` is as precise as requested; `None` if the query has no precision.
@@ -185,11 +193,11 @@ pub struct CandidateResult {
 }
 
 impl AdviceQuery {
-    /// Describes the simulation settings, and how the simulated nodes differ from a default node. Every line
-    /// ends with a newline.
+    /// Describes the conditions under which the candidates were `tried`. Every line ends with a newline.
     #[must_use]
-    pub fn describe_conditions(&self) -> String {
+    pub fn describe_conditions(&self, tried: &[CandidateResult]) -> String {
         describe_settings(&self.spec.sweep_configuration(), true)
+            + &describe_saturation(tried.iter().map(|it| it.utilization))
     }
 
     /// Returns the freshness target as a percentage, rounded to remove floating-point noise.
@@ -223,7 +231,7 @@ impl AdviceQuery {
             return chosen.map(|quorums| candidate(quorums, self.spec.replication.max_staleness.0)).collect();
         }
         let mut candidates = Vec::from_iter(quorums.map(|quorums| candidate(quorums, None)));
-        if n > 1 && self.read_delay >= BOUND_MIN {
+        if n > 1 && self.read_delay >= BOUND_MIN && !self.spec.models_another_store() {
             candidates.push(candidate((n / 2 + 1, n.div_ceil(2)), Some(self.read_delay)));
         }
         candidates.sort_by_key(|candidate| candidate.cost());
@@ -256,7 +264,8 @@ impl AdviceQuery {
     }
 
     /// Returns a duration in which ten runs make the probes of the first look. Returns the experiment's own duration if
-    /// that is shorter, or if the conditions may change during a run.
+    /// that is shorter, or if the conditions may change during a run. A run may be shortened only if the cluster
+    /// [keeps up](crate::batch::BatchRunner::keeps_up).
     #[must_use]
     pub fn sufficient_duration(&self) -> Duration {
         let ExperimentSpec { scenario, topology, workload, .. } = &self.spec;
@@ -335,7 +344,7 @@ impl AdviceQuery {
         let done = runs.len() as u64;
         let total = match rate {
             _ if done == 0 => SCREENING_RUNS,
-            _ if !SweepRun::served_workload(runs) => return None,
+            _ if !SweepRun::served_workload(runs) || is_saturated(runs) => return None,
             Some(rate) if rate + 2.0 * (high - rate) < self.target_freshness => return None,
             _ if done < min_runs => min_runs,
             None => return None,
@@ -354,6 +363,16 @@ impl AdviceQuery {
     /// Compares the measurements of a candidate's [configuration](Self::configuration) with the target.
     #[must_use]
     pub fn evaluate(&self, candidate: QuorumCandidate, measured: &Measurements) -> CandidateResult {
+        self.evaluate_with_costs(candidate, measured, measured)
+    }
+
+    /// Like [`evaluate`](Self::evaluate), but takes the availability, the latencies and the utilization from `costs`.
+    pub(crate) fn evaluate_with_costs(
+        &self,
+        candidate: QuorumCandidate,
+        measured: &Measurements,
+        costs: &Measurements,
+    ) -> CandidateResult {
         let target = self.target_freshness;
         let by_seed = fresh_by_seed(&measured.runs);
         let fresh = self.estimate(&by_seed);
@@ -382,6 +401,7 @@ impl AdviceQuery {
             (missing_runs / by_seed.len() as f64 >= MISSING_RUNS_LIMIT, InconclusiveReason::RunsDisagree),
         ];
         let verdict = match doubts.into_iter().find(|(applies, _)| *applies) {
+            _ if is_saturated(&measured.runs) => AdviceVerdict::Inconclusive(InconclusiveReason::Saturated),
             _ if fresh.high < target => AdviceVerdict::Misses,
             Some((_, reason)) => AdviceVerdict::Inconclusive(reason),
             None if has_useless_bound && self.only.is_none() => AdviceVerdict::NoGain,
@@ -397,16 +417,21 @@ impl AdviceQuery {
             predicted,
             workload_fresh,
             single_replica_reads,
-            availability: measured.failed().rate.map(|failed| 1.0 - failed),
+            availability: costs.failed().rate.map(|failed| 1.0 - failed),
             tolerated_failures: candidate.n.saturating_sub(candidate.r.max(candidate.w)),
-            read_p99_ms: measured.read.p99_ms,
-            write_p99_ms: measured.write.p99_ms,
-            read_p99_is_lower_bound: measured.read.p99_is_lower_bound,
-            write_p99_is_lower_bound: measured.write.p99_is_lower_bound,
+            read_p99_ms: costs.read.p99_ms,
+            write_p99_ms: costs.write.p99_ms,
+            read_p99_is_lower_bound: costs.read.p99_is_lower_bound,
+            write_p99_is_lower_bound: costs.write.p99_is_lower_bound,
+            utilization: costs.utilization(),
             seeds: by_seed.len(),
             precision_reached: self.sampling.is_precise(&by_seed),
         }
     }
+}
+
+fn is_saturated(runs: &[SweepRun]) -> bool {
+    runs.iter().any(|run| run.utilization >= Some(SATURATED))
 }
 
 /// Returns the fraction of fresh probes in each run.

@@ -1,22 +1,38 @@
-//! The conditions under which figures were measured: the delays of the messages, and the ways in which the
-//! nodes differed from a real node with the default settings.
+//! The conditions under which figures were measured: the workload, the delays of the messages, the ways in which
+//! the nodes differed from a real node with the default settings, and the known limits of the model. Settings without an
+//! effect on the run are omitted.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use chinwag_fuzz_net::{DiskDurability, DiskSettings, SimulationSettings};
-use chinwag_history::text::milliseconds;
-use chinwag_node::{ReadFanout, ReadRepair, RepairConfig};
+use chinwag_fuzz_net::{DiskDurability, DiskSettings, LinkFaults, SimulationSettings};
+use chinwag_history::text::{counted, milliseconds, percent};
+use chinwag_node::{BucketKind, ReadFanout, ReadRepair, RepairConfig};
 use humantime::format_duration;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::spec::ReplicationSpec;
+use crate::spec::{ReplicationSpec, StorePreset, TimestampSource};
 use crate::summary::RunSummary;
 use crate::workload::SessionRouting;
+
+/// The [utilization](RunSummary::utilization) from which real nodes may be near saturation. On a shared machine, they
+/// need up to ten times the default service time (`benches/saturated_and_simulated.py`).
+const WARNING_UTILIZATION: f64 = 0.05;
+/// The number of columns of a terminal.
+const LINE_WIDTH: usize = 100;
 
 /// The part of a recorded configuration that describes the nodes. An external store has no such part.
 #[derive(Debug, Deserialize)]
 struct NodeSettings {
+    like: Option<StorePreset>,
+    kind: BucketKind,
+    #[serde(default)]
+    timestamps: TimestampSource,
+    #[serde(default)]
+    clock_faults: bool,
+    hint_window: Option<String>,
+    catch_up: Option<bool>,
     anti_entropy_ms: Option<f64>,
     read_fanout: ReadFanout,
     speculative_retry_ms: f64,
@@ -47,7 +63,8 @@ impl NodeSettings {
         let disk = self.scenario.disk.filter(|_| is_simulated);
         let is_nearest = self.read_fanout == ReadFanout::Nearest;
         let is_blocking = self.read_repair == ReadRepair::Blocking;
-        let differences = [
+        let replication = [
+            (self.timestamps == TimestampSource::WallClock).then(|| "timestamps from wall clocks".to_owned()),
             (interval != default)
                 .then(|| format!("anti-entropy {} (not {})", every(interval), every(default))),
             is_nearest.then(|| "reads from the nearest replicas".to_owned()),
@@ -56,22 +73,44 @@ impl NodeSettings {
             (is_nearest || is_blocking)
                 .then(|| format!("a speculative retry after {}ms", self.speculative_retry_ms)),
             (!self.hinted_handoff).then(|| "no hinted handoff".to_owned()),
-            (self.delete_retention != ReplicationSpec::default().delete_retention.to_string())
-                .then(|| format!("delete retention {}", self.delete_retention)),
+            self.hint_window
+                .as_ref()
+                .filter(|_| self.hinted_handoff)
+                .map(|window| format!("a hint window of {window}")),
+            (self.catch_up == Some(false) && interval.is_some())
+                .then(|| "no catch-up after a restart".to_owned()),
+            (self.kind.has_siblings()
+                && self.delete_retention != ReplicationSpec::default().delete_retention.to_string())
+            .then(|| format!("delete retention {}", self.delete_retention)),
+        ];
+        let storage = [
             self.preset.as_ref().map(|preset| format!("the {preset} preset")),
             (is_simulated && disk.is_none()).then(|| "data in memory".to_owned()),
             disk.filter(|disk| disk.durability == DiskDurability::Fsync)
                 .map(|_| "a sync for every write".to_owned()),
             disk.map(|disk| format!("memtables of {} bytes", disk.memtable_bytes)),
         ];
-        differences.into_iter().flatten().collect()
+        replication.into_iter().filter(|_| !self.kind.has_registers()).chain(storage).flatten().collect()
     }
 
     fn simulated_times(&self) -> Vec<String> {
         let SimulationSettings { client_latency, service_time, sync_time } = self.scenario.simulation;
-        [("client latency", client_latency), ("service time", service_time), ("sync time", sync_time)]
-            .map(|(name, time)| format!("{name} {}", format_duration(time)))
-            .into()
+        // Without a disk, only the votes on registers wait for a sync.
+        let sync =
+            (self.scenario.disk.is_some() || self.kind.has_registers()).then_some(("sync time", sync_time));
+        let times =
+            [("client latency", client_latency), ("service time", service_time)].into_iter().chain(sync);
+        times.map(|(name, time)| format!("{name} {}", format_duration(time))).collect()
+    }
+
+    /// Returns the paragraphs on what the figures do not show.
+    fn limits(&self) -> impl Iterator<Item = &'static str> {
+        let ignores_clocks = (self.clock_faults && self.timestamps == TimestampSource::Hybrid).then_some(
+            "Note: these nodes do not order writes by their own wall clocks, so the clock faults do not show\n\
+             what skew costs in a store that does. For that, use --kind lww --timestamps wall_clock.",
+        );
+        let inherited = "The nodes still refill a lost disk at once, and reject some writes after a pause or under overload.";
+        self.like.into_iter().flat_map(move |preset| [preset.description(), inherited]).chain(ignores_clocks)
     }
 }
 
@@ -85,6 +124,20 @@ pub(crate) fn describe_runs(runs: &[RunSummary]) -> String {
     let is_simulated = first.configuration["simulated"] == true;
     line("Mean one-way delay (no faults, with queueing)", &Vec::from_iter(delays))
         + &describe_settings(runs.iter().map(|run| &run.configuration), is_simulated)
+        + &describe_saturation(runs.iter().map(|run| run.utilization))
+}
+
+/// Returns a warning that ends with a newline if any of the simulated `utilizations` may saturate real nodes.
+pub(crate) fn describe_saturation(utilizations: impl IntoIterator<Item = Option<f64>>) -> String {
+    let highest = utilizations.into_iter().flatten().fold(0.0, f64::max);
+    if highest < WARNING_UTILIZATION {
+        return String::new();
+    }
+    format!(
+        "Warning: a simulated node was busy for {} of the time, and real nodes may be much busier.\n\
+         Near saturation, stale rates depend on simulation.service_time (see docs/reference/calibration.md).\n",
+        percent(Some(highest.min(1.0)))
+    )
 }
 
 /// Describes the settings that all `configurations` share, in lines that each end with a newline.
@@ -93,14 +146,40 @@ pub(crate) fn describe_settings<'a>(
     is_simulated: bool,
 ) -> String {
     let configurations = Vec::from_iter(configurations);
-    let mut text = line("Clients", &shared(configurations.iter().copied().map(describe_clients)));
+    let describe = |label, phrases: fn(&Value) -> Vec<String>| {
+        line(label, &shared(configurations.iter().copied().map(phrases)))
+    };
+    let mut text = describe("Links", describe_links)
+        + &describe("Workload", describe_workload)
+        + &describe("Clients", describe_clients);
     let nodes: Result<Vec<_>, _> = configurations.into_iter().map(NodeSettings::deserialize).collect();
     let Ok(nodes) = nodes else { return text };
     text += &line("Unlike a default node", &shared(nodes.iter().map(|node| node.non_default(is_simulated))));
     if is_simulated {
         text += &line("Simulation settings", &shared(nodes.iter().map(NodeSettings::simulated_times)));
     }
+    let limits = BTreeSet::from_iter(nodes.iter().flat_map(NodeSettings::limits));
+    text.extend(limits.into_iter().flat_map(|paragraph| [paragraph, "\n"]));
     text
+}
+
+/// Describes the initial faults of the links, unless the links only have a latency.
+fn describe_links(configuration: &Value) -> Vec<String> {
+    let links = LinkFaults::deserialize(&configuration["scenario"]["links"]).unwrap_or_default();
+    Vec::from_iter((!links.has_only_latency()).then(|| links.to_string()))
+}
+
+/// Describes the number of keys and the rate, which together decide how soon a read follows a write.
+pub(crate) fn describe_workload(configuration: &Value) -> Vec<String> {
+    let unit = if configuration["workload"] == "probe" { "probes" } else { "operations" };
+    let phrases = [
+        configuration["trace"].as_str().map(|name| format!("the trace {name}")),
+        configuration["records"].as_u64().map(|keys| counted(keys, "key")),
+        configuration["rate"].as_f64().map(|rate| format!("{rate} {unit} per second")),
+        (configuration["arrivals"] == "closed")
+            .then(|| format!("{} in a closed loop", counted(&configuration["clients"], "client"))),
+    ];
+    phrases.into_iter().flatten().collect()
 }
 
 /// Describes the routing, which decides the stale rate, and the timeout, which decides the failure rate.
@@ -119,7 +198,12 @@ fn describe_clients(configuration: &Value) -> Vec<String> {
     });
     let timeout =
         configuration["timeout_ms"].as_f64().map(|ms| format!("timeout {}", milliseconds(Some(ms))));
-    routing.into_iter().chain(timeout).collect()
+    let steps = configuration["scenario"]["step"].as_array().into_iter().flatten();
+    let has_partition = steps.flat_map(|step| [&step["partition"], &step["block"]]).any(|it| !it.is_null());
+    let crosses_partition = (has_partition
+        && SessionRouting::deserialize(name).is_ok_and(SessionRouting::uses_several_nodes))
+    .then(|| "no network partition separates a client from a node".to_owned());
+    routing.into_iter().chain(timeout).chain(crosses_partition).collect()
 }
 
 /// Returns the phrases that are in all `lists`.
@@ -131,8 +215,19 @@ fn shared(mut lists: impl Iterator<Item = Vec<String>>) -> Vec<String> {
     phrases
 }
 
+/// Lists `phrases` after `label`. A long list continues on indented lines.
 fn line(label: &str, phrases: &[String]) -> String {
-    if phrases.is_empty() { String::new() } else { format!("{label}: {}.\n", phrases.join(", ")) }
+    let mut lines = vec![format!("{label}:")];
+    for (index, phrase) in phrases.iter().enumerate() {
+        let part = format!(" {phrase}{}", if index + 1 < phrases.len() { "," } else { ".\n" });
+        match lines.last_mut() {
+            Some(last) if index == 0 || last.len() + part.trim_end().len() <= LINE_WIDTH => {
+                last.push_str(&part)
+            }
+            _ => lines.push(format!(" {part}")),
+        }
+    }
+    if phrases.is_empty() { String::new() } else { lines.join("\n") }
 }
 
 #[cfg(test)]
@@ -140,8 +235,8 @@ mod tests {
     use super::*;
     use crate::spec::ExperimentFile;
 
-    const CLIENTS: &str =
-        "Clients: requests go to one node per client (--routing failover), timeout 1.00 s.\n";
+    const CLIENTS: &str = "Workload: 256 keys, 500 operations per second.\n\
+         Clients: requests go to one node per client (--routing failover), timeout 1.00 s.\n";
 
     fn configuration(settings: &str) -> Value {
         let file = ExperimentFile::parse("x.toml", format!("duration = '1s'\n{settings}")).unwrap();
@@ -165,8 +260,9 @@ mod tests {
                  data in memory",
             ),
         ] {
-            let text = describe_settings([&configuration(settings)], true);
-            let times = "Simulation settings: client latency 50us, service time 4us, sync time 1ms.";
+            let text = describe_settings([&configuration(settings)], true).replace("\n  ", " ");
+            let sync = if settings.contains("[disk]") { ", sync time 1ms" } else { "" };
+            let times = format!("Simulation settings: client latency 50us, service time 4us{sync}.");
             assert_eq!(text, format!("{CLIENTS}Unlike a default node: {expected}.\n{times}\n"));
         }
     }

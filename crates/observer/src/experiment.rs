@@ -7,9 +7,11 @@
 //! workload's operations through a [`StoreClient`] for each node. The crate `chinwag-adapters` implements both
 //! traits for other stores. `swarm` tests all features against all faults on a cluster in this process.
 
+mod agreement;
 mod cluster;
 mod convergence;
 mod divergence;
+mod divergence_cause;
 mod driver;
 mod error;
 mod events;
@@ -58,5 +60,6 @@ pub use store_client::{
 };
 pub use swarm::{SwarmCoverage, SwarmFault, SwarmFeature, SwarmRun};
 pub use system::{FinishedRun, SystemUnderTest, data_violations};
+pub(crate) use time::nanos;
 pub use tracing::{TraceCollector, TraceResolver};
 pub use typed::WorkloadDataType;

@@ -1,4 +1,4 @@
-//! The one-screen result of an experiment for a terminal: the treatments side by side, the trade-off between
+//! The result of an experiment for a terminal: the treatments side by side, the trade-off between
 //! them, and the caveats. [`table`](crate::table) has all statistics of a single treatment.
 
 use chinwag_history::invariants::bounds_only_note;
@@ -6,29 +6,24 @@ use chinwag_history::statistics::{PairedDifference, Proportion, Rate};
 use chinwag_history::text::{UNCERTAIN_NOTE, aligned, interval, milliseconds, percent};
 use chinwag_node::membership;
 
-use crate::conditions::describe_runs;
+use crate::conditions::{describe_runs, describe_workload};
 use crate::regions::RegionTable;
 use crate::summary::{Repetition, Repetitions, RunSummary};
 use crate::table::{INTERVAL_ROW, fresh_after, stalest_cell};
 
-/// Formats one cell from the results of a treatment.
-type TreatmentFormatter = fn(&Repetitions) -> String;
+mod phases;
 
-const ROWS: [(&str, TreatmentFormatter); 11] = [
-    (COUNT_ROW, |seeds| seeds.failed.n.to_string()),
-    ("stale reads", |seeds| seeds.stale.proportion().to_string()),
-    (INTERVAL_ROW, |seeds| interval(&seeds.stale)),
-    ("stalest read", |seeds| stalest_cell(seeds.stalest_ms, &seeds.stale)),
-    ("failed requests", |seeds| percent(seeds.failed.rate)),
-    (INTERVAL_ROW, |seeds| interval(&seeds.failed)),
-    ("read latency, median", |seeds| percentile_cell(seeds.reads.p50())),
-    ("read latency, p99", |seeds| percentile_cell(seeds.reads.p99())),
-    ("write latency, median", |seeds| percentile_cell(seeds.writes.p50())),
-    ("write latency, p99", |seeds| percentile_cell(seeds.writes.p99())),
-    (TRAFFIC_ROW, |seeds| seeds.per_request.cells().join(" / ")),
-];
-const COUNT_ROW: &str = "requests";
-const TRAFFIC_ROW: &str = "messages / bytes per request";
+use phases::{PhaseTable, counted_rate};
+
+/// The name of a figure, and one cell for each treatment.
+type Row = (String, Vec<String>);
+
+/// How many figures a table has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Detail {
+    Brief,
+    Full,
+}
 
 pub(crate) fn percentile_cell(percentile: Option<(f64, bool)>) -> String {
     match percentile {
@@ -39,27 +34,75 @@ pub(crate) fn percentile_cell(percentile: Option<(f64, bool)>) -> String {
 }
 
 /// Returns the name of each figure over all seeds, with one cell per run. The terminal and the reports share these rows.
-pub(crate) fn pooled_rows(runs: &[RunSummary]) -> Vec<(String, Vec<String>)> {
+pub(crate) fn pooled_rows(runs: &[RunSummary]) -> Vec<Row> {
+    rows(runs, Detail::Full)
+}
+
+fn rows(runs: &[RunSummary], detail: Detail) -> Vec<Row> {
     let pooled: Vec<Repetitions> = runs.iter().map(RunSummary::over_seeds).collect();
+    let phases = PhaseTable::new(&pooled);
+    let is_full = detail == Detail::Full;
     let has_intervals = pooled.iter().all(Repetitions::has_enough_seeds);
     let has_traffic = runs.iter().any(|run| run.traffic.is_some());
-    let rows = ROWS.into_iter().filter(|(name, _)| match *name {
-        INTERVAL_ROW => has_intervals,
+    let has_wall_clocks = runs.iter().any(|run| run.lost_to_skew.is_some());
+    let row = |is_shown: bool, name: &str, cell: fn(&Repetitions) -> String| {
+        Vec::from_iter(is_shown.then(|| (name.to_owned(), pooled.iter().map(cell).collect())))
+    };
+    [
         // Without intervals, only the number of requests indicates the precision.
-        COUNT_ROW => !has_intervals,
-        TRAFFIC_ROW => has_traffic,
-        _ => true,
-    });
-    rows.map(|(name, cell)| (name.to_owned(), pooled.iter().map(cell).collect())).collect()
+        row(!has_intervals, "requests", |seeds| seeds.failed.n.to_string()),
+        row(true, "stale reads", |seeds| seeds.stale.proportion().to_string()),
+        row(has_intervals, INTERVAL_ROW, |seeds| interval(&seeds.stale)),
+        phases.rates(|counts| counts.stale),
+        row(true, "stalest read", |seeds| stalest_cell(seeds.stalest_ms, &seeds.stale)),
+        row(has_wall_clocks, "writes lost to clock skew", |seeds| {
+            counted_rate(seeds.lost_to_skew.unwrap_or_default())
+        }),
+        row(true, "failed requests", |seeds| percent(seeds.failed.rate)),
+        row(has_intervals && is_full, INTERVAL_ROW, |seeds| interval(&seeds.failed)),
+        phases.rates(|counts| counts.failed),
+        phases.agreements().into_iter().take(if is_full { usize::MAX } else { 1 }).collect(),
+        row(true, "read latency, median", |seeds| percentile_cell(seeds.reads.p50())),
+        row(is_full, "read latency, p99", |seeds| percentile_cell(seeds.reads.p99())),
+        row(is_full, "write latency, median", |seeds| percentile_cell(seeds.writes.p50())),
+        row(is_full, "write latency, p99", |seeds| percentile_cell(seeds.writes.p99())),
+        row(is_full && has_traffic, "messages / bytes per request", |seeds| {
+            seeds.per_request.cells().join(" / ")
+        }),
+    ]
+    .concat()
+}
+
+/// Formats the conclusion and the table of figures.
+fn results(runs: &[RunSummary], detail: Detail) -> String {
+    let mut lines = vec![(String::new(), runs.iter().map(|run| run.treatment.clone()).collect())];
+    lines.extend(rows(runs, detail));
+    trade_off(runs).unwrap_or_else(|| describe_bounds(runs)) + &aligned(&lines)
+}
+
+/// Formats the main figures of an [`overview`], for a screen of 24 lines. Every line ends with a newline.
+#[must_use]
+pub fn brief_overview(runs: &[RunSummary]) -> String {
+    let heading = runs
+        .first()
+        .map(|run| format!("{}, {}\n", heading(run), describe_workload(&run.configuration).join(", ")));
+    let verdicts = verdicts(runs);
+    format!(
+        "{}{}{}. `chinwag experiment report` prints more figures, and the conditions.\n",
+        heading.unwrap_or_default(),
+        results(runs, Detail::Brief),
+        verdicts.trim_end_matches(['.', '\n'])
+    )
 }
 
 /// Formats the summaries of an experiment's treatments. Every line ends with a newline.
 #[must_use]
 pub fn overview(runs: &[RunSummary]) -> String {
-    let mut lines = vec![(String::new(), runs.iter().map(|run| run.treatment.clone()).collect())];
-    lines.extend(pooled_rows(runs));
-    let conclusion = trade_off(runs).unwrap_or_else(|| describe_bounds(runs));
-    let mut paragraphs = vec![runs.first().map(heading).unwrap_or_default() + &conclusion + &aligned(&lines)];
+    let heading = runs.first().map(|run| match run.configuration["scenario"]["description"].as_str() {
+        None | Some("") => format!("{}\n", heading(run)),
+        Some(description) => format!("{}\n{description}\n", heading(run)),
+    });
+    let mut paragraphs = vec![heading.unwrap_or_default() + &results(runs, Detail::Full)];
     if runs.iter().any(|run| run.over_seeds().stale.uncertain > 0) {
         paragraphs.push(format!("{UNCERTAIN_NOTE}\n"));
     }
@@ -139,9 +182,7 @@ fn heading(run: &RunSummary) -> String {
         describe_seeds(run),
     ];
     let facts = facts.into_iter().flatten().collect::<Vec<_>>().join(", ");
-    let description = settings["scenario"]["description"].as_str().filter(|text| !text.is_empty());
-    let description = description.map(|text| format!("{text}\n")).unwrap_or_default();
-    format!("{}: {facts}\n{description}", run.scenario.as_deref().unwrap_or("Experiment"))
+    format!("{}: {facts}", run.scenario.as_deref().unwrap_or("Experiment"))
 }
 
 /// States what the freshest treatment costs, compared with the treatment whose median read and write together
@@ -229,6 +270,12 @@ fn exceeds(run: &RunSummary, baseline: &RunSummary, rate: fn(&Repetition) -> Pro
     })
 }
 
+/// Returns a sentence for each fault whose effect the runs do not show.
+pub(crate) fn fault_notes(runs: &[RunSummary]) -> Vec<String> {
+    let pooled = Vec::from_iter(runs.iter().map(RunSummary::over_seeds));
+    PhaseTable::new(&pooled).remarks().map(|remark| format!("Note: {remark}.")).collect()
+}
+
 /// Lists the caveats, and says whether the invariants held.
 fn verdicts(runs: &[RunSummary]) -> String {
     let mut lines = Vec::new();
@@ -237,6 +284,7 @@ fn verdicts(runs: &[RunSummary]) -> String {
             run.linearizability.map(|verdict| verdict.to_string()),
             bounds_only_note(run.bounds_only_counters),
             run.describe_undecided(),
+            run.describe_unconverged(),
             slow_links_remark(run),
             run.failure_detector.as_ref().filter(|it| !it.false_positives.is_empty()).map(|_| {
                 "running nodes were considered down, so requests treated them as unreachable".to_owned()
@@ -249,6 +297,7 @@ fn verdicts(runs: &[RunSummary]) -> String {
         let remarks = run.over_seeds().caveats().chain(remarks.into_iter().flatten());
         lines.extend(remarks.map(|remark| format!("{}: {remark}", run.treatment)));
     }
+    lines.extend(fault_notes(runs));
     lines.extend(runs.first().and_then(|run| run.load.writes_stopped).map(|stop| format!("Note: {stop}")));
     if runs
         .iter()

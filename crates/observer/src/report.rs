@@ -11,11 +11,11 @@ use chinwag_history::text::{
 use maud::{Markup, Render as _, html};
 
 use crate::conditions::describe_runs;
-use crate::overview::{describe_seeds, has_probes, pooled_rows};
+use crate::overview::{describe_seeds, fault_notes, has_probes, pooled_rows};
 use crate::regions::RegionTable;
 use crate::summary::RunSummary;
 use crate::sweep::FRESH_99;
-use crate::table::{age_cell, load, quantile_cell};
+use crate::table::{age_cell, level_name, load, quantile_cell};
 
 mod chart;
 mod comparison;
@@ -104,25 +104,25 @@ fn headline(summary: &RunSummary) -> Markup {
         Some(_) => format!("{pooled} of reads were stale"),
         None => "No read was answered".to_owned(),
     };
-    let at_level = summary.levels.iter().filter(|_| summary.levels.len() > 1).map(|level| {
+    let with_reads = summary.levels.iter().filter(|level| level.reads > 0);
+    let at_level = with_reads.clone().filter(|_| with_reads.clone().count() > 1).map(|level| {
         let stale = level.stale;
         let label = html! {
-            "stale at " code { (level.level) } ": " (typeset(&interval(&stale)))
+            "stale at " code { (level_name(level)) } ": " (typeset(&interval(&stale)))
             " of " (group_digits(stale.n)) " reads"
         };
         (typeset(&stale.proportion().to_string()), label)
     });
-    let fresh_after =
-        summary.levels.iter().filter(|level| level.reads > 0).map(|level| match &level.visibility {
-            Some(curve) => (
-                typeset(&threshold_time(curve, FRESH_99)),
-                html! { "time until 99 % of reads at " code { (level.level) } " were fresh" },
-            ),
-            None => (
-                typeset(&age_cell(level.age.p99_ms, &level.stale)),
-                html! { "p99 of the age of reads at " code { (level.level) } },
-            ),
-        });
+    let fresh_after = with_reads.clone().map(|level| match &level.visibility {
+        Some(curve) => (
+            typeset(&threshold_time(curve, FRESH_99)),
+            html! { "time until 99 % of reads at " code { (level_name(level)) } " were fresh" },
+        ),
+        None => (
+            typeset(&age_cell(level.age.p99_ms, &level.stale)),
+            html! { "p99 of the age of reads at " code { (level_name(level)) } },
+        ),
+    });
     let p99 =
         (typeset(&quantile_cell(&summary.latency.reads, 0.99)), "p99 of the response time of reads".render());
     let converged = match summary.converged_after_ms {
@@ -157,7 +157,11 @@ fn headline(summary: &RunSummary) -> Markup {
         @if summary.repetitions.is_some() {
             (page::table("", &["all seeds"], pooled_rows(std::slice::from_ref(summary))))
             p { b { "The rest of this page shows only the first seed." } }
+        } @else if !summary.phases.is_empty() {
+            (page::table("", &[&summary.treatment], pooled_rows(std::slice::from_ref(summary))))
         }
+        @if let Some(unconverged) = summary.describe_unconverged() { p { "At the end, " (unconverged) "." } }
+        @for note in fault_notes(std::slice::from_ref(summary)) { p.note { (note) } }
         p.under { (with_interval(&stale)) ". " (meaning) " " (WITHIN_RUN_NOTE) }
         (page::cards(cards))
         p { (describe_runs(std::slice::from_ref(summary))) }
@@ -221,8 +225,14 @@ impl<'a> Series<'a> {
     /// Returns a series for each consistency level. A single level is named after the run's treatment.
     fn by_level(run: &'a RunSummary) -> Vec<Self> {
         let treatment = (run.levels.len() == 1 && !run.treatment.is_empty()).then_some(&run.treatment);
-        let name = |metrics: &LevelMetrics| treatment.cloned().unwrap_or_else(|| metrics.level.to_string());
+        let name = |metrics: &LevelMetrics| treatment.cloned().unwrap_or_else(|| level_name(metrics));
         run.levels.iter().map(|metrics| Self { name: name(metrics), run, metrics }).collect()
+    }
+
+    /// Like [`color`](Self::color), but the legend lists only the series for which `has_data` returns true.
+    fn color_of(series: &[Self], has_data: impl Fn(&LevelMetrics) -> bool) -> serde_json::Value {
+        let listed = Vec::from_iter(series.iter().filter(|it| has_data(it.metrics)).map(|it| &it.name));
+        chart::merged(Self::color(series), serde_json::json!({ "legend": { "values": listed } }))
     }
 
     /// Encodes the column `series` as a color.

@@ -22,6 +22,7 @@ mod document;
 mod error;
 mod file;
 mod grid;
+mod like;
 mod regions;
 mod replication;
 mod sampling;
@@ -40,8 +41,9 @@ pub use document::Override;
 pub use error::{InvalidSetting, SpecError, SpecProblem};
 pub use file::ExperimentFile;
 pub use grid::{GridPoint, SweepGrid};
+pub use like::StorePreset;
 pub use regions::{RegionProblem, RegionSpec};
-pub use replication::{ParseTreatmentError, ReplicationSpec, Treatment};
+pub use replication::{ParseTreatmentError, ReplicationSpec, TimestampSource, Treatment};
 pub use sampling::{Precision, SamplingPlan, SeedRange};
 pub use schema::{json_schema, setting_description};
 use serde::Serialize;
@@ -51,7 +53,7 @@ pub use values::{ParseSettingError, TimeOrOff};
 pub use workload::{Arrivals, KeyChoice, KeyPattern, OperationMix, WorkloadSpec};
 
 use crate::experiment::{ClusterPlan, ClusterShape, Experiment, WorkloadDataType};
-use crate::workload::{Workload, WritesUntil};
+use crate::workload::Workload;
 
 /// All settings of an experiment. A spec serializes to an equivalent experiment file.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -120,6 +122,7 @@ impl ExperimentSpec {
     /// [`InvalidSetting`] if the settings contradict each other. A spec that comes unchanged from an
     /// [`ExperimentFile`] has been checked already.
     pub fn experiment(&self, seed: u64) -> Result<Experiment, InvalidSetting> {
+        self.check_model()?;
         self.check_data_type()?;
         self.check_registers()?;
         let shape = self.shape();
@@ -149,6 +152,10 @@ impl ExperimentSpec {
                 max_staleness: None,
             },
             hinted_handoff: self.replication.hinted_handoff,
+            hint_window: self.replication.hint_window.0,
+            catch_up: self.replication.catch_up,
+            wall_clock_timestamps: self.replication.timestamps == TimestampSource::WallClock,
+            require_convergence: self.replication.require_convergence,
             kind: self.kind(),
             data_type: self.workload.workload.data_type().unwrap_or(WorkloadDataType::Counter),
             regions,
@@ -164,11 +171,10 @@ impl ExperimentSpec {
         Ok(Experiment { cluster, scenario, workload, keys, seed, configuration })
     }
 
-    /// Returns the settings that a sweep records. They are those of a single run, except that writes continue
-    /// to the end and that a nemesis is not replaced by the faults of one seed.
+    /// Returns the settings that a sweep records. They are those of a single run, except that a nemesis is
+    /// not replaced by the faults of one seed.
     pub(crate) fn sweep_configuration(&self) -> Result<Json, InvalidSetting> {
         let mut configuration = self.experiment(self.scenario.seed)?.configuration;
-        configuration["writes_until"] = json!(WritesUntil::End);
         if self.scenario.nemesis().is_some() {
             configuration["scenario"] = json!(self.scenario);
         }
@@ -179,6 +185,32 @@ impl ExperimentSpec {
     #[must_use]
     pub fn to_toml(&self) -> String {
         toml::to_string(self).expect("every setting has a TOML representation")
+    }
+
+    /// Rejects chinwag's own features in the model of another store, whose figures they would falsify.
+    fn check_model(&self) -> Result<(), InvalidSetting> {
+        let treatments = self.replication.treatments(self.kind());
+        let features = [
+            ("replication.max_staleness", self.replication.max_staleness.0.is_some()),
+            ("replication.consistency", treatments.iter().any(|it| it.max_staleness.is_some())),
+            ("replication.kind", self.kind().has_registers() || self.kind().is_typed()),
+            ("workload.guarantee", self.workload.guarantee.is_some()),
+        ];
+        match features.into_iter().find(|(_, is_used)| *is_used) {
+            Some((path, _)) if self.models_another_store() => Err(SpecProblem::NotForModels.at(path)),
+            _ if self.replication.timestamps == TimestampSource::WallClock
+                && self.kind() != BucketKind::Lww =>
+            {
+                Err(SpecProblem::Requires("the bucket kind `lww` (--kind)").at("replication.timestamps"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns true if the nodes follow a preset, or take their timestamps from wall clocks.
+    #[must_use]
+    pub fn models_another_store(&self) -> bool {
+        self.replication.like.is_some() || self.replication.timestamps == TimestampSource::WallClock
     }
 
     /// Rejects a typed bucket without counters or sets, and these types in another kind of bucket.
@@ -238,11 +270,21 @@ impl ExperimentSpec {
             "anti_entropy_ms": cluster.anti_entropy.map(|interval| interval.as_secs_f64() * 1000.0),
             "scenario": scenario,
         });
+        let ReplicationSpec { like, timestamps, hint_window, catch_up, .. } = self.replication;
+        let rare_settings = [
+            like.map(|store| ("like", json!(store))),
+            cluster.wall_clock_timestamps.then(|| ("timestamps", json!(timestamps))),
+            hint_window.0.map(|_| ("hint_window", json!(hint_window.to_string()))),
+            (!catch_up).then_some(("catch_up", json!(false))),
+            self.scenario.nemesis().map(|_| ("random_faults", json!(true))),
+            self.scenario.changes_clocks().then_some(("clock_faults", json!(true))),
+        ];
         if !cluster.regions.is_empty() {
             configuration["regions"] = json!(self.topology.regions);
             configuration["rtt_ms"] = json!(self.topology.rtt_ms);
         }
-        for (name, value) in self.workload.configuration(workload) {
+        for (name, value) in rare_settings.into_iter().flatten().chain(self.workload.configuration(workload))
+        {
             configuration[name] = value;
         }
         configuration

@@ -21,9 +21,11 @@ use crate::failure_detection::FailureDetectorStats;
 use crate::registers::LinearizabilityResult;
 use crate::sessions::SessionResults;
 
+mod phases;
 mod repetitions;
 mod traffic;
 
+pub use phases::{Agreement, Phase, UnconvergedKeys};
 pub use repetitions::{RepeatedRun, Repetition, Repetitions};
 pub use traffic::{Traffic, TrafficPerRequest};
 
@@ -41,6 +43,17 @@ pub struct RunSummary {
     pub stalest_ms: Option<f64>,
     /// The fraction of successful reads that were [local](chinwag_history::metrics::local_reads).
     pub local_reads: Proportion,
+    /// The results of each phase, in time order. Empty if the scenario has no steps.
+    #[serde(default)]
+    pub phases: Vec<Phase>,
+    /// See [`lost_to_skew`](chinwag_history::metrics::lost_to_skew).
+    pub lost_to_skew: Option<Proportion>,
+    /// The processor time that the busiest node's requests need at its normal speed, as a fraction of the scenario's
+    /// duration. `None` unless the run was simulated. Of several seeds, the highest value counts.
+    pub utilization: Option<f64>,
+    /// The keys whose replicas still differed at the end, if the settings explain the difference. Of several seeds, the
+    /// one with the most keys counts.
+    pub unconverged: Option<UnconvergedKeys>,
     /// The traffic between the nodes. `None` for an external store.
     pub traffic: Option<Traffic>,
     /// The number of operations whose outcome the clients never learned.
@@ -224,7 +237,7 @@ pub struct ExchangeRecord {
 pub struct Divergence {
     /// The number of keys that were sampled.
     pub keys: u64,
-    /// The samples, taken about once a second from the start until the replicas converged.
+    /// The samples, from the start until the replicas converged: one a second, and fewer after 100 s.
     pub samples: Vec<DivergenceSample>,
 }
 
@@ -327,6 +340,14 @@ pub struct RunDetails {
     pub convergence: Convergence,
     /// The accuracy and speed of the failure detector. `None` for an external store.
     pub failure_detector: Option<FailureDetectorStats>,
+    /// The phases, whose requests the metrics have counted.
+    pub phases: Vec<Phase>,
+    /// See [`RunSummary::lost_to_skew`].
+    pub lost_to_skew: Option<Proportion>,
+    /// See [`RunSummary::utilization`].
+    pub utilization: Option<f64>,
+    /// See [`RunSummary::unconverged`].
+    pub unconverged: Option<UnconvergedKeys>,
     /// See [`RunSummary::traffic`].
     pub traffic: Option<Traffic>,
     /// See [`RunSummary::region_bytes`].
@@ -358,6 +379,15 @@ impl RunSummary {
             stale: metrics.stale,
             stalest_ms: metrics.stalest_ms,
             local_reads: metrics.local_reads,
+            phases: details
+                .phases
+                .into_iter()
+                .zip(metrics.phases)
+                .map(|(phase, counts)| Phase { counts, ..phase })
+                .collect(),
+            lost_to_skew: details.lost_to_skew,
+            utilization: details.utilization,
+            unconverged: details.unconverged,
             traffic: details.traffic,
             unknown: metrics.unknown,
             unsent: details.unsent,
@@ -403,7 +433,17 @@ impl RunSummary {
     /// Returns true if the replicas had to converge but did not. The acceptors of registers need not converge.
     #[must_use]
     pub const fn failed_to_converge(&self) -> bool {
-        self.converged_after_ms.is_none() && self.linearizability.is_none() && self.undecided.is_none()
+        self.converged_after_ms.is_none()
+            && self.linearizability.is_none()
+            && self.undecided.is_none()
+            && self.unconverged.is_none()
+    }
+
+    /// Says how many keys did not converge and why, if the settings explain it.
+    pub(crate) fn describe_unconverged(&self) -> Option<String> {
+        let UnconvergedKeys { keys, cause } = self.unconverged.as_ref()?;
+        let bound = if self.repetitions.is_some() { "up to " } else { "" };
+        Some(format!("{bound}{keys} of {} keys did not converge, because {cause}", self.convergence.keys))
     }
 
     /// Says why some invariants are undecided, if they are.

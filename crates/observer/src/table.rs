@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use chinwag_history::history::DataModel;
+use chinwag_history::history::{ConsistencyLevel, DataModel};
 use chinwag_history::metrics::{LatencyDistribution, LevelMetrics, NodePairStaleness};
 use chinwag_history::pacing::LoadSummary;
 use chinwag_history::statistics::{Rate, is_among_timeouts};
@@ -113,8 +113,7 @@ const OTHER_ROWS: &[MetricRow] = &[
 /// violations. Every line ends with a newline.
 #[must_use]
 pub fn table(summary: &RunSummary) -> String {
-    let mut lines =
-        vec![(String::new(), summary.levels.iter().map(|level| level.level.to_string()).collect())];
+    let mut lines = vec![(String::new(), summary.levels.iter().map(level_name).collect())];
     for MetricRow { name, cell, .. } in rows(summary) {
         let cells = summary.levels.iter().filter_map(|level| cell.map(|cell| cell(level))).collect();
         lines.push(((*name).to_owned(), cells));
@@ -153,6 +152,16 @@ pub(crate) fn whole_run_figures(
         per_request.bytes.map(|_| ("Bytes per request", bytes)),
     ];
     figures.into_iter().flatten()
+}
+
+/// Names a consistency level. A bare number of replicas would not say whether reads or writes have used it.
+pub(crate) fn level_name(metrics: &LevelMetrics) -> String {
+    match metrics.level {
+        ConsistencyLevel::Count(count) if metrics.writes == 0 => format!("R={count}"),
+        level if metrics.writes == metrics.operations => format!("W={level}"),
+        ConsistencyLevel::Count(count) => format!("R=W={count}"),
+        level => level.to_string(),
+    }
 }
 
 /// Formats the age of the stalest of the reads that `stale` counts.
@@ -200,7 +209,9 @@ fn describe_replicas(summary: &RunSummary) -> String {
             )
         }
         None if summary.failed_to_converge() => "Convergence: not observed\n".to_owned(),
-        None => String::new(),
+        None => {
+            summary.describe_unconverged().map(|text| format!("Convergence: {text}\n")).unwrap_or_default()
+        }
     });
     text
 }

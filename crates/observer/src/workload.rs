@@ -160,6 +160,11 @@ impl SessionRouting {
     pub(crate) const fn is_by_key(self) -> bool {
         matches!(self, Self::FirstReplica | Self::RandomReplica)
     }
+
+    /// Returns true if a client uses several nodes even while none fails.
+    pub(crate) const fn uses_several_nodes(self) -> bool {
+        self.is_by_key() || matches!(self, Self::Roaming | Self::Random)
+    }
 }
 
 /// One operation to send. `K` is the key's name, or in a plan a [`PlannedKey`] that may still have to be

@@ -9,6 +9,7 @@
 //! selects the storage engine. An [`InterceptedEngine`] lets a test make an engine misbehave.
 
 mod cluster;
+mod congestion;
 mod disks;
 mod error;
 mod processor;

@@ -21,6 +21,7 @@ pub(crate) struct Processor {
     longest_busy: Arc<Mutex<Duration>>,
     /// The current or last period of work.
     busy: Mutex<Range<Instant>>,
+    total_work: Mutex<Duration>,
     speed: Arc<ProcessorSpeed>,
     timer: PreciseTimer,
 }
@@ -39,12 +40,18 @@ impl Processor {
             normal_service_time: service_time,
             longest_busy,
             busy: Mutex::new(Instant::now()..Instant::now()),
+            total_work: Mutex::default(),
             speed: Arc::new(ProcessorSpeed {
                 service_time: Mutex::new(service_time),
                 changed: Notify::new(),
             }),
             timer: PreciseTimer::simulated(),
         }
+    }
+
+    /// Returns the time that all requests so far take at the normal speed.
+    pub(crate) fn total_work(&self) -> Duration {
+        *self.total_work.lock()
     }
 
     /// Discards the work that an earlier run of the node has left.
@@ -82,6 +89,7 @@ impl SimulatedProcessor for Processor {
             *busy = now..now;
         }
         busy.end += service_time;
+        *self.total_work.lock() += self.normal_service_time;
         if service_time == self.normal_service_time {
             let mut longest_busy = self.longest_busy.lock();
             *longest_busy = (busy.end - busy.start).max(*longest_busy);

@@ -25,6 +25,7 @@ use rand::rngs::StdRng;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::congestion::InitialWindow;
 use crate::disks::{DiskKind, Disks};
 use crate::error::ClusterError;
 use crate::processor::Processor;
@@ -71,6 +72,7 @@ pub struct Testbed {
     /// Each simulated node's processor, by node name.
     processors: BTreeMap<String, Arc<Processor>>,
     longest_busy_period: Arc<parking_lot::Mutex<Duration>>,
+    initial_window: Arc<InitialWindow>,
     environment_hook: EnvironmentHook,
 }
 
@@ -176,6 +178,18 @@ impl Testbed {
         *self.longest_busy_period.lock()
     }
 
+    /// Returns the time that each simulated node's requests so far take at its normal speed, in the order of the nodes'
+    /// names. The result is empty for a live testbed.
+    #[must_use]
+    pub fn processor_times(&self) -> Vec<Duration> {
+        self.processors.values().map(|processor| processor.total_work()).collect()
+    }
+
+    /// Gives the connections that nodes open from now on a congestion window of at least `bytes`. The default is 0.
+    pub fn set_initial_window(&self, bytes: u64) {
+        *self.initial_window.bytes.lock() = bytes;
+    }
+
     /// Returns true if the network is simulated.
     pub const fn is_simulated(&self) -> bool {
         matches!(self.kind, TestbedKind::Simulated { .. })
@@ -192,6 +206,7 @@ impl Testbed {
             service_time: Duration::ZERO,
             processors: BTreeMap::new(),
             longest_busy_period: Arc::default(),
+            initial_window: Arc::default(),
             environment_hook: EnvironmentHook::default(),
         }
     }
@@ -254,6 +269,7 @@ impl Testbed {
             tracer: self.tracer.clone(),
             message_tap: None,
             processor: processor.map(|processor| processor as _),
+            congestion_control: Some(self.initial_window.clone()),
             scheduling_delay: if self.is_simulated() {
                 Duration::ZERO
             } else {

@@ -101,6 +101,8 @@ pub struct Store {
 pub struct StorePutResult {
     /// The dot of the new version.
     pub dot: Dot,
+    /// The timestamp of the new version, in a last-writer-wins bucket.
+    pub timestamp: Option<HlcTimestamp>,
     /// The client's new causal context: the new version, and what it has replaced. This is not the state's
     /// context, which also contains siblings that the client has not seen.
     pub context: ClientContext,

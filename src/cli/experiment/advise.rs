@@ -44,7 +44,8 @@ const DEFAULT_EXPERIMENT: &str = "links.latency.log_normal = { median = '250us',
 /// runs disagree. If no candidate meets the target, the command exits with 5, or with 4 if a result was
 /// inconclusive.
 ///
-/// The search starts at the replication factor --n. Runs without faults are shortened, unless a duration is stated.
+/// The search starts at the replication factor --n. Runs without faults are shortened, unless a duration is stated
+/// or a first run of the full length has failed requests or busy nodes.
 #[derive(Debug, clap::Args)]
 #[command(mut_args = hide_if_unsupported)]
 #[command(after_long_help = "Examples:
@@ -165,8 +166,11 @@ impl AdviseCommand {
         if let Some(from) = self.from.take() {
             self.experiment = Some(if file::is_scenario(&from) { from } else { experiment_of_run(&from)? });
         }
-        let query = self.build_query()?;
+        let [full, short] = self.build_queries()?;
         let mut runner = self.trials.runner()?;
+        let may_shorten =
+            short.spec != full.spec && with_progress(|on_event| runner.keeps_up(&full, on_event))?;
+        let query = if may_shorten { short } else { full };
         let tried = with_progress(|on_event| runner.advise(&query, on_event))?;
         print_totals(&runner);
         let nodes = query.spec.shape().names().len();
@@ -183,13 +187,14 @@ impl AdviseCommand {
                 self.recommendation(&query, chosen),
                 results_table(&tried, self.fresh),
                 legend(&tried),
-                query.describe_conditions(),
+                query.describe_conditions(&tried),
             ))?;
         }
         Ok(exit_status(&tried))
     }
 
-    fn build_query(&self) -> Result<AdviceQuery, CliError> {
+    /// Returns the query with the experiment's duration, and with the shortest sufficient one.
+    fn build_queries(&self) -> Result<[AdviceQuery; 2], CliError> {
         let file = match &self.experiment {
             Some(path) => file::load(path)?,
             None => ExperimentFile::parse("data-center", DEFAULT_EXPERIMENT)?,
@@ -208,7 +213,7 @@ impl AdviseCommand {
         // A duration in the file or in a flag takes precedence.
         let shortened = file
             .with_default("duration", humantime::format_duration(query.sufficient_duration()).to_string());
-        Ok(AdviceQuery { spec: shortened.resolve(&overrides)?, ..query })
+        Ok([query.clone(), AdviceQuery { spec: shortened.resolve(&overrides)?, ..query }])
     }
 
     /// Returns the command line that repeats the simulation of one candidate.
@@ -238,7 +243,7 @@ impl AdviseCommand {
     fn recommendation(&self, query: &AdviceQuery, chosen: Option<&CandidateResult>) -> String {
         let within = humantime::format_duration(self.within);
         let target = format!("{} % of reads fresh {within} after a write", query.target_percent());
-        let Some(CandidateResult { candidate, single_replica_reads, .. }) = chosen else {
+        let Some(CandidateResult { candidate, single_replica_reads, availability, .. }) = chosen else {
             return format!("No choice was shown to keep {target}.\n");
         };
         let QuorumCandidate { n, r, w, max_staleness, .. } = *candidate;
@@ -249,8 +254,15 @@ impl AdviseCommand {
                 TimeOrOff(Some(bound))
             )
         });
+        let failures = availability.filter(|&share| share < 1.0).map(|share| {
+            format!(
+                "That covers only successful reads: {} of the requests failed.\n",
+                percent(Some(1.0 - share))
+            )
+        });
         format!(
-            "{candidate} with strict quorums (--strict) keeps {target}.\n{}{}\nTo repeat this measurement: {}\n",
+            "{candidate} with strict quorums (--strict) keeps {target}.\n{}{}{}\nTo repeat this measurement: {}\n",
+            failures.unwrap_or_default(),
             bounded.unwrap_or_default(),
             fault_tolerance([n, r, w]),
             self.replay_command(query, candidate)
@@ -372,8 +384,7 @@ fn legend(tried: &[CandidateResult]) -> String {
             }
             AdviceVerdict::Meets if candidate.first_replica => {
                 text += &format!(
-                    "{candidate} meets the target only if all clients use --routing first_replica.\n\
-                     Its latencies assume that the clients are equally near to all nodes.\n"
+                    "{candidate} meets the target only if all clients use --routing first_replica.\n"
                 );
             }
             AdviceVerdict::Meets | AdviceVerdict::Misses => {}

@@ -16,7 +16,7 @@ const LEVELS: &str = "one,quorum,strict_quorum,quorum_within_500ms";
 ///
 /// Simulates a four-node cluster with the same workload and faults at the levels `one`, `quorum`, `strict_quorum`
 /// and `quorum_within_500ms`, each with five seeds. Prints the stale reads, failed requests and latency of the
-/// levels side by side. To change a setting, use `chinwag experiment run demo`.
+/// levels side by side, for each phase of the run. To change a setting, use `chinwag experiment run demo`.
 ///
 /// Exits with 5 if an invariant was violated, for example if an acknowledged write was lost or the replicas
 /// did not converge.

@@ -9,10 +9,11 @@ use chinwag_observer::spec::ExperimentFile;
 use crate::cli::failure::{CliError, Diagnostic};
 
 /// Every scenario in `scenarios/`, by file stem.
-const BUILT_IN: [(&str, &str); 20] = [
+const BUILT_IN: [(&str, &str); 22] = [
     ("bounded-staleness", include_str!("../../../scenarios/bounded-staleness.toml")),
     ("calm", include_str!("../../../scenarios/calm.toml")),
     ("churn", include_str!("../../../scenarios/churn.toml")),
+    ("clock-skew", include_str!("../../../scenarios/clock-skew.toml")),
     ("data-types", include_str!("../../../scenarios/data-types.toml")),
     ("demo", include_str!("../../../scenarios/demo.toml")),
     ("disk-faults", include_str!("../../../scenarios/disk-faults.toml")),
@@ -22,6 +23,7 @@ const BUILT_IN: [(&str, &str); 20] = [
     ("halves", include_str!("../../../scenarios/halves.toml")),
     ("nemesis", include_str!("../../../scenarios/nemesis.toml")),
     ("one-way", include_str!("../../../scenarios/one-way.toml")),
+    ("outage", include_str!("../../../scenarios/outage.toml")),
     ("quickstart", include_str!("../../../scenarios/quickstart.toml")),
     ("quiet", include_str!("../../../scenarios/quiet.toml")),
     ("registers", include_str!("../../../scenarios/registers.toml")),

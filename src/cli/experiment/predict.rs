@@ -47,8 +47,11 @@ pub(crate) struct PredictCommand {
     #[arg(conflicts_with_all = ["fit", "exponential", "r", "n", "coordinator", "curve"])]
     from: Option<PathBuf>,
     /// Nodes that coordinate the write and the read
-    #[arg(long, value_enum, default_value_t)]
-    coordinator: CoordinatorName,
+    ///
+    /// The default is `separate` for a published distribution, and `other_replica` with --exponential. The published
+    /// latencies include the work of a replica, so they also apply to a coordinator's own replica.
+    #[arg(long, value_enum)]
+    coordinator: Option<CoordinatorName>,
 
     /// Print the share of fresh reads by the time since the write, instead of the summary
     #[arg(long)]
@@ -75,13 +78,12 @@ pub(crate) struct PredictCommand {
 }
 
 /// The values of `--coordinator`.
-#[derive(Debug, Clone, Copy, Default, ValueEnum)]
+#[derive(Debug, Clone, Copy, ValueEnum)]
 #[value(rename_all = "snake_case")]
 enum CoordinatorName {
     /// Two different replicas, as for the probes of a chinwag cluster with N nodes
-    #[default]
     OtherReplica,
-    /// A random replica for each request, as with `--routing random_replica`
+    /// A random replica for each request
     RandomReplica,
     /// Nodes that are not replicas, as in the paper
     Separate,
@@ -122,7 +124,12 @@ impl PredictCommand {
             _ => (1..=self.n).flat_map(|r| (1..=self.n).map(move |w| (r, w))).collect(),
         };
         let mut documents = Vec::new();
-        let coordinator = match self.coordinator {
+        let default = if self.exponential.is_empty() {
+            CoordinatorName::Separate
+        } else {
+            CoordinatorName::OtherReplica
+        };
+        let coordinator = match self.coordinator.unwrap_or(default) {
             CoordinatorName::OtherReplica => CoordinatorModel::OtherReplica,
             CoordinatorName::RandomReplica => CoordinatorModel::RandomReplica,
             CoordinatorName::Separate => CoordinatorModel::Separate,

@@ -31,6 +31,9 @@ use crate::cli::output;
   # Simulate five nodes with 1% packet loss
   chinwag experiment run --nodes 5 --set links.drop=0.01
 
+  # Predict the stale reads of Garage under a network partition
+  chinwag experiment run halves --like garage
+
   # Fail a CI job if too many reads are stale
   chinwag experiment run quickstart --consistency quorum --fail-if 'stale.rate > 1%'")]
 pub(crate) struct RunCommand {

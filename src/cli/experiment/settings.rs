@@ -46,6 +46,7 @@ const FLAGS: [(&str, &[Flag]); 3] = [
     (
         "Replication",
         &[
+            flag("like", "like", Named("STORE")),
             flag("n", "n", Named("N")),
             flag("consistency", "consistency", Named("LEVEL,...")),
             flag("r", "r", Named("LEVEL")),
@@ -53,11 +54,15 @@ const FLAGS: [(&str, &[Flag]); 3] = [
             flag("strict", "strict", Implied("true")),
             flag("max-staleness", "max_staleness", Named("TIME")),
             flag("kind", "kind", Named("KIND")),
+            flag("timestamps", "timestamps", Named("CLOCK")),
             flag("read-fanout", "read_fanout", Named("REPLICAS")),
             flag("speculative-retry", "speculative_retry", Named("TIME")),
             flag("read-repair", "read_repair", Named("WHEN")),
             flag("hinted-handoff", "hinted_handoff", Named("SWITCH")),
+            flag("hint-window", "hint_window", Named("TIME")),
             flag("anti-entropy", "anti_entropy", Named("TIME")),
+            flag("catch-up", "catch_up", Named("SWITCH")),
+            flag("require-convergence", "require_convergence", Implied("true")),
         ],
     ),
     (
@@ -143,6 +148,11 @@ pub(crate) struct SettingsArgs {
 }
 
 impl SettingsArgs {
+    /// Returns the settings of `--set` flags with these paths and values.
+    pub(crate) const fn from_assignments(assignments: Vec<(String, String)>) -> Self {
+        Self { assignments, given: Vec::new() }
+    }
+
     pub(crate) fn overrides(&self) -> Vec<Override> {
         let assignments = self
             .assignments

@@ -146,7 +146,7 @@ fn describe(summary: &SweepSummary<'_>) -> String {
             table(&Vec::from_iter([("", Align::Left)].into_iter().chain(headings)), &Vec::from_iter(rows))
         };
         let main = figures(&summary.headings(), &|row| summary.cells(row).into());
-        let reads = figures(&SweepRow::READ_HEADINGS, &|row| row.read_cells().into());
+        let reads = figures(&summary.read_headings(), &|row| summary.read_cells(row));
         text += format!("{}\n{main}\n{reads}\n", condition.name).trim_start_matches('\n');
     }
     if is_abridged {

@@ -11,7 +11,7 @@ use std::time::SystemTime;
 use chinwag_adapters::ExternalStoreError;
 use chinwag_observer::batch::{BatchError, BatchRunner, PlannedSimulation};
 use chinwag_observer::experiment::{Experiment, ExperimentResults, HistoryStorage};
-use chinwag_observer::overview::overview;
+use chinwag_observer::overview::{brief_overview, overview};
 use chinwag_observer::results::{DEFAULT_RUNS_DIRECTORY, FailingSeed, RunDirectory};
 use chinwag_observer::sessions::GuaranteeOutcome;
 use chinwag_observer::spec::ExperimentSpec;
@@ -75,6 +75,10 @@ pub(crate) struct RunArgs {
 
     #[command(flatten)]
     workers: WorkerArgs,
+
+    /// Whether the results must fit on one screen.
+    #[arg(skip)]
+    is_brief: bool,
 }
 
 /// A treatment with one seed, or its baseline without session guarantees.
@@ -106,7 +110,7 @@ enum PendingRuns<'a> {
 impl RunArgs {
     /// Returns the arguments for the given values of `--repeat`, `--live-view` and `--out`, and no other flag.
     pub(crate) fn for_demo(repeat: Option<u16>, live_view: bool, out: PathBuf) -> Self {
-        Self { repeat, output: ResultsOutputArgs::table(live_view), out, ..Self::default() }
+        Self { repeat, output: ResultsOutputArgs::table(live_view), out, is_brief: true, ..Self::default() }
     }
 
     /// Runs the treatments of `spec`, which was read from `file`.
@@ -170,6 +174,7 @@ impl RunArgs {
         }
         let TreatmentResults { summaries, details, first_failure } = collected?;
         let report = directory.finish(&summaries)?;
+        let overview = if self.is_brief { brief_overview } else { overview };
         output::print(&match format {
             Some(format) => format.render(&summaries)?,
             None => format!("{}{details}Report: {}\n", overview(&summaries), report.display()),

@@ -10,7 +10,8 @@ import math
 import random
 import re
 import time
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass, replace
 
 from yarl import URL
@@ -26,6 +27,8 @@ LATENCY = (0.001, 0.005)
 ATTEMPT_HEADER = "Chinwag-Attempt"
 _SHOWN_BYTES_MAX = 40
 _POLL_SECONDS = 0.01
+# The index of the operation to which the requests of the current task belong.
+_current_operation: ContextVar[int | None] = ContextVar("operation", default=None)
 
 
 @dataclass
@@ -38,6 +41,16 @@ class DeviceRequest:
     done_ns: int | None = None
     attempts: int = 0
     has_failed: bool | None = None
+    operation: int | None = None
+
+
+@dataclass
+class ApplicationOperation:
+    """Several requests that the application sees as one. See `Simulation.operation`."""
+
+    sent_ns: int
+    done_ns: int | None = None
+    has_failed: bool | None = None
 
 
 class Devices:
@@ -48,6 +61,9 @@ class Devices:
         self.seed = seed
         self.by_name: dict[str, Device] = {}
         self.requests: list[DeviceRequest] = []
+        self.operations: list[ApplicationOperation] = []
+        self.link_delay: Callable[[str, str], float] = lambda sender, receiver: 0
+        """Returns the seconds that a message takes between two nodes."""
         self.events: list[str] = []
         self.is_draining = False
         self._started_at_ns = time.monotonic_ns()
@@ -92,9 +108,32 @@ class Devices:
         finally:
             self.is_draining = False
 
-    def requests_so_far(self) -> list[dict[str, object]]:
-        """Returns the requests for the simulator. A request that is still running ends now."""
-        return [{**vars(it), "done_ns": it.done_ns or self.timestamp_ns()} for it in self.requests]
+    @contextlib.contextmanager
+    def operation(self) -> Iterator[None]:
+        if self.running_operation() is not None:
+            yield
+            return
+        record = ApplicationOperation(self.timestamp_ns())
+        token = _current_operation.set(len(self.operations))
+        self.operations.append(record)
+        try:
+            yield
+            record.has_failed = False
+        except Exception as error:
+            record.has_failed = not isinstance(error, Mismatch)
+            raise
+        finally:
+            record.done_ns = self.timestamp_ns()
+            _current_operation.reset(token)
+
+    def running_operation(self) -> int | None:
+        """Returns the index of the current task's operation. A task can outlive that operation."""
+        index = _current_operation.get()
+        return index if index is not None and self.operations[index].done_ns is None else None
+
+    def so_far(self, records: Sequence[DeviceRequest | ApplicationOperation]) -> list[dict[str, object]]:
+        """Converts records for the simulator. A request or an operation that is still running ends now."""
+        return [{**vars(it), "done_ns": it.done_ns or self.timestamp_ns()} for it in records]
 
     def close(self) -> None:
         for device in self.by_name.values():
@@ -113,8 +152,9 @@ class Device:
         nodes: The nodes that the device reaches, in the order of its preference. By default, the device
             reaches all nodes, and successive devices prefer different ones.
         balanced: Whether each request goes to a random one of these nodes, as through a load balancer.
-        latency: The one-way delay to every node in seconds, or the bounds of a uniformly random delay. The
-            default is 1 to 5 ms.
+        latency: The one-way delay to the first node in seconds, or the bounds of a uniformly random delay.
+            The default is 1 to 5 ms. In a simulation, a message to another node also takes the latency of
+            the link from the first node.
 
     Example:
         phone = cluster.device("phone")
@@ -136,6 +176,7 @@ class Device:
         self._nodes = {
             str(URL(devices.node_urls[node]).with_host(f"{node}.{name}.invalid")): node for node in nodes
         }
+        self._home = nodes[0]
         self.name = name
         self.urls = list(self._nodes)
         self._devices = devices
@@ -177,6 +218,7 @@ class Device:
             yield _POLL_SECONDS
         index = len(self._devices.requests)
         record = DeviceRequest(self.name, None, self._devices.timestamp_ns())
+        record.operation = self._devices.running_operation()
         self._devices.requests.append(record)
         outcome = None
         try:
@@ -200,6 +242,10 @@ class Device:
         finally:
             record.done_ns = self._devices.timestamp_ns()
 
+    def _delay(self, sender: str, receiver: str) -> float:
+        between_nodes = self._devices.link_delay(sender, receiver) if sender != receiver else 0
+        return self._random.uniform(*self._latency) + between_nodes
+
     def _attempt(self, request: Request) -> Operation[object]:
         if request.gateway_url not in self._nodes:
             raise ValueError(f"the client of the device {self.name!r} also has the URL {request.gateway_url}")
@@ -208,9 +254,9 @@ class Device:
             return ConnectTimeout("the device is offline")
         node = self._nodes[self._random.choice(self.urls) if self._is_balanced else request.gateway_url]
         deadline = time.monotonic() + request.timeout
-        yield self._random.uniform(*self._latency)
+        yield self._delay(self._home, node)
         outcome: object = yield replace(request, gateway_url=self._devices.node_urls[node])
-        yield max(0, min(self._random.uniform(*self._latency), deadline - time.monotonic()))
+        yield max(0, min(self._delay(node, self._home), deadline - time.monotonic()))
 
         event = f"{_describe_request(request)} at {node}: {_describe_outcome(request, outcome)}"
         is_cut_off = self._is_offline() or time.monotonic() >= deadline

@@ -11,7 +11,11 @@ _UNITS = {"s": timedelta(seconds=1), "ms": timedelta(milliseconds=1)}
 
 
 def to_arguments(settings: Mapping[str, object]) -> list[str]:
-    return [f"--set={path}={_to_toml(value, path)}" for path, value in settings.items()]
+    return [f"--set={path}={value}" for path, value in to_assignments(settings)]
+
+
+def to_assignments(settings: Mapping[str, object]) -> list[tuple[str, str]]:
+    return [(path, _to_toml(value, path)) for path, value in settings.items()]
 
 
 def _to_toml(value: object, path: str) -> str:

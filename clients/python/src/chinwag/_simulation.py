@@ -44,8 +44,11 @@ class Simulation:
     seed: int
     nodes: Sequence[str]
     """The names of the nodes with which the cluster has started."""
+    duration: float | None
+    """The seconds that the experiment of `run_clients` lasts, or None without an experiment."""
 
-    def __init__(self, cluster: Simulator | Cluster, devices: Devices) -> None:
+    def __init__(self, cluster: Simulator | Cluster, devices: Devices, duration: float | None = None) -> None:
+        self.duration = duration
         self.seed = devices.seed
         self.nodes = list(devices.node_urls)
         self._cluster = cluster
@@ -60,6 +63,22 @@ class Simulation:
         if self._random_faults:
             device.lose_responses(_RESPONSE_LOSS, outage_max=_OUTAGE_MAX)
         return device
+
+    def operation(self) -> contextlib.AbstractContextManager[None]:
+        """Makes `run_clients` count all requests of a `with` block, and of the tasks that it starts, as one.
+
+        The operation lasts as long as the block, and fails only if the block raises an error. Its latency
+        counts among the writes if it has a write. The operation is stale if its last read of some key missed
+        a write that had been acknowledged before the block began, or before the block's own preceding write
+        ended. A nested block belongs to the outer one.
+
+        Example:
+            with sim.operation():
+                result = client.consistency("one").get("key")
+                if result.value is None:
+                    result = client.consistency("quorum").get("key")
+        """
+        return self._devices.operation()
 
     def random(self, name: str = "") -> random.Random:
         """Returns the generator with this name, whose numbers depend only on the seed and the name."""
@@ -130,7 +149,7 @@ class Simulation:
         """
         if model not in (None, "siblings", "register", "counter", "set"):
             raise ValueError(f'unknown model {model!r}; pass "siblings", "register", "counter" or "set"')
-        arguments = {"requests": self._devices.requests_so_far(), "model": model}
+        arguments = {"requests": self._devices.so_far(self._devices.requests), "model": model}
         contents, remark = self._simulator("writes a history").call(history=arguments)
         Path(path).write_text(contents, encoding="utf-8")
         if remark:
@@ -168,7 +187,9 @@ class BlockingSimulation(FaultCommands):
     def __init__(self, simulation: Simulation, block_on: _BlockOn) -> None:
         self.seed = simulation.seed
         self.nodes = simulation.nodes
+        self.duration = simulation.duration
         self.device = simulation.device
+        self.operation = simulation.operation
         self.random = simulation.random
         self.write_history = simulation.write_history
         self._simulation = simulation
@@ -201,6 +222,16 @@ class Settings:
     cluster: str = CLUSTER
     time_limit: float = TIME_LIMIT
     check_replay: bool = True
+    experiment: str | None = None
+    """The experiment whose cluster replaces `cluster`."""
+    overrides: Sequence[tuple[str, str]] = ()
+    """The path and the TOML value of each setting that overrides the experiment's."""
+
+    def opening(self, seed: int) -> dict[str, object]:
+        """Returns the message that starts the simulator's cluster."""
+        if self.experiment is None:
+            return {"start": {"cluster": self.cluster, "seed": seed}}
+        return {"start_experiment": {"experiment": self.experiment, "settings": self.overrides, "seed": seed}}
 
 
 def to_seeds(seeds: int | Iterable[int]) -> list[int]:
@@ -229,18 +260,23 @@ class SeedRun:
     def simulate(self, simulator: Simulator, is_measured: bool = False) -> None:
         __tracebackhide__ = True
         with self._explaining_errors(), simulator, contextlib.ExitStack() as cleanup:
-            cluster = simulator.call(start={"cluster": self.settings.cluster, "seed": self.seed})
+            cluster = simulator.call(**self.settings.opening(self.seed))
             with virtual_time(simulator, self.seed, cluster["wall_ns"]) as loop:
                 devices = Devices({node: f"http://{node}" for node in cluster["nodes"]}, self.seed)
+                devices.link_delay = simulator.link_delay
                 cleanup.callback(devices.close)
                 try:
-                    self._call(Simulation(simulator, devices), loop.block_on)
+                    self._call(Simulation(simulator, devices, cluster["seconds"]), loop.block_on)
                     loop.raise_unnoticed_error()
                 finally:
                     # The remaining tasks are canceled later, in an order that does not repeat.
                     self.events, self.digest = devices.events.copy(), simulator.digest.hexdigest()
                 if is_measured:
-                    self.samples = simulator.call(measure=devices.requests_so_far())
+                    requests, operations = (
+                        devices.so_far(devices.requests),
+                        devices.so_far(devices.operations),
+                    )
+                    self.samples = simulator.call(measure={"requests": requests, "operations": operations})
 
     def run_live(self) -> None:
         """Runs the function on `chinwag dev`, in real time."""

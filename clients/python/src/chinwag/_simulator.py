@@ -110,6 +110,10 @@ class Simulator(selectors.SelectSelector):
         parsed_headers: Any = http.client.parse_headers(stream)
         return Response(int(status), reason, parsed_headers, stream.read())
 
+    def link_delay(self, sender: str, receiver: str) -> float:
+        """Returns a random one-way delay of the link between two nodes, in seconds."""
+        return float(self.call(link_delay={"from": sender, "to": receiver}) / 1e9)
+
     def jump(self, seconds: float) -> None:
         """Moves all clocks forward at once. The jump does not count toward the time limit."""
         if self.now_ns / 1e9 + seconds > _SECONDS_MAX:

@@ -22,7 +22,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -34,7 +34,7 @@ except ModuleNotFoundError as error:
 
 from ._binary import find_binary, stop
 from ._errors import Error
-from ._settings import to_arguments
+from ._settings import to_arguments, to_assignments
 from ._simulation import CLUSTER, TIME_LIMIT, SeedRun, Settings, to_seeds
 from ._simulator import Simulator
 
@@ -80,6 +80,13 @@ class RunResult:
     """One row per `treatment`, `level` and period of the first seed. A period starts at `at_ms`."""
     details: Mapping[str, Any] = field(repr=False)
     """The parsed summary.json of each treatment, by the treatment's name."""
+    phases: pd.DataFrame = field(repr=False)
+    """One row per `treatment` and phase, over all seeds. A run without steps has no rows.
+
+    A phase has a `name`, lasts from `from_ms` to `to_ms`, and has the columns `stale_*` and `failed_*`.
+    After a fault, `agreement_after_ms` is the longest time until the replicas agreed again. That time is only
+    a lower bound unless `agreement_is_reached`.
+    """
 
     def operations(self, treatment: str, seed: int | None = None) -> pd.DataFrame:
         """Returns one row per operation of a treatment's run with `seed`, by default the first seed.
@@ -137,6 +144,8 @@ class ClientsResult:
     """
     runs: pd.DataFrame = field(repr=False)
     """One row per `treatment` and `seed`, with that seed's figures and the `result` of the function."""
+    phases: pd.DataFrame = field(repr=False)
+    """The phases of the `experiment`, as in `RunResult.phases`. The time until agreement is not measured."""
 
 
 class ExperimentError(Error):
@@ -186,21 +195,27 @@ def run_clients(
     seeds: int | Iterable[int] = 10,
     faults: bool = False,
     cluster: str = CLUSTER,
+    experiment: str | os.PathLike[str] | None = None,
+    settings: Mapping[str, object] | None = None,
     time_limit: float = TIME_LIMIT,
 ) -> ClientsResult:
     """Runs your own clients against simulated nodes, and measures their staleness, failures and latency.
 
     A request lasts from its first attempt to its last, as its device sees them. A read is stale if it misses
     a write whose acknowledgment had reached a device before the read began.
-    Listings and watches do not count.
+    Listings and watches do not count. The requests within `with sim.operation():` count as one.
 
     Args:
         clients: A function, or several functions by the names of their treatments. An `async def` receives
             a `chinwag.testing.Simulation`, and a plain `def` a `BlockingSimulation`.
         seeds: The number of seeds, which start at 1, or the seeds themselves. Use at least 5 for intervals.
         faults, cluster, time_limit: See `chinwag.testing.simulated`.
+        experiment, settings: An experiment and its overrides, as for `run`, in place of `cluster` and
+            `faults`. The experiment supplies the nodes, the default bucket, the links and the faults, which
+            last for `sim.duration` seconds. Your clients replace its workload and choose their own levels.
 
     Raises:
+        ValueError: An experiment is combined with `cluster` or `faults`.
         Exception: Any error of a function, with a note that has the seed and the preceding requests.
         chinwag.testing.SimulationError: A function cannot be simulated, or does not end.
         chinwag.BinaryError: The program is missing or is another version.
@@ -215,35 +230,46 @@ def run_clients(
     treatments = (
         clients if isinstance(clients, Mapping) else {getattr(clients, "__name__", "clients"): clients}
     )
-    settings = Settings(to_seeds(seeds), faults, cluster, time_limit)
+    plan = Settings(to_seeds(seeds), faults, cluster, time_limit)
+    if experiment is not None or settings:
+        if faults or cluster != CLUSTER:
+            raise ValueError("an experiment has its own cluster and faults; remove `cluster` and `faults`")
+        plan = replace(
+            plan, experiment=os.fspath(experiment or "quiet"), overrides=to_assignments(settings or {})
+        )
     binary = find_binary()
-    totals, runs = [], []
+    totals, runs, phases = [], [], {}
     reported_at = time.monotonic()
     for treatment, function in treatments.items():
         results, samples = [], []
-        for seed in settings.seeds:
-            seed_run = _simulate_in_thread(SeedRun(function, settings, seed), binary)
+        for seed in plan.seeds:
+            seed_run = _simulate_in_thread(SeedRun(function, plan, seed), binary)
             results.append(seed_run.result)
             samples.append(seed_run.samples)
             if time.monotonic() - reported_at >= _PROGRESS_SECONDS:
                 reported_at = time.monotonic()
-                print(f"{treatment}: {len(results)} of {len(settings.seeds)} seeds", file=sys.stderr)
+                print(f"{treatment}: {len(results)} of {len(plan.seeds)} seeds", file=sys.stderr)
         with Simulator(binary) as simulator:
             figures = simulator.call(summarize=samples)
         if uncertain := figures["total"]["stale"]["uncertain"]:
             note = f"{treatment}: {uncertain} reads cannot be judged, so `stale_rate` is only a lower bound"
             print(note, file=sys.stderr)
+        phases[treatment] = figures["total"].pop("phases")
+        for phase in phases[treatment]:
+            if phase["has_fault"] and not phase["failed"]["n"]:
+                print(f'{treatment}: no request was sent during "{phase["name"]}"', file=sys.stderr)
         totals.append({"treatment": treatment, "seeds": len(samples), **figures["total"]})
         rows = [
             {"treatment": treatment, "seed": seed, **row}
-            for seed, row in zip(settings.seeds, figures["runs"], strict=True)
+            for seed, row in zip(plan.seeds, figures["runs"], strict=True)
         ]
         runs.append(_to_frame(rows).assign(result=pd.Series(results)))
     summary = _to_frame(totals).set_index("treatment")
     bounds = summary.filter(regex="_low|_high").columns
-    if len(settings.seeds) == 1:
+    if len(plan.seeds) == 1:
         summary[bounds] = float("nan")
-    return ClientsResult(summary, pd.concat(runs, ignore_index=True).drop(columns=bounds))
+    by_seed = pd.concat(runs, ignore_index=True).drop(columns=[*bounds, "phases"])
+    return ClientsResult(summary, by_seed, _phases_frame(phases))
 
 
 def _simulate_in_thread(seed_run: SeedRun, binary: str) -> SeedRun:
@@ -304,7 +330,7 @@ def predict(
     delays: str | tuple[float, float],
     *,
     n: int = 3,
-    coordinator: str = "other_replica",
+    coordinator: str | None = None,
     trials: int = 100_000,
     seed: int = 1,
 ) -> pd.DataFrame:
@@ -315,7 +341,8 @@ def predict(
             exponential delays in milliseconds: of write requests, and of all other messages.
         n: The replication factor.
         coordinator: "other_replica" if two different replicas coordinate the write and the read,
-            "random_replica", or "separate" for the paper's coordinators, which are not replicas.
+            "random_replica", or "separate" for the paper's coordinators, which are not replicas. The default
+            is "separate" for a published distribution, and otherwise "other_replica".
         trials: The number of Monte Carlo trials, at least 4,000.
         seed: The seed of the trials.
 
@@ -331,14 +358,16 @@ def predict(
         predict((10, 10)).query("r == 1 and w == 1").plot(x="t_ms", y="probability")
     """
     fit = [f"--fit={delays}"] if isinstance(delays, str) else ["--exponential", *map(str, delays)]
-    flags = [f"--n={n}", f"--coordinator={coordinator}", f"--trials={trials}", f"--seed={seed}", "--json"]
+    flags = [f"--n={n}", f"--trials={trials}", f"--seed={seed}", "--json"]
+    if coordinator is not None:
+        flags.append(f"--coordinator={coordinator}")
     command = [find_binary(), "experiment", "predict", *fit, *flags]
     process = subprocess.run(command, capture_output=True, encoding="utf-8")
     if process.returncode != 0:
         raise _to_error(process.returncode, process.stderr, process.stdout)
     [document] = json.loads(process.stdout)
     return pd.DataFrame(
-        {"coordinator": coordinator, "r": prediction["r"], "w": prediction["w"], **point}
+        {"coordinator": document["coordinator"], "r": prediction["r"], "w": prediction["w"], **point}
         for prediction in document["predictions"]
         for point in prediction["curve"]
     )
@@ -395,17 +424,29 @@ def _to_error(exit_code: int, stderr: str, stdout: str) -> ExperimentError:
 def _read_run(report: Path, output: str) -> RunResult:
     document = json.loads(report.with_name("summary.json").read_bytes())
     details = {summary["treatment"]: summary for summary in document.get("treatments", [document])}
-    totals, runs, periods = [], [], []
+    totals, runs, periods, phases = [], [], [], {}
     for treatment, summary in details.items():
         pooled = dict(summary.get("repetitions") or _as_repetitions(summary))
         seeds = pooled.pop("runs")
+        phases[treatment] = pooled.pop("phases")
         counts = {"seeds": len(seeds), "violations": len(summary["violations"])}
         totals.append({"treatment": treatment, **counts, **pooled})
         runs += [{"treatment": treatment, **seed} for seed in seeds]
         for level in summary["levels"]:
             periods += [{"treatment": treatment, "level": level["level"], **it} for it in level["timeline"]]
     summary = _to_frame(totals).set_index("treatment")
-    return RunResult(report, output, summary, _to_frame(runs), _to_frame(periods), details)
+    by_seed = _to_frame(runs).drop(columns="phases")
+    return RunResult(report, output, summary, by_seed, _to_frame(periods), details, _phases_frame(phases))
+
+
+def _phases_frame(by_treatment: Mapping[str, list[dict[str, Any]]]) -> pd.DataFrame:
+    unmeasured = {"is_reached": None, "after_ms": None}
+    rows = [
+        {"treatment": treatment, **phase, "agreement": phase["agreement"] or unmeasured}
+        for treatment, phases in by_treatment.items()
+        for phase in phases
+    ]
+    return _to_frame(rows)
 
 
 def _as_repetitions(summary: dict[str, Any]) -> dict[str, Any]:
@@ -420,8 +461,7 @@ def _as_repetitions(summary: dict[str, Any]) -> dict[str, Any]:
         "failed": {"rate": failed / n if n else None, "count": failed, "uncertain": 0, "n": n},
         "reads": percentiles("reads"),
         "writes": percentiles("writes"),
-        "local_reads": summary["local_reads"],
-        "stalest_ms": summary["stalest_ms"],
+        **{name: summary[name] for name in ("local_reads", "stalest_ms", "phases", "lost_to_skew")},
     }
     seed = {name: summary[name] for name in ("seed", "traffic", "unsent")}
     # The interval of one seed ignores the variation between seeds, so the command's table omits it too.

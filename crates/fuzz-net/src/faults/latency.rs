@@ -89,6 +89,12 @@ impl Latency {
         }
     }
 
+    /// Returns the median delay.
+    #[must_use]
+    pub fn median(&self) -> Duration {
+        if let Self::LogNormal { median, .. } = *self { median } else { self.sample(0.5, 0.5) }
+    }
+
     /// Maps two uniform values in `[0, 1)` to a latency. Every distribution takes two values, even if it uses
     /// fewer.
     pub(crate) fn sample(&self, u1: f64, u2: f64) -> Duration {

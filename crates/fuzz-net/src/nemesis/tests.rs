@@ -237,8 +237,10 @@ fn removing_all_faults_removes_their_recovery_steps() {
 /// Returns the disk faults other than power loss that a scenario generates for `seed`, by node, and the nodes
 /// that it removes.
 fn disk_faults(scenario: &str, seed: u64) -> (BTreeMap<String, Vec<DiskFault>>, Vec<String>) {
-    let scenario =
-        scenario.replace("topology.nodes = 5", "").replace("[replication]\ndelete_retention = \"off\"", "");
+    let scenario = scenario
+        .replace("topology.nodes = 5", "")
+        .replace("[replication]\ndelete_retention = \"off\"", "")
+        .replace("[workload]\nwrites_until = \"last_heal\"", "");
     let drawn = Scenario::parse(&scenario).unwrap().with_nemesis(seed, ["a", "b", "c", "d", "e"]);
     Scenario::parse(&drawn.to_toml()).expect("the steps are in an order that can be played");
     let mut faults = BTreeMap::<String, Vec<DiskFault>>::new();

@@ -14,6 +14,9 @@ use crate::history::{OperationKind, OperationOutcome};
 use crate::metrics::{WriteOrder, millis};
 use crate::statistics::nearest_rank;
 
+/// The default of [`CheckSettings::step_budget`].
+pub(super) const DEFAULT_STEP_BUDGET: u64 = 10_000_000;
+
 /// The linearizability and atomicity results over all keys.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct RegisterReport {
@@ -169,6 +172,14 @@ impl AtomicityDistances {
             infinite: endless as u64,
         }
     }
+}
+
+/// Returns true if the reads and writes of one key are shown to be linearizable within the default step budget.
+pub(crate) fn is_linearizable(order: &WriteOrder<'_>) -> bool {
+    register_calls(order, false).is_some_and(|calls| match KeyClusters::from_calls(&calls) {
+        Ok(clusters) => clusters.unwritten_read().is_none() && clusters.gamma().is_none(),
+        Err(_not_unique) => search(&calls, &mut NoAppends, DEFAULT_STEP_BUDGET) == SearchResult::Linearizable,
+    })
 }
 
 /// Converts one key's operations to register calls. Returns `None` if a read returned siblings.

@@ -1,13 +1,15 @@
 //! Classifies why a replica had not received a write when it served a read: a node that was down, a link that
-//! was cut, packet loss, or ordinary message delay.
+//! was cut, a fault within a node, packet loss, or ordinary message delay.
+
+use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
 use super::ReplicaTimeline;
 use super::text::{format_duration, format_link, format_time};
 use crate::history::{
-    History, LATE_THRESHOLD_NS, LOST_THRESHOLD_NS, LinkChange, Operation, RecordedLinkState, ReplicaSpan,
-    SpanPacketStats,
+    History, LATE_THRESHOLD_NS, LOST_THRESHOLD_NS, LinkChange, NodeFaultKind, Operation, RecordedLinkState,
+    ReplicaSpan, SpanPacketStats,
 };
 
 /// The reason why a replica lacked a write.
@@ -29,10 +31,18 @@ pub struct StalenessCause {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CauseKind {
+    /// An earlier write had a higher timestamp, because the wall clocks of the two coordinators differed.
+    ClockSkew,
     /// The replica was down when the write was sent, or the coordinator went down soon afterwards.
     Down,
     /// The link was cut.
     Blocked,
+    /// The replica or the coordinator was paused.
+    Paused,
+    /// The replica's processor was slowed down.
+    SlowNode,
+    /// The replica's disk had a fault.
+    DiskFault,
     /// Packets were lost while the write was in flight.
     Lost,
     /// The write was in flight for more than 10 ms, not counting the latency of a steady topology.
@@ -96,22 +106,46 @@ impl StalenessCause {
             (_, Some(RecordedLinkState::Blocked)) => {
                 (CauseKind::Blocked, format!("the link {} was blocked", format_link(&link)))
             }
-            (None, _) => (CauseKind::NotSent, describe_not_sent(from, replica)),
+            (None, _) => (CauseKind::NotSent, describe_not_sent(history, from, replica, sent)),
             (Some(replica_span), _) => {
                 diagnose_in_flight(replica_span, &link, read_served_ns, is_steady(history, &link, sent))
             }
         };
-        if let Some(change) = link_state.filter(|_| kind < CauseKind::NotSent) {
+        let arrival = describe_arrival(replica, write.id, read_served_ns);
+        if let Some((kind, description)) =
+            find_node_fault(history, from, replica, sent..=read_served_ns, kind)
+        {
+            return Self { kind, replica: replica.name.clone(), link: None, description, arrival };
+        }
+        let packets = replica_span.and_then(|span| span.request_packets);
+        if kind == CauseKind::Lost && packets.is_none_or(|it| it.lost == 0) {
+            // Without a lost packet, the replica may have rejected the write, as after a ring change.
+            description.push_str(&describe_latest_step(history, sent));
+        } else if let Some(change) = link_state.filter(|_| kind < CauseKind::NotSent) {
             description.push_str(&describe_fault(history, change));
         }
         let link = (kind < CauseKind::NotSent || kind == CauseKind::InFlight).then_some(link);
-        Self {
-            kind,
-            replica: replica.name.clone(),
-            link,
-            description,
-            arrival: describe_arrival(replica, write.id, read_served_ns),
-        }
+        Self { kind, replica: replica.name.clone(), link, description, arrival }
+    }
+
+    /// Returns the cause for a read that missed `write` and returned the earlier write `winner`, if `winner` has the
+    /// higher wall clock timestamp.
+    pub(super) fn clock_skew(history: &History, write: &Operation, winner: &Operation) -> Option<Self> {
+        let [behind, ahead] = [write, winner].map(|it| it.coordinator().unwrap_or(&it.node));
+        let skew =
+            if behind == ahead { "had moved back".to_owned() } else { format!("was behind that of {ahead}") };
+        (history.header.has_wall_clock_timestamps() && write.store_order? < winner.store_order?).then(|| {
+            Self {
+                kind: CauseKind::ClockSkew,
+                replica: String::new(),
+                link: None,
+                description: format!(
+                    "the clock of {behind} {skew}, so the write lost to the earlier {} {}",
+                    winner.kind, winner.id
+                ),
+                arrival: String::new(),
+            }
+        })
     }
 
     /// Returns the cause for a write that was not traced.
@@ -127,6 +161,43 @@ impl StalenessCause {
             arrival: String::new(),
         }
     }
+}
+
+/// Finds the fault within a node that kept a write of `coordinator` from `replica`. `period_ns` lasts from the write to
+/// the read, and `apparent` is the cause that the link suggests.
+fn find_node_fault(
+    history: &History,
+    coordinator: &str,
+    replica: &ReplicaTimeline,
+    period_ns: RangeInclusive<u64>,
+    apparent: CauseKind,
+) -> Option<(CauseKind, String)> {
+    let (sent_ns, read_ns) = period_ns.into_inner();
+    let packets = replica.write.as_ref().and_then(|span| span.request_packets).unwrap_or_default();
+    let took_ns = replica.write.as_ref().and_then(|span| Some(span.served?.saturating_sub(sent_ns)));
+    let has_waited = packets.lost == 0
+        && took_ns.is_none_or(|took| {
+            took.saturating_sub(packets.max_delay) > packets.max_delay.min(LATE_THRESHOLD_NS)
+        });
+    history.events.iter().rev().filter(|event| event.at <= read_ns).find_map(|event| {
+        let fault =
+            event.node_fault.as_ref().filter(|it| sent_ns <= event.at.saturating_add(it.duration_ns))?;
+        let kind = match (fault.kind, apparent) {
+            (_, CauseKind::Down | CauseKind::Blocked) => return None,
+            (NodeFaultKind::Disk, CauseKind::DataLost) => CauseKind::DiskFault,
+            (_, CauseKind::DataLost) => return None,
+            (NodeFaultKind::Pause, _) => CauseKind::Paused,
+            (NodeFaultKind::Slow, _) if has_waited => CauseKind::SlowNode,
+            (NodeFaultKind::Disk, _) if has_waited => CauseKind::DiskFault,
+            (NodeFaultKind::Slow | NodeFaultKind::Disk, _) => return None,
+        };
+        // A pause of the coordinator does not delay the packets that have already left.
+        let stops_coordinator = kind == CauseKind::Paused && fault.node == coordinator && event.at <= sent_ns;
+        (fault.node == replica.name || stops_coordinator).then(|| {
+            let [began, sent] = [event.at, sent_ns].map(format_time);
+            (kind, format!("{} (from {began}); the write was sent at {sent}", event.description))
+        })
+    })
 }
 
 impl LinkChange {
@@ -221,11 +292,20 @@ fn diagnose_in_flight(
     }
 }
 
-fn describe_not_sent(from: &str, replica: &ReplicaTimeline) -> String {
+/// A coordinator learns only after some time that a fault has ended, so the description names the latest step.
+fn describe_not_sent(history: &History, from: &str, replica: &ReplicaTimeline, sent_ns: u64) -> String {
     format!(
-        "{from} did not send the write to {}, which it did not consider a reachable replica of the key",
-        replica.name
+        "{from} did not send the write to {}, which it did not consider a reachable replica of the key{}",
+        replica.name,
+        describe_latest_step(history, sent_ns)
     )
+}
+
+fn describe_latest_step(history: &History, time_ns: u64) -> String {
+    let latest = history.events.iter().rfind(|event| event.at <= time_ns);
+    latest
+        .map(|event| format!(" (after the step at {}: {})", format_time(event.at), event.description))
+        .unwrap_or_default()
 }
 
 fn describe_gone(served: u64, replica: &ReplicaTimeline) -> String {
@@ -237,6 +317,8 @@ fn describe_gone(served: u64, replica: &ReplicaTimeline) -> String {
 /// Describes when a link fault began, the scenario phase, and the kind of fault.
 fn describe_fault(history: &History, change: &LinkChange) -> String {
     let phase = history.events.iter().take_while(|event| event.at <= change.at).last();
+    // A scenario without labels has this one throughout.
+    let phase = phase.filter(|event| event.phase != "start");
     let phase = phase.map(|event| format!(", in the phase \"{}\"", event.phase)).unwrap_or_default();
     let at = format_time(change.at);
     match &change.state {

@@ -67,6 +67,7 @@ fn history(to_c: Option<ReplicaSpan>) -> History {
         phase: phase.to_owned(),
         description: String::new(),
         fault: true,
+        node_fault: None,
     };
     let mut history =
         History { operations, events: vec![phase(0, "quiet"), phase(30, "trouble")], ..History::default() };

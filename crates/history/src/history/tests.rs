@@ -77,7 +77,13 @@ fn serialize(history: &History) -> String {
 #[test]
 fn file_format_is_stable() {
     let partition = "cut replica0 | replica1".to_owned();
-    let event = ScenarioEvent { at: 2_000, phase: "split".to_owned(), description: partition, fault: true };
+    let event = ScenarioEvent {
+        at: 2_000,
+        phase: "split".to_owned(),
+        description: partition,
+        fault: true,
+        node_fault: None,
+    };
     let rejected = Operation {
         done: Some(9),
         outcome: OperationOutcome::Rejected { reason: "no replica".to_owned() },

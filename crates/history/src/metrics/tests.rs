@@ -462,7 +462,7 @@ fn timeline_has_equal_buckets_that_cover_all_operations() {
     builder.get(10, (5 * ms, 7 * ms), &[1]);
     builder.get(11, (99 * ms, 103 * ms), &[]);
     builder.get(12, (200 * ms, 203 * ms), &[1]).level = ConsistencyLevel::All;
-    let settings = MetricsSettings { bucket_ns: Some(100 * ms) };
+    let settings = MetricsSettings { bucket_ns: Some(100 * ms), ..MetricsSettings::default() };
     let metrics = measure(&CompactHistory::from_history(&builder.history()), &settings);
     let buckets: Vec<Vec<_>> = metrics
         .levels
@@ -605,14 +605,18 @@ fn missed_delete_is_stale_throughout_the_retention() {
 }
 
 #[test]
-fn overlapping_writes_give_a_range_unless_the_store_reveals_their_order() {
-    for (orders, expected) in
-        [([None, None], "0 to 100.0 %"), ([Some(5), Some(6)], "100.0 %"), ([Some(6), Some(5)], "0 %")]
-    {
+fn overlapping_writes_give_a_range_unless_the_store_or_a_linearization_reveals_their_order() {
+    for (orders, second_read, expected) in [
+        ([None, None], 2, "0 to 100.0 %"),
+        ([None, None], 1, "0 %"),
+        ([Some(5), Some(6)], 1, "100.0 %"),
+        ([Some(6), Some(5)], 1, "0 %"),
+    ] {
         let mut builder = registers();
         builder.put(1, (10, 30)).store_order = orders[0];
         builder.put(2, (20, 40)).store_order = orders[1];
         builder.get(10, (50, 60), &[1]);
+        builder.get(11, (70, 80), &[second_read]);
         assert_eq!(builder.measure().stale.proportion().to_string(), expected);
     }
 }

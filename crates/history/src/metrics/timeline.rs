@@ -82,5 +82,5 @@ pub(super) fn timeline(
             max_ms: latencies.last().copied().map(millis),
         }
     };
-    (0..=history.end_ns() / width_ns).map(&mut build_bucket).collect()
+    (history.measured_from_ns() / width_ns..=history.end_ns() / width_ns).map(&mut build_bucket).collect()
 }

@@ -56,12 +56,23 @@ fn orders<'a>(real_time: &ReferenceChecker<'a>, writes: &[&'a Operation]) -> Vec
 #[test]
 fn guarantee_holds_exactly_if_one_order_of_the_writes_satisfies_it() {
     let mut found_only_by_order = 0;
+    let mut linearizable = 0;
     for seed in 0..150 {
         let history =
             History { operations: generate(&mut StdRng::seed_from_u64(seed)), ..History::default() };
         let operations = &history.operations;
         let writes = Vec::from_iter(operations.iter().filter(|it| it.is_write()));
         let orders = orders(&ReferenceChecker::new(operations, OracleEvidence::RealTime), &writes);
+        // With one order of the writes, a history is linearizable if no read is behind an operation that precedes it.
+        let is_linearizable = orders.iter().any(|order| {
+            let truth = ReferenceChecker::new(operations, OracleEvidence::TotalOrder(order));
+            truth.reads().all(|read| {
+                writes
+                    .iter()
+                    .all(|write| truth.completed_by_ns(write) >= read.sent || truth.sees(read, write))
+            })
+        });
+        linearizable += u32::from(is_linearizable);
         for metric in [Stale, ReadYourWrites, MonotonicReads, MonotonicWrites, WritesFollowReads, Causal] {
             let counts = Vec::from_iter(orders.iter().map(|order| {
                 let truth = ReferenceChecker::new(operations, OracleEvidence::TotalOrder(order));
@@ -74,9 +85,14 @@ fn guarantee_holds_exactly_if_one_order_of_the_writes_satisfies_it() {
             let level = &report.levels[0];
             let Some(rate) = level.guarantees.get(&metric).copied().or(level.stale) else { continue };
             let range = rate.count..=rate.count + rate.uncertain;
-            assert!(counts.iter().all(|count| range.contains(count)), "{metric}, seed {seed}");
+            if is_linearizable {
+                assert_eq!(range, 0..=0, "{metric}, seed {seed}");
+            } else {
+                assert!(counts.iter().all(|count| range.contains(count)), "{metric}, seed {seed}");
+            }
             found_only_by_order += u32::from(rate.count == 0 && !report.anomalies.is_empty());
         }
     }
+    assert!(linearizable > 0);
     assert!(found_only_by_order > 50, "{found_only_by_order}");
 }

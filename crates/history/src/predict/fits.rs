@@ -51,6 +51,9 @@ pub struct LatencyFit {
     /// The additional one-way delay to replicas outside the coordinator's site; `None` if there is only one
     /// site.
     pub remote_delay_ms: Option<f64>,
+    /// Whether the delays include the replica's own work, such as a disk write, as in all published fits. A coordinator
+    /// then also has these delays to its own replica.
+    pub includes_processing: bool,
 }
 
 /// The string is not the name of a published fit.
@@ -74,6 +77,7 @@ impl LatencyFit {
             write: write.clone(),
             other: other.clone(),
             remote_delay_ms,
+            includes_processing: true,
         };
         [
             fit("lnkd-ssd", &ssd, &ssd, None),
@@ -94,7 +98,13 @@ impl LatencyFit {
         let name = format!(
             "exponential delays (mean {write_mean} ms for writes, {other_mean} ms for other messages)"
         );
-        Self { name, write: delay(write_mean), other: delay(other_mean), remote_delay_ms: None }
+        Self {
+            name,
+            write: delay(write_mean),
+            other: delay(other_mean),
+            remote_delay_ms: None,
+            includes_processing: false,
+        }
     }
 }
 

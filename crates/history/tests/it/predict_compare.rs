@@ -127,7 +127,13 @@ fn small_history_matches_hand_calculation() {
 #[test]
 fn excluded_reads_are_counted_and_faults_are_scored_separately() {
     let mut history = small_history();
-    let fault = |at, fault| ScenarioEvent { at, phase: String::new(), description: String::new(), fault };
+    let fault = |at, fault| ScenarioEvent {
+        at,
+        phase: String::new(),
+        description: String::new(),
+        fault,
+        node_fault: None,
+    };
     history.events = vec![fault(0, false), fault(119 * MS, true), fault(120 * MS, false)];
     let found = compare(&history, &ComparisonSettings::default());
     let faults: Vec<(bool, u64)> = found.reads.iter().map(|group| (group.faults, group.fresh.n)).collect();

@@ -41,6 +41,8 @@ pub(super) struct DeviceRequest {
     attempts: u32,
     /// `None` if the application has stopped waiting, or is still waiting.
     pub(super) has_failed: Option<bool>,
+    /// The index of the application's operation to which the request belongs, if any.
+    pub(super) operation: Option<usize>,
 }
 
 /// The reads and writes that have reached the nodes, in the order of their arrival.
@@ -176,8 +178,9 @@ impl AttemptLog {
         self.attempts.iter().filter(has_failed).map(|attempt| attempt.id.0).collect()
     }
 
-    /// Returns the history of `requests`. It omits the failed requests that certainly had no effect.
-    pub(super) fn history(&self, requests: &[DeviceRequest]) -> LabHistory {
+    /// Returns the history of `requests`. It omits the failed requests that certainly had no effect. Also returns
+    /// the index of the request for each id in that history.
+    pub(super) fn history(&self, requests: &[DeviceRequest]) -> (LabHistory, BTreeMap<u64, usize>) {
         let mut attempts = Vec::from_iter(
             self.attempts.iter().filter_map(|attempt| attempt.seen_from(requests.get(attempt.id.0)?)),
         );
@@ -189,7 +192,16 @@ impl AttemptLog {
         self.buckets.values().for_each(|bucket| history.add_bucket(bucket.kind, bucket.delete_retention));
         let mut keyed_writes = BTreeMap::new();
         let mut contexts: BTreeMap<_, u64> = BTreeMap::new();
-        for Attempt { mut record, idempotency_key, sent_context, returned_context, .. } in attempts {
+        let mut request_indexes = BTreeMap::new();
+        for Attempt {
+            id: AttemptId(request_index, _),
+            mut record,
+            idempotency_key,
+            sent_context,
+            returned_context,
+            ..
+        } in attempts
+        {
             let key = record.operation.key.clone();
             let retry_key = idempotency_key
                 .filter(|_| !is_rejected(&record.operation))
@@ -202,6 +214,7 @@ impl AttemptLog {
                 record.operation.basis =
                     sent_context.and_then(|context| contexts.get(&(key.clone(), context)).copied());
                 history.begin(&mut record);
+                request_indexes.insert(record.operation.id, request_index);
                 keyed_writes.extend(retry_key.map(|retry_key| (retry_key, record.operation.id)));
             }
             // Of the operations that have returned equal contexts, the first one to end precedes every use.
@@ -212,7 +225,7 @@ impl AttemptLog {
                 }
             }
         }
-        history
+        (history, request_indexes)
     }
 }
 

@@ -1,12 +1,11 @@
 //! The properties of a history that `expect`, `goal` and `history` name, and the checker's verdict on each.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chinwag_history::check::{Anomaly, CheckMetric, CheckSettings, UndecidedReason, check};
 use chinwag_history::compact::CompactHistory;
 use chinwag_history::history::{DataModel, History, Operation, OperationKind};
 use chinwag_history::metrics::StalenessChecker;
-use chinwag_history::statistics::Proportion;
 
 use super::{LabHistory, RecordedRequest, is_rejected};
 use crate::text::{quote, table};
@@ -122,19 +121,21 @@ impl LabHistory {
         }
     }
 
-    /// Counts the stale reads among the successful ones. A read that the checker cannot judge is uncertain.
-    pub(crate) fn stale_reads(&self) -> Proportion {
-        let mut stale = Proportion::default();
+    /// Returns whether each successful read was stale, by its id. The verdict is `None` if the checker cannot judge it.
+    pub(crate) fn stale_reads(&self) -> BTreeMap<u64, Option<bool>> {
+        let reads = self.requests.iter().filter(|request| request.operation.is_answered_read());
+        let mut stale = BTreeMap::from_iter(reads.map(|read| (read.operation.id, None)));
         for (_, history) in self.by_model() {
             for (_, operations) in history.by_key() {
                 let is_ambiguous = ambiguity(history.header.model, &operations).is_some();
                 for verdict in StalenessChecker::new(&history.header.write_order(operations)).verdicts() {
-                    stale.record(verdict.is_stale.filter(|&is_stale| is_stale || !is_ambiguous));
+                    stale.insert(
+                        verdict.operation,
+                        verdict.is_stale.filter(|&is_stale| is_stale || !is_ambiguous),
+                    );
                 }
             }
         }
-        let reads = self.requests.iter().filter(|request| request.operation.is_answered_read()).count();
-        (stale.n..reads as u64).for_each(|_| stale.record(None));
         stale
     }
 

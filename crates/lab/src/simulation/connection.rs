@@ -28,7 +28,7 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    pub(super) fn new(name: &str, node: &Node) -> Self {
+    pub(crate) fn new(name: &str, node: &Node) -> Self {
         Self {
             name: name.to_owned(),
             handler: node.in_process(),
@@ -37,7 +37,7 @@ impl Process {
         }
     }
 
-    pub(super) fn pause(&self, duration: Duration) {
+    pub(crate) fn pause(&self, duration: Duration) {
         let mut paused_until = self.paused_until.lock();
         *paused_until = (*paused_until).max(Instant::now() + duration);
     }

@@ -320,8 +320,12 @@ impl ClusterView {
 
     /// Returns the time since a primary of `group` last went down, among the primaries that are still down.
     pub(crate) fn outage_duration(&self, group: ReplicaGroup) -> Option<Duration> {
-        let starts = self.primaries(group).filter_map(|node| self.members.get(&node)?.down_since);
-        starts.max().map(|start| start.elapsed())
+        self.primaries(group).filter_map(|node| self.downtime(node)).min()
+    }
+
+    /// Returns the time for which `node` has been down, or `None` unless it is known to be down.
+    pub(crate) fn downtime(&self, node: NodeId) -> Option<Duration> {
+        Some(self.members.get(&node)?.down_since?.elapsed())
     }
 
     /// Returns the primaries of `group` in preference order. During a move they include both the old and the

@@ -546,7 +546,7 @@ impl Coordinator {
             session,
             replies,
             sibling_count,
-            timestamp: written.state.timestamp().map(u64::from),
+            timestamp: written.timestamp.map(u64::from),
             logged,
         };
         let client = WaitingClient::new(responder, options, self.is_sloppy(options));

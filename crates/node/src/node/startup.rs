@@ -120,7 +120,8 @@ async fn load(
     rng: &mut StdRng,
 ) -> Result<StartupState, StartError> {
     let cluster_time = Arc::new(ClusterTime::new(environment.clock.clone()));
-    let hlc = Arc::new(HybridLogicalClock::new(cluster_time.clone()));
+    let hlc =
+        Arc::new(HybridLogicalClock::new(cluster_time.clone()).with_wall_clock(config.wall_clock_timestamps));
     let budget = config.limits.memory_budget();
     let now_ms = u64::try_from(environment.clock.now().as_millis()).unwrap_or(u64::MAX);
     let options = StoreOptions {

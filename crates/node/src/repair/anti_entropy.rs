@@ -123,7 +123,8 @@ impl Schedule {
         let has_data = !repair.store.is_empty() || repair.store.has_dirty_leaves();
         // An earlier round would ignore the last writes before the restart.
         let delay = interval.max(Duration::from_millis(IN_FLIGHT_GRACE_MS + CUTOFF_PERIOD_MS));
-        Self { interval, catch_up_at: has_data.then(|| Instant::now() + delay), queued: BTreeSet::new() }
+        let catch_up_at = (has_data && repair.config.repair.catch_up).then(|| Instant::now() + delay);
+        Self { interval, catch_up_at, queued: BTreeSet::new() }
     }
 
     /// Waits until rounds are due, and returns their peers: all available peers in the queue, or else one peer that

@@ -15,11 +15,17 @@ use crate::cluster_time::{ClusterTime, SKEW_MAX};
 pub(crate) struct HybridLogicalClock {
     cluster_time: Arc<ClusterTime>,
     latest: Mutex<Option<HlcTimestamp>>,
+    /// See [`Config::wall_clock_timestamps`](crate::Config::wall_clock_timestamps).
+    uses_wall_clock: bool,
 }
 
 impl HybridLogicalClock {
     pub(crate) fn new(cluster_time: Arc<ClusterTime>) -> Self {
-        Self { cluster_time, latest: Mutex::default() }
+        Self { cluster_time, latest: Mutex::default(), uses_wall_clock: false }
+    }
+
+    pub(crate) fn with_wall_clock(self, uses_wall_clock: bool) -> Self {
+        Self { uses_wall_clock, ..self }
     }
 
     /// Observes a local or remote timestamp, so that the next one issued is higher. A timestamp too far in
@@ -45,7 +51,11 @@ impl HlcSource for HybridLogicalClock {
     }
 
     fn max_plausible(&self) -> Option<HlcTimestamp> {
-        self.cluster_time.agreed_ms().map(max_timestamp_at)
+        self.cluster_time.agreed_ms().filter(|_| !self.uses_wall_clock).map(max_timestamp_at)
+    }
+
+    fn imposed(&self) -> Option<HlcTimestamp> {
+        self.uses_wall_clock.then(|| HlcTimestamp::at_micros(self.cluster_time.wall_us().unsigned_abs()))
     }
 
     fn is_confirmed(&self) -> bool {

@@ -55,7 +55,7 @@ impl Replica {
             BucketKind::Lww => {
                 let written =
                     self.store.put_lww(&location.key, version).map_err(|error| cannot_write(&error))?;
-                if let Some(timestamp) = written.state.timestamp() {
+                if let Some(timestamp) = written.timestamp {
                     self.hlc.observe(timestamp);
                 }
                 Ok(written)

@@ -179,10 +179,10 @@ impl Endpoint {
         let mut server = quinn::ServerConfig::new(Arc::new(identity.quic_server()?), Arc::new(token_key));
         server.time_source(Arc::new(TokenTime(environment.clock.clone())));
         let has_jumbos = matches!(channel, Channel::Data) && environment.sockets.may_support_jumbo_frames();
-        server.transport_config(Arc::new(transport(channel, Side::Server, has_jumbos)));
-        let mut delayed_ack_transport = transport(channel, Side::Server, has_jumbos);
+        server.transport_config(Arc::new(transport(channel, Side::Server, has_jumbos, environment)));
+        let mut delayed_ack_transport = transport(channel, Side::Server, has_jumbos, environment);
         delayed_ack_transport.ack_frequency_config(None);
-        let client_transport = Arc::new(transport(channel, Side::Client, has_jumbos));
+        let client_transport = Arc::new(transport(channel, Side::Client, has_jumbos, environment));
         let client = client_config(&identity, &client_transport, rng)?;
         let mut config = endpoint_config(channel, name, &sources.secret, rng);
         let socket = match channel {
@@ -332,7 +332,12 @@ impl TimeSource for TokenTime {
     }
 }
 
-fn transport(channel: Channel, side: Side, has_jumbos: bool) -> quinn::TransportConfig {
+fn transport(
+    channel: Channel,
+    side: Side,
+    has_jumbos: bool,
+    environment: &Environment,
+) -> quinn::TransportConfig {
     let mut transport = quinn::TransportConfig::default();
     // QUIC allocates state for every stream that the other side may open. The only streams are bidirectional
     // ones, which the dialing side of a data connection opens.
@@ -366,6 +371,9 @@ fn transport(channel: Channel, side: Side, has_jumbos: bool) -> quinn::Transport
             // Outlast a short network partition, so that service resumes immediately when it heals.
             transport.max_idle_timeout(Some(idle(DATA_IDLE_TIMEOUT)));
             tolerate_reordering(&mut transport);
+            if let Some(factory) = &environment.congestion_control {
+                transport.congestion_controller_factory(factory.clone());
+            }
             // The default ACK delay of 25 ms would add to the recovery time of every lost packet.
             let mut ack = AckFrequencyConfig::default();
             ack.max_ack_delay(Some(Duration::from_millis(1)));

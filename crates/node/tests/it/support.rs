@@ -121,6 +121,7 @@ pub(crate) fn environment_with(engine: Arc<dyn Engine>) -> Environment {
         tracer: None,
         message_tap: None,
         processor: None,
+        congestion_control: None,
         idle_timer: Arc::default(),
         scheduling_delay: Environment::OS_SCHEDULING_DELAY,
     }

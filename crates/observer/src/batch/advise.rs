@@ -2,8 +2,12 @@
 
 use super::progress::BatchEvent;
 use super::runner::{BatchError, BatchRunner};
-use crate::advise::{AdviceQuery, AdviceVerdict, CandidateResult};
+use crate::advise::{AdviceQuery, AdviceVerdict, CandidateResult, QuorumCandidate};
 use crate::spec::Precision;
+use crate::sweep::{Measurements, SeedBatch, SweepRun, TrialConfiguration};
+
+/// The utilization from which queues affect the latencies of a simulated node.
+const NEAR_SATURATION: f64 = 0.5;
 
 /// The advisor has no result. Except after [`Batch`](Self::Batch), no candidate was simulated.
 #[derive(Debug, thiserror::Error)]
@@ -91,7 +95,13 @@ impl BatchRunner {
         let mut evaluate = |candidate| -> Result<_, BatchError> {
             let configuration = query.configuration(candidate);
             let measured = self.measure(vec![configuration], &|runs| query.next_batch(runs), on_event)?;
-            Ok(query.evaluate(candidate, &measured[0]))
+            if measured[0].utilization() < Some(NEAR_SATURATION) {
+                return Ok(query.evaluate(candidate, &measured[0]));
+            }
+            // The probes themselves delay the requests of a busy node.
+            let seeds = Vec::from_iter(measured[0].runs.iter().map(|run| run.seed));
+            let costs = self.measure_without_probes(query, candidate, &seeds, on_event)?;
+            Ok(query.evaluate_with_costs(candidate, &measured[0], &costs))
         };
         let mut tried: Vec<CandidateResult> = Vec::new();
         for n in query.min_replication_factor()..=query.max_replication_factor() {
@@ -110,6 +120,38 @@ impl BatchRunner {
             tried.insert(1, evaluate(routed)?);
         }
         Ok(tried)
+    }
+
+    /// Simulates the first candidate of `query` once, and returns true if no request fails and the nodes are mostly idle.
+    /// Otherwise, queues or siblings may grow during a run, which a [shorter run](AdviceQuery::sufficient_duration) hides.
+    ///
+    /// # Errors
+    /// See [`advise`](Self::advise).
+    pub fn keeps_up(
+        &mut self,
+        query: &AdviceQuery,
+        on_event: &mut dyn FnMut(BatchEvent),
+    ) -> Result<bool, AdviceError> {
+        validate(query)?;
+        let first = query.candidates(query.min_replication_factor())[0];
+        let measured =
+            self.measure_without_probes(query, first, &[query.sampling.seeds.first()], on_event)?;
+        // The larger quorums of other candidates may double the load.
+        Ok(measured.failed().count == 0 && measured.utilization() < Some(NEAR_SATURATION / 2.0))
+    }
+
+    fn measure_without_probes(
+        &mut self,
+        query: &AdviceQuery,
+        candidate: QuorumCandidate,
+        seeds: &[u64],
+        on_event: &mut dyn FnMut(BatchEvent),
+    ) -> Result<Measurements, BatchError> {
+        let configuration = TrialConfiguration { probe_delay: None, ..query.configuration(candidate) };
+        let once = |runs: &[SweepRun]| {
+            runs.is_empty().then(|| SeedBatch { seeds: seeds.to_vec(), expected_total: None })
+        };
+        Ok(self.measure(vec![configuration], &once, on_event)?.remove(0))
     }
 }
 

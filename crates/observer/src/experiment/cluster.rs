@@ -379,7 +379,10 @@ impl Cluster {
                 anti_entropy: self.plan.anti_entropy,
                 read_repair: self.plan.read_policy.repair.unwrap_or_default(),
                 hinted_handoff: self.plan.hinted_handoff,
+                hint_window: self.plan.hint_window,
+                catch_up: self.plan.catch_up,
             },
+            wall_clock_timestamps: self.plan.wall_clock_timestamps,
             buckets: self.plan.buckets(),
             initial_zones: self.plan.shape.zones(&self.plan.regions),
             ..self.plan.shape.config(name, listen)

@@ -66,6 +66,8 @@ pub(super) struct ConvergenceTimes {
     pub(super) all: Option<Instant>,
     /// When each key converged, for the keys that were converged at the end.
     pub(super) keys: Vec<Instant>,
+    /// The number of keys whose replicas differed at the end. An inspector also compares the disks of stopped nodes.
+    pub(super) differing: usize,
 }
 
 /// Waits until all replicas of each key hold the same versions and `is_finished` returns true, or until
@@ -104,9 +106,12 @@ pub(super) async fn wait_for_convergence(
         }
         let is_done = is_converged && was_finished;
         if is_done || Instant::now() >= deadline {
+            let differing = inspector
+                .filter(|_| !is_done)
+                .map_or(tracker.unconverged.len(), |it| it.divergent_keys().len());
             let times = tracker.into_times(inspector.map_or(placements.len(), ReplicaInspector::key_count));
             let all = is_done.then(|| times.iter().copied().fold(start, Instant::max));
-            return ConvergenceTimes { all, keys: times };
+            return ConvergenceTimes { all, keys: times, differing };
         }
         sleep(pause).await;
     }

@@ -19,9 +19,14 @@ use crate::summary::{Divergence, DivergenceSample};
 
 /// How often the replicas are sampled.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// A sample may read all keys, so the interval of a long run grows to the time so far divided by this number.
+const SAMPLES_PER_ELAPSED: u32 = 100;
 
 /// The running nodes, each with its configuration epoch and a hash of all its records.
 pub(super) type ClusterFingerprint = Vec<(String, Epoch, u128)>;
+
+/// For each key whose replicas may differ, the versions on each of those replicas.
+pub(super) type VersionsByKey<V> = BTreeMap<String, Vec<BTreeSet<V>>>;
 
 /// In-process access to a cluster's replicas, shared between the code that starts and stops nodes and the
 /// code that inspects them.
@@ -72,8 +77,8 @@ impl InspectorState {
     }
 
     /// Returns the keys whose replicas do not all hold the same versions.
-    fn divergent_keys(&self) -> BTreeSet<String> {
-        let mut divergent = BTreeSet::new();
+    fn divergent_keys(&self) -> VersionsByKey<WireDot> {
+        let mut divergent = VersionsByKey::new();
         for (&partition, watched) in &self.partitions {
             let replicas = watched.owners.iter().filter_map(|owner| self.nodes.get(owner));
             let mut fingerprints = replicas.clone().map(|replica| replica.fingerprint(partition));
@@ -88,7 +93,10 @@ impl InspectorState {
             let differs =
                 |key: &&String| versions.windows(2).any(|pair| pair[0].get(*key) != pair[1].get(*key));
             let stored = versions.iter().flat_map(|versions| versions.keys());
-            divergent.extend(stored.filter(differs).filter(|key| watched.contains(key)).cloned());
+            for key in stored.filter(differs).filter(|key| watched.contains(key)) {
+                let of_key = versions.iter().map(|replica| replica.get(key).cloned().unwrap_or_default());
+                divergent.entry(key.clone()).or_insert_with(|| of_key.collect());
+            }
         }
         divergent
     }
@@ -315,9 +323,17 @@ impl ReplicaInspector {
             .collect()
     }
 
-    /// Returns the number of keys whose replicas do not all hold the same versions.
-    fn count_divergent_keys(&self) -> u64 {
-        self.0.lock().divergent_keys().len() as u64
+    /// Returns the node with this name, if it is running. The node cannot be stopped while the result exists.
+    pub fn running_node(&self, name: &str) -> Option<Arc<Node>> {
+        match self.0.lock().nodes.get(name)? {
+            ReplicaHandle::Running(node) => node.upgrade(),
+            ReplicaHandle::Down(_) => None,
+        }
+    }
+
+    /// Returns the keys whose replicas do not all hold the same versions.
+    pub(super) fn divergent_keys(&self) -> VersionsByKey<WireDot> {
+        self.0.lock().divergent_keys()
     }
 
     /// Returns the keys whose replicas differ or are not all running.
@@ -325,7 +341,7 @@ impl ReplicaInspector {
         let mut state = self.0.lock();
         state.refresh_placements();
         let is_running = |node: &String| matches!(state.nodes.get(node), Some(ReplicaHandle::Running(_)));
-        let mut unconverged = state.divergent_keys();
+        let mut unconverged = BTreeSet::from_iter(state.divergent_keys().into_keys());
         unconverged.extend(state.keys_owned_by(|node| !is_running(node)));
         unconverged
     }
@@ -351,7 +367,7 @@ impl DivergenceSampler {
         if elapsed >= self.next {
             self.sample();
             while self.next <= elapsed {
-                self.next += SAMPLE_INTERVAL;
+                self.next += SAMPLE_INTERVAL.max(elapsed / SAMPLES_PER_ELAPSED);
             }
         }
     }
@@ -374,6 +390,6 @@ impl DivergenceSampler {
 
     fn sample(&mut self) {
         let at_ms = self.start.elapsed().as_secs_f64() * 1000.0;
-        self.samples.push(DivergenceSample { at_ms, differing: self.replicas.count_divergent_keys() });
+        self.samples.push(DivergenceSample { at_ms, differing: self.replicas.divergent_keys().len() as u64 });
     }
 }

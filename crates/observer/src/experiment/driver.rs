@@ -19,13 +19,13 @@ use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until};
 
 use super::recorder::Recorder;
-use super::routing::{KeyLocator, SessionPlacement};
+use super::routing::{ClientNetwork, SessionPlacement};
 use super::session::{ClientSession, ContextsByKey};
 use super::session_pool::{LOADERS, PooledSession, SessionPool};
 use super::store_client::{NodeClient, SessionHandle, StoreClients};
 use crate::workload::{
     ArrivalProcess, ContextSource, PlannedKey, PlannedOperation, ProbeRead, RecordSet, SessionRouting,
-    Workload, WorkloadError, WorkloadPlan,
+    WorkloadError, WorkloadPlan,
 };
 
 /// Nodes whose round-trip times differ by less than this factor count as equally near.
@@ -33,14 +33,15 @@ const NEAREST_TOLERANCE: f64 = 1.25;
 /// The maximum number of unfinished operations in an open loop, which bounds the driver's memory. An operation
 /// that is due at this limit is not sent.
 const IN_FLIGHT_MAX: usize = 50_000;
+/// A forwarded write takes two round trips, each of up to a second.
+const UNMEASURED_TIMEOUT_MIN: Duration = Duration::from_secs(3);
 /// The number of pings per node; the shortest is taken as the round-trip time.
 const PING_COUNT: usize = 5;
 
 /// The timing and outputs of the workload driver.
 #[derive(Debug, Clone)]
 pub(super) struct DriverConfig {
-    /// `None` unless requests are routed by their keys.
-    pub(super) locator: Option<KeyLocator>,
+    pub(super) network: Arc<ClientNetwork>,
     /// The history's time zero.
     pub(super) zero: Instant,
     /// The plan's time zero, which is not before the history's.
@@ -66,7 +67,7 @@ pub(super) struct DriverConfig {
 impl DriverConfig {
     /// Returns the timeout of the preload and of the final reads, which a short request timeout must not fail.
     pub(super) fn unmeasured_timeout(&self) -> Duration {
-        self.timeout.max(Workload::DEFAULT_TIMEOUT)
+        self.timeout.max(UNMEASURED_TIMEOUT_MIN)
     }
 }
 
@@ -165,7 +166,7 @@ pub(super) async fn drive(
     let workload = plan.workload();
     let count = workload.clients;
     let mut placement =
-        SessionPlacement::new(clients, &config.recorder.regions(), workload, config.locator.as_ref());
+        SessionPlacement::new(clients, &config.recorder.regions(), workload, Some(&config.network));
     // With probes, each client that writes is followed by a client that reads.
     let per_placement = if workload.probe.is_some() { 2 } else { 1 };
     let routers = (0..count).flat_map(|_| placement.place().into_iter().take(per_placement));

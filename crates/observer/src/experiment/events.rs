@@ -1,5 +1,5 @@
 //! Converts scenario steps to history events: a description of each step, and whether any fault is active
-//! after it.
+//! after it. Also divides a run into fault periods and phases.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,11 +7,26 @@ use std::time::Duration;
 use chinwag_fuzz_net::{
     ClockOffset, DiskDurability, DiskFault, Scenario, ScenarioAction, ScenarioStep, Slowdown,
 };
-use chinwag_history::history::ScenarioEvent;
+use chinwag_history::history::{NodeFault, NodeFaultKind, ScenarioEvent};
 use chinwag_history::metrics::millis;
 
 use super::time::nanos;
-use crate::summary::{FaultKind, FaultPeriod};
+use crate::summary::{FaultKind, FaultPeriod, Phase};
+
+/// The label of a scenario's first phase, unless the scenario sets one.
+const DEFAULT_LABEL: &str = "start";
+
+/// The descriptions of the active faults of each kind.
+type FaultsByKind = [(FaultKind, Vec<String>); 7];
+
+/// A part of a run in which no step is played and no fault ends.
+struct SteadyInterval<'a> {
+    from: Duration,
+    to: Duration,
+    /// The steps at the start of the interval.
+    steps: &'a [ScenarioStep],
+    faults: FaultsByKind,
+}
 
 /// Tracks the faults that are active after the steps played so far.
 #[derive(Debug)]
@@ -21,7 +36,8 @@ pub(super) struct FaultTimeline<'a> {
     partition: Option<String>,
     blocks: Vec<String>,
     down: BTreeSet<String>,
-    paused_until: Duration,
+    /// The end of each node's last pause.
+    paused_until: BTreeMap<String, Duration>,
     /// Descriptions of the slowdowns, by node.
     slowdowns: BTreeMap<String, String>,
     /// The offsets of the skewed clocks, by node.
@@ -48,7 +64,7 @@ impl<'a> FaultTimeline<'a> {
             partition: None,
             blocks: Vec::new(),
             down: BTreeSet::new(),
-            paused_until: Duration::ZERO,
+            paused_until: BTreeMap::new(),
             slowdowns: BTreeMap::new(),
             clocks: BTreeMap::new(),
             links: None,
@@ -82,8 +98,9 @@ impl<'a> FaultTimeline<'a> {
             ScenarioAction::Disk { node, fault } => self.record_disk_fault(node, *fault, step),
             ScenarioAction::Ring(change) => self.removed.extend(change.remove.iter().cloned()),
             ScenarioAction::Restart(node) => drop(self.down.remove(node)),
-            ScenarioAction::Pause { lasting, .. } => {
-                self.paused_until = self.paused_until.max(step.at().saturating_add(*lasting));
+            ScenarioAction::Pause { node, lasting } => {
+                let until = self.paused_until.entry(node.clone()).or_default();
+                *until = step.at().saturating_add(*lasting).max(*until);
             }
             ScenarioAction::Slow { node, factor: Slowdown::NONE } => drop(self.slowdowns.remove(node)),
             ScenarioAction::Slow { node, .. } => {
@@ -100,7 +117,33 @@ impl<'a> FaultTimeline<'a> {
             phase: self.phase.clone(),
             description: describe(step.action()),
             fault: !self.active_faults(step.at()).is_empty(),
+            node_fault: self.node_fault(step),
         }
+    }
+
+    fn node_fault(&self, step: &ScenarioStep) -> Option<NodeFault> {
+        let (node, kind, duration) = match step.action() {
+            ScenarioAction::Pause { node, lasting } => (node, NodeFaultKind::Pause, *lasting),
+            ScenarioAction::Slow { node, factor } if *factor != Slowdown::NONE => {
+                let mut later = self.scenario.steps().iter().filter(|other| other.at() > step.at());
+                let next = later.find(
+                    |it| matches!(it.action(), ScenarioAction::Slow { node: other, .. } if other == node),
+                );
+                (
+                    node,
+                    NodeFaultKind::Slow,
+                    next.map_or_else(|| self.scenario.duration(), ScenarioStep::at) - step.at(),
+                )
+            }
+            ScenarioAction::Disk { node, fault: DiskFault::Io { lasting, .. } } => {
+                (node, NodeFaultKind::Disk, *lasting)
+            }
+            ScenarioAction::Disk { node, fault } if *fault != DiskFault::Snapshot => {
+                (node, NodeFaultKind::Disk, Duration::ZERO)
+            }
+            _ => return None,
+        };
+        Some(NodeFault { node: node.clone(), kind, duration_ns: nanos(duration) })
     }
 
     /// Returns the number of replicas of each write that may have been lost. Lost and corrupted disks count,
@@ -131,10 +174,14 @@ impl<'a> FaultTimeline<'a> {
         self.active_by_kind(at).into_iter().flat_map(|(_, descriptions)| descriptions).collect()
     }
 
-    fn active_by_kind(&self, at: Duration) -> [(FaultKind, Vec<String>); 7] {
+    fn active_by_kind(&self, at: Duration) -> FaultsByKind {
         let down = self.down.iter().map(|node| format!("{node} is down"));
         let clocks = self.clocks.iter().map(|(node, by)| format!("the clock of {node} is off by {by}"));
-        let paused = (self.paused_until > at).then(|| "a node is paused".to_owned());
+        let paused = self
+            .paused_until
+            .iter()
+            .filter(|(_, until)| **until > at)
+            .map(|(node, _)| format!("{node} is paused"));
         let disks = self
             .disk_faults
             .iter()
@@ -142,7 +189,7 @@ impl<'a> FaultTimeline<'a> {
             .map(|(description, _)| description.clone());
         [
             (FaultKind::Crash, down.collect()),
-            (FaultKind::Pause, paused.into_iter().collect()),
+            (FaultKind::Pause, paused.collect()),
             (FaultKind::Slow, self.slowdowns.values().cloned().collect()),
             (FaultKind::Disk, disks.collect()),
             (FaultKind::Clock, clocks.collect()),
@@ -151,22 +198,74 @@ impl<'a> FaultTimeline<'a> {
         ]
     }
 
-    /// Applies all steps, and returns the fault periods of a run in which the scenario began at `start`.
-    pub(super) fn periods(mut self, start: Duration) -> Vec<FaultPeriod> {
-        let mut periods: Vec<FaultPeriod> = Vec::new();
-        let mut steps = self.scenario.steps().iter().peekable();
+    /// Applies all steps, and returns the intervals between the changes.
+    fn intervals(mut self) -> Vec<SteadyInterval<'a>> {
+        let mut intervals = Vec::new();
+        let mut remaining = self.scenario.steps();
         let end = self.scenario.duration();
         let mut from = Duration::ZERO;
         while from < end {
-            while let Some(step) = steps.next_if(|step| step.at() <= from) {
+            let steps = remaining
+                .split_off(..remaining.partition_point(|step| step.at() <= from))
+                .unwrap_or_default();
+            for step in steps {
                 self.apply(step);
             }
             // Pauses and disk faults end without a step.
-            let expiries = self.disk_faults.iter().map(|(_, until)| *until).chain([self.paused_until]);
-            let changes = expiries.chain(steps.peek().map(|step| step.at()));
+            let expiries = self.disk_faults.iter().map(|(_, until)| until).chain(self.paused_until.values());
+            let changes = expiries.copied().chain(remaining.first().map(ScenarioStep::at));
             let to = changes.filter(|at| *at > from).fold(end, Duration::min);
+            intervals.push(SteadyInterval { from, to, steps, faults: self.active_by_kind(from) });
+            from = to;
+        }
+        intervals
+    }
+
+    /// Applies all steps, and returns one phase for each interval. A phase without a label is named after its faults.
+    pub(super) fn phases(self) -> Vec<Phase> {
+        let mut first_label = Some(self.phase.clone()).filter(|label| label != DEFAULT_LABEL);
+        let mut previous_faults = Vec::new();
+        let to_phase = |SteadyInterval { from, to, steps, faults }: SteadyInterval<'_>| {
+            let has_outage = faults.iter().any(|(kind, active)| {
+                matches!(kind, FaultKind::Crash | FaultKind::Partition | FaultKind::Pause)
+                    && !active.is_empty()
+            });
+            let faults = Vec::from_iter(faults.into_iter().flat_map(|(_, active)| active));
+            let names = [
+                steps.iter().rev().find_map(ScenarioStep::phase).map(str::to_owned),
+                Some(faults.join("; ")),
+                first_label.take(),
+                Some(Vec::from_iter(steps.iter().map(|step| describe(step.action()))).join("; ")),
+            ];
+            let name = names.into_iter().flatten().find(|name| !name.is_empty());
+            let phase = Phase {
+                has_fault: !faults.is_empty(),
+                is_recovery: !has_outage && previous_faults.iter().any(|fault| !faults.contains(fault)),
+                ..Phase::new(name.as_deref().unwrap_or("no faults"), from..to)
+            };
+            previous_faults = faults;
+            phase
+        };
+        self.intervals().into_iter().map(to_phase).collect()
+    }
+
+    /// Applies all steps, and describes the crashes and the network partition that remain, if any. Also returns the
+    /// number of those crashes. A removed node does not count.
+    pub(super) fn lasting_outage(mut self) -> Option<(String, usize)> {
+        for step in self.scenario.steps() {
+            self.apply(step);
+        }
+        let down = self.down.difference(&self.removed).map(|node| format!("{node} is down"));
+        let outages = Vec::from_iter(down.clone().chain(self.partition).chain(self.blocks));
+        (!outages.is_empty()).then(|| (outages.join("; "), down.count()))
+    }
+
+    /// Applies all steps, and returns the fault periods of a run in which the scenario began at `start`.
+    pub(super) fn periods(self, start: Duration) -> Vec<FaultPeriod> {
+        let mut periods: Vec<FaultPeriod> = Vec::new();
+        for SteadyInterval { from, to, faults, .. } in self.intervals() {
             let [from_ms, to_ms] = [from, to].map(|at| millis(nanos(start.saturating_add(at))));
-            for (kind, descriptions) in self.active_by_kind(from) {
+            for (kind, descriptions) in faults {
                 let description = descriptions.join("; ");
                 if description.is_empty() {
                     continue;
@@ -178,7 +277,6 @@ impl<'a> FaultTimeline<'a> {
                     _ => periods.push(FaultPeriod { kind, from_ms, to_ms, description }),
                 }
             }
-            from = to;
         }
         periods
     }
@@ -190,6 +288,15 @@ impl<'a> FaultTimeline<'a> {
             self.clocks.insert(node.to_owned(), offset);
         }
     }
+}
+
+/// Returns the two phases of a scenario whose faults a nemesis has drawn: the faults, and the quiet period.
+pub(super) fn random_phases(scenario: &Scenario) -> Vec<Phase> {
+    let end = scenario.duration();
+    let quiet = scenario.phases().get(1).map_or(end, |phase| phase.begins);
+    let faults = Phase { has_fault: true, ..Phase::new("random faults", Duration::ZERO..quiet) };
+    let recovery = (quiet < end).then(|| Phase { is_recovery: true, ..Phase::new("no faults", quiet..end) });
+    [faults].into_iter().chain(recovery).collect()
 }
 
 /// Returns true if no step changes the links after the start. The `links` steps then describe a topology,

@@ -6,12 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_client::Client;
-use chinwag_fuzz_net::{DiskFault, FaultTable, Scenario, ScenarioAction, ScenarioStep, play};
+use chinwag_fuzz_net::{DiskFault, FaultTable, Scenario, ScenarioAction, ScenarioStep};
 use chinwag_history::history::{ConsistencyLevel, HistoryHeader};
 use chinwag_history::invariants::{
     Invariant, InvariantViolation, check_data_type_invariants, missed_by_quorums,
 };
-use chinwag_sim::ClusterError;
 use futures_util::future::LocalBoxFuture;
 use tokio::time::Instant;
 
@@ -41,6 +40,7 @@ pub(super) struct InProcessSystem {
     cluster: Cluster,
     /// The watch and the listings that accompany the workload, if the scenario asks for them.
     watchers: Option<Watchers>,
+    utilization: Option<f64>,
 }
 
 impl SystemUnderTest for InProcessSystem {
@@ -79,13 +79,21 @@ impl SystemUnderTest for InProcessSystem {
     fn play<'a>(
         &'a mut self,
         scenario: &'a Scenario,
-        table: &'a FaultTable,
+        _table: &'a FaultTable,
         on_step: &'a mut dyn FnMut(&ScenarioStep),
     ) -> LocalBoxFuture<'a, Result<(), ExperimentError>> {
         Box::pin(async move {
-            let played = play(scenario, table, &mut self.cluster, on_step).await;
-            played.map_err(|error| ExperimentError::from_play(error, ClusterError::hint))
+            let before = self.cluster.nodes().testbed().processor_times();
+            self.cluster.play(scenario, on_step).await?;
+            let after = self.cluster.nodes().testbed().processor_times();
+            let busiest = after.into_iter().zip(before).map(|(after, before)| after - before).max();
+            self.utilization = busiest.map(|work| work.div_duration_f64(scenario.duration()));
+            Ok(())
         })
+    }
+
+    fn utilization(&self) -> Option<f64> {
+        self.utilization
     }
 
     fn quiesce(&self, deadline: Instant) -> LocalBoxFuture<'_, ()> {
@@ -111,7 +119,7 @@ impl InProcessSystem {
     pub(super) fn new(cluster: Cluster, keys: &[String]) -> Self {
         // The acceptors of a register never have to converge, so no keys are compared.
         cluster.replicas().watch(if cluster.plan().has_registers() { &[] } else { keys });
-        Self { cluster, watchers: None }
+        Self { cluster, watchers: None, utilization: None }
     }
 
     async fn check_and_shut_down(self, run: FinishedRun<'_>, results: &mut ExperimentResults) {
@@ -149,6 +157,15 @@ impl InProcessSystem {
         if let Some(watchers) = watchers {
             let strict_until_ns = if run.workload.strict || has_registers { intact_until_ns } else { 0 };
             violations.extend(watchers.check(run.keys, compact_history, strict_until_ns).await);
+        }
+        if cluster.plan().wall_clock_timestamps && run.scenario.changes_clocks() {
+            // These invariants assume that a later write wins. The summary counts the writes that did not.
+            violations.retain(|it| {
+                !matches!(
+                    it.invariant,
+                    Invariant::LastWriterWins | Invariant::QuorumsOverlap | Invariant::ListingComplete
+                )
+            });
         }
 
         cluster.wait_for_verdicts().await;

@@ -11,11 +11,14 @@ use chinwag_sim::{Testbed, virtual_time_runtime};
 use futures_util::future::LocalBoxFuture;
 
 use super::cluster::{Cluster, ClusterPlan};
+use super::divergence_cause::DivergenceCause;
 use super::error::ExperimentError;
+use super::events::{FaultTimeline, random_phases};
 use super::in_process::InProcessSystem;
 use super::results::ExperimentResults;
 use super::runner::{RunOptions, Runner};
 use super::time::nanos;
+use crate::summary::Phase;
 use crate::workload::Workload;
 
 /// The definition of an experiment.
@@ -112,7 +115,8 @@ impl Experiment {
         // A sample reads the disks, and may thus find corruption. A replay must find it at the same time.
         runner.is_simulated = testbed.is_simulated();
         runner.samples_divergence = is_traced || testbed.has_faulty_disks();
-        let cluster = Cluster::start(plan, testbed, is_traced.then(Arc::default), seed).await?;
+        let cluster =
+            Cluster::start_for(&runner.scenario, plan, testbed, is_traced.then(Arc::default), seed).await?;
         let system = InProcessSystem::new(cluster, if is_checked { runner.keys() } else { &[] });
         runner.run(Box::new(system)).await
     }
@@ -127,11 +131,15 @@ impl Experiment {
         options: RunOptions<'_>,
     ) -> Result<Runner<'_>, ExperimentError> {
         let header = self.header();
+        let phases = self.phases();
+        let divergence_cause = DivergenceCause::find(&self.cluster, &self.scenario);
         let Self { scenario, workload, mut keys, .. } = self;
         let plan = workload.plan()?;
         keys.extend(plan.inserted(scenario.duration()));
         Ok(Runner {
             scenario,
+            phases,
+            divergence_cause,
             plan,
             keys,
             header,
@@ -140,6 +148,18 @@ impl Experiment {
             is_simulated: false,
             options,
         })
+    }
+
+    /// Divides the run into phases, which are the same for every seed. A run without steps has none.
+    #[must_use]
+    pub fn phases(&self) -> Vec<Phase> {
+        if self.configuration["random_faults"] == true {
+            random_phases(&self.scenario)
+        } else if self.scenario.steps().is_empty() {
+            Vec::new()
+        } else {
+            FaultTimeline::new(&self.scenario).phases()
+        }
     }
 
     /// Returns the history's header for a run on the planned cluster.

@@ -1,5 +1,5 @@
 //! Probes that accompany any workload. A probe is an additional read of a key, a fixed time after one of the
-//! workload's writes to that key was acknowledged. Each probe is routed by its key if the workload is, and
+//! workload's writes to that key was acknowledged. If clients use several nodes, a probe is routed as they are, and
 //! otherwise goes to the node of a recent read, so the probes follow the workload's keys, routing and regions.
 
 use std::collections::VecDeque;
@@ -41,7 +41,7 @@ pub(super) struct ProbeSender<'a> {
     acknowledged_writes: u64,
     /// The nodes of the most recent reads.
     recent_readers: VecDeque<&'a NodeClient>,
-    /// `None` unless requests are routed by their keys.
+    /// `None` unless clients use several nodes.
     placement: Option<SessionPlacement>,
     in_flight: JoinSet<()>,
 }
@@ -63,8 +63,8 @@ impl<'a> ProbeSender<'a> {
             requests: 0,
             acknowledged_writes: 0,
             recent_readers: VecDeque::new(),
-            placement: config.locator.as_ref().map(|locator| {
-                SessionPlacement::new(clients, &config.recorder.regions(), workload, Some(locator))
+            placement: workload.routing.uses_several_nodes().then(|| {
+                SessionPlacement::new(clients, &config.recorder.regions(), workload, Some(&config.network))
             }),
             in_flight: JoinSet::new(),
         }

@@ -283,6 +283,7 @@ mod tests {
             phase: "calm".into(),
             description: "nothing".into(),
             fault: false,
+            node_fault: None,
         });
         recorder.clone().operation(get(1));
         recorder.finish()

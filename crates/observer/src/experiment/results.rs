@@ -16,7 +16,7 @@ use super::recorder::Recorder;
 use crate::failure_detection::FailureDetectorStats;
 use crate::registers::LinearizabilityResult;
 use crate::sessions::SessionResults;
-use crate::summary::{Convergence, Divergence, ExchangeRecord, FaultPeriod, Traffic};
+use crate::summary::{Convergence, Divergence, ExchangeRecord, FaultPeriod, Phase, Traffic, UnconvergedKeys};
 
 /// A snapshot of a running experiment's progress.
 #[derive(Debug, Clone)]
@@ -86,6 +86,14 @@ pub struct ExperimentResults {
     pub leader: Option<String>,
     /// The periods in which faults were active, in order of their start.
     pub faults: Vec<FaultPeriod>,
+    /// The start of the scenario, measured from the start of the history.
+    pub scenario_start: Duration,
+    /// The phases of the scenario. Only a [summary](Self::summarize) counts their requests.
+    pub phases: Vec<Phase>,
+    /// See [`RunSummary::utilization`](crate::summary::RunSummary::utilization).
+    pub utilization: Option<f64>,
+    /// The keys whose replicas still differed at the end, if the settings explain the difference.
+    pub unconverged: Option<UnconvergedKeys>,
     /// The time from the end of writes until all replicas converged; `None` if they did not.
     pub converged_after: Option<Duration>,
     /// The invariant violations that were found.

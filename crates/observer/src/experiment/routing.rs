@@ -1,16 +1,19 @@
 //! Client routing: chooses the node for each request of a session, and tracks the nodes that did not respond.
+//!
+//! A client sits beside one node, its *home*. Its messages to another node take the latency of the link between the two.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chinwag_fuzz_net::{FaultTable, PreciseTimer};
 use chinwag_history::history::Region;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::divergence::ReplicaInspector;
 use super::placement::Placements;
@@ -21,6 +24,8 @@ use crate::workload::{SessionRouting, Workload};
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Selects a separate random stream for routing, so that the routing does not change the planned operations.
 const ROUTING_STREAM: u64 = 0x72_6f75_7465;
+/// Selects the random stream for the latencies of clients.
+const LATENCY_STREAM: u64 = 0x6c69_6e6b;
 
 /// The source from which sessions learn the replicas of a key.
 #[derive(Debug, Clone)]
@@ -41,14 +46,41 @@ impl KeyLocator {
     }
 }
 
+/// The layout of the cluster as clients see it: the replicas of keys, and the links to nodes other than their homes.
+#[derive(Debug)]
+pub(super) struct ClientNetwork {
+    /// `None` unless requests are routed by their keys.
+    locator: Option<KeyLocator>,
+    links: FaultTable,
+    timer: PreciseTimer,
+    rng: Mutex<StdRng>,
+}
+
+impl ClientNetwork {
+    pub(super) fn new(
+        locator: Option<KeyLocator>,
+        links: FaultTable,
+        timer: PreciseTimer,
+        seed: u64,
+    ) -> Self {
+        Self { locator, links, timer, rng: Mutex::new(StdRng::seed_from_u64(seed ^ LATENCY_STREAM)) }
+    }
+
+    async fn cross_link(&self, from: &str, to: &str) {
+        let latency = self.links.sample_latency(from, to, self.rng.lock().random());
+        if !latency.is_zero() {
+            self.timer.sleep_until(Instant::now() + latency).await;
+        }
+    }
+}
+
 /// A set of nodes and their health. Sessions share a pool as the tasks of one application share a client: when
 /// one session finds a node unreachable, all avoid it. Nodes are identified by their index in the pool.
 #[derive(Debug)]
 struct NodePool {
     clients: Vec<NodeClient>,
     health: Mutex<PoolHealth>,
-    /// `None` unless requests are routed by their keys.
-    locator: Option<KeyLocator>,
+    network: Option<Arc<ClientNetwork>>,
 }
 
 #[derive(Debug, Default)]
@@ -61,13 +93,17 @@ struct PoolHealth {
 
 impl NodePool {
     /// Creates a pool in which all nodes count as reachable. `clients` must not be empty.
-    fn new(clients: Vec<NodeClient>, locator: Option<KeyLocator>) -> Arc<Self> {
-        Arc::new(Self { clients, health: Mutex::default(), locator })
+    fn new(clients: Vec<NodeClient>, network: Option<&Arc<ClientNetwork>>) -> Arc<Self> {
+        Arc::new(Self { clients, health: Mutex::default(), network: network.cloned() })
     }
 
     /// Returns the replicas of `key` that are in this pool, or none without a locator.
     fn replicas(&self, key: &str) -> Vec<usize> {
-        let names = self.locator.iter().flat_map(|locator| locator.replicas(key));
+        let names = self
+            .network
+            .iter()
+            .flat_map(|network| &network.locator)
+            .flat_map(|locator| locator.replicas(key));
         names.filter_map(|name| self.clients.iter().position(|client| client.node == name)).collect()
     }
 
@@ -119,13 +155,10 @@ impl SessionPlacement {
         clients: &[NodeClient],
         regions: &[Region],
         workload: &Workload,
-        locator: Option<&KeyLocator>,
+        network: Option<&Arc<ClientNetwork>>,
     ) -> Self {
-        let client_region = |clients, share| ClientRegion {
-            pool: NodePool::new(clients, locator.cloned()),
-            share,
-            sessions: 0,
-        };
+        let client_region =
+            |clients, share| ClientRegion { pool: NodePool::new(clients, network), share, sessions: 0 };
         let with_clients = regions.iter().filter_map(|region| {
             let local: Vec<_> = clients.iter().filter(|it| region.contains(&it.node)).cloned().collect();
             (region.client_share > 0.0 && !local.is_empty())
@@ -163,9 +196,7 @@ pub(super) fn coordinators(
     workload: &Workload,
 ) -> BTreeSet<String> {
     let mut placement = SessionPlacement::new(clients, regions, workload, None);
-    if workload.routing.is_by_key()
-        || matches!(workload.routing, SessionRouting::Roaming | SessionRouting::Random)
-    {
+    if workload.routing.uses_several_nodes() {
         let clients = placement.regions.iter().flat_map(|region| &region.pool.clients);
         return clients.map(|client| client.node.clone()).collect();
     }
@@ -190,6 +221,8 @@ pub(super) struct Router {
     routing: SessionRouting,
     /// The node that the session tries first, modulo the number of nodes.
     preferred: usize,
+    /// The node beside which the client sits.
+    home: usize,
     rng: StdRng,
     /// The nodes on which the current request has failed.
     tried: Vec<usize>,
@@ -199,7 +232,8 @@ impl Router {
     /// Creates a router that prefers the node at index `preferred`, modulo the number of nodes. `seed`
     /// determines the choices of [`SessionRouting::Random`].
     fn new(pool: Arc<NodePool>, routing: SessionRouting, preferred: usize, seed: u64) -> Self {
-        Self { pool, routing, preferred, rng: StdRng::seed_from_u64(seed), tried: Vec::new() }
+        let home = preferred % pool.clients.len();
+        Self { pool, routing, preferred, home, rng: StdRng::seed_from_u64(seed), tried: Vec::new() }
     }
 
     /// Creates a router that sends every request to one node.
@@ -211,11 +245,27 @@ impl Router {
     pub(super) fn fork(&mut self) -> Self {
         let forked = Self::new(self.pool.clone(), self.routing, self.preferred, self.rng.random());
         self.preferred += usize::from(self.routing == SessionRouting::Roaming);
-        forked
+        Self { home: self.home, ..forked }
     }
 
     pub(super) fn client(&self, node: usize) -> &NodeClient {
         &self.pool.clients[node]
+    }
+
+    /// Waits for as long as a request takes from the client's home to `node`.
+    pub(super) async fn send_request(&self, node: usize) {
+        self.cross_link(self.home, node).await;
+    }
+
+    /// Waits for as long as a response takes from `node` to the client's home.
+    pub(super) async fn receive_response(&self, node: usize) {
+        self.cross_link(node, self.home).await;
+    }
+
+    async fn cross_link(&self, from: usize, to: usize) {
+        if let Some(network) = self.pool.network.as_ref().filter(|_| from != to) {
+            network.cross_link(&self.client(from).node, &self.client(to).node).await;
+        }
     }
 
     fn preferred_node(&self) -> usize {

@@ -8,27 +8,31 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use chinwag_fuzz_net::{FaultTable, PreciseTimer, Scenario, ScenarioStep};
-use chinwag_history::history::{HistoryHeader, ScenarioEvent};
+use chinwag_history::history::{HistoryHeader, Operation, ScenarioEvent};
+use chinwag_history::invariants::FinalState;
 use chinwag_history::pacing::{EarlyWriteStop, LoadSummary};
 use futures_util::future::{LocalBoxFuture, OptionFuture};
 use tokio::time::{Instant, sleep_until};
 
+use super::agreement::Recoveries;
 use super::convergence::{read_replicas, wait_for_convergence};
 use super::divergence::{DivergenceSampler, ReplicaInspector};
+use super::divergence_cause::DivergenceCause;
 use super::driver::{DriverConfig, PreloadedRecords, drive, preload};
 use super::error::ExperimentError;
 use super::events::FaultTimeline;
 use super::final_reads::read_final_values;
+use super::placement::Placements;
 use super::probes::ProbeSender;
 use super::recorder::{HistoryStorage, Recorder};
 use super::regions::bytes_between;
 use super::results::{ExperimentProgress, ExperimentResults};
-use super::routing::KeyLocator;
-use super::store_client::NodeClient;
+use super::routing::{ClientNetwork, KeyLocator};
+use super::store_client::{NodeClient, StoreClients};
 use super::system::{FinishedRun, SystemUnderTest};
 use super::time::nanos;
 use super::traffic::TrafficMeter;
-use crate::summary::Convergence;
+use crate::summary::{Convergence, Phase};
 use crate::workload::WorkloadPlan;
 
 /// How often progress is reported.
@@ -44,13 +48,12 @@ pub struct RunOptions<'a> {
     /// samples the divergence of its replicas. Neither changes the packets of a simulation. A run that checks
     /// a last-writer-wins bucket is always traced, because the invariant needs the traces.
     pub traces: bool,
-    /// Makes the run cheaper, for callers that make thousands. Writes continue to the end, no recovery is
-    /// awaited, no invariant is checked and no progress is reported. Of the results, only `history`,
-    /// `compact_history`, `unsent` and `traffic` are set.
+    /// Makes the run cheaper, for callers that make thousands. No recovery is awaited, no invariant is checked
+    /// and no progress is reported. Of the results, only `history`, `compact_history`, `unsent`, `traffic` and
+    /// `utilization` are set.
     pub history_only: bool,
     /// With `history_only`, follows a sample of the workload's writes with a read after this delay. These
-    /// probes add about a tenth to the requests, and are in `history` but not in `compact_history`. Writes stop
-    /// when they would in a checked run.
+    /// probes add about a tenth to the requests, and are in `history` but not in `compact_history`.
     pub probe_delay: Option<Duration>,
 }
 
@@ -81,6 +84,8 @@ impl fmt::Debug for RunOptions<'_> {
 #[derive(Debug)]
 pub struct Runner<'a> {
     pub(super) scenario: Scenario,
+    pub(super) phases: Vec<Phase>,
+    pub(super) divergence_cause: Option<DivergenceCause>,
     pub(super) plan: WorkloadPlan,
     pub(super) keys: Vec<String>,
     pub(super) header: HistoryHeader,
@@ -130,12 +135,10 @@ impl Runner<'_> {
     ) -> Result<ExperimentResults, ExperimentError> {
         let meter = self.traffic_meter(&*system);
         let Self { scenario, mut plan, header, table, options, .. } = self;
-        let duration = scenario.duration();
         let recorder = Recorder::new(&options.storage, header).map_err(ExperimentError::History)?;
         let (clients, zero) = system.begin_history(&scenario, plan.workload(), &recorder).await;
-        let writes_until = options.probe_delay.map_or(duration, |_| plan.workload().last_write(&scenario));
         let (loaded, config) =
-            prepare(&*system, &mut plan, &clients, &recorder, zero, duration, writes_until).await;
+            prepare(&*system, &mut plan, &clients, &recorder, zero, &scenario, &table).await;
         let probing = OptionFuture::from(
             options
                 .probe_delay
@@ -149,7 +152,14 @@ impl Runner<'_> {
         played?;
         let unsent = driven?.unsent;
         let (history, compact_history) = recorder.finish().map_err(ExperimentError::History)?;
-        Ok(ExperimentResults { history, compact_history, unsent, traffic, ..ExperimentResults::default() })
+        Ok(ExperimentResults {
+            history,
+            compact_history,
+            unsent,
+            traffic,
+            utilization: system.utilization(),
+            ..ExperimentResults::default()
+        })
     }
 
     async fn record_and_check(
@@ -159,8 +169,6 @@ impl Runner<'_> {
         let meter = self.traffic_meter(&*system);
         let Self { scenario, mut plan, keys, header, table, samples_divergence, mut options, .. } = self;
         let workload = plan.workload().clone();
-        let duration = scenario.duration();
-        let writes_until = workload.last_write(&scenario);
 
         let recorder = Recorder::new(&options.storage, header).map_err(ExperimentError::History)?;
         let (clients, zero) = system.begin_history(&scenario, &workload, &recorder).await;
@@ -168,16 +176,16 @@ impl Runner<'_> {
         let nodes = system.nodes();
         let inspector = system.inspector();
         let key_count = inspector.as_ref().map_or(placements.len(), ReplicaInspector::key_count);
-        let mut sampler = inspector
-            .clone()
-            .filter(|_| samples_divergence && key_count > 0)
-            .map(|inspector| DivergenceSampler::new(inspector, zero));
+        let sampled = inspector.clone().filter(|_| samples_divergence && key_count > 0);
+        let mut sampler = sampled.map(|inspector| DivergenceSampler::new(inspector, zero));
         let (loaded, config) =
-            prepare(&*system, &mut plan, &clients, &recorder, zero, duration, writes_until).await;
-        let start = config.start;
+            prepare(&*system, &mut plan, &clients, &recorder, zero, &scenario, &table).await;
+        let DriverConfig { start, duration, writes_until, .. } = config;
         let policy = system.convergence_policy();
         let deadline = start + duration + policy.timeout;
 
+        let can_compare = key_count > 0 && !policy.waits_for_workload;
+        let recoveries = Recoveries::new(self.phases, &scenario, start, can_compare);
         let timeline = RefCell::new(FaultTimeline::new(&scenario));
         let is_load_done = Cell::new(false);
         let playing = play_and_record(&scenario, &table, &mut *system, &timeline, &config);
@@ -211,22 +219,18 @@ impl Runner<'_> {
             biased;
             results = running => results,
             never = reporting => never,
+            never = recoveries.watch(&nodes, &placements, inspector.as_ref()) => never,
         };
+        let phases = recoveries.finish(converged.all);
         played?;
         let pacing = pacing?;
 
         system.quiesce(deadline).await;
         let divergence = sampler.map(DivergenceSampler::finish).unwrap_or_default();
-        let compared: Vec<String> = placements.keys().cloned().collect();
-        let state = read_replicas(&nodes, &compared).await;
-        let final_keys = if recorder.data_model().is_mergeable() { &keys[..] } else { &[] };
-        let final_reads = read_final_values(&clients, final_keys, &config).await;
-        // A client that outlived the system would keep its tasks alive, and they would count as leaked.
-        drop((nodes, clients));
+        let (state, final_reads) = read_final_state(nodes, clients, &placements, &keys, &config).await;
         let session_counts = recorder.session_counts(std::mem::take);
         let (history, compact_history) = recorder.finish().map_err(ExperimentError::History)?;
         let after_writes = |at: Instant| at.saturating_duration_since(start + writes_until);
-        let keys_converged_after = converged.keys.into_iter().map(after_writes);
         let writes_stopped = EarlyWriteStop::new(&compact_history, nanos(start + writes_until - zero))
             .filter(|_| writes_until < duration && workload.reads < 1.0 && workload.trace.is_none());
         let mut results = ExperimentResults {
@@ -235,12 +239,16 @@ impl Runner<'_> {
             history,
             compact_history,
             faults: FaultTimeline::new(&scenario).periods(start - zero),
+            scenario_start: start - zero,
+            phases,
+            utilization: system.utilization(),
             divergence,
             region_bytes,
             traffic,
-            convergence: Convergence::new(key_count as u64, keys_converged_after),
+            convergence: Convergence::new(key_count as u64, converged.keys.into_iter().map(after_writes)),
             ..ExperimentResults::default()
         };
+        let nodes_down = self.divergence_cause.as_ref().and_then(|cause| cause.lasting_outage).unwrap_or(0);
         let run = FinishedRun {
             scenario: &scenario,
             workload: &workload,
@@ -248,16 +256,32 @@ impl Runner<'_> {
             placements: &placements,
             zero,
             start,
-            disks_lost: timeline.into_inner().disks_lost(),
+            disks_lost: timeline.into_inner().disks_lost() + nodes_down,
             state,
             final_reads,
             session_counts,
         };
         system.finish(run, &mut results).await;
         results.conclude(converged.all.map(after_writes));
-        results.links = table.stats();
-        Ok(results)
+        if let Some(cause) = self.divergence_cause {
+            cause.apply_to(&mut results, converged.differing as u64);
+        }
+        Ok(ExperimentResults { links: table.stats(), ..results })
     }
+}
+
+/// Reads the versions on each replica, and the final values of counters and sets. Drops all clients, because a client that
+/// outlived the system would keep its tasks alive, and they would count as leaked.
+async fn read_final_state(
+    nodes: StoreClients,
+    clients: Vec<NodeClient>,
+    placements: &Placements,
+    keys: &[String],
+    config: &DriverConfig,
+) -> (FinalState, Vec<Operation>) {
+    let state = read_replicas(&nodes, &Vec::from_iter(placements.keys().cloned())).await;
+    let final_keys = if config.recorder.data_model().is_mergeable() { keys } else { &[] };
+    (state, read_final_values(&clients, final_keys, config).await)
 }
 
 /// Plays `scenario`, and records each step in `timeline` and in the history.
@@ -298,28 +322,28 @@ fn progress(
     }
 }
 
-/// Preloads the plan's records, and returns the driver configuration for a workload that lasts `duration` and
-/// writes until `writes_until`.
+/// Preloads the plan's records, and returns the driver configuration for a workload that accompanies `scenario`.
 async fn prepare(
     system: &dyn SystemUnderTest,
     plan: &mut WorkloadPlan,
     clients: &[NodeClient],
     recorder: &Recorder,
     zero: Instant,
-    duration: Duration,
-    writes_until: Duration,
+    scenario: &Scenario,
+    table: &FaultTable,
 ) -> (PreloadedRecords, DriverConfig) {
     let locator = plan.workload().routing.is_by_key().then(|| match system.inspector() {
         Some(inspector) => KeyLocator::Ring(inspector),
         None => KeyLocator::Fixed(system.placements().clone().into()),
     });
+    let timer = PreciseTimer::current();
     let mut config = DriverConfig {
-        locator,
-        timer: PreciseTimer::current(),
+        network: Arc::new(ClientNetwork::new(locator, table.clone(), timer.clone(), plan.workload().seed)),
+        timer,
         zero,
         start: zero,
-        duration,
-        writes_until,
+        duration: scenario.duration(),
+        writes_until: plan.workload().last_write(scenario),
         timeout: plan.workload().timeout,
         finished: Arc::default(),
         recorder: recorder.clone(),

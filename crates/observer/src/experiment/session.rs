@@ -107,6 +107,7 @@ impl ClientSession {
         let sent = self.since_zero(Instant::now()).max(self.not_before_ns);
         let mut target = self.router.route(&planned.key);
         loop {
+            self.router.send_request(target).await;
             let NodeClient { node, client } = self.router.client(target);
             let mut operation = Operation::new(id, planned.session, node, kind, level, &planned.key);
             operation.intended = self.since_zero(due);
@@ -124,6 +125,7 @@ impl ClientSession {
                         .await
                 }
             };
+            self.router.receive_response(target).await;
             let done = self.since_zero(Instant::now()).max(sent);
             operation.done = Some(done);
             let failure = match result {

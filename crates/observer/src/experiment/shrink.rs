@@ -36,7 +36,8 @@ impl ExperimentResults {
     #[must_use]
     pub fn violated_invariants(&self) -> BTreeSet<Invariant> {
         let not_converged =
-            (self.converged_after.is_none() && self.undecided.is_none()).then_some(Invariant::Converged);
+            (self.converged_after.is_none() && self.undecided.is_none() && self.unconverged.is_none())
+                .then_some(Invariant::Converged);
         self.violations.iter().map(|it| it.invariant).chain(not_converged).collect()
     }
 }

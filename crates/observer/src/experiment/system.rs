@@ -64,6 +64,11 @@ pub trait SystemUnderTest {
         on_step: &'a mut dyn FnMut(&ScenarioStep),
     ) -> LocalBoxFuture<'a, Result<(), ExperimentError>>;
 
+    /// Returns the [utilization](crate::summary::RunSummary::utilization) while the scenario was played, if it is known.
+    fn utilization(&self) -> Option<f64> {
+        None
+    }
+
     /// Waits until the nodes have finished the background work that the workload caused, or until `deadline`.
     fn quiesce(&self, _deadline: Instant) -> LocalBoxFuture<'_, ()> {
         Box::pin(async {})
@@ -95,7 +100,7 @@ pub struct FinishedRun<'a> {
     pub zero: Instant,
     /// When the scenario and the workload began: at `zero`, or after the preload.
     pub start: Instant,
-    /// The number of disks that the scenario destroyed.
+    /// The number of disks that the scenario destroyed, or that cannot be read because their nodes stay down.
     pub disks_lost: usize,
     /// The versions on each replica at the end.
     pub state: FinalState,

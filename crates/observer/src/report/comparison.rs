@@ -13,7 +13,7 @@ use crate::compare::{
     ComparedMetric, ComparedRun, Comparison, ComparisonGroup, DifferenceVerdict, display_setting,
 };
 use crate::conditions::describe_runs;
-use crate::overview::{describe_seeds, pooled_rows, trade_off};
+use crate::overview::{describe_seeds, fault_notes, pooled_rows, trade_off};
 use crate::regions::RegionTable;
 use crate::summary::RunSummary;
 
@@ -123,6 +123,10 @@ fn results(ComparisonGroup { runs, warnings, .. }: &ComparisonGroup) -> Markup {
             }
             @if has_links { " Each column heading links to the full report of its run." }
         }
+        @for run in runs {
+            @if let Some(unconverged) = run.summary.describe_unconverged() { p { (run.label) ": " (unconverged) "." } }
+        }
+        @for note in fault_notes(&summaries) { p.note { (note) } }
         p.note { (describe_runs(&summaries)) }
     }
 }

@@ -59,7 +59,7 @@ pub(super) fn freshness(
         json!({ "scale": { "domain": [percentage(lowest), 100], "nice": true } }),
     );
     let spec = json!({
-        "encoding": { "x": fitted(time, time, points().map(|(_, point)| point.0)), "y": y, "color": Series::color(series) },
+        "encoding": { "x": fitted(time, time, points().map(|(_, point)| point.0)), "y": y, "color": Series::color_of(series, |level| level.reads > 0) },
         "layer": [
             {
                 "mark": { "type": "rule", "opacity": 0.3, "clip": true },
@@ -154,7 +154,7 @@ pub(super) fn read_shares(
             "x": { "field": name, "type": "ordinal", "axis": { "labelAngle": 0, "labelOverlap": true } },
             "xOffset": { "field": "series" },
             "y": fitted(share, share, series.iter().flat_map(shares)),
-            "color": Series::color(series),
+            "color": Series::color_of(series, |level| level.reads > 0),
         },
         "mark": { "type": "circle", "size": 45, "opacity": 1 },
     });

@@ -11,7 +11,9 @@ use super::distributions::{freshness, latency_figures, latency_measures, read_sh
 use super::page::{Section, group_digits, table, titled_figure, typeset};
 use crate::overview::has_probes;
 use crate::summary::RunSummary;
-use crate::table::{INTERVAL_ROW, MetricRow, format_quantile, quantile_interval, rows, whole_run_figures};
+use crate::table::{
+    INTERVAL_ROW, MetricRow, format_quantile, level_name, quantile_interval, rows, whole_run_figures,
+};
 
 /// The latency quantiles that the table lists, with their column headers.
 const QUANTILES: [(f64, &str); 5] =
@@ -32,7 +34,7 @@ pub(super) fn levels(summary: &RunSummary) -> Section {
             }
         }
     };
-    let headers = html! { @for level in &summary.levels { th scope="col" { (level.level) small {} } } };
+    let headers = html! { @for level in &summary.levels { th scope="col" { (level_name(level)) small {} } } };
     let body = html! {
         p { "The ranges in small type are 95 % confidence intervals." }
         div.scroll { table.levels { thead { tr { td {} (headers) } } tbody { (rows) } } }
@@ -126,7 +128,7 @@ pub(super) fn latency(summary: &RunSummary) -> Section {
         for (kind, measure, latency) in reads.into_iter().chain(writes).filter(|(.., latency)| latency.n > 0)
         {
             let name = html! {
-                (kind) " " (measure) small { (group_digits(latency.n)) " requests at " (level.level) }
+                (kind) " " (measure) small { (group_digits(latency.n)) " requests at " (level_name(level)) }
             };
             let cells = QUANTILES.map(|(quantile, _)| quantile_cell(latency, quantile));
             let maximum = typeset(&format_quantile(latency, latency.max_ms, 0.0));

@@ -369,11 +369,13 @@ fn results(summary: &SweepSummary<'_>, condition: &SweepCondition<'_>) -> Markup
             summary.cells(row).iter().chain([&mean, &increase]).map(|cell| typeset(cell)).collect(),
         )
     });
-    let read_rows =
-        condition.rows.iter().map(|row| (row.marked_name(), row.read_cells().map(|it| typeset(&it)).into()));
+    let read_rows = condition
+        .rows
+        .iter()
+        .map(|row| (row.marked_name(), summary.read_cells(row).iter().map(|cell| typeset(cell)).collect()));
     html! {
         (table("", &[&summary.headings()[..], &["mean latency", "change in stale reads"]].concat(), rows))
-        (table("", &SweepRow::READ_HEADINGS, read_rows))
+        (table("", &summary.read_headings(), read_rows))
     }
 }
 

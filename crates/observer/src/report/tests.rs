@@ -152,6 +152,7 @@ fn long_lists_of_steps_are_truncated() {
         phase: "storm".to_owned(),
         description: "drop".to_owned(),
         fault: at % 2 == 0,
+        node_fault: None,
     };
     long.events = (0..300).map(step).collect();
     let page = report(&long);

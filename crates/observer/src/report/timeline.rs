@@ -7,7 +7,7 @@ use chinwag_history::statistics::Proportion;
 use maud::{Markup, html};
 use serde_json::{Value, json};
 
-use super::chart::{categories, chart, dashes, fitted, hoverable_line, linear, merged, percentage};
+use super::chart::{categories, chart, hoverable_line, linear, merged, percentage};
 use super::page::titled_figure;
 use super::{MAX_LISTED, Series};
 use crate::summary::{FaultKind, FaultPeriod, RunSummary};
@@ -24,6 +24,7 @@ const LANE_HEIGHT: i32 = 17;
 
 /// The time axis and the faults that the charts of a page share.
 pub(super) struct Timeline {
+    start_ms: f64,
     end_ms: f64,
     faults: Vec<FaultPeriod>,
 }
@@ -32,10 +33,13 @@ impl Timeline {
     /// Creates a timeline that covers all `runs`, and shows the faults of the first.
     pub(super) fn new<'a>(mut runs: impl Iterator<Item = &'a RunSummary> + Clone) -> Self {
         let end_ms = runs.clone().map(|run| run.duration_ms).fold(1.0, f64::max);
-        Self { end_ms, faults: runs.next().map(|run| run.faults.clone()).unwrap_or_default() }
+        let first_buckets =
+            runs.clone().flat_map(|run| &run.levels).filter_map(|level| level.timeline.first());
+        let start_ms = first_buckets.map(|bucket| bucket.at_ms).reduce(f64::min).unwrap_or(0.0);
+        Self { start_ms, end_ms, faults: runs.next().map(|run| run.faults.clone()).unwrap_or_default() }
     }
 
-    /// Renders the figures of stale reads, failed requests and response time.
+    /// Renders the figures of stale reads and failed requests.
     pub(super) fn figures(&self, series: &[Series<'_>]) -> Markup {
         let figures = [
             (
@@ -47,11 +51,6 @@ impl Timeline {
                 "Failed requests",
                 " were rejected, or their outcome is unknown. A failed read is neither fresh nor stale.",
                 self.rates("failed requests", series, TimelineBucket::failed),
-            ),
-            (
-                "Response time",
-                " of reads and writes. A request with an unknown outcome counts as at least the timeout.",
-                self.latency(series),
             ),
         ];
         html! { @for (subject, rest, chart) in figures { (titled_figure(subject, rest, chart)) } }
@@ -66,26 +65,11 @@ impl Timeline {
         let highest = buckets(series).filter_map(|(.., bucket)| rate_of(bucket).rate).fold(0.01, f64::max);
         let scale = json!({ "scale": { "domain": [0, percentage(highest * 1.1).min(100.0)], "nice": true } });
         let y = merged(linear(&column, &column), scale);
-        let view =
-            json!({ "encoding": { "y": y, "color": Series::color(series) }, "layer": [hoverable_line()] });
+        let color =
+            Series::color_of(series, |level| level.timeline.iter().any(|bucket| rate_of(bucket).n > 0));
+        let view = json!({ "encoding": { "y": y, "color": color }, "layer": [hoverable_line()] });
         let columns = ["series", TIME, &column, "count", "out of"];
         chart(&format!("{name} over time"), &columns, rows, self.with_faults(view))
-    }
-
-    fn latency(&self, series: &[Series<'_>]) -> Markup {
-        const COLUMN: &str = "response time (ms)";
-        let statistics = |bucket: &TimelineBucket| [("median", bucket.p50_ms), ("maximum", bucket.max_ms)];
-        let rows = buckets(series).flat_map(|(name, time, bucket)| {
-            statistics(bucket).map(|(statistic, ms)| json!([name, time, statistic, ms]))
-        });
-        let values = buckets(series).flat_map(|(.., bucket)| statistics(bucket)).filter_map(|(_, ms)| ms);
-        let encoding = json!({
-            "y": fitted(COLUMN, COLUMN, values),
-            "color": Series::color(series),
-            "strokeDash": dashes("statistic", ["median", "maximum"]),
-        });
-        let view = merged(hoverable_line(), json!({ "encoding": encoding }));
-        chart("response time over time", &["series", TIME, "statistic", COLUMN], rows, self.with_faults(view))
     }
 
     /// Draws the share of divergent keys, with a tick for each anti-entropy exchange that changed data. The
@@ -95,13 +79,14 @@ impl Timeline {
         let names = ["divergent keys", "anti-entropy repair"];
         let divergence = &summary.divergence;
         self.end_ms = divergence.samples.iter().map(|it| it.at_ms).fold(self.end_ms, f64::max);
-        let samples = divergence.samples.iter().map(|sample| {
+        let samples = divergence.samples.iter().filter(|it| it.at_ms >= self.start_ms).map(|sample| {
             let share = Proportion::new(sample.differing, divergence.keys).rate.map(percentage);
             json!([names[0], sample.at_ms / 1e3, share, sample.differing])
         });
         let exchanges = summary
             .exchanges
             .iter()
+            .filter(|exchange| exchange.at as f64 / 1e6 >= self.start_ms)
             .map(|exchange| json!([names[1], exchange.at as f64 / 1e9, null, exchange.keys]));
         let only = |name| json!([{ "filter": { "field": "series", "equal": name } }]);
         let view = json!({
@@ -154,7 +139,7 @@ impl Timeline {
     }
 
     fn axis(&self, column: &str) -> Value {
-        let axis = json!({ "scale": { "domain": [0, self.end_ms / 1e3], "nice": false }, "axis": { "grid": false } });
+        let axis = json!({ "scale": { "domain": [self.start_ms / 1e3, self.end_ms / 1e3], "nice": false }, "axis": { "grid": false } });
         merged(linear(column, "time since the start (s)"), axis)
     }
 
@@ -173,9 +158,9 @@ impl Timeline {
         let fill = merged(categories("fault", &labels), style);
         kinds.into_iter().zip(1..).map(move |(kind, lane)| {
             let (label, _) = label_and_color(kind);
-            let periods = self.faults.iter().filter(|fault| fault.kind == kind && fault.from_ms < self.end_ms);
+            let periods = self.faults.iter().filter(|fault| fault.kind == kind && fault.from_ms < self.end_ms && self.start_ms < fault.to_ms);
             let periods = periods.map(|FaultPeriod { from_ms, to_ms, description, .. }| {
-                json!({ "fault": label, "from (s)": from_ms / 1e3, "to (s)": to_ms.min(self.end_ms) / 1e3, "description": description })
+                json!({ "fault": label, "from (s)": from_ms.max(self.start_ms) / 1e3, "to (s)": to_ms.min(self.end_ms) / 1e3, "description": description })
             });
             let band = |mark| json!({ "mark": mark, "encoding": { "x2": { "field": "to (s)" }, "fill": fill } });
             let top = -LANE_HEIGHT * lane;

@@ -3,10 +3,10 @@
 use std::fmt;
 
 use chinwag_history::invariants::{Invariant, InvariantViolation};
-use chinwag_history::metrics::{MetricsSettings, measure};
+use chinwag_history::metrics::{MetricsSettings, lost_to_skew, measure};
 use serde::{Deserialize, Serialize};
 
-use crate::experiment::ExperimentResults;
+use crate::experiment::{ExperimentResults, nanos};
 use crate::summary::{RepairTotals, RunDetails, RunSummary};
 
 /// A run that violated an invariant or panicked. It is displayed as two complete lines.
@@ -62,6 +62,10 @@ impl ExperimentResults {
             divergence: self.divergence.clone(),
             convergence: self.convergence.clone(),
             faults: self.faults.clone(),
+            phases: self.phases.clone(),
+            lost_to_skew: lost_to_skew(&self.compact_history),
+            utilization: self.utilization,
+            unconverged: self.unconverged.clone(),
             traffic: self.traffic,
             region_bytes: self.region_bytes.clone(),
             failure_detector: has_inspected_nodes.then(|| self.failure_detector.clone()),
@@ -69,7 +73,10 @@ impl ExperimentResults {
             linearizability: self.linearizability,
             bounds_only_counters: self.bounds_only_counters,
         };
-        RunSummary::new(&self.history, measure(&self.compact_history, &MetricsSettings::default()), about)
+        let phase_starts_ns =
+            self.phases.iter().map(|phase| nanos(self.scenario_start + phase.start())).collect();
+        let settings = MetricsSettings { phase_starts_ns, ..MetricsSettings::default() };
+        RunSummary::new(&self.history, measure(&self.compact_history, &settings), about)
     }
 
     /// Describes the first violated invariant in one line. Returns `None` if all invariants held.

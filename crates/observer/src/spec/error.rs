@@ -134,6 +134,11 @@ pub enum SpecProblem {
     /// The setting applies only to the chinwag nodes that an experiment starts.
     #[error("this setting applies only to chinwag nodes that the experiment starts")]
     NotForExternalStores,
+    /// The setting uses a feature of chinwag in the model of another store.
+    #[error(
+        "the model of another store has no bounded reads, session guarantees, registers, counters or sets"
+    )]
+    NotForModels,
     /// A swept setting has no list of values.
     #[error("`{0}` needs a list of one or more values to sweep over, such as [1, 2]")]
     NoSweepValues(String),
@@ -177,6 +182,7 @@ impl SpecProblem {
             Self::TooFewKeys(_) => "lower `records` (--records)",
             Self::NothingMeasured => "shorten them, or raise `duration` (--duration)",
             Self::NotForRegisters => "remove the setting, or use another bucket kind",
+            Self::NotForModels => "remove the setting, or run without --like and --timestamps",
             Self::NotForExternalStores => "remove the setting, or run without --store",
             Self::TooManyCombinations(_) => "remove some values",
             _ => return None,

@@ -2,18 +2,19 @@
 
 use std::path::{Path, PathBuf};
 
-use super::document::{ALTERNATIVES, Document, Override};
+use super::document::{ALTERNATIVES, Document, Override, replaces};
 use super::error::{SpecError, SpecProblem};
 use super::regions::check_regions;
 use super::schema::{SETTING_TABLES, table_of, top_level_keys};
 use super::trace::TraceCache;
-use super::{ExperimentSpec, ycsb};
+use super::{ExperimentSpec, StorePreset, ycsb};
 
 /// The duration of an experiment whose file sets none.
 const DEFAULT_DURATION: &str = "20s";
 
 /// The settings that an experiment cannot apply to another store, or to a cluster that is already running.
-const IN_PROCESS_ONLY: [&str; 11] = [
+const IN_PROCESS_ONLY: [&str; 15] = [
+    "replication.like",
     "topology.regions",
     "topology.rtt_ms",
     "replication.n",
@@ -24,6 +25,9 @@ const IN_PROCESS_ONLY: [&str; 11] = [
     "replication.hinted_handoff",
     "replication.delete_retention",
     "replication.anti_entropy",
+    "replication.timestamps",
+    "replication.hint_window",
+    "replication.catch_up",
     "workload.pattern",
 ];
 
@@ -146,12 +150,20 @@ impl ExperimentFile {
         mut document: Document<'a>,
         overrides: &'a [Override],
     ) -> Result<(Document<'a>, ExperimentSpec), SpecError> {
+        // The file's description may name the faults that an override replaces.
+        if overrides
+            .iter()
+            .any(|it| ["step", "nemesis", "links"].iter().any(|faults| replaces(faults, &it.path)))
+        {
+            document.take("description");
+        }
         for replacement in overrides {
             document.apply(replacement)?;
         }
         let ycsb_settings = ycsb::load(&mut document)?;
         let replay = self.traces.load(&mut document)?;
-        for default in &self.defaults {
+        let like: Option<StorePreset> = document.get_or_default("replication.like")?;
+        for default in like.map(StorePreset::settings).unwrap_or_default().iter().chain(&self.defaults) {
             if !document.is_set(&default.path) {
                 document.apply(default)?;
             }

@@ -9,7 +9,6 @@ use super::schema::full_path;
 use super::topology::DEFAULT_NODES;
 use super::values::label;
 use super::{ExperimentSpec, SamplingPlan};
-use crate::workload::WritesUntil;
 
 const COMBINATIONS_MAX: usize = 100_000;
 
@@ -91,13 +90,7 @@ impl ExperimentFile {
         }
 
         let mut grid = SweepGrid::expand(&document, axes, sampling, &overrides, |document| {
-            let (spec, skipped_levels) = self.resolve_combination(document.clone(), &overrides)?;
-            if spec.workload.writes_until == Some(WritesUntil::LastHeal) {
-                let problem =
-                    SpecProblem::Requires("`chinwag experiment run`; a sweep always writes until the end");
-                return Err(document.error("workload.writes_until", problem));
-            }
-            Ok((spec, skipped_levels))
+            self.resolve_combination(document, &overrides)
         })?;
         grid.share_default_cluster();
         Ok(grid)

@@ -11,6 +11,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::error::{InvalidSetting, SpecProblem};
+use super::like::StorePreset;
 use super::values::{
     TimeOrOff, deserialize_switch, displayed, parsed, parsed_list, parsed_list_schema, parsed_schema,
     serialize_switch, some_parsed, speculative_retry,
@@ -28,6 +29,11 @@ const BOUND_INFIX: &str = "_within_";
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ReplicationSpec {
+    /// Replicate as another store does: garage, couchdb or cassandra. Default: none.
+    ///
+    /// The preset supplies the defaults of other settings, so the file and the flags take precedence. The output says
+    /// what the model leaves out (see docs/how-to/like.md).
+    pub like: Option<StorePreset>,
     /// Replication factor N, from 1 to 15. Default: 3.
     #[serde(deserialize_with = "some_parsed")]
     #[schemars(with = "Option<u8>", range(min = 1, max = N_MAX))]
@@ -65,6 +71,11 @@ pub struct ReplicationSpec {
     /// With `register`, a write that is based on an earlier read is a compare-and-set, and the history must be
     /// linearizable.
     pub kind: BucketKind,
+    /// Source of the timestamps in an lww bucket: hybrid or wall_clock. Default: hybrid.
+    ///
+    /// chinwag's hybrid logical clock corrects for clock skew. With `wall_clock`, a write gets the time of the replica that
+    /// coordinates it, and the results count the writes that were lost to clock skew.
+    pub timestamps: TimestampSource,
     /// Time for which a bucket with siblings keeps each delete, or `off`. Other kinds ignore it. Default: 24h.
     #[serde(serialize_with = "displayed", deserialize_with = "parsed")]
     #[schemars(with = "String")]
@@ -88,15 +99,41 @@ pub struct ReplicationSpec {
     #[serde(serialize_with = "serialize_switch", deserialize_with = "deserialize_switch")]
     #[schemars(with = "String", extend("enum" = ["on", "off"]))]
     pub hinted_handoff: bool,
+    /// Time after which a replica that is down gets no further hints, or `off` for no limit. Default: off.
+    ///
+    /// With a window, quorums use no fallbacks. Without hinted handoff, the setting has no effect.
+    #[serde(serialize_with = "displayed", deserialize_with = "parsed")]
+    #[schemars(with = "String")]
+    pub hint_window: TimeOrOff,
     /// Mean interval between a node's anti-entropy rounds, or `off`. Default: 1s.
     #[serde(serialize_with = "displayed", deserialize_with = "parsed")]
     #[schemars(with = "String")]
     pub anti_entropy: TimeOrOff,
+    /// Whether a restarted node runs an anti-entropy round with every peer: on or off. Default: on.
+    ///
+    /// The round follows one anti-entropy interval after the restart. Without anti-entropy, the setting has no effect.
+    #[serde(serialize_with = "serialize_switch", deserialize_with = "deserialize_switch")]
+    #[schemars(with = "String", extend("enum" = ["on", "off"]))]
+    pub catch_up: bool,
+    /// Count replicas that differ at the end as an invariant violation, even if the settings explain it. Default: false.
+    pub require_convergence: bool,
+}
+
+/// The clock that orders the writes of a last-writer-wins bucket.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum TimestampSource {
+    /// A hybrid logical clock that follows the time on which the nodes agree.
+    #[default]
+    Hybrid,
+    /// The wall clock of the coordinating replica.
+    WallClock,
 }
 
 impl Default for ReplicationSpec {
     fn default() -> Self {
         Self {
+            like: None,
             n: None,
             consistency: Vec::new(),
             r: None,
@@ -104,12 +141,16 @@ impl Default for ReplicationSpec {
             strict: false,
             max_staleness: TimeOrOff(None),
             kind: BucketKind::Siblings,
+            timestamps: TimestampSource::Hybrid,
             delete_retention: TimeOrOff(Some(BucketKind::Siblings.default_delete_retention())),
             read_fanout: ReadPolicy::DEFAULT.fanout,
             speculative_retry: ReadPolicy::DEFAULT.speculative_retry,
             read_repair: ReadRepair::Background,
             hinted_handoff: true,
+            hint_window: TimeOrOff(None),
             anti_entropy: TimeOrOff(Some(ClusterPlan::ANTI_ENTROPY_INTERVAL)),
+            catch_up: true,
+            require_convergence: false,
         }
     }
 }

@@ -40,7 +40,7 @@ impl FromStr for TimeOrOff {
         match humantime::parse_duration(text) {
             Ok(time) if !time.is_zero() => Ok(Self(Some(time))),
             _ if text == "off" => Ok(Self(None)),
-            _ => Err(ParseSettingError::new(text, "`off`, or a time such as 5s")),
+            _ => Err(ParseSettingError::new(text, "`off`, or a positive time such as 5s")),
         }
     }
 }

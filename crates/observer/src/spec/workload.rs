@@ -110,6 +110,8 @@ pub struct WorkloadSpec {
     /// `failover` uses one node until that node fails. `pinned` uses one node even while that node is down.
     /// `roaming` uses each node in turn, `random` chooses a random node for each request, and `nearest` uses
     /// the node with the lowest round-trip time.
+    ///
+    /// Each client sits beside one node. A request to another node also takes the latency of the link between the two.
     pub routing: SessionRouting,
     /// Session guarantees of every client: causal, or any of read-your-writes, monotonic-reads, monotonic-writes and
     /// writes-follow-reads.
@@ -160,11 +162,10 @@ pub struct WorkloadSpec {
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub warm_up: Duration,
-    /// When writes stop: last_heal or end. Default: last_heal. A sweep always writes until the end.
+    /// When writes stop: end or last_heal. Default: end.
     ///
     /// With `last_heal`, writes stop when the last fault is healed, and the rest of the run has only reads.
-    /// This shows how fast the replicas converge after the last fault, but lowers the overall rate of stale
-    /// reads.
+    /// No later write can then hide a lost one from the final checks, but the rate of stale reads is lower.
     pub writes_until: Option<WritesUntil>,
     /// CSV file of requests to replay instead of generated operations.
     ///

@@ -6,7 +6,7 @@ use chinwag_history::metrics::{LatencyPercentiles, LatencySamples, latencies};
 use chinwag_history::statistics::{Proportion, Rate, pool_over_seeds};
 use serde::{Deserialize, Serialize};
 
-use super::{RunSummary, Traffic, TrafficPerRequest};
+use super::{Phase, RunSummary, Traffic, TrafficPerRequest};
 
 /// The number of random faults, over all seeds, below which intervals are unreliable.
 const RANDOM_FAULTS_MIN: u64 = 10;
@@ -28,6 +28,11 @@ pub struct Repetitions {
     pub local_reads: Proportion,
     /// The traffic between the nodes per request.
     pub per_request: TrafficPerRequest,
+    /// The phases, [pooled](Phase::pool) over the seeds.
+    #[serde(default)]
+    pub phases: Vec<Phase>,
+    /// The [writes lost to clock skew](RunSummary::lost_to_skew) of all seeds.
+    pub lost_to_skew: Option<Proportion>,
     /// The results of each seed.
     pub runs: Vec<Repetition>,
 }
@@ -45,6 +50,11 @@ pub struct Repetition {
     pub stalest_ms: Option<f64>,
     /// See [`RunSummary::local_reads`].
     pub local_reads: Proportion,
+    /// See [`RunSummary::phases`].
+    #[serde(default)]
+    pub phases: Vec<Phase>,
+    /// See [`RunSummary::lost_to_skew`].
+    pub lost_to_skew: Option<Proportion>,
     /// See [`RunSummary::traffic`].
     pub traffic: Option<Traffic>,
     /// The response time of reads.
@@ -67,6 +77,8 @@ impl From<&RunSummary> for Repetition {
             failed: summary.failed(),
             stalest_ms: summary.stalest_ms,
             local_reads: summary.local_reads,
+            phases: summary.phases.clone(),
+            lost_to_skew: summary.lost_to_skew,
             traffic: summary.traffic,
             reads: (&summary.latency.reads).into(),
             writes: (&summary.latency.writes).into(),
@@ -96,6 +108,8 @@ impl Repetitions {
             stalest_ms: runs.iter().filter_map(|run| run.stalest_ms).reduce(f64::max),
             local_reads: runs.iter().map(|run| run.local_reads).sum(),
             per_request: TrafficPerRequest::of(runs.iter().map(|run| (run.traffic, run.failed.n))),
+            phases: Phase::pool(runs.iter().map(|run| &run.phases[..])),
+            lost_to_skew: runs.iter().map(|run| run.lost_to_skew).sum(),
             runs,
         }
     }
@@ -174,6 +188,8 @@ impl RepeatedRun {
         }
         first.converged_after_ms = summary.converged_after_ms.and(first.converged_after_ms);
         first.undecided = first.undecided.take().or(summary.undecided);
+        first.unconverged = first.unconverged.take().max(summary.unconverged);
+        first.utilization = first.utilization.into_iter().chain(summary.utilization).reduce(f64::max);
         first.bounds_only_counters += summary.bounds_only_counters;
         if let Some(verdict) = summary.linearizability {
             *first.linearizability.get_or_insert_default() += verdict;

@@ -39,6 +39,7 @@ pub(crate) fn small_summary() -> RunSummary {
         phase: phase.to_owned(),
         description: format!("{phase} <now> & \"here\""),
         fault,
+        node_fault: None,
     };
     let history = History {
         header: HistoryHeader {
@@ -52,6 +53,10 @@ pub(crate) fn small_summary() -> RunSummary {
         ..History::default()
     };
     let details = RunDetails {
+        phases: Vec::new(),
+        lost_to_skew: None,
+        utilization: None,
+        unconverged: None,
         undecided: None,
         region_bytes: Vec::new(),
         traffic: None,

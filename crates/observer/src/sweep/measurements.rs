@@ -2,7 +2,7 @@
 
 use chinwag_history::metrics::{
     LatencySamples, ReadAges, StalenessSamples, VisibilityCurve, VisibilitySamples, latencies, local_reads,
-    millis, sample_staleness,
+    lost_to_skew, millis, sample_staleness,
 };
 use chinwag_history::statistics::{
     MeanEstimate, Proportion, Rate, average, is_among_timeouts, nearest_rank, pool_over_seeds,
@@ -49,6 +49,10 @@ pub struct SweepRun {
     pub local_reads: u64,
     /// The traffic between the nodes.
     pub traffic: Option<Traffic>,
+    /// See [`RunSummary::utilization`](crate::summary::RunSummary::utilization).
+    pub utilization: Option<f64>,
+    /// The number of acknowledged writes that were [lost to clock skew](lost_to_skew), if timestamps came from wall clocks.
+    pub lost_to_skew: Option<u64>,
     /// The number of reads that were rejected or timed out.
     pub failed_reads: u64,
     /// The number of acknowledged writes.
@@ -123,7 +127,9 @@ impl LatencyStats {
 }
 
 impl From<ExperimentResults> for RunSamples {
-    fn from(ExperimentResults { history, compact_history, unsent, traffic, .. }: ExperimentResults) -> Self {
+    fn from(
+        ExperimentResults { history, compact_history, unsent, traffic, utilization, .. }: ExperimentResults,
+    ) -> Self {
         let StalenessSamples { stale, ages_ns, visibility } = sample_staleness(&compact_history);
         let stalest_ms = (stale.n > 0).then(|| millis(ages_ns.iter().copied().max().unwrap_or(0)));
         let mut counts = SweepRun {
@@ -133,6 +139,8 @@ impl From<ExperimentResults> for RunSamples {
             stalest_ms,
             local_reads: local_reads(&compact_history).count,
             traffic,
+            utilization,
+            lost_to_skew: lost_to_skew(&compact_history).map(|lost| lost.count),
             unsent,
             ..SweepRun::default()
         };
@@ -212,6 +220,19 @@ impl Measurements {
     #[must_use]
     pub fn stalest_ms(&self) -> Option<f64> {
         self.runs.iter().filter_map(|run| run.stalest_ms).reduce(f64::max)
+    }
+
+    /// Returns the fraction of acknowledged writes that were lost to clock skew, if timestamps came from wall clocks.
+    #[must_use]
+    pub fn lost_to_skew(&self) -> Option<f64> {
+        let lost = self.runs.iter().map(|run| run.lost_to_skew).sum::<Option<u64>>()?;
+        Proportion::new(lost, self.total(|run| run.writes)).rate
+    }
+
+    /// Returns the highest [utilization](SweepRun::utilization) of any seed.
+    #[must_use]
+    pub fn utilization(&self) -> Option<f64> {
+        self.runs.iter().filter_map(|run| run.utilization).reduce(f64::max)
     }
 
     /// Returns the traffic between the nodes per request.

@@ -125,6 +125,8 @@ impl PointResult {
             ("unreliable", json!(!measured.served_workload())),
             ("uncertain", json!(stale.uncertain)),
             ("age_p99_ms", json!(measured.age.p99_ms)),
+            ("lost_to_skew_rate", json!(measured.lost_to_skew())),
+            ("utilization", json!(measured.utilization())),
         ];
         let cell = |(name, value): (&'a str, Value)| match value {
             _ if name == "latency" => (name, self.latency.clone()),

@@ -3,7 +3,7 @@
 use chinwag_history::text::{UNCERTAIN_NOTE, decimal, interval, percent, threshold_time};
 
 use super::{Measurements, PointResult, SweepResults, SweepRow, SweepSummary};
-use crate::conditions::describe_settings;
+use crate::conditions::{describe_saturation, describe_settings};
 use crate::spec::Precision;
 use crate::table::{age_cell, stalest_cell};
 
@@ -11,20 +11,6 @@ use crate::table::{age_cell, stalest_cell};
 pub(crate) const FRESH_99: usize = 2;
 
 impl SweepRow<'_> {
-    /// The headings of [`read_cells`](Self::read_cells).
-    pub const READ_HEADINGS: [&'static str; 5] =
-        ["stalest read", "local reads", "failed reads", "messages / request", "bytes / request"];
-
-    /// Formats the figures of the second table, which shows how the reads were served, and at what cost.
-    #[must_use]
-    pub fn read_cells(&self) -> [String; 5] {
-        let measured = &self.point.measured;
-        let [messages, bytes] = measured.per_request().cells();
-        let [local, failed] =
-            [measured.local_reads(), measured.failed_reads()].map(|share| percent(share.rate));
-        [stalest_cell(measured.stalest_ms(), &self.point.stale), local, failed, messages, bytes]
-    }
-
     /// Returns the row's name, followed by the marks that [`SweepSummary::legend`] explains.
     #[must_use]
     pub fn marked_name(&self) -> String {
@@ -52,6 +38,28 @@ impl SweepSummary<'_> {
             "unsent",
             "reads",
         ]
+    }
+
+    /// Returns the headings of a row's [`read_cells`](Self::read_cells).
+    #[must_use]
+    pub fn read_headings(&self) -> Vec<&'static str> {
+        let always = ["stalest read", "local reads", "failed reads", "messages / request", "bytes / request"];
+        always.into_iter().chain(self.has_wall_clocks().then_some("writes lost to skew")).collect()
+    }
+
+    /// Formats the figures of the second table, which shows how the reads were served, and at what cost.
+    #[must_use]
+    pub fn read_cells(&self, row: &SweepRow<'_>) -> Vec<String> {
+        let PointResult { measured, stale, .. } = row.point;
+        let mut cells = vec![stalest_cell(measured.stalest_ms(), stale)];
+        cells.extend([measured.local_reads(), measured.failed_reads()].map(|share| percent(share.rate)));
+        cells.extend(measured.per_request().cells());
+        cells.extend(self.has_wall_clocks().then(|| percent(measured.lost_to_skew())));
+        cells
+    }
+
+    fn has_wall_clocks(&self) -> bool {
+        self.results.points.iter().any(|point| point.measured.lost_to_skew().is_some())
     }
 
     /// Returns true if the reads of all configurations were probes.
@@ -148,6 +156,7 @@ impl SweepResults {
     #[must_use]
     pub fn describe_conditions(&self) -> String {
         describe_settings(self.points.iter().map(|point| &point.configuration), true)
+            + &describe_saturation(self.points.iter().map(|point| point.measured.utilization()))
     }
 
     /// Describes the numbers of configurations and seeds, and whether the precision was reached.

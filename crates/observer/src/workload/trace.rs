@@ -15,7 +15,7 @@ use ring::digest;
 
 use super::{
     ContextSource, GUARANTEED_MAX, PlannedKey, PlannedOperation, Workload, WorkloadError, WorkloadKeys,
-    WorkloadPlan, WritesUntil, is_positive,
+    WorkloadPlan, is_positive,
 };
 
 mod reader;
@@ -191,7 +191,6 @@ impl TraceReplay {
         let keys: Vec<String> = used.map(|(key, _)| key.to_string()).collect();
         let workload = Workload {
             clients: self.sessions(),
-            writes_until: WritesUntil::End,
             trace: Some(self.clone()),
             ..Workload::new(WorkloadKeys::uniform(keys.clone())?, seed)
         };

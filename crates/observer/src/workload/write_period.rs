@@ -14,9 +14,9 @@ use super::Workload;
 pub enum WritesUntil {
     /// At the scenario's last heal, if it has one. The rest of the run shows the recovery, and its reads lower
     /// the stale rate.
-    #[default]
     LastHeal,
     /// At the end of the run.
+    #[default]
     End,
 }
 

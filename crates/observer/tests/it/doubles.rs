@@ -21,7 +21,7 @@ use engine::{
 };
 
 use chinwag_observer::experiment::{ClusterPlan, ClusterShape, Experiment, ExperimentResults, RunOptions};
-use chinwag_observer::workload::{Workload, WorkloadKeys};
+use chinwag_observer::workload::{Workload, WorkloadKeys, WritesUntil};
 
 /// Four seconds of writes, then a restart. An engine's defects show only after the restart, because until
 /// then the node serves the correct records from memory.
@@ -53,6 +53,7 @@ fn experiment(nodes: u16, scenario: &str) -> Experiment {
             deletes: 0.0,
             context_share: 0.6,
             consistency: vec![(ConsistencyLevel::One, 1.0)],
+            writes_until: WritesUntil::LastHeal,
             ..Workload::new(WorkloadKeys::uniform(keys.clone()).unwrap(), 7)
         },
         keys,

@@ -33,7 +33,8 @@ use chinwag_node::membership::Preset;
 use chinwag_node::{ReadPolicy, ReadRepair};
 use chinwag_observer::experiment::{ClusterPlan, ClusterShape, Experiment, ExperimentResults, RunOptions};
 use chinwag_observer::workload::{
-    ArrivalProcess, KeyDistribution, SessionRouting, ValueSize, Workload, WorkloadKeys, YcsbWorkload,
+    ArrivalProcess, KeyDistribution, SessionRouting, ValueSize, Workload, WorkloadKeys, WritesUntil,
+    YcsbWorkload,
 };
 
 const SPLIT_IN_TWO: &str = r#"
@@ -122,6 +123,7 @@ fn run_with_workload(
         deletes: 0.1,
         context_share: 0.6,
         consistency: vec![(ConsistencyLevel::One, 1.0)],
+        writes_until: WritesUntil::LastHeal,
         ..Workload::new(WorkloadKeys::uniform(keys.clone()).unwrap(), 7)
     };
     adjust(&mut workload);
@@ -292,6 +294,7 @@ fn probes_read_from_another_node_after_the_planned_delay() {
         rate: 50.0,
         consistency: vec![(ConsistencyLevel::One, 1.0)],
         probe: Some(Duration::ZERO..=Duration::from_millis(100)),
+        writes_until: WritesUntil::LastHeal,
         ..Workload::new(WorkloadKeys::uniform(keys.clone()).unwrap(), 7)
     };
     let planned: Vec<Duration> = workload

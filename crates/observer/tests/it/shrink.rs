@@ -9,7 +9,7 @@ use chinwag_node::membership::Preset;
 use chinwag_observer::experiment::{
     ClusterPlan, ClusterShape, Experiment, ExperimentResults, RunOptions, shrink,
 };
-use chinwag_observer::workload::{Workload, WorkloadKeys};
+use chinwag_observer::workload::{Workload, WorkloadKeys, WritesUntil};
 use proptest::collection::{btree_set, vec};
 use proptest::prelude::{any, proptest};
 
@@ -133,6 +133,7 @@ fn busy() -> Experiment {
             deletes: 0.0,
             context_share: 1.0,
             consistency: vec![(ConsistencyLevel::One, 1.0)],
+            writes_until: WritesUntil::LastHeal,
             ..Workload::new(WorkloadKeys::zipfian(keys.clone()).unwrap(), 5)
         },
         keys,

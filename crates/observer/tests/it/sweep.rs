@@ -84,11 +84,13 @@ fn latency_is_weighted_by_the_numbers_of_reads_and_writes() {
     assert!(measured.mean_ms().unwrap().mean < measured.write.mean_ms.unwrap() / 3.0, "{measured:?}");
 }
 
-/// The only client sends each read at the simulated instant at which its previous write is acknowledged.
+/// The only client sends each read at the simulated instant at which its previous write is acknowledged. Its path
+/// from `node1` to `node2` is shorter than the link between those nodes.
 #[cfg(feature = "long")]
 #[test]
 fn closed_loop_reads_miss_their_own_writes_unless_quorums_overlap() {
     let base = "duration = '300ms'\ntopology.nodes = 3\nlinks.latency = '3ms'\nsimulation.client_latency = '1ms'\n\
+                step = [{ at = '0s', links = { from = 'node1', to = 'node2', latency = '12ms' } }]\n\
                 workload = { workload = 'a', arrivals = 'closed', clients = 1, routing = 'roaming', records = 1 }\n";
     let measured = simulate(&format!("{base}sweep = {{ kind = ['siblings', 'lww'], r = [1, 2] }}"));
     let has_stale: Vec<bool> = measured.iter().map(|it| stale(it).count > 0).collect();

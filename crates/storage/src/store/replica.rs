@@ -152,7 +152,14 @@ impl StoreState {
             let context = state.write_context(&seen.cloned().unwrap_or_default(), None, idempotency_key);
             // The earlier attempt may not be durable yet.
             let commit = self.engine.commit(WriteBatch::default());
-            return Ok(Ok(StorePutResult { dot: earlier.dot, context, state, commit, is_repeated: true }));
+            return Ok(Ok(StorePutResult {
+                dot: earlier.dot,
+                context,
+                state,
+                commit,
+                timestamp: None,
+                is_repeated: true,
+            }));
         }
         let mut state = old.state.as_deref().cloned().unwrap_or_default();
         let replaced = state.replaced_by(seen, &version.content, expired_by_ms);
@@ -177,10 +184,18 @@ impl StoreState {
     ) -> Result<StorePutResult, WriteError> {
         let old = self.load(key)?;
         let mut state = old.state.as_deref().cloned().unwrap_or_default();
-        let timestamp = self.next_timestamp(state.timestamp());
+        let imposed = self.hlc.as_ref().and_then(|hlc| hlc.imposed());
+        let timestamp = imposed.unwrap_or_else(|| self.next_timestamp(state.timestamp()));
         let dot = self.next_dot(key);
-        state.put_lww(dot, timestamp, version);
-        Ok(self.store_coordinated(key, &old, dot, DotSet::from_iter([dot]), state))
+        if imposed.is_some() {
+            let mut written = KeyState::default();
+            written.put_lww(dot, timestamp, version);
+            state.merge(&written);
+        } else {
+            state.put_lww(dot, timestamp, version);
+        }
+        let stored = self.store_coordinated(key, &old, dot, DotSet::from_iter([dot]), state);
+        Ok(StorePutResult { timestamp: Some(timestamp), ..stored })
     }
 
     /// The dot for the next version of `key` that this replica coordinates.
@@ -209,7 +224,7 @@ impl StoreState {
         let (commit, entry_hash) = self.write(key, old, Some(&state), batch);
         let counts_from = self.forest.counts_from(key, entry_hash);
         self.record_recent_dots(group, counts_from, [(dot, last_seq)]);
-        StorePutResult { dot, context, state, commit, is_repeated: false }
+        StorePutResult { dot, context, state, commit, timestamp: None, is_repeated: false }
     }
 
     /// Merges another replica's state of a key. `peer_clock` is that replica's clock at the start of the

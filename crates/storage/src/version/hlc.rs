@@ -112,6 +112,12 @@ pub trait HlcSource: fmt::Debug + Send + Sync {
     /// future. Otherwise a comparison is started and the version must be sent again, because the local clock
     /// may be the wrong one.
     fn is_confirmed(&self) -> bool;
+
+    /// The timestamp that a new version must have, even if the stored version then wins. The default, `None`, lets
+    /// the store choose a timestamp above the stored one.
+    fn imposed(&self) -> Option<HlcTimestamp> {
+        None
+    }
 }
 
 #[cfg(test)]

@@ -1,8 +1,11 @@
 //! Visibility for registers. A read misses the writes that are ordered after the version which it returned. Real
-//! time orders two writes that do not overlap. Only the store can tell the order of overlapping writes.
+//! time orders two writes that do not overlap. Only the store can tell the order of overlapping writes. If the
+//! store does not, and the history of the key is linearizable, the linearization gives that order.
 
 use super::{WriteIndex, WriteOrder, WriteSet, covers};
+use crate::check::register::is_linearizable;
 use crate::history::{Operation, OperationKind, RecordedDot};
+use crate::metrics::StalenessChecker;
 
 impl WriteOrder<'_> {
     /// Computes the visible sets from real time. The writes are sorted by their send times.
@@ -63,6 +66,14 @@ impl WriteOrder<'_> {
                 .filter(|&write| (sent_ns..u64::MAX).contains(&self.completed_by_ns(write)));
             let results = Vec::from_iter(overlapping.map(|write| (write, is_visible(write))));
             self.refine(index, &results);
+        }
+        // One stale read rules out linearizability, which saves the search.
+        if !self.uncertain.is_empty()
+            && store_orders.iter().all(Option::is_none)
+            && StalenessChecker::new(self).verdicts().iter().all(|read| read.missing == 0)
+            && is_linearizable(self)
+        {
+            self.uncertain.clear();
         }
     }
 

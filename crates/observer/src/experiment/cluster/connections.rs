@@ -1,16 +1,22 @@
 //! Opens the connections that a cluster would have after running its workload for a while. Without them, the
-//! handshakes of the first requests would distort the latency and the staleness of a short run.
+//! handshakes, the first round-trip estimates and the slow start of congestion control would distort the latency
+//! and the staleness of a short run.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
 
-use chinwag_fuzz_net::{LinkFaults, Scenario};
+use chinwag_fuzz_net::{Latency, LinkFaults, NodeSelector, Scenario, ScenarioAction, ScenarioStep, play};
 use chinwag_node::membership::{self, NodeId};
 use chinwag_node::{DATA_IDLE_TIMEOUT, Node};
+use chinwag_sim::{ClusterError, Testbed};
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt as _};
 use tokio::time::sleep;
 
-use super::{Cluster, POLL_INTERVAL};
+use super::{Cluster, ClusterPlan, POLL_INTERVAL};
+use crate::experiment::error::ExperimentError;
+use crate::experiment::tracing::TraceCollector;
 
 /// Up to this many nodes, background traffic alone soon connects nearly every pair.
 const FULL_MESH_NODES_MAX: usize = 32;
@@ -19,8 +25,62 @@ const FULL_MESH_NODES_MAX: usize = 32;
 const GOSSIP_CONNECTIONS_MAX: usize = 256;
 /// The number of handshakes that one node has in flight. Many more would overflow its receive buffer.
 const CONCURRENT_DIALS: usize = 16;
+/// The longest one-way delay with which a cluster is set up. A handshake must end within a second.
+const SET_UP_LATENCY_MAX: Duration = Duration::from_millis(450);
+/// The rate that the first connections sustain from the start, if the links neither lose nor limit anything.
+const INITIAL_BYTES_PER_MS: u64 = 10_000;
 
 impl Cluster {
+    /// Like [`start`](Self::start), over links that already have the median of their first latency in `scenario`. All
+    /// other faults begin with [`play`](Self::play).
+    ///
+    /// # Errors
+    /// See [`start`](Self::start).
+    pub async fn start_for(
+        scenario: &Scenario,
+        plan: ClusterPlan,
+        testbed: Testbed,
+        traces: Option<Arc<TraceCollector>>,
+        seed: u64,
+    ) -> Result<Self, ClusterError> {
+        let mut links = vec![(&NodeSelector::All, &NodeSelector::All, scenario.links())];
+        for step in scenario.steps().iter().take_while(|step| step.at().is_zero()) {
+            if let ScenarioAction::Links { from, to, faults } = step.action() {
+                links.push((from, to, faults));
+            }
+        }
+        let rtt_ms = plan.regions.iter().flat_map(|region| &region.rtt_ms).copied().fold(0.0, f64::max);
+        let between_regions = Duration::from_secs_f64(rtt_ms / 2000.0);
+        let mut longest = between_regions;
+        for (from, to, faults) in &links {
+            let latency = faults.latency.median().min(SET_UP_LATENCY_MAX.saturating_sub(between_regions));
+            testbed.table().set_links(
+                from,
+                to,
+                LinkFaults { latency: Latency::Fixed(latency), ..LinkFaults::default() },
+            );
+            longest = longest.max(between_regions + latency);
+        }
+        if links.iter().all(|(.., faults)| faults.has_only_latency()) {
+            testbed.set_initial_window(2 * u64::from(longest.subsec_millis()) * INITIAL_BYTES_PER_MS);
+        }
+        Self::start(plan, testbed, traces, seed).await
+    }
+
+    /// Ends the set-up, and plays `scenario` as [`chinwag_fuzz_net::play()`] does.
+    ///
+    /// # Errors
+    /// [`ExperimentError::Play`] if a step could not be applied.
+    pub async fn play(
+        &mut self,
+        scenario: &Scenario,
+        on_step: &mut dyn FnMut(&ScenarioStep),
+    ) -> Result<(), ExperimentError> {
+        self.nodes.testbed().set_initial_window(0);
+        let played = play(scenario, &self.network().clone(), self, on_step).await;
+        played.map_err(|error| ExperimentError::from_play(error, ClusterError::hint))
+    }
+
     /// Connects all nodes of a small cluster. In a large one, connects the nodes that share a replica group.
     pub(super) async fn connect_peers(&self) {
         let all = self.node_ids();
@@ -36,9 +96,7 @@ impl Cluster {
     /// Opens the gossip connections of a large cluster, if `scenario` can make a probe fail. Otherwise, there
     /// are no membership updates that a handshake could delay.
     pub(in crate::experiment) async fn connect_gossip(&self, scenario: &Scenario) {
-        let links = scenario.links();
-        let only_latency = LinkFaults { latency: links.latency.clone(), ..LinkFaults::default() };
-        let has_faults = !scenario.steps().is_empty() || *links != only_latency;
+        let has_faults = !scenario.steps().is_empty() || !scenario.links().has_only_latency();
         if has_faults && self.nodes.running().count() > FULL_MESH_NODES_MAX {
             self.dial_gossip_peers();
             // A gossip handshake succeeds or fails within the probe timeout.

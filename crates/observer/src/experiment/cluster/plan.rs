@@ -24,6 +24,14 @@ pub struct ClusterPlan {
     pub read_policy: ReadPolicy,
     /// Whether hinted handoff is enabled.
     pub hinted_handoff: bool,
+    /// See [`chinwag_node::RepairConfig::hint_window`].
+    pub hint_window: Option<Duration>,
+    /// See [`chinwag_node::RepairConfig::catch_up`].
+    pub catch_up: bool,
+    /// See [`Config::wall_clock_timestamps`].
+    pub wall_clock_timestamps: bool,
+    /// Whether replicas that differ at the end violate an invariant even if the settings explain it. The default is true.
+    pub require_convergence: bool,
     /// The kind of the default bucket, which determines how concurrent writes are resolved.
     pub kind: BucketKind,
     /// The delete retention of the default bucket, which must be 0 unless that bucket has siblings. The default is 0.
@@ -52,6 +60,10 @@ impl ClusterPlan {
             anti_entropy,
             read_policy: ReadPolicy::with_repair(ReadRepair::Background),
             hinted_handoff: true,
+            hint_window: None,
+            catch_up: true,
+            wall_clock_timestamps: false,
+            require_convergence: true,
             kind: BucketKind::Siblings,
             delete_retention: Duration::ZERO,
             data_type: WorkloadDataType::Counter,

@@ -45,7 +45,7 @@ fn advice_matches_planted_delays() {
     let load = |seconds| {
         format!(
             "duration = '{seconds}s'\n\
-             workload = {{ workload = 'a', keys = 'uniform', routing = 'random', clients = 3 }}\n"
+             workload = {{ workload = 'a', keys = 'uniform', clients = 24 }}\n"
         )
     };
     let three_nodes = |seconds| load(seconds) + THREE_NODES;
@@ -82,7 +82,7 @@ fn sweep_matches_closed_forms() {
     let sweep = |settings: &str| {
         let text = format!(
             "{THREE_NODES}\nsweep.seeds = 2\n{settings}\n\
-             workload = {{ workload = 'a', keys = 'uniform', routing = 'roaming', records = 40, clients = 3 }}"
+             workload = {{ workload = 'a', keys = 'uniform', records = 40, clients = 3 }}"
         );
         let grid = ExperimentFile::parse("x.toml", text).unwrap().grid(&[]).unwrap();
         let csv = BatchRunner::default().sweep(&grid, Shard::WHOLE, &mut |_| {}).unwrap().to_csv();
@@ -143,9 +143,11 @@ fn predict_matches_closed_forms_and_the_paper() {
         check(fit, 3, &case, &rows);
     }
     let fit = LatencyFit::exponential(10.0, 10.0);
-    for (model, routing, same_node) in [
-        (CoordinatorModel::OtherReplica, "pinned", 0.0),
-        (CoordinatorModel::RandomReplica, "random_replica", 1.0 / 3.0),
+    // A simulated client also pays the link to another node. Each such delay halves the chance of a stale read. Of the six
+    // pairs of different replicas, one has no such delay, two have one, and three have two.
+    for (model, routing, same_node, stale_at_once) in [
+        (CoordinatorModel::OtherReplica, "pinned", 0.0, 1.0),
+        (CoordinatorModel::RandomReplica, "random_replica", 1.0 / 3.0, (1.0 + 2.0 / 2.0 + 3.0 / 4.0) / 9.0),
     ] {
         let fresh_at = |t_ms: f64| 1.0 - (1.0 - same_node) * libm::exp(-t_ms / 10.0);
         let prediction = json!(predict(&fit, model, 3, &[(1, 1)], 200_000, 1).unwrap()[0]);
@@ -171,7 +173,7 @@ fn predict_matches_closed_forms_and_the_paper() {
         table.row(
             "advise: candidates.fresh",
             case,
-            binomial(fresh_at(10.0), result.probes as f64),
+            binomial(1.0 - stale_at_once * libm::exp(-1.0), result.probes as f64),
             result.fresh.unwrap(),
         );
     }

@@ -69,6 +69,8 @@ fn draw(rng: &mut StdRng, base: f64, effects: [f64; 10]) -> Repetitions {
         let failed = Proportion::new(stale, READS);
         let stale = Proportion::new(stale, READS);
         Repetition {
+            phases: Vec::new(),
+            lost_to_skew: None,
             seed: Some(seed),
             stale,
             failed,

@@ -250,7 +250,8 @@ fn pacing_reports_the_planted_delays() {
     );
     add(
         "the last fault ends after 1 s of 4 s",
-        "duration = '4s'\nstep = [{ at = '500ms', crash = 'node0' }, { at = '1s', restart = 'node0' }]",
+        "duration = '4s'\nworkload.writes_until = 'last_heal'\n\
+         step = [{ at = '500ms', crash = 'node0' }, { at = '1s', restart = 'node0' }]",
         |_| Answer(1),
         &[
             ("load.writes_stopped.at_ms", Exactly(1000.0)),

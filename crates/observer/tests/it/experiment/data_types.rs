@@ -14,7 +14,7 @@ const PARTITION: &str = "
     topology = { nodes = 3 }
     duration = '3s'
     links = { latency = '5ms' }
-    workload = { rate = 100, clients = 12, records = 4 }
+    workload = { rate = 100, clients = 12, records = 4, writes_until = 'last_heal' }
     step = [{ at = '500ms', partition = [['node0', 'node1'], ['node2']] }, { at = '2s', heal = true }]";
 
 fn simulate(text: &str, mix: &str, consistency: &str) -> ExperimentResults {
@@ -66,7 +66,8 @@ fn writes_on_a_lost_disk_are_excused_by_the_run_and_found_by_the_check() {
 #[test]
 fn replicas_without_repair_do_not_converge() {
     let text = format!(
-        "{PARTITION}\nreplication = {{ read_repair = 'off', hinted_handoff = 'off', anti_entropy = 'off' }}"
+        "{PARTITION}\nreplication = {{ read_repair = 'off', hinted_handoff = 'off', anti_entropy = 'off', \
+         require_convergence = true }}"
     );
     let text = text.replace("'3s'", "'21s'").replace("'2s'", "'20s'").replace("rate = 100", "rate = 5");
     let violations = simulate(&text, "sets", "one").violations;

@@ -24,6 +24,7 @@ fn simulate_disks(scenario: &str, kind: BucketKind, seed: u64) -> ExperimentResu
         deletes: 0.2,
         strict: true,
         consistency: vec![(ConsistencyLevel::Quorum, 1.0)],
+        writes_until: WritesUntil::LastHeal,
         ..Workload::new(WorkloadKeys::uniform(keys.clone()).unwrap(), seed)
     };
     let cluster = ClusterPlan { kind, ..ClusterPlan::new(shape) };

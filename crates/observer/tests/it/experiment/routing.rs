@@ -102,11 +102,13 @@ fn simulate_file(text: &str) -> ExperimentResults {
     spec.experiment(1).unwrap().simulate(RunOptions::default()).unwrap()
 }
 
+/// With random replicas, a read overtakes the write only if both clients use their own nodes. Both nodes are replicas
+/// of half of the keys, so 1/2 × 1/9 of the reads are stale.
 #[test]
-fn immediate_reads_are_fresh_at_the_first_replica_and_at_one_of_three_random_replicas() {
-    for (routing, expected) in [("first_replica", 0.0..=0.0), ("random_replica", 0.5..=0.83)] {
+fn immediate_reads_are_fresh_at_the_first_replica_and_after_crossing_a_link() {
+    for (routing, expected) in [("first_replica", 0.0..=0.0), ("random_replica", 0.02..=0.09)] {
         let results = simulate_file(&format!(
-            "duration = '1s'\nlinks.latency = '50ms'\nreplication = {{ r = 1, anti_entropy = 'off' }}\n\
+            "duration = '4s'\nlinks.latency = '50ms'\nreplication = {{ r = 1, anti_entropy = 'off' }}\n\
              workload = {{ workload = 'probe', probe_until = '0s', rate = 100, routing = '{routing}' }}"
         ));
         let metrics = measure(&results.compact_history, &MetricsSettings::default());

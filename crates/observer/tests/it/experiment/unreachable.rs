@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use chinwag_fuzz_net::Scenario;
 use chinwag_history::history::{ConsistencyLevel, Operation};
 use chinwag_observer::experiment::{ClusterPlan, ClusterShape, Experiment, RunOptions};
-use chinwag_observer::workload::{Workload, WorkloadKeys};
+use chinwag_observer::workload::{Workload, WorkloadKeys, WritesUntil};
 
 use super::run_with_workload;
 
@@ -28,6 +28,7 @@ fn operations(faults: &[&str], ends: &[&str]) -> Vec<Operation> {
         reads: 0.5,
         deletes: 0.0,
         consistency: vec![(ConsistencyLevel::Quorum, 1.0)],
+        writes_until: WritesUntil::LastHeal,
         ..Workload::new(WorkloadKeys::uniform(keys.clone()).unwrap(), 7)
     };
     let scenario = Scenario::parse(&scenario).unwrap();

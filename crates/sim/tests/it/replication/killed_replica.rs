@@ -30,8 +30,12 @@ type AcknowledgedWrites = BTreeMap<String, WireDot>;
 #[tokio::test(start_paused = true)]
 async fn hints_alone_bring_a_killed_replica_up_to_date() {
     let mut cluster = RestartableCluster::start(&NAMES, |config| {
-        config.repair =
-            RepairConfig { read_repair: ReadRepair::Off, hinted_handoff: true, anti_entropy: None }
+        config.repair = RepairConfig {
+            read_repair: ReadRepair::Off,
+            hinted_handoff: true,
+            anti_entropy: None,
+            ..RepairConfig::default()
+        }
     })
     .await;
     let acknowledged = write_while_a_node_is_killed(&mut cluster).await;
@@ -48,8 +52,12 @@ async fn restarted_replica_has_every_key_after_one_anti_entropy_interval() {
     // With this many nodes, a few random rounds do not cover the victim's partitions.
     let names = ["a", "b", "c", VICTIM, "e", "f", "g", "h"];
     let mut cluster = RestartableCluster::start(&names, move |config| {
-        config.repair =
-            RepairConfig { read_repair: ReadRepair::Off, hinted_handoff: false, anti_entropy: Some(interval) }
+        config.repair = RepairConfig {
+            read_repair: ReadRepair::Off,
+            hinted_handoff: false,
+            anti_entropy: Some(interval),
+            ..RepairConfig::default()
+        }
     })
     .await;
     let acknowledged = write_while_a_node_is_killed(&mut cluster).await;
@@ -66,6 +74,7 @@ async fn anti_entropy_alone_brings_a_killed_replica_up_to_date() {
             read_repair: ReadRepair::Off,
             hinted_handoff: false,
             anti_entropy: Some(Duration::from_millis(500)),
+            ..RepairConfig::default()
         }
     })
     .await;
@@ -239,7 +248,12 @@ async fn wiped_node_is_restreamed_with_anti_entropy_on() {
 /// restores everything that the node stored before.
 async fn assert_wiped_node_recovers(anti_entropy: Option<Duration>) {
     let mut cluster = RestartableCluster::start(&NAMES, |config| {
-        config.repair = RepairConfig { read_repair: ReadRepair::Off, hinted_handoff: false, anti_entropy }
+        config.repair = RepairConfig {
+            read_repair: ReadRepair::Off,
+            hinted_handoff: false,
+            anti_entropy,
+            ..RepairConfig::default()
+        }
     })
     .await;
     for index in 0..100 {

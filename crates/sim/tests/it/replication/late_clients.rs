@@ -72,6 +72,7 @@ fn without_repair(config: &mut Config) {
         read_repair: ReadRepair::Off,
         hinted_handoff: false,
         anti_entropy: None,
+        ..chinwag_node::RepairConfig::default()
     };
 }
 

@@ -87,6 +87,7 @@ impl ScriptedCluster {
                 read_repair: ReadRepair::Off,
                 hinted_handoff: self.hinted_handoff,
                 anti_entropy: None,
+                ..RepairConfig::default()
             };
             let disk = self.disks.get(&node).map_or_else(Arc::default, |it| it.reopen());
             self.disks.insert(node, disk.clone());
