@@ -27,6 +27,7 @@ sys.path += [str(Path(__file__).resolve().parents[2] / folder) for folder in ("b
 
 import growth
 import slow_disk
+import watches
 from figures import FIGURES, TURNS, medians, report, seconds
 from nodes import LWW, MIB, ScaleCluster, key_of, load, put_and_delete, verify, wait_until
 from resp.servers import Connection, start_reference
@@ -464,7 +465,8 @@ def overwrites(options: argparse.Namespace, cleanup: ExitStack) -> None:
 DEFAULT_PARTS = [transfers, hints, collections, experiments, python, requests]
 OTHER_PARTS = [latency, distance, lifecycle, deletes, expiries, documents, mixed, scrub, removals, queue, overwrites]
 PARTS = {
-    part.__name__: part for part in [*DEFAULT_PARTS, *OTHER_PARTS, loaded, connections, *slow_disk.PARTS, *growth.PARTS]
+    part.__name__: part
+    for part in [*DEFAULT_PARTS, *OTHER_PARTS, loaded, connections, *slow_disk.PARTS, *growth.PARTS, *watches.PARTS]
 }
 
 

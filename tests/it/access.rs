@@ -13,7 +13,7 @@ use chinwag_protocol::auth::{AccessRequest, PolicyChange};
 use chinwag_protocol::bulk::{Bucket, BucketRef, BulkRequest, ExportRequest, ImportRequest};
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::Caller;
-use chinwag_protocol::listing::{ChangesRequest, Coverage, ListRequest};
+use chinwag_protocol::listing::{ChangesRequest, CompareRequest, Coverage, ListRequest, PollRequest};
 use chinwag_protocol::register::{RegisterOperation, RegisterRequest, RegisterUpdate};
 use chinwag_protocol::wire::{
     ErrorCode, Mutation, PutRequest, RepairScope, Request, RequestOptions, Response,
@@ -151,8 +151,12 @@ fn quic_key_samples() -> Vec<(Need, Request)> {
     let mutation = Mutation::Put { value: None, context: None, expiry: None, idempotency_key: None };
     let coverage = || Coverage { bucket: bucket(), consistency, timeout_ms };
     let list = |prefix| ListRequest { coverage: coverage(), prefix, after: Bytes::new(), limit: 1 };
-    let watch = |keys| {
-        Request::Changes(ChangesRequest { coverage: coverage(), keys, after: BTreeMap::new(), wait_ms: 0 })
+    let changes = |keys| ChangesRequest { coverage: coverage(), keys, after: BTreeMap::new(), wait_ms: 0 };
+    let watch = |keys| Request::Poll(PollRequest::from(changes(keys)).into());
+    let compare = |prefix| {
+        Request::Compare(
+            CompareRequest { page: list(prefix), offsets: [].into(), unverified: [].into() }.into(),
+        )
     };
     vec![
         (ReadKey, get(false)),
@@ -173,6 +177,10 @@ fn quic_key_samples() -> Vec<(Need, Request)> {
         (ReadKey, watch(KeySelector::One(key()))),
         (ReadKey, watch(KeySelector::Prefix(key()))),
         (ReadBucket, watch(KeySelector::Prefix(Bytes::new()))),
+        (ReadKey, Request::Changes(changes(KeySelector::One(key())))),
+        (ReadBucket, Request::Changes(changes(KeySelector::Prefix(Bytes::new())))),
+        (ReadKey, compare(key())),
+        (ReadBucket, compare("eu".into())),
     ]
 }
 

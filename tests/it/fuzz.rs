@@ -17,7 +17,9 @@ use chinwag_node::storage::{Actor, BucketId, Content, Dot, DotSet, KeyState, Reg
 use chinwag_node::topology::{ClusterConfiguration, ConfigurationId, NodeReport, ReplicaGroup};
 use chinwag_protocol::codec::{self, PROTOCOL_VERSION, encode};
 use chinwag_protocol::frame::Caller;
-use chinwag_protocol::listing::{ChangesRequest, Coverage, KeySelector, ListRequest};
+use chinwag_protocol::listing::{
+    ChangesRequest, CompareRequest, Coverage, KeySelector, ListRequest, PollRequest,
+};
 use chinwag_protocol::register::{RegisterOperation, RegisterRequest, RegisterUpdate};
 use chinwag_protocol::session::WireSessionToken;
 use chinwag_protocol::wire::{Mutation, PutRequest, Request, RequestOptions, Response};
@@ -141,19 +143,22 @@ async fn client_seeds(connection: &mut FuzzConnection) -> Vec<Bytes> {
         dependencies: Bytes::new(),
     };
     let coverage = Coverage { bucket: None, consistency: Consistency::One, timeout_ms: 99 };
+    let page = ListRequest { coverage: coverage.clone(), prefix: key.clone(), after: key.clone(), limit: 9 };
+    let changes = ChangesRequest {
+        coverage,
+        keys: KeySelector::One(key.clone()),
+        after: [(1, (1, 1))].into(),
+        wait_ms: 1,
+    };
     let requests = [
-        Request::List(ListRequest {
-            coverage: coverage.clone(),
-            prefix: key.clone(),
-            after: key.clone(),
-            limit: 9,
-        }),
-        Request::Changes(ChangesRequest {
-            coverage,
-            keys: KeySelector::One(key.clone()),
-            after: [(1, (1, 1))].into(),
-            wait_ms: 1,
-        }),
+        Request::List(page.clone()),
+        Request::Compare(
+            CompareRequest { page, offsets: changes.after.clone(), unverified: [1].into() }.into(),
+        ),
+        Request::Changes(changes.clone()),
+        Request::Poll(
+            PollRequest { changes, unverified: [1].into(), avoided: [2].into(), epoch: Some(1) }.into(),
+        ),
         put(Some(written.context), written.session.clone()),
         Request::Get {
             entries: Vec::new(),

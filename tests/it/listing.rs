@@ -129,7 +129,8 @@ async fn event_stream_and_watch_command_resume_from_a_cursor() {
     let events = || http_client().get(&url).header("Accept", "text/event-stream").timeout(WAIT_TIMEOUT);
     let cursor = read_events_until(events(), "id: ").await;
     cluster.client(&["a"]).bucket("lww").put("k", "v").await.unwrap();
-    let change_event = r#"data: {"reset":false,"listing":false,"entries":[{"key":"k","siblings":[{"dot":"#;
+    let change_event =
+        r#"data: {"reset":false,"listing":false,"caught_up":true,"entries":[{"key":"k","siblings":[{"dot":"#;
     for expected_text in [change_event, r#""entries":[]"#] {
         read_events_until(events().header("Last-Event-ID", &cursor), expected_text).await;
     }

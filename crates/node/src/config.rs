@@ -127,6 +127,8 @@ pub struct NodeLimits {
     /// The memory limit in bytes, which [`memory_budget`](Self::memory_budget) divides. The minimum is 64 MiB
     /// and the default is 512 MiB.
     pub memory: u64,
+    /// The number of entries that the change log of each watched bucket keeps. The default is 100,000. Tests lower it.
+    pub change_log_entries: u64,
 }
 
 impl NodeLimits {
@@ -138,7 +140,12 @@ impl NodeLimits {
 
 impl Default for NodeLimits {
     fn default() -> Self {
-        Self { value_bytes: 1 << 20, repair_bandwidth: 64 << 20, memory: 512 << 20 }
+        Self {
+            value_bytes: 1 << 20,
+            repair_bandwidth: 64 << 20,
+            memory: 512 << 20,
+            change_log_entries: 100_000,
+        }
     }
 }
 

@@ -509,8 +509,7 @@ fn start_tasks(
         watch_store(service.peers.clone(), service.context.clone(), environment.engine.clone())
             .instrument(span.clone()),
     );
-    tasks.spawn(service.clone().notify_readers().instrument(span.clone()));
-    tasks.spawn(service.clone().record_expiries().instrument(span.clone()));
+    tasks.spawn(service.clone().serve_change_logs().instrument(span.clone()));
     tasks.spawn(service.access.clone().run().instrument(span.clone()));
     tasks.spawn(renew_certificates_periodically(service.clone()).instrument(span));
 }

@@ -259,13 +259,13 @@ impl NodeService {
                 self.context.foreground_load.record_requests(1, reply.began);
                 self.registers.handle_client_request(request, reply);
             }
-            Request::Changes(request) => {
+            Request::Changes(_) | Request::Poll(_) => {
                 let this = self.clone();
                 self.context.tasks.spawn(async move {
                     tokio::select! {
                         biased;
                         () = this.context.stop.cancelled() => {}
-                        changed = this.changes(request) => reply.send(changed.map(Response::Changes)),
+                        response = this.handle_admin_request(request) => reply.send(response),
                         () = reply.release_and_wait_closed() => {}
                     }
                 });
@@ -287,13 +287,11 @@ impl NodeService {
     }
 
     /// Serves a client request that does not access a key's data.
-    async fn handle_admin_request(&self, request: Request) -> Result<Response, ErrorResponse> {
+    async fn handle_admin_request(self: &Arc<Self>, request: Request) -> Result<Response, ErrorResponse> {
         match request {
-            Request::Get { .. } | Request::Put(_) | Request::Register(_) | Request::Changes(_) => {
-                Err(ErrorResponse::internal(
-                    "a read or write was routed to the handler for administrative requests",
-                ))
-            }
+            Request::Get { .. } | Request::Put(_) | Request::Register(_) => Err(ErrorResponse::internal(
+                "a read or write was routed to the handler for administrative requests",
+            )),
             Request::Members => Ok(Response::Members(self.member_infos())),
             Request::Ring { bucket } => self.ring_info(bucket.as_deref()).map(Response::Ring),
             Request::Locate { bucket, key } => self.locate(bucket.as_deref(), &key).map(Response::Locate),
@@ -306,6 +304,9 @@ impl NodeService {
             Request::Ready => self.check_ready().map(|()| Response::Ready),
             Request::List(request) => self.list(request).await.map(Response::List),
             Request::ListConflicts(request) => self.list_conflicts(request).await.map(Response::List),
+            Request::Poll(request) => self.serve_watch(*request).await,
+            Request::Changes(request) => self.serve_watch(request.into()).await,
+            Request::Compare(request) => self.compare(*request).await.map(Response::Compare),
             Request::Access(request) => self.access.handle_request(request).await.map(Response::Access),
             Request::Status => Ok(self.status(LinkCheck::Probe).await),
             Request::QuickStatus => Ok(self.status(LinkCheck::LastMeasured).await),

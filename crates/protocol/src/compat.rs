@@ -1,5 +1,6 @@
 //! Converts client messages to and from protocol level 2, which is the level of release 0.3.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use chinwag_topology::{ClusterVersion, EncodedKind, RAISE_VERSION_HINT, ReadFanout, ReadRepair};
@@ -52,16 +53,18 @@ impl Request {
         &self,
         level: Option<u16>,
         node: impl std::fmt::Display,
-    ) -> Result<&Self, ErrorResponse> {
+    ) -> Result<Cow<'_, Self>, ErrorResponse> {
         let action = match self {
-            _ if level != Some(2) => return Ok(self),
-            Self::QuickStatus => return Ok(&Self::Status),
+            _ if level != Some(2) => return Ok(Cow::Borrowed(self)),
+            Self::QuickStatus => return Ok(Cow::Owned(Self::Status)),
+            Self::Poll(request) => return Ok(Cow::Owned(Self::Changes(request.changes.clone()))),
+            Self::Compare(request) => return Ok(Cow::Owned(Self::List(request.page.clone()))),
             Self::Upgrade => "raise the cluster version",
             Self::ChangeReplication(_) => "change a replication factor",
             Self::Bulk(request) if matches!(**request, BulkRequest::FindEmpty { .. }) => {
                 "find the empty partitions"
             }
-            _ => return Ok(self),
+            _ => return Ok(Cow::Borrowed(self)),
         };
         let message = format!("cannot {action}, because the node at {node} runs an older release");
         Err(ErrorResponse::invalid(message).with_hint(RAISE_VERSION_HINT))

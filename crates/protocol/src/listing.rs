@@ -1,19 +1,19 @@
 //! The message types for listing keys and watching for changed keys. Nodes return only keys; clients read the
 //! values separately.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::wire::Consistency;
+use crate::wire::{Consistency, ErrorResponse};
 
 /// The maximum number of keys in a page.
 pub const PAGE_KEYS_MAX: usize = 1000;
 
 /// Selects one key, or all keys with a prefix.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum KeySelector {
     /// Exactly this key.
     One(Bytes),
@@ -22,6 +22,12 @@ pub enum KeySelector {
 }
 
 impl KeySelector {
+    /// Returns the key or the prefix.
+    pub const fn bytes(&self) -> &Bytes {
+        let (Self::One(bytes) | Self::Prefix(bytes)) = self;
+        bytes
+    }
+
     /// Returns true if `key` is selected.
     pub fn contains(&self, key: &[u8]) -> bool {
         match self {
@@ -125,4 +131,100 @@ pub struct ChangeLogSegment {
     pub end: WireChangeLogOffset,
     /// True if more entries follow.
     pub has_more: bool,
+}
+
+impl ChangeLogSegment {
+    /// Returns the keys of the entries, oldest first.
+    pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.entries.iter().flatten().map(|(_, key)| key)
+    }
+
+    /// Returns true if the range reaches from the reader's offset to the end of the log, and has no entry.
+    pub fn is_idle(&self) -> bool {
+        !self.has_more && self.entries.as_ref().is_some_and(Vec::is_empty)
+    }
+
+    /// Ends the range before the first key for which `is_excess` returns true, unless that is the first entry.
+    pub fn truncate_at(&mut self, is_excess: impl FnMut(&Bytes) -> bool) {
+        let excess = self.keys().position(is_excess);
+        if let (Some(entries), Some(count @ 1..)) = (&mut self.entries, excess) {
+            entries.truncate(count);
+            (self.end, self.has_more) = (entries[count - 1].0, true);
+        }
+    }
+}
+
+/// For some keys, the sealed token of a session with monotonic reads. A read with the token includes the versions of
+/// the replicas that reported the key.
+pub type MinimumTokens = BTreeMap<Bytes, Bytes>;
+
+/// A long poll of a watch that continues when nodes join.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PollRequest {
+    /// The keys and the offsets.
+    pub changes: ChangesRequest,
+    /// The nodes with an offset whose keys have not all been [compared](CompareRequest) yet.
+    pub unverified: BTreeSet<u64>,
+    /// The nodes that have failed a comparison. Their logs are read only if the other nodes are too few.
+    pub avoided: BTreeSet<u64>,
+    /// The configuration epoch in which the watch last caught up, or was reset. `None` for a watch of release 0.3.
+    pub epoch: Option<u64>,
+}
+
+/// A watcher of release 0.3 resets whenever a node is new to it, and so needs no epoch.
+impl From<ChangesRequest> for PollRequest {
+    fn from(changes: ChangesRequest) -> Self {
+        Self { changes, unverified: BTreeSet::new(), avoided: BTreeSet::new(), epoch: None }
+    }
+}
+
+/// The response to a [`PollRequest`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PollResponse {
+    /// The new entries. A range without entries belongs to a node that is new to the watch.
+    pub changes: ChangesResponse,
+    /// The tokens with which to read the changed keys.
+    pub minimums: MinimumTokens,
+    /// True if a removal may have been missed. The request's offsets are then void.
+    pub is_reset: bool,
+    /// True if the ranges come from enough replicas for the watch to catch up.
+    pub is_complete: bool,
+    /// The current configuration epoch; `None` if the response was converted from that of cluster version 0.3.
+    pub epoch: Option<u64>,
+}
+
+/// A request for the keys of which some nodes have versions that a watch has not read.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CompareRequest {
+    /// The page of keys to examine.
+    pub page: ListRequest,
+    /// The offsets of the watch, by node id.
+    pub offsets: BTreeMap<u64, WireChangeLogOffset>,
+    /// The nodes to compare with the watch's other nodes.
+    pub unverified: BTreeSet<u64>,
+}
+
+/// The response to a [`CompareRequest`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CompareResponse {
+    /// The keys to read, in key order.
+    pub keys: Vec<Bytes>,
+    /// The tokens with which to read the keys.
+    pub minimums: MinimumTokens,
+    /// The `after` for the next page, or `None` on the last page.
+    pub next: Option<Bytes>,
+    /// The unverified nodes that did not respond. The watch must forget their offsets.
+    pub failed: BTreeSet<u64>,
+}
+
+/// A complete listing can replace a comparison.
+impl TryFrom<ListResponse> for CompareResponse {
+    type Error = ErrorResponse;
+
+    fn try_from(ListResponse { keys, next, incomplete, .. }: ListResponse) -> Result<Self, ErrorResponse> {
+        match incomplete {
+            Some(reason) => Err(ErrorResponse::unavailable(reason)),
+            None => Ok(Self { keys: keys.into_iter().map(|it| it.key).collect(), next, ..Self::default() }),
+        }
+    }
 }

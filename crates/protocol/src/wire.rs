@@ -20,7 +20,10 @@ use crate::bulk::{BulkRequest, BulkResponse};
 use crate::compat::{Level2Plan, Level2Status};
 pub use crate::consistency::{Consistency, ConsistencyError};
 pub use crate::error::{ErrorCode, ErrorResponse};
-use crate::listing::{ChangesRequest, ChangesResponse, ListRequest, ListResponse};
+use crate::listing::{
+    ChangesRequest, ChangesResponse, CompareRequest, CompareResponse, ListRequest, ListResponse, PollRequest,
+    PollResponse,
+};
 use crate::metrics::Metric;
 pub use crate::put::{Mutation, PutRequest};
 use crate::register::{OperationId, RegisterOperation, RegisterRequest, RegisterResponse};
@@ -151,7 +154,7 @@ pub enum Request {
     },
     /// Returns one page of keys.
     List(ListRequest),
-    /// A long poll for changed keys.
+    /// The form of `Poll` at protocol level 2.
     Changes(ChangesRequest),
     /// Returns the zones of this node and of all members.
     Zones,
@@ -176,6 +179,10 @@ pub enum Request {
     ChangeReplication(ReplicationChange),
     /// Like `Status`, but a large cluster does not probe its links. This request needs protocol level 3.
     QuickStatus,
+    /// A long poll for changed keys. This request needs protocol level 3.
+    Poll(Box<PollRequest>),
+    /// Returns one page of the keys that a watch must read from its new replicas. This request needs protocol level 3.
+    Compare(Box<CompareRequest>),
 }
 
 impl Request {
@@ -190,7 +197,14 @@ impl Request {
         match self {
             Self::Register(request) => request.operation == RegisterOperation::Read,
             _ => {
-                matches!(self, Self::Get { .. } | Self::List(_) | Self::ListConflicts(_) | Self::Dump { .. })
+                matches!(
+                    self,
+                    Self::Get { .. }
+                        | Self::List(_)
+                        | Self::ListConflicts(_)
+                        | Self::Compare(_)
+                        | Self::Dump { .. }
+                )
             }
         }
     }
@@ -203,6 +217,7 @@ impl Request {
             }
             Self::Register(request) => Some(&mut request.timeout_ms),
             Self::List(request) | Self::ListConflicts(request) => Some(&mut request.coverage.timeout_ms),
+            Self::Compare(request) => Some(&mut request.page.coverage.timeout_ms),
             _ => None,
         }
     }
@@ -250,7 +265,7 @@ pub enum Response {
     Salvage(Vec<u16>),
     /// The response to `List` and `ListConflicts`.
     List(ListResponse),
-    /// The response to `Changes`.
+    /// The response to `Changes`, and to `Poll` at cluster version 0.3.
     Changes(ChangesResponse),
     /// The response to `Zones`.
     Zones(ZoneInfo),
@@ -270,6 +285,10 @@ pub enum Response {
     Status(Box<ClusterStatus>),
     /// The response to `ChangeRing` and `ChangeReplication`.
     Plan(RebalancePlan),
+    /// The response to `Poll`.
+    Poll(PollResponse),
+    /// The response to `Compare`.
+    Compare(CompareResponse),
 }
 
 /// A dot, which identifies a version: the actor id of the replica that coordinated the write, and that

@@ -323,6 +323,12 @@ pub enum SafetyRule {
     /// Whether a removal puts data at risk is judged by the configuration under which the nodes reported.
     AssessRiskInReportedEpoch,
 
+    // Watches.
+    /// A watch's read of a key includes the versions of the replicas that reported the key.
+    WatchReadsLoggedVersions,
+    /// A watch resets unless some replica of each partition has stored it since the watch last caught up.
+    WatchNeedsOldReplica,
+
     // Starting and stopping a node.
     /// A node does not begin to issue HLC timestamps merely because a peer has responded to a time request.
     TimestampsAwaitAgreement,

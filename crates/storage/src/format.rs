@@ -15,6 +15,7 @@
 //!         | partition u16 | class u8 | bucket u32 | key ... |      a group's GC watermark: the first two fields only
 //! index   | bucket u32 | key ... |      see `store::time_index` for the entries under the reserved bucket id
 //! journal | bucket u32 | entry number u64, with all bits inverted |
+//!         | the reserved bucket id | bucket u32 | key ... |      see `store::change_log::archive`
 //! ```
 //!
 //! Every record is the same envelope around a postcard body:
@@ -256,6 +257,16 @@ pub(crate) fn change_log_key(bucket: BucketId, number: u64) -> Bytes {
 /// is malformed.
 pub(crate) fn parse_change_log_key(mut bytes: &[u8]) -> Option<(BucketId, u64)> {
     Some((BucketId(bytes.try_get_u32().ok()?), !bytes.try_get_u64().ok()?))
+}
+
+/// The raw key in `ColumnFamily::ChangeLog` of a key's archived change.
+pub(crate) fn archive_key(bucket: BucketId, key: &[u8]) -> Bytes {
+    index_key(BucketId::RESERVED, &index_key(bucket, key))
+}
+
+/// Returns a copy of the key in a result of [`archive_key`].
+pub(crate) fn parse_archive_key(raw_key: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(raw_key.get(2 * size_of::<BucketId>()..).unwrap_or_default())
 }
 
 /// The lowest key above all keys that begin with `prefix`; `None` if there is no such key.

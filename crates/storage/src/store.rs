@@ -44,7 +44,7 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-pub use change_log::{ChangeLogOffset, ChangeLogs};
+pub use change_log::{ArchiveScan, ArchivedChanges, ChangeLogOffset, ChangeLogs};
 use chinwag_merkle::{EntryHash, ReplicaGroup};
 pub use deleted_buckets::BucketPurge;
 pub use exchange::{ExchangeSnapshot, OfferResponse, StateExchange, StateExchangeError};

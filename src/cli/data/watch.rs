@@ -17,7 +17,7 @@ use crate::cli::signals::shutdown_signal;
 ///
 /// Each line contains a key and its values, separated by tabs; a deleted key has no values. For a set, the
 /// line lists the members. For a hash, the line lists the fields as FIELD=VALUE. With --json, each line is an
-/// object with the fields `reset`, `listing`, `entries` and `cursor`. Only JSON shows a delete that conflicts with
+/// object with the fields `reset`, `listing`, `caught_up`, `entries` and `cursor`. Only JSON shows a delete that conflicts with
 /// the values.
 ///
 /// The watch continues across node restarts and reports every key that changes. If a key is written several

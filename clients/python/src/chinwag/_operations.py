@@ -156,6 +156,11 @@ class Changes:
     entries: Sequence[Entry]
     cursor: str
     """The position from which to resume once these changes are applied."""
+    caught_up: bool
+    """Whether the watch has now reported every write that a listing at its level is guaranteed to find.
+
+    A node of release 0.3 cannot tell, so its first empty batch counts as caught up.
+    """
 
 
 @dataclass
@@ -704,7 +709,8 @@ def poll(
 ) -> Operation[Changes]:
     """Waits for one batch of changes, as `watch` does repeatedly.
 
-    Returns an empty batch if nothing changes within `wait` seconds, which is capped at 60.
+    Returns an empty batch if nothing changes within `wait` seconds, which is capped at 60. To catch up, poll
+    with `wait=0` until a batch is `caught_up`. A cursor of other keys raises `Refused`.
     """
     key = None if key is None else to_bytes(key, "key")
     prefix = None if prefix is None else to_bytes(prefix, "prefix")
@@ -733,6 +739,7 @@ def _poll_once(
         payload["listing"],
         [_parse_entry(item) for item in payload["entries"]],
         payload["cursor"],
+        payload.get("caught_up", not (payload["listing"] or payload["entries"])),
     )
 
 

@@ -55,7 +55,10 @@ impl Client {
         timeout: Duration,
     ) -> Result<Response, RequestError> {
         let is_write = matches!(request, Request::Put(_));
-        let is_read = matches!(request, Request::Get { .. } | Request::List(_) | Request::ListConflicts(_));
+        let is_read = matches!(
+            request,
+            Request::Get { .. } | Request::List(_) | Request::ListConflicts(_) | Request::Compare(_)
+        );
         let stays_in_zone = connections.must_stay_in_zone(request);
         let mut replicas = replicas.into_iter();
         let mut earlier_error = None;
@@ -79,7 +82,7 @@ impl Client {
                 }
             };
             let &NodeConnection { address, ref connection, ref caller, ref transfers, level } = &*node;
-            let request = request.for_level(level, address)?;
+            let request = &*request.for_level(level, address)?;
             let result = if request.is_transfer() {
                 Ok(transfers.request(request).await)
             } else {
@@ -173,7 +176,11 @@ fn lacks_coverage(request: &Request, response: &Result<Response, RequestError>) 
         Err(error) if error.code().is_unavailable() => {
             matches!(
                 request,
-                Request::List(_) | Request::ListConflicts(_) | Request::Changes(_) | Request::Access(_)
+                Request::List(_)
+                    | Request::ListConflicts(_)
+                    | Request::Poll(_)
+                    | Request::Compare(_)
+                    | Request::Access(_)
             )
         }
         Ok(_) | Err(_) => false,

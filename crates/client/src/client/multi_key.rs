@@ -5,7 +5,8 @@ use std::future::IntoFuture;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_protocol::listing::{Coverage, ListRequest, ListResponse, PAGE_KEYS_MAX};
+use chinwag_protocol::listing::{Coverage, ListRequest, ListResponse, MinimumTokens, PAGE_KEYS_MAX};
+use chinwag_protocol::session::{Guarantees, WireSessionToken};
 use chinwag_protocol::staleness::MaxStaleness;
 use chinwag_protocol::typed::{Ttl, TypedValue};
 use chinwag_protocol::wire::{Request, Response};
@@ -146,18 +147,21 @@ impl Client {
     pub(super) fn read_entries(
         &self,
         keys: Vec<Bytes>,
+        mut minimums: MinimumTokens,
         are_registers: bool,
     ) -> impl Stream<Item = Result<KeyEntry, RequestError>> + Send + Unpin {
-        let read = move |key: Bytes| async move {
+        let read = move |minimum: Option<Bytes>, key: Bytes| async move {
             let contents = if are_registers {
                 KeyContents::Register(self.read(key.clone()).await?)
             } else {
                 let get = self.get(key.clone()).strict(true).max_staleness(MaxStaleness::Off);
-                KeyContents::Versions(Box::new(get.await?))
+                let mut token = minimum
+                    .map(|sealed| WireSessionToken { guarantees: Guarantees::MONOTONIC_READS, sealed });
+                KeyContents::Versions(Box::new(get.in_session(token.as_mut()).await?))
             };
             Ok(KeyEntry { key, contents })
         };
-        stream::iter(keys).map(read).buffered(BATCH_CONCURRENCY)
+        stream::iter(keys).map(move |key| read(minimums.remove(&key), key)).buffered(BATCH_CONCURRENCY)
     }
 }
 
@@ -252,7 +256,7 @@ impl<'a> IntoFuture for List<'a> {
             let mut ttls =
                 BTreeMap::from_iter(keys.iter().filter_map(|it| it.ttl.map(|ttl| (it.key.clone(), ttl))));
             let mut keys = Vec::from_iter(keys.into_iter().map(|it| it.key));
-            let mut entries = client.read_entries(disputed, has_registers);
+            let mut entries = client.read_entries(disputed, MinimumTokens::new(), has_registers);
             while incomplete.is_none()
                 && let Some(entry) = entries.next().await
             {

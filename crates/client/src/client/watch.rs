@@ -1,26 +1,25 @@
 //! Watches. A watch lists its keys once, and then reads the keys that appear in the replicas' change logs.
 //! The log offsets are taken before the listing, and advance past an entry only after its key was read, so no
-//! change is missed.
+//! change is missed. The module `service::watches` of the node explains how a watch continues on new replicas.
+
+mod cursor;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-use std::str::FromStr;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use chinwag_protocol::listing::{
-    ChangeLogSegment, ChangesRequest, ChangesResponse, KeySelector, WireChangeLogOffset,
+    ChangeLogSegment, ChangesRequest, ChangesResponse, CompareRequest, CompareResponse, KeySelector,
+    ListRequest, MinimumTokens, PAGE_KEYS_MAX, PollRequest, PollResponse,
 };
 use chinwag_protocol::wire::{ErrorResponse, Request, Response};
 use futures_util::StreamExt;
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64;
 
+pub use self::cursor::{ChangeCursor, CursorError};
 use super::update::Backoff;
 use super::{Client, KeyEntry, RequestError, to_timeout_ms, unexpected_response};
-#[cfg(doc)]
 use crate::ErrorCode;
 
 /// A batch of changes takes no more keys once its keys and values reach this size.
@@ -28,8 +27,6 @@ const BATCH_BYTES: usize = 1 << 20;
 /// The longest wait that one request asks for. A node that accepts the request and never responds is noticed
 /// after this time plus the client's timeout.
 const REQUEST_WAIT_MAX: Duration = Duration::from_secs(10);
-/// The first byte of a cursor.
-const CURSOR_VERSION: u8 = 1;
 
 /// A watch of a key or a prefix, from [`Client::watch`]. It reports the current values, and then every
 /// change.
@@ -61,29 +58,16 @@ pub struct Watch {
     cursor: ChangeCursor,
 }
 
-/// The position of a [`Watch`]. It is valid on any node, for the same bucket and keys. Its text form is safe
-/// in URLs, headers and files.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ChangeCursor {
-    offsets: BTreeMap<u64, WireChangeLogOffset>,
-    /// The key after which the listing continues; `None` once the listing has ended.
-    listing: Option<Bytes>,
-}
-
-/// The error of parsing text that is not a watch cursor.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "malformed watch cursor: expected the exact text that a watch returned, or no cursor for a new watch"
-)]
-pub struct CursorError;
-
 /// A batch of changes that a [`Watch`] reports.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ChangeBatch {
     /// If true, discard all earlier state: every key that has a value is reported again. This happens at the
-    /// start of a watch, and when a replica's change log is gone or no longer reaches back to the cursor.
+    /// start of a watch, and whenever the watch may have missed the removal of a key.
     pub is_reset: bool,
+    /// True if the watch has now reported every write that a listing at its consistency level is guaranteed to find. Once
+    /// writes have stopped and the replicas agree, the consumer then has exactly the current values.
+    pub is_caught_up: bool,
     /// The keys and their current values.
     pub entries: Vec<KeyEntry>,
     /// The position from which to resume once these changes are applied.
@@ -122,11 +106,12 @@ impl Watch {
         Self { cursor, ..self }
     }
 
-    /// Waits for the next batch of changes, without a time limit. This method is cancel-safe.
+    /// Waits for the next batch of changes, without a time limit. A batch may be empty if it is the first to have
+    /// [caught up](ChangeBatch::is_caught_up), or a part of a listing. This method is cancel-safe.
     ///
     /// # Errors
-    /// - [`ErrorCode::Invalid`]: the bucket does not exist, the key or prefix is invalid, or the
-    ///   consistency level exceeds the replication factor.
+    /// - [`ErrorCode::Invalid`]: the bucket does not exist, the key or prefix is invalid, the cursor belongs to
+    ///   other keys, or the consistency level exceeds the replication factor.
     /// - Another [`RequestError`]: too few replicas responded for the duration of the client's timeout (5 s
     ///   by default). No change is lost: call this method again.
     pub async fn next(&mut self) -> Result<ChangeBatch, RequestError> {
@@ -134,20 +119,27 @@ impl Watch {
     }
 
     /// Waits for the next batch of changes, and returns an empty batch if there is none within `timeout`. The
-    /// cursor may have advanced even then. This method is cancel-safe.
+    /// cursor may have advanced even then. To catch up, poll with a timeout of zero until a batch
+    /// [says so](ChangeBatch::is_caught_up). This method is cancel-safe.
     ///
     /// # Errors
     /// The errors of [`next`](Self::next).
     pub async fn poll(&mut self, timeout: Duration) -> Result<ChangeBatch, RequestError> {
         let started_at = Instant::now();
+        let was_caught_up = self.cursor.is_caught_up;
         let mut backoff = None;
         loop {
             match self.fetch_changes(timeout.saturating_sub(started_at.elapsed())).await {
                 Ok(changes) => {
-                    let has_changes =
-                        changes.is_reset || !changes.entries.is_empty() || self.cursor.is_listing();
+                    let has_news = changes.is_reset
+                        || !changes.entries.is_empty()
+                        || self.cursor.is_listing()
+                        || changes.is_caught_up && !was_caught_up;
+                    // An empty batch looks like the end, so the watch takes additional time to catch up.
+                    let limit =
+                        if changes.is_caught_up { timeout } else { timeout.max(self.client.timeout / 2) };
                     (self.cursor, backoff) = (changes.cursor.clone(), None);
-                    if has_changes || started_at.elapsed() >= timeout {
+                    if has_news || started_at.elapsed() >= limit {
                         return Ok(changes);
                     }
                 }
@@ -159,71 +151,134 @@ impl Watch {
     }
 
     async fn fetch_changes(&self, timeout: Duration) -> Result<ChangeBatch, RequestError> {
+        let scope = Some(self.check_scope()?);
+        // The change logs are followed during a comparison too. Otherwise a long one would leave the cursor too far behind.
+        let PollResponse { changes, minimums, is_reset, is_complete, epoch } =
+            self.read_logs(timeout).await?;
+        let ChangesResponse { change_logs, has_registers } = changes;
+        // A cursor from cluster version 0.3 may have passed a value, or belong to other keys.
+        let is_reset = is_reset || epoch.is_some() != self.cursor.epoch.is_some();
+        let mut cursor = if is_reset {
+            ChangeCursor { scope, epoch, ..ChangeCursor::default() }
+        } else {
+            self.cursor.clone()
+        };
+        let excerpts = || change_logs.values().flatten();
+        let keys = match &self.keys {
+            KeySelector::One(key) if is_reset || excerpts().any(|it| it.entries.is_none()) => {
+                vec![key.clone()]
+            }
+            KeySelector::Prefix(_) if is_reset => Vec::new(),
+            KeySelector::One(_) | KeySelector::Prefix(_) => keys_oldest_first(&change_logs),
+        };
+        let mut entries = self.read_batch(&keys, minimums, has_registers).await?;
+        let is_behind = entries.len() < keys.len() || excerpts().any(|it| it.has_more);
+        let read_keys: BTreeSet<_> = entries.iter().map(|it| &it.key).collect();
+        if cursor.is_caught_up && keys.is_empty() {
+            cursor.avoided.clear();
+        }
+        cursor.advance(&change_logs, |key| read_keys.contains(key));
+        match &self.keys {
+            KeySelector::One(_) => cursor.unverified.clear(),
+            KeySelector::Prefix(_) if is_behind || cursor.unverified.is_empty() => {}
+            KeySelector::Prefix(prefix) => {
+                entries.extend(self.compare(prefix, &mut cursor, has_registers).await?)
+            }
+        }
+        let follows_all =
+            change_logs.iter().all(|(node, excerpt)| excerpt.is_none() || cursor.offsets.contains_key(node));
+        cursor.is_caught_up = is_complete && !is_behind && follows_all && cursor.unverified.is_empty();
+        if cursor.is_caught_up {
+            cursor.epoch = epoch.max(cursor.epoch);
+        }
+        Ok(ChangeBatch { is_reset, is_caught_up: cursor.is_caught_up, entries, cursor })
+    }
+
+    /// Returns the hash of the bucket and the keys. Fails if the cursor has another one.
+    fn check_scope(&self) -> Result<u64, ErrorResponse> {
+        let scope =
+            xxh3_64(&cursor::encode(&(self.client.bucket.as_deref().unwrap_or("default"), &self.keys)));
+        if self.cursor.scope.is_some_and(|other| other != scope) {
+            return Err(ErrorResponse::invalid(
+                "the cursor belongs to a watch of another key, prefix or bucket",
+            )
+            .with_hint("keep one cursor for each watch, or start without a cursor"));
+        }
+        Ok(scope)
+    }
+
+    async fn read_logs(&self, timeout: Duration) -> Result<PollResponse, RequestError> {
         let Self { client, keys, cursor } = self;
-        // The change logs are followed during a listing too. Otherwise a long listing would leave the cursor
-        // too far behind.
-        let wait_ms = if cursor.is_listing() { 0 } else { to_timeout_ms(timeout.min(REQUEST_WAIT_MAX)) };
-        let request = ChangesRequest {
+        let wait_ms = if cursor.is_caught_up { to_timeout_ms(timeout.min(REQUEST_WAIT_MAX)) } else { 0 };
+        let changes = ChangesRequest {
             coverage: client.coverage(),
             keys: keys.clone(),
             after: cursor.offsets.clone(),
             wait_ms,
         };
+        let request = PollRequest {
+            changes,
+            unverified: cursor.unverified.clone(),
+            avoided: cursor.avoided.clone(),
+            epoch: cursor.epoch.or(Some(0)),
+        };
         let timeout = Duration::from_millis(wait_ms.into()) + client.timeout;
-        let changed = match client.send(Request::Changes(request), timeout).await? {
-            Response::Changes(changed) => changed,
-            other => return Err(unexpected_response(other)),
-        };
-        let is_reset = changed.has_gap(&cursor.offsets);
-        let ChangesResponse { change_logs, has_registers } = changed;
-        let (keys_to_read, mut listing) = match (is_reset, keys) {
-            (true, KeySelector::Prefix(_)) => (Vec::new(), Some(Bytes::new())),
-            (true, KeySelector::One(key)) => (vec![key.clone()], None),
-            (false, _) => (keys_oldest_first(&change_logs), cursor.listing.clone()),
-        };
-        let mut entries = self.read_batch(keys_to_read, has_registers).await?;
-        let read_keys: BTreeSet<_> = entries.iter().map(|it| &it.key).collect();
-        let offsets = cursor.advanced_offsets(&change_logs, |key| is_reset || read_keys.contains(key));
-        let is_behind = change_logs.values().flatten().any(|it| it.has_more);
-        if let Some(after) = listing.take_if(|_| !is_behind)
-            && let KeySelector::Prefix(prefix) = keys
-        {
-            listing = self.list_page(prefix, after, &mut entries).await?;
+        match client.send(Request::Poll(request.into()), timeout).await? {
+            Response::Poll(polled) => Ok(polled),
+            Response::Changes(changes) => {
+                let is_reset = changes.has_gap(&cursor.offsets);
+                Ok(PollResponse {
+                    changes,
+                    minimums: MinimumTokens::new(),
+                    is_reset,
+                    is_complete: true,
+                    epoch: None,
+                })
+            }
+            other => Err(unexpected_response(other)),
         }
-        Ok(ChangeBatch { is_reset, entries, cursor: ChangeCursor { offsets, listing } })
     }
 
-    /// Appends the next page of keys that have a value to `reported`. Returns the key after which the listing
-    /// continues.
-    async fn list_page(
+    /// Reads the next keys of which the cursor's unverified nodes have unreported versions.
+    async fn compare(
         &self,
         prefix: &Bytes,
-        after: Bytes,
-        reported: &mut Vec<KeyEntry>,
-    ) -> Result<Option<Bytes>, RequestError> {
-        let listed = self.client.list(prefix.clone()).after(after).candidates().await?;
-        if let Some(reason) = listed.incomplete {
-            return Err(ErrorResponse::unavailable(reason).into());
-        }
-        let entries = self
-            .read_batch(listed.keys.iter().map(|it| it.key.clone()).collect(), listed.has_registers)
-            .await?;
-        let listing = if entries.len() < listed.keys.len() {
-            entries.last().map(|it| it.key.clone())
-        } else {
-            listed.next
+        cursor: &mut ChangeCursor,
+        are_registers: bool,
+    ) -> Result<Vec<KeyEntry>, RequestError> {
+        let page = ListRequest {
+            coverage: self.client.coverage(),
+            prefix: prefix.clone(),
+            after: cursor.compared.clone(),
+            limit: PAGE_KEYS_MAX,
         };
-        reported.extend(entries.into_iter().filter(KeyEntry::exists));
-        Ok(listing)
+        let request =
+            CompareRequest { page, offsets: cursor.offsets.clone(), unverified: cursor.unverified.clone() };
+        let CompareResponse { keys, minimums, next, failed } =
+            match self.client.send(Request::Compare(request.into()), self.client.timeout).await? {
+                Response::Compare(compared) => compared,
+                Response::List(listed) => listed.try_into()?,
+                other => return Err(unexpected_response(other)),
+            };
+        let mut entries = self.read_batch(&keys, minimums, are_registers).await?;
+        let next = if entries.len() < keys.len() { entries.last().map(|it| it.key.clone()) } else { next };
+        entries.retain(|entry| entry.exists() || !cursor.is_listing());
+        cursor.advance_comparison(next, &failed);
+        Ok(entries)
     }
 
     /// Reads as many of the leading keys as fit in a batch, and at least one.
-    async fn read_batch(&self, keys: Vec<Bytes>, are_registers: bool) -> Result<Vec<KeyEntry>, RequestError> {
-        let mut reads = self.client.read_entries(keys, are_registers);
+    async fn read_batch(
+        &self,
+        keys: &[Bytes],
+        minimums: MinimumTokens,
+        are_registers: bool,
+    ) -> Result<Vec<KeyEntry>, RequestError> {
+        let mut reads = self.client.read_entries(keys.to_vec(), minimums, are_registers);
         let mut entries = Vec::new();
         let mut bytes = 0;
         while bytes < BATCH_BYTES
-            && let Some(entry) = reads.next().await.transpose()?
+            && let Some(entry) = reads.next().await.transpose().map_err(without_session)?
         {
             bytes += entry.key.len() + entry.value_bytes();
             entries.push(entry);
@@ -235,10 +290,7 @@ impl Watch {
 /// Returns the distinct keys in the change logs. The logs are interleaved, so that all of them advance even
 /// if only the first keys are read.
 fn keys_oldest_first(change_logs: &BTreeMap<u64, Option<ChangeLogSegment>>) -> Vec<Bytes> {
-    let ranked = change_logs
-        .values()
-        .flatten()
-        .flat_map(|excerpt| excerpt.entries.iter().flatten().map(|(_, key)| key).enumerate());
+    let ranked = change_logs.values().flatten().flat_map(|excerpt| excerpt.keys().enumerate());
     let mut seen = BTreeSet::new();
     BTreeSet::from_iter(ranked)
         .into_iter()
@@ -247,55 +299,13 @@ fn keys_oldest_first(change_logs: &BTreeMap<u64, Option<ChangeLogSegment>>) -> V
         .collect()
 }
 
-impl ChangeCursor {
-    /// Returns true while the watch is still listing the existing keys after a
-    /// [reset](ChangeBatch::is_reset). Until that listing is complete, a key may exist although the watch has
-    /// not reported it.
-    pub fn is_listing(&self) -> bool {
-        self.listing.is_some()
+/// Converts the errors of a [minimum](MinimumTokens), because the application has no session, and the next poll has other
+/// minimums.
+fn without_session(error: RequestError) -> RequestError {
+    if matches!(error.code(), ErrorCode::DependencyNotMet | ErrorCode::DependencyLost) {
+        return ErrorResponse::unavailable("a replica that reported a change has stopped responding").into();
     }
-
-    /// Returns the offsets, each advanced up to the first log entry whose key was not read.
-    fn advanced_offsets(
-        &self,
-        change_logs: &BTreeMap<u64, Option<ChangeLogSegment>>,
-        is_read: impl Fn(&Bytes) -> bool,
-    ) -> BTreeMap<u64, WireChangeLogOffset> {
-        let advance = |excerpt: &ChangeLogSegment| {
-            let entries = excerpt.entries.as_deref().unwrap_or_default();
-            match entries.iter().position(|(_, key)| !is_read(key)) {
-                Some(unread) => entries[..unread].last().map(|(offset, _)| *offset),
-                None => Some(excerpt.end),
-            }
-        };
-        let offset = |(&replica, excerpt): (&u64, &Option<ChangeLogSegment>)| {
-            Some((
-                replica,
-                excerpt.as_ref().and_then(advance).or_else(|| self.offsets.get(&replica).copied())?,
-            ))
-        };
-        change_logs.iter().filter_map(offset).collect()
-    }
-}
-
-impl fmt::Display for ChangeCursor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(
-            &URL_SAFE_NO_PAD
-                .encode(postcard::to_stdvec(&(CURSOR_VERSION, self)).expect("plain values always serialize")),
-        )
-    }
-}
-
-impl FromStr for ChangeCursor {
-    type Err = CursorError;
-
-    fn from_str(text: &str) -> Result<Self, CursorError> {
-        match URL_SAFE_NO_PAD.decode(text.trim()).as_deref().map(postcard::take_from_bytes) {
-            Ok(Ok(((CURSOR_VERSION, cursor), []))) => Ok(cursor),
-            _ => Err(CursorError),
-        }
-    }
+    error
 }
 
 #[cfg(test)]
@@ -313,13 +323,22 @@ mod tests {
         };
         let change_logs =
             (0..).zip([excerpt(&["a", "c", "a"]), excerpt(&["b", "a"]), excerpt(&["a"]), None]).collect();
-        let cursor =
-            ChangeCursor { offsets: (0..5).map(|replica| (replica, (0, 0))).collect(), listing: None };
+        let mut cursor = ChangeCursor {
+            offsets: (0..4).map(|replica| (replica, (0, 0))).collect(),
+            epoch: Some(1),
+            ..ChangeCursor::default()
+        };
         assert_eq!(keys_oldest_first(&change_logs), ["a", "b", "c"]);
-        assert_eq!(
-            Vec::from_iter(cursor.advanced_offsets(&change_logs, |it| it == "a").values().map(|it| it.0)),
-            [1, 0, 9, 0]
-        );
+        cursor.advance(&change_logs, |it| it == "a");
+        assert_eq!(Vec::from_iter(cursor.offsets.values().map(|it| it.0)), [1, 0, 9, 0]);
         assert_eq!(cursor.to_string().parse(), Ok(cursor));
+    }
+
+    #[test]
+    fn cursor_of_release_0_3_keeps_its_text() {
+        for (text, is_listing) in [("AQAA", false), ("AQEHCAkA", false), ("AQEHCAkBAWs", true)] {
+            let cursor: ChangeCursor = text.parse().unwrap();
+            assert_eq!((&*cursor.to_string(), cursor.is_listing()), (text, is_listing));
+        }
     }
 }

@@ -69,7 +69,8 @@ impl ConnectionManager {
             Request::Get { options, local: false, .. } => options.consistency,
             Request::Put(put) => put.options.consistency,
             Request::List(list) | Request::ListConflicts(list) => list.coverage.consistency,
-            Request::Changes(changes) => changes.coverage.consistency,
+            Request::Poll(poll) => poll.changes.coverage.consistency,
+            Request::Compare(compare) => compare.page.coverage.consistency,
             _ => return false,
         };
         consistency.is_local() && (self.replicas.is_some() || self.zone.lock().is_in_use())

@@ -181,16 +181,20 @@ pub struct ChangesDocument {
     reset: bool,
     /// Whether the listing that follows the last reset has more keys to come.
     listing: bool,
+    /// Whether the watch has now reported every write that a listing at its consistency level is guaranteed to find.
+    /// To catch up, repeat the request with the new cursor until this field is true.
+    caught_up: bool,
     entries: Vec<KeyDocument>,
     /// The position from which to resume, on any node.
     pub cursor: String,
 }
 
 impl From<ChangeBatch> for ChangesDocument {
-    fn from(ChangeBatch { is_reset, entries, cursor, .. }: ChangeBatch) -> Self {
+    fn from(ChangeBatch { is_reset, is_caught_up, entries, cursor, .. }: ChangeBatch) -> Self {
         Self {
             reset: is_reset,
             listing: cursor.is_listing(),
+            caught_up: is_caught_up,
             entries: entries.into_iter().map(KeyDocument::from).collect(),
             cursor: cursor.to_string(),
         }

@@ -192,7 +192,10 @@ pub(crate) async fn put(call: ApiCall) -> HandlerResult {
 }
 
 pub(crate) async fn watch(call: ApiCall) -> HandlerResult {
-    let wait = call.query("wait")?.map_or(WAIT_DEFAULT, |DurationParameter(duration)| duration);
+    let wait = match call.query_bytes("wait").as_deref() {
+        Some(b"0" | b"0s" | b"0ms") => Duration::ZERO,
+        _ => call.query("wait")?.map_or(WAIT_DEFAULT, |DurationParameter(duration)| duration),
+    };
     let (client, _kind) = sessionless_client(&call).await?;
     let keys = match (call.query_bytes("key"), call.query_bytes("prefix")) {
         (Some(key), None) => KeySelector::One(key),

@@ -100,8 +100,8 @@ const WATCH: Route = Route {
         parameter(
             ParameterLocation::Query,
             "wait",
-            r#"{"type": "string", "pattern": "^[1-9][0-9]{0,4}m?s$", "default": "30s"}"#,
-            "How long to wait for a change before returning an empty result. The maximum is 60 seconds.",
+            r#"{"type": "string", "pattern": "^(0|(0|[1-9][0-9]{0,4})m?s)$", "default": "30s"}"#,
+            "How long to wait for a change before returning an empty result, or 0 to catch up. The maximum is 60 seconds.",
         ),
         CONSISTENCY,
         TIMEOUT,

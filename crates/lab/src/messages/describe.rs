@@ -110,7 +110,9 @@ fn peer_request(request: PeerRequest, names: &Names) -> (MessageTopic, String) {
             (Data, text)
         }
         PeerRequest::Scan { .. } => (Data, "list keys".to_owned()),
-        PeerRequest::ChangeLogGrew(_) => (Data, "watched keys have changed".to_owned()),
+        PeerRequest::ChangeLogGrew(_) | PeerRequest::WatchedKeysChanged(..) => {
+            (Data, "watched keys have changed".to_owned())
+        }
         PeerRequest::Membership(_) => (Gossip, "membership request over a stream".to_owned()),
         PeerRequest::CompareRoots { .. } => (AntiEntropy, "compare Merkle roots".to_owned()),
         PeerRequest::Vote { request, .. } => (

@@ -9,10 +9,11 @@ use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::{FrameReader, FrameSender};
+use chinwag_protocol::listing::KeySelector;
 use chinwag_protocol::staleness::StaleReads;
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::{BucketId, ReplicaClocks};
-use chinwag_topology::{Epoch, ReplicaGroup};
+use chinwag_topology::{ClusterVersion, Epoch, ReplicaGroup};
 use tokio::time::{Instant, timeout_at};
 
 use super::Peers;
@@ -198,15 +199,14 @@ impl Peers {
         }
     }
 
-    /// Notifies `reader` that the change log of `bucket` has grown since it was read. If the notification is
+    /// Notifies `reader` that some of its watched keys in `bucket` have changed. If the notification is
     /// lost, the reader finds the new entries later.
-    pub(crate) async fn notify_change_log_grew(&self, reader: NodeId, bucket: BucketId) {
-        timeout_at(
-            Instant::now() + PEER_TIMEOUT,
-            self.send_and_wait(reader, &PeerRequest::ChangeLogGrew(bucket)),
-        )
-        .await
-        .ok();
+    pub(crate) async fn notify_of_changes(&self, reader: NodeId, bucket: BucketId, keys: Vec<KeySelector>) {
+        let request = match self.view().configuration.version() {
+            ClusterVersion::V0_3 => PeerRequest::ChangeLogGrew(bucket),
+            ClusterVersion::V0_4 => PeerRequest::WatchedKeysChanged(bucket, keys),
+        };
+        timeout_at(Instant::now() + PEER_TIMEOUT, self.send_and_wait(reader, &request)).await.ok();
     }
 
     /// Fetches the state of a peer's Redis front end.

@@ -16,8 +16,8 @@ use chinwag_protocol::listing::{ChangeLogSegment, KeySelector, WireChangeLogOffs
 use chinwag_protocol::staleness::StaleReads;
 use chinwag_protocol::wire::{ErrorResponse, PutRequest, PutResponse};
 use chinwag_storage::{
-    Actor, BucketId, Dot, DotSet, ExpiredVersions, HlcTimestamp, IndexPage, KeyState, PartitionPage,
-    RegisterKey, RegisterPage, ReplicaClocks, StateDelta, StoreKey,
+    Actor, BucketId, Dependencies, Dot, DotSet, ExpiredVersions, HlcTimestamp, IndexPage, KeyState,
+    PartitionPage, RegisterKey, RegisterPage, ReplicaClocks, StateDelta, StoreKey,
 };
 use chinwag_topology::{
     AcceptorStatus, ClusterConfiguration, ConfigurationId, Epoch, EpochTag, NodeReport, QuorumRule,
@@ -121,6 +121,8 @@ pub enum PeerRequest {
     Origin { from: NodeId },
     /// Like `Links`, but without new probes. This request needs cluster version 0.4.
     LastMeasuredLinks,
+    /// Like `ChangeLogGrew`, with the watched keys that have changed. This request needs cluster version 0.4.
+    WatchedKeysChanged(BucketId, Vec<KeySelector>),
 }
 
 impl PeerRequest {
@@ -187,6 +189,32 @@ pub enum ScanRequest {
     Versions(Vec<StoreKey>),
     /// Lists the partitions in which the bucket may have records. This scan needs cluster version 0.4.
     Occupied,
+    /// Like `ChangeLog`, with [more information](LoggedChanges). This scan needs cluster version 0.4.
+    Changes { scan: ChangeLogScan, epoch: u64 },
+}
+
+/// The fields of [`ScanRequest::ChangeLog`].
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ChangeLogScan {
+    pub(crate) keys: KeySelector,
+    pub(crate) after: Option<WireChangeLogOffset>,
+    pub(crate) reader: NodeId,
+}
+
+impl From<ChangeLogScan> for ScanRequest {
+    fn from(ChangeLogScan { keys, after, reader }: ChangeLogScan) -> Self {
+        Self::ChangeLog { keys, after, reader }
+    }
+}
+
+/// The response to [`ScanRequest::Changes`].
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct LoggedChanges {
+    pub(crate) excerpt: ChangeLogSegment,
+    /// The replica's versions of the keys to read, by the form in which clients write those keys.
+    pub(crate) versions: BTreeMap<Bytes, Dependencies>,
+    /// The partitions, in order, that the replica has not stored ever since the request's epoch.
+    pub(crate) acquired: Vec<u16>,
 }
 
 impl ScanRequest {
@@ -212,6 +240,7 @@ pub enum ScanResponse {
     /// The states of the first requested keys, in order. If the keys are large, the list is shorter than the request.
     Versions(Vec<KeyState>),
     Occupied(Vec<u16>),
+    Changes(LoggedChanges),
 }
 
 /// A measure of how far a data directory has progressed in voting. Peers use it to detect a rollback.

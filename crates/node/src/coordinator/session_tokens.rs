@@ -113,6 +113,12 @@ impl SessionTokens {
         )
     }
 
+    /// Returns the token of a new session with monotonic reads, whose reads include `read_dependencies`.
+    pub(crate) fn for_monotonic_read(&self, read_dependencies: Dependencies) -> Bytes {
+        let state = SessionState { read_dependencies, ..SessionState::default() };
+        self.key.seal_session(&state, Guarantees::MONOTONIC_READS.into(), false)
+    }
+
     pub(super) fn abandoned(&self) -> Arc<MissingDependencies> {
         self.abandoned.lock().clone()
     }

@@ -129,6 +129,7 @@ async fn load(
         class: config.parameters.n.get(),
         hlc: Some(hlc.clone()),
         register_presence: registers::encoded_presence,
+        change_log_entries: config.limits.change_log_entries.max(1),
         cache_bytes: budget.key_cache,
         history_bytes: budget.merkle_history,
         ..StoreOptions::new(tree_key(secret), rng.random(), now_ms)

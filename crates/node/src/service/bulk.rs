@@ -171,7 +171,10 @@ impl NodeService {
                 ScanResponse::States(page) => states.push(&**page),
                 ScanResponse::SameStates { absent: on_replica } => absent.push(on_replica),
                 ScanResponse::Index(page) => registers.push(page),
-                ScanResponse::ChangeLog(_) | ScanResponse::Versions(_) | ScanResponse::Occupied(_) => {}
+                ScanResponse::ChangeLog(_)
+                | ScanResponse::Changes(_)
+                | ScanResponse::Versions(_)
+                | ScanResponse::Occupied(_) => {}
             }
         }
         let group = self.group_of(&result.bucket, partition);

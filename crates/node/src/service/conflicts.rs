@@ -66,7 +66,7 @@ impl NodeService {
     }
 
     /// Serves [`ScanRequest::Versions`].
-    pub(super) async fn scan_versions(&self, keys: &[StoreKey]) -> Result<ScanResponse, ReadError> {
+    pub(super) async fn scan_versions(&self, keys: &[StoreKey]) -> Result<Vec<KeyState>, ReadError> {
         let mut states = Vec::new();
         let mut bytes = 0;
         // `Err(None)` ends the scan at the limit.
@@ -77,7 +77,7 @@ impl NodeService {
             if bytes < READ_BYTES_MAX { Ok(()) } else { Err(None) }
         };
         match self.context.background.try_for_each(keys, read).await {
-            Ok(()) | Err(None) => Ok(ScanResponse::Versions(states)),
+            Ok(()) | Err(None) => Ok(states),
             Err(Some(error)) => Err(error),
         }
     }

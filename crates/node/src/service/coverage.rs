@@ -22,7 +22,7 @@ use super::NodeService;
 use crate::buckets::{Bucket, BucketKind, bucket_id};
 use crate::cluster::levels::in_zone;
 use crate::cluster::view::ClusterView;
-use crate::cluster::wire::{PeerResponse, ScanRequest, ScanResponse};
+use crate::cluster::wire::{ChangeLogScan, PeerResponse, ScanRequest, ScanResponse};
 use crate::cluster::{RESEND_PAUSE, RpcError};
 use crate::coordinator::deadline;
 use crate::replica::DurabilityError;
@@ -119,6 +119,14 @@ impl CoverageResult {
         self.without_quorum(only).next().is_none()
     }
 
+    /// Returns true if any two quorums of this query have a primary in common.
+    pub(super) fn needs_majorities(&self) -> bool {
+        placements(&self.view, &self.bucket).all(|(group, _)| {
+            let requirement = self.view.configuration.read_requirement(group, &self.rule);
+            requirement.quorums().iter().any(|quorum| 2 * quorum.needed > quorum.replicas.len())
+        })
+    }
+
     /// Returns an error message if too few primaries responded for some partition, or for the partition
     /// `only` if that is set.
     pub(super) fn shortfall(&self, only: Option<u16>) -> Option<String> {
@@ -149,7 +157,7 @@ impl CoverageResult {
     }
 }
 
-fn is_selected(group: ReplicaGroup, only: Option<u16>) -> bool {
+pub(super) fn is_selected(group: ReplicaGroup, only: Option<u16>) -> bool {
     only.is_none_or(|partition| partition == group.partition)
 }
 
@@ -305,6 +313,7 @@ impl NodeService {
             ScanRequest::Partition { partition, is_strict, .. } => (Some(partition), is_strict),
             ScanRequest::Index { .. }
             | ScanRequest::ChangeLog { .. }
+            | ScanRequest::Changes { .. }
             | ScanRequest::Versions(_)
             | ScanRequest::Occupied => (None, true),
         };
@@ -313,13 +322,14 @@ impl NodeService {
             ScanRequest::Index { prefix, after, limit } => {
                 ScanResponse::Index(self.scan_index(id, &prefix, &after, limit.min(PAGE_KEYS_MAX)).await?)
             }
-            ScanRequest::ChangeLog { keys, after, reader } => {
-                let reader = view.members.contains_key(&reader).then_some(reader);
-                let read = || self.watches.read(id, &keys, after, reader);
-                ScanResponse::ChangeLog(self.context.prefetcher.run(read).await?)
+            ScanRequest::ChangeLog { keys, after, reader } => ScanResponse::ChangeLog(
+                self.scan_change_log(view, id, &ChangeLogScan { keys, after, reader }).await?,
+            ),
+            ScanRequest::Changes { scan, epoch } => {
+                ScanResponse::Changes(self.scan_changes(view, bucket, &scan, epoch).await?)
             }
             ScanRequest::Occupied => ScanResponse::Occupied(self.occupied_partitions(view, bucket).await?),
-            ScanRequest::Versions(keys) => self.scan_versions(&keys).await?,
+            ScanRequest::Versions(keys) => ScanResponse::Versions(self.scan_versions(&keys).await?),
             ScanRequest::Partition { partition, after, known_hash, .. } => {
                 self.scan_partition(bucket, partition, after, known_hash).await?
             }
@@ -339,7 +349,7 @@ impl NodeService {
                 && !is_complete(*group)
         });
         let incomplete = incomplete.map(|(group, _)| group.partition).collect();
-        if matches!(scanned, ScanResponse::ChangeLog(_)) {
+        if matches!(scanned, ScanResponse::ChangeLog(_) | ScanResponse::Changes(_)) {
             // If a crash took back the returned offset, the watcher would have to start over.
             self.replica.until_durable(self.store.barrier()).await?;
         }

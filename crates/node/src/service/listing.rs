@@ -78,7 +78,7 @@ impl NodeService {
 ///
 /// A hash spreads neighbouring keys evenly over the partitions. A primary sends its share of the page and four standard
 /// deviations more. In the rare case that the primary has still more keys, the client gets a shorter page.
-fn replica_limits(
+pub(super) fn replica_limits(
     view: &ClusterView,
     bucket: Option<&str>,
     limit: usize,

@@ -198,7 +198,11 @@ impl NodeService {
                 })
             }
             PeerRequest::ChangeLogGrew(bucket) => self.spawn_handler(reply(), async move |node| {
-                node.watches.wake(bucket);
+                node.watches.wake_all(bucket);
+                PeerResponse::Stored
+            }),
+            PeerRequest::WatchedKeysChanged(bucket, keys) => self.spawn_handler(reply(), async move |node| {
+                node.watches.wake(bucket, keys);
                 PeerResponse::Stored
             }),
             PeerRequest::AbandonVersions { versions, epoch } => {

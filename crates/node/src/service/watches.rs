@@ -1,27 +1,37 @@
 //! Watches: tells clients which keys have changed. The coordinator reads the change logs of all primaries,
-//! and each primary sends one notification when its log grows, so no request between nodes has to wait. Nodes
+//! and each primary sends one notification when a watched key changes, so no request between nodes has to wait. Nodes
 //! need no state per client, because each request carries its offsets.
+//!
+//! An offset in a primary's log asserts that the watcher has read every version which the primary stored up to that
+//! entry. Three rules keep the assertion true:
+//!
+//! - A changed key is read with a session token for the versions of the primaries that logged it (`minimum`).
+//! - A primary that is new to a watch is *unverified*, and counts towards no quorum, until its keys have been compared with
+//!   those of the other primaries (`comparison`). After a reset, all primaries are new.
+//! - A removal may leave no trace but a log entry. Each partition therefore needs a verified primary that has stored the
+//!   partition ever since the watch last caught up. Otherwise the watch resets.
 
+mod comparison;
+mod minimum;
+mod primary;
 mod reader;
+mod subscriptions;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::task::Wake;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use chinwag_membership::NodeId;
-use chinwag_protocol::listing::{
-    ChangeLogSegment, ChangesRequest, ChangesResponse, KeySelector, WireChangeLogOffset,
-};
-use chinwag_protocol::wire::ErrorResponse;
-use chinwag_storage::{BucketId, ChangeLogs, ReadError, WriteError};
+use chinwag_protocol::listing::{KeySelector, PollRequest, PollResponse};
+use chinwag_protocol::wire::{ErrorResponse, Response};
+use chinwag_storage::{BucketId, ChangeLogs};
+use chinwag_topology::ClusterVersion;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use self::primary::LocalLogs;
 use self::reader::{ChangeLogReader, LateScans};
 use super::NodeService;
-use crate::buckets::bucket_id;
 
 /// The maximum number of watch requests that wait at one node.
 const WAITING_MAX: usize = 1024;
@@ -31,190 +41,96 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 /// can be lost.
 const RECHECK: Duration = Duration::from_secs(2);
 /// The delay between a notification and the next read, so that the replicas of one write are found together
-/// and reported once. It doubles while only unwatched keys change.
+/// and reported once. It doubles while the reads find no change.
 const LINGER: Duration = Duration::from_millis(10);
 const LINGER_MAX: Duration = Duration::from_millis(160);
-/// The maximum number of entries examined for one excerpt.
-const EXCERPT_ENTRIES_MAX: u64 = 1024;
-/// An excerpt ends once its keys reach this many bytes.
-const EXCERPT_BYTES: usize = 64 << 10;
-
-/// How often expired values are added to the change logs.
-const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
-/// An expiry is logged this many milliseconds late. The watcher then reads the key through a node whose clock
-/// may be behind.
-const EXPIRY_DELAY_MS: u64 = 1000;
 
 /// The watch state of a node, both as a coordinator and as a primary.
 #[derive(Debug)]
 pub(crate) struct WatchRegistry {
-    change_logs: Arc<ChangeLogs>,
-    grown: Arc<ChangeLogWaker>,
-    /// The nodes to notify, each once the bucket's change log grows beyond the given entry.
-    readers: Mutex<BTreeMap<(BucketId, NodeId), u64>>,
-    /// For each bucket, the notification that clients' requests wait for.
-    waiting: Mutex<BTreeMap<BucketId, Arc<Notify>>>,
+    local: LocalLogs,
+    /// The notifications that clients' requests wait for, by the stored form of their keys.
+    waiting: Mutex<BTreeMap<(BucketId, KeySelector), Weak<Notify>>>,
     wait_permits: Semaphore,
     late_scans: Mutex<LateScans>,
 }
 
-/// A waker that signals that some change log has grown.
-#[derive(Debug, Default)]
-struct ChangeLogWaker(Notify);
-
-impl Wake for ChangeLogWaker {
-    fn wake(self: Arc<Self>) {
-        self.0.notify_one();
-    }
-}
-
 impl WatchRegistry {
     pub(crate) fn new(change_logs: Arc<ChangeLogs>) -> Self {
-        let grown = Arc::<ChangeLogWaker>::default();
-        change_logs.on_change(grown.clone().into());
         Self {
-            change_logs,
-            grown,
-            readers: Mutex::default(),
+            local: LocalLogs::new(change_logs),
             waiting: Mutex::default(),
             wait_permits: Semaphore::new(WAITING_MAX),
             late_scans: Mutex::default(),
         }
     }
 
-    /// Returns the entries after the offset `after` in this node's change log, and registers `reader` to be
-    /// notified of further entries.
-    pub(super) fn read(
-        &self,
-        bucket: BucketId,
-        keys: &KeySelector,
-        after: Option<WireChangeLogOffset>,
-        reader: Option<NodeId>,
-    ) -> Result<ChangeLogSegment, ReadError> {
-        let read = after
-            .map(|offset| self.change_logs.after(bucket, offset, EXCERPT_ENTRIES_MAX))
-            .transpose()?
-            .flatten();
-        let Some((mut end, read)) = after.zip(read) else {
-            return Ok(ChangeLogSegment {
-                entries: None,
-                end: self.change_logs.end(bucket)?,
-                has_more: false,
-            });
-        };
-        let mut entries = Vec::new();
-        let mut bytes = 0;
-        for (offset, key) in read {
-            end = offset;
-            if keys.contains(&key) {
-                bytes += key.len();
-                entries.push((offset, key));
-            }
-            if bytes >= EXCERPT_BYTES {
-                break;
-            }
+    /// Handles a primary's notification that these watched keys have changed.
+    pub(super) fn wake(&self, bucket: BucketId, changed: Vec<KeySelector>) {
+        let waiting = self.waiting.lock();
+        changed
+            .into_iter()
+            .filter_map(|keys| waiting.get(&(bucket, keys))?.upgrade())
+            .for_each(|it| it.notify_waiters());
+    }
+
+    /// Handles a notification that names no keys, as at cluster version 0.3.
+    pub(super) fn wake_all(&self, bucket: BucketId) {
+        let all = self.waiting.lock().keys().map(|(_, keys)| keys.clone()).collect();
+        self.wake(bucket, all);
+    }
+
+    fn notification(&self, watched: (BucketId, KeySelector)) -> Arc<Notify> {
+        let mut waiting = self.waiting.lock();
+        if waiting.len() > 2 * WAITING_MAX {
+            waiting.retain(|_, notification| notification.strong_count() > 0);
         }
-        if let Some(reader) = reader {
-            self.readers.lock().entry((bucket, reader)).or_insert(end.0);
-        }
-        Ok(ChangeLogSegment {
-            entries: Some(entries),
-            end,
-            has_more: self.change_logs.head(bucket) > Some(end.0),
-        })
+        let notification = waiting.get(&watched).and_then(Weak::upgrade).unwrap_or_default();
+        waiting.insert(watched, Arc::downgrade(&notification));
+        notification
     }
 
-    /// Handles a notification that a primary's change log of `bucket` has grown.
-    pub(super) fn wake(&self, bucket: BucketId) {
-        self.waiting.lock().get(&bucket).inspect(|it| it.notify_waiters());
-    }
-}
-
-impl NodeService {
-    /// Notifies registered readers when change logs grow, until the node stops.
-    pub(crate) async fn notify_readers(self: Arc<Self>) {
-        let WatchRegistry { change_logs, grown, readers, .. } = &self.watches;
-        while self.context.run_until_cancelled(grown.0.notified()).await.is_some() {
-            let due: Vec<_> = readers
-                .lock()
-                .extract_if(.., |(bucket, _), read| change_logs.head(*bucket) > Some(*read))
-                .collect();
-            for ((bucket, reader), _) in due {
-                if reader == self.peers.me {
-                    self.watches.wake(bucket);
-                } else {
-                    let peers = self.peers.clone();
-                    self.context
-                        .tasks
-                        .spawn(async move { peers.notify_change_log_grew(reader, bucket).await });
-                }
-            }
-        }
-    }
-
-    /// Adds expired values to the change logs, until the node stops.
-    pub(crate) async fn record_expiries(self: Arc<Self>) {
-        let recording = async {
-            loop {
-                match self.record_some_expiries().await {
-                    Ok(true) => tokio::task::yield_now().await,
-                    Ok(false) => sleep(EXPIRY_INTERVAL).await,
-                    Err(error) => {
-                        tracing::debug!(%error, "cannot add expired values to the change log; retrying");
-                        sleep(EXPIRY_INTERVAL).await;
-                    }
-                }
-            }
-        };
-        self.context.run_until_cancelled(recording).await;
-    }
-
-    /// Returns true if there is more to do at once.
-    async fn record_some_expiries(&self) -> Result<bool, WriteError> {
-        let mut has_more =
-            self.store.record_expiries(self.context.cluster_time.now_ms().saturating_sub(EXPIRY_DELAY_MS))?;
-        for bucket in
-            self.peers.view().configuration.buckets().iter().filter(|bucket| !bucket.kind.has_registers())
-        {
-            has_more |= self
-                .context
-                .prefetcher
-                .run(|| self.store.schedule_stored_expiries(bucket_id(bucket)))
-                .await?;
-        }
-        Ok(has_more)
-    }
-
-    /// Serves a watch request. Responds once there are changes, the client's wait time is over, or the node
-    /// shuts down.
-    pub(super) async fn changes(
-        self: &Arc<Self>,
-        request: ChangesRequest,
-    ) -> Result<ChangesResponse, ErrorResponse> {
-        let _permit = self.watches.wait_permits.try_acquire().map_err(|_full| {
+    fn permit(&self) -> Result<SemaphorePermit<'_>, ErrorResponse> {
+        self.wait_permits.try_acquire().map_err(|_full| {
             ErrorResponse::overloaded(format!(
                 "this node has reached its limit of {WAITING_MAX} waiting watches"
             ))
             .with_hint("connect to another node")
-        })?;
-        let deadline = Instant::now() + WAIT_MAX.min(Duration::from_millis(request.wait_ms.into()));
-        let bucket = bucket_id(self.peers.view().buckets()?.bucket(request.coverage.bucket.as_deref())?);
-        let waiting = self.watches.waiting.lock().entry(bucket).or_default().clone();
-        let mut reader = ChangeLogReader::new(self, bucket, request)?;
+        })
+    }
+}
+
+impl NodeService {
+    /// Serves a watch request. At cluster version 0.3, every watch follows that release's rules, because its cursor may
+    /// next reach an old gateway.
+    pub(super) async fn serve_watch(
+        self: &Arc<Self>,
+        request: PollRequest,
+    ) -> Result<Response, ErrorResponse> {
+        if request.epoch.is_none() || self.peers.view().configuration.version() < ClusterVersion::V0_4 {
+            return Ok(Response::Changes(self.poll_watch(request.changes.into()).await?.changes));
+        }
+        self.poll_watch(request).await.map(Response::Poll)
+    }
+
+    /// Responds once there are changes, the client's wait time is over, or the node
+    /// shuts down.
+    async fn poll_watch(self: &Arc<Self>, request: PollRequest) -> Result<PollResponse, ErrorResponse> {
+        let _permit = self.watches.permit()?;
+        let deadline = Instant::now() + WAIT_MAX.min(Duration::from_millis(request.changes.wait_ms.into()));
+        let mut reader = ChangeLogReader::new(self, request)?;
+        let waiting = self.watches.notification(reader.watched());
         let mut linger = LINGER;
         loop {
             // Register before reading, so that no later notification is missed.
-            let notified = waiting.notified();
-            let changed = reader.read().await?;
-            let has_changes = changed
-                .change_logs
-                .values()
-                .flatten()
-                .any(|it| it.has_more || it.entries.as_ref().is_some_and(|it| !it.is_empty()));
-            if has_changes || changed.has_gap(reader.offsets()) || Instant::now() >= deadline {
-                return Ok(changed);
+            let mut notified = std::pin::pin!(waiting.notified());
+            let is_last = Instant::now() >= deadline;
+            let polled = reader.read(is_last.then_some(notified.as_mut())).await?;
+            let is_over = is_last || polled.is_complete && Instant::now() >= deadline;
+            if is_over || polled.changes.change_logs.values().flatten().any(|excerpt| !excerpt.is_idle()) {
+                return Ok(polled);
             }
-            reader.advance(&changed);
+            reader.advance(&polled);
             let notified = async {
                 tokio::select! {
                     biased;
@@ -233,7 +149,7 @@ impl NodeService {
                     linger = LINGER_MAX.min(2 * linger);
                 }
                 Some(Err(_elapsed)) => linger = LINGER,
-                None => return Ok(changed),
+                None => return Ok(polled),
             }
         }
     }

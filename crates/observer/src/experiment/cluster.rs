@@ -388,6 +388,8 @@ impl Cluster {
             ..self.plan.shape.config(name, listen)
         };
         config.parameters.partitions = self.plan.partitions.unwrap_or(config.parameters.partitions);
+        config.limits.change_log_entries =
+            self.plan.change_log_entries.unwrap_or(config.limits.change_log_entries);
         config.placement.zone = config.initial_zones.get(name).cloned();
         config.initial_members.retain(|(member, _)| !self.plan.added_later.contains(member.as_str()));
         if self.joining.contains(name.as_str()) {

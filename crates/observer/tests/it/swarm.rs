@@ -72,7 +72,7 @@ fn a_write_that_waited_in_a_paused_node_is_found() {
 #[cfg(feature = "long")]
 #[test]
 fn a_late_put_that_replaces_a_delete_is_found() {
-    assert_found_without(SafetyRule::StallRuleCoversSiblings, 16);
+    assert_found_without(SafetyRule::StallRuleCoversSiblings, 83);
 }
 
 #[cfg(feature = "long")]
@@ -108,7 +108,7 @@ fn a_rejection_for_invisible_siblings_is_found() {
 #[cfg(feature = "long")]
 #[test]
 fn an_attempt_that_survives_its_replacement_is_found() {
-    assert_found_without(SafetyRule::ContextCoversAllAttempts, 88);
+    assert_found_without(SafetyRule::ContextCoversAllAttempts, 95);
 }
 
 #[cfg(feature = "long")]
@@ -121,4 +121,10 @@ fn a_fixed_deadline_on_a_transfer_is_found() {
 #[test]
 fn a_stop_beside_a_broken_link_is_found() {
     assert_found_without(SafetyRule::StopNeedsWorkingLinks, 8);
+}
+
+#[cfg(feature = "long")]
+#[test]
+fn a_new_key_that_a_watch_reports_as_deleted_is_found() {
+    assert_found_without(SafetyRule::WatchReadsLoggedVersions, 47);
 }

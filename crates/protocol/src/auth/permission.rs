@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use super::is_valid_name;
 use crate::bulk::{BulkRequest, ExportRequest};
-use crate::listing::KeySelector;
 use crate::register::RegisterOperation;
 use crate::wire::Request;
 
@@ -119,8 +118,13 @@ impl Request {
                 ("list", Permission::keys(Read, &list.coverage.bucket, &list.prefix))
             }
             Self::Changes(changes) => {
-                let (KeySelector::One(prefix) | KeySelector::Prefix(prefix)) = &changes.keys;
-                ("watch", Permission::keys(Read, &changes.coverage.bucket, prefix))
+                ("watch", Permission::keys(Read, &changes.coverage.bucket, changes.keys.bytes()))
+            }
+            Self::Poll(poll) => {
+                ("watch", Permission::keys(Read, &poll.changes.coverage.bucket, poll.changes.keys.bytes()))
+            }
+            Self::Compare(compare) => {
+                ("watch", Permission::keys(Read, &compare.page.coverage.bucket, &compare.page.prefix))
             }
             Self::Members => ("members", Authenticated),
             Self::Ring { .. } => ("ring", Authenticated),

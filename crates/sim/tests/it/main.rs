@@ -17,3 +17,4 @@ mod slow_disks;
 mod support;
 mod testing;
 mod upgrades;
+mod watches;

@@ -2,7 +2,11 @@
 //! on this node, in order.
 //!
 //! An entry is committed in the same batch as its change. A reader can resume at an offset only if the log
-//! has every entry since.
+//! has every entry since, or if its [archive] has the last of those entries for each key.
+
+mod archive;
+
+pub use archive::{ArchiveScan, ArchivedChanges};
 
 use super::Store;
 use crate::engine::{AdmissionError, ColumnFamily, Commit, Engine, ReadError, WriteBatch};
@@ -14,9 +18,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 
-/// The number of entries that each change log keeps.
-pub(super) const RETAINED_ENTRIES: u64 = if cfg!(test) { 16 } else { 100_000 };
-
 /// The position of a change log entry: its number and its **term**, which is generated at each start. A data
 /// directory that lost its last writes, or is an older copy, reuses numbers, but in another term. As in
 /// Raft's log, equal offsets therefore imply equal histories.
@@ -27,6 +28,8 @@ pub type ChangeLogOffset = (u64, u64);
 pub struct ChangeLogs {
     engine: Arc<dyn Engine>,
     term: u64,
+    /// The number of entries that each change log keeps.
+    capacity: u64,
     /// The number of the newest entry of each bucket's change log.
     heads: Mutex<BTreeMap<BucketId, u64>>,
     waker: OnceLock<Waker>,
@@ -42,17 +45,19 @@ impl Store {
 
 impl ChangeLogs {
     /// Finds the stored change logs by seeking from each bucket to the next.
-    pub(super) fn open(engine: Arc<dyn Engine>, term: u64) -> Result<Self, ReadError> {
+    pub(super) fn open(engine: Arc<dyn Engine>, term: u64, capacity: u64) -> Result<Self, ReadError> {
         let mut heads = BTreeMap::new();
         let mut from = Bytes::new();
-        while let Some((raw_key, _)) = engine.scan(ColumnFamily::ChangeLog, &from, None, 1)?.pop() {
+        let archives = format::index_key(BucketId::RESERVED, b"");
+        while let Some((raw_key, _)) = engine.scan(ColumnFamily::ChangeLog, &from, Some(&archives), 1)?.pop()
+        {
             let head = format::parse_change_log_key(&raw_key);
             from = format::successor(
                 &head.map(|(bucket, _)| format::change_log_key(bucket, 0)).unwrap_or_default().max(raw_key),
             );
             heads.extend(head);
         }
-        Ok(Self { engine, term, heads: Mutex::new(heads), waker: OnceLock::new() })
+        Ok(Self { engine, term, capacity, heads: Mutex::new(heads), waker: OnceLock::new() })
     }
 
     /// Registers the waker that is woken whenever a change log grows. Only the first call has an effect.
@@ -79,6 +84,7 @@ impl ChangeLogs {
         }
         self.engine.admit()?;
         let mut batch = WriteBatch::default();
+        archive::invalidate(&mut batch, bucket);
         let offset = self.append(&mut batch, bucket, heads.entry(bucket).or_default(), &[]);
         drop(self.engine.commit(batch));
         Ok(offset)
@@ -107,12 +113,13 @@ impl ChangeLogs {
 
     /// Skips one number in each change log, so that no reader continues across changes that may have been
     /// lost.
-    pub(super) fn record_gap(&self) {
+    pub fn record_gap(&self) {
         let mut heads = self.heads.lock();
         let mut batch = WriteBatch::default();
         for (&bucket, head) in heads.iter_mut() {
             *head = head.wrapping_add(1);
             self.append(&mut batch, bucket, head, &[]);
+            archive::invalidate(&mut batch, bucket);
         }
         drop(self.engine.commit(batch));
         self.waker.get().inspect(|waker| waker.wake_by_ref());
@@ -147,7 +154,7 @@ impl ChangeLogs {
         let term = self.term ^ u64::from(bucket.0);
         let record = format::encode_record(ColumnFamily::ChangeLog, &raw_key, &(term, key));
         batch.put(ColumnFamily::ChangeLog, raw_key, record);
-        if let Some(oldest) = head.checked_sub(RETAINED_ENTRIES) {
+        if let Some(oldest) = head.checked_sub(self.capacity) {
             batch.remove(ColumnFamily::ChangeLog, format::change_log_key(bucket, oldest));
         }
         (*head, term)
@@ -160,18 +167,23 @@ impl ChangeLogs {
         first: u64,
         last: u64,
     ) -> Result<Option<Vec<(ChangeLogOffset, Bytes)>>, ReadError> {
+        let entries = self.intact_entries(bucket, first, last)?;
+        Ok(entries.iter().map(|((number, _), _)| *number).eq(first..=last).then_some(entries))
+    }
+
+    fn intact_entries(
+        &self,
+        bucket: BucketId,
+        first: u64,
+        last: u64,
+    ) -> Result<Vec<(ChangeLogOffset, Bytes)>, ReadError> {
         let from = format::change_log_key(bucket, last);
         let to = format::successor(&format::change_log_key(bucket, first));
-        let mut records = self.engine.scan(ColumnFamily::ChangeLog, &from, Some(&to), usize::MAX)?;
-        let entry = |number| {
-            let (term, key) = format::decode_record(
-                ColumnFamily::ChangeLog,
-                &format::change_log_key(bucket, number),
-                &records.pop()?.1,
-            )
-            .ok()?;
-            Some(((number, term), key))
+        let records = self.engine.scan(ColumnFamily::ChangeLog, &from, Some(&to), usize::MAX)?;
+        let entry = |(raw_key, record): &(Bytes, Bytes)| {
+            let (term, key) = format::decode_record(ColumnFamily::ChangeLog, raw_key, record).ok()?;
+            Some(((format::parse_change_log_key(raw_key)?.1, term), key))
         };
-        Ok((first..=last).map(entry).collect())
+        Ok(records.iter().rev().filter_map(entry).collect())
     }
 }

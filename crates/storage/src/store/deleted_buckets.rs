@@ -50,6 +50,7 @@ impl Store {
                 format::after_position(bucket, u128::MAX),
             ),
             with_prefix(ColumnFamily::Index, format::index_key(bucket, b"")),
+            with_prefix(ColumnFamily::ChangeLog, format::archive_key(bucket, b"")),
             with_prefix(ColumnFamily::ChangeLog, format::index_key(bucket, b"")),
         ];
         let inner = self.lock();

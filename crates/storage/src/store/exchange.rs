@@ -202,6 +202,9 @@ impl StateExchange {
     pub fn check_only_sends(&mut self, store: &Store) -> bool {
         without_rule!(FullReplicaOnlySends, return false);
         self.only_sends |= self.is_departing && matches!(store.admit(), Err(AdmissionError::NoSpace { .. }));
+        if self.only_sends {
+            store.lock().outdated_groups.insert(self.group);
+        }
         self.only_sends
     }
 

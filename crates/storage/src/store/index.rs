@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::replica::StoreState;
+use super::replica::{LoadedState, StoreState};
 use super::scan::{PAGE, read_state};
 use super::{RegisterAbsence, RegisterPresence, Store, StoreOpenError, WriteError, metadata};
 use crate::engine::{ColumnFamily, Commit, ReadError, ScanLimit, WriteBatch};
@@ -217,9 +217,10 @@ impl StoreState {
         &self,
         mut batch: WriteBatch,
         key: &StoreKey,
-        before: Option<&KeyState>,
+        old: &LoadedState,
         after: Option<&KeyState>,
     ) -> Commit {
+        let before = old.state.as_deref();
         let [was, is] = [before, after].map(|state| entry(self.forest.layout(), key, state?));
         // A key that seems new may be replacing a corrupt record, whose index entry still exists.
         if before.is_none() || was != is {
@@ -228,7 +229,7 @@ impl StoreState {
         let is_change = match after {
             Some(after) => before.is_none_or(|before| before.siblings() != after.siblings()),
             // Purging a tombstone is not a change that watchers see.
-            None => was.is_some(),
+            None => was.is_some() && !old.is_handed_off,
         };
         self.change_logs.commit(batch, is_change.then_some((key.bucket, &key.key[..])))
     }

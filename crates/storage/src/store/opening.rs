@@ -67,6 +67,8 @@ pub struct StoreOptions {
     /// Tells from the encoded record of a register whether the register holds a value, and when it expires.
     /// The store needs that to rebuild its index. Default: every register holds a value that does not expire.
     pub register_presence: fn(&[u8]) -> RegisterPresence,
+    /// The number of entries that each change log keeps. Default: 100,000.
+    pub change_log_entries: u64,
 }
 
 impl StoreOptions {
@@ -86,6 +88,7 @@ impl StoreOptions {
             hint_bytes_max: 256 << 20,
             hlc: None,
             register_presence: |_| RegisterPresence::Present(None),
+            change_log_entries: 100_000,
         }
     }
 }
@@ -184,7 +187,7 @@ fn open_with(
     let directory = stored.as_ref().map_or_else(|| rng.next_u64(), |stored| stored.directory);
     let term = SipHasher24::new_with_keys(options.seed, generation).hash(b"term");
     let mut inner = StoreState {
-        change_logs: Arc::new(ChangeLogs::open(engine.clone(), term)?),
+        change_logs: Arc::new(ChangeLogs::open(engine.clone(), term, options.change_log_entries)?),
         engine: Arc::clone(engine),
         identity: StoreIdentity { directory, generation, actor: Actor(0) },
         lineage: ActorLineage::default(),
@@ -193,6 +196,8 @@ fn open_with(
         unsaved: GroupMap::new(),
         loss_counts: BTreeMap::new(),
         synced_epochs: GroupMap::new(),
+        held_since: BTreeMap::new(),
+        outdated_groups: BTreeSet::new(),
         forest: MerkleForest::new(layout, options.tree_key.clone(), options.history_bytes),
         recent_dots: GroupMap::new(),
         leaves: LeafMaintenance::default(),

@@ -17,6 +17,8 @@ use chinwag_safety::without_rule;
 
 /// The name of the metadata record that lists the synced replica groups.
 const SYNCED_EPOCHS: &str = "own/filled";
+/// The name of the metadata record for [`Store::held_since`].
+const HELD_SINCE: &str = "own/held-since";
 
 impl Store {
     /// The epoch for which the local replica of a group was last fully synced. `None` if it never was, or has
@@ -24,6 +26,13 @@ impl Store {
     #[must_use]
     pub fn synced_epoch(&self, group: ReplicaGroup) -> Option<u64> {
         self.lock().synced_epochs.get(group).copied()
+    }
+
+    /// The epoch for which a group was first fully synced since it was last dropped. From then on, the change logs have had
+    /// all changes of the group.
+    #[must_use]
+    pub fn held_since(&self, group: ReplicaGroup) -> Option<u64> {
+        self.lock().held_since.get(&group).copied()
     }
 
     /// The number of times that a replica group has lost records since the store was opened. A loss
@@ -89,7 +98,9 @@ impl Store {
         })?;
         let mut commit = self.engine.commit(inner.withdraw_group(group));
         for ((key, state), entry_hash) in page.states.iter().zip(entry_hashes) {
-            let old = LoadedState::stored(state.clone(), entry_hash);
+            // A watcher may have read an outdated value here, and must then read the key again.
+            let is_handed_off = !inner.outdated_groups.contains(&group);
+            let old = LoadedState { is_handed_off, ..LoadedState::stored(state.clone(), entry_hash) };
             // A write may rescan its Merkle leaf, which adds dots to the replica clock again.
             let batch = inner.withdraw_group(group);
             (commit, _) = inner.write(key, &old, None, batch);
@@ -150,7 +161,9 @@ impl StoreState {
     /// Loads the synced epochs from the metadata.
     pub(super) fn load_synced_epochs(&mut self) -> Result<(), ReadError> {
         let stored: Option<Vec<_>> = self.decoded_metadata(SYNCED_EPOCHS)?;
+        self.held_since = self.decoded_metadata(HELD_SINCE)?.unwrap_or_default();
         for (group, epoch) in stored.unwrap_or_default() {
+            self.held_since.entry(group).or_insert(epoch);
             self.synced_epochs.insert(group, epoch);
         }
         Ok(())
@@ -160,7 +173,10 @@ impl StoreState {
         let mut is_changed = false;
         for &(group, epoch) in epochs {
             let before = match epoch {
-                Some(epoch) => self.synced_epochs.insert(group, epoch),
+                Some(epoch) => {
+                    self.held_since.entry(group).or_insert(epoch);
+                    self.synced_epochs.insert(group, epoch)
+                }
                 None => self.synced_epochs.remove(group),
             };
             is_changed |= before != epoch;
@@ -168,6 +184,7 @@ impl StoreState {
         if is_changed {
             let mut batch = WriteBatch::default();
             metadata::put_encoded(&mut batch, SYNCED_EPOCHS, &Vec::from_iter(self.synced_epochs.iter()));
+            metadata::put_encoded(&mut batch, HELD_SINCE, &self.held_since);
             // Peers act on a synced epoch, so it needs a sync. A withdrawal only has to reach the disk before
             // the writes that follow it.
             let claims = epochs.iter().any(|(_, epoch)| epoch.is_some());
@@ -191,6 +208,9 @@ impl StoreState {
         self.reset_clock(group);
         let mut batch = WriteBatch::default();
         self.put_clock(&mut batch, group, []);
+        if self.held_since.remove(&group).is_some() {
+            metadata::put_encoded(&mut batch, HELD_SINCE, &self.held_since);
+        }
         batch
     }
 

@@ -79,6 +79,10 @@ pub(super) struct StoreState {
     pub(super) loss_counts: BTreeMap<ReplicaGroup, u64>,
     /// The epoch for which each fully synced group was synced.
     pub(super) synced_epochs: GroupMap<u64>,
+    /// See [`Store::held_since`](super::Store::held_since).
+    pub(super) held_since: BTreeMap<ReplicaGroup, u64>,
+    /// The groups for which this store has discarded a peer's states, because its disk was full.
+    pub(super) outdated_groups: BTreeSet<ReplicaGroup>,
     pub(super) forest: MerkleForest,
     /// The dots that each replica clock gained recently, with the time from which their versions count in
     /// comparisons.
@@ -126,11 +130,13 @@ pub(super) struct LoadedState {
     pub(super) entry_hash: Option<EntryHash>,
     /// True if the key is not cached, and the write must not cache it because no client has asked for it.
     pub(super) bypasses_cache: bool,
+    /// True if the record is removed because other nodes now store it, which is no change for watchers.
+    pub(super) is_handed_off: bool,
 }
 
 impl LoadedState {
     pub(super) const fn stored(state: Arc<KeyState>, entry_hash: EntryHash) -> Self {
-        Self { state: Some(state), entry_hash: Some(entry_hash), bypasses_cache: false }
+        Self { state: Some(state), entry_hash: Some(entry_hash), bypasses_cache: false, is_handed_off: false }
     }
 }
 
@@ -654,7 +660,7 @@ impl StoreState {
             self.time_index.forget_corrupt(&mut batch, self.group_of(key), key);
         }
         self.time_index.update(&mut batch, self.group_of(key), key, old.state.as_deref(), state);
-        let commit = self.commit_indexed(batch, key, old.state.as_deref(), state);
+        let commit = self.commit_indexed(batch, key, old, state);
 
         if self.change_logs.head(key.bucket).is_some() {
             self.expiries.update(key, old.state.as_deref(), state);

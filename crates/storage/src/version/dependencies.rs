@@ -156,6 +156,15 @@ impl Dependencies {
 }
 
 impl KeyState {
+    /// Returns the dependencies of a read that must include this state of a key in `group`. See [`Dependencies::add`] for
+    /// `max_plausible`.
+    #[must_use]
+    pub fn as_dependencies(&self, group: ReplicaGroup, max_plausible: Option<HlcTimestamp>) -> Dependencies {
+        let mut dependencies = Dependencies::default();
+        self.siblings.iter().for_each(|sibling| dependencies.add(group, sibling, 0, max_plausible));
+        dependencies
+    }
+
     /// The union of the dependencies of all siblings; `None` if no sibling has any.
     #[must_use]
     pub fn dependencies(&self) -> Option<Dependencies> {

@@ -52,6 +52,10 @@ pub(crate) fn persist_configuration(
     if after.parameters() != before.parameters() {
         drop(store.put_metadata(metadata::CLUSTER_PARAMETERS, &metadata::encode(after.parameters()))?);
     }
+    if before.current_members().any(|member| !after.is_current_member(member)) {
+        // The former member may have taken away the only record of a removal, or a value that a watcher has read.
+        store.change_logs().record_gap();
+    }
     store.keep_repeated_attempts(after.version() < ClusterVersion::V0_4);
     // A replica group that had no registers had no votes to lose.
     store.registers().mark_repaired(|group| !before.has_registers(group));

@@ -11,7 +11,7 @@ use std::task::Poll;
 
 use chinwag_membership::NodeId;
 use chinwag_protocol::listing::{
-    ChangeLogSegment, ChangesRequest, ChangesResponse, KeySelector, WireChangeLogOffset,
+    ChangeLogSegment, ChangesResponse, KeySelector, PollRequest, PollResponse, WireChangeLogOffset,
 };
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::BucketId;
@@ -20,11 +20,13 @@ use futures_util::future::{MaybeDone, maybe_done};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
+use super::minimum::ReportedVersions;
 use super::{LINGER, NodeService};
+use crate::buckets::bucket_id;
 use crate::cluster::view::ClusterView;
-use crate::cluster::wire::{ScanRequest, ScanResponse};
+use crate::cluster::wire::{ChangeLogScan, ScanRequest, ScanResponse};
 use crate::coordinator::deadline;
-use crate::service::coverage::{CoverageResult, ScanError, ScanResult};
+use crate::service::coverage::{CoverageResult, ScanError, ScanResult, is_selected, placements};
 
 /// A node keeps one scan between requests for this much of its memory for replication. Each scan holds at most one excerpt
 /// of about this size. A watch whose scan is evicted reads that excerpt again.
@@ -45,10 +47,16 @@ pub(super) struct PendingScan {
 impl PendingScan {
     /// Returns true if the response has arrived, and shows that the log does not end at the scan's offset.
     fn has_progress(&self) -> bool {
-        let MaybeDone::Done(Ok(Ok((ScanResponse::ChangeLog(excerpt), _)))) = &self.response else {
-            return false;
-        };
-        Some(excerpt.end) != self.after || excerpt.entries.is_none() || excerpt.has_more
+        let MaybeDone::Done(Ok(response)) = &self.response else { return false };
+        excerpt(response).is_some_and(|excerpt| Some(excerpt.end) != self.after || !excerpt.is_idle())
+    }
+}
+
+const fn excerpt(response: &ScanResult) -> Option<&ChangeLogSegment> {
+    match response {
+        Ok((ScanResponse::Changes(logged), _)) => Some(&logged.excerpt),
+        Ok((ScanResponse::ChangeLog(excerpt), _)) => Some(excerpt),
+        Ok(_) | Err(_) => None,
     }
 }
 
@@ -57,7 +65,7 @@ pub(super) struct ChangeLogReader<'a> {
     node: &'a Arc<NodeService>,
     bucket: BucketId,
     /// The request, with its keys in their stored form.
-    request: ChangesRequest,
+    request: PollRequest,
     /// The partition of the key, if the watch has only one key.
     partition: Option<u16>,
     scans: BTreeMap<NodeId, PendingScan>,
@@ -68,19 +76,18 @@ pub(super) struct ChangeLogReader<'a> {
 }
 
 impl<'a> ChangeLogReader<'a> {
-    pub(super) fn new(
-        node: &'a Arc<NodeService>,
-        bucket: BucketId,
-        request: ChangesRequest,
-    ) -> Result<Self, ErrorResponse> {
-        let (keys, partition) = match &request.keys {
+    pub(super) fn new(node: &'a Arc<NodeService>, mut request: PollRequest) -> Result<Self, ErrorResponse> {
+        let view = node.peers.view();
+        let name = request.changes.coverage.bucket.as_deref();
+        let bucket = bucket_id(view.buckets()?.bucket(name)?);
+        let (keys, partition) = match &request.changes.keys {
             KeySelector::Prefix(prefix) => (KeySelector::Prefix(node.stored_prefix(prefix)?), None),
             KeySelector::One(key) => {
-                let location = node.peers.view().locate(request.coverage.bucket.as_deref(), key)?;
+                let location = view.locate(name, key)?;
                 (KeySelector::One(location.key.key), Some(location.group.partition))
             }
         };
-        let request = ChangesRequest { keys, ..request };
+        request.changes.keys = keys;
         Ok(Self {
             node,
             bucket,
@@ -92,26 +99,72 @@ impl<'a> ChangeLogReader<'a> {
         })
     }
 
-    /// Returns the offsets from which the next read starts.
-    pub(super) const fn offsets(&self) -> &BTreeMap<u64, WireChangeLogOffset> {
-        &self.request.after
+    pub(super) fn watched(&self) -> (BucketId, KeySelector) {
+        (self.bucket, self.request.changes.keys.clone())
     }
 
-    /// Moves the offsets past `changed`, which must contain no watched key.
-    pub(super) fn advance(&mut self, changed: &ChangesResponse) {
-        let ends = changed
+    /// Moves the offsets past `polled`, which must contain no watched key.
+    pub(super) fn advance(&mut self, polled: &PollResponse) {
+        let ends = polled
+            .changes
             .change_logs
             .iter()
             .filter_map(|(&primary, excerpt)| Some((primary, excerpt.as_ref()?.end)));
-        self.request.after.extend(ends);
+        self.request.changes.after.extend(ends);
     }
 
     /// Reads the change logs. Fails if too few primaries respond, because an empty result would then be unreliable.
-    pub(super) async fn read(&mut self) -> Result<ChangesResponse, ErrorResponse> {
-        let mut result = self.node.plan_coverage(&self.request.coverage, None)?;
-        let deadline = deadline(self.request.coverage.timeout_ms);
+    ///
+    /// Below a majority, the watcher's last value of a key may have come from any one primary, so the watch catches up only
+    /// with all reachable ones. A read without changes waits for those primaries if `confirm_until` is given, and stops
+    /// waiting when that future completes.
+    pub(super) async fn read(
+        &mut self,
+        confirm_until: Option<impl Future>,
+    ) -> Result<PollResponse, ErrorResponse> {
+        let timeout_ms = self.request.changes.coverage.timeout_ms;
+        let (patience, deadline) = (deadline(timeout_ms / 4), deadline(timeout_ms));
+        let mut result = match self.read_quorum(deadline).await {
+            Err(_) if !self.request.avoided.is_empty() => {
+                self.request.avoided.clear();
+                self.read_quorum(deadline).await?
+            }
+            read => read?,
+        };
+        while !self.has_gap(&result)
+            && !self.has_old_replicas(&result)
+            && self.receive(&mut result, deadline).await
+        {}
+
+        let mut is_complete = self.scans.is_empty() || result.needs_majorities();
+        if !is_complete && let Some(interruption) = confirm_until {
+            let confirming =
+                async { while self.is_idle(&result) && self.receive(&mut result, patience).await {} };
+            tokio::select! {
+                biased;
+                () = confirming => is_complete = self.scans.is_empty() || self.is_idle(&result),
+                _ = interruption => {}
+            }
+        }
+        let is_reset = self.must_reset(&result)?;
+        if is_reset {
+            if !self.request.changes.after.is_empty() {
+                self.request.changes.after.clear();
+                self.scans.clear();
+                self.late_responses.clear();
+                result = self.read_quorum(deadline).await?;
+            }
+            // Each primary that responded later would need a comparison of its own, or another reset.
+            let until = if self.can_compare(&result) { patience } else { deadline };
+            while self.receive(&mut result, until).await {}
+        }
+        Ok(self.response(result, is_reset, is_complete || is_reset))
+    }
+
+    async fn read_quorum(&mut self, deadline: Instant) -> Result<CoverageResult, ErrorResponse> {
+        let mut result = self.node.plan_coverage(&self.request.changes.coverage, None)?;
         let mut earlier_scans = std::mem::take(&mut self.scans);
-        for &primary in result.responses.keys() {
+        for &primary in result.responses.keys().filter(|it| !self.request.avoided.contains(&it.0)) {
             let scan = match earlier_scans.remove(&primary).or_else(|| self.take_late_scan(primary)) {
                 Some(scan) => PendingScan { is_late: true, ..scan },
                 None => self.start_scan(result.view.clone(), primary),
@@ -126,13 +179,75 @@ impl<'a> ChangeLogReader<'a> {
         // A change that all logs show in the same read is reported only once.
         let linger_until = deadline.min(Instant::now() + LINGER);
         while self.receive(&mut result, linger_until).await {}
-        let changed = self.response(&mut result);
-        if !changed.has_gap(self.offsets()) {
-            return Ok(changed);
+        Ok(result)
+    }
+
+    /// Returns true if no response so far has a change.
+    fn is_idle(&self, result: &CoverageResult) -> bool {
+        result
+            .responses
+            .values()
+            .chain(self.late_responses.values())
+            .filter_map(excerpt)
+            .all(ChangeLogSegment::is_idle)
+    }
+
+    /// Returns true if a removal may have been missed. Fails if a reachable primary that has not responded may rule that out.
+    fn must_reset(&self, result: &CoverageResult) -> Result<bool, ErrorResponse> {
+        if self.has_gap(result) || self.has_old_replicas(result) {
+            return Ok(self.has_gap(result));
         }
-        // A reset needs an offset in every log. Each offset that arrived later would cause another reset.
-        while self.receive(&mut result, deadline).await {}
-        Ok(self.response(&mut result))
+        for (&primary, response) in &result.responses {
+            if let Err(reason) = response
+                && self.offset(primary).is_some()
+                && result.view.is_reachable(primary)
+            {
+                let name = result.view.name(primary);
+                return Err(ErrorResponse::unavailable(format!(
+                    "the watch needs the change log of {name}: {reason}"
+                )));
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns false if a new primary is a gap: for a watch of release 0.3, and for registers, which have no versions.
+    fn can_compare(&self, result: &CoverageResult) -> bool {
+        self.request.epoch.is_some() && !result.bucket.kind.has_registers()
+    }
+
+    /// Returns true if the watch is new, or if one of its logs is gone or does not reach back to its offset.
+    fn has_gap(&self, result: &CoverageResult) -> bool {
+        let offsets = &self.request.changes.after;
+        let has_gap = |(primary, response): (&NodeId, _)| {
+            excerpt(response).is_some_and(|it| it.entries.is_none())
+                && (offsets.contains_key(&primary.0) || !self.can_compare(result))
+        };
+        offsets.is_empty()
+            || offsets.keys().any(|&primary| !result.responses.contains_key(&NodeId(primary)))
+            || result.responses.iter().chain(&self.late_responses).any(has_gap)
+    }
+
+    /// Returns true if, for each partition, a primary has responded whose log has all changes since the watch last caught up.
+    fn has_old_replicas(&self, result: &CoverageResult) -> bool {
+        let PollRequest { changes, unverified, .. } = &self.request;
+        let is_listing = unverified.len() == changes.after.len();
+        let is_followed = |primary: &&NodeId| {
+            changes.after.contains_key(&primary.0) && (is_listing || !unverified.contains(&primary.0))
+        };
+        let mut selected =
+            placements(&result.view, &result.bucket).filter(|(group, _)| is_selected(*group, self.partition));
+        selected.all(|(group, placement)| {
+            placement.read_replicas().iter().filter(is_followed).any(|primary| {
+                match result.responses.get(primary) {
+                    Some(Ok((ScanResponse::Changes(logged), _))) => {
+                        logged.acquired.binary_search(&group.partition).is_err()
+                    }
+                    Some(Ok(_)) => true,
+                    Some(Err(_)) | None => false,
+                }
+            })
+        })
     }
 
     /// Completes once a primary that the last read did not wait for may have further entries.
@@ -186,14 +301,18 @@ impl<'a> ChangeLogReader<'a> {
     }
 
     fn offset(&self, primary: NodeId) -> Option<WireChangeLogOffset> {
-        self.request.after.get(&primary.0).copied()
+        self.request.changes.after.get(&primary.0).copied()
     }
 
     fn start_scan(&self, view: Arc<ClusterView>, primary: NodeId) -> PendingScan {
         let node = self.node.clone();
         let after = self.offset(primary);
-        let scan = ScanRequest::ChangeLog { keys: self.request.keys.clone(), after, reader: node.peers.me };
-        let coverage = self.request.coverage.clone();
+        let scan = ChangeLogScan { keys: self.request.changes.keys.clone(), after, reader: node.peers.me };
+        let scan = match self.request.epoch {
+            Some(epoch) => ScanRequest::Changes { scan, epoch },
+            None => scan.into(),
+        };
+        let coverage = self.request.changes.coverage.clone();
         let (mut sender, response) = oneshot::channel();
         self.node.context.tasks.spawn(async move {
             let scanning = async {
@@ -214,7 +333,7 @@ impl<'a> ChangeLogReader<'a> {
     }
 
     fn take_late_scan(&self, primary: NodeId) -> Option<PendingScan> {
-        let wanted = (self.bucket, primary, self.offset(primary), &self.request.keys);
+        let wanted = (self.bucket, primary, self.offset(primary), &self.request.changes.keys);
         let mut late_scans = self.node.watches.late_scans.lock();
         let index = late_scans
             .iter()
@@ -223,7 +342,7 @@ impl<'a> ChangeLogReader<'a> {
     }
 
     /// Builds the response, with a late excerpt for each primary that has sent no current one.
-    fn response(&mut self, result: &mut CoverageResult) -> ChangesResponse {
+    fn response(&mut self, mut result: CoverageResult, is_reset: bool, is_complete: bool) -> PollResponse {
         for (primary, late) in std::mem::take(&mut self.late_responses) {
             if let Some(response @ Err(_)) = result.responses.get_mut(&primary) {
                 *response = late;
@@ -232,7 +351,7 @@ impl<'a> ChangeLogReader<'a> {
             }
         }
         let change_logs = result.responses.iter().map(|(&primary, response)| {
-            let Ok((ScanResponse::ChangeLog(excerpt), _)) = response else {
+            let Some(excerpt) = excerpt(response) else {
                 // An earlier read of this request may have passed entries of unwatched keys.
                 let unchanged = |end| ChangeLogSegment { entries: Some(Vec::new()), end, has_more: false };
                 return (primary.0, self.offset(primary).map(unchanged));
@@ -241,9 +360,22 @@ impl<'a> ChangeLogReader<'a> {
             excerpt.entries.iter_mut().flatten().for_each(|(_, key)| *key = self.node.client_key(key));
             (primary.0, Some(excerpt))
         });
-        ChangesResponse {
-            change_logs: change_logs.collect(),
-            has_registers: result.bucket.kind.has_registers(),
+        let mut reported = ReportedVersions::new();
+        for (&primary, response) in &result.responses {
+            let Ok((ScanResponse::Changes(logged), _)) = response else { continue };
+            for (key, versions) in &logged.versions {
+                reported.entry(key.clone()).or_default().insert(primary, versions.clone());
+            }
+        }
+        PollResponse {
+            changes: ChangesResponse {
+                change_logs: change_logs.collect(),
+                has_registers: result.bucket.kind.has_registers(),
+            },
+            minimums: self.node.minimum_tokens(&result, reported),
+            is_reset,
+            is_complete,
+            epoch: Some(result.view.configuration.id().epoch()),
         }
     }
 }
@@ -257,7 +389,7 @@ impl Drop for ChangeLogReader<'_> {
             if late_scans.len() as u64 >= limit {
                 late_scans.pop_front();
             }
-            late_scans.push_back((self.bucket, self.request.keys.clone(), primary, scan));
+            late_scans.push_back((self.bucket, self.request.changes.keys.clone(), primary, scan));
         }
     }
 }

@@ -28,6 +28,8 @@ pub struct ClusterPlan {
     pub hint_window: Option<Duration>,
     /// See [`chinwag_node::RepairConfig::catch_up`].
     pub catch_up: bool,
+    /// Overrides [`chinwag_node::NodeLimits::change_log_entries`].
+    pub change_log_entries: Option<u64>,
     /// See [`Config::wall_clock_timestamps`].
     pub wall_clock_timestamps: bool,
     /// Whether replicas that differ at the end violate an invariant even if the settings explain it. The default is true.
@@ -62,6 +64,7 @@ impl ClusterPlan {
             hinted_handoff: true,
             hint_window: None,
             catch_up: true,
+            change_log_entries: None,
             wall_clock_timestamps: false,
             require_convergence: true,
             kind: BucketKind::Siblings,

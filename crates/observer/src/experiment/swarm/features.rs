@@ -3,6 +3,7 @@
 mod bounded;
 mod collections;
 pub(super) mod devices;
+mod mirrors;
 mod operator;
 mod values;
 
@@ -51,6 +52,7 @@ pub(super) async fn run(feature: SwarmFeature, case: &mut Case<'_>) -> CaseResul
         SwarmFeature::Conflicts => devices::resolve_conflict(case).await,
         SwarmFeature::Sessions => values::read_own_write(case).await,
         SwarmFeature::BoundedReads => bounded::read_within_bound(case).await,
+        SwarmFeature::Listings if case.pick(&[true, true, false]) => mirrors::mirror_prefix(case).await,
         SwarmFeature::Listings => values::list_and_watch(case).await,
         SwarmFeature::BucketDeletion => operator::recreate_bucket(case).await,
         SwarmFeature::Revocation => operator::revoke(case).await,

@@ -212,6 +212,8 @@ impl SwarmPlan {
                 max_staleness: None,
             },
             hinted_handoff: rng.random(),
+            // The cursors of absent devices must leave the logs.
+            change_log_entries: Some(16),
             regions: (0..zone_count).map(zone).collect(),
             ..ClusterPlan::new(shape)
         };

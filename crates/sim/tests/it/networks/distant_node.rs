@@ -101,8 +101,9 @@ async fn watch_is_woken_by_a_change_that_only_a_distant_replica_has() {
 
     let mut watch = client.watch(keys).after(cursor);
     assert!(watch.poll(Duration::ZERO).await.unwrap().entries.is_empty());
-    let changes = tokio::time::timeout(Duration::from_millis(400), watch.next()).await.unwrap().unwrap();
-    assert!(!changes.is_reset && changes.entries[0].key == "key", "{changes:?}");
+    // One round trip finds the key, and the read of its value takes up to two. The periodic read would follow after 2 s.
+    let changes = tokio::time::timeout(Duration::from_secs(1), watch.next()).await.unwrap().unwrap();
+    assert!(!changes.is_reset && changes.entries[0].values() == ["value"], "{changes:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,21 +1,25 @@
 //! Tests that the key index and the change logs match the records, also after restarts and losses.
 
-use crate::store::change_log::RETAINED_ENTRIES;
 use crate::{
-    BucketId, ColumnFamily, Content, Engine, MemoryEngine, Store, StoreKey, StoreOptions, TreeKey,
-    WriteBatch, format,
+    BucketId, ChangeLogOffset, ColumnFamily, Content, Engine, MemoryEngine, Store, StoreKey, StoreOptions,
+    TreeKey, WriteBatch, format,
 };
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 const BUCKET: BucketId = BucketId(BucketId::RESERVED.0 - 1);
+const RETAINED_ENTRIES: u64 = 16;
 const VALUE: Content = Content::Value(Bytes::new());
 
 fn open(engine: &Arc<MemoryEngine>) -> Store {
-    Store::open(engine.clone(), &StoreOptions::new(TreeKey::new([0; 16]), 1, 1)).unwrap()
+    let options = StoreOptions {
+        change_log_entries: RETAINED_ENTRIES,
+        ..StoreOptions::new(TreeKey::new([0; 16]), 1, 1)
+    };
+    Store::open(engine.clone(), &options).unwrap()
 }
 
 fn put(store: &Store, bucket: BucketId, key: &[u8], content: Content) {
@@ -106,4 +110,60 @@ fn change_log_resumes_after_restart_but_not_across_a_gap() {
         engine.scan(ColumnFamily::ChangeLog, &[255], None, 99).unwrap().len() as u64,
         RETAINED_ENTRIES
     );
+}
+
+/// Returns the keys with the prefix `a` that changed after `offset`, in pages of two, or `None` after a gap.
+fn changed_keys(store: &Store, mut offset: ChangeLogOffset) -> Option<BTreeSet<Bytes>> {
+    let logs = store.change_logs();
+    let mut entries = Vec::new();
+    while logs.after(BUCKET, offset, 0).unwrap().is_none() {
+        let mut scan = logs.scan_archive(BUCKET, b"a", true, offset, 2).unwrap()?;
+        while scan.step().unwrap() {}
+        let archived = scan.changes().unwrap()?;
+        entries.extend(archived.entries);
+        offset = archived.end;
+    }
+    entries.extend(logs.after(BUCKET, offset, RETAINED_ENTRIES).unwrap()?);
+    Some(entries.into_iter().map(|(_, key)| key).filter(|key| key.starts_with(b"a")).collect())
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    #[test]
+    fn archive_has_exactly_the_later_changes_or_reports_a_gap(
+        steps in vec(("[ab][a-f]", 0..60_u8), 30..70),
+        archive_interval in 1..20_u64,
+    ) {
+        let engine = Arc::new(MemoryEngine::new());
+        let mut store = open(&engine);
+        let mut offsets = Vec::new();
+        let (mut last_gap, mut last_trim) = (None, None);
+        for (time_ms, (key, event)) in (0..).zip(&steps) {
+            offsets.push(store.change_logs().end(BUCKET).unwrap());
+            put(&store, BUCKET, key.as_bytes(), VALUE);
+            match event {
+                0 => {
+                    store.change_logs().record_gap();
+                    last_gap = Some(time_ms);
+                }
+                1 => {
+                    store.change_logs().trim_archive(BUCKET, b"", time_ms / 2).unwrap();
+                    last_trim = Some(time_ms / 2);
+                }
+                2..5 => store = open(&engine),
+                _ => {}
+            }
+            while time_ms % archive_interval == 0 && store.change_logs().archive(BUCKET, time_ms).unwrap() {}
+        }
+        for (time_ms, (index, offset)) in (0..).zip(offsets.into_iter().enumerate()) {
+            let later = steps[index..].iter().map(|(key, _)| Bytes::from(key.clone())).filter(|key| key.starts_with(b"a"));
+            let found = changed_keys(&store, offset);
+            let may_be_dropped = archive_interval >= RETAINED_ENTRIES / 2 || Some(time_ms) <= last_trim;
+            if found.is_some() || !may_be_dropped {
+                prop_assert_eq!(found, (Some(time_ms) > last_gap).then(|| later.collect()));
+            }
+            prop_assert_eq!(changed_keys(&store, (offset.0, !offset.1)), None);
+        }
+    }
 }

@@ -1,0 +1,197 @@
+//! Verifies the primaries that are new to a watch, one page of keys at a time.
+//!
+//! The watcher has read what the verified primaries store. It therefore needs only the keys of which an unverified
+//! primary has other versions. After a reset, no primary is verified, and the comparison lists all keys.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use chinwag_membership::NodeId;
+use chinwag_protocol::listing::{CompareRequest, CompareResponse, KeySelector};
+use chinwag_protocol::wire::ErrorResponse;
+use chinwag_storage::KeyState;
+use chinwag_topology::ClusterVersion;
+use futures_util::future::join_all;
+use tokio::time::Instant;
+
+use super::minimum::ReportedVersions;
+use crate::cluster::wire::{ChangeLogScan, ScanRequest, ScanResponse};
+use crate::coordinator::deadline;
+use crate::key_location::KeyLocation;
+use crate::service::NodeService;
+use crate::service::coverage::{CoverageResult, placements};
+use crate::service::listing::{check_page_size, replica_limits};
+
+/// The comparison of one page. A primary that fails a scan takes no further part.
+struct Comparison<'a> {
+    node: &'a NodeService,
+    request: &'a CompareRequest,
+    prefix: Bytes,
+    /// The responses to the latest scan.
+    result: CoverageResult,
+    participants: BTreeSet<NodeId>,
+    deadline: Instant,
+}
+
+/// A key with its state on each participating replica.
+type ComparedKey = (KeyLocation, BTreeMap<NodeId, KeyState>);
+
+impl NodeService {
+    pub(in crate::service) async fn compare(
+        &self,
+        request: CompareRequest,
+    ) -> Result<CompareResponse, ErrorResponse> {
+        check_page_size(request.page.limit)?;
+        let result = self.plan_coverage(&request.page.coverage, None)?;
+        if result.bucket.kind.has_registers() || result.view.configuration.version() < ClusterVersion::V0_4 {
+            return self.list(request.page).await?.try_into();
+        }
+        let participants =
+            result.responses.keys().copied().filter(|it| request.offsets.contains_key(&it.0)).collect();
+        let prefix = self.stored_prefix(&request.page.prefix)?;
+        let deadline = deadline(request.page.coverage.timeout_ms);
+        Comparison { node: self, request: &request, prefix, result, participants, deadline }.run().await
+    }
+}
+
+impl Comparison<'_> {
+    async fn run(mut self) -> Result<CompareResponse, ErrorResponse> {
+        let (keys, mut next) = self.list().await?;
+        let mut compared = self.read_versions(&keys).await?;
+        if compared.len() < keys.len() {
+            next = compared.last().map(|(location, _)| location.key.key.clone());
+        }
+        if self.request.offsets.keys().any(|&primary| self.is_verified(NodeId(primary))) {
+            self.remove_known(&mut compared).await?;
+        }
+        if self.node.peers.view().configuration.id() != self.result.view.configuration.id() {
+            return Err(ErrorResponse::unavailable("the cluster configuration changed during the request"));
+        }
+        let mut keys = Vec::new();
+        let mut reported = ReportedVersions::new();
+        for (KeyLocation { key, group, .. }, states) in compared {
+            let versions = |(primary, state): (_, KeyState)| {
+                (primary, state.as_dependencies(group, self.node.replica.max_timestamp()))
+            };
+            let key = self.node.client_key(&key.key);
+            reported.insert(key.clone(), states.into_iter().map(versions).collect());
+            keys.push(key);
+        }
+        let failed = self.request.unverified.iter().filter(|&&it| !self.participants.contains(&NodeId(it)));
+        Ok(CompareResponse {
+            keys,
+            minimums: self.node.minimum_tokens(&self.result, reported),
+            next: next.map(|key| self.node.client_key(&key)),
+            failed: failed.copied().collect(),
+        })
+    }
+
+    /// Returns the stored keys for which any participant has a value, and the key after which the next page starts.
+    async fn list(&mut self) -> Result<(Vec<Bytes>, Option<Bytes>), ErrorResponse> {
+        let page = &self.request.page;
+        let (prefix, after) = (self.prefix.clone(), self.node.stored_key(&page.after)?);
+        let limits = replica_limits(&self.result.view, page.coverage.bucket.as_deref(), page.limit)?;
+        self.scan(|primary| ScanRequest::Index {
+            prefix: prefix.clone(),
+            after: after.clone(),
+            limit: limits.get(&primary).copied().unwrap_or(page.limit),
+        })
+        .await;
+        let mut keys = BTreeSet::new();
+        let mut ends = BTreeSet::new();
+        for response in self.result.responses.values() {
+            if let Ok((ScanResponse::Index(listed), _)) = response {
+                keys.extend(listed.keys.iter().map(|it| it.key.clone()));
+                ends.extend(listed.next.clone());
+            }
+        }
+        ends.extend(keys.iter().nth(page.limit - 1).filter(|_| keys.len() > page.limit).cloned());
+        let next = ends.pop_first();
+        Ok((keys.into_iter().take_while(|key| next.as_ref().is_none_or(|last| key <= last)).collect(), next))
+    }
+
+    /// Reads the versions of as many of the leading `keys` as the participants return.
+    async fn read_versions(&mut self, keys: &[Bytes]) -> Result<Vec<ComparedKey>, ErrorResponse> {
+        let view = self.result.view.clone();
+        let locate = |key| {
+            Ok((view.locate(Some(&self.result.bucket.name), &self.node.client_key(key))?, BTreeMap::new()))
+        };
+        let mut compared: Vec<ComparedKey> = keys.iter().map(locate).collect::<Result<_, ErrorResponse>>()?;
+        let stores = |primary, (location, _): &ComparedKey| {
+            view.placement(location.group).read_replicas().contains(&primary)
+        };
+        self.scan(|primary| {
+            ScanRequest::Versions(
+                compared.iter().filter(|it| stores(primary, it)).map(|(it, _)| it.key.clone()).collect(),
+            )
+        })
+        .await;
+        let mut complete = compared.len();
+        for (&primary, response) in &self.result.responses {
+            let Ok((ScanResponse::Versions(states), _)) = response else { continue };
+            let mut stored = compared.iter_mut().enumerate().filter(|(_, it)| stores(primary, it));
+            for (state, (_, (_, by_primary))) in states.iter().zip(&mut stored) {
+                by_primary.insert(primary, state.clone());
+            }
+            complete = stored.next().map_or(complete, |(unread, _)| complete.min(unread));
+        }
+        compared.truncate(complete);
+        Ok(compared)
+    }
+
+    /// Removes the keys of which the unverified primaries have only states that the watcher has read. The state of a
+    /// verified primary counts as read unless its log has a new entry for the key.
+    async fn remove_known(&mut self, compared: &mut Vec<ComparedKey>) -> Result<(), ErrorResponse> {
+        let (keys, reader, offsets) =
+            (KeySelector::Prefix(self.prefix.clone()), self.node.peers.me, &self.request.offsets);
+        self.scan(|primary| {
+            ChangeLogScan { keys: keys.clone(), after: offsets.get(&primary.0).copied(), reader }.into()
+        })
+        .await;
+        let is_reference =
+            |primary: &NodeId| self.is_verified(*primary) && self.participants.contains(primary);
+        if !placements(&self.result.view, &self.result.bucket)
+            .all(|(_, it)| it.read_replicas().iter().any(is_reference))
+        {
+            return Err(ErrorResponse::unavailable(
+                "the replicas that the watch has followed so far did not respond",
+            ));
+        }
+        let mut unread = BTreeMap::new();
+        for (primary, response) in self.result.responses.iter().filter(|(primary, _)| is_reference(primary)) {
+            if let Ok((ScanResponse::ChangeLog(excerpt), _)) = response
+                && excerpt.entries.is_some()
+                && !excerpt.has_more
+            {
+                unread.insert(primary, BTreeSet::from_iter(excerpt.keys()));
+            }
+        }
+        compared.retain(|(location, states)| {
+            let was_read = |state: &KeyState| {
+                states.iter().any(|(primary, other)| {
+                    other.siblings() == state.siblings()
+                        && unread.get(primary).is_some_and(|keys| !keys.contains(&location.key.key))
+                })
+            };
+            states.iter().any(|(&primary, state)| !self.is_verified(primary) && !was_read(state))
+        });
+        Ok(())
+    }
+
+    /// Runs a scan on all participants, for up to half of the remaining time.
+    async fn scan(&mut self, request: impl Fn(NodeId) -> ScanRequest) {
+        let until = Instant::now() + (self.deadline - Instant::now()) / 2;
+        let CoverageResult { view, bucket, responses, .. } = &mut self.result;
+        let scans = self
+            .participants
+            .iter()
+            .map(|&primary| self.node.scan_at(view, primary, &bucket.name, request(primary), until));
+        let results = join_all(scans).await;
+        responses.extend(self.participants.iter().copied().zip(results));
+        self.participants.retain(|primary| responses[primary].is_ok());
+    }
+
+    fn is_verified(&self, primary: NodeId) -> bool {
+        !self.request.unverified.contains(&primary.0)
+    }
+}
