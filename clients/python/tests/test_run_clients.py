@@ -35,6 +35,9 @@ def test_stale_count_of_mixed_levels_equals_the_count_of_the_clients(
         for device in devices:
             # With long outages, the two devices would rarely be active at the same time.
             device.lose_responses(0.3 if faults else 0)
+            device.disconnect_randomly(0)
+            # Long delays would give each write the time to reach all replicas.
+            device.delay_messages(0)
         writer, reader = (AsyncClient(device.urls).consistency("one") for device in devices)
         acknowledged: set[int] = set()
 

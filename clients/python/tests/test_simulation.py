@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from planted_bugs import failing_seeds, shared_list
 
 from chinwag import AsyncClient, Client, Mismatch, Unavailable, UnknownOutcome
 from chinwag.experiments import run_clients
@@ -84,6 +85,31 @@ async def test_requests_continue_during_commands_and_meet_their_faults(sim: Simu
         await sim.command("kill z")
 
 
+def test_default_seeds_catch_a_merge_that_keeps_the_first_sibling() -> None:
+    assert failing_seeds(shared_list, "first") >= 9
+    assert failing_seeds(shared_list, "", seeds=2) == 0
+
+
+def test_summary_counts_what_the_seeds_have_seen(tmp_path: Path) -> None:
+    (tmp_path / "test_seen.py").write_text("""
+import chinwag, chinwag.testing, pytest
+
+@chinwag.testing.simulated(seeds=4, check_replay=False)
+def test_seen(sim):
+    client = chinwag.Client((phone := sim.device("phone")).urls)
+    for _ in range(sim.seed):
+        client.put("key", "value")
+    phone.reset_watches(sim.seed == 1)
+    client.poll(cursor=client.poll().cursor, wait=0)
+    if sim.seed > 2:
+        phone.lose_responses(1)
+        with pytest.raises(chinwag.UnknownOutcome):
+            client.put("key", "value")
+""")
+    output = run_pytest(tmp_path)
+    assert re.search(r"seeds +siblings +unknown outcomes +resets +test\n +4 +3 +2 +1 ", output), output
+
+
 @pytest.mark.parametrize("keeps_key", [False, True])
 def test_default_faults_catch_a_retry_with_a_new_idempotency_key(keeps_key: bool) -> None:
     def write_drafts(sim: BlockingSimulation) -> None:
@@ -100,7 +126,7 @@ def test_default_faults_catch_a_retry_with_a_new_idempotency_key(keeps_key: bool
     if keeps_key:
         run_clients(write_drafts, seeds=10, faults=True)
     else:
-        with pytest.raises(AssertionError, match="the response is lost"):
+        with pytest.raises(AssertionError, match="raises UnknownOutcome"):
             run_clients(write_drafts, seeds=100, faults=True)
 
 
@@ -140,7 +166,7 @@ def test_default_faults_catch_a_broken_cart_whose_seed_replays(
     assert re.findall("^E .*", replayed, re.MULTILINE) == re.findall("^E .*", output, re.MULTILINE)
 
 
-def test_same_test_runs_live_and_a_test_that_does_not_repeat_fails(tmp_path: Path) -> None:
+def test_same_test_runs_live_and_a_test_that_does_not_repeat_gets_a_warning(tmp_path: Path) -> None:
     (tmp_path / "test_pid.py").write_text("""
 import os, chinwag, chinwag.testing
 
@@ -152,7 +178,8 @@ async def test_pid(sim, tmp_path):
 """)
     assert "1 passed in" in run_pytest(tmp_path, "--chinwag-live")
     output = run_pytest(tmp_path)
-    assert re.search("does not repeat.*\n.*first run: .* put key", output) and "2 skipped" in output, output
+    assert re.search("does not repeat.*\n.*first run: .* put key", output) and "3 passed" in output, output
+    assert re.search(r"3 +0 +0 +0 +test_pid.py::test_pid\n", output), output
 
 
 def test_manual_shows_real_code_and_its_real_failure(tmp_path: Path) -> None:
@@ -169,6 +196,23 @@ def test_manual_shows_real_code_and_its_real_failure(tmp_path: Path) -> None:
     assert all(line in output for line in blocks("simulate.md", "text")[0].splitlines()), output
     exec(f"{measurement}\nassert list(result.summary.stale_count > 0) == [True, False]", {})
     exec(f"{operations}\nassert list(result.phases.stale_n > 0) == [True] * 3", {})
+
+
+@simulated(seeds=1, check_replay=False)
+def test_loop_of_the_manual_catches_up_in_one_page_beside_other_writes(sim: BlockingSimulation) -> None:
+    manual: dict[str, Any] = {}
+    exec(
+        (EXAMPLES.parent / "docs/how-to/offline.md").read_text().split("```python")[1].split("```")[0], manual
+    )
+    client, copy = sim.client(), dict[bytes, object]()
+    old = client.put("notes/ada/old", "value")
+    cursor = manual["catch_up"](client, copy, None)
+    client.put_many((f"notes/bob/{number}", "value") for number in range(1100))
+    client.put("notes/ada/new", "value")
+    client.delete("notes/ada/old", old.context)
+    assert len(client.poll(prefix="notes/ada/", cursor=cursor, wait=0).entries) == 2
+    manual["catch_up"](client, copy, cursor)
+    assert list(copy) == [b"notes/ada/new"]
 
 
 def retry_forever(action: Callable[[], object]) -> None:

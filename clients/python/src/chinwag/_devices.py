@@ -16,7 +16,7 @@ from dataclasses import dataclass, replace
 
 from yarl import URL
 
-from ._errors import Error, Mismatch
+from ._errors import Error, Mismatch, UnknownOutcome
 from ._http import ConnectTimeout, Request, Response, TransportError
 from ._operations import Operation, device_links
 from ._pools import CONNECT_SECONDS
@@ -25,8 +25,11 @@ Latency = float | tuple[float, float]
 LATENCY = (0.001, 0.005)
 # Tells the simulator to which request an attempt belongs. A gateway ignores the header.
 ATTEMPT_HEADER = "Chinwag-Attempt"
+# The results that an application must handle, and that a test may never have met.
+SITUATIONS = ("siblings", "unknown outcomes", "resets")
 _SHOWN_BYTES_MAX = 40
 _POLL_SECONDS = 0.01
+_CURSOR = re.compile("(?<=[?&])cursor=[^&]*&?")
 # The index of the operation to which the requests of the current task belong.
 _current_operation: ContextVar[int | None] = ContextVar("operation", default=None)
 
@@ -65,6 +68,8 @@ class Devices:
         self.link_delay: Callable[[str, str], float] = lambda sender, receiver: 0
         """Returns the seconds that a message takes between two nodes."""
         self.events: list[str] = []
+        self.seen: set[str] = set()
+        """The `SITUATIONS` that have reached the application."""
         self.is_draining = False
         self._started_at_ns = time.monotonic_ns()
         self._last_timestamp_ns = 0
@@ -185,6 +190,9 @@ class Device:
         self._offline_until = -math.inf
         self._loss_probability = 0.0
         self._outage_max = 0.0
+        self._disconnects = (0.0, 0.0)
+        self._delay_max = 0.0
+        self._reset_probability = 0.0
 
     def offline(self, seconds: float = math.inf) -> None:
         """Disconnects the device for `seconds`, or until `online` is called. Responses in flight are lost."""
@@ -205,9 +213,25 @@ class Device:
         After each loss, the device is offline for a random time of up to `outage_max` seconds. The client
         retries until its timeout, so the application usually notices only an outage that lasts longer.
         """
-        if not (0 <= probability <= 1 and 0 <= outage_max < math.inf):
-            raise ValueError("the probability must be from 0 to 1, and `outage_max` a number of seconds")
+        _check_outages(probability, outage_max)
         self._loss_probability, self._outage_max = probability, outage_max
+
+    def disconnect_randomly(self, probability: float, *, outage_max: float = 30) -> None:
+        """Goes offline before each request with this probability, for up to `outage_max` seconds."""
+        _check_outages(probability, outage_max)
+        self._disconnects = (probability, outage_max)
+
+    def delay_messages(self, seconds_max: float) -> None:
+        """Delays each request and each response by a further random time of up to `seconds_max`."""
+        if not 0 <= seconds_max < math.inf:
+            raise ValueError(f"a message cannot be delayed by {seconds_max} seconds")
+        self._delay_max = seconds_max
+
+    def reset_watches(self, probability: float) -> None:
+        """Answers each poll of a watch with a reset with this probability, from 0 to 1."""
+        if not 0 <= probability <= 1:
+            raise ValueError("the probability must be from 0 to 1")
+        self._reset_probability = probability
 
     def _is_offline(self) -> bool:
         return time.monotonic() < self._offline_until
@@ -216,6 +240,9 @@ class Device:
         """Sends the attempts at one request over this device's link, and records the request."""
         while self._devices.is_draining:
             yield _POLL_SECONDS
+        probability, outage_max = self._disconnects
+        if probability and not self._is_offline() and self._random.random() < probability:
+            self.offline(self._random.uniform(0, outage_max))
         index = len(self._devices.requests)
         record = DeviceRequest(self.name, None, self._devices.timestamp_ns())
         record.operation = self._devices.running_operation()
@@ -237,6 +264,8 @@ class Device:
             return response
         except Error as error:
             record.has_failed = not isinstance(error, Mismatch)
+            if isinstance(error, UnknownOutcome):
+                self._devices.seen.add("unknown outcomes")
             self._devices.log(self.name, f"raises {type(error).__name__}: {error}")
             raise
         finally:
@@ -244,7 +273,8 @@ class Device:
 
     def _delay(self, sender: str, receiver: str) -> float:
         between_nodes = self._devices.link_delay(sender, receiver) if sender != receiver else 0
-        return self._random.uniform(*self._latency) + between_nodes
+        shortest, longest = self._latency
+        return self._random.uniform(shortest, longest + self._delay_max) + between_nodes
 
     def _attempt(self, request: Request) -> Operation[object]:
         if request.gateway_url not in self._nodes:
@@ -255,7 +285,11 @@ class Device:
         node = self._nodes[self._random.choice(self.urls) if self._is_balanced else request.gateway_url]
         deadline = time.monotonic() + request.timeout
         yield self._delay(self._home, node)
-        outcome: object = yield replace(request, gateway_url=self._devices.node_urls[node])
+        target = request.target
+        if _CURSOR.search(target) and self._random.random() < self._reset_probability:
+            self._devices.log(self.name, "has its watch reset")
+            target = _CURSOR.sub("", target)
+        outcome: object = yield replace(request, target=target, gateway_url=self._devices.node_urls[node])
         yield max(0, min(self._delay(node, self._home), deadline - time.monotonic()))
 
         event = f"{_describe_request(request)} at {node}: {_describe_outcome(request, outcome)}"
@@ -264,6 +298,7 @@ class Device:
             is_cut_off or self._random.random() < self._loss_probability
         ):
             self._devices.log(self.name, event)
+            self._devices.seen.update(_situations(request, outcome))
             return outcome
         self._devices.log(self.name, f"{event}, but the response is lost")
         if self._outage_max and not is_cut_off:
@@ -271,11 +306,27 @@ class Device:
         return TransportError("the response was lost")
 
 
+def _check_outages(probability: float, outage_max: float) -> None:
+    if not (0 <= probability <= 1 and 0 <= outage_max < math.inf):
+        raise ValueError("the probability must be from 0 to 1, and `outage_max` a number of seconds")
+
+
 def _is_write(request: Request) -> bool | None:
     path = request.target.partition("?")[0]
     if path.endswith(("/keys", "/watch")):
         return None
     return request.method != "GET" and not path.endswith("/batch/get")
+
+
+def _situations(request: Request, outcome: object) -> Iterator[str]:
+    if _is_write(request) or not isinstance(outcome, Response) or outcome.status != 200:
+        return
+    body = outcome.json()
+    entries = body if isinstance(body, list) else body.get("entries", [body])
+    if any(len(entry.get("siblings", ())) > 1 for entry in entries):
+        yield "siblings"
+    if _CURSOR.search(request.target) and body["reset"]:
+        yield "resets"
 
 
 def _describe_request(request: Request) -> str:

@@ -8,6 +8,7 @@ import subprocess
 import sys
 import tempfile
 import warnings
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -16,6 +17,7 @@ import pytest
 
 from ._binary import find_binary
 from ._cluster import Cluster
+from ._devices import SITUATIONS
 from ._simulation import SeedRun, Settings, to_seeds
 from ._simulator import SimulationError, Simulator
 
@@ -23,6 +25,8 @@ from ._simulator import SimulationError, Simulator
 _REPLAY_FILE = "CHINWAG_REPLAY_FILE"
 # For each simulated test that has run, the seed that failed, or None.
 _FAILED_SEEDS = pytest.StashKey[dict[str, int | None]]()
+# The property of a test's report that has the test's name and the situations that its seed has met.
+_SEEN = "chinwag_seen"
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -52,6 +56,20 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     metafunc.parametrize("sim", seeds, indirect=True, ids="seed{}".format)
 
 
+def pytest_terminal_summary(terminalreporter: Any) -> None:
+    counts: dict[str, Counter[str]] = defaultdict(Counter)
+    for report in terminalreporter.getreports("passed") + terminalreporter.getreports("failed"):
+        if seen := dict(getattr(report, "user_properties", ())).get(_SEEN):
+            test_name, *situations = seen
+            counts[test_name].update(["seeds", *situations])
+    if counts:
+        columns = ("seeds", *SITUATIONS)
+        terminalreporter.section("chinwag: the seeds in which the application saw each result", sep="-")
+        terminalreporter.line("  ".join([*columns, "test"]))
+        for test_name, count in counts.items():
+            terminalreporter.line("  ".join([*(f"{count[name]:{len(name)}}" for name in columns), test_name]))
+
+
 @pytest.fixture
 def chinwag_cluster() -> Iterator[Cluster]:
     """A new `chinwag.testing.Cluster` for each test: three nodes whose network the test controls."""
@@ -71,7 +89,7 @@ def sim(request: pytest.FixtureRequest, _chinwag_binary: str) -> Callable[[Calla
         pytest.fail("a test with the parameter `sim` needs `@chinwag.testing.simulated()`", pytrace=False)
     settings: Settings = marker.args[0]
     seed: int = request.param
-    test_name = request.node.nodeid.replace(f"seed{seed}", "")
+    test_name = request.node.nodeid.replace(f"seed{seed}", "").removesuffix("[]")
     failed_seeds = request.config.stash[_FAILED_SEEDS]
     is_first = test_name not in failed_seeds
     if (failed_seed := failed_seeds.setdefault(test_name, None)) is not None:
@@ -85,7 +103,7 @@ def sim(request: pytest.FixtureRequest, _chinwag_binary: str) -> Callable[[Calla
         try:
             run.simulate(Simulator(_chinwag_binary, settings.time_limit))
             if is_first and (difference := _replay_difference(request.node, run)):
-                raise SimulationError(difference)
+                request.node.warn(pytest.PytestWarning(difference))
         except (Exception, pytest.fail.Exception) as error:
             failed_seeds[test_name] = seed
             error.add_note(
@@ -97,6 +115,7 @@ def sim(request: pytest.FixtureRequest, _chinwag_binary: str) -> Callable[[Calla
                 error.add_note(f"However, {difference}")
             raise
         finally:
+            request.node.user_properties.append((_SEEN, [test_name, *sorted(run.seen)]))
             if replay_file := os.environ.get(_REPLAY_FILE):
                 Path(replay_file).write_text(json.dumps([run.digest, run.events]))
             elif request.config.option.chinwag_seed is not None:
@@ -140,6 +159,7 @@ def _replay_difference(item: pytest.Item, run: SeedRun) -> str | None:
     return (
         f"the test does not repeat: seed {run.seed} ran differently in a new process.\n"
         f"{next(differences, 'The runs differ in a part of a request that the log does not show.')}\n"
-        "hint: sort each set before you iterate over it, and keep no state between tests. Use `time.time` "
-        "and `random` instead of `datetime.now`, `secrets` and `from time import ...`."
+        "A failure of this test may therefore not replay.\n"
+        "hint: sort each set before you iterate over it, keep no state between tests, and use `random` "
+        "instead of `secrets`. To silence this warning, pass `check_replay=False`."
     )

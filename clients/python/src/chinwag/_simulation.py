@@ -20,6 +20,7 @@ from ._clients import Client
 from ._cluster import Cluster, ClusterError, FaultCommands
 from ._devices import LATENCY, Device, Devices, Latency
 from ._simulator import Abort, SimulationError, Simulator
+from ._unhandled import UnhandledErrors
 from ._virtual_time import virtual_time
 
 # The cluster of `chinwag dev`.
@@ -32,7 +33,10 @@ _RESUME_SECONDS = 10
 _SKIP_MAX = timedelta(days=3660)
 # The random faults of a device. Most outages outlast a client's own retries.
 _RESPONSE_LOSS = 0.1
+_DISCONNECTS = 0.03
 _OUTAGE_MAX = 30
+_DELAY_MAX = 0.5
+_WATCH_RESETS = 0.05
 _EVENTS_SHOWN = 40
 
 _BlockOn = Callable[[Coroutine[Any, Any, Any]], Any]
@@ -62,6 +66,9 @@ class Simulation:
         device = self._devices.add(name, nodes, balanced or bool(self._random_faults), latency)
         if self._random_faults:
             device.lose_responses(_RESPONSE_LOSS, outage_max=_OUTAGE_MAX)
+            device.disconnect_randomly(_DISCONNECTS, outage_max=_OUTAGE_MAX)
+            device.delay_messages(_DELAY_MAX)
+            device.reset_watches(_WATCH_RESETS)
         return device
 
     def operation(self) -> contextlib.AbstractContextManager[None]:
@@ -135,6 +142,9 @@ class Simulation:
             self._random_faults = None
         for device in self._devices.by_name.values():
             device.lose_responses(0)
+            device.disconnect_randomly(0)
+            device.delay_messages(0)
+            device.reset_watches(0)
             device.online()
         await self.command("heal")
         for node in re.findall(r"^node (\S+) +killed", await self.command("status"), re.MULTILINE):
@@ -251,6 +261,8 @@ class SeedRun:
     seed: int
     events: list[str] = field(default_factory=list)
     """The requests and faults."""
+    seen: set[str] = field(default_factory=set)
+    """The `SITUATIONS` that the application has met."""
     digest: str = ""
     """The hash of all messages to and from the simulator."""
     result: object = None
@@ -263,11 +275,11 @@ class SeedRun:
             cluster = simulator.call(**self.settings.opening(self.seed))
             with virtual_time(simulator, self.seed, cluster["wall_ns"]) as loop:
                 devices = Devices({node: f"http://{node}" for node in cluster["nodes"]}, self.seed)
+                self.seen = devices.seen
                 devices.link_delay = simulator.link_delay
                 cleanup.callback(devices.close)
                 try:
                     self._call(Simulation(simulator, devices, cluster["seconds"]), loop.block_on)
-                    loop.raise_unnoticed_error()
                 finally:
                     # The remaining tasks are canceled later, in an order that does not repeat.
                     self.events, self.digest = devices.events.copy(), simulator.digest.hexdigest()
@@ -292,7 +304,10 @@ class SeedRun:
                 submit = functools.partial(asyncio.run_coroutine_threadsafe, loop=asyncio.get_running_loop())
                 await asyncio.to_thread(self._call, simulation, lambda coroutine: submit(coroutine).result())
 
-            asyncio.run(run())
+            with asyncio.Runner() as runner:
+                errors = UnhandledErrors(runner.get_loop())
+                runner.run(run())
+            errors.raise_first()
 
     def _call(self, simulation: Simulation, block_on: _BlockOn) -> None:
         __tracebackhide__ = True
@@ -344,16 +359,16 @@ def simulated(
     Args:
         seeds: The number of seeds, which start at 1, or the seeds themselves.
         faults: Whether to inject random faults until `sim.recover` is called. Nodes crash and are cut off.
-            Devices reach a random node with each request, lose a tenth of their responses, and are then
-            offline for up to 30 seconds.
+            Devices reach a random node with each request, lose a tenth of their responses, and are often
+            offline for up to 30 seconds. Their messages take up to 500 ms longer, and some watches reset.
         cluster: The arguments of the lab's `cluster` command, such as "a b c d e n=3 kind=lww".
         time_limit: The simulated seconds after which the test fails. A skip counts as about a minute.
-        check_replay: Whether to run the first seed and a failing seed again in a new process, and to report
-            any difference.
+        check_replay: Whether to run the first seed and a failing seed again in a new process, and to warn
+            of any difference.
 
     Raises:
-        SimulationError: The test uses a real socket or its own thread, does not end or does not repeat, or
-            the simulator has stopped.
+        SimulationError: The test uses a real socket or its own thread, or does not end, or the simulator
+            has stopped.
 
     Example:
         @simulated(seeds=100)

@@ -15,6 +15,7 @@ import math
 import re
 import selectors
 import subprocess
+from collections.abc import Callable
 from typing import Any
 
 from ._cluster import ClusterError
@@ -26,7 +27,7 @@ _SECONDS_MAX = 100 * 366 * 86400
 
 
 class SimulationError(Exception):
-    """The code cannot be simulated, does not end or does not repeat, or the simulator has stopped."""
+    """The code cannot be simulated or does not end, or the simulator has stopped."""
 
 
 class Abort(SystemExit):
@@ -42,6 +43,7 @@ class Simulator(selectors.SelectSelector):
     def __init__(self, binary: str, time_limit: float = math.inf) -> None:
         super().__init__()
         self.now_ns = 0
+        self.on_advance: Callable[[int], object] = lambda elapsed_ns: None
         self.is_computing = False
         self.digest = hashlib.sha256()
         """The hash of all messages."""
@@ -120,7 +122,7 @@ class Simulator(selectors.SelectSelector):
             raise Abort("a simulation cannot last longer than 100 years")
         jump_ns = round(seconds * 1e9)
         self._send({"jump": jump_ns})
-        self.now_ns += jump_ns
+        self._advance(jump_ns)
         self._jumped_ns += jump_ns
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
@@ -135,7 +137,7 @@ class Simulator(selectors.SelectSelector):
                 "loop, or raise `time_limit`. Each `sim.skip` counts as about a minute."
             )
         reply = self.call(advance=self.now_ns + math.ceil(min(timeout or 60, seconds_left) * 1e9))
-        self.now_ns = reply["now_ns"]
+        self._advance(reply["now_ns"] - self.now_ns)
         if reply["finished"]:
             number, result = reply["finished"]
             if not (future := self._tasks.pop(number)).cancelled():
@@ -149,6 +151,10 @@ class Simulator(selectors.SelectSelector):
         with contextlib.suppress(BrokenPipeError), self._process:
             self.kill()
         super().close()
+
+    def _advance(self, elapsed_ns: int) -> None:
+        self.now_ns += elapsed_ns
+        self.on_advance(elapsed_ns)
 
     async def _run_task(self, kind: str, **fields: object) -> Any:
         number = next(self._task_numbers)

@@ -1,7 +1,8 @@
 """Runs unchanged Python code on the clock of a `Simulator`, so that a seed determines the whole run.
 
 Coroutines run on asyncio's own event loop. A blocking function runs in a thread that takes turns with the
-loop. For these threads only, `virtual_time` replaces the clocks, the randomness and the clients' pools.
+loop. For these threads only, `virtual_time` replaces the monotonic clocks, the randomness and the clients'
+pools. The wall clock is replaced for the whole process.
 """
 
 import asyncio
@@ -14,21 +15,30 @@ import sys
 import threading
 import time
 import traceback
+import weakref
 from collections.abc import Callable, Coroutine, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NoReturn, TypeVar
 from unittest.mock import patch
 
+from ._clocks import CLOCKS, install_clocks
 from ._http import Request, Response
 from ._pools import PoolRegistry, session_locks
 from ._simulator import Abort, SimulationError, Simulator
+from ._unhandled import UnhandledErrors, is_failed_assertion
 
 T = TypeVar("T")
+# An object, the name of one of its functions, and the function that replaces it.
+_Replacement = tuple[object, str, Callable[..., object]]
 
 # The application is interrupted after this many real seconds in which no simulated time has passed.
 STUCK_SECONDS = 20.0
 _WATCHDOG_CHECKS = 20
 # The replacements are global, so a process runs one simulation at a time.
 _running = threading.Lock()
+
+# The application may create caches that keep a clock before its first simulation begins.
+install_clocks()
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
@@ -42,26 +52,24 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         """The thread that has the turn."""
         # After months, a float no longer resolves nanoseconds, and the loop would never find a timer due.
         self._clock_resolution = 1e-6
-        self._failed_tasks: list[Any] = []
+        self._free_workers = weakref.WeakKeyDictionary[object, asyncio.Semaphore]()
 
     def time(self) -> float:
         return self.simulator.now_ns / 1e9
 
-    def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
-        task: asyncio.Task[Any] = super().create_task(coro, **options)
-        task.add_done_callback(lambda _: self._failed_tasks.extend(filter(_has_unnoticed_error, [task])))
-        return task
-
-    def raise_unnoticed_error(self) -> None:
-        """Raises the error of a task that no code has awaited. asyncio would only log that error."""
-        __tracebackhide__ = True
-        for task in filter(_has_unnoticed_error, self._failed_tasks):
-            task.result()
-
     def run_in_executor(self, executor: Any, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:  # type: ignore[override]
-        worker = _Worker(self, lambda: func(*args))
-        self.call_soon(worker.take_turn)
-        return worker.result
+        if executor is None:
+            worker = _Worker(self, lambda: func(*args))
+            self.call_soon(worker.take_turn)
+            return worker.result
+        if not isinstance(executor, ThreadPoolExecutor):
+            raise Abort("other processes are not simulated; use a `ThreadPoolExecutor` in the test")
+
+        async def run_in_turn() -> T:
+            async with self._free_workers.setdefault(executor, asyncio.Semaphore(executor._max_workers)):
+                return await self.run_in_executor(None, func, *args)
+
+        return self.create_task(run_in_turn())
 
     def block_on(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Runs a coroutine for blocking code."""
@@ -74,11 +82,6 @@ class VirtualLoop(asyncio.SelectorEventLoop):
                 "use `await asyncio.to_thread(FUNCTION)`, or `asyncio.sleep` and `AsyncClient`"
             )
         return self.run_until_complete(coroutine)
-
-
-def _has_unnoticed_error(task: asyncio.Task[Any]) -> bool:
-    # `task.exception()` would count as noticing the error.
-    return task._log_traceback
 
 
 class _Worker(threading.Thread):
@@ -128,6 +131,8 @@ class _Worker(threading.Thread):
             except StopIteration:
                 self.result.set_exception(RuntimeError("the function raised StopIteration"))
             except BaseException as error:
+                if self.result.cancelled() and is_failed_assertion(error):
+                    self._loop.call_exception_handler({"exception": error})
                 self.result.set_exception(error)
         self._suspended.release()
 
@@ -160,43 +165,86 @@ class _BlockingPool:
 
 @contextlib.contextmanager
 def virtual_time(simulator: Simulator, seed: int, start_wall_ns: int) -> Iterator[VirtualLoop]:
-    """Moves the calling thread into the simulation. At the end, cancels the remaining tasks."""
+    """Moves the calling thread into the simulation.
+
+    At the end, cancels the remaining tasks, and raises any error that no code has handled.
+    """
+    __tracebackhide__ = True
     if not _running.acquire(blocking=False):
         raise SimulationError("another simulation is running; use several processes to run seeds in parallel")
     with contextlib.ExitStack() as cleanup:
         cleanup.callback(_running.release)
+        cleanup.enter_context(_wall_clock(simulator, start_wall_ns))
         loop = VirtualLoop(simulator)
+        errors = UnhandledErrors(loop)
         cleanup.enter_context(_watchdog(loop))
         cleanup.callback(random.setstate, random.getstate())
         random.seed(seed)
-        for owner, name, replacement in _replacements(loop, seed, start_wall_ns):
+        for owner, name, replacement in _replacements(loop, seed) + _anyio_replacements(loop):
             cleanup.enter_context(patch.object(owner, name, _within(loop, replacement, getattr(owner, name))))
         # Debug mode would reject the tasks that workers create.
         cleanup.enter_context(asyncio.Runner(debug=False, loop_factory=lambda: loop))
-        try:
-            yield loop
-        except Abort:
-            # asyncio would log the error a second time, for the task that has raised it.
-            loop.set_exception_handler(lambda _loop, _context: None)
-            raise
+        yield loop
+    errors.raise_first()
 
 
-def _replacements(
-    loop: VirtualLoop, seed: int, start_wall_ns: int
-) -> list[tuple[object, str, Callable[..., object]]]:
+@contextlib.contextmanager
+def _wall_clock(simulator: Simulator, start_ns: int) -> Iterator[None]:
+    # pytest loads the plugin even if the package's extras are not installed.
+    try:
+        import time_machine
+    except ModuleNotFoundError:
+        raise SimulationError("the simulator needs time-machine; run `pip install time-machine`") from None
+
+    def shift(elapsed_ns: int) -> None:
+        # A float alone would not resolve the nanoseconds of a long time.
+        clock.shift(elapsed_ns // 10**9)
+        clock.shift(elapsed_ns % 10**9 / 1e9)
+
+    with time_machine.travel(0, tick=False) as clock:
+        shift(start_ns)
+        simulator.on_advance = shift
+        yield
+
+
+def _anyio_replacements(loop: VirtualLoop) -> list[_Replacement]:
+    """Moves the worker threads of anyio, on which FastAPI runs `def` routes, into the simulation."""
+    try:
+        from anyio import CancelScope, from_thread, to_thread
+    except ModuleNotFoundError:
+        return []
+
+    async def in_thread(*call: Any, abandon_on_cancel: bool = False, limiter: Any = None) -> object:
+        async with limiter or to_thread.current_default_thread_limiter():
+            with CancelScope(shield=not abandon_on_cancel):
+                result = await asyncio.to_thread(*call)
+        return result
+
+    async def in_loop(function: Callable[..., object], *args: object) -> object:
+        return function(*args)
+
+    return [
+        (to_thread, "run_sync", in_thread),
+        (from_thread, "run", lambda function, *args: loop.block_on(function(*args))),
+        (from_thread, "run_sync", lambda *call: loop.block_on(in_loop(*call))),
+    ]
+
+
+def _replacements(loop: VirtualLoop, seed: int) -> list[_Replacement]:
     simulator = loop.simulator
     pools = {loop: _AsyncPool(loop), None: _BlockingPool(loop)}
     no_sockets = _forbid("real sockets are not simulated; replace the other service with a fake in memory")
-    no_threads = _forbid("the code has started a thread; run the function with `asyncio.to_thread` instead")
+    no_threads = _forbid(
+        "the code has started a thread; run the function with `asyncio.to_thread` instead, "
+        "and call a web application through `httpx.ASGITransport` instead of a `TestClient`"
+    )
     no_loops = _forbid("the code has created an event loop; use `async def`, and await the coroutine")
     return [
-        (time, "monotonic", loop.time),
-        (time, "monotonic_ns", lambda: simulator.now_ns),
-        (time, "perf_counter", loop.time),
-        (time, "perf_counter_ns", lambda: simulator.now_ns),
-        (time, "time", lambda: (start_wall_ns + simulator.now_ns) / 1e9),
-        (time, "time_ns", lambda: start_wall_ns + simulator.now_ns),
-        (time, "sleep", lambda seconds: loop.block_on(asyncio.sleep(seconds))),
+        (CLOCKS["monotonic"], "target", loop.time),
+        (CLOCKS["monotonic_ns"], "target", lambda: simulator.now_ns),
+        (CLOCKS["perf_counter"], "target", loop.time),
+        (CLOCKS["perf_counter_ns"], "target", lambda: simulator.now_ns),
+        (CLOCKS["sleep"], "target", lambda seconds: loop.block_on(asyncio.sleep(seconds))),
         # `uuid.uuid4` uses this function.
         (os, "urandom", random.Random(f"{seed} urandom").randbytes),
         (PoolRegistry, "get", lambda _registry, running_loop=None: pools[running_loop]),
