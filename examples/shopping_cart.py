@@ -10,6 +10,7 @@ import json
 import sqlite3
 import sys
 import uuid
+from contextlib import suppress
 
 import chinwag
 
@@ -41,52 +42,60 @@ def merge(carts):
 
 
 class Cart:
-    """The cart on one device. The SQLite `database` keeps the edits and the outbox across restarts."""
+    """The cart on one device. All state is in the SQLite `database`, which several windows may share."""
 
     def __init__(self, client, database):
         self.client = client
         self.database = database
-        database.execute("CREATE TABLE IF NOT EXISTS cart (key PRIMARY KEY, value, outbox)")
-        row = database.execute("SELECT value, outbox FROM cart WHERE key = ?", [KEY]).fetchone()
-        self.value, self.outbox = row or (EMPTY, None)
+        with database:
+            database.execute("CREATE TABLE IF NOT EXISTS cart (key PRIMARY KEY, value, outbox)")
+            database.execute("INSERT OR IGNORE INTO cart VALUES (?, ?, NULL)", [KEY, EMPTY])
 
     def items(self):
-        return items_of(self.value)
+        return items_of(self.load("value"))
 
     def add(self, item):
-        self.store(with_item(self.value, item, tag=uuid.uuid4().hex), self.outbox)
+        self.edit(lambda cart: with_item(cart, item, tag=uuid.uuid4().hex))
 
     def remove(self, item):
-        self.store(without_item(self.value, item), self.outbox)
+        self.edit(lambda cart: without_item(cart, item))
 
     def sync(self):
         """Exchanges edits with the cluster. After a `chinwag.Error`, call this method again later."""
-        self.send_outbox()
+        # A cluster that was restored from a backup refuses the context of an old put.
+        with suppress(chinwag.Refused):
+            self.send_outbox()
         self.receive()
         self.send_outbox()
 
     def receive(self):
         """Merges the siblings into this cart, and prepares the put that replaces them."""
         entry = self.client.get(KEY)
-        value = merge([self.value, *entry.values])
+        value = self.edit(lambda cart: merge([cart, *entry.values]))
         put = {"value": value, "context": entry.context, "idempotency_key": str(uuid.uuid4())}
-        self.store(value, None if entry.values == [value.encode()] else json.dumps(put))
+        self.store("outbox", None if entry.values == [value.encode()] else json.dumps(put))
 
     def send_outbox(self):
         """Sends the prepared put. Every attempt has the same value, context and idempotency key."""
-        if self.outbox:
-            try:
-                self.client.put(KEY, **json.loads(self.outbox))
-            except chinwag.Refused:
-                # The same put would be refused again. Its edits remain in `value` for the next put.
-                self.store(self.value, None)
-                raise
-            self.store(self.value, None)
+        if outbox := self.load("outbox"):
+            self.client.put(KEY, **json.loads(outbox))
+            # Another window may have prepared the next put meanwhile.
+            with self.database:
+                self.database.execute("UPDATE cart SET outbox = NULL WHERE outbox = ?", [outbox])
 
-    def store(self, value, outbox):
+    def edit(self, change):
+        """Changes the stored cart in one transaction, and returns the result."""
         with self.database:
-            self.database.execute("REPLACE INTO cart VALUES (?, ?, ?)", [KEY, value, outbox])
-        self.value, self.outbox = value, outbox
+            self.database.execute("BEGIN IMMEDIATE")
+            self.store("value", value := change(self.load("value")))
+        return value
+
+    def load(self, column):
+        return self.database.execute(f"SELECT {column} FROM cart WHERE key = ?", [KEY]).fetchone()[0]
+
+    def store(self, column, value):
+        with self.database:
+            self.database.execute(f"UPDATE cart SET {column} = ? WHERE key = ?", [value, KEY])
 
 
 def main(client):

@@ -106,3 +106,23 @@ def test_saves_replace_each_other(sim):
         cart.add(f"item {number}")
         cart.sync()
     assert len(cart.client.get(KEY).siblings) == 1
+
+
+@simulated(seeds=1, check_replay=False)
+def test_two_windows_lose_no_add(sim, tmp_path):
+    left, right = (Cart(sim.client(), sqlite3.connect(tmp_path / "cart.db")) for _ in range(2))
+    left.add("milk")
+    right.add("tea")
+    right.sync()
+    assert left.items() == items_of(left.client.get(KEY).value) == ["milk", "tea"]
+
+
+@simulated(seeds=1, check_replay=False)
+def test_edit_outlasts_a_refused_context(sim):
+    cart = new_cart(sim.device("phone"))
+    cart.add("milk")
+    cart.receive()
+    sim.command("bucket restored")
+    cart.client = cart.client.bucket("restored")
+    cart.sync()
+    assert items_of(cart.client.get(KEY).value) == ["milk"]

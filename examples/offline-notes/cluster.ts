@@ -11,9 +11,9 @@ export class Cluster {
     readonly stop: () => Promise<unknown>,
   ) {}
 
-  static async start(): Promise<Cluster> {
+  static async start(...flags: string[]): Promise<Cluster> {
     const binary = process.env.CHINWAG_BINARY ?? "chinwag";
-    const child = spawn(binary, ["dev", "--port", "0", "--json"], { stdio: ["pipe", "pipe", "inherit"] });
+    const child = spawn(binary, ["dev", "--port", "0", "--json", ...flags], { stdio: ["pipe", "pipe", "inherit"] });
     await once(child, "spawn");
     const exited = once(child, "exit");
     for await (const line of createInterface(child.stdout)) {

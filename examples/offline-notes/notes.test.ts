@@ -6,29 +6,31 @@ import type { paths } from "./api.js";
 import { Cluster } from "./cluster.js";
 import { Notebook } from "./notes.js";
 
-let cluster: Cluster, phone: Notebook, laptop: Notebook;
+type Send = (request: Request) => Promise<Response>;
 
-const connect = (node: "a" | "b", send = fetch) => createClient<paths>({ baseUrl: cluster.nodes[node].http, fetch: send });
+let cluster: Cluster, phoneStore: Map<string, string>, phone: Notebook, laptop: Notebook;
+
+const connect = (node: "a" | "b" | "c", send: Send = fetch) => createClient<paths>({ baseUrl: cluster.nodes[node].http, fetch: send });
 const append = (suffix: string) => (text: Y.Text) => text.insert(text.length, suffix);
-const offline: typeof fetch = () => Promise.reject(new Error("offline"));
-const losingResponses: typeof fetch = (request) => fetch(request).then(() => offline(request));
+const offline: Send = () => Promise.reject(new Error("offline"));
+const losingWrites: Send = (request) => fetch(request).then((response) => (request.method === "GET" ? response : offline(request)));
 
-/** Checks that the cluster stores the note as one sibling with this text. */
-async function assertStored(text: string) {
-  const params = { path: { bucket: "default" }, query: { key: "notes/list", consistency: "all" as const } };
-  const { data } = await connect("a").GET("/v1/buckets/{bucket}/key", { params });
-  assert.deepEqual([data?.siblings.length, (await new Notebook(connect("b")).read("list"))?.text], [1, text]);
+/** Syncs both devices, and checks that they and a new device have exactly these notes. */
+async function assertConverged(expected: Record<string, string>) {
+  const devices = [phone, laptop, phone, new Notebook(connect("c"), new Map())];
+  for (const device of devices) await device.sync();
+  for (const device of devices) {
+    const notes = device.ids().map((id) => [id, device.read(id)]);
+    assert.deepEqual(Object.fromEntries(notes.filter(([, text]) => text !== undefined)), expected);
+  }
 }
 
-// Both devices have read the note "milk". The network then separates their nodes.
 beforeEach(async () => {
   cluster = await Cluster.start();
-  [phone, laptop] = [new Notebook(connect("a")), new Notebook(connect("b"))];
+  phone = new Notebook(connect("a"), (phoneStore = new Map()));
+  laptop = new Notebook(connect("b"), new Map());
   phone.edit("list", append("milk"));
-  await phone.sync();
-  await cluster.run("settle");
-  await laptop.read("list");
-  await cluster.run("partition a | b c");
+  await assertConverged({ list: "milk" });
 });
 
 afterEach(() => cluster.stop());
@@ -39,62 +41,94 @@ test("ten conflicts of one added line each keep every line once", async () => {
     phone.edit("list", append(`\neggs ${round}`));
     laptop.edit("list", (text) => text.insert(0, `tea ${round}\n`));
     await Promise.all([phone.sync(), laptop.sync()]);
-    await cluster.run("heal", "settle");
-    expected = `tea ${round}\n${expected}\neggs ${round}`;
-    for (const device of [phone, laptop]) assert.equal((await device.read("list"))?.text, expected);
+    await assertConverged({ list: (expected = `tea ${round}\n${expected}\neggs ${round}`) });
   }
-  laptop.edit("list", append("!"));
-  await laptop.sync();
-  await assertStored(`${expected}!`);
 });
 
-test("neither a discarded unsaved note nor a refused edit blocks the queue", async () => {
-  phone.discard("never edited");
-  phone.edit("unsent", append("draft"));
-  phone.discard("unsent");
-  phone.edit("large", append("x".repeat(800_000)));
-  phone.discard("large");
-
-  assert.equal(await phone.read("unsent"), undefined);
-  assert.deepEqual([phone.queue, phone.refused.map(({ id }) => id)], [[], ["large"]]);
-});
-
-test("an edit during a read is kept", async () => {
-  const reading = phone.read("list");
-  phone.edit("list", append(", eggs"));
-  assert.equal((await reading)?.text, "milk, eggs");
-});
-
-test("an edit survives a concurrent delete, and the user learns of the delete", async () => {
-  phone.edit("list", append(", eggs"));
-  laptop.discard("list");
-  await phone.sync();
-  assert.equal(await laptop.read("list"), undefined);
-  await cluster.run("heal", "settle");
-
-  const note = await laptop.read("list");
-  assert.deepEqual([note?.text, note?.survivedDelete], ["milk, eggs", true]);
-});
-
-test("edits that were queued offline replace each other", async () => {
+test("a device reads and edits offline, restarts, and sends 200 keystrokes as one write", async () => {
   phone.client = connect("a", offline);
-  phone.edit("list", append(", eggs"));
-  phone.edit("list", (text) => text.insert(6, "6 "));
+  for (let count = 0; count < 200; count++) phone.edit("list", append("x"));
   await assert.rejects(phone.sync(), /offline/);
-  phone.client = connect("a");
-  await phone.sync();
-  await cluster.run("heal", "settle");
+  const bodies: string[] = [];
+  const recording: Send = async (request) => (bodies.push(await request.clone().text()), fetch(request));
+  phone = new Notebook(connect("a", recording), phoneStore);
+  const list = "milk" + "x".repeat(200);
+  assert.equal(phone.read("list"), list);
+  laptop.edit("new", append("tea"));
 
-  await assertStored("milk, 6 eggs");
+  await assertConverged({ list, new: "tea" });
+  assert.ok(bodies.join("").length < 400, bodies.join("\n"));
 });
 
-test("an edit that is sent to both sides of a network partition is one sibling", async () => {
-  phone.client = connect("a", losingResponses);
+test("a saved edit stays on the device after a sync through a node that has missed it", async () => {
+  await cluster.run("partition a b | c");
+  phone.edit("list", append(", eggs"));
+  await phone.sync();
+  await cluster.run("heal", "kill a");
+  phone.client = connect("c");
+  await assertConverged({ list: "milk, eggs" });
+});
+
+test("an edit during a write is kept, and wins over a concurrent delete", async () => {
+  phone.client = connect("a", (request) => (request.method === "PUT" && phone.edit("list", append("!")), fetch(request)));
+  phone.edit("list", append(", eggs"));
+  await phone.sync();
+  await laptop.sync();
+  laptop.delete("list");
+  await laptop.sync();
+  phone.client = connect("a");
+  await assertConverged({ list: "milk, eggs!" });
+});
+
+test("a write with a lost response does not undo a later delete", async () => {
+  phone.client = connect("a", losingWrites);
   phone.edit("list", append(", eggs"));
   await assert.rejects(phone.sync(), /offline/);
-  phone.client = connect("b");
-  await phone.sync();
-  await cluster.run("heal", "settle");
+  for (let count = 0; count < 10; count++) {
+    laptop.edit("list", append("!"));
+    await laptop.sync();
+  }
+  laptop.delete("list");
+  await laptop.sync();
+  phone.client = connect("c");
+  await assertConverged({});
+  assert.ok(phone.get("list")?.isMissing);
+});
 
-  await assertStored("milk, eggs");
+test("a put of an outdated value loses no edit", async () => {
+  const outdated = phone.get("list")!.value;
+  phone.edit("list", append(", eggs"));
+  phone.put("list", outdated);
+  await assertConverged({ list: "milk, eggs" });
+});
+
+test("no deleted unsent note, refused edit or invalid value blocks the other notes", async () => {
+  await fetch(`${cluster.nodes.a.http}/v1/buckets/default/key?key=notes/invalid`, { method: "PUT", body: "hello" });
+  phone.edit("draft", append("draft"));
+  phone.delete("draft");
+  phone.edit("large", append("x".repeat(800_000)));
+  phone.edit("list", append("!"));
+  await phone.sync();
+  assert.ok(phone.get("large")?.refusal);
+  phone.delete("large");
+  await assertConverged({ list: "milk!" });
+});
+
+test("no edit is dropped after a restore into a new cluster", async () => {
+  const backup = phone.get("list")!.value;
+  phone.edit("list", append(", eggs"));
+  phone.edit("recent", append("tea"));
+  await phone.sync();
+  phone.client = connect("a", losingWrites);
+  phone.edit("list", append(", rice"));
+  await assert.rejects(phone.sync(), /offline/);
+
+  await cluster.stop();
+  cluster = await Cluster.start();
+  await fetch(`${cluster.nodes.a.http}/v1/buckets/default/key?key=notes/list`, { method: "PUT", body: backup });
+  [phone.client, laptop.client] = [connect("a"), connect("b")];
+  await assertConverged({ list: "milk, eggs, rice" });
+  assert.ok(phone.get("recent")?.isMissing);
+  phone.edit("recent", () => {});
+  await assertConverged({ list: "milk, eggs, rice", recent: "tea" });
 });
