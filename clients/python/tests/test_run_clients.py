@@ -31,7 +31,8 @@ def test_stale_count_of_mixed_levels_equals_the_count_of_the_clients(
     kind: str, faults: bool, tmp_path: Path
 ) -> None:
     async def clients(sim: Simulation) -> int:
-        devices = [sim.device(name, latency=(0, 0.03)) for name in ("writer", "reader")]
+        # The reader stays at its own node, because a request to another node takes as long as replication.
+        devices = [sim.device("writer", latency=(0, 0.03)), sim.device("reader", "b", latency=(0, 0.03))]
         for device in devices:
             # With long outages, the two devices would rarely be active at the same time.
             device.lose_responses(0.3 if faults else 0)
