@@ -28,7 +28,7 @@ def put(cluster: ScaleCluster, prefix: str, numbers: range) -> list[dict[str, st
 
 
 def follow(cluster: ScaleCluster, cursor: str = "") -> tuple[str, Counter[str]]:
-    """Applies pages until the watch has caught up. Version 0.3.0 cannot tell, and ends when its cursor stands still."""
+    """Applies pages until the watch has caught up. With version 0.3.0, the loop ends when the cursor is unchanged."""
     received: Counter[str] = Counter()
     while True:
         page = json.loads(body := call(cluster, "watch?prefix=mine/&wait=1ms" + (cursor and f"&cursor={cursor}")))

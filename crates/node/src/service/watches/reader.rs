@@ -123,7 +123,7 @@ impl<'a> ChangeLogReader<'a> {
         confirm_until: Option<impl Future>,
     ) -> Result<PollResponse, ErrorResponse> {
         let timeout_ms = self.request.changes.coverage.timeout_ms;
-        let (patience, deadline) = (deadline(timeout_ms / 4), deadline(timeout_ms));
+        let (soft_deadline, deadline) = (deadline(timeout_ms / 4), deadline(timeout_ms));
         let mut result = match self.read_quorum(deadline).await {
             Err(_) if !self.request.avoided.is_empty() => {
                 self.request.avoided.clear();
@@ -139,7 +139,7 @@ impl<'a> ChangeLogReader<'a> {
         let mut is_complete = self.scans.is_empty() || result.needs_majorities();
         if !is_complete && let Some(interruption) = confirm_until {
             let confirming =
-                async { while self.is_idle(&result) && self.receive(&mut result, patience).await {} };
+                async { while self.is_idle(&result) && self.receive(&mut result, soft_deadline).await {} };
             tokio::select! {
                 biased;
                 () = confirming => is_complete = self.scans.is_empty() || self.is_idle(&result),
@@ -155,7 +155,7 @@ impl<'a> ChangeLogReader<'a> {
                 result = self.read_quorum(deadline).await?;
             }
             // Each primary that responded later would need a comparison of its own, or another reset.
-            let until = if self.can_compare(&result) { patience } else { deadline };
+            let until = if self.can_compare(&result) { soft_deadline } else { deadline };
             while self.receive(&mut result, until).await {}
         }
         Ok(self.response(result, is_reset, is_complete || is_reset))
