@@ -10,7 +10,7 @@ use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::{BucketId, IndexPage, ReadError};
 
 use super::NodeService;
-use super::coverage::placements;
+use super::coverage::{CoverageResult, placements};
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{ScanRequest, ScanResponse};
 
@@ -39,29 +39,10 @@ impl NodeService {
         Ok(IndexPage { keys, next })
     }
 
-    pub(super) async fn list(
-        &self,
-        ListRequest { coverage, prefix, after, limit }: ListRequest,
-    ) -> Result<ListResponse, ErrorResponse> {
-        check_page_size(limit)?;
-        let (prefix, after) = (self.stored_prefix(&prefix)?, self.stored_key(&after)?);
-        let limits = replica_limits(&self.peers.view(), coverage.bucket.as_deref(), limit)?;
-        let scan = |primary| ScanRequest::Index {
-            prefix: prefix.clone(),
-            after: after.clone(),
-            limit: limits.get(&primary).copied().unwrap_or(limit),
-        };
-        let result = self.coverage_query(&coverage, scan).await?;
-        let pages = result.responses.iter().filter_map(|(&primary, response)| match response {
-            Ok((ScanResponse::Index(page), _)) => Some((primary, page)),
-            Ok(_) | Err(_) => None,
-        });
-        let (keys, next) = merge(
-            &Vec::from_iter(pages),
-            &result.counted_replicas(),
-            limit,
-            self.context.cluster_time.now_ms(),
-        );
+    pub(super) async fn list(&self, request: ListRequest) -> Result<ListResponse, ErrorResponse> {
+        let scan = self.index_scan(&self.peers.view(), &request)?;
+        let result = self.coverage_query(&request.coverage, scan).await?;
+        let (keys, next) = self.merge_pages(&result, &result.counted_replicas(), request.limit);
         Ok(ListResponse {
             keys: keys
                 .into_iter()
@@ -72,13 +53,43 @@ impl NodeService {
             has_registers: result.bucket.kind.has_registers(),
         })
     }
+
+    /// Returns a function that makes each primary's scan for one page.
+    pub(super) fn index_scan(
+        &self,
+        view: &ClusterView,
+        &ListRequest { ref coverage, ref prefix, ref after, limit }: &ListRequest,
+    ) -> Result<impl Fn(NodeId) -> ScanRequest + use<>, ErrorResponse> {
+        check_page_size(limit)?;
+        let (prefix, after) = (self.stored_prefix(prefix)?, self.stored_key(after)?);
+        let limits = replica_limits(view, coverage.bucket.as_deref(), limit)?;
+        Ok(move |primary| ScanRequest::Index {
+            prefix: prefix.clone(),
+            after: after.clone(),
+            limit: limits.get(&primary).copied().unwrap_or(limit),
+        })
+    }
+
+    /// [Merges](merge) the responses to an [`index_scan`](Self::index_scan).
+    pub(super) fn merge_pages(
+        &self,
+        result: &CoverageResult,
+        replicas: &[Vec<NodeId>],
+        limit: usize,
+    ) -> (Vec<ListedKey>, Option<Bytes>) {
+        let pages = result.responses.iter().filter_map(|(&primary, response)| match response {
+            Ok((ScanResponse::Index(page), _)) => Some((primary, page)),
+            Ok(_) | Err(_) => None,
+        });
+        merge(&Vec::from_iter(pages), replicas, limit, self.context.cluster_time.now_ms())
+    }
 }
 
 /// Returns the number of keys to request from each primary for a page of `limit` keys, if fewer are enough.
 ///
 /// A hash spreads neighbouring keys evenly over the partitions. A primary sends its share of the page and four standard
 /// deviations more. In the rare case that the primary has still more keys, the client gets a shorter page.
-pub(super) fn replica_limits(
+fn replica_limits(
     view: &ClusterView,
     bucket: Option<&str>,
     limit: usize,

@@ -76,8 +76,9 @@ impl WatchRegistry {
 
     /// Handles a notification that names no keys, as at cluster version 0.3.
     pub(super) fn wake_all(&self, bucket: BucketId) {
-        let all = self.waiting.lock().keys().map(|(_, keys)| keys.clone()).collect();
-        self.wake(bucket, all);
+        let waiting = self.waiting.lock();
+        let in_bucket = waiting.iter().filter(|((watched, _), _)| *watched == bucket);
+        in_bucket.filter_map(|(_, notification)| notification.upgrade()).for_each(|it| it.notify_waiters());
     }
 
     fn notification(&self, watched: (BucketId, KeySelector)) -> Arc<Notify> {

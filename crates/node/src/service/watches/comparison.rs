@@ -20,13 +20,11 @@ use crate::coordinator::deadline;
 use crate::key_location::KeyLocation;
 use crate::service::NodeService;
 use crate::service::coverage::{CoverageResult, placements};
-use crate::service::listing::{check_page_size, replica_limits};
 
 /// The comparison of one page. A primary that fails a scan takes no further part.
 struct Comparison<'a> {
     node: &'a NodeService,
     request: &'a CompareRequest,
-    prefix: Bytes,
     /// The responses to the latest scan.
     result: CoverageResult,
     participants: BTreeSet<NodeId>,
@@ -41,16 +39,14 @@ impl NodeService {
         &self,
         request: CompareRequest,
     ) -> Result<CompareResponse, ErrorResponse> {
-        check_page_size(request.page.limit)?;
         let result = self.plan_coverage(&request.page.coverage, None)?;
         if result.bucket.kind.has_registers() || result.view.configuration.version() < ClusterVersion::V0_4 {
             return self.list(request.page).await?.try_into();
         }
         let participants =
             result.responses.keys().copied().filter(|it| request.offsets.contains_key(&it.0)).collect();
-        let prefix = self.stored_prefix(&request.page.prefix)?;
         let deadline = deadline(request.page.coverage.timeout_ms);
-        Comparison { node: self, request: &request, prefix, result, participants, deadline }.run().await
+        Comparison { node: self, request: &request, result, participants, deadline }.run().await
     }
 }
 
@@ -89,25 +85,12 @@ impl Comparison<'_> {
     /// Returns the stored keys for which any participant has a value, and the key after which the next page starts.
     async fn list(&mut self) -> Result<(Vec<Bytes>, Option<Bytes>), ErrorResponse> {
         let page = &self.request.page;
-        let (prefix, after) = (self.prefix.clone(), self.node.stored_key(&page.after)?);
-        let limits = replica_limits(&self.result.view, page.coverage.bucket.as_deref(), page.limit)?;
-        self.scan(|primary| ScanRequest::Index {
-            prefix: prefix.clone(),
-            after: after.clone(),
-            limit: limits.get(&primary).copied().unwrap_or(page.limit),
-        })
-        .await;
-        let mut keys = BTreeSet::new();
-        let mut ends = BTreeSet::new();
-        for response in self.result.responses.values() {
-            if let Ok((ScanResponse::Index(listed), _)) = response {
-                keys.extend(listed.keys.iter().map(|it| it.key.clone()));
-                ends.extend(listed.next.clone());
-            }
-        }
-        ends.extend(keys.iter().nth(page.limit - 1).filter(|_| keys.len() > page.limit).cloned());
-        let next = ends.pop_first();
-        Ok((keys.into_iter().take_while(|key| next.as_ref().is_none_or(|last| key <= last)).collect(), next))
+        self.scan(self.node.index_scan(&self.result.view, page)?).await;
+        // Unlike a listing, a comparison includes the replicas whose partitions are incomplete.
+        let replicas =
+            placements(&self.result.view, &self.result.bucket).map(|(_, it)| it.read_replicas().to_vec());
+        let (listed, next) = self.node.merge_pages(&self.result, &Vec::from_iter(replicas), page.limit);
+        Ok((listed.into_iter().map(|it| it.key).collect(), next))
     }
 
     /// Reads the versions of as many of the leading `keys` as the participants return.
@@ -142,8 +125,8 @@ impl Comparison<'_> {
     /// Removes the keys of which the unverified primaries have only states that the watcher has read. The state of a
     /// verified primary counts as read unless its log has a new entry for the key.
     async fn remove_known(&mut self, compared: &mut Vec<ComparedKey>) -> Result<(), ErrorResponse> {
-        let (keys, reader, offsets) =
-            (KeySelector::Prefix(self.prefix.clone()), self.node.peers.me, &self.request.offsets);
+        let keys = KeySelector::Prefix(self.node.stored_prefix(&self.request.page.prefix)?);
+        let (reader, offsets) = (self.node.peers.me, &self.request.offsets);
         self.scan(|primary| {
             ChangeLogScan { keys: keys.clone(), after: offsets.get(&primary.0).copied(), reader }.into()
         })
