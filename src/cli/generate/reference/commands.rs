@@ -1,7 +1,6 @@
 //! The reference page of the commands and their flags.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 
 use clap::{Arg, Command};
 
@@ -12,12 +11,17 @@ use crate::cli::syntax::{aliases, descendants};
 /// Returns the page for `root`, which must have been built.
 pub(super) fn page(root: &Command) -> Page {
     let mut page = Page::new("Commands");
-    page.paragraph("This page has the text that `--help` prints for each command.");
+    page.paragraph(
+        "This page has the text that `--help` prints for each command. An option that several commands \
+         share is described once, and an option that is also a setting is described in \
+         [Settings](settings.md), with underscores in place of hyphens.",
+    );
     for (heading, names) in HEADINGS {
         page.paragraph(&format!("**{heading}**"));
         page.list(names.iter().filter_map(|name| Some(summary(name, root.find_subcommand(name)?))));
     }
-    let mut first_uses = BTreeMap::new();
+    let settings = super::settings::page(root).to_string();
+    let mut options = Options { settings, first_uses: BTreeMap::new() };
     for (path, command) in descendants(root) {
         page.heading(1 + path.split(' ').count(), &format!("chinwag {path}"));
         page.text(&command.get_long_about().or_else(|| command.get_about()).unwrap_or_default().to_string());
@@ -28,7 +32,7 @@ pub(super) fn page(root: &Command) -> Page {
         if !command.is_subcommand_required_set() {
             page.code("text", &command.clone().render_usage().to_string());
             add_examples(&mut page, command);
-            add_options(&mut page, &path, command, &mut first_uses);
+            options.add(&mut page, &path, command);
         }
     }
     page.heading(2, "Aliases");
@@ -54,27 +58,69 @@ fn add_examples(page: &mut Page, command: &Command) {
     }
 }
 
-/// Lists the arguments by heading. Many commands share the options under a heading, so `first_uses` maps the
-/// text of each such list to the command that shows it, and later commands link there.
-fn add_options(page: &mut Page, path: &str, command: &Command, first_uses: &mut BTreeMap<String, String>) {
-    let mut sections = BTreeMap::<_, Page>::new();
-    for arg in command.get_positionals().chain(flags(command)) {
-        let section = sections.entry(arg.get_help_heading()).or_default();
-        section.entry(&arg.to_string(), &[&description(arg), &facts(arg, "--")]);
-    }
-    for (heading, section) in sections {
-        let text = section.to_string();
-        match (heading, first_uses.entry(text.clone())) {
-            (None, _) => page.paragraph(&text),
-            (Some(heading), Entry::Occupied(first)) => {
-                page.paragraph(&format!("**{heading} options** are the same as for {}.", link(first.get())));
+/// Describes each option once, and links to that description from the other commands.
+struct Options {
+    /// The page of the settings.
+    settings: String,
+    /// Maps the text of an option, or of all options under a heading, to the first command that has it.
+    first_uses: BTreeMap<String, String>,
+}
+
+impl Options {
+    /// Lists the arguments of `command` by heading.
+    fn add(&mut self, page: &mut Page, path: &str, command: &Command) {
+        let mut sections = BTreeMap::<_, Vec<&Arg>>::new();
+        for arg in command.get_positionals().chain(flags(command)) {
+            sections.entry(arg.get_help_heading()).or_default().push(arg);
+        }
+        for (heading, args) in sections {
+            if let Some(heading) = heading {
+                if let Some(first) = self.earlier_use(path, args.iter().copied().map(entry).collect()) {
+                    page.paragraph(&format!("**{heading} options** are the same as for {first}."));
+                    continue;
+                }
+                page.paragraph(&format!("**{heading} options**"));
             }
-            (Some(heading), Entry::Vacant(first)) => {
-                first.insert(path.to_owned());
-                page.paragraph(&format!("**{heading} options**\n{text}"));
+            let mut shared = BTreeMap::<String, Vec<String>>::new();
+            for arg in args {
+                let target = self.setting(path, arg).or_else(|| self.earlier_use(path, entry(arg)));
+                match target.zip(arg.get_long()) {
+                    Some((target, name)) => shared.entry(target).or_default().push(format!("`--{name}`")),
+                    None => page.paragraph(&entry(arg)),
+                }
+            }
+            for (target, names) in shared {
+                page.list([format!("{}: see {target}.", names.join(", "))]);
             }
         }
     }
+
+    /// Records that the command at `path` has `text`. Returns a link if an earlier command has it too.
+    fn earlier_use(&mut self, path: &str, text: String) -> Option<String> {
+        let first = self.first_uses.entry(text).or_insert_with(|| path.to_owned()).as_str();
+        (first != path).then(|| link(first))
+    }
+
+    /// Returns a link to the command's settings, if one of them has the name and the text of `arg`.
+    fn setting(&self, path: &str, arg: &Arg) -> Option<String> {
+        let kind = match path.split(' ').next()? {
+            "node" | "gateway" => "Node",
+            "bucket" => "Bucket",
+            "experiment" => "Experiment",
+            _ => return None,
+        };
+        let section = self.settings.split("\n## ").find(|section| section.starts_with(kind))?;
+        let mut setting = Page::default();
+        setting.entry(&arg.get_long()?.replace('-', "_"), &[&description(arg)]);
+        (section.contains(&setting.to_string()) && section.contains(facts(arg, "").trim()))
+            .then(|| format!("[{kind} settings](settings.md#{}-settings)", kind.to_lowercase()))
+    }
+}
+
+fn entry(arg: &Arg) -> String {
+    let mut page = Page::default();
+    page.entry(&arg.to_string(), &[&description(arg), &facts(arg, "--")]);
+    page.to_string()
 }
 
 /// Returns the documented flags of `command`, except `--help`.
