@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 pub(super) const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/calibration.md");
+const SHORT_CASE_BYTES: usize = 20;
 const END_MARKER: &str = "<!-- end -->";
 const UPDATE_COMMAND: &str =
     "UPDATE_DOCS=1 cargo test --workspace --profile long --features long --test it calibration";
@@ -95,17 +96,26 @@ pub(super) fn visit_numbers(
 pub(super) struct Table {
     rows: Vec<String>,
     wrong_rows: Vec<String>,
+    last_case: String,
 }
 
 impl Table {
+    /// Returns the cell for the case of the next row. Consecutive rows state a long case only once.
+    fn case_cell(&mut self, case: &str) -> String {
+        let previous = std::mem::replace(&mut self.last_case, case.to_owned());
+        if previous == case && case.len() > SHORT_CASE_BYTES { "The same" } else { case }.to_owned()
+    }
+
     /// Adds a row. `figure` is a path in a JSON output or the name of a metric, and `case` describes the input
     /// and the source of the known answer.
     pub(super) fn row(&mut self, figure: &str, case: impl Display, known: Known, measured: f64) {
-        let row = format!("| `{figure}` | {case} | {known} | {} |\n", rounded(measured));
+        let case = case.to_string();
+        let row = |case: &str| format!("| `{figure}` | {case} | {known} | {} |\n", rounded(measured));
         if !known.admits(measured) {
-            self.wrong_rows.push(row.clone());
+            self.wrong_rows.push(row(&case));
         }
-        self.rows.push(row);
+        let cell = self.case_cell(&case);
+        self.rows.push(row(&cell));
     }
 
     /// Compares every number in `known` with the number at the same place in `output`, and adds one row for the
@@ -125,6 +135,7 @@ impl Table {
         });
         for (parent, (names, count)) in objects {
             let names = Vec::from_iter(names).join(", ");
+            let case = self.case_cell(case);
             self.rows
                 .push(format!("| `{parent}{{{names}}}` | {case} | {} | equal |\n", counted(count, "value")));
         }
