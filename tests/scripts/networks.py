@@ -21,7 +21,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-MACHINES = {name: f"10.9.0.{number}" for number, name in enumerate("abcxyz", 1)}
+MACHINES = {name: f"10.9.0.{number}" for number, name in enumerate("abcxyzdefgh", 1)}
 LISTEN = "--listen 0.0.0.0:7001 --gossip-listen 0.0.0.0:7101"
 VALUES, VALUE_BYTES = 10, 1_000_000
 
@@ -96,8 +96,8 @@ class Network(ExitStack):
     def chinwag(self, machine: str, arguments: str, codes: tuple[int, ...] = (0,)) -> str:
         return self.shell(machine, f"{self.binary} {arguments}", codes)
 
-    def status(self, machine: str) -> Any:
-        return json.loads(self.chinwag(machine, "cluster status --json 2>/dev/null", (0, 5)))
+    def status(self, machine: str, flags: str = "") -> Any:
+        return json.loads(self.chinwag(machine, f"cluster status --json {flags} 2>/dev/null", (0, 5)))
 
     def log(self, machine: str) -> str:
         return (self.directory / f"{machine}.log").read_text()
@@ -145,6 +145,10 @@ class Network(ExitStack):
         for place, device in ("switch", f"to-{machine}"), (machine, "eth0"):
             self.shell(place, f"tc qdisc add dev {device} root tbf rate {mbits}mbit burst 16k latency 400ms")
 
+    def remove_limit(self, machine: str) -> None:
+        for place, device in ("switch", f"to-{machine}"), (machine, "eth0"):
+            self.shell(place, f"tc qdisc delete dev {device} root")
+
     def drop(self, machine: str, condition: str) -> None:
         chain = f"type filter hook input priority 0; iifname eth0 {condition} drop;"
         self.shell(machine, f"nft 'table ip faults {{ chain input {{ {chain} }}; }}'")
@@ -155,6 +159,9 @@ class Network(ExitStack):
     def peak_mib(self, machine: str) -> int:
         status = Path(f"/proc/{self.nodes[machine].pid}/status").read_text()
         return int(status.split("VmHWM:")[1].split()[0]) >> 10
+
+    def descriptors(self, machine: str) -> int:
+        return len(os.listdir(f"/proc/{self.nodes[machine].pid}/fd"))
 
     def spawn(self, machine: str, line: str) -> subprocess.Popen[bytes]:
         """Starts a load in the background."""

@@ -1,50 +1,43 @@
 #!/usr/bin/env python3
-"""Upgrades four real nodes from 0.3.0, one at a time, as docs/how-to/upgrade.md describes.
+"""Upgrades real nodes from 0.3.0, one at a time, as docs/how-to/upgrade.md describes.
 
-    sudo tests/scripts/upgrade.py NEW_BINARY [OLD_BINARY] [--retention {1h,off}]
+    sudo tests/scripts/upgrade.py NEW_BINARY [OLD_BINARY] [--long]
 
-Meanwhile, the Python clients, gateways and command lines of both versions send requests. While the versions
-are mixed, nodes crash, the network is partitioned, a node joins, and both versions back up the cluster. Nodes
-also return to 0.3.0, until the cluster version is raised. The test fails on a wrong response, and on an error
-outside the injected faults. It runs twice: with and without a delete retention.
+Meanwhile, the Python clients, gateways and command lines of both versions send requests. The test fails on a
+wrong response, and on an error outside the injected faults.
 
-Without OLD_BINARY, the script builds 0.3.0. The script needs what networks.py needs, the Git history,
-and the dependencies of the Python client (`pip install ./clients/python`).
+The short mode tests mixed versions: nodes crash, the network is partitioned, a node joins, and both versions
+back up the cluster. This mode runs twice, with and without a delete retention.
+
+The long mode takes an hour and 20 GiB of disk space. Each node starts with four times as much data as memory.
+After the upgrade, the cluster grows from three nodes to eight and shrinks again, during six kinds of fault.
+This mode also checks the nodes' memory, file descriptors and disk space, and draws a chart.
+
+Without OLD_BINARY, the script builds 0.3.0. The script needs what networks.py needs, the Git history, and
+`pip install ./clients/python redis matplotlib`. The long mode also needs a C compiler, loop devices, curl
+and a dynamically linked NEW_BINARY.
 """
 
 import argparse
 import ctypes
 import importlib.util
 import json
+import shutil
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 from typing import Any
 
-from networks import MACHINES, Failure, Network, expect, node_arguments, wait_until
-from upgrade_workload import CASES, KINDS, Snapshot, Workload, contents, verify
+from networks import Failure, Network, expect, node_arguments, wait_until
+from upgrade_long import LongUpgrade
+from upgrade_steps import CLIENTS, RETENTIONS, Release, Upgrade
+from upgrade_workload import contents, verify
 
 ROOT = Path(__file__).resolve().parents[2]
 PREVIOUS_RELEASE = "4db9c585"
-RETENTIONS = ["1h", "off"]
-# The machines of the first nodes, of the node that joins, and of the clients.
-NODES, JOINING, CLIENTS = "abcx", "y", "z"
-CONNECT = f"--connect {','.join(MACHINES[machine] for machine in NODES)}"
-
-
-@dataclass
-class Release:
-    name: str
-    binary: Path
-    package: Any
-    gateway: str
-
-    def client(self, gateway: str = "") -> Any:
-        return self.package.Client(f"http://{gateway or self.gateway}")
 
 
 def import_client(name: str, source: Path) -> Any:
@@ -67,30 +60,31 @@ def previous_release(binary: Path | None) -> Release:
     return Release("old", binary.resolve(), import_client("old_chinwag", source), "127.0.0.1:8001")
 
 
-class Upgrade:
-    def __init__(self, network: Network, old: Release, new: Release, retention: str) -> None:
-        self.network, self.old, self.new = network, old, new
-        self.retention = retention
-        self.running: dict[str, Release] = {}
-        self.verified: set[tuple[str, str]] = set()
-        errors = [(release.package.Unavailable, release.package.UnknownOutcome) for release in (old, new)]
-        self.workload = Workload((*errors[0], *errors[1], subprocess.CalledProcessError))
+class ShortUpgrade(Upgrade):
+    first_nodes = "abcx"
 
     def run(self) -> None:
         old, new = self.old, self.new
         self.start_cluster()
         with self.step("start the clients"):
+            self.start_gateways()
             self.start_clients()
         for machine in "ab":
             self.upgrade(machine)
         for machine in "ac":
-            with self.step(f"kill the {self.running[machine].name} node {machine}"):
-                self.crash(machine)
+            with (
+                self.fault_step(f"kill the {self.running[machine].name} node {machine}"),
+                self.killed(machine),
+            ):
+                self.workload.advance()
         for side in "ab", "ac":
-            with self.step(f"partition {' and '.join(side)} from the other nodes"):
-                self.partition(side)
+            with (
+                self.fault_step(f"partition {' and '.join(side)} from the other nodes"),
+                self.partitioned(side),
+            ):
+                self.write_on_both_sides(side)
         with self.step("join a new node"):
-            self.start(JOINING, new)
+            self.start("y", new)
         for writer, reader in (old, new), (new, new), (new, old):
             with self.step(f"restore the {writer.name} version's backup in the {reader.name} one"):
                 self.back_up_and_restore(writer, reader)
@@ -114,160 +108,34 @@ class Upgrade:
         if self.retention != "off":
             with self.step("write after a retained delete"):
                 self.check_late_writes()
-        self.workload.stop()
-        self.workload.check()
-        self.verify(self.workload.snapshot())
-        print(f"All {len(self.verified)} keys have the right contents.")
+        self.finish()
 
     @contextmanager
-    def step(self, title: str) -> Iterator[None]:
-        workload = self.workload
-        print(f"{title:<52}", end="", flush=True)
-        completed, failed = workload.completed.total(), workload.failed_during_faults
-        yield
-        self.wait_until_stable()
-        workload.advance()
-        expected = workload.snapshot()
-        self.verify({key: expected[key] for key in expected.keys() - self.verified})
-        workload.verify_watches(expected)
-        completed, failed = workload.completed.total() - completed, workload.failed_during_faults - failed
-        print(f"{completed:5} actions {failed:4} failed", flush=True)
+    def fault_step(self, title: str) -> Iterator[None]:
+        with self.step(title), self.workload.fault():
+            yield
+            self.wait_until_stable()
 
-    def verify(self, expected: Snapshot) -> None:
-        verify(self.new.client().consistency("all"), expected)
-        self.verified.update(expected)
+    def write_on_both_sides(self, side: str) -> None:
+        def knows(machine: str) -> bool:
+            members = json.loads(self.network.chinwag(machine, "cluster members --json"))["members"]
+            down = sorted(member["name"] for member in members if member["state"] == "down")
+            return down == self.other_side(machine, side)
 
-    def command(self, release: Release, arguments: str, codes: tuple[int, ...] = (0,)) -> str:
-        return self.network.shell(CLIENTS, f"{release.binary} {arguments} {CONNECT}", codes)
-
-    def start(self, machine: str, release: Release) -> None:
-        line = f"{release.binary} {node_arguments(machine, NODES)}"
-        self.network.nodes[machine] = self.network.serve(machine, line, machine)
-        self.running[machine] = release
-
-    def stop(self, machine: str) -> None:
-        self.network.chinwag(machine, "cluster status --until-safe")
-        self.network.stop(machine)
-
-    def restart(self, machine: str, release: Release) -> None:
-        self.stop(machine)
-        self.start(machine, release)
-
-    def wait_until_stable(self) -> None:
-        def is_stable(machine: str) -> bool:
-            status = self.network.status(machine)
-            is_busy = status["in_progress"] or status["unsafe_to_stop"] or status["under_replicated"]
-            return len(status["members"]) == len(self.running) and not is_busy
-
-        wait_until("the cluster is stable", lambda: all(map(is_stable, self.running)), 180)
-
-    def start_cluster(self) -> None:
-        for machine in NODES:
-            self.start(machine, self.old)
-        self.wait_until_stable()
-        self.command(self.old, f"bucket set default --delete-retention {self.retention}")
-        for kind in KINDS:
-            self.create_bucket(self.old, kind, kind)
-        self.wait_until_stable()
-
-    def create_bucket(self, release: Release, name: str, kind: str = "siblings") -> None:
-        retention = f"--delete-retention {self.retention}" if kind == "siblings" else ""
-        self.command(release, f"bucket create {name} --kind {kind} {retention}")
-
-    def start_clients(self) -> None:
-        old, new, workload = self.old, self.new, self.workload
-        # With different routings, the requests for one key reach coordinators of both versions.
-        for release, flags in (old, ""), (new, "--routing random_replica"):
-            line = f"{release.binary} gateway --http {release.gateway} {CONNECT} {flags}"
-            self.network.serve(CLIENTS, line, f"{release.name}-gateway")
-        self.network.callback(workload.stop)
-        for release in old, new:
-            clients = release.client(old.gateway), release.client(new.gateway)
-            workload.run_cases(f"{release.name} client, old gateway first", clients, CASES)
-            workload.run_cases(f"{release.name} client, new gateway first", clients[::-1], CASES)
-            workload.take_tickets(f"{release.name} tickets", release.client(), release.package.Mismatch)
-            workload.watch(f"{release.name} watch", release.client())
-            workload.repeat(f"{release.name} command line", partial(self.put_without_retry, release))
-
-    def put_without_retry(self, release: Release) -> None:
-        key = self.workload.new_key("command")
-        kind = KINDS[hash(key) % len(KINDS)]
-        line = f"{release.binary} put {key} value --bucket {kind} {CONNECT}"
-        subprocess.run(line.split(), cwd=self.network.directory, check=True, capture_output=True)
-        self.workload.expected[kind, key] = [b"value"]
-
-    def upgrade(self, machine: str) -> None:
-        with self.step(f"upgrade {machine}"):
-            for contact in self.running:
-                self.expect_upgrade_error(contact, "an older release")
-            self.create_bucket(self.new, self.workload.new_key("bucket"))
-            self.restart(machine, self.new)
-
-    def expect_upgrade_error(self, machine: str, reason: str) -> None:
-        error = self.network.chinwag(machine, "cluster upgrade", (2,))
-        expect(reason in error, error)
-        self.expect_versions(machine, "0.3", None)
-
-    def expect_versions(self, machine: str, current: str, available: str | None) -> None:
-        status = self.network.status(machine)
-        expect((status["version"], status["available_version"]) == (current, available), str(status))
-        expect(not any("--read-repair" in warning for warning in status["warnings"]), str(status))
-
-    def raise_version(self) -> None:
-        self.expect_versions("a", "0.3", "0.4")
+        wait_until("each node has declared the other side down", lambda: all(map(knows, self.running)), 180)
+        key = self.workload.new_key("both-sides")
         for machine in self.running:
-            self.network.chinwag(machine, "cluster upgrade")
-            self.expect_versions(machine, "0.4", None)
-        for arguments in "cluster status --until-safe", "cluster ring", "cluster members", "bucket list":
-            self.command(self.old, arguments)
-
-    def go_back(self, machine: str) -> None:
-        with self.step(f"return {machine} to the old version"):
-            self.restart(machine, self.old)
+            self.network.chinwag(machine, f"put {key} {machine} --bucket siblings --consistency one")
+        self.workload.expected["siblings", key] = sorted(machine.encode() for machine in self.running)
 
     def go_back_too_late(self, machine: str) -> None:
         """The old version must exit, both with the node's data directory and with an empty one."""
         self.stop(machine)
         for name, reason in (machine, "newer version of chinwag"), ("outdated", "upgrade this node"):
-            line = f"{self.old.binary} {node_arguments(machine, NODES, name, data=name)}"
+            line = f"{self.old.binary} {node_arguments(machine, self.first_nodes, name, data=name)}"
             error = self.network.shell(machine, line, (2,))
             expect(reason in error, error)
         self.start(machine, self.new)
-
-    def crash(self, machine: str) -> None:
-        with self.workload.fault():
-            self.network.stop(machine, crash=True)
-            self.workload.advance()
-            self.start(machine, self.running[machine])
-            self.wait_until_stable()
-
-    def partition(self, side: str) -> None:
-        """Separates the nodes of `side` from the others. The clients still reach all nodes."""
-
-        def others(machine: str) -> list[str]:
-            return [other for other in self.running if (other in side) != (machine in side)]
-
-        def knows(machine: str) -> bool:
-            members = json.loads(self.network.chinwag(machine, "cluster members --json"))["members"]
-            return sorted(member["name"] for member in members if member["state"] == "down") == others(
-                machine
-            )
-
-        key = self.workload.new_key("both-sides")
-        with self.workload.fault():
-            for machine in self.running:
-                self.network.drop(
-                    machine, f"ip saddr {{ {', '.join(MACHINES[it] for it in others(machine))} }}"
-                )
-            wait_until(
-                "each node has declared the other side down", lambda: all(map(knows, self.running)), 180
-            )
-            for machine in self.running:
-                self.network.chinwag(machine, f"put {key} {machine} --bucket siblings --consistency one")
-            for machine in self.running:
-                self.network.shell(machine, "nft delete table ip faults")
-            self.wait_until_stable()
-        self.workload.expected["siblings", key] = sorted(machine.encode() for machine in self.running)
 
     def back_up_and_restore(self, writer: Release, reader: Release) -> None:
         name = self.workload.new_key("restored")
@@ -305,25 +173,50 @@ def enter_namespace(name: str) -> None:
         expect(ctypes.CDLL(None).setns(namespace.fileno(), 0) == 0, f"cannot enter the namespace {name}")
 
 
+def run(upgrade: ShortUpgrade | LongUpgrade, out: Path) -> None:
+    """Runs a test, saves its logs in `out`, and exits if it has failed."""
+    network, workload = upgrade.network, upgrade.workload
+    try:
+        network.build()
+        enter_namespace(network.namespace(CLIENTS))
+        upgrade.run()
+        heading = f"{len(workload.unexpected_errors)} requests failed outside the injected faults:"
+        expect(not workload.unexpected_errors, "\n".join([heading, *workload.unexpected_errors[:10]]))
+    except Failure as failure:
+        sys.exit(f"FAILED\n{failure}\nThe logs are in {out}.")
+    finally:
+        for log in network.directory.glob("*.log"):
+            shutil.copy(log, out)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("new", type=Path, metavar="NEW_BINARY")
     parser.add_argument("old", type=Path, metavar="OLD_BINARY", nargs="?")
     parser.add_argument("--retention", choices=RETENTIONS, help="run only with this delete retention")
+    parser.add_argument(
+        "--out", type=Path, default=ROOT / "target/upgrade", help="directory for the logs and the chart"
+    )
+    long = parser.add_argument_group("long mode")
+    long.add_argument("--long", action="store_true", help="run the long mode")
+    long.add_argument("--minutes", type=float, default=60, help="planned duration (default: 60)")
+    long.add_argument("--data-mib", type=int, default=1024, help="initial data of each node (default: 1024)")
+    long.add_argument("--plant-fault", action="store_true", help="undo some writes, so that the test fails")
     options = parser.parse_args()
+    options.out.mkdir(parents=True, exist_ok=True)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    # With the default of 5 ms, the other threads would add to the measured latencies.
+    sys.setswitchinterval(0.0005)
     new = Release("new", options.new.resolve(), import_client("new_chinwag", ROOT), "127.0.0.1:8002")
     old = previous_release(options.old)
-    for retention in [options.retention] if options.retention else RETENTIONS:
-        print(f"Delete retention: {retention}")
+    if options.long:
         with Network(new.binary) as network:
-            try:
-                network.build()
-                enter_namespace(network.namespace(CLIENTS))
-                Upgrade(network, old, new, retention).run()
-            except Failure as failure:
-                print(f"FAILED\n{failure}", flush=True)
-                network.print_logs()
-                sys.exit(1)
+            run(LongUpgrade(network, old, new, options), options.out)
+    else:
+        for retention in [options.retention] if options.retention else RETENTIONS:
+            print(f"Delete retention: {retention}")
+            with Network(new.binary) as network:
+                run(ShortUpgrade(network, old, new, retention), options.out)
     print("No response was wrong, and no request failed outside the injected faults.")
 
 

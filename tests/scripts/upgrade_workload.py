@@ -12,13 +12,17 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any
+from datetime import UTC, datetime
+from typing import Any, TextIO
 
 from networks import expect, wait_until
 
 # The name of each bucket is its kind.
 KINDS = ["siblings", "lww", "typed", "register"]
 SHORT_TTL_SECONDS = 1
+BOUND_SECONDS = 0.5
+# The prefix and the number of the keys that devices mirror.
+NOTES, NOTE_COUNT = "notes/", 300
 Contents = list[bytes]
 # The contents of keys, by the kind of their bucket and their name.
 Snapshot = dict[tuple[str, str], Contents]
@@ -78,6 +82,14 @@ def read_own_write(key: Key) -> Contents:
     return [b"own"]
 
 
+def read_within_bound(key: Key) -> Contents:
+    key.one.put(key.name, "bounded")
+    time.sleep(BOUND_SECONDS)
+    entry = key.other.get(key.name, max_staleness=BOUND_SECONDS)
+    expect(entry.exists, f"a read of {key.name} has exceeded its maximum staleness")
+    return [b"bounded"]
+
+
 def conflict(key: Key) -> Contents:
     key.one.put(key.name, "eggs")
     key.other.put(key.name, "milk")
@@ -113,19 +125,64 @@ Case = tuple[Callable[[Key], Contents], str]
 CASES: list[Case] = [
     *itertools.product([overwrite, delete, expire, expire_later], KINDS),
     *itertools.product([count, change_set, change_hash], ["typed"]),
-    *itertools.product([conflict, read_own_write], ["siblings"]),
+    *itertools.product([conflict, read_own_write, read_within_bound], ["siblings"]),
     *itertools.product([retry], ["siblings", "register"]),
 ]
+
+
+def edit_note(client: Any) -> None:
+    """Overwrites or deletes a random note, or gives the note a value that expires."""
+    bucket = client.bucket(random.choice(KINDS))
+    key = f"{NOTES}{random.randrange(NOTE_COUNT)}"
+    entry = bucket.get(key)
+    if entry.exists and random.random() < 0.3:
+        bucket.delete(key, entry.context)
+    else:
+        ttl = random.choice([None, None, SHORT_TTL_SECONDS])
+        bucket.put(key, random.randbytes(20), entry.context, ttl=ttl)
+
+
+class Device:
+    """Mirrors the notes of one bucket, and is offline for up to `absence_max` seconds after each sync."""
+
+    def __init__(self, client: Any, absence_max: float) -> None:
+        self._client, self._absence_max = client, absence_max
+        self._notes: dict[bytes, Contents] = {}
+        self._cursor = None
+        self._offline_until = 0.0
+
+    def sync_if_online(self) -> None:
+        if time.monotonic() >= self._offline_until:
+            self._catch_up()
+            self._offline_until = time.monotonic() + random.uniform(0, self._absence_max)
+
+    def wrong_keys(self) -> list[bytes]:
+        """Catches up, and compares the mirror with all replicas."""
+        self._catch_up()
+        entries = self._client.consistency("all").get_many(f"{NOTES}{it}" for it in range(NOTE_COUNT))
+        return [entry.key for entry in entries if self._notes.get(entry.key, []) != contents(entry)]
+
+    def _catch_up(self) -> None:
+        is_caught_up = False
+        while not is_caught_up:
+            changes = self._client.poll(prefix=NOTES, cursor=self._cursor, wait=0)
+            if changes.reset:
+                self._notes.clear()
+            self._notes.update((entry.key, contents(entry)) for entry in changes.entries)
+            self._cursor, is_caught_up = changes.cursor, changes.caught_up
 
 
 class Workload:
     """Threads that repeat actions. An error is accepted only if its action overlaps an injected fault."""
 
-    def __init__(self, request_errors: tuple[type[Exception], ...]) -> None:
+    def __init__(self, request_errors: tuple[type[Exception], ...], log: TextIO) -> None:
         self.expected: Snapshot = {}
         self.completed = Counter[str]()
-        self.failed_during_faults = 0
+        self.failed = 0
+        self.unexpected_errors: list[str] = []
+        """The errors outside the injected faults."""
         self._request_errors = request_errors
+        self._log = log
         self._problems: list[str] = []
         self._faults_until = 0.0
         self._stopping = threading.Event()
@@ -137,18 +194,28 @@ class Workload:
     def new_key(self, case: str) -> str:
         return f"{case}-{next(self._numbers)}"
 
+    def attempt(self, name: str, action: Callable[[], object]) -> bool:
+        """Runs an action, and returns whether it has succeeded."""
+        began = time.monotonic()
+        try:
+            action()
+        except Exception as error:
+            message = getattr(error, "stderr", error)
+            description = f"{datetime.now(UTC):%T} {name}: {type(error).__name__}: {message}"
+            self._log.write(f"{description}\n")
+            self.failed += 1
+            if not isinstance(error, self._request_errors):
+                self._problems.append(description)
+            elif began >= self._faults_until:
+                self.unexpected_errors.append(description)
+            return False
+        self.completed[name] += 1
+        return True
+
     def repeat(self, name: str, action: Callable[[], object]) -> None:
         def run() -> None:
             while not self._stopping.wait(0.25):
-                began = time.monotonic()
-                try:
-                    action()
-                    self.completed[name] += 1
-                except Exception as error:
-                    if isinstance(error, self._request_errors) and began < self._faults_until:
-                        self.failed_during_faults += 1
-                    else:
-                        self._problems.append(f"{name}: {error!r} {getattr(error, 'stderr', '')}")
+                self.attempt(name, action)
 
         self._threads.append(threading.Thread(target=run, name=name))
         self._threads[-1].start()
@@ -216,6 +283,7 @@ class Workload:
         wait_until("every client has made progress", has_advanced, 300)
 
     def check(self) -> None:
+        """Fails if a response was wrong."""
         expect(not self._problems, "\n".join(self._problems[:10]))
 
     def snapshot(self) -> Snapshot:
