@@ -199,6 +199,21 @@ pub trait Engine: Send + Sync + Debug {
         limit: ScanLimit,
     ) -> Result<ScanPage, ReadError>;
 
+    /// Like [`scan_page`](Self::scan_page), but gives up soon if the disk is slow, because one page may need
+    /// hundreds of disk reads. The [reader](Self::reader) then knows that scans are slow.
+    ///
+    /// # Errors
+    /// [`ReadError::WouldBlock`] if the scan has given up. See [`ReadError`] for the other errors.
+    fn try_scan_page(
+        &self,
+        family: ColumnFamily,
+        from: &[u8],
+        to: Option<&[u8]>,
+        limit: ScanLimit,
+    ) -> Result<ScanPage, ReadError> {
+        self.scan_page(family, from, to, limit)
+    }
+
     /// Like [`scan_page`](Self::scan_page), but returns up to `records` records whatever their size, and
     /// however many removed records lie between them.
     ///

@@ -23,6 +23,7 @@ use std::{fmt, io};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
+use tokio::time::Instant;
 
 use super::background::{BackgroundWorkers, FlushJob, Flusher, MaintenanceQueue, PendingMaintenance};
 use super::device::{Device, SystemDevice};
@@ -49,6 +50,8 @@ const WAL_SEGMENT_BYTES_MAX: u64 = 64 << 20;
 const IDLE_MEMTABLE_BYTES_MAX: usize = 4 << 20;
 /// A memtable flush starts only if this many bytes are free, because it must create a WAL segment.
 const FLUSH_FREE_BYTES_MIN: u64 = 8 << 20;
+/// The time after which [`Engine::try_scan_page`] gives up. A cached page takes about a millisecond at most.
+const SCAN_WAIT_MAX: Duration = Duration::from_millis(10);
 
 /// The point at which a write is acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -215,6 +218,24 @@ impl DiskEngine {
     fn files(&self) -> Result<Arc<EngineFiles>, AdmissionError> {
         self.files.lock().clone().ok_or(AdmissionError::Closed)
     }
+
+    fn scan_until(
+        &self,
+        family: ColumnFamily,
+        from: &[u8],
+        to: Option<&[u8]>,
+        limit: ScanLimit,
+        deadline: Option<Instant>,
+    ) -> Result<ScanPage, ReadError> {
+        let files = self.files()?;
+        self.memtables.scan_page(family, from, to, limit, |keys, changes| {
+            self.monitor
+                .observe_blocking(ReadKind::Scan, || {
+                    files.sstables.scan_page(family, &keys, changes, limit, deadline)
+                })
+                .inspect_err(|error| files.schedule_salvage(error, || keys))
+        })
+    }
 }
 
 impl RecoveredEngine {
@@ -317,12 +338,17 @@ impl Engine for DiskEngine {
         to: Option<&[u8]>,
         limit: ScanLimit,
     ) -> Result<ScanPage, ReadError> {
-        let files = self.files()?;
-        self.memtables.scan_page(family, from, to, limit, |keys, changes| {
-            self.monitor
-                .observe_blocking(ReadKind::Scan, || files.sstables.scan_page(family, &keys, changes, limit))
-                .inspect_err(|error| files.schedule_salvage(error, || keys))
-        })
+        self.scan_until(family, from, to, limit, None)
+    }
+
+    fn try_scan_page(
+        &self,
+        family: ColumnFamily,
+        from: &[u8],
+        to: Option<&[u8]>,
+        limit: ScanLimit,
+    ) -> Result<ScanPage, ReadError> {
+        self.scan_until(family, from, to, limit, Some(Instant::now() + SCAN_WAIT_MAX))
     }
 
     fn reader(&self) -> Option<&dyn DiskReader> {
@@ -492,7 +518,7 @@ impl EngineFiles {
     fn read_flushed(&self) -> Result<FlushedState, ReadError> {
         let is_metadata_corrupt = self.sstables.take_losses().affects(ColumnFamily::Meta);
         let metadata = Metadata::from_iter(join_pages(b"", usize::MAX, |from, limit| {
-            self.sstables.scan_page(ColumnFamily::Meta, &KeyRange::new(from, None), Vec::new(), limit)
+            self.sstables.scan_page(ColumnFamily::Meta, &KeyRange::new(from, None), Vec::new(), limit, None)
         })?);
         Ok(FlushedState { last_batch: self.sstables.last_batch()?, metadata, is_metadata_corrupt })
     }

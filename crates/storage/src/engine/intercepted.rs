@@ -73,12 +73,18 @@ impl Engine for InterceptedEngine {
         to: Option<&[u8]>,
         limit: ScanLimit,
     ) -> Result<ScanPage, ReadError> {
-        self.interceptor
-            .check_read(&*self.inner, EngineRead { family, key: from, scan: Some((to, limit)) })?;
+        let read = EngineRead { family, key: from, scan: Some((to, limit)) };
+        self.interceptor.check_read(&*self.inner, read)?;
         if self.interceptor.hides(family) {
-            Ok(ScanPage::default())
-        } else {
-            self.inner.scan_page(family, from, to, limit)
+            return Ok(ScanPage::default());
+        }
+        match self.inner.try_scan_page(family, from, to, limit) {
+            Err(ReadError::WouldBlock) => {
+                // The interceptor has allowed the scan before the disk was known to be slow.
+                self.interceptor.check_read(&*self.inner, read)?;
+                self.inner.scan_page(family, from, to, limit)
+            }
+            result => result,
         }
     }
 

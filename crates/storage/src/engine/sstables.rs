@@ -39,6 +39,7 @@ use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use runs::{Run, SsTable};
 pub(super) use salvage::{CATALOG, DATABASE, LOSSES, REWRITTEN};
 use salvage::{SalvagedFile, SsTableInventory};
+use tokio::time::Instant;
 
 use super::losses::{KeyRange, LossReport, LostRange};
 use super::memtable::Memtable;
@@ -146,18 +147,21 @@ impl SsTables {
     }
 
     /// Returns one page of the records of `family` in `keys`, overlaid with the memtables' `changes` in that range.
+    /// Fails with [`ReadError::WouldBlock`] at the `deadline`.
     pub(super) fn scan_page(
         &self,
         family: ColumnFamily,
         keys: &KeyRange,
         changes: Vec<(Bytes, Option<Bytes>)>,
         limit: ScanLimit,
+        deadline: Option<Instant>,
     ) -> Result<ScanPage, ReadError> {
         let current = self.current.read_recursive();
         current.check_readable(family, |lost| lost.overlaps(keys))?;
         current
-            .scan_page(&within_tree(family, keys), changes, limit)
-            .map_err(|error| read_error(family, &error))
+            .scan_page(&within_tree(family, keys), changes, limit, deadline)
+            .map_err(|error| read_error(family, &error))?
+            .ok_or(ReadError::WouldBlock)
     }
 
     /// The memtable flush: writes a memtable whose last batch has the number `last_batch` to a new SSTable,
@@ -407,18 +411,23 @@ impl CurrentTree {
     }
 
     /// `keys` are keys of the tree. The keys of `changes` and of the result lack the number of the column family.
+    /// Returns `None` at the `deadline`.
     fn scan_page(
         &self,
         keys: &KeyRange,
         changes: Vec<(Bytes, Option<Bytes>)>,
         limit: ScanLimit,
-    ) -> lsm_tree::Result<ScanPage> {
+        deadline: Option<Instant>,
+    ) -> lsm_tree::Result<Option<ScanPage>> {
         runs::scan(&self.runs, keys).process_results(|stored| {
             let mut budget = PageBudget::new(limit);
             let mut page = ScanPage::default();
             for newest in
                 changes.into_iter().merge_join_by(stored, |(key, _), (entry, _)| key[..].cmp(&entry.key[1..]))
             {
+                if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+                    return Ok(None);
+                }
                 let (key, is_admitted, record) = match newest {
                     EitherOrBoth::Left((key, record)) | EitherOrBoth::Both((key, record), _) => {
                         (key, budget.admit(record.as_ref().map(Bytes::len)), record)
@@ -434,7 +443,7 @@ impl CurrentTree {
                 }
                 page.records.extend(record.map(|record| (key, record)));
             }
-            Ok(page)
+            Ok(Some(page))
         })?
     }
 

@@ -187,3 +187,60 @@ impl StoreState {
         uncached.map(|key| EngineRead::lookup(ColumnFamily::Keys, format::state_key(key)))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+    use std::time::Duration;
+
+    use super::*;
+    use crate::engine::{DiskReader, InterceptedEngine, MemoryEngine};
+
+    /// A disk that counts as fast until its first read has given up.
+    #[derive(Debug, Default)]
+    struct SlowingDisk(AtomicBool);
+
+    impl EngineInterceptor for SlowingDisk {
+        fn check_read(&self, _inner: &dyn Engine, _read: EngineRead<&[u8]>) -> Result<(), ReadError> {
+            if self.0.swap(true, Relaxed) { Ok(()) } else { Err(ReadError::WouldBlock) }
+        }
+
+        fn reader(&self) -> Option<&dyn DiskReader> {
+            Some(self)
+        }
+    }
+
+    impl DiskReader for SlowingDisk {
+        fn is_slow(&self, _kind: ReadKind) -> bool {
+            self.0.load(Relaxed)
+        }
+
+        fn is_in_memory(&self, _read: &EngineRead) -> bool {
+            false
+        }
+
+        fn prefetch(&self, _read: EngineRead, done: Box<dyn FnOnce(usize) + Send>) {
+            done(0);
+        }
+
+        fn blocked_time(&self) -> Duration {
+            Duration::ZERO
+        }
+    }
+
+    #[test]
+    fn scan_that_finds_the_disk_slow_is_prefetched_in_an_attempt_and_otherwise_repeated() {
+        let scan = || {
+            let disk = InterceptedEngine {
+                inner: Arc::new(MemoryEngine::new()),
+                interceptor: Arc::new(SlowingDisk::default()),
+            };
+            let engine =
+                InterceptedEngine { inner: Arc::new(disk), interceptor: Arc::new(AttemptInterceptor) };
+            engine.scan(ColumnFamily::Keys, b"first", None, 1)
+        };
+        assert_eq!(ReadAttempts::default().run(scan).unwrap_err()[0].key, "first");
+        assert_eq!(scan(), Ok(Vec::new()));
+    }
+}

@@ -58,7 +58,7 @@ fn load(
 ) -> Option<usize> {
     let _turn = files.sstables.begin_prefetch();
     let Some((to, limit)) = scan else { return Some(files.sstables.get(*family, key).ok()??.len()) };
-    let scan_files = |keys, changes| files.sstables.scan_page(*family, &keys, changes, *limit);
+    let scan_files = |keys, changes| files.sstables.scan_page(*family, &keys, changes, *limit, None);
     Some(memtables.scan_page(*family, key, to.as_deref(), *limit, scan_files).ok()?.bytes())
 }
 

@@ -24,7 +24,7 @@ fn record(byte: u8, length: usize) -> Bytes {
 fn read_all(sstables: &SsTables) -> RecordPage {
     let limit = ScanLimit { records: 1, bytes: usize::MAX };
     join_pages(b"", usize::MAX, |from, _| {
-        sstables.scan_page(ColumnFamily::Keys, &KeyRange::new(from, None), Vec::new(), limit)
+        sstables.scan_page(ColumnFamily::Keys, &KeyRange::new(from, None), Vec::new(), limit, None)
     })
     .unwrap()
 }
@@ -197,4 +197,14 @@ fn statistics_match_the_files_and_the_reads() {
     let compacted = sstables.statistics();
     assert_eq!((compacted.compactions, compacted.level0_files), (1, 0));
     assert_eq!(compacted.sstable_bytes, bytes_on_disk());
+}
+
+#[test]
+fn scan_fails_at_its_deadline_instead_of_returning_a_short_page() {
+    let directory = tempfile::tempdir().unwrap();
+    let sstables = SsTables::open(directory.path(), 1 << 20).unwrap();
+    add(&sstables, [(1, Some(record(1, 10)))]);
+    let (keys, limit) = (KeyRange::new(b"", None), ScanLimit { records: 1, bytes: usize::MAX });
+    let page = sstables.scan_page(ColumnFamily::Keys, &keys, Vec::new(), limit, Some(Instant::now()));
+    assert_eq!(page, Err(ReadError::WouldBlock));
 }
