@@ -81,6 +81,7 @@ pub(crate) async fn run(registers: Arc<RegisterService>) {
         let mut pause = PAUSE_FIRST;
         let mut cleaned_up = None;
         let mut failed = TransferFailures::default();
+        let mut has_warned = false;
         loop {
             let pending = topology.pending_acceptors();
             let version = peers.view().configuration.id().clone();
@@ -98,6 +99,7 @@ pub(crate) async fn run(registers: Arc<RegisterService>) {
                 continue;
             }
             if pause == PAUSE_FIRST && pending.iter().any(|it| it.needs_epoch) {
+                has_warned = true;
                 tracing::warn!(
                     partitions = pending.len(),
                     "this node may have lost register state; it will not take part in register \
@@ -106,7 +108,8 @@ pub(crate) async fn run(registers: Arc<RegisterService>) {
                 );
             }
             transfer_pending(&registers, pending, &mut failed).await;
-            if topology.pending_acceptors().is_empty() {
+            // The many transfers of a rebalance are not logged.
+            if topology.pending_acceptors().is_empty() && std::mem::take(&mut has_warned) {
                 tracing::info!(
                     "state transfer complete; this node now takes part in consensus for all of its registers"
                 );
