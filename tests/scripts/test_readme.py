@@ -53,8 +53,12 @@ def run_transcript(transcript: str) -> None:
 def test_demo_prints_the_table() -> None:
     table = example("chinwag", "text")
     run_transcript(f"$ chinwag demo\n{table}")
-    [(strict, bounded)] = re.findall(r"read latency, median.* (\S+ ms) +(\S+ ms)", table)
-    assert f"{bounded}, against {strict}" in README
+
+
+def test_prediction_is_a_row_of_the_published_table() -> None:
+    [(links, predicted, measured)] = re.findall(r"on (\d+ ms) links.*predicted (\S+ %).*had (\S+ %)", README)
+    table = (ROOT / "docs/reference/store-predictions.md").read_text()
+    assert f"| garage | 1 | {links} | healthy | {predicted} | {measured} " in table
 
 
 @pytest.mark.parametrize("heading", ["Measure staleness", "Run nodes"])
