@@ -5,10 +5,10 @@ import itertools
 import re
 import signal
 import subprocess
+import threading
 import time
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
-from functools import partial
 from pathlib import Path
 
 from networks import Network, expect, node_arguments, wait_until
@@ -33,6 +33,9 @@ class LongUpgrade(Upgrade):
     def __init__(self, network: Network, old: Release, new: Release, options: argparse.Namespace) -> None:
         super().__init__(network, old, new, options.retention or RETENTIONS[0])
         self.options = options
+        self.minute_seconds = options.minutes
+        """The schedule has 60 minutes, so each lasts as many seconds as the run lasts minutes."""
+        self.editing = threading.Lock()
         self.disk = FaultyDisk(network, (4 * options.data_mib + 1024) * MIB)
         self.load = SteadyLoad(self.workload, RESP_PORT, options.data_mib * MIB // VALUE_BYTES)
         self.devices: dict[str, Device] = {}
@@ -53,6 +56,8 @@ class LongUpgrade(Upgrade):
         self.change_ring(21, "add e", "cluster join e", "slow link", self.slow_link("c"), joining="e")
         add_zone = f"bucket set default --n 5 --yes --join {','.join(self.WEST)}"
         self.change_ring(27, "add a zone, N = 5", add_zone, "full disk", self.full_disk(), joining=self.WEST)
+        # The departure of a node resets the watches, which would correct a wrong mirror.
+        self.check_mirrors()
         self.change_ring(35, "decommission e", "cluster decommission e", "pause", self.paused("a"))
         self.change_ring(41, "decommission d", "cluster decommission d", "SIGKILL", self.killed("c"))
         self.change_ring(47, "N = 3", "bucket set default --n 3 --yes", "partition", self.partitioned("af"))
@@ -60,8 +65,10 @@ class LongUpgrade(Upgrade):
         with self.step("remove the zone"):
             self.await_change(self.begin_change(f"cluster decommission {' '.join(self.WEST)}"))
         with self.step("run three nodes"):
+            self.observe(self.minute_seconds)
             self.wait_until_minute(60)
         self.check_data()
+        self.check_mirrors()
         self.check_resources(descriptors)
 
     def node_line(self, machine: str, release: Release) -> str:
@@ -82,7 +89,7 @@ class LongUpgrade(Upgrade):
         self.load.preload()
         self.start_clients()
         client = self.new.client()
-        self.workload.repeat("editor", partial(edit_note, client))
+        self.workload.repeat("editor", self.edit)
         for kind, level, absence in itertools.product(KINDS, ["one", "quorum"], [10, 1800]):
             name = f"device of {kind} at {level}, offline for up to {absence} s"
             self.devices[name] = Device(client.bucket(kind).consistency(level), absence)
@@ -97,6 +104,10 @@ class LongUpgrade(Upgrade):
             lambda: draw_chart(self.options.out / "hour.svg", self.load.samples, self.steps, self.faults)
         )
         self.network.callback(self.load.stop)
+
+    def edit(self) -> None:
+        with self.editing:
+            edit_note(self.new.client())
 
     def upgrade_cluster(self) -> None:
         restarts = [self.upgrade, self.upgrade, self.upgrade, self.go_back, self.upgrade]
@@ -135,7 +146,7 @@ class LongUpgrade(Upgrade):
             with self.workload.fault():
                 began = time.monotonic()
                 with fault:
-                    self.observe(2 * self.options.minutes)
+                    self.observe(2 * self.minute_seconds)
                 self.faults.append(Period(fault_title, began, time.monotonic()))
                 self.observe(self.RECOVERY_SECONDS)
             self.await_change(change)
@@ -182,19 +193,17 @@ class LongUpgrade(Upgrade):
         self.network.nodes[machine].send_signal(signal.SIGCONT)
 
     def wait_until_minute(self, minute: int) -> None:
-        self.observe(self.load.started_at + minute * self.options.minutes - time.monotonic())
+        self.observe(self.load.started_at + minute * self.minute_seconds - time.monotonic())
 
     def observe(self, seconds: float) -> None:
         """Lets the clients run, and records the peak memory of the new nodes, which may exit at any time."""
         deadline = time.monotonic() + seconds
         while True:
             self.workload.check()
-            for machine in self.network.nodes:
+            for machine in [it for it in self.network.nodes if self.running[it] is self.new]:
                 with suppress(OSError, IndexError):
-                    if self.running[machine] is self.new:
-                        self.peaks_mib[machine] = max(
-                            self.peaks_mib.get(machine, 0), self.network.peak_mib(machine)
-                        )
+                    peak_mib = self.network.peak_mib(machine)
+                    self.peaks_mib[machine] = max(peak_mib, self.peaks_mib.get(machine, 0))
             if time.monotonic() >= deadline:
                 return
             time.sleep(0.5)
@@ -223,9 +232,11 @@ class LongUpgrade(Upgrade):
         self.load.verify()
         failed = sum(sample.has_failed for sample in self.load.samples)
         print(f"The steady load has lost no write. {failed} of its {len(self.load.samples)} requests failed.")
-        for name, device in self.devices.items():
-            wrong_keys = device.wrong_keys()
-            expect(not wrong_keys, f"the {name} is wrong about {wrong_keys}")
+
+    def check_mirrors(self) -> None:
+        with self.editing:
+            for name, device in self.devices.items():
+                wait_until(f"the {name} has the current values", device.is_current)
         print(f"All {len(self.devices)} devices have exactly the current values.")
 
     def check_resources(self, descriptors_before: int) -> None:

@@ -150,26 +150,31 @@ class Device:
         self._notes: dict[bytes, Contents] = {}
         self._cursor = None
         self._offline_until = 0.0
+        self._syncing = threading.Lock()
 
     def sync_if_online(self) -> None:
         if time.monotonic() >= self._offline_until:
             self._catch_up()
             self._offline_until = time.monotonic() + random.uniform(0, self._absence_max)
 
-    def wrong_keys(self) -> list[bytes]:
+    def is_current(self) -> bool:
         """Catches up, and compares the mirror with all replicas."""
         self._catch_up()
         entries = self._client.consistency("all").get_many(f"{NOTES}{it}" for it in range(NOTE_COUNT))
-        return [entry.key for entry in entries if self._notes.get(entry.key, []) != contents(entry)]
+        return all(
+            not isinstance(entry, Exception) and self._notes.get(entry.key, []) == contents(entry)
+            for entry in entries
+        )
 
     def _catch_up(self) -> None:
         is_caught_up = False
-        while not is_caught_up:
-            changes = self._client.poll(prefix=NOTES, cursor=self._cursor, wait=0)
-            if changes.reset:
-                self._notes.clear()
-            self._notes.update((entry.key, contents(entry)) for entry in changes.entries)
-            self._cursor, is_caught_up = changes.cursor, changes.caught_up
+        with self._syncing:
+            while not is_caught_up:
+                changes = self._client.poll(prefix=NOTES, cursor=self._cursor, wait=0)
+                if changes.reset:
+                    self._notes.clear()
+                self._notes.update((entry.key, contents(entry)) for entry in changes.entries)
+                self._cursor, is_caught_up = changes.cursor, changes.caught_up
 
 
 class Workload:
