@@ -285,7 +285,8 @@ async fn large_responses_are_subject_to_backpressure() {
         session: None,
         accept_loss: false,
     });
-    for (role, request) in [(EndpointKind::Member, read), (EndpointKind::Client, get)] {
+    // The client comes first, because the high-water mark never falls.
+    for (role, request) in [(EndpointKind::Client, get), (EndpointKind::Member, read)] {
         let connection = connect(&data_endpoint(&secret(), role), a.address()).await;
         let (send, recv) = connection.open_bi().await.unwrap();
         let (mut responses, requests, writing) = framed(&connection, send, recv, None);
@@ -293,7 +294,7 @@ async fn large_responses_are_subject_to_backpressure() {
             requests.send(Frame { call, body: request.clone() }).await.unwrap();
         }
         tokio::spawn(writing);
-        let mut values = 0;
+        let (mut values, mut dropped) = (0, 0);
         while values < CALLS {
             let Frame { call, body } = responses.next().await.unwrap().unwrap();
             if body.len() > 1 << 20 {
@@ -304,11 +305,14 @@ async fn large_responses_are_subject_to_backpressure() {
                     (role, body),
                     (EndpointKind::Member, codec::encode(&PeerResponse::ResponseDropped))
                 );
+                dropped += 1;
                 requests.send(Frame { call, body: request.clone() }).await.unwrap();
             }
         }
         let load = a.queues().into_iter().find(|it| it.name.contains("response")).unwrap();
-        assert!(load.high_water < CALLS / 2, "{role:?}: {load:?}");
+        // The mark also counts the short notices that replace dropped responses.
+        let large_responses = load.high_water.saturating_sub(dropped);
+        assert!(large_responses < CALLS / 2, "{role:?}: {load:?}, {dropped} dropped");
     }
 }
 
