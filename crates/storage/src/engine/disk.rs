@@ -50,7 +50,7 @@ const WAL_SEGMENT_BYTES_MAX: u64 = 64 << 20;
 const IDLE_MEMTABLE_BYTES_MAX: usize = 4 << 20;
 /// A memtable flush starts only if this many bytes are free, because it must create a WAL segment.
 const FLUSH_FREE_BYTES_MIN: u64 = 8 << 20;
-/// The time after which [`Engine::try_scan_page`] gives up. A cached page takes about a millisecond at most.
+/// The time after which [`Engine::try_scan_page`] gives up.
 const SCAN_WAIT_MAX: Duration = Duration::from_millis(10);
 
 /// The point at which a write is acknowledged.
