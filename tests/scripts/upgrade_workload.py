@@ -160,11 +160,8 @@ class Device:
     def is_current(self) -> bool:
         """Catches up, and compares the mirror with all replicas."""
         self._catch_up()
-        entries = self._client.consistency("all").get_many(f"{NOTES}{it}" for it in range(NOTE_COUNT))
-        return all(
-            not isinstance(entry, Exception) and self._notes.get(entry.key, []) == contents(entry)
-            for entry in entries
-        )
+        entries = (self._client.consistency("all").get(f"{NOTES}{it}") for it in range(NOTE_COUNT))
+        return all(self._notes.get(entry.key, []) == contents(entry) for entry in entries)
 
     def _catch_up(self) -> None:
         is_caught_up = False
