@@ -24,7 +24,7 @@ from upgrade_workload import Workload
 
 VALUE_BYTES = 4096
 REQUESTS_PER_SECOND = 100
-# The rate times a gateway's timeout of 5 seconds.
+# Enough for every request to last 5 seconds, which is more than the gateway's timeout.
 IN_FLIGHT_MAX = 500
 BATCH_KEYS = 64
 INTERVAL_SECONDS = 10
