@@ -32,6 +32,12 @@ def contents(entry: Any) -> Contents:
     return sorted([*entry.values, *entry.members, *entry.fields.values()])
 
 
+def apply_changes(mirror: dict[bytes, Contents], changes: Any) -> None:
+    if changes.reset:
+        mirror.clear()
+    mirror.update((entry.key, contents(entry)) for entry in changes.entries)
+
+
 @dataclass
 class Key:
     """A key, and two clients of its bucket that use gateways of different versions."""
@@ -168,9 +174,7 @@ class Device:
         with self._syncing:
             while not is_caught_up:
                 changes = self._client.poll(prefix=NOTES, cursor=self._cursor, wait=0)
-                if changes.reset:
-                    self._notes.clear()
-                self._notes.update((entry.key, contents(entry)) for entry in changes.entries)
+                apply_changes(self._notes, changes)
                 self._cursor, is_caught_up = changes.cursor, changes.caught_up
 
 
@@ -260,9 +264,7 @@ class Workload:
         def poll() -> None:
             nonlocal cursor
             changes = client.bucket("lww").poll(prefix="", cursor=cursor, wait=1)
-            if changes.reset:
-                mirror.clear()
-            mirror.update((entry.key, contents(entry)) for entry in changes.entries)
+            apply_changes(mirror, changes)
             cursor = changes.cursor
 
         self.repeat(name, poll)

@@ -25,7 +25,7 @@ struct Device {
     contents: BTreeMap<Bytes, Vec<Bytes>>,
 }
 
-/// What a device has received while it caught up, without repetitions.
+/// The numbers of resets, and of distinct updated and deleted keys, that a watch reported to a device.
 #[derive(Debug, Default, PartialEq)]
 struct Received {
     resets: usize,
