@@ -11,7 +11,7 @@
 //! that a failed sync left only in the page cache. Corruption is repaired where a second copy exists, and
 //! reported as [`LossReport`] otherwise.
 
-mod prefetch;
+mod reads;
 
 use std::num::NonZeroUsize;
 use std::path::Path;
@@ -36,8 +36,8 @@ use super::scan::join_pages;
 use super::sstables::{SsTables, describe_error, is_corruption};
 use super::wal::{self, FlushedState, RecoveredWal, Wal, WalBuffer, WalDirectories};
 use super::writer::{
-    DiskReserve, FrozenMemtable, MemtablePage, Memtables, StallLimits, SyncPolicy, WalAppender, WalSink,
-    WalWriter, WriterDriver, WriterStart,
+    DiskReserve, FrozenMemtable, Memtables, StallLimits, SyncPolicy, WalAppender, WalSink, WalWriter,
+    WriterDriver, WriterStart,
 };
 use super::{
     AdmissionError, CloseError, ColumnFamily, Commit, Engine, EngineHealth, EngineStatistics, Metadata,
@@ -217,24 +217,6 @@ impl DiskEngine {
 
     fn files(&self) -> Result<Arc<EngineFiles>, AdmissionError> {
         self.files.lock().clone().ok_or(AdmissionError::Closed)
-    }
-
-    fn scan_until(
-        &self,
-        family: ColumnFamily,
-        from: &[u8],
-        to: Option<&[u8]>,
-        limit: ScanLimit,
-        deadline: Option<Instant>,
-    ) -> Result<ScanPage, ReadError> {
-        let files = self.files()?;
-        self.memtables.scan_page(family, from, to, limit, |keys, changes| {
-            self.monitor
-                .observe_blocking(ReadKind::Scan, || {
-                    files.sstables.scan_page(family, &keys, changes, limit, deadline)
-                })
-                .inspect_err(|error| files.schedule_salvage(error, || keys))
-        })
     }
 }
 
@@ -427,26 +409,6 @@ impl Engine for DiskEngine {
         drop(self.files.lock().take());
         let unlocked = self.wait_for_prefetches();
         outcome.and(unlocked)
-    }
-}
-
-impl Memtables {
-    /// Returns one page of a scan. `scan_files` reads a range of the SSTables, and applies the memtables' changes.
-    fn scan_page(
-        &self,
-        family: ColumnFamily,
-        from: &[u8],
-        to: Option<&[u8]>,
-        limit: ScanLimit,
-        scan_files: impl FnOnce(KeyRange, Vec<(Bytes, Option<Bytes>)>) -> Result<ScanPage, ReadError>,
-    ) -> Result<ScanPage, ReadError> {
-        if to.is_some_and(|to| to <= from) {
-            return Ok(ScanPage::default());
-        }
-        // The memtables are read first, so a record that is flushed meanwhile is still found in the SSTables.
-        let MemtablePage { changes, next } = self.range(family, from, to, limit)?;
-        let page = scan_files(KeyRange::new(from, next.as_deref().or(to)), changes)?;
-        Ok(ScanPage { next: page.next.or(next), ..page })
     }
 }
 

@@ -1,16 +1,41 @@
-//! The disk engine's prefetches, which run on tokio's blocking threads and fill the block cache and the page cache.
+//! The disk engine's scans and prefetches. Prefetches run on tokio's blocking threads, and fill the block cache and the page cache.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use tokio::time::Instant;
+
 use super::{DiskEngine, EngineFiles};
-use crate::engine::writer::Memtables;
-use crate::engine::{CloseError, ColumnFamily, DiskReader, EngineRead, ReadKind};
+use crate::engine::losses::KeyRange;
+use crate::engine::writer::{MemtablePage, Memtables};
+use crate::engine::{
+    CloseError, ColumnFamily, DiskReader, EngineRead, ReadError, ReadKind, ScanLimit, ScanPage,
+};
 
 /// How long a closing engine waits for the prefetches that keep its directory locked.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl DiskEngine {
+    /// Reads one page on the calling thread, and gives up at `deadline`.
+    pub(super) fn scan_until(
+        &self,
+        family: ColumnFamily,
+        from: &[u8],
+        to: Option<&[u8]>,
+        limit: ScanLimit,
+        deadline: Option<Instant>,
+    ) -> Result<ScanPage, ReadError> {
+        let files = self.files()?;
+        self.memtables.scan_page(family, from, to, limit, |keys, changes| {
+            self.monitor
+                .observe_blocking(ReadKind::Scan, || {
+                    files.sstables.scan_page(family, &keys, changes, limit, deadline)
+                })
+                .inspect_err(|error| files.schedule_salvage(error, || keys))
+        })
+    }
+
     pub(super) fn wait_for_prefetches(&self) -> Result<(), CloseError> {
         self.prefetches
             .try_write_for(CLOSE_TIMEOUT)
@@ -50,6 +75,26 @@ impl DiskReader for DiskEngine {
     }
 }
 
+impl Memtables {
+    /// Returns one page of a scan. `scan_files` reads a range of the SSTables, and applies the memtables' changes.
+    fn scan_page(
+        &self,
+        family: ColumnFamily,
+        from: &[u8],
+        to: Option<&[u8]>,
+        limit: ScanLimit,
+        scan_files: impl FnOnce(KeyRange, Vec<(Bytes, Option<Bytes>)>) -> Result<ScanPage, ReadError>,
+    ) -> Result<ScanPage, ReadError> {
+        if to.is_some_and(|to| to <= from) {
+            return Ok(ScanPage::default());
+        }
+        // The memtables are read first, so a record that is flushed meanwhile is still found in the SSTables.
+        let MemtablePage { changes, next } = self.range(family, from, to, limit)?;
+        let page = scan_files(KeyRange::new(from, next.as_deref().or(to)), changes)?;
+        Ok(ScanPage { next: page.next.or(next), ..page })
+    }
+}
+
 /// Returns the length of the records of `read`. Errors are ignored, because the caller's own read reports them.
 fn load(
     files: &EngineFiles,
@@ -67,7 +112,7 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::engine::{DiskOptions, Engine as _, ScanLimit, WriteBatch};
+    use crate::engine::{DiskOptions, Engine as _, WriteBatch};
 
     #[tokio::test]
     async fn read_after_its_prefetch_loads_no_block() {
