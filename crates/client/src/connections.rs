@@ -2,11 +2,13 @@
 //! others to the replicas that the routing table selects. This module does not interpret the responses to
 //! user requests.
 
+mod slow_nodes;
 mod zone;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use chinwag_protocol::codec;
@@ -85,6 +87,8 @@ pub(crate) struct NodeConnection {
     pub(crate) transfers: Caller,
     /// The protocol level of the connection.
     pub(crate) level: Option<u16>,
+    /// Whether a task is probing the node, to learn if the node is slow.
+    is_probed: AtomicBool,
 }
 
 impl ConnectionManager {
@@ -420,6 +424,7 @@ impl ConnectionManager {
                     connection,
                     caller,
                     transfers,
+                    is_probed: false.into(),
                 }),
                 async {
                     tokio::join!(biased; driver, transfer_driver);

@@ -2,7 +2,7 @@
 //! to. The routing table does no I/O. The caller passes in the time and the open connections, and carries out
 //! the returned `Route`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -26,13 +26,14 @@ const CHOSEN_ROUTE_TIMEOUT: Duration = Duration::from_secs(1);
 #[non_exhaustive]
 pub enum Routing {
     /// The first replica, with a preference for the client's zone, once the client has learned the ring. If every node
-    /// has every key, requests go to the contact node, where they can be batched. This is the default.
+    /// has every key, requests go to the contact node, where they can be batched. Requests avoid a slow node in both
+    /// cases. This is the default.
     #[default]
     Automatic,
     /// The first reachable replica in the key's preference list, from the first request on. Clients that all choose
     /// this routing see each other's writes even at level `one`, until that replica fails or the ring changes.
     FirstReplica,
-    /// A random connected replica, which spreads the requests for a popular key.
+    /// A random connected replica that is not slow, which spreads the requests for a popular key.
     RandomReplica,
 }
 
@@ -46,6 +47,8 @@ pub(crate) struct RoutingTable {
     connect_attempts: BTreeMap<SocketAddr, Instant>,
     /// For each replica, the time until which requests may wait for the first connection to it.
     awaited_until: BTreeMap<SocketAddr, Instant>,
+    /// The nodes that did not respond to their last probe in time.
+    slow: BTreeSet<SocketAddr>,
 }
 
 /// The cached ring of one bucket.
@@ -85,8 +88,8 @@ pub(crate) struct Route {
 
 impl RoutingTable {
     /// Routes a request. The connection attempts and the refresh that the result asks for are
-    /// recorded as started. The replicas in `nearby` are preferred, except for registers, whose clients
-    /// should all use the same coordinator.
+    /// recorded as started. The replicas in `nearby` are preferred and slow ones are avoided, except for registers, whose
+    /// clients should all use the same coordinator.
     pub(crate) fn route(
         &mut self,
         bucket: &Option<String>,
@@ -108,14 +111,21 @@ impl RoutingTable {
             self.connect_attempts.retain(|_, attempted_at| is_recent(*attempted_at, now));
         }
         let mut replicas = match (&cached.ring, to) {
-            (Some(ring), RouteTo::Key(key)) if is_chosen || ring.benefits_from_routing(nearby) => {
+            (Some(ring), RouteTo::Key(key))
+                if is_chosen || !self.slow.is_empty() || ring.benefits_from_routing(nearby) =>
+            {
                 ring.replicas_of_key(key)
             }
             (Some(ring), RouteTo::Partition(partition)) => ring.replicas(partition),
             (Some(_) | None, _) => Vec::new(),
         };
+        let has_registers = cached.ring.as_ref().is_some_and(|ring| ring.has_registers);
+        let is_responsive = |address: &SocketAddr| !self.slow.contains(address);
+        if !has_registers && self.routing != Routing::FirstReplica && replicas.iter().any(is_responsive) {
+            replicas.retain(is_responsive);
+        }
         // All clients of a register, or of a chosen routing, must turn to the same next replica after a failure.
-        let wants_all = is_chosen || cached.ring.as_ref().is_some_and(|ring| ring.has_registers);
+        let wants_all = is_chosen || has_registers;
         if !wants_all {
             replicas.sort_by_key(|address| !nearby.contains(address));
             if replicas.iter().any(|address| nearby.contains(address) && is_open(address)) {
@@ -178,6 +188,15 @@ impl RoutingTable {
     pub(crate) fn mark_stale(&mut self) {
         for cached in self.rings.values_mut() {
             cached.may_be_stale = true;
+        }
+    }
+
+    /// Records the result of a probe of the node at `address`.
+    pub(crate) fn set_slow(&mut self, address: SocketAddr, is_slow: bool) {
+        if is_slow {
+            self.slow.insert(address);
+        } else {
+            self.slow.remove(&address);
         }
     }
 
@@ -466,6 +485,21 @@ mod tests {
             let route = routes.route(&None, RouteTo::Key(b"0"), &nearby, |address| address.port() < 2, now);
             assert_eq!(route, Route { connect: nearby.into(), ..route_to(&[0, 1]) });
         }
+    }
+
+    #[test]
+    fn slow_replicas_are_avoided_unless_all_are_slow_or_all_clients_must_agree() {
+        let now = Instant::now();
+        let route = |routing, has_registers, slow: &[u16]| {
+            let mut routes = table_with_ring(RingInfo { has_registers, ..four_nodes(3) }, now);
+            routes.routing = routing;
+            slow.iter().for_each(|&node| routes.set_slow(address_of(node), true));
+            routes.route(&None, RouteTo::Key(b"0"), &[], |_| true, now)
+        };
+        assert_eq!(route(Routing::Automatic, false, &[0]), route_to(&[1, 2]));
+        assert_eq!(route(Routing::Automatic, false, &[0, 1, 2]), route_to(&[0, 1, 2]));
+        assert_eq!(route(Routing::Automatic, true, &[0]), route_to(&[0, 1, 2]));
+        assert_eq!(route(Routing::FirstReplica, false, &[0]), route_to(&[0, 1, 2]));
     }
 
     #[test]

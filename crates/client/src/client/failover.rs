@@ -81,10 +81,12 @@ impl Client {
                     contact.map_err(|error| earlier_error.take().unwrap_or(error))?
                 }
             };
-            let &NodeConnection { address, ref connection, ref caller, ref transfers, level } = &*node;
+            let &NodeConnection { address, ref connection, ref caller, ref transfers, level, .. } = &*node;
             let request = &*request.for_level(level, address)?;
             let result = if request.is_transfer() {
                 Ok(transfers.request(request).await)
+            } else if matches!(request, Request::Get { .. } | Request::Put(_)) {
+                connections.probe_if_late(&node, deadline, caller.request_by(request, deadline)).await
             } else {
                 timeout_at(deadline, caller.request_by(request, deadline)).await
             };
