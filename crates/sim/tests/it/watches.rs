@@ -232,6 +232,39 @@ async fn device_catches_up_beside_a_replica_that_is_too_slow_for_a_comparison() 
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn devices_catch_up_although_the_configuration_changes_during_every_comparison() {
+    let mut cluster = start(&["a", "b", "c"], |_| ()).await;
+    let client = cluster.client("a").consistency(Consistency::All);
+    put_keys(&client, "mine", 20).await;
+    let mut device = Device::new(&client).await;
+    cluster.add(&["d"], |_| ()).await;
+    cluster.wait_until_stable().await;
+    // One scan of d fits between two changes, but two scans do not.
+    let distant = LinkFaults { latency: Latency::Fixed(Duration::from_millis(300)), ..LinkFaults::default() };
+    cluster.nodes.network().set_links(&NodeSelector::nodes(["d"]), &NodeSelector::All, distant);
+    let mut interval = tokio::time::interval(Duration::from_millis(550));
+    let change_configuration = async {
+        for hours in 1.. {
+            interval.tick().await;
+            let delete_retention = Some(Duration::from_hours(hours));
+            let settings =
+                BucketSettings { name: "default".to_owned(), delete_retention, ..BucketSettings::default() };
+            let client = client.clone();
+            tokio::spawn(async move { client.admin().set_bucket(settings).await });
+        }
+    };
+    let catch_up = async {
+        assert_eq!(device.catch_up(&client).await, Received::default());
+        assert_eq!(Device::new(&client).await.contents, device.contents);
+    };
+    tokio::select! {
+        biased;
+        () = change_configuration => unreachable!(),
+        () = catch_up => {}
+    }
+}
+
 #[cfg(feature = "long")]
 #[test]
 fn watch_resets_if_a_partition_has_left_its_replicas_and_returned() {

@@ -2,6 +2,9 @@
 //!
 //! The watcher has read what the verified primaries store. It therefore needs only the keys of which an unverified
 //! primary has other versions. After a reset, no primary is verified, and the comparison lists all keys.
+//!
+//! A rebalance changes the configuration whenever a partition has moved. Only the listing of a page needs one
+//! configuration. After a later change, the page ends before the first key whose own partition has changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,11 +18,12 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::minimum::ReportedVersions;
+use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{ChangeLogScan, ScanRequest, ScanResponse};
 use crate::coordinator::deadline;
 use crate::key_location::KeyLocation;
 use crate::service::NodeService;
-use crate::service::coverage::{CoverageResult, placements};
+use crate::service::coverage::{CoverageResult, ScanResult, placements};
 
 /// The comparison of one page. A primary that fails a scan takes no further part.
 struct Comparison<'a> {
@@ -54,14 +58,16 @@ impl Comparison<'_> {
     async fn run(mut self) -> Result<CompareResponse, ErrorResponse> {
         let (keys, mut next) = self.list().await?;
         let mut compared = self.read_versions(&keys).await?;
+        let has_verified = self.request.offsets.keys().any(|&primary| self.is_verified(NodeId(primary)));
+        if has_verified {
+            self.read_logs().await?;
+        }
+        self.truncate_at_moved_key(&mut compared)?;
         if compared.len() < keys.len() {
             next = compared.last().map(|(location, _)| location.key.key.clone());
         }
-        if self.request.offsets.keys().any(|&primary| self.is_verified(NodeId(primary))) {
-            self.remove_known(&mut compared).await?;
-        }
-        if self.node.peers.view().configuration.id() != self.result.view.configuration.id() {
-            return Err(ErrorResponse::unavailable("the cluster configuration changed during the request"));
+        if has_verified {
+            self.remove_known(&mut compared);
         }
         let mut keys = Vec::new();
         let mut reported = ReportedVersions::new();
@@ -86,6 +92,9 @@ impl Comparison<'_> {
     async fn list(&mut self) -> Result<(Vec<Bytes>, Option<Bytes>), ErrorResponse> {
         let page = &self.request.page;
         self.scan(self.node.index_scan(&self.result.view, page)?).await;
+        if self.is_outdated(&self.result.view) {
+            return Err(configuration_changed());
+        }
         // Unlike a listing, a comparison includes the replicas whose partitions are incomplete.
         let replicas =
             placements(&self.result.view, &self.result.bucket).map(|(_, it)| it.read_replicas().to_vec());
@@ -122,9 +131,8 @@ impl Comparison<'_> {
         Ok(compared)
     }
 
-    /// Removes the keys of which the unverified primaries have only states that the watcher has read. The state of a
-    /// verified primary counts as read unless its log has a new entry for the key.
-    async fn remove_known(&mut self, compared: &mut Vec<ComparedKey>) -> Result<(), ErrorResponse> {
+    /// Reads the change logs from the watcher's offsets. Fails unless a verified primary of each partition responds.
+    async fn read_logs(&mut self) -> Result<(), ErrorResponse> {
         let keys = KeySelector::Prefix(self.node.stored_prefix(&self.request.page.prefix)?);
         let (reader, offsets) = (self.node.peers.me, &self.request.offsets);
         self.scan(|primary| {
@@ -140,8 +148,30 @@ impl Comparison<'_> {
                 "the replicas that the watch has followed so far did not respond",
             ));
         }
+        Ok(())
+    }
+
+    /// Ends the page before the first key whose partition has changed since the listing. Fails if no key would remain.
+    fn truncate_at_moved_key(&self, compared: &mut Vec<ComparedKey>) -> Result<(), ErrorResponse> {
+        let view = self.node.peers.view();
+        match compared
+            .iter()
+            .position(|(it, _)| view.epoch_tag(it.group) != self.result.view.epoch_tag(it.group))
+        {
+            Some(0) => return Err(configuration_changed()),
+            Some(moved) => compared.truncate(moved),
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Removes the keys of which the unverified primaries have only states that the watcher has read. The state of a
+    /// verified primary counts as read unless its log has a new entry for the key.
+    fn remove_known(&self, compared: &mut Vec<ComparedKey>) {
         let mut unread = BTreeMap::new();
-        for (primary, response) in self.result.responses.iter().filter(|(primary, _)| is_reference(primary)) {
+        for (primary, response) in
+            self.result.responses.iter().filter(|&(&primary, _)| self.is_verified(primary))
+        {
             if let Ok((ScanResponse::ChangeLog(excerpt), _)) = response
                 && excerpt.entries.is_some()
                 && !excerpt.has_more
@@ -158,23 +188,38 @@ impl Comparison<'_> {
             };
             states.iter().any(|(&primary, state)| !self.is_verified(primary) && !was_read(state))
         });
-        Ok(())
     }
 
     /// Runs a scan on all participants, for up to half of the remaining time.
     async fn scan(&mut self, request: impl Fn(NodeId) -> ScanRequest) {
         let until = Instant::now() + (self.deadline - Instant::now()) / 2;
-        let CoverageResult { view, bucket, responses, .. } = &mut self.result;
-        let scans = self
-            .participants
-            .iter()
-            .map(|&primary| self.node.scan_at(view, primary, &bucket.name, request(primary), until));
+        let scans = self.participants.iter().map(|&primary| self.scan_at(primary, request(primary), until));
         let results = join_all(scans).await;
-        responses.extend(self.participants.iter().copied().zip(results));
-        self.participants.retain(|primary| responses[primary].is_ok());
+        self.result.responses.extend(self.participants.iter().copied().zip(results));
+        self.participants.retain(|primary| self.result.responses[primary].is_ok());
+    }
+
+    /// Runs a scan on `primary`. Repeats a scan that a new configuration has interrupted, except that of the listing.
+    async fn scan_at(&self, primary: NodeId, request: ScanRequest, until: Instant) -> ScanResult {
+        loop {
+            let view = self.node.peers.view();
+            let response =
+                self.node.scan_at(&view, primary, &self.result.bucket.name, request.clone(), until).await;
+            if response.is_ok() || !self.is_outdated(&view) || matches!(request, ScanRequest::Index { .. }) {
+                return response;
+            }
+        }
+    }
+
+    fn is_outdated(&self, view: &ClusterView) -> bool {
+        self.node.peers.view().configuration.id() != view.configuration.id()
     }
 
     fn is_verified(&self, primary: NodeId) -> bool {
         !self.request.unverified.contains(&primary.0)
     }
+}
+
+fn configuration_changed() -> ErrorResponse {
+    ErrorResponse::unavailable("the cluster configuration changed during the request")
 }
