@@ -518,9 +518,8 @@ impl Store {
     }
 
     /// Shrinks the key cache by `bytes`, at most 16 MiB, until [`grow_cache`](Self::grow_cache) lets it grow
-    /// again. The cache keeps at least an eighth of its configured size. It does not shrink if its states are
-    /// so small on average that no memory would return to the operating system. Returns false if the cache
-    /// did not shrink.
+    /// again. Only the memory of states of at least 4 KiB returns to the operating system, so the cache shrinks only while
+    /// such states take more than an eighth of its configured size. Returns false if the cache did not shrink.
     pub fn shrink_cache(&self, bytes: u64) -> bool {
         self.lock().cache.shrink_by(bytes.min(RELEASE_STEP_BYTES))
     }

@@ -5,12 +5,13 @@ use crate::key::StoreKey;
 use crate::memory::fits;
 use crate::version::KeyState;
 use chinwag_merkle::EntryHash;
-use quick_cache::unsync::{Cache, DefaultLifecycle};
-use quick_cache::{OptionsBuilder, Weighter};
+use quick_cache::unsync::Cache;
+use quick_cache::{Lifecycle, OptionsBuilder, Weighter};
 use siphasher::sip128::{Hasher128, SipHasher13};
 use std::fmt;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// The overhead of one cache entry in bytes: 64 in the array of entries, 8 for its share of the ghost entries,
 /// and up to 16 in the hash table.
@@ -32,7 +33,7 @@ const DECODED_SIBLINGS_MIN: usize = 32;
 const DECODED_SIBLING_BYTES: usize = 192;
 /// Under memory pressure, the cache keeps at least its configured size divided by this number.
 const MIN_CAPACITY_DIVISOR: u64 = 8;
-/// States below this average size share allocator pages with so many others that evicting them returns no
+/// States below this size share allocator pages with so many others that evicting them returns no
 /// memory to the operating system until nearly all are gone.
 const RETURNED_BYTES_MIN: u64 = 4 << 10;
 
@@ -40,6 +41,7 @@ const RETURNED_BYTES_MIN: u64 = 4 << 10;
 /// their key, so that clients cannot choose keys that collide.
 pub(super) struct KeyCache {
     states: StateCache,
+    large_states: LargeStates,
     /// The configured capacity, which applies without memory pressure.
     bytes_max: u64,
     hasher: SipHasher13,
@@ -50,22 +52,17 @@ pub(super) struct KeyCache {
 /// The hash of a key. The alignment of a `u128` would add 16 bytes to each entry.
 type KeyHash = (u64, u64);
 
-type StateCache = Cache<
-    KeyHash,
-    CacheEntry,
-    EntryWeighter,
-    BuildHasherDefault<PassThroughHasher>,
-    DefaultLifecycle<KeyHash, CacheEntry>,
->;
+type StateCache =
+    Cache<KeyHash, CacheEntry, EntryWeighter, BuildHasherDefault<PassThroughHasher>, LargeStates>;
 
-fn new_state_cache(bytes: u64) -> StateCache {
+fn new_state_cache(bytes: u64, large_states: LargeStates) -> StateCache {
     let options = OptionsBuilder::new()
         .weight_capacity(round_to_parts(bytes))
         .hot_allocation(1.0 - 1.0 / f64::from(PARTS))
         .ghost_allocation(GHOSTS_PER_STATE)
         .build();
     let options = options.expect("the cache options are valid");
-    Cache::with_options(options, EntryWeighter, BuildHasherDefault::new(), DefaultLifecycle::default())
+    Cache::with_options(options, EntryWeighter, BuildHasherDefault::new(), large_states)
 }
 
 fn round_to_parts(bytes: u64) -> u64 {
@@ -101,28 +98,37 @@ impl CacheEntry {
             CachedState::Decoded(state) => Arc::clone(state),
         }
     }
+
+    /// Returns the entry's memory use in bytes, which does not change while the entry is cached.
+    fn weight(&self) -> u64 {
+        let bytes = match &self.stored {
+            CachedState::Encoded(body) => body.len(),
+            CachedState::Decoded(state) => state.weight() + DECODED_SIBLING_BYTES * state.siblings().len(),
+        };
+        ENTRY_BYTES + bytes as u64
+    }
 }
 
 impl KeyCache {
     pub(super) fn new(bytes: u64, seed: u64) -> Self {
+        let large_states = LargeStates::default();
         Self {
-            states: new_state_cache(bytes),
+            states: new_state_cache(bytes, large_states.clone()),
+            large_states,
             bytes_max: bytes,
             hasher: SipHasher13::new_with_keys(seed, 0),
             is_reserved: false,
         }
     }
 
-    /// Lowers the capacity to `bytes` below the current size, if the cached states are large. Returns false
-    /// if the cache did not shrink.
+    /// Lowers the capacity to `bytes` below the current size, but by no more than the large states take beyond their
+    /// minimum. Returns false if the cache did not shrink.
     pub(super) fn shrink_by(&mut self, bytes: u64) -> bool {
-        let weight = self.states.weight();
-        let least = self.bytes_max / MIN_CAPACITY_DIVISOR;
-        let is_worthwhile = weight > least && weight >= RETURNED_BYTES_MIN * self.states.len() as u64;
-        if is_worthwhile {
-            self.resize(weight.saturating_sub(bytes).max(least));
+        let returnable = self.large_states.bytes().saturating_sub(self.bytes_max / MIN_CAPACITY_DIVISOR);
+        if returnable > 0 {
+            self.resize(self.states.weight().saturating_sub(bytes.min(returnable)));
         }
-        is_worthwhile
+        returnable > 0
     }
 
     /// Raises the capacity by `bytes`, up to the configured size.
@@ -137,7 +143,8 @@ impl KeyCache {
             self.resize(self.states.weight() - bytes);
             self.resize(capacity);
         } else {
-            self.states = new_state_cache(capacity);
+            self.large_states = LargeStates::default();
+            self.states = new_state_cache(capacity, self.large_states.clone());
             self.is_reserved = false;
         }
     }
@@ -164,8 +171,7 @@ impl KeyCache {
         let siblings = state.siblings().len();
         if siblings >= DECODED_SIBLINGS_MIN || body.len() >= SHARED_BYTES_MIN * siblings.max(1) {
             return self
-                .states
-                .insert(hash, CacheEntry { stored: CachedState::Decoded(state.clone()), entry_hash });
+                .insert_entry(hash, CacheEntry { stored: CachedState::Decoded(state.clone()), entry_hash });
         }
         if let Some(mut entry) = self.states.get_mut(&hash)
             && let CachedState::Encoded(before) = &mut entry.stored
@@ -179,7 +185,12 @@ impl KeyCache {
         let mut buffer = Vec::with_capacity(capacity);
         buffer.extend_from_slice(body);
         buffer.resize(capacity, 0);
-        self.states.insert(hash, CacheEntry { stored: CachedState::Encoded(buffer.into()), entry_hash });
+        self.insert_entry(hash, CacheEntry { stored: CachedState::Encoded(buffer.into()), entry_hash });
+    }
+
+    fn insert_entry(&mut self, hash: KeyHash, entry: CacheEntry) {
+        self.large_states.add(&entry);
+        self.states.insert(hash, entry);
     }
 
     /// Sizes the tables for a full cache, with a margin. A table exists twice while it grows, and a full cache
@@ -192,7 +203,9 @@ impl KeyCache {
     }
 
     pub(super) fn remove(&mut self, key: &StoreKey) {
-        self.states.remove(&self.hash(key));
+        if let Some((_, entry)) = self.states.remove(&self.hash(key)) {
+            self.large_states.subtract(&entry);
+        }
     }
 
     pub(super) fn get(&self, key: &StoreKey) -> Option<&CacheEntry> {
@@ -221,11 +234,38 @@ struct EntryWeighter;
 
 impl Weighter<KeyHash, CacheEntry> for EntryWeighter {
     fn weight(&self, _: &KeyHash, entry: &CacheEntry) -> u64 {
-        let bytes = match &entry.stored {
-            CachedState::Encoded(body) => body.len(),
-            CachedState::Decoded(state) => state.weight() + DECODED_SIBLING_BYTES * state.siblings().len(),
-        };
-        ENTRY_BYTES + bytes as u64
+        entry.weight()
+    }
+}
+
+/// The total weight of the cached states of at least [`RETURNED_BYTES_MIN`]. Clones share the total.
+#[derive(Clone, Default)]
+struct LargeStates(Arc<AtomicU64>);
+
+impl LargeStates {
+    fn bytes(&self) -> u64 {
+        self.0.load(Relaxed)
+    }
+
+    fn add(&self, entry: &CacheEntry) {
+        if let weight @ RETURNED_BYTES_MIN.. = entry.weight() {
+            self.0.fetch_add(weight, Relaxed);
+        }
+    }
+
+    fn subtract(&self, entry: &CacheEntry) {
+        if let weight @ RETURNED_BYTES_MIN.. = entry.weight() {
+            self.0.fetch_sub(weight, Relaxed);
+        }
+    }
+}
+
+impl Lifecycle<KeyHash, CacheEntry> for LargeStates {
+    type RequestState = ();
+
+    /// The cache also calls this method for an entry that it replaces or rejects.
+    fn on_evict(&self, (): &mut (), _: KeyHash, entry: CacheEntry) {
+        self.subtract(&entry);
     }
 }
 
@@ -349,6 +389,35 @@ mod tests {
             .count()
         };
         assert_eq!(hits(10_000), hits(0));
+    }
+
+    #[test]
+    fn many_small_states_do_not_keep_the_large_ones_cached() {
+        let mut cache = KeyCache::new(1 << 20, 1);
+        for position in 0..2000 {
+            insert_state(&mut cache, &key(position), if position % 4 == 0 { 8 << 10 } else { 10 });
+        }
+        assert!(cache.shrink_by(512 << 10));
+        assert!((490..=512).contains(&(cache.bytes() >> 10)));
+    }
+
+    #[test]
+    fn large_states_are_counted_until_they_leave_in_any_way() {
+        let mut cache = KeyCache::new(32 << 10, 1);
+        let mut rng = StdRng::seed_from_u64(1);
+        for _ in 0..1000 {
+            let key = key(rng.random_range(0..20));
+            match rng.random_range(0..20) {
+                0 => cache.evict(rng.random_range(0..40 << 10)),
+                1..4 => cache.remove(&key),
+                _ => drop(insert_state(&mut cache, &key, 1 << rng.random_range(9..16))),
+            }
+            let weights = cache.states.iter().map(|(_, entry)| entry.weight());
+            assert_eq!(
+                cache.large_states.bytes(),
+                weights.filter(|&it| it >= RETURNED_BYTES_MIN).sum::<u64>()
+            );
+        }
     }
 
     #[test]
