@@ -9,7 +9,7 @@ mod archive;
 pub use archive::{ArchiveScan, ArchivedChanges};
 
 use super::Store;
-use crate::engine::{AdmissionError, ColumnFamily, Commit, Engine, ReadError, WriteBatch};
+use crate::engine::{ColumnFamily, Commit, Engine, ReadError, WriteBatch};
 use crate::format;
 use crate::key::BucketId;
 use bytes::Bytes;
@@ -74,13 +74,13 @@ impl ChangeLogs {
     /// log.
     ///
     /// # Errors
-    /// See [`AdmissionError`].
-    pub fn end(&self, bucket: BucketId) -> Result<ChangeLogOffset, AdmissionError> {
+    /// [`ReadError::WouldBlock`] or [`ReadError::Rejected`]. If the newest entry is unreadable, a new entry is appended.
+    pub fn end(&self, bucket: BucketId) -> Result<ChangeLogOffset, ReadError> {
         let mut heads = self.heads.lock();
-        if let Some(&head) = heads.get(&bucket)
-            && let Ok(Some(newest)) = self.entries(bucket, head, head)
-        {
-            return Ok(newest[0].0);
+        match heads.get(&bucket).map_or(Ok(None), |&head| self.entries(bucket, head, head)) {
+            Ok(Some(newest)) => return Ok(newest[0].0),
+            Err(ReadError::WouldBlock) => return Err(ReadError::WouldBlock),
+            Ok(None) | Err(_) => {}
         }
         self.engine.admit()?;
         let mut batch = WriteBatch::default();

@@ -103,6 +103,10 @@ pub(super) struct AttemptInterceptor;
 
 impl EngineInterceptor for AttemptInterceptor {
     fn commit(&self, inner: &dyn Engine, batch: WriteBatch) -> Commit {
+        debug_assert!(
+            ATTEMPT.with_borrow(|attempt| attempt.as_ref().is_none_or(|it| it.missing.is_empty())),
+            "an operation has ignored `ReadError::WouldBlock`, and so would repeat this write"
+        );
         allow_blocking();
         inner.commit(batch)
     }
