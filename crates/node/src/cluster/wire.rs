@@ -237,7 +237,8 @@ pub enum ScanResponse {
     SameStates {
         absent: KeyState,
     },
-    /// The states of the first requested keys, in order. If the keys are large, the list is shorter than the request.
+    /// The states of the first requested keys, in order. If the keys are large or the node is slow, the list is
+    /// shorter than the request.
     Versions(Vec<KeyState>),
     Occupied(Vec<u16>),
     Changes(LoggedChanges),

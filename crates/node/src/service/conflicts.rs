@@ -3,10 +3,13 @@
 //! After a network partition, each replica may have only one of a key's siblings. The coordinator therefore lists a
 //! page of all keys, and then merges the replicas' versions of those keys. No value is transferred.
 
+use std::time::Duration;
+
 use chinwag_membership::NodeId;
 use chinwag_protocol::listing::{ListRequest, ListResponse, ListedKey, PAGE_KEYS_MAX};
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::{KeyState, ReadError, StoreKey};
+use tokio::time::Instant;
 
 use super::NodeService;
 use super::listing::check_page_size;
@@ -15,6 +18,9 @@ use crate::key_location::KeyLocation;
 
 /// A replica ends its response once it has read key states of this size, in bytes.
 const READ_BYTES_MAX: usize = 8 << 20;
+/// A replica also ends its response after this time. Otherwise a slow disk or a used-up background budget could make every
+/// attempt at the same page time out.
+pub(super) const READ_TIME_MAX: Duration = Duration::from_secs(1);
 
 impl NodeService {
     /// Examines up to [`PAGE_KEYS_MAX`] keys, and returns those that are in conflict.
@@ -69,12 +75,13 @@ impl NodeService {
     pub(super) async fn scan_versions(&self, keys: &[StoreKey]) -> Result<Vec<KeyState>, ReadError> {
         let mut states = Vec::new();
         let mut bytes = 0;
-        // `Err(None)` ends the scan at the limit.
+        let end = Instant::now() + READ_TIME_MAX;
+        // `Err(None)` ends the scan at a limit.
         let read = |key: &StoreKey| {
             let state = self.store.read(key).map_err(Some)?;
             bytes += state.weight();
             states.push(state.without_values());
-            if bytes < READ_BYTES_MAX { Ok(()) } else { Err(None) }
+            if bytes < READ_BYTES_MAX && Instant::now() < end { Ok(()) } else { Err(None) }
         };
         match self.context.background.try_for_each(keys, read).await {
             Ok(()) | Err(None) => Ok(states),

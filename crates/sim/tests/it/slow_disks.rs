@@ -1,9 +1,10 @@
 //! Tests that a slow disk delays only the requests that need it, and never blocks the node's thread.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use chinwag_client::admin::{BucketKind, BucketSettings};
-use chinwag_client::{Client, Consistency, ErrorCode, KeySelector};
+use chinwag_client::{Client, Consistency, ErrorCode, KeySelector, Watch};
 use chinwag_fuzz_net::{DiskFault, IoFaultKind};
 use chinwag_node::membership::Partitions;
 use futures_util::future::{join_all, try_join_all};
@@ -252,4 +253,38 @@ async fn no_request_or_background_task_blocks_the_thread() {
             .await;
     })
     .await;
+}
+
+/// Returns the number of distinct keys that `watch` reports until it has caught up, and the number of its batches.
+async fn catch_up(watch: &mut Watch) -> (usize, usize) {
+    let (mut keys, mut batches) = (BTreeSet::new(), 0);
+    loop {
+        let batch = watch.poll(Duration::ZERO).await.unwrap();
+        keys.extend(batch.entries.into_iter().map(|entry| entry.key));
+        batches += 1;
+        if batch.is_caught_up {
+            return (keys.len(), batches);
+        }
+        assert!(batches < 100, "the watch makes no progress");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn pages_get_shorter_if_a_quorum_cannot_read_their_versions_within_the_timeout() {
+    let mut cluster = start(&["a", "b", "c"]).await;
+    let client = cluster.client("a").bucket("siblings");
+    let new_watch = || client.watch(KeySelector::Prefix("".into()));
+    let mut absent = new_watch();
+    catch_up(&mut absent).await;
+    try_join_all(keys(120).map(|key| client.put(key, "v").into_future())).await.unwrap();
+
+    slow_down(&mut cluster, "c", 100);
+    assert_eq!(catch_up(&mut new_watch()).await, (120, 2), "one batch has all keys, and one confirms them");
+    for mut watch in [absent, new_watch()] {
+        slow_down(&mut cluster, "abc", 100);
+        assert_eq!(catch_up(&mut watch).await.0, 120);
+    }
+    slow_down(&mut cluster, "abc", 100);
+    let page = client.list("").conflicts(true).await.unwrap();
+    assert!(page.incomplete.is_none() && page.next.is_some(), "{page:?}");
 }

@@ -23,6 +23,7 @@ use crate::cluster::wire::{ChangeLogScan, ScanRequest, ScanResponse};
 use crate::coordinator::deadline;
 use crate::key_location::KeyLocation;
 use crate::service::NodeService;
+use crate::service::conflicts::READ_TIME_MAX;
 use crate::service::coverage::{CoverageResult, ScanResult, placements};
 
 /// The comparison of one page. A primary that fails a scan takes no further part.
@@ -58,15 +59,14 @@ impl Comparison<'_> {
     async fn run(mut self) -> Result<CompareResponse, ErrorResponse> {
         let (keys, mut next) = self.list().await?;
         let mut compared = self.read_versions(&keys).await?;
-        let has_verified = self.request.offsets.keys().any(|&primary| self.is_verified(NodeId(primary)));
-        if has_verified {
+        if !self.is_listing() {
             self.read_logs().await?;
         }
         self.truncate_at_moved_key(&mut compared)?;
         if compared.len() < keys.len() {
             next = compared.last().map(|(location, _)| location.key.key.clone());
         }
-        if has_verified {
+        if !self.is_listing() {
             self.remove_known(&mut compared);
         }
         let mut keys = Vec::new();
@@ -102,7 +102,8 @@ impl Comparison<'_> {
         Ok((listed.into_iter().map(|it| it.key).collect(), next))
     }
 
-    /// Reads the versions of as many of the leading `keys` as the participants return.
+    /// Reads the versions of as many of the leading `keys` as the participants return. A slow participant shortens the
+    /// page only if the comparison needs that participant.
     async fn read_versions(&mut self, keys: &[Bytes]) -> Result<Vec<ComparedKey>, ErrorResponse> {
         let view = self.result.view.clone();
         let locate = |key| {
@@ -112,23 +113,46 @@ impl Comparison<'_> {
         let stores = |primary, (location, _): &ComparedKey| {
             view.placement(location.group).read_replicas().contains(&primary)
         };
+        let began = Instant::now();
         self.scan(|primary| {
             ScanRequest::Versions(
                 compared.iter().filter(|it| stores(primary, it)).map(|(it, _)| it.key.clone()).collect(),
             )
         })
         .await;
-        let mut complete = compared.len();
+        let mut first_unread = BTreeMap::new();
         for (&primary, response) in &self.result.responses {
             let Ok((ScanResponse::Versions(states), _)) = response else { continue };
             let mut stored = compared.iter_mut().enumerate().filter(|(_, it)| stores(primary, it));
             for (state, (_, (_, by_primary))) in states.iter().zip(&mut stored) {
                 by_primary.insert(primary, state.clone());
             }
-            complete = stored.next().map_or(complete, |(unread, _)| complete.min(unread));
+            first_unread.extend(stored.next().map(|(index, _)| (primary, index)));
         }
-        compared.truncate(complete);
+        if began.elapsed() >= READ_TIME_MAX {
+            first_unread.retain(|&primary, _| !self.try_exclude(primary));
+        }
+        compared.truncate(first_unread.into_values().min().unwrap_or(keys.len()));
         Ok(compared)
+    }
+
+    /// Ends the participation of `primary` and returns true, unless the other participants are too few.
+    fn try_exclude(&mut self, primary: NodeId) -> bool {
+        let response = self.result.responses.remove_entry(&primary);
+        if self.result.has_quorums(None) && (self.is_listing() || self.has_verified_responses()) {
+            return self.participants.remove(&primary);
+        }
+        self.result.responses.extend(response);
+        false
+    }
+
+    /// Returns true if a verified primary of each partition has responded to the latest scan.
+    fn has_verified_responses(&self) -> bool {
+        let counts = |primary: &NodeId| {
+            self.is_verified(*primary) && self.result.responses.get(primary).is_some_and(Result::is_ok)
+        };
+        placements(&self.result.view, &self.result.bucket)
+            .all(|(_, it)| it.read_replicas().iter().any(counts))
     }
 
     /// Reads the change logs from the watcher's offsets. Fails unless a verified primary of each partition responds.
@@ -139,11 +163,7 @@ impl Comparison<'_> {
             ChangeLogScan { keys: keys.clone(), after: offsets.get(&primary.0).copied(), reader }.into()
         })
         .await;
-        let is_reference =
-            |primary: &NodeId| self.is_verified(*primary) && self.participants.contains(primary);
-        if !placements(&self.result.view, &self.result.bucket)
-            .all(|(_, it)| it.read_replicas().iter().any(is_reference))
-        {
+        if !self.has_verified_responses() {
             return Err(ErrorResponse::unavailable(
                 "the replicas that the watch has followed so far did not respond",
             ));
@@ -213,6 +233,11 @@ impl Comparison<'_> {
 
     fn is_outdated(&self, view: &ClusterView) -> bool {
         self.node.peers.view().configuration.id() != view.configuration.id()
+    }
+
+    /// Returns true if no primary is verified.
+    fn is_listing(&self) -> bool {
+        self.request.offsets.keys().all(|primary| self.request.unverified.contains(primary))
     }
 
     fn is_verified(&self, primary: NodeId) -> bool {
