@@ -52,15 +52,15 @@ class LongUpgrade(Upgrade):
             self.load.undo_writes()
         self.upgrade_cluster()
         descriptors = self.most_descriptors()
-        self.change_ring(10, "add d", "cluster join d", "slow disk", self.disk.slow(), joining="d")
-        self.change_ring(15, "add e", "cluster join e", "slow link", self.slow_link("c"), joining="e")
+        self.change_ring(8, "add d", "cluster join d", "slow disk", self.disk.slow(), joining="d")
+        self.change_ring(12, "add e", "cluster join e", "slow link", self.slow_link("c"), joining="e")
         add_zone = f"bucket set default --n 5 --yes --join {','.join(self.WEST)}"
-        self.change_ring(20, "add a zone, N = 5", add_zone, "full disk", self.full_disk(), joining=self.WEST)
+        self.change_ring(16, "add a zone, N = 5", add_zone, "full disk", self.full_disk(), joining=self.WEST)
         # The departure of a node resets the watches, which would correct a wrong mirror.
         self.check_mirrors()
-        self.change_ring(32, "decommission e", "cluster decommission e", "pause", self.paused("a"))
-        self.change_ring(39, "decommission d", "cluster decommission d", "SIGKILL", self.killed("c"))
-        self.change_ring(46, "N = 3", "bucket set default --n 3 --yes", "partition", self.partitioned("af"))
+        self.change_ring(24, "decommission e", "cluster decommission e", "pause", self.paused("a"))
+        self.change_ring(32, "decommission d", "cluster decommission d", "SIGKILL", self.killed("c"))
+        self.change_ring(43, "N = 3", "bucket set default --n 3 --yes", "partition", self.partitioned("af"))
         self.wait_until_minute(53)
         with self.step("remove the zone"):
             self.await_change(self.begin_change(f"cluster decommission {' '.join(self.WEST)}"))
@@ -114,7 +114,7 @@ class LongUpgrade(Upgrade):
         for minute, restart, machine in zip(range(2, 7), restarts, "abcaa", strict=True):
             self.wait_until_minute(minute)
             restart(machine)
-        self.wait_until_minute(8)
+        self.wait_until_minute(7)
         with self.step("raise the version"):
             self.raise_version()
             self.workload.repeat("HTTP/2", self.put_over_http2)
