@@ -23,7 +23,8 @@ const READ_BYTES_MAX: usize = 8 << 20;
 pub(super) const READ_TIME_MAX: Duration = Duration::from_secs(1);
 
 impl NodeService {
-    /// Examines up to [`PAGE_KEYS_MAX`] keys, and returns those that are in conflict.
+    /// Examines up to [`PAGE_KEYS_MAX`] keys, and returns those that are in conflict. The page ends before a key whose
+    /// partition has moved meanwhile, or is incomplete if that key is the first.
     pub(super) async fn list_conflicts(&self, request: ListRequest) -> Result<ListResponse, ErrorResponse> {
         check_page_size(request.limit)?;
         let view = self.peers.view();
@@ -49,12 +50,19 @@ impl NodeService {
                 Ok(_) | Err(_) => None,
             }));
 
-        let has_moved = self.peers.view().configuration.id() != view.configuration.id();
-        let moved = has_moved.then(|| "the cluster configuration changed during the request".to_owned());
-        let incomplete = all.incomplete.or_else(|| result.shortfall(None)).or(moved);
+        let current = self.peers.view();
+        let has_moved = |it: &KeyLocation| current.epoch_tag(it.group) != view.epoch_tag(it.group);
+        let incomplete = all.incomplete.or_else(|| result.shortfall(None));
         let mut page = ListResponse { incomplete, ..ListResponse::default() };
         let now_ms = self.context.cluster_time.now_ms();
         for (listed, location) in all.keys.into_iter().zip(&locations) {
+            if has_moved(location) {
+                if page.next.is_some() {
+                    return Ok(page);
+                }
+                page.incomplete
+                    .get_or_insert_with(|| "the cluster configuration changed during the request".to_owned());
+            }
             let mut merged = KeyState::default();
             for (_, states) in replicas.iter_mut().filter(|(node, _)| stores(*node, location)) {
                 let Some(state) = states.next() else { return Ok(page) };

@@ -257,6 +257,7 @@ async fn devices_catch_up_although_the_configuration_changes_during_every_compar
     let catch_up = async {
         assert_eq!(device.catch_up(&client).await, Received::default());
         assert_eq!(Device::new(&client).await.contents, device.contents);
+        assert_eq!(client.list("").conflicts(true).await.unwrap().incomplete, None);
     };
     tokio::select! {
         biased;
