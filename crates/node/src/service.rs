@@ -19,6 +19,7 @@ mod peer;
 mod rebalance_plan;
 mod resp;
 mod status;
+mod versions;
 mod watches;
 
 use std::fmt;

@@ -23,8 +23,8 @@ use crate::cluster::wire::{ChangeLogScan, ScanRequest, ScanResponse};
 use crate::coordinator::deadline;
 use crate::key_location::KeyLocation;
 use crate::service::NodeService;
-use crate::service::conflicts::READ_TIME_MAX;
 use crate::service::coverage::{CoverageResult, ScanResult, placements};
+use crate::service::versions::{ConfigurationChanged, KeyVersions, READ_TIME_MAX, VersionPage};
 
 /// The comparison of one page. A primary that fails a scan takes no further part.
 struct Comparison<'a> {
@@ -35,9 +35,6 @@ struct Comparison<'a> {
     participants: BTreeSet<NodeId>,
     deadline: Instant,
 }
-
-/// A key with its state on each participating replica.
-type ComparedKey = (KeyLocation, BTreeMap<NodeId, KeyState>);
 
 impl NodeService {
     pub(in crate::service) async fn compare(
@@ -58,20 +55,21 @@ impl NodeService {
 impl Comparison<'_> {
     async fn run(mut self) -> Result<CompareResponse, ErrorResponse> {
         let (keys, mut next) = self.list().await?;
-        let mut compared = self.read_versions(&keys).await?;
+        let mut versions = self.read_versions(&keys).await?;
         if !self.is_listing() {
             self.read_logs().await?;
         }
-        self.truncate_at_moved_key(&mut compared)?;
+        versions.truncate_at_moved_key(&self.node.peers.view())?;
+        let mut compared = versions.keys;
         if compared.len() < keys.len() {
-            next = compared.last().map(|(location, _)| location.key.key.clone());
+            next = compared.last().map(|it| it.location.key.key.clone());
         }
         if !self.is_listing() {
             self.remove_known(&mut compared);
         }
         let mut keys = Vec::new();
         let mut reported = ReportedVersions::new();
-        for (KeyLocation { key, group, .. }, states) in compared {
+        for KeyVersions { location: KeyLocation { key, group, .. }, states } in compared {
             let versions = |(primary, state): (_, KeyState)| {
                 (primary, state.as_dependencies(group, self.node.replica.max_timestamp()))
             };
@@ -93,7 +91,7 @@ impl Comparison<'_> {
         let page = &self.request.page;
         self.scan(self.node.index_scan(&self.result.view, page)?).await;
         if self.is_outdated(&self.result.view) {
-            return Err(configuration_changed());
+            return Err(ConfigurationChanged.into());
         }
         // Unlike a listing, a comparison includes the replicas whose partitions are incomplete.
         let replicas =
@@ -104,36 +102,18 @@ impl Comparison<'_> {
 
     /// Reads the versions of as many of the leading `keys` as the participants return. A slow participant shortens the
     /// page only if the comparison needs that participant.
-    async fn read_versions(&mut self, keys: &[Bytes]) -> Result<Vec<ComparedKey>, ErrorResponse> {
-        let view = self.result.view.clone();
-        let locate = |key| {
-            Ok((view.locate(Some(&self.result.bucket.name), &self.node.client_key(key))?, BTreeMap::new()))
-        };
-        let mut compared: Vec<ComparedKey> = keys.iter().map(locate).collect::<Result<_, ErrorResponse>>()?;
-        let stores = |primary, (location, _): &ComparedKey| {
-            view.placement(location.group).read_replicas().contains(&primary)
-        };
+    async fn read_versions(&mut self, keys: &[Bytes]) -> Result<VersionPage, ErrorResponse> {
+        let CoverageResult { view, bucket, .. } = &self.result;
+        let locations = keys.iter().map(|key| view.locate(Some(&bucket.name), &self.node.client_key(key)));
+        let mut versions = VersionPage::new(view.clone(), locations.collect::<Result<_, _>>()?);
         let began = Instant::now();
-        self.scan(|primary| {
-            ScanRequest::Versions(
-                compared.iter().filter(|it| stores(primary, it)).map(|(it, _)| it.key.clone()).collect(),
-            )
-        })
-        .await;
-        let mut first_unread = BTreeMap::new();
-        for (&primary, response) in &self.result.responses {
-            let Ok((ScanResponse::Versions(states), _)) = response else { continue };
-            let mut stored = compared.iter_mut().enumerate().filter(|(_, it)| stores(primary, it));
-            for (state, (_, (_, by_primary))) in states.iter().zip(&mut stored) {
-                by_primary.insert(primary, state.clone());
-            }
-            first_unread.extend(stored.next().map(|(index, _)| (primary, index)));
-        }
+        self.scan(|primary| versions.request(primary)).await;
+        let mut first_unread = versions.record(&self.result);
         if began.elapsed() >= READ_TIME_MAX {
             first_unread.retain(|&primary, _| !self.try_exclude(primary));
         }
-        compared.truncate(first_unread.into_values().min().unwrap_or(keys.len()));
-        Ok(compared)
+        versions.keys.truncate(first_unread.into_values().min().unwrap_or(keys.len()));
+        Ok(versions)
     }
 
     /// Ends the participation of `primary` and returns true, unless the other participants are too few.
@@ -171,23 +151,9 @@ impl Comparison<'_> {
         Ok(())
     }
 
-    /// Ends the page before the first key whose partition has changed since the listing. Fails if no key would remain.
-    fn truncate_at_moved_key(&self, compared: &mut Vec<ComparedKey>) -> Result<(), ErrorResponse> {
-        let view = self.node.peers.view();
-        match compared
-            .iter()
-            .position(|(it, _)| view.epoch_tag(it.group) != self.result.view.epoch_tag(it.group))
-        {
-            Some(0) => return Err(configuration_changed()),
-            Some(moved) => compared.truncate(moved),
-            None => {}
-        }
-        Ok(())
-    }
-
     /// Removes the keys of which the unverified primaries have only states that the watcher has read. The state of a
     /// verified primary counts as read unless its log has a new entry for the key.
-    fn remove_known(&self, compared: &mut Vec<ComparedKey>) {
+    fn remove_known(&self, compared: &mut Vec<KeyVersions>) {
         let mut unread = BTreeMap::new();
         for (primary, response) in
             self.result.responses.iter().filter(|&(&primary, _)| self.is_verified(primary))
@@ -199,7 +165,7 @@ impl Comparison<'_> {
                 unread.insert(primary, BTreeSet::from_iter(excerpt.keys()));
             }
         }
-        compared.retain(|(location, states)| {
+        compared.retain(|KeyVersions { location, states }| {
             let was_read = |state: &KeyState| {
                 states.iter().any(|(primary, other)| {
                     other.siblings() == state.siblings()
@@ -243,8 +209,4 @@ impl Comparison<'_> {
     fn is_verified(&self, primary: NodeId) -> bool {
         !self.request.unverified.contains(&primary.0)
     }
-}
-
-fn configuration_changed() -> ErrorResponse {
-    ErrorResponse::unavailable("the cluster configuration changed during the request")
 }
