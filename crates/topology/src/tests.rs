@@ -381,32 +381,53 @@ fn is_met(requirement: &QuorumRequirement, responds: impl Fn(NodeId) -> bool) ->
     requirement.shortfall(|_, quorum| quorum.replicas.iter().filter(|&&id| responds(id)).count()).is_none()
 }
 
+/// Asserts that a local read overlaps each write that was acknowledged in the same step of a join, or in the previous
+/// step. Earlier writes reach the new replicas by streaming. Returns the number of steps.
+fn assert_local_quorums_overlap_during_join(members: &[(usize, u16)], n: u8, joining_zone: usize) -> usize {
+    let mut cluster = TestCluster::new(8, n, members);
+    let mut change = cluster.start(members.len(), (joining_zone, 2));
+    let mut configurations = vec![cluster.configuration.clone()];
+    while cluster.decide(&std::mem::take(&mut change)).unwrap() {
+        configurations.push(cluster.configuration.clone());
+    }
+    let local = QuorumRule::MajorityIn(Some(name(0)));
+    let is_remote = |id| cluster.configuration.zone_of(id) != Some(&name(0));
+    for step in configurations.windows(2) {
+        for (group, placement) in step[0].placements() {
+            let writes =
+                [&local, &QuorumRule::MajorityInEachZone].map(|rule| step[0].write_requirement(group, rule));
+            assert!(placement.write_replicas().all(|id| writes[0].includes(id)));
+            assert!(placement.write_replicas().all(|id| writes[0].counts(id) != is_remote(id)));
+            for read in step.iter().map(|configuration| configuration.read_requirement(group, &local)) {
+                assert!(!is_met(&read, is_remote));
+                let replicas = &read.quorums()[0].replicas;
+                for subset in 0..1_u32 << replicas.len() {
+                    let responds = |id| {
+                        replicas.iter().position(|&it| it == id).is_some_and(|at| subset & (1 << at) != 0)
+                    };
+                    let misses = |write| is_met(write, |id| !responds(id));
+                    assert!(!is_met(&read, responds) || !writes.iter().any(misses), "{placement:?}");
+                }
+            }
+        }
+    }
+    configurations.len() - 1
+}
+
+#[test]
+fn local_reads_overlap_writes_of_their_zone_throughout_consecutive_moves() {
+    let members = [(2, 1), (1, 1), (0, 1), (1, 2), (0, 2), (2, 2), (1, 1), (0, 1), (0, 1), (0, 1)];
+    assert!(assert_local_quorums_overlap_during_join(&members, 4, 3) > 3, "one move has three steps");
+}
+
 proptest! {
     #[test]
-    fn local_reads_overlap_writes_of_their_zone_throughout_a_move(
+    fn local_reads_overlap_writes_of_their_zone_throughout_a_join(
         members in proptest::collection::vec((0..3_usize, 1..3_u16), 2..12),
         n in 1..=9_u8,
         joining_zone in 0..4_usize,
-        stored in proptest::collection::btree_set((0..12_usize).prop_map(|it| name(it).id()), 0..10),
     ) {
-        let mut cluster = TestCluster::new(8, n, &members);
-        let join = cluster.start(members.len(), (joining_zone, 2));
-        cluster.decide(&join).unwrap();
-        let moving = cluster.configuration.clone();
-        cluster.run_until_stable();
-        let local = QuorumRule::MajorityIn(Some(name(0)));
-        let is_remote = |id| moving.zone_of(id) != Some(&name(0));
-        for (group, placement) in moving.placements() {
-            let writes = [&local, &QuorumRule::MajorityInEachZone].map(|rule| moving.write_requirement(group, rule));
-            prop_assert!(placement.write_replicas().all(|id| writes[0].includes(id)));
-            prop_assert!(placement.write_replicas().all(|id| writes[0].counts(id) != is_remote(id)));
-            let is_acknowledged = writes.iter().any(|write| is_met(write, |id| stored.contains(&id)));
-            for configuration in [&moving, &cluster.configuration] {
-                let read = configuration.read_requirement(group, &local);
-                prop_assert!(!is_met(&read, is_remote));
-                prop_assert!(!is_acknowledged || !is_met(&read, |id| !stored.contains(&id)));
-            }
-        }
+        assert_local_quorums_overlap_during_join(&members, n, joining_zone);
     }
 }
 
