@@ -251,6 +251,8 @@ pub enum SafetyRule {
     RepairJointQuorum,
     /// During a move, a write needs W acknowledgements from the old replicas.
     WriteToOldQuorum,
+    /// A sloppy write needs one replica that serves reads, even if a new replica and fallbacks have stored the write.
+    WriteToReadReplica,
     /// During a move, a write needs W acknowledgements from the new replicas.
     WriteToNewQuorum,
     /// A replica's response counts towards a quorum only after the replica has synchronized its data.

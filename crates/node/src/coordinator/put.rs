@@ -15,7 +15,7 @@ use chinwag_protocol::wire::{
 };
 use chinwag_safety::without_rule;
 use chinwag_storage::{ClientContext, Dot, KeyState, NewVersion, StorePutResult};
-use chinwag_topology::{ClusterVersion, QuorumRule};
+use chinwag_topology::{ClusterVersion, Placement, Quorum, QuorumRequirement, QuorumRule};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tracing::Instrument;
 
@@ -28,7 +28,7 @@ use super::staleness::LoggedWrite;
 use super::{Coordinator, TRANSFER_TIMEOUT_MS, deadline, names, quorum_unavailable, remaining_ms};
 use crate::buckets::{BucketKind, content, may_set_expiry};
 use crate::cluster::levels::{check_zone_has_replicas, in_zone};
-use crate::cluster::view::{ClusterView, PerReplica, ReplicaTarget};
+use crate::cluster::view::{ClusterView, PerReplica, ReplicaTarget, count_in_quorum};
 use crate::cluster::{RESEND_PAUSE, RpcError};
 use crate::key_location::KeyLocation;
 use crate::replica::{ReplicaWriteError, write_rejection};
@@ -74,6 +74,19 @@ impl ValidatedPut {
             Mutation::Apply(_) => WriteScope::Any,
         }
     }
+}
+
+/// Returns the quorum that makes a write visible to a read at `all`: one of the replicas that serve reads. Returns
+/// `None` if `coordinator` is such a replica, as it is unless the partition moves.
+fn readable_quorum(
+    placement: &Placement,
+    requirement: &QuorumRequirement,
+    coordinator: NodeId,
+) -> Option<Quorum> {
+    without_rule!(WriteToReadReplica, return None);
+    let replicas = placement.read_replicas().iter().copied().filter(|&it| requirement.counts(it));
+    (!placement.read_replicas().contains(&coordinator))
+        .then(|| Quorum { replicas: replicas.collect(), needed: 1 })
 }
 
 impl Coordinator {
@@ -399,7 +412,15 @@ impl Coordinator {
             });
         let mut preference_list =
             preference_list.map_err(|error| self.with_rejection_reasons(view, location, error))?;
-        let write_quorum = WriteQuorum::new(requirement, &preference_list);
+        let readable = readable_quorum(view.placement(location.group), &requirement, self.peers.me);
+        let mut write_quorum = WriteQuorum::new(requirement, &preference_list);
+        if let Some(quorum) = readable {
+            if count_in_quorum(&preference_list.primaries, &quorum) == 0 {
+                let error = quorum_unavailable(0, 1, "primaries that serve reads", view.members.len());
+                return Err(self.with_rejection_reasons(view, location, error));
+            }
+            write_quorum.require_strictly(quorum);
+        }
         preference_list.primaries.extend(preference_list.fallbacks);
         Ok((write_quorum, preference_list.primaries))
     }

@@ -34,6 +34,8 @@ pub(super) struct WriteQuorum {
     pub(super) requirement: QuorumRequirement,
     /// For each quorum of the requirement, the number of fallbacks that may count towards it.
     allowed_fallbacks: SmallVec<[usize; 2]>,
+    /// A further quorum, towards which no fallback counts.
+    strict_quorum: Option<Quorum>,
     /// The primaries known to have missed the write, with no fallback storing it for them.
     pub(super) missed: Vec<NodeId>,
     /// The errors that the replicas reported.
@@ -54,6 +56,11 @@ impl WriteQuorum {
             missed: preference_list.uncovered.clone(),
             ..Self::default()
         }
+    }
+
+    /// Also requires `quorum`, towards which no fallback counts.
+    pub(super) fn require_strictly(&mut self, quorum: Quorum) {
+        self.strict_quorum = Some(quorum);
     }
 
     /// Lets fallbacks count in place of the primaries that failed to store the write.
@@ -93,9 +100,14 @@ impl WriteQuorum {
 
     /// Returns the shortfall of a quorum that has not been reached, or `None` once all quorums are reached.
     pub(super) fn shortfall(&self) -> Option<QuorumShortfall> {
-        self.requirement.shortfall(|index, quorum| {
+        let shortfall = self.requirement.shortfall(|index, quorum| {
             let fallbacks = count_in_quorum(&self.fallbacks, quorum).min(self.allowed_fallbacks[index]);
             count_in_quorum(&self.primaries, quorum) + fallbacks
+        });
+        shortfall.or_else(|| {
+            let quorum = self.strict_quorum.as_ref()?;
+            let counted = count_in_quorum(&self.primaries, quorum);
+            (counted < quorum.needed).then_some(QuorumShortfall { counted, needed: quorum.needed })
         })
     }
 }
@@ -357,6 +369,16 @@ mod tests {
             [1, 4, 5].map(NodeId),
             "they have it all the same"
         );
+    }
+
+    #[test]
+    fn fallbacks_do_not_count_towards_the_strict_quorum() {
+        let ok = |target| ReplicaResult { target, result: Ok(()) };
+        let mut write_quorum = write_quorum_after(2, [primary(1), fallback(4, 2), fallback(5, 3)].map(ok));
+        write_quorum.require_strictly(quorum([2, 3, 6], 1));
+        assert_eq!(write_quorum.shortfall(), Some(QuorumShortfall { counted: 0, needed: 1 }));
+        write_quorum.record(ok(primary(6)));
+        assert_eq!(write_quorum.shortfall(), None);
     }
 
     #[test]

@@ -28,10 +28,10 @@ use test_cluster::{ALL, ScriptedCluster};
 ///
 /// Some schedules go wrong only if one move replaces several running replicas, as it does at cluster version 0.3.
 fn assert_rules_needed(rules: &[SafetyRule], goes_wrong: impl AsyncFn(&mut ScriptedCluster) -> bool) {
+    let hinted_handoff = matches!(rules, [SafetyRule::RerouteHints | SafetyRule::WriteToReadReplica]);
     let play = |version| {
         virtual_time_runtime().block_on(async {
-            goes_wrong(&mut ScriptedCluster::at_version(version, rules == [SafetyRule::RerouteHints]).await)
-                .await
+            goes_wrong(&mut ScriptedCluster::at_version(version, hinted_handoff).await).await
         })
     };
     let mut unproven = rules.to_vec();
@@ -131,6 +131,18 @@ fn a_write_needs_the_former_owners() {
         cluster.begin_to_leave("ab").await;
         cluster.partition("ab", "cde");
         cluster.put('d', Quorum).await && cluster.misses('a', Quorum).await
+    });
+}
+
+#[cfg(feature = "long")]
+#[test]
+fn a_sloppy_write_during_a_move_needs_a_replica_that_serves_reads() {
+    assert_rules_needed(&[SafetyRule::WriteToReadReplica], async |cluster| {
+        cluster.begin_to_leave("a").await;
+        cluster.partition("abc", "def12345");
+        tokio::time::sleep(Duration::from_secs(30)).await;
+        let put = cluster.client('d').strict(false).put("key", "value").consistency(One).await;
+        put.is_ok() && cluster.misses('a', All).await
     });
 }
 
