@@ -23,9 +23,9 @@ from redis.retry import Retry
 from upgrade_workload import Workload
 
 VALUE_BYTES = 4096
-REQUESTS_PER_SECOND = 100
+REQUESTS_PER_SECOND = 50
 # Enough for every request to last 5 seconds, which is more than the gateway's timeout.
-IN_FLIGHT_MAX = 500
+IN_FLIGHT_MAX = 5 * REQUESTS_PER_SECOND
 BATCH_KEYS = 64
 INTERVAL_SECONDS = 10
 

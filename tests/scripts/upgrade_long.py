@@ -20,9 +20,20 @@ from upgrade_workload import KINDS, Device, edit_note
 MIB = 1 << 20
 
 
+def cpu_ticks() -> tuple[int, int]:
+    """Returns the machine's idle and total processor time since its start. See proc_stat(5)."""
+    ticks = [int(field) for field in Path("/proc/stat").read_text().split()[1:9]]
+    idle, iowait = ticks[3:5]
+    return idle + iowait, sum(ticks)
+
+
 class LongUpgrade(Upgrade):
     first_nodes = "abc"
     settling_seconds = 900
+    # Eight nodes and all clients must fit on two cores. Each node assumes that it has a core to itself, so
+    # unlimited streaming would take the processor from the requests of the other nodes.
+    pause_seconds = 0.75
+    REPAIR_BANDWIDTH = 2 * MIB
     MEMORY_MIB = 256
     WEST = "fgh"
     # This node has the faulty disk, and its own HTTP clients.
@@ -74,7 +85,8 @@ class LongUpgrade(Upgrade):
     def node_line(self, machine: str, release: Release) -> str:
         arguments = node_arguments(machine, self.first_nodes, data=str(self.data_directory(machine)))
         zone = "west" if machine in self.WEST else "east"
-        line = f"{release.binary} {arguments} --memory {self.MEMORY_MIB}MiB --zone {zone}"
+        limits = f"--memory {self.MEMORY_MIB}MiB --repair-bandwidth {self.REPAIR_BANDWIDTH}"
+        line = f"{release.binary} {arguments} {limits} --zone {zone}"
         if machine == self.DISK_NODE:
             return f"{self.disk.launcher} CHINWAG_GATEWAY_THREADS=1 {line} --http {self.DISK_NODE_HTTP}"
         return line if machine in self.first_nodes else f"{line} --join manual"
@@ -100,6 +112,7 @@ class LongUpgrade(Upgrade):
             CLIENTS, f"{self.new.binary} cluster bench {load} {self.connect}"
         )
         self.load.start()
+        self.last_cpu_ticks = cpu_ticks()
         self.network.callback(
             lambda: draw_chart(self.options.out / "hour.svg", self.load.samples, self.steps, self.faults)
         )
@@ -214,7 +227,14 @@ class LongUpgrade(Upgrade):
         latency = p99([sample for sample in self.load.samples if sample.due >= step.start])
         memory = max(map(self.network.peak_mib, self.running))
         descriptors, disk = self.most_descriptors(), self.most_disk_mib()
-        return f", p99 {latency:4.0f} ms, memory {memory} MiB, {descriptors} descriptors, disk {disk} MiB"
+        resources = f"memory {memory} MiB, {descriptors} descriptors, disk {disk} MiB"
+        return f", p99 {latency:4.0f} ms, cores {self.busy_share():4.0%} busy, {resources}"
+
+    def busy_share(self) -> float:
+        """Returns the share of the machine's processor time that was used since the last call."""
+        idle_before, total_before = self.last_cpu_ticks
+        self.last_cpu_ticks = idle, total = cpu_ticks()
+        return 1 - (idle - idle_before) / (total - total_before)
 
     def most_descriptors(self) -> int:
         return max(map(self.network.descriptors, self.running))

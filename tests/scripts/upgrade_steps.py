@@ -36,6 +36,8 @@ class Upgrade:
 
     first_nodes: str
     settling_seconds = 180
+    pause_seconds = 0.25
+    """The time between two actions of one client."""
 
     def __init__(self, network: Network, old: Release, new: Release, retention: str) -> None:
         self.network, self.old, self.new = network, old, new
@@ -46,7 +48,7 @@ class Upgrade:
         errors = [(release.package.Unavailable, release.package.UnknownOutcome) for release in (old, new)]
         request_errors = (*errors[0], *errors[1], subprocess.CalledProcessError, redis.ResponseError)
         log = network.enter_context((network.directory / "clients.log").open("w", buffering=1))
-        self.workload = Workload(request_errors, log)
+        self.workload = Workload(request_errors, log, self.pause_seconds)
 
     @contextmanager
     def step(self, title: str) -> Iterator[None]:

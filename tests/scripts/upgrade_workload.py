@@ -181,7 +181,9 @@ class Device:
 class Workload:
     """Threads that repeat actions. An error is accepted only if its action overlaps an injected fault."""
 
-    def __init__(self, request_errors: tuple[type[Exception], ...], log: TextIO) -> None:
+    def __init__(
+        self, request_errors: tuple[type[Exception], ...], log: TextIO, pause_seconds: float
+    ) -> None:
         self.expected: Snapshot = {}
         self.completed = Counter[str]()
         self.failed = 0
@@ -189,6 +191,7 @@ class Workload:
         """The errors outside the injected faults."""
         self._request_errors = request_errors
         self._log = log
+        self._pause_seconds = pause_seconds
         self._problems: list[str] = []
         self._faults_until = 0.0
         self._stopping = threading.Event()
@@ -220,7 +223,7 @@ class Workload:
 
     def repeat(self, name: str, action: Callable[[], object]) -> None:
         def run() -> None:
-            while not self._stopping.wait(0.25):
+            while not self._stopping.wait(self._pause_seconds):
                 self.attempt(name, action)
 
         self._threads.append(threading.Thread(target=run, name=name))
