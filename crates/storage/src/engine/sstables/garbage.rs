@@ -191,7 +191,7 @@ impl SsTables {
         current.replace_file(
             id,
             self.opener
-                .open_file(path.clone(), old.table.file.checksum())
+                .open_sstable(path.clone(), old.table.file.checksum())
                 .map(|file| SsTable::new(&self.opener, file)),
         )?;
         drop(current);

@@ -1,5 +1,5 @@
-//! Opens the library's tree, and single files outside that tree. All of them share one block cache and one limit on
-//! file descriptors.
+//! Opens the library's tree, and single files outside that tree. All of them share one block cache. The SSTables share
+//! one limit on file descriptors, and an outline is open only while one of its blocks is loaded.
 
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use lsm_tree::{
 use super::DATABASE;
 use super::file::{COMPRESSION, has_corrupt_footer};
 
-/// The most files that are kept open.
+/// The most SSTables that are kept open.
 const DESCRIPTORS_MAX: usize = 384;
 
 /// Opens the files of one data directory.
@@ -24,6 +24,8 @@ pub(super) struct FileOpener {
     pub(super) root: PathBuf,
     cache: Arc<Cache>,
     descriptors: Arc<DescriptorTable>,
+    /// A table without capacity, for the outlines. The block cache answers most of their reads.
+    no_descriptors: Arc<DescriptorTable>,
     /// The caches identify a file by the id of its tree and its own id. Each single file gets a tree id of its own,
     /// counting down, because the library counts up.
     next_tree_id: AtomicU64,
@@ -44,6 +46,7 @@ impl FileOpener {
             root: root.to_owned(),
             cache: Arc::new(Cache::with_capacity_bytes(cache_bytes)),
             descriptors: Arc::new(DescriptorTable::new(DESCRIPTORS_MAX)),
+            no_descriptors: Arc::new(DescriptorTable::new(0)),
             next_tree_id: TreeId::MAX.into(),
             metrics: Arc::default(),
         }
@@ -69,13 +72,26 @@ impl FileOpener {
         Ok(tree)
     }
 
-    /// Opens a single file. The library only stores `checksum`.
-    pub(super) fn open_file(&self, path: PathBuf, checksum: Checksum) -> lsm_tree::Result<FileHandle> {
+    /// Opens a single SSTable. The library only stores `checksum`.
+    pub(super) fn open_sstable(&self, path: PathBuf, checksum: Checksum) -> lsm_tree::Result<FileHandle> {
+        self.open_file(path, checksum, &self.descriptors)
+    }
+
+    /// Like [`open_sstable`](Self::open_sstable), but the handle keeps no file descriptor.
+    pub(super) fn open_outline(&self, path: PathBuf, checksum: Checksum) -> lsm_tree::Result<FileHandle> {
+        self.open_file(path, checksum, &self.no_descriptors)
+    }
+
+    fn open_file(
+        &self,
+        path: PathBuf,
+        checksum: Checksum,
+        descriptors: &Arc<DescriptorTable>,
+    ) -> lsm_tree::Result<FileHandle> {
         if has_corrupt_footer(&path)? {
             return Err(lsm_tree::Error::InvalidTrailer);
         }
         let tree_id = self.next_tree_id.fetch_sub(1, Relaxed);
-        let descriptors = Some(self.descriptors.clone());
         let [pins_filter, pins_index] = [false; 2];
         let table = Table::recover(
             path,
@@ -83,7 +99,7 @@ impl FileOpener {
             0,
             tree_id,
             self.cache.clone(),
-            descriptors,
+            Some(descriptors.clone()),
             pins_filter,
             pins_index,
             self.metrics.clone(),

@@ -83,7 +83,7 @@ impl Outline {
     }
 
     pub(super) fn open(opener: &FileOpener, table: &Table) -> lsm_tree::Result<Self> {
-        let file = opener.open_file(Self::path(&opener.root, table), table.checksum())?;
+        let file = opener.open_outline(Self::path(&opener.root, table), table.checksum())?;
         let last = file.iter().next_back().ok_or(lsm_tree::Error::Unrecoverable)??;
         let (name, has_large_records): (String, bool) = decode(&last)?;
         // The outline of another SSTable would hide keys.

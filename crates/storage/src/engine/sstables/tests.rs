@@ -127,6 +127,25 @@ fn scan_loads_each_large_record_once_and_survives_corrupt_outlines() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn each_sstable_keeps_one_descriptor_and_its_outline_none() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path().canonicalize().unwrap();
+    let sstables = SsTables::open(&root, 0).unwrap();
+    for run in 0..4 {
+        add(&sstables, [run, run + 1].map(|key| (key, Some(record(run, LARGE)))));
+    }
+    sstables.drop_garbage(0).unwrap();
+    assert_eq!(read_all(&sstables).len(), 5);
+    let open_in = |directory: &str| {
+        let paths = fs::read_dir("/proc/self/fd").unwrap().filter_map(|it| it.ok()?.path().read_link().ok());
+        paths.filter(|path| path.starts_with(root.join(directory))).count()
+    };
+    assert_eq!([DATABASE, OUTLINES].map(open_in), [4, 0]);
+    assert!(sstables.runs().iter().flatten().all(|table| table.has_outline()));
+}
+
+#[test]
 fn crash_at_any_point_of_a_rewrite_loses_and_revives_nothing() {
     // Each case restores the files that the rewrite would not have replaced yet.
     for unwritten in [&[CATALOG][..], &[CATALOG, "db/tables/0"]] {
