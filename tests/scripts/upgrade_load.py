@@ -154,7 +154,8 @@ def draw_chart(path: Path, samples: list[Sample], steps: list[Period], faults: l
             axes.axvline(minute, color="gray", linewidth=0.5)
         for first, last in fault_minutes:
             axes.axvspan(first, last, color="orange", alpha=0.25, linewidth=0)
-    step_titles, fault_titles = ([period.title for period in periods] for periods in (steps, faults))
+    step_titles = [step.title for step in steps]
+    fault_titles = [fault.title.replace(" ", "\n") for fault in faults]
     latency.secondary_xaxis("top").set_xticks(step_minutes, step_titles, rotation=40, ha="left", size=9)
     failures.secondary_xaxis("top").set_xticks(
         [sum(span) / 2 for span in fault_minutes], fault_titles, size=9

@@ -131,6 +131,8 @@ class LongUpgrade(Upgrade):
         with self.step("raise the version"):
             self.raise_version()
             self.workload.repeat("HTTP/2", self.put_over_http2)
+        # The chart has no room for a title at each restart.
+        self.steps[1:] = [Period("rolling upgrade", self.steps[1].start, self.steps[-1].end)]
 
     def put_over_http2(self) -> None:
         key = self.workload.new_key("http2")
