@@ -1,4 +1,4 @@
-//! Compares reads that have a maximum staleness with strict quorum reads, and with reads from a Redis primary.
+//! Compares reads that have a maximum staleness with strict quorum reads, and with a Valkey primary's reads.
 
 use std::time::Duration;
 
@@ -16,19 +16,19 @@ const BOUND: Duration = Duration::from_millis(500);
 const GUARANTEES: [(&str, &str); 3] = [
     ("quorum_within_500ms", "a get reflects every write that was acknowledged more than 500 ms earlier"),
     ("strict_quorum", "a get reflects every acknowledged write"),
-    ("Redis primary", "a get reflects every acknowledged write, unless the primary has changed"),
+    ("Valkey primary", "a get reflects every acknowledged write, unless the primary has changed"),
 ];
 
 pub async fn run(table: ComparisonTable, keys: usize) -> Result<()> {
     let [bounded, quorum] = [Cluster::chinwag().await?, Cluster::chinwag().await?];
-    let redis = Cluster::redis().await?;
+    let valkey = Cluster::valkey().await?;
     for reads in [95, 100] {
         println!("64 in flight, {reads} % gets, {keys} keys of 100 bytes");
         let case = LoadCase { keys, reads, ..LoadCase::DEFAULT };
         let loads = [
             preload_through(&bounded, case, connect(&bounded, keys, BOUND.into())?).await?,
             preload_through(&quorum, case, connect(&quorum, keys, MaxStaleness::Off)?).await?,
-            preload(&redis, case).await?,
+            preload(&valkey, case).await?,
         ];
         table.compare(&Vec::from_iter(GUARANTEES.map(|(name, _)| name).into_iter().zip(loads))).await?;
     }

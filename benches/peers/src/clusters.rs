@@ -37,7 +37,7 @@ pub enum TargetKind {
     Registers,
     Etcd,
     EtcdHttp,
-    Redis,
+    Valkey,
 }
 
 impl TargetKind {
@@ -49,7 +49,7 @@ impl TargetKind {
             Self::Registers => "registers",
             Self::Etcd => "etcd",
             Self::EtcdHttp => "etcd HTTP",
-            Self::Redis => "Redis",
+            Self::Valkey => "Valkey",
         }
     }
 }
@@ -172,11 +172,11 @@ impl Cluster {
         Ok(cluster)
     }
 
-    pub async fn redis() -> Result<Self> {
-        let mut cluster = Self::new(TargetKind::Redis, CLUSTER_SIZE)?;
+    pub async fn valkey() -> Result<Self> {
+        let mut cluster = Self::new(TargetKind::Valkey, CLUSTER_SIZE)?;
         let [first, ..] = cluster.addresses[..] else { unreachable!("the cluster has three nodes") };
         for (number, address) in cluster.addresses.clone().into_iter().enumerate() {
-            let mut server = Command::new("redis-server");
+            let mut server = Command::new("valkey-server");
             server.args(["--port", &address.port().to_string(), "--bind", "127.0.0.1", "--save", ""]);
             server.arg("--dir").arg(cluster.directory.path());
             if number > 0 {
@@ -249,7 +249,7 @@ impl Cluster {
                 }
                 Connections::Etcd(channels)
             }
-            TargetKind::Redis => Connections::Redis(self.addresses[0].to_string()),
+            TargetKind::Valkey => Connections::Valkey(self.addresses[0].to_string()),
         })
     }
 

@@ -1,21 +1,21 @@
-//! Compares chinwag with etcd and Redis on one machine.
+//! Compares chinwag with etcd and Valkey on one machine.
 //!
-//! Three chinwag nodes, three etcd members, and Redis with two replicas take turns under the same workload.
-//! The medians are printed with their ratios. Run from the repository's root, with Debian's `etcd-server` and
-//! `redis-server` installed:
+//! Three chinwag nodes, three etcd members, and Valkey with two replicas take turns under the same workload.
+//! The medians are printed with their ratios. Run from the repository's root, with `etcd` and `valkey-server`
+//! on the PATH:
 //!
 //! ```sh
 //! deploy/build.sh && cargo run --release --manifest-path benches/peers/Cargo.toml
 //! ```
 //!
 //! chinwag reads and writes at quorum with `buffered` durability, and each put carries the last context seen
-//! for its key. etcd reads linearizably and fsyncs its writes. Redis reads from its primary; a put is `SET`
+//! for its key. etcd reads linearizably and fsyncs its writes. Valkey reads from its primary; a put is `SET`
 //! followed by `WAIT 1`. The load is closed-loop, with uniformly distributed keys.
 //!
 //! `-- --fsync` compares chinwag with etcd at equal durability: each node syncs a write before it acknowledges it.
 //! `-- --registers` compares linearizable registers with etcd; both fsync every write on a majority. `--
 //! --http` compares the HTTP gateway with QUIC at the same number of connections, and with etcd's gateway.
-//! `-- --bounded` compares gets that have a maximum staleness with strict quorum reads and with Redis.
+//! `-- --bounded` compares gets that have a maximum staleness with strict quorum reads and with Valkey.
 //! The environment variable CHINWAG selects another binary to measure.
 
 mod bounded;
@@ -58,7 +58,7 @@ struct Arguments {
     /// Compare the HTTP gateway with QUIC and with etcd's gateway
     #[arg(long, conflicts_with = "registers")]
     http: bool,
-    /// Compare gets that have a maximum staleness with strict quorum reads and with Redis
+    /// Compare gets that have a maximum staleness with strict quorum reads and with Valkey
     #[arg(long, conflicts_with_all = ["registers", "http", "strain"])]
     bounded: bool,
     /// Run these stress tests, which compare chinwag under overload or a fault with normal operation
@@ -98,11 +98,12 @@ async fn main() -> Result<()> {
         if fsync {
             (vec![Cluster::chinwag_with_fsync().await?, Cluster::etcd().await?], cases)
         } else {
-            // Redis always has one connection per session, whereas chinwag's sessions otherwise share three clients.
+            // Valkey always has one connection per session, whereas chinwag's sessions otherwise share three
+            // clients.
             cases.push(LoadCase { clients: Some(256), ..case(256, keys, 50, 100) });
             // Use fewer keys with large values, which would otherwise fill the memory.
             cases.extend([case(64, keys, 100, 100), case(16, keys.min(500), 100, 64 << 10)]);
-            (vec![Cluster::chinwag().await?, Cluster::etcd().await?, Cluster::redis().await?], cases)
+            (vec![Cluster::chinwag().await?, Cluster::etcd().await?, Cluster::valkey().await?], cases)
         }
     };
     for case in cases {

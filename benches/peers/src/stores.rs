@@ -1,5 +1,5 @@
-//! The clients for each store: chinwag's own client or HTTP, etcd over gRPC or HTTP, and Redis in plain RESP.
-//! Redis gets one connection per session, because `WAIT` blocks a connection.
+//! The clients for each store: chinwag's own client or HTTP, etcd over gRPC or HTTP, and Valkey in plain RESP.
+//! Valkey gets one connection per session, because `WAIT` blocks a connection.
 
 use std::sync::{Arc, Mutex};
 
@@ -36,7 +36,7 @@ pub enum Connections {
     /// One connection to each node, and the last context seen for each key.
     Http2(Vec<SendRequest<Bytes>>, Arc<Vec<Mutex<Option<HeaderValue>>>>),
     /// The primary's address.
-    Redis(String),
+    Valkey(String),
 }
 
 /// A client session, with one request in flight at a time.
@@ -46,7 +46,7 @@ pub enum Session {
     Etcd(Grpc<Channel>),
     Http(HttpConnection, Option<Arc<Vec<Mutex<String>>>>),
     Http2(SendRequest<Bytes>, Arc<Vec<Mutex<Option<HeaderValue>>>>),
-    Redis { stream: TcpStream, received: BytesMut },
+    Valkey { stream: TcpStream, received: BytesMut },
 }
 
 impl Connections {
@@ -71,10 +71,10 @@ impl Connections {
                 Session::Http2(connections[number % connections.len()].clone(), contexts.clone())
             }
             Self::Etcd(channels) => Session::Etcd(Grpc::new(channels[number % channels.len()].clone())),
-            Self::Redis(address) => {
+            Self::Valkey(address) => {
                 let stream = TcpStream::connect(address).await?;
                 stream.set_nodelay(true)?;
-                Session::Redis { stream, received: BytesMut::new() }
+                Session::Valkey { stream, received: BytesMut::new() }
             }
         })
     }
@@ -102,7 +102,7 @@ impl LoadSession for Session {
                 let found: RangeResponse = call_grpc(grpc, request, "/etcdserverpb.KV/Range").await?;
                 ensure!(found.count == 1, "key not found");
             }
-            Self::Redis { stream, received } => {
+            Self::Valkey { stream, received } => {
                 stream.write_all(&encode_command(&[b"GET", key_name(key).as_bytes()])).await?;
                 ensure!(read_reply(stream, received).await? > 0, "key not found");
             }
@@ -130,7 +130,7 @@ impl LoadSession for Session {
                 let request = PutRequest { key: key_name(key).into(), value };
                 let _: PutResponse = call_grpc(grpc, request, "/etcdserverpb.KV/Put").await?;
             }
-            Self::Redis { stream, received } => {
+            Self::Valkey { stream, received } => {
                 let mut commands = encode_command(&[b"SET", key_name(key).as_bytes(), &value]);
                 commands.extend(encode_command(&[b"WAIT", b"1", b"1000"]));
                 stream.write_all(&commands).await?;
@@ -279,7 +279,7 @@ where
     Ok(response.into_inner())
 }
 
-/// Encodes a Redis command in RESP.
+/// Encodes a Valkey command in RESP.
 pub fn encode_command(words: &[&[u8]]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
     for word in words {
@@ -298,16 +298,16 @@ pub async fn read_reply(stream: &mut TcpStream, received: &mut BytesMut) -> Resu
             let line = received.split_to(end + 2);
             break (line[0], String::from_utf8_lossy(&line[1..end]).into_owned());
         }
-        ensure!(stream.read_buf(received).await? > 0, "Redis has closed the connection");
+        ensure!(stream.read_buf(received).await? > 0, "Valkey has closed the connection");
     };
-    ensure!(kind != b'-', "Redis returned an error: {line}");
+    ensure!(kind != b'-', "Valkey returned an error: {line}");
     if kind == b'+' {
         return Ok(0);
     }
     let number: i64 = line.parse()?;
     if let (b'$', Ok(length)) = (kind, usize::try_from(number)) {
         while received.len() < length + 2 {
-            ensure!(stream.read_buf(received).await? > 0, "Redis has closed the connection");
+            ensure!(stream.read_buf(received).await? > 0, "Valkey has closed the connection");
         }
         received.advance(length + 2);
     }
