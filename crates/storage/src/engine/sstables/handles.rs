@@ -104,9 +104,10 @@ impl FileOpener {
             pins_index,
             self.metrics.clone(),
         )?;
-        Ok(self.handle(tree_id, table))
+        Ok(FileHandle { table, tree_id, descriptors: descriptors.clone() })
     }
 
+    /// Returns a handle for a file of the library's tree.
     pub(super) fn handle(&self, tree_id: TreeId, table: Table) -> FileHandle {
         FileHandle { table, tree_id, descriptors: self.descriptors.clone() }
     }
