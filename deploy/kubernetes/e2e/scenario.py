@@ -84,6 +84,11 @@ def connect(name, port, token):
     return service
 
 
+def cluster_status():
+    """Fails unless the first node is safe to stop. More than five nodes decide that only with a flag such as `--wait`."""
+    return json.loads(chinwag("cluster status --wait --json"))
+
+
 def check_healthy(replicas):
     """Checks that Kubernetes and chinwag agree on `replicas` stable nodes, and returns the cluster's status."""
     stateful_set, *pods = get("statefulsets,pods")["items"]
@@ -91,7 +96,7 @@ def check_healthy(replicas):
     assert rollout.get("observedGeneration") == stateful_set["metadata"]["generation"], rollout
     assert rollout.get("readyReplicas") == rollout.get("updatedReplicas") == len(pods) == replicas, rollout
     assert not any("deletionTimestamp" in pod["metadata"] for pod in pods), "a pod is terminating"
-    status = json.loads(chinwag("cluster status --json"))
+    status = cluster_status()
     assert len(status["members"]) == replicas, status
     assert not (status["in_progress"] or status["under_replicated"] or status["warnings"]), status
     assert all(member["usage"] and member["usage"]["hints"] == 0 for member in status["members"]), status
@@ -132,7 +137,7 @@ class Scenario:
         print(f"{title:<44}", end="", flush=True)
         started = time.monotonic()
         before = self.workload.outcomes.copy()
-        epoch = json.loads(chinwag("cluster status --json"))["epoch"]
+        epoch = cluster_status()["epoch"]
         yield
         status = eventually(lambda: check_healthy(replicas))
         assert status["epoch"] == epoch or not keeps_members, f"a restart changed the configuration: {status}"
