@@ -369,7 +369,7 @@ impl VisibleVersions {
         }
         let deletes = state.conflicting_deletes(now_ms);
         visible.conflicting_deletes = deletes.map(|it| (wire_dot(it), it.written.millis())).collect();
-        visible.ttl = state.dead_since_ms().and_then(|time_ms| Ttl::at(now_ms, time_ms));
+        visible.ttl = state.readable_until_ms().and_then(|time_ms| Ttl::at(now_ms, time_ms));
         visible
     }
 

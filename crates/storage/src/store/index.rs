@@ -235,9 +235,9 @@ impl StoreState {
     }
 }
 
-/// The index entry of a key; `None` if all its versions are tombstones.
+/// The index entry of a key; `None` if all its versions are tombstones or freed values.
 fn entry(layout: &GroupLayout, key: &StoreKey, state: &KeyState) -> Option<IndexBody> {
-    Some(IndexBody { partition: layout.group_of(key).partition, expires_at_ms: state.dead_since_ms() })
+    Some(IndexBody { partition: layout.group_of(key).partition, expires_at_ms: state.readable_until_ms() })
         .filter(|it| it.expires_at_ms != Some(0))
 }
 

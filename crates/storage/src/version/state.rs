@@ -382,6 +382,13 @@ impl KeyState {
         last_ms.filter(|_| !self.siblings.is_empty())
     }
 
+    /// Like [`dead_since_ms`](Self::dead_since_ms), for readers: a freed value counts as 0. That value stays absent even
+    /// if the clocks are set back to before its expiry.
+    #[must_use]
+    pub fn readable_until_ms(&self) -> Option<u64> {
+        self.dead_since_ms().map(|_| self.unfreed_expiry_times_ms().max().unwrap_or(0))
+    }
+
     /// True if the key has versions, and all of them are tombstones.
     #[must_use]
     pub fn is_deleted(&self) -> bool {

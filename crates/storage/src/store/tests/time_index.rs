@@ -138,4 +138,25 @@ proptest! {
         purge_at(&store, u64::MAX);
         prop_assert_eq!(expected_counts(&store, &keys, u64::MAX).overdue, 0);
     }
+
+    /// A freed value stays absent when the time runs backwards.
+    #[test]
+    fn key_is_listed_exactly_if_a_read_finds_a_value(steps in prop::collection::vec((0..4, any::<bool>(), NOW_MS..NOW_MS + 9), 1..20)) {
+        let store = open(&TestDirectory::memory());
+        for (action, has_read, now_ms) in steps {
+            let seen = has_read.then(|| store.clock(group(0)));
+            let write = |content| drop(store.put(&key("k"), seen.as_ref(), content, now_ms).unwrap());
+            match action {
+                0 => write(value("v")),
+                1 => write(Content::Tombstone),
+                2 => write(Content::Expiring { value: "v".into(), expires_at_ms: now_ms + 2 }),
+                _ => while store.free_expired_values(group(0), BucketId::DEFAULT, 9, now_ms).unwrap() {},
+            }
+            let stored = contents(&store.read(&key("k")).unwrap());
+            for time_ms in NOW_MS..NOW_MS + 11 {
+                let is_listed = !store.list(BucketId::DEFAULT, b"", b"", 9, time_ms).unwrap().keys.is_empty();
+                prop_assert_eq!(is_listed, stored.iter().any(|content| content.value_at(time_ms).is_some()));
+            }
+        }
+    }
 }
