@@ -378,15 +378,14 @@ impl KeyState {
     /// versions.
     #[must_use]
     pub fn dead_since_ms(&self) -> Option<u64> {
-        let last_ms = self.expiry_times_ms().try_fold(0, |last_ms, time_ms| Some(time_ms?.max(last_ms)));
-        last_ms.filter(|_| !self.siblings.is_empty())
+        self.last_expiry_time_ms(|_| true)
     }
 
     /// Like [`dead_since_ms`](Self::dead_since_ms), for readers: a freed value counts as 0. That value stays absent even
     /// if the clocks are set back to before its expiry.
     #[must_use]
     pub fn readable_until_ms(&self) -> Option<u64> {
-        self.dead_since_ms().map(|_| self.unfreed_expiry_times_ms().max().unwrap_or(0))
+        self.last_expiry_time_ms(|sibling| !sibling.is_freed())
     }
 
     /// True if the key has versions, and all of them are tombstones.

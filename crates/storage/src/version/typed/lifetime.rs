@@ -99,6 +99,14 @@ impl KeyState {
         unfreed.map(|version| version.end_ms).filter(|time_ms| ![REPLACED, NEVER].contains(time_ms))
     }
 
+    /// The latest expiry time among the values and entries that `include` accepts, or 0 if it accepts none. Returns
+    /// `None` if one of them does not expire, or if the key has no versions.
+    pub(crate) fn last_expiry_time_ms(&self, include: impl Fn(&StoredSibling) -> bool) -> Option<u64> {
+        let included = self.timed_versions().into_iter().filter(|version| include(version.sibling));
+        let last_ms = included.map(|version| version.end_ms).max().unwrap_or(0);
+        finite(last_ms).filter(|_| !self.siblings.is_empty())
+    }
+
     /// The dots of the values and entries that have expired by `time_ms`, in milliseconds since 1970.
     #[must_use]
     pub fn expired_dots(&self, time_ms: u64) -> DotSet {
