@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::{DiskEngine, EngineFiles};
 use crate::engine::losses::KeyRange;
+use crate::engine::reader::ReadMonitor;
 use crate::engine::writer::{MemtablePage, Memtables};
 use crate::engine::{
     CloseError, ColumnFamily, DiskReader, EngineRead, ReadError, ReadKind, ScanLimit, ScanPage,
@@ -65,7 +66,7 @@ impl DiskReader for DiskEngine {
         let prefetches = self.prefetches.clone();
         tokio::task::spawn_blocking(move || {
             let _prefetching = prefetches.read();
-            let bytes = monitor.observe_prefetch(read.kind(), || load(&*files.upgrade()?, &memtables, &read));
+            let bytes = files.upgrade().and_then(|files| load(&files, &memtables, &monitor, &read));
             done(bytes.unwrap_or(0));
         });
     }
@@ -96,14 +97,23 @@ impl Memtables {
 }
 
 /// Returns the length of the records of `read`. Errors are ignored, because the caller's own read reports them.
+///
+/// As in the caller's own read, `monitor` observes only the SSTables, because a wait for the memtables' lock does not
+/// indicate a slow disk.
 fn load(
-    files: &EngineFiles,
+    EngineFiles { sstables, .. }: &EngineFiles,
     memtables: &Memtables,
+    monitor: &ReadMonitor,
     EngineRead { family, key, scan }: &EngineRead,
 ) -> Option<usize> {
-    let _turn = files.sstables.begin_prefetch();
-    let Some((to, limit)) = scan else { return Some(files.sstables.get(*family, key).ok()??.len()) };
-    let scan_files = |keys, changes| files.sstables.scan_page(*family, &keys, changes, *limit, None);
+    let _turn = sstables.begin_prefetch();
+    let Some((to, limit)) = scan else {
+        let record = monitor.observe_prefetch(ReadKind::Lookup, || sstables.get(*family, key));
+        return Some(record.ok()??.len());
+    };
+    let scan_files = |keys, changes| {
+        monitor.observe_prefetch(ReadKind::Scan, || sstables.scan_page(*family, &keys, changes, *limit, None))
+    };
     Some(memtables.scan_page(*family, key, to.as_deref(), *limit, scan_files).ok()?.bytes())
 }
 
