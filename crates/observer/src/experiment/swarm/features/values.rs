@@ -154,24 +154,33 @@ pub(super) async fn lease_register(case: &mut Case<'_>) -> CaseResult {
             match case.send(&format!("acquire as {number}"), acquire).await {
                 Ok(_version) => observed.see(Some(holder))?,
                 Err(RegisterError::Mismatch { current }) => observed.see(current.map(|it| it.value))?,
-                Err(RegisterError::Unknown { .. } | RegisterError::NotApplied(_)) => {}
+                Err(RegisterError::Unknown { .. }) => drop(observed.undecided.insert(holder)),
+                Err(RegisterError::NotApplied(_)) => {}
             }
         } else if let Ok(found) = case.send("read", read).await {
             observed.see(found.map(|it| it.value))?;
         }
         case.pause(Duration::from_secs(1)).await;
     }
-    sleep(LEASE + ORDERED_AFTER).await;
-    let found = case.finally("final read", read).await?;
-    let has_ended = found.is_none() || case.plan.has(SwarmFault::ClockCorrection);
-    observed.see(found.map(|it| it.value))?;
-    check(has_ended, "the lease has outlived its TTL")
+    loop {
+        sleep(LEASE + ORDERED_AFTER).await;
+        let holder = case.finally("final read", read).await?.map(|it| it.value);
+        let may_be_recent = holder.as_ref().is_some_and(|it| observed.undecided.contains(it));
+        observed.see(holder)?;
+        if !may_be_recent {
+            let has_ended = observed.current.is_none() || observed.has_clock_correction;
+            return check(has_ended, "the lease has outlived its TTL");
+        }
+    }
 }
 
 /// The holders of a lease, in the order in which sequential requests have found them.
 struct ObservedLeases {
     /// When each holder sent its request.
     requested: BTreeMap<Bytes, Instant>,
+    /// The holders whose request has an unknown outcome, and whose lease no request has found yet. Such a lease may
+    /// begin at any time, for example when a paused node resumes.
+    undecided: BTreeSet<Bytes>,
     current: Option<Bytes>,
     ended: BTreeSet<Bytes>,
     /// True if all clocks jump, which ends leases early.
@@ -180,7 +189,13 @@ struct ObservedLeases {
 
 impl ObservedLeases {
     const fn new(has_clock_correction: bool) -> Self {
-        Self { requested: BTreeMap::new(), current: None, ended: BTreeSet::new(), has_clock_correction }
+        Self {
+            requested: BTreeMap::new(),
+            undecided: BTreeSet::new(),
+            current: None,
+            ended: BTreeSet::new(),
+            has_clock_correction,
+        }
     }
 
     fn see(&mut self, holder: Option<Bytes>) -> CaseResult {
@@ -188,6 +203,7 @@ impl ObservedLeases {
             holder.as_ref().is_none_or(|it| !self.ended.contains(it)),
             "a lease has returned after its end",
         )?;
+        self.undecided.retain(|it| Some(it) != holder.as_ref());
         let Some(previous) =
             std::mem::replace(&mut self.current, holder).filter(|it| Some(it) != self.current.as_ref())
         else {
