@@ -57,8 +57,8 @@ async fn node_starts_on_the_data_directory_of_each_release() {
         assert_has_the_written_data(&cluster, &release).await;
         let status = cluster.run("a", &["cluster", "status"]).await.stdout;
         let can_upgrade = String::from_utf8_lossy(&status).contains("run `chinwag cluster upgrade`");
-        assert_eq!(can_upgrade, !release.ends_with("0.4.0"));
-        assert!(cluster.run("a", &["cluster", "upgrade"]).await.text().contains("has version 0.4"));
+        assert!(can_upgrade);
+        assert!(cluster.run("a", &["cluster", "upgrade"]).await.text().contains("has version 0.5"));
     }
 }
 

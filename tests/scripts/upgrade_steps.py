@@ -157,10 +157,10 @@ class Upgrade:
         expect(not any("--read-repair" in warning for warning in status["warnings"]), str(status))
 
     def raise_version(self) -> None:
-        self.expect_versions("a", "0.3", "0.4")
+        self.expect_versions("a", "0.3", "0.5")
         for machine in self.running:
             self.network.chinwag(machine, "cluster upgrade")
-            self.expect_versions(machine, "0.4", None)
+            self.expect_versions(machine, "0.5", None)
         for arguments in "cluster status --until-safe", "cluster ring", "cluster members", "bucket list":
             self.command(self.old, arguments)
 

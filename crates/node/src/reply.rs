@@ -93,7 +93,8 @@ impl ResponseStream {
         response: &T,
         admit: impl FnOnce(usize, QueuedFrames) -> FrameAdmission,
     ) -> Result<(), EnqueueError> {
-        let converted = if self.level == Some(2) { response.to_level_2() } else { None };
+        let converted =
+            self.level.and_then(|level| response.for_release(ClusterVersion::supported_at(level)));
         self.frames.push(call, converted.as_ref().unwrap_or(response), |length, ahead| {
             self.last_response_bytes.store(length, Ordering::Relaxed);
             admit(length, ahead).inspect(|_| self.queues.response_frames.record(ahead.count + 1))

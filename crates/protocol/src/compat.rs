@@ -1,4 +1,4 @@
-//! Converts client messages to and from protocol level 2, which is the level of release 0.3.
+//! Converts client messages to and from the protocol levels of earlier releases.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -13,13 +13,14 @@ use crate::wire::{ErrorResponse, Request, Response};
 
 /// A response whose form depends on the protocol level of its connection.
 pub trait LeveledResponse: Serialize + Sized {
-    /// Returns the form for a requester with protocol level 2, or `None` if the response is the same at that level.
-    fn to_level_2(&self) -> Option<Self>;
+    /// Returns the form for a requester of the release `requester`, or `None` if the response needs no conversion.
+    fn for_release(&self, requester: ClusterVersion) -> Option<Self>;
 }
 
 impl LeveledResponse for Response {
-    fn to_level_2(&self) -> Option<Self> {
+    fn for_release(&self, requester: ClusterVersion) -> Option<Self> {
         match self {
+            _ if requester > ClusterVersion::V0_3 => None,
             Self::Status(status) => Some(Self::Level2Status(Box::new(ClusterStatus::clone(status).into()))),
             Self::Plan(plan) => {
                 let RebalancePlan { epoch, moves, partitions_at_risk, .. } = plan.clone();

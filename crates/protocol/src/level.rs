@@ -11,7 +11,7 @@ use crate::codec::PROTOCOL_VERSION;
 
 /// The highest protocol level of this build. Each level has all messages of the lower levels.
 ///
-/// Release 0.3 has level 2. Level 3 adds the cluster version.
+/// Release 0.3 has level 2. Level 3 adds the cluster version, and level 4 adds the formats of version 0.5.
 pub const PROTOCOL_LEVEL: u16 = ClusterVersion::NEWEST.protocol_level();
 /// The lowest protocol level with which this build connects.
 const PROTOCOL_LEVEL_MIN: u16 = ClusterVersion::V0_3.protocol_level();

@@ -42,11 +42,17 @@ enum EncodedKeySpace {
     Bytes,
     /// [`KeySpace::Integers`] at version 0.3.
     Integers,
-    /// Version 0.4. The fields that this version adds to a configuration belong in this variant.
+    /// Version 0.4.
     V0_4 {
         key_space: KeySpace,
         factors: BTreeMap<ReplicationClass, ReplicationFactor>,
         /// The targets that differ from the replicas. A replica is an index into the members.
+        targets: Vec<(ReplicaGroup, Vec<usize>)>,
+    },
+    /// Version 0.5. The fields that this version adds to a configuration belong in this variant.
+    V0_5 {
+        key_space: KeySpace,
+        factors: BTreeMap<ReplicationClass, ReplicationFactor>,
         targets: Vec<(ReplicaGroup, Vec<usize>)>,
     },
 }
@@ -68,14 +74,13 @@ impl From<ClusterConfiguration> for EncodedConfiguration {
                 bucket.lifecycle.class.and_then(|class| ReplicationFactor::new(class).ok()).or(bucket.n);
         }
         let ClusterParameters { partitions, partitioner, key_space, n } = parameters;
+        let factors = classes.factors;
+        let targets = placements.pack_targets(&Vec::from_iter(members.keys().copied()));
         let key_space = match (version, key_space) {
             (ClusterVersion::V0_3, KeySpace::Bytes) => EncodedKeySpace::Bytes,
             (ClusterVersion::V0_3, KeySpace::Integers) => EncodedKeySpace::Integers,
-            (ClusterVersion::V0_4, key_space) => EncodedKeySpace::V0_4 {
-                key_space,
-                factors: classes.factors,
-                targets: placements.pack_targets(&Vec::from_iter(members.keys().copied())),
-            },
+            (ClusterVersion::V0_4, key_space) => EncodedKeySpace::V0_4 { key_space, factors, targets },
+            (ClusterVersion::V0_5, key_space) => EncodedKeySpace::V0_5 { key_space, factors, targets },
         };
         let parameters = EncodedParameters { partitions, partitioner, key_space, n };
         Self { id, parameters, members, voters, buckets, placements }
@@ -87,13 +92,19 @@ impl From<EncodedConfiguration> for ClusterConfiguration {
         let EncodedConfiguration { id, parameters, members, voters, buckets, mut placements } = encoded;
         let mut classes = Classes::default();
         let EncodedParameters { partitions, partitioner, key_space, n } = parameters;
-        let (version, key_space) = match key_space {
-            EncodedKeySpace::Bytes => (ClusterVersion::V0_3, KeySpace::Bytes),
-            EncodedKeySpace::Integers => (ClusterVersion::V0_3, KeySpace::Integers),
-            EncodedKeySpace::V0_4 { key_space, factors, targets } => {
+        let version = match key_space {
+            EncodedKeySpace::Bytes | EncodedKeySpace::Integers => ClusterVersion::V0_3,
+            EncodedKeySpace::V0_4 { .. } => ClusterVersion::V0_4,
+            EncodedKeySpace::V0_5 { .. } => ClusterVersion::V0_5,
+        };
+        let key_space = match key_space {
+            EncodedKeySpace::Bytes => KeySpace::Bytes,
+            EncodedKeySpace::Integers => KeySpace::Integers,
+            EncodedKeySpace::V0_4 { key_space, factors, targets }
+            | EncodedKeySpace::V0_5 { key_space, factors, targets } => {
                 classes.factors = factors;
                 placements.unpack_targets(targets, &Vec::from_iter(members.keys().copied()));
-                (ClusterVersion::V0_4, key_space)
+                key_space
             }
         };
         let parameters = ClusterParameters { partitions, partitioner, key_space, n };

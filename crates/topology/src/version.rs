@@ -16,23 +16,30 @@ pub enum ClusterVersion {
     V0_3,
     /// Release 0.4.
     V0_4,
+    /// Release 0.5.
+    V0_5,
 }
 
 impl ClusterVersion {
     /// The newest version that this build supports.
-    pub const NEWEST: Self = Self::V0_4;
+    pub const NEWEST: Self = Self::V0_5;
 
     /// Returns the protocol level that the nodes of this release announce in a handshake.
     pub const fn protocol_level(self) -> u16 {
         match self {
             Self::V0_3 => 2,
             Self::V0_4 => 3,
+            Self::V0_5 => 4,
         }
     }
 
     /// Returns the newest version that a node with the protocol level `level` supports.
     pub const fn supported_at(level: u16) -> Self {
-        if level >= Self::V0_4.protocol_level() { Self::V0_4 } else { Self::V0_3 }
+        match level {
+            ..=2 => Self::V0_3,
+            3 => Self::V0_4,
+            4.. => Self::V0_5,
+        }
     }
 }
 
@@ -41,6 +48,7 @@ impl fmt::Display for ClusterVersion {
         f.pad(match self {
             Self::V0_3 => "0.3",
             Self::V0_4 => "0.4",
+            Self::V0_5 => "0.5",
         })
     }
 }

@@ -1,5 +1,5 @@
-//! Converts the messages that this node exchanges with nodes of release 0.3, which have protocol level 2, and keeps
-//! those nodes out of a cluster that has a later version.
+//! Converts the messages that this node exchanges with nodes of earlier releases, and keeps those nodes
+//! out of a cluster that has a later version.
 
 use std::net::SocketAddr;
 
@@ -15,11 +15,13 @@ use super::wire::{NodeSettings, PeerRequest, PeerResponse};
 use super::{Peers, RpcError};
 
 impl LeveledResponse for PeerResponse {
-    fn to_level_2(&self) -> Option<Self> {
+    fn for_release(&self, requester: ClusterVersion) -> Option<Self> {
         match self {
-            Self::ResponseDropped => Some(Self::failed("too many large responses are waiting to be sent")),
+            Self::ResponseDropped if requester == ClusterVersion::V0_3 => {
+                Some(Self::failed("too many large responses are waiting to be sent"))
+            }
             Self::ConfigurationSynced { member, report, configuration: Some(configuration) }
-                if configuration.version() > ClusterVersion::V0_3 =>
+                if configuration.version() > requester =>
             {
                 Some(Self::ConfigurationSynced {
                     member: *member,
@@ -27,9 +29,7 @@ impl LeveledResponse for PeerResponse {
                     configuration: None,
                 })
             }
-            Self::Voted(PaxosResponse::Promise(Some((_, accepted))))
-                if accepted.version() > ClusterVersion::V0_3 =>
-            {
+            Self::Voted(PaxosResponse::Promise(Some((_, accepted)))) if accepted.version() > requester => {
                 Some(Self::failed("the voter has accepted a later cluster version"))
             }
             _ => None,

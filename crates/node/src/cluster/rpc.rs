@@ -204,7 +204,7 @@ impl Peers {
     pub(crate) async fn notify_of_changes(&self, reader: NodeId, bucket: BucketId, keys: Vec<KeySelector>) {
         let request = match self.view().configuration.version() {
             ClusterVersion::V0_3 => PeerRequest::ChangeLogGrew(bucket),
-            ClusterVersion::V0_4 => PeerRequest::WatchedKeysChanged(bucket, keys),
+            ClusterVersion::V0_4 | ClusterVersion::V0_5 => PeerRequest::WatchedKeysChanged(bucket, keys),
         };
         timeout_at(Instant::now() + PEER_TIMEOUT, self.send_and_wait(reader, &request)).await.ok();
     }

@@ -263,7 +263,7 @@ impl Coordinator {
         without_rule!(ContextCoversAllAttempts, context.idempotency_keys.clear());
         match view.configuration.version() {
             ClusterVersion::V0_3 => self.context_key.seal_for_0_3(context, &location.key),
-            ClusterVersion::V0_4 => self.context_key.seal(context, &location.key),
+            ClusterVersion::V0_4 | ClusterVersion::V0_5 => self.context_key.seal(context, &location.key),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Tests of the cluster version. A node of release 0.3 is simulated by a node that announces protocol level 2.
+//! Tests of the cluster version. A node of an earlier release is simulated by a node that announces its protocol level.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use chinwag_client::Client;
 use chinwag_client::Consistency::{All, One};
 use chinwag_client::admin::{BucketSettings, ClusterStatus};
 use chinwag_node::membership::{Name, Partitions, Tokens};
-use chinwag_node::topology::ClusterVersion::{self, V0_3, V0_4};
+use chinwag_node::topology::ClusterVersion::{self, V0_3, V0_4, V0_5};
 use chinwag_node::{Config, Node};
 use chinwag_sim::SimCluster;
 use tokio::time::{sleep, timeout};
@@ -41,7 +41,7 @@ impl Cluster {
     async fn upgraded() -> Self {
         let mut cluster = Self::start(V0_3, |_| ()).await;
         for name in MEMBERS {
-            cluster.restart(name, V0_4).await;
+            cluster.restart(name, V0_5).await;
         }
         cluster
     }
@@ -99,7 +99,7 @@ async fn version_is_raised_only_on_request_and_only_if_all_members_support_it() 
     let mut cluster = Cluster::upgraded().await;
     let bucket = BucketSettings { name: "new".to_owned(), ..BucketSettings::default() };
     cluster.clients["a"].admin().create_bucket(bucket).await.unwrap();
-    assert_eq!(cluster.status("a").await.available_version.unwrap(), "0.4");
+    assert_eq!(cluster.status("a").await.available_version.unwrap(), "0.5");
 
     cluster.nodes.stop("c").await.unwrap();
     cluster.assert_upgrade_fails("a", "are not responding: c").await;
@@ -108,21 +108,23 @@ async fn version_is_raised_only_on_request_and_only_if_all_members_support_it() 
     cluster.assert_upgrade_fails("a", "run an older release: c").await;
     cluster.assert_upgrade_fails("c", "runs an older release").await;
 
-    cluster.restart("c", V0_4).await;
+    cluster.restart("c", V0_5).await;
     let status = cluster.clients["a"].admin().upgrade().await.unwrap();
-    assert_eq!((status.version.as_deref(), status.available_version), (Some("0.4"), None));
+    assert_eq!((status.version.as_deref(), status.available_version), (Some("0.5"), None));
     assert_eq!(cluster.clients["b"].admin().upgrade().await.unwrap().epoch, status.epoch);
-    cluster.wait_until_stable(V0_4).await;
+    cluster.wait_until_stable(V0_5).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn new_cluster_rejects_an_old_node() {
-    let mut cluster = Cluster::start(V0_4, list_members).await;
-    cluster.configure = |_| ();
-    let old = cluster.start_node("d", V0_3).await;
-    let failure = timeout(Duration::from_secs(10), old.failure()).await.unwrap();
-    assert!(failure.to_string().contains("upgrade this node to release 0.4"), "{failure}");
-    assert_eq!(cluster.status("a").await.members.len(), 3);
+    for release in [V0_3, V0_4] {
+        let mut cluster = Cluster::start(V0_5, list_members).await;
+        cluster.configure = |_| ();
+        let old = cluster.start_node("d", release).await;
+        let failure = timeout(Duration::from_secs(10), old.failure()).await.unwrap();
+        assert!(failure.to_string().contains("upgrade this node to release 0.5"), "{failure}");
+        assert_eq!(cluster.status("a").await.members.len(), 3);
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -146,7 +148,7 @@ async fn upgraded_node_that_has_lost_its_disk_adopts_the_old_version() {
         let id = cluster.status("a").await.cluster;
         cluster.nodes.kill("a").await.unwrap();
         cluster.nodes.wipe("a").unwrap();
-        cluster.start_node("a", V0_4).await;
+        cluster.start_node("a", V0_5).await;
         cluster.wait_until_stable(V0_3).await;
         assert_eq!(cluster.status("a").await.cluster, id);
     }
@@ -154,10 +156,10 @@ async fn upgraded_node_that_has_lost_its_disk_adopts_the_old_version() {
 
 #[tokio::test(start_paused = true)]
 async fn context_from_a_node_that_restarted_in_an_outage_covers_all_attempts() {
-    for mut cluster in [Cluster::upgraded().await, Cluster::start(V0_4, |_| ()).await] {
+    for mut cluster in [Cluster::upgraded().await, Cluster::start(V0_5, |_| ()).await] {
         cluster.nodes.stop("c").await.unwrap();
         cluster.nodes.network().partition(["ab", "c"].map(|side| side.chars().map(String::from)));
-        cluster.start_node("c", V0_4).await;
+        cluster.start_node("c", V0_5).await;
         let [a, c] = ["a", "c"].map(|name| &cluster.clients[name]);
         a.put("k", "draft").idempotency_key(7).await.unwrap();
         let retried = c.put("k", "draft").idempotency_key(7).consistency(One).await.unwrap();
