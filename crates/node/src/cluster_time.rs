@@ -10,6 +10,10 @@
 //! A comparison over the network is only as exact as half its round trip. A node whose wall clock agrees with
 //! its peers' wall clocks within that error therefore follows its own, so that cluster time is never worse
 //! than synchronised clocks.
+//!
+//! Writes are ordered by the *high-water time*, which no correction sets back; see [`setback`].
+
+mod setback;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -20,12 +24,16 @@ use std::time::Duration;
 use chinwag_membership::NodeId;
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_safety::without_rule;
+use chinwag_storage::{ReadError, Store};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+pub(crate) use setback::HighWaterTime;
+use setback::Setback;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::environment::WallClock;
+use crate::metadata;
 
 /// The maximum skew between two clocks that both count as correct.
 pub(crate) const SKEW_MAX: Duration = Duration::from_secs(1);
@@ -42,11 +50,12 @@ const RESOLUTION: Duration = Duration::from_millis(1);
 pub(crate) const TIME_REQUEST_TIMEOUT: Duration = SKEW_MAX;
 /// The interval between synchronisation rounds once cluster time is known.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// The interval while this node's wall clock is skewed, as it is when the clocks are corrected one by one.
-const SKEWED_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval while this node's wall clock is skewed, as it is when the clocks are corrected one by one, and
+/// while a restarted peer has yet to learn cluster time.
+const SHORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The initial interval between rounds. It doubles after each round while cluster time is unknown.
 pub(crate) const FIRST_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a confirmation of cluster time stays valid. See [`ClusterTime::is_confirmed`].
+/// How long a confirmation of cluster time stays valid. See [`ClusterTime::request_confirmation`].
 const CONFIRMED_FOR: Duration = Duration::from_secs(1);
 /// A node that has not learned cluster time this long after its start falls back to its own wall clock.
 const FALLBACK_AFTER: Duration = Duration::from_secs(10);
@@ -62,7 +71,8 @@ pub struct TimeResponse {
     pub(crate) wall_ms: u64,
     /// The node's cluster time, if known.
     pub(crate) agreed_ms: Option<u64>,
-    /// The node's cluster time as if it had never been set back, if the node has ever known cluster time.
+    /// The node's cluster time as if it had never been set back, if the node has ever known cluster time. After a
+    /// restart, this is a lower bound until the node knows cluster time again.
     pub(crate) high_water_ms: Option<u64>,
     /// The number of members known to the node that have not left, including itself.
     pub(crate) members: usize,
@@ -105,14 +115,15 @@ pub(crate) struct ClusterTime {
 struct TimeEstimate {
     /// The offset of cluster time from the monotonic clock, if known.
     agreed_offset_us: Option<i64>,
-    /// The highest offset that cluster time has had, on this node or on a peer.
-    high_water_offset_us: Option<i64>,
+    setback: Setback,
     /// The offsets of this node's wall clock at the ends of the last two rounds. A round during which the clock
     /// jumped may have measured the peers before the jump.
     recent_walls_us: [Option<i64>; 2],
     /// True if no wall clock of the last round showed cluster time, and too few nodes responded to tell whether
     /// all clocks were corrected.
     may_have_missed_correction: bool,
+    /// True if a peer of the last round had only a lower bound of its high-water time.
+    awaits_peer: bool,
     /// True if this node was the only member in the last round.
     is_alone: bool,
     /// The latest measurement of each peer's clocks.
@@ -174,7 +185,7 @@ impl ClusterTime {
 
     /// Returns true if a round confirmed cluster time within the last `CONFIRMED_FOR`. Otherwise marks the
     /// time as in doubt and starts a round immediately.
-    pub(crate) fn is_confirmed(&self) -> bool {
+    pub(crate) fn request_confirmation(&self) -> bool {
         let mut estimate = self.estimate.lock();
         match estimate.sync_state {
             SyncState::Confirmed(at) if at.elapsed() < CONFIRMED_FOR => return true,
@@ -213,7 +224,7 @@ impl ClusterTime {
 
     fn agreed_us(&self) -> Option<u64> {
         let offset_us = self.estimate.lock().agreed_offset_us?;
-        Some(self.time_us(offset_us))
+        Some(time_at_us(self.monotonic_us(), offset_us))
     }
 
     /// Returns the time in milliseconds since the Unix epoch, if it is reliable enough to set an expiry time or
@@ -239,19 +250,43 @@ impl ClusterTime {
         })
     }
 
-    /// Like [`ClusterTime::now_us`], but ignores corrections that have set cluster time back. Version numbers that
-    /// derive from the time use this value.
-    pub(crate) fn high_water_us(&self) -> u64 {
-        self.agreed_high_water_us().unwrap_or_else(|| self.now_us())
+    /// Like [`agreed_ms`](Self::agreed_ms), but `None` also if this node may have a correction to follow.
+    pub(crate) fn current_ms(&self) -> Option<u64> {
+        self.agreed_us().and_then(|_| self.reliable_ms())
     }
 
-    fn agreed_high_water_us(&self) -> Option<u64> {
-        let offset_us = self.estimate.lock().high_water_offset_us?;
-        Some(self.time_us(offset_us))
+    /// Returns cluster time as if it had never been set back. Timestamps and version numbers derive from this time.
+    pub(crate) fn high_water(&self) -> HighWaterTime {
+        self.estimate.lock().setback.high_water(self.monotonic_us(), || self.wall_us())
     }
 
-    fn time_us(&self, offset_us: i64) -> u64 {
-        self.monotonic_us().saturating_add(offset_us).try_into().unwrap_or(0)
+    /// Resumes the high-water time that the node stored before its restart, if it stored one.
+    pub(crate) fn load_high_water(&self, store: &Store) -> Result<(), ReadError> {
+        let stored = store.metadata(metadata::HIGH_WATER_TIME)?;
+        // The peers have the same information, so a record that cannot be decoded is not worth a failed start.
+        if let Some(stored) = stored.and_then(|bytes| postcard::from_bytes(&bytes).ok()) {
+            self.estimate.lock().setback = Setback::resumed(stored);
+        }
+        Ok(())
+    }
+
+    /// Stores the high-water time, unless the stored one is recent. A replica calls this before it stores a write, so
+    /// that later writes are ordered after that one, also if all clocks are set back while all nodes are down.
+    pub(crate) fn persist_high_water(&self, store: &Store) {
+        let unsaved = self.estimate.lock().setback.take_unsaved(self.monotonic_us());
+        if let Some(time) = unsaved {
+            // A store that has failed also rejects the write that follows.
+            drop(store.put_metadata_unsynced(metadata::HIGH_WATER_TIME, &metadata::encode(&time)));
+        }
+    }
+
+    /// Stores and syncs the high-water time if the setback has changed, because a node that restarts during a
+    /// network partition cannot learn the setback from its peers.
+    pub(crate) fn persist_setback(&self, store: &Store) {
+        let unsaved = self.estimate.lock().setback.take_changed(self.monotonic_us());
+        if let Some(time) = unsaved {
+            drop(store.put_metadata(metadata::HIGH_WATER_TIME, &metadata::encode(&time)));
+        }
     }
 
     /// Returns true, and starts a round, if the wall clock has jumped and no whole round has run since. Cluster
@@ -270,12 +305,16 @@ impl ClusterTime {
     pub(crate) fn time_response(&self, me: NodeId, members: usize) -> TimeResponse {
         // The requester may be about to follow a correction of all clocks, and this node must not lag behind it.
         self.detect_jump();
-        let high_water_ms = self.agreed_high_water_us().map(|time_us| time_us / 1000);
+        let wall_ms = self.wall_ms();
+        let estimate = self.estimate.lock();
+        // Both times come from one reading of the clock, so that their difference is exactly the setback.
+        let monotonic_us = self.monotonic_us();
+        let millis = |offset_us| time_at_us(monotonic_us, offset_us) / 1000;
         TimeResponse {
             node: me,
-            wall_ms: self.wall_ms(),
-            agreed_ms: self.agreed_ms(),
-            high_water_ms,
+            wall_ms,
+            agreed_ms: estimate.agreed_offset_us.map(millis),
+            high_water_ms: estimate.setback.shared_offset_us().map(millis),
             members,
         }
     }
@@ -343,9 +382,10 @@ impl ClusterTime {
 
     /// Returns the pause before the next round, given that the previous pause was `last`.
     pub(crate) fn pause_after(&self, last: Duration) -> Duration {
-        if let Some(agreed) = self.estimate.lock().agreed_offset_us {
-            return if distance(agreed, self.own_offset_us()) > SKEW_MAX {
-                SKEWED_INTERVAL
+        let TimeEstimate { agreed_offset_us, awaits_peer, .. } = *self.estimate.lock();
+        if let Some(agreed) = agreed_offset_us {
+            return if awaits_peer || distance(agreed, self.own_offset_us()) > SKEW_MAX {
+                SHORT_INTERVAL
             } else {
                 INTERVAL
             };
@@ -360,13 +400,15 @@ impl ClusterTime {
     ///
     /// `ring_members` also counts the members that have shut down. They will adopt this node's time when they
     /// return, so the last running node must not move cluster time by itself.
+    ///
+    /// Returns the milliseconds by which cluster time has jumped forward, if it has jumped in either direction.
     pub(crate) fn finish_round(
         &self,
         began: Instant,
         responses: &BTreeMap<NodeId, ClockOffsets>,
         members: usize,
         ring_members: usize,
-    ) {
+    ) -> Option<i64> {
         let members =
             responses.values().map(|it| it.members).fold(members, usize::max).min(SAMPLED_PEERS_MAX + 1);
         let all_members = ring_members.clamp(members, SAMPLED_PEERS_MAX + 1);
@@ -386,14 +428,18 @@ impl ClusterTime {
         if is_close && is_synchronised(own, responses) {
             estimate.agreed_offset_us = Some(own);
         }
-        // Without the subtraction, measurement errors would raise the high-water mark in every round.
-        let peer_marks =
-            responses.values().filter_map(|it| Some(it.high_water_us?.saturating_sub(micros(it.error))));
-        estimate.high_water_offset_us =
-            peer_marks.chain(estimate.high_water_offset_us).chain(estimate.agreed_offset_us).max();
+        let jump_us = match estimate.agreed_offset_us {
+            Some(agreed) => estimate.setback.follow(agreed, responses.values()),
+            // The wall clock of the only member serves as cluster time.
+            None => estimate.recent_walls_us[1]
+                .filter(|&before| all_members == 1 && distance(before, own) > SKEW_MAX)
+                .map(|before| own.saturating_sub(before)),
+        };
         estimate.recent_walls_us = [estimate.recent_walls_us[1], Some(own)];
         estimate.may_have_missed_correction = 2 * walls.len() <= all_members
             && estimate.agreed_offset_us.is_some_and(|agreed| all_differ(&walls, agreed));
+        estimate.awaits_peer =
+            responses.values().any(|it| it.agreed_us.is_none() && it.high_water_us.is_some());
         estimate.is_alone = all_members == 1;
         estimate.peer_offsets.extend(responses.clone());
         if matches!(estimate.sync_state, SyncState::InDoubt(since) if began >= since) && !responses.is_empty()
@@ -411,6 +457,7 @@ impl ClusterTime {
         }
         self.detect_jump();
         self.round_finished.notify_waiters();
+        jump_us.map(|jump_us| jump_us / 1000)
     }
 
     /// Drops the measurements of all nodes that are not in `others`.
@@ -456,6 +503,11 @@ impl ClusterTime {
 
 pub(crate) fn micros(duration: Duration) -> i64 {
     duration.as_micros().try_into().unwrap_or(i64::MAX)
+}
+
+/// Returns the microseconds since the Unix epoch on the clock that has the offset `offset_us` from the monotonic clock.
+fn time_at_us(monotonic_us: i64, offset_us: i64) -> u64 {
+    monotonic_us.saturating_add(offset_us).try_into().unwrap_or(0)
 }
 
 /// The time between two offsets in microseconds.

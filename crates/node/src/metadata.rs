@@ -28,6 +28,8 @@ pub(crate) const SURVIVORS: &str = "own/survivors";
 pub(crate) const ESTABLISHED: &str = "established";
 /// The lost session dependencies that sessions no longer wait for.
 pub(crate) const ABANDONED_DEPENDENCIES: &str = "given-up";
+/// The highest time that cluster time is known to have reached, and how far it has been set back since.
+pub(crate) const HIGH_WATER_TIME: &str = "high-water-time";
 /// The roles and credentials.
 pub(crate) const ACCESS_POLICY: &str = "access-policy";
 

@@ -489,7 +489,10 @@ fn start_tasks(
     tasks.spawn(
         detect_stalls(service.context.clone(), environment.idle_timer.clone()).instrument(span.clone()),
     );
-    tasks.spawn(time_sync::run(service.context.clone(), service.peers.clone()).instrument(span.clone()));
+    tasks.spawn(
+        time_sync::run(service.context.clone(), service.peers.clone(), service.store.clone())
+            .instrument(span.clone()),
+    );
     tasks.spawn(links::run(service.peers.clone()).instrument(span.clone()));
     tasks.spawn(topology::run(service.topology.clone()).instrument(span.clone()));
     tasks.spawn(handoff::run(service.repair.clone()).instrument(span.clone()));

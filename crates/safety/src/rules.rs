@@ -251,8 +251,10 @@ pub enum SafetyRule {
     RepairJointQuorum,
     /// During a move, a write needs W acknowledgements from the old replicas.
     WriteToOldQuorum,
-    /// A sloppy write needs one replica that serves reads, even if a new replica and fallbacks have stored the write.
-    WriteToReadReplica,
+    /// During a move, a sloppy write needs one of the old replicas, for which no fallback can count.
+    WriteToOldReplica,
+    /// During a move, a sloppy write needs one of the new replicas, for which no fallback can count.
+    WriteToNewReplica,
     /// During a move, a write needs W acknowledgements from the new replicas.
     WriteToNewQuorum,
     /// A replica's response counts towards a quorum only after the replica has synchronized its data.
@@ -334,6 +336,8 @@ pub enum SafetyRule {
     // Starting and stopping a node.
     /// A node does not begin to issue HLC timestamps merely because a peer has responded to a time request.
     TimestampsAwaitAgreement,
+    /// Writes are ordered by cluster time as if it had never been set back.
+    HighWaterTimestamps,
     /// A node that does not know cluster time also requests the time from peers that have connected to it.
     TimeFromInboundPeers,
     /// A stopping node also waits for the tasks that its last requests spawn.

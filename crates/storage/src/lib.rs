@@ -75,6 +75,6 @@ pub use store::{
 };
 pub use version::{
     Actor, ClientContext, Content, ContextKey, ContextTokenError, Dependencies, Dot, DotSet, Element,
-    EntryName, ExpiryChange, HlcSource, HlcTimestamp, KeyState, LifetimeId, MergeReport, NewVersion,
+    EntryName, ExpiryChange, HlcSource, HlcTimestamp, KeyState, LifetimeId, LwwTime, MergeReport, NewVersion,
     ReplicaClocks, SessionState, StateDelta, StoredSibling, TypedKey, WriteLineage, WrittenAt,
 };

@@ -73,7 +73,8 @@ use crate::engine::{
 };
 use crate::key::StoreKey;
 use crate::version::{
-    Actor, ClientContext, Content, Dot, DotSet, HlcTimestamp, KeyState, NewVersion, ReplicaClocks, WrittenAt,
+    Actor, ClientContext, Content, Dot, DotSet, HlcTimestamp, KeyState, LwwTime, NewVersion, ReplicaClocks,
+    WrittenAt,
 };
 
 /// An idle store does not shrink a key cache of at most this many bytes.
@@ -355,7 +356,8 @@ impl Store {
     }
 
     /// Coordinates a write in a last-writer-wins (LWW) bucket: assigns it the next dot of this store's actor
-    /// and an HLC timestamp above that of the stored version, and replaces the stored version with it.
+    /// and an HLC timestamp above that of the stored version, and replaces the stored version with it. `now`
+    /// has the lowest timestamp that the node's clock allows.
     ///
     /// # Errors
     /// See [`WriteError`].
@@ -363,10 +365,11 @@ impl Store {
         &self,
         key: &StoreKey,
         version: impl Into<NewVersion>,
+        now: impl Into<LwwTime>,
     ) -> Result<StorePutResult, WriteError> {
         let version: NewVersion = version.into();
         self.admit_write(version.content == Content::Tombstone)?;
-        self.lock().put_lww(key, version)
+        self.lock().put_lww(key, version, now.into())
     }
 
     /// Sets whether a merge keeps all attempts at a write until the write is replaced. Readers see only the earliest
@@ -488,10 +491,22 @@ impl Store {
     /// # Errors
     /// Only if the engine is closed or has failed. A full, busy or stalled disk delays the commit.
     pub fn put_metadata(&self, name: &str, value: &[u8]) -> Result<Commit, WriteError> {
+        self.commit_metadata(WriteBatch::default().synced(), name, value)
+    }
+
+    /// Like [`put_metadata`](Self::put_metadata), but causes no sync of its own. The record becomes durable no later
+    /// than the writes that follow it.
+    ///
+    /// # Errors
+    /// Only if the engine is closed or has failed.
+    pub fn put_metadata_unsynced(&self, name: &str, value: &[u8]) -> Result<Commit, WriteError> {
+        self.commit_metadata(WriteBatch::default(), name, value)
+    }
+
+    fn commit_metadata(&self, mut batch: WriteBatch, name: &str, value: &[u8]) -> Result<Commit, WriteError> {
         self.admit_metadata()?;
-        let mut batch = WriteBatch::default();
         metadata::put(&mut batch, name, value);
-        Ok(self.engine.commit(batch.synced()))
+        Ok(self.engine.commit(batch))
     }
 
     /// Returns the metadata record stored under `name`, or `None` if it is missing or corrupt.

@@ -22,7 +22,7 @@ use std::fmt;
 pub use delta::StateDelta;
 pub use dependencies::{Dependencies, ReplicaClocks};
 pub use dot_set::DotSet;
-pub use hlc::{HlcSource, HlcTimestamp};
+pub use hlc::{HlcSource, HlcTimestamp, LwwTime};
 pub use lineage::{ClientContext, WriteLineage};
 pub(crate) use lww::DisplacedWrite;
 use serde::{Deserialize, Serialize};

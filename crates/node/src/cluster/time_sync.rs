@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use chinwag_membership::NodeId;
 use chinwag_protocol::wire::MemberState;
+use chinwag_storage::Store;
 use futures_util::future::join_all;
 use rand::seq::SliceRandom;
 use tokio::time::{Instant, sleep, timeout};
@@ -19,10 +20,11 @@ use crate::cluster_time::{
 use crate::context::NodeContext;
 
 /// Compares clocks with peers until the node stops.
-pub(crate) async fn run(context: Arc<NodeContext>, peers: Arc<Peers>) {
+pub(crate) async fn run(context: Arc<NodeContext>, peers: Arc<Peers>, store: Arc<Store>) {
     let mut pause = FIRST_INTERVAL;
     loop {
         run_round(&context, &peers).await;
+        context.cluster_time.persist_setback(&store);
         pause = context.cluster_time.pause_after(pause);
         tokio::select! {
             biased;
@@ -77,12 +79,15 @@ async fn run_round(context: &NodeContext, peers: &Peers) {
     // A node that has seeds is not alone, even if it has not met any peer yet.
     let has_seeds = !peers.other_seeds().is_empty();
     let peer_count = others.len().max(usize::from(has_seeds));
-    cluster_time.finish_round(
+    let jump_ms = cluster_time.finish_round(
         began,
         &responses,
         peer_count + 1,
         view.configuration.current_members().count(),
     );
+    if let Some(jump_ms) = jump_ms {
+        log_jump(jump_ms);
+    }
     cluster_time.retain_peers(&others);
     for (member, ahead_ms) in cluster_time.newly_skewed(me) {
         let member = view.name(member);
@@ -102,4 +107,15 @@ async fn run_round(context: &NodeContext, peers: &Peers) {
             );
         }
     }
+}
+
+/// Logs that cluster time has jumped forward by `jump_ms`, which is negative for a backward jump.
+fn log_jump(jump_ms: i64) {
+    let by = humantime::format_duration(Duration::from_secs((jump_ms.unsigned_abs() + 500) / 1000));
+    let (direction, effect) = if jump_ms > 0 { ("forward", "earlier") } else { ("backward", "later") };
+    tracing::warn!(
+        jump_ms,
+        hint = "if the clocks were not corrected on purpose, check the time source of the nodes",
+        "cluster time has jumped {direction} by {by}; existing values with a TTL expire that much {effect}"
+    );
 }

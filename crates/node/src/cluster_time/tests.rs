@@ -28,7 +28,11 @@ fn node_id(name: &str) -> NodeId {
 }
 
 /// Finishes a round with these responses, each a peer's name, wall clock time and cluster time.
-fn finish_round(cluster_time: &ClusterTime, members: usize, responses: &[(&str, u64, Option<u64>)]) {
+fn finish_round(
+    cluster_time: &ClusterTime,
+    members: usize,
+    responses: &[(&str, u64, Option<u64>)],
+) -> Option<i64> {
     let now = Instant::now();
     let measure = |&(from, wall_ms, agreed_ms)| {
         let node = node_id(from);
@@ -38,7 +42,7 @@ fn finish_round(cluster_time: &ClusterTime, members: usize, responses: &[(&str, 
                 .measure(now, TimeResponse { node, wall_ms, agreed_ms, high_water_ms: None, members }),
         )
     };
-    cluster_time.finish_round(now, &responses.iter().map(measure).collect(), members, members);
+    cluster_time.finish_round(now, &responses.iter().map(measure).collect(), members, members)
 }
 
 #[test]
@@ -122,15 +126,15 @@ async fn only_a_round_started_after_the_doubt_confirms_the_time() {
     let responses = || BTreeMap::from([(response.node, cluster_time.measure(Instant::now(), response))]);
     let before = Instant::now();
     tokio::time::advance(Duration::from_millis(1)).await;
-    assert!(!cluster_time.is_confirmed());
+    assert!(!cluster_time.request_confirmation());
     cluster_time.finish_round(before, &responses(), 3, 3);
-    assert!(!cluster_time.is_confirmed());
+    assert!(!cluster_time.request_confirmation());
     cluster_time.finish_round(Instant::now(), &BTreeMap::new(), 3, 3);
-    assert!(!cluster_time.is_confirmed(), "nobody answered");
+    assert!(!cluster_time.request_confirmation(), "nobody answered");
     cluster_time.finish_round(Instant::now(), &responses(), 3, 3);
-    assert!(cluster_time.is_confirmed());
+    assert!(cluster_time.request_confirmation());
     tokio::time::advance(CONFIRMED_FOR).await;
-    assert!(!cluster_time.is_confirmed(), "it may have stood still since");
+    assert!(!cluster_time.request_confirmation(), "it may have stood still since");
 }
 
 #[tokio::test(start_paused = true)]
@@ -188,13 +192,79 @@ async fn cluster_time_follows_a_correction_only_when_no_clock_contradicts_it() {
     assert_eq!(cluster_time.reliable_ms(), None, "their clocks may have jumped too");
     compare(right, wrong);
     assert_eq!(cluster_time.reliable_ms(), Some(wrong));
-    compare(right, right);
+    assert_eq!(compare(right, right), Some(-3_600_000));
     assert_eq!(cluster_time.reliable_ms(), Some(right));
 
     let (_, restarted) = cluster_time_at(right);
     let now = Instant::now();
     let response = cluster_time.time_response(node_id("a"), 3);
     restarted.finish_round(now, &[(response.node, restarted.measure(now, response))].into(), 3, 3);
-    assert_eq!(cluster_time.high_water_us(), wrong * 1000);
-    assert_eq!(restarted.high_water_us(), (wrong - 1) * 1000, "the comparison has an error of 1 ms");
+    assert_eq!(cluster_time.high_water().time_us, wrong * 1000);
+    assert_eq!(restarted.high_water(), cluster_time.high_water());
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_jump_is_reported_once_and_the_high_water_time_never_falls() {
+    let (wall_clock, cluster_time) = cluster_time_at(5 * HOUR_MS);
+    let correct_to = |hours: u64| {
+        let time = hours * HOUR_MS;
+        wall_clock.0.store(time, Relaxed);
+        let jump_ms = finish_round(&cluster_time, 3, &[("b", time, None), ("c", time, None)]);
+        let HighWaterTime { time_us, setback_ms } = cluster_time.high_water();
+        (jump_ms.map(|it| it / 3_600_000), time_us / 1000 / HOUR_MS, setback_ms / HOUR_MS)
+    };
+    assert_eq!(
+        [5, 8, 8, 5, 4, 6, 9].map(correct_to),
+        [
+            (None, 5, 0),
+            (Some(3), 8, 0),
+            (None, 8, 0),
+            (Some(-3), 8, 3),
+            (Some(-1), 8, 4),
+            (Some(2), 8, 2),
+            (Some(3), 9, 0)
+        ]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_member_reports_a_jump_of_its_wall_clock() {
+    for (members, jump_ms) in [(1, Some(3_600_000)), (3, None)] {
+        let (wall_clock, cluster_time) = cluster_time_at(HOUR_MS);
+        assert_eq!(finish_round(&cluster_time, members, &[]), None);
+        wall_clock.0.store(2 * HOUR_MS, Relaxed);
+        assert_eq!([(); 2].map(|()| finish_round(&cluster_time, members, &[])), [jump_ms, None]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn restarted_node_resumes_its_high_water_time() {
+    let saved = HighWaterTime { time_us: 5 * HOUR_MS * 1000, setback_ms: HOUR_MS };
+    // The wall clocks, the setback of a peer that knows cluster time, and the resulting jump and setback.
+    let cases = [
+        (6 * HOUR_MS, None, (None, HOUR_MS)),
+        (6 * HOUR_MS, Some(0), (None, 0)),
+        (2 * HOUR_MS, None, (Some(-7_200_000), 3 * HOUR_MS + 500)),
+        (2 * HOUR_MS, Some(4 * HOUR_MS), (None, 4 * HOUR_MS)),
+    ];
+    for (wall_ms, setback_of_peer_ms, expected) in cases {
+        let (_, cluster_time) = cluster_time_at(wall_ms);
+        cluster_time.estimate.lock().setback = Setback::resumed(saved);
+        assert_eq!(cluster_time.high_water().time_us, saved.time_us.max((wall_ms + HOUR_MS) * 1000));
+        let response = TimeResponse {
+            node: node_id("b"),
+            wall_ms,
+            agreed_ms: setback_of_peer_ms.map(|_| wall_ms),
+            high_water_ms: setback_of_peer_ms.map(|setback_ms| wall_ms + setback_ms),
+            members: 3,
+        };
+        let now = Instant::now();
+        let jump_ms = cluster_time.finish_round(
+            now,
+            &[(response.node, cluster_time.measure(now, response))].into(),
+            3,
+            3,
+        );
+        assert_eq!((jump_ms, cluster_time.high_water().setback_ms), expected);
+    }
 }

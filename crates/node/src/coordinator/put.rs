@@ -76,17 +76,32 @@ impl ValidatedPut {
     }
 }
 
-/// Returns the quorum that makes a write visible to a read at `all`: one of the replicas that serve reads. Returns
-/// `None` if `coordinator` is such a replica, as it is unless the partition moves.
-fn readable_quorum(
+/// Returns the quorums that make a write visible to a read at `all`, before and after a move switches the reads: one
+/// of the new replicas, and one of the old ones. No quorum is needed for a set that contains `coordinator`, so the
+/// result is empty unless the partition moves.
+fn readable_quorums(
     placement: &Placement,
     requirement: &QuorumRequirement,
     coordinator: NodeId,
-) -> Option<Quorum> {
-    without_rule!(WriteToReadReplica, return None);
-    let replicas = placement.read_replicas().iter().copied().filter(|&it| requirement.counts(it));
-    (!placement.read_replicas().contains(&coordinator))
-        .then(|| Quorum { replicas: replicas.collect(), needed: 1 })
+) -> Vec<Quorum> {
+    let (new, old) = (placement.replicas(), placement.old_replicas());
+    without_rule!(WriteToNewReplica, let new = &[][..]);
+    without_rule!(WriteToOldReplica, let old = &[][..]);
+    let sets = [new, old].into_iter().filter(|set| !set.is_empty() && !set.contains(&coordinator));
+    sets.map(|set| Quorum {
+        replicas: set.iter().copied().filter(|&it| requirement.counts(it)).collect(),
+        needed: 1,
+    })
+    .collect()
+}
+
+/// Returns the error for a write that can reach none of the replicas of a [readable quorum](readable_quorums).
+fn unreadable_write_error(view: &ClusterView, quorum: &Quorum) -> ErrorResponse {
+    ErrorResponse::unavailable(format!(
+        "the key's partition is moving, so a write must also reach one of these replicas: {}",
+        names(view, quorum.replicas.iter().copied()).join(", ")
+    ))
+    .with_hint("connect to another node, or run `chinwag cluster status` to find the unreachable nodes")
 }
 
 impl Coordinator {
@@ -412,15 +427,12 @@ impl Coordinator {
             });
         let mut preference_list =
             preference_list.map_err(|error| self.with_rejection_reasons(view, location, error))?;
-        let readable = readable_quorum(view.placement(location.group), &requirement, self.peers.me);
-        let mut write_quorum = WriteQuorum::new(requirement, &preference_list);
-        if let Some(quorum) = readable {
-            if count_in_quorum(&preference_list.primaries, &quorum) == 0 {
-                let error = quorum_unavailable(0, 1, "primaries that serve reads", view.members.len());
-                return Err(self.with_rejection_reasons(view, location, error));
-            }
-            write_quorum.require_strictly(quorum);
+        let readable = readable_quorums(view.placement(location.group), &requirement, self.peers.me);
+        if let Some(quorum) = readable.iter().find(|it| count_in_quorum(&preference_list.primaries, it) == 0)
+        {
+            return Err(self.with_rejection_reasons(view, location, unreadable_write_error(view, quorum)));
         }
+        let write_quorum = WriteQuorum::new(requirement, &preference_list).with_strict_quorums(readable);
         preference_list.primaries.extend(preference_list.fallbacks);
         Ok((write_quorum, preference_list.primaries))
     }
@@ -500,7 +512,7 @@ impl Coordinator {
                 )?;
                 LocalWrite { stored, replies: Vec::new() }
             }
-            mutation => self.write_typed(location, mutation, session.as_mut())?,
+            mutation => self.write_typed(view, location, mutation, session.as_mut())?,
         };
         let Some(mut session) = session else { return Ok((written, Bytes::new())) };
         let StorePutResult { dot, state, context, .. } = &written.stored;

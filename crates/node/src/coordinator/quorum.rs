@@ -34,8 +34,8 @@ pub(super) struct WriteQuorum {
     pub(super) requirement: QuorumRequirement,
     /// For each quorum of the requirement, the number of fallbacks that may count towards it.
     allowed_fallbacks: SmallVec<[usize; 2]>,
-    /// A further quorum, towards which no fallback counts.
-    strict_quorum: Option<Quorum>,
+    /// Further quorums, towards which no fallback counts.
+    strict_quorums: Vec<Quorum>,
     /// The primaries known to have missed the write, with no fallback storing it for them.
     pub(super) missed: Vec<NodeId>,
     /// The errors that the replicas reported.
@@ -58,9 +58,9 @@ impl WriteQuorum {
         }
     }
 
-    /// Also requires `quorum`, towards which no fallback counts.
-    pub(super) fn require_strictly(&mut self, quorum: Quorum) {
-        self.strict_quorum = Some(quorum);
+    /// Also requires `strict_quorums`, towards which no fallback counts.
+    pub(super) fn with_strict_quorums(self, strict_quorums: Vec<Quorum>) -> Self {
+        Self { strict_quorums, ..self }
     }
 
     /// Lets fallbacks count in place of the primaries that failed to store the write.
@@ -105,9 +105,10 @@ impl WriteQuorum {
             count_in_quorum(&self.primaries, quorum) + fallbacks
         });
         shortfall.or_else(|| {
-            let quorum = self.strict_quorum.as_ref()?;
-            let counted = count_in_quorum(&self.primaries, quorum);
-            (counted < quorum.needed).then_some(QuorumShortfall { counted, needed: quorum.needed })
+            self.strict_quorums.iter().find_map(|quorum| {
+                let counted = count_in_quorum(&self.primaries, quorum);
+                (counted < quorum.needed).then_some(QuorumShortfall { counted, needed: quorum.needed })
+            })
         })
     }
 }
@@ -375,7 +376,7 @@ mod tests {
     fn fallbacks_do_not_count_towards_the_strict_quorum() {
         let ok = |target| ReplicaResult { target, result: Ok(()) };
         let mut write_quorum = write_quorum_after(2, [primary(1), fallback(4, 2), fallback(5, 3)].map(ok));
-        write_quorum.require_strictly(quorum([2, 3, 6], 1));
+        write_quorum = write_quorum.with_strict_quorums(vec![quorum([2, 3, 6], 1)]);
         assert_eq!(write_quorum.shortfall(), Some(QuorumShortfall { counted: 0, needed: 1 }));
         write_quorum.record(ok(primary(6)));
         assert_eq!(write_quorum.shortfall(), None);

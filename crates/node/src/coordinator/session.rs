@@ -80,12 +80,12 @@ impl ActiveSession {
         state: &KeyState,
         max_timestamp: Option<HlcTimestamp>,
     ) -> DotSet {
-        let (Some(timestamp), [version]) = (state.timestamp(), state.siblings()) else {
+        let (Some(time), [version]) = (state.lww_time(), state.siblings()) else {
             return DotSet::default();
         };
         let mut superseded = Dependencies::decode(&version.dependencies).unwrap_or_default().of_group(group);
-        let is_trusted = max_timestamp.is_some() && !timestamp.is_ahead_of(max_timestamp);
-        if is_trusted && Some(timestamp.without_epoch()) >= self.state.timestamp() {
+        let is_trusted = max_timestamp.is_some() && !time.is_implausible(max_timestamp);
+        if is_trusted && Some(time.timestamp.without_epoch()) >= self.state.timestamp() {
             superseded.union_with(&self.state.read_dependencies.of_group(group));
         }
         superseded

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chinwag_protocol::typed::{NAMES_MAX, OPERATIONS_MAX, SetOptions, TypedOp};
 use chinwag_protocol::wire::{Consistency, ErrorCode, ErrorResponse, Mutation, PutRequest, RequestOptions};
+use chinwag_safety::without_rule;
 use chinwag_storage::{Dependencies, KeyState};
+use chinwag_topology::ClusterVersion;
 use tokio::time::Instant;
 
 use super::outcomes::{RequestOutcomes, Responder};
@@ -137,6 +139,7 @@ impl Coordinator {
     /// Applies `mutation` to the local replica of a typed key.
     pub(super) fn write_typed(
         &self,
+        view: &ClusterView,
         location: &KeyLocation,
         mutation: Mutation,
         mut session: Option<&mut ActiveSession>,
@@ -149,11 +152,18 @@ impl Coordinator {
                 vec![TypedOp::Set(value, SetOptions { expiry, ..SetOptions::default() })]
             }
         };
-        let now_ms = self.context.cluster_time.now_ms();
-        let now_ms = session.as_ref().map_or(now_ms, |session| session.state.read_time_ms(now_ms));
-        let outage = self.peers.view().outage_duration(location.group);
+        let cluster_ms = self.context.cluster_time.now_ms();
+        let now_ms = session.as_ref().map_or(cluster_ms, |session| session.state.read_time_ms(cluster_ms));
+        let setback_ms = if view.configuration.version() >= ClusterVersion::V0_5 {
+            // A session's time may date from before cluster time was set back.
+            self.context.cluster_time.high_water().setback_ms.saturating_sub(now_ms - cluster_ms)
+        } else {
+            0
+        };
+        without_rule!(HighWaterTimestamps, let setback_ms = 0);
+        let outage = view.outage_duration(location.group);
         let mut replies = Vec::new();
-        let stored = self.replica.put_typed(location, now_ms, |key, state| {
+        let stored = self.replica.put_typed(location, now_ms, setback_ms, |key, state| {
             let inherited = self.stored_dependencies(state);
             if let Some(session) = &mut session {
                 // The replies reveal the state, so the write is also one of the session's reads.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::AddAssign;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
@@ -54,6 +55,12 @@ impl AddAssign for NodeActivity {
 }
 
 impl Node {
+    /// Returns this node's cluster time, as the time since the Unix epoch. Returns `None` unless the node has agreed
+    /// with its peers on that time, and has followed every correction of the clocks that it has noticed.
+    pub fn cluster_time(&self) -> Option<Duration> {
+        self.service.context.cluster_time.current_ms().map(Duration::from_millis)
+    }
+
     /// Returns the last 1024 membership changes, each with the instant at which this node learned of it.
     pub fn membership_changes(&self) -> Vec<(Instant, MemberChange)> {
         self.service.peers.changes.retained()

@@ -135,6 +135,7 @@ async fn load(
         ..StoreOptions::new(tree_key(secret), rng.random(), now_ms)
     };
     let store = Store::open(environment.engine.clone(), &options)?;
+    cluster_time.load_high_water(&store)?;
     let settings = chinwag_membership::Config::default().validate()?;
     // The handshake with a distant peer, or on a full link, outlasts the probe that starts it.
     let dial_timeout = 4 * settings.probe_timeout;

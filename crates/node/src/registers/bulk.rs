@@ -66,7 +66,7 @@ impl RegisterService {
         }
         self.check_majority(&self.peers.view(), location)?;
         let id = OperationId {
-            created_at_us: self.context.cluster_time.high_water_us(),
+            created_at_us: self.context.cluster_time.high_water().time_us,
             client: self.context.with_rng(|rng| rng.random()),
         };
         let operation = RegisterOperation::RegisterUpdate(RegisterUpdate {

@@ -265,7 +265,7 @@ async fn transfer_group(
     if is_salvaged {
         // The lost votes may have had any version that was issued. No register changes as often as once per
         // microsecond.
-        let version = registers.context.cluster_time.high_water_us();
+        let version = registers.context.cluster_time.high_water().time_us;
         acceptor
             .raise_versions(
                 group,

@@ -1,16 +1,19 @@
 //! The node's hybrid logical clock (HLC), which issues the timestamps of last-writer-wins buckets. See
 //! Kulkarni, Demirbas, Madappa, Avva and Leone, "Logical Physical Clocks and Consistent Snapshots in Globally
-//! Distributed Databases" (2014). The physical component is cluster time. The store reads this clock and
+//! Distributed Databases" (2014). The physical component is the high-water time, which is cluster time as if it had
+//! never been set back. A correction of all clocks therefore never changes the order of the timestamps. The store
 //! decides which version wins.
 
 use std::sync::Arc;
 
-use chinwag_storage::{HlcSource, HlcTimestamp};
+use chinwag_safety::without_rule;
+use chinwag_storage::{HlcSource, HlcTimestamp, LwwTime};
+use chinwag_topology::ClusterVersion;
 use parking_lot::Mutex;
 
-use crate::cluster_time::{ClusterTime, SKEW_MAX};
+use crate::cluster_time::{ClusterTime, HighWaterTime, SKEW_MAX};
 
-/// A hybrid logical clock: cluster time, and the highest timestamp issued or observed so far.
+/// A hybrid logical clock: the high-water time, and the highest timestamp issued or observed so far.
 #[derive(Debug)]
 pub(crate) struct HybridLogicalClock {
     cluster_time: Arc<ClusterTime>,
@@ -29,29 +32,49 @@ impl HybridLogicalClock {
     }
 
     /// Observes a local or remote timestamp, so that the next one issued is higher. A timestamp too far in
-    /// the future is ignored.
+    /// the future is ignored, but starts a comparison with the peers, because this node may be behind.
     pub(crate) fn observe(&self, timestamp: HlcTimestamp) {
         let timestamp = timestamp.without_epoch();
-        if timestamp <= max_timestamp_at(self.cluster_time.now_ms()) {
+        if timestamp <= max_timestamp_at(self.physical_time().time_us) {
             let mut latest = self.latest.lock();
             *latest = (*latest).max(Some(timestamp));
+        } else {
+            self.cluster_time.request_confirmation();
         }
+    }
+
+    /// Returns the lowest time for a new version in a cluster that has `version`: not before the current time, and
+    /// above all timestamps that were observed.
+    pub(crate) fn now(&self, version: ClusterVersion) -> LwwTime {
+        // A node of release 0.4 takes every timestamp that is ahead of cluster time for that of a wrong clock.
+        let can_be_ahead = version >= ClusterVersion::V0_5;
+        without_rule!(HighWaterTimestamps, let can_be_ahead = false);
+        let HighWaterTime { time_us, setback_ms } =
+            if can_be_ahead { self.physical_time() } else { self.plain_time() };
+        let current = HlcTimestamp::at_micros(time_us);
+        // The latest timestamp may come from this node's wrong wall clock, before the node learned cluster time.
+        let next =
+            self.latest.lock().map(HlcTimestamp::next).filter(|next| *next <= max_timestamp_at(time_us));
+        let is_confirmed = can_be_ahead && fits(time_us) && self.cluster_time.current_ms().is_some();
+        LwwTime { timestamp: next.map_or(current, |next| next.max(current)), setback_ms, is_confirmed }
+    }
+
+    /// Returns the high-water time, or cluster time if no timestamp can hold the high-water time.
+    fn physical_time(&self) -> HighWaterTime {
+        without_rule!(HighWaterTimestamps, return self.plain_time());
+        let high_water = self.cluster_time.high_water();
+        if fits(high_water.time_us) { high_water } else { self.plain_time() }
+    }
+
+    fn plain_time(&self) -> HighWaterTime {
+        HighWaterTime { time_us: self.cluster_time.now_us(), setback_ms: 0 }
     }
 }
 
 impl HlcSource for HybridLogicalClock {
-    fn min_next(&self) -> HlcTimestamp {
-        let now_us = self.cluster_time.now_us();
-        let now_ms = now_us / 1000;
-        let latest = *self.latest.lock();
-        // If the clock was set back, earlier timestamps can now be too far in the future.
-        let next = latest.map(HlcTimestamp::next).filter(|next| *next <= max_timestamp_at(now_ms));
-        let current = HlcTimestamp::at_micros(now_us);
-        next.map_or(current, |next| next.max(current))
-    }
-
     fn max_plausible(&self) -> Option<HlcTimestamp> {
-        self.cluster_time.agreed_ms().filter(|_| !self.uses_wall_clock).map(max_timestamp_at)
+        let can_judge = !self.uses_wall_clock && self.cluster_time.agreed_ms().is_some();
+        can_judge.then(|| max_timestamp_at(self.physical_time().time_us))
     }
 
     fn imposed(&self) -> Option<HlcTimestamp> {
@@ -59,13 +82,18 @@ impl HlcSource for HybridLogicalClock {
     }
 
     fn is_confirmed(&self) -> bool {
-        self.cluster_time.is_confirmed()
+        self.cluster_time.request_confirmation()
     }
 }
 
-/// Returns the highest timestamp that a correct clock can have issued at `now_ms`.
-fn max_timestamp_at(now_ms: u64) -> HlcTimestamp {
-    HlcTimestamp::at(now_ms.saturating_add(u64::try_from(SKEW_MAX.as_millis()).unwrap_or(u64::MAX)))
+/// Returns true if a timestamp can hold the time `time_us`.
+const fn fits(time_us: u64) -> bool {
+    time_us / 1000 < HlcTimestamp::MILLIS_MAX
+}
+
+/// Returns the highest timestamp that a correct clock can have issued at `time_us`.
+fn max_timestamp_at(time_us: u64) -> HlcTimestamp {
+    HlcTimestamp::at((time_us / 1000).saturating_add(u64::try_from(SKEW_MAX.as_millis()).unwrap_or(u64::MAX)))
 }
 
 #[cfg(test)]
@@ -89,21 +117,25 @@ mod tests {
     async fn timestamps_increase_when_the_clock_stalls_or_steps_back_slightly() {
         let clock = Arc::new(ManualClock(AtomicU64::new(5000)));
         let hlc = HybridLogicalClock::new(Arc::new(ClusterTime::new(clock.clone())));
-        assert_eq!(hlc.min_next(), HlcTimestamp::at(5000));
+        assert_eq!(hlc.now(ClusterVersion::NEWEST).timestamp, HlcTimestamp::at(5000));
         hlc.observe(HlcTimestamp::at(5000));
-        assert_eq!(hlc.min_next(), HlcTimestamp::at(5000).next());
+        assert_eq!(hlc.now(ClusterVersion::NEWEST).timestamp, HlcTimestamp::at(5000).next());
         hlc.observe(HlcTimestamp::at(5900));
         clock.0.store(4950, Relaxed);
-        assert_eq!(hlc.min_next(), HlcTimestamp::at(5900).next(), "above what others gave");
+        assert_eq!(
+            hlc.now(ClusterVersion::NEWEST).timestamp,
+            HlcTimestamp::at(5900).next(),
+            "above what others gave"
+        );
         hlc.observe(HlcTimestamp::at(8200));
         assert_eq!(
-            hlc.min_next(),
+            hlc.now(ClusterVersion::NEWEST).timestamp,
             HlcTimestamp::at(5900).next(),
             "what is too far ahead does not move the clock"
         );
         clock.0.store(4000, Relaxed);
         assert_eq!(
-            hlc.min_next(),
+            hlc.now(ClusterVersion::NEWEST).timestamp,
             HlcTimestamp::at(4000),
             "nor does what was given by a clock that went back by more"
         );

@@ -53,8 +53,11 @@ impl Replica {
                 Ok(written)
             }
             BucketKind::Lww => {
-                let written =
-                    self.store.put_lww(&location.key, version).map_err(|error| cannot_write(&error))?;
+                self.context.cluster_time.persist_high_water(&self.store);
+                let written = self
+                    .store
+                    .put_lww(&location.key, version, self.hlc.now(cluster_version))
+                    .map_err(|error| cannot_write(&error))?;
                 if let Some(timestamp) = written.timestamp {
                     self.hlc.observe(timestamp);
                 }
@@ -72,9 +75,13 @@ impl Replica {
         &self,
         location: &KeyLocation,
         now_ms: u64,
+        setback_ms: u64,
         change: impl FnOnce(&mut TypedKey, &KeyState) -> Result<Bytes, ErrorResponse>,
     ) -> Result<StorePutResult, ErrorResponse> {
-        self.store.put_typed(&location.key, now_ms, change).map_err(|error| cannot_write(&error))?
+        self.context.cluster_time.persist_high_water(&self.store);
+        self.store
+            .put_typed(&location.key, now_ms, setback_ms, change)
+            .map_err(|error| cannot_write(&error))?
     }
 
     /// Merges the result of the read that precedes a typed write; see `Store::merge_read`.

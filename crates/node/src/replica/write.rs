@@ -102,6 +102,7 @@ impl Replica {
         if let Some(timestamp) = state.timestamp() {
             self.hlc.observe(timestamp);
         }
+        self.context.cluster_time.persist_high_water(&self.store);
         let commit = match hint_for {
             None => self.merge(key, state, trace)?,
             Some(primary) => self.store_hint(primary, key, state)?,
@@ -130,8 +131,8 @@ impl Replica {
         key: &StoreKey,
         state: &KeyState,
     ) -> Result<Commit, ReplicaWriteError> {
-        if let Some(timestamp) = state.timestamp().filter(|it| it.is_ahead_of(self.max_timestamp())) {
-            return Err(self.too_far_ahead(timestamp));
+        if let Some(time) = state.lww_time().filter(|time| time.is_implausible(self.max_timestamp())) {
+            return Err(self.too_far_ahead(time.timestamp));
         }
         match self.store.store_hint(primary.0, key, state, self.context.cluster_time.now_ms()) {
             Ok(hint) => Ok(hint.commit),
@@ -144,7 +145,8 @@ impl Replica {
     }
 
     fn too_far_ahead(&self, timestamp: HlcTimestamp) -> ReplicaWriteError {
-        let ahead_ms = timestamp.millis().saturating_sub(self.context.cluster_time.now_ms());
+        let ahead_ms =
+            timestamp.millis().saturating_sub(self.context.cluster_time.high_water().time_us / 1000);
         ReplicaWriteError::TimestampAhead(Duration::from_millis(ahead_ms))
     }
 }

@@ -158,7 +158,7 @@ impl NodeService {
     /// Returns a version above all that any register has had so far, or 0 for a bucket without registers. No
     /// register changes as often as once per microsecond.
     fn version_floor_now(&self, bucket: &Bucket) -> u64 {
-        if bucket.kind.has_registers() { self.context.cluster_time.high_water_us() } else { 0 }
+        if bucket.kind.has_registers() { self.context.cluster_time.high_water().time_us } else { 0 }
     }
 }
 

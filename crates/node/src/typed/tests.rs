@@ -149,7 +149,7 @@ fn expired_entries_that_are_never_reclaimed_are_bounded() {
     for number in 1..=5_u8 {
         let operation = TypedOp::SetFields(vec![(vec![number].into(), vec![0; 1 << 20].into())]);
         let written =
-            store.put_typed(&StoreKey::new(BucketId::DEFAULT, 0, "key"), number.into(), |key, _| {
+            store.put_typed(&StoreKey::new(BucketId::DEFAULT, 0, "key"), number.into(), 0, |key, _| {
                 replies.extend(apply(key, &bucket, vec![operation]));
                 Ok::<_, Infallible>(Bytes::new())
             });

@@ -7,16 +7,18 @@
 //! `plan` draws the subset, and `faults` and `slow_nodes` inject the faults. Each function in `features` is a
 //! *case*: it uses one feature on a key of its own, waits until the faults have ended, and checks the result
 //! against the responses that it received. `case` gives the cases their clients. Afterwards, `absent_keys`,
-//! `purges`, `links` and `pauses` check the invariants that need an empty cluster, exact timing, or a faulty
-//! link or a pause as the only fault. Finally, `overload` checks the latency of requests beside an overloaded
+//! `purges`, `links`, `pauses` and `moves` check the invariants that need an empty cluster, exact timing, or a
+//! single fault. `corrections` gives the cases data that is older than a correction of all clocks. Finally, `overload` checks the latency of requests beside an overloaded
 //! node, link or connection.
 
 mod absent_keys;
 mod case;
+mod corrections;
 mod coverage;
 mod faults;
 mod features;
 mod links;
+mod moves;
 mod overload;
 mod pauses;
 mod plan;
@@ -119,7 +121,7 @@ impl SwarmRun {
             let mut cluster = Box::pin(start_cluster(&plan, testbed, seed)).await?;
             let state = SwarmState::new(plan, cluster.clients().clone());
             let slow_nodes = SlowNodeInjector::new(&state.plan, seed);
-            let violation = Box::pin(run(&mut cluster, &state, slow_nodes, resizer, rng)).await.err();
+            let violation = Box::pin(run(&mut cluster, &state, slow_nodes, resizer, rng, seed)).await.err();
             Ok(state.finish(violation))
         })
     }
@@ -174,9 +176,11 @@ async fn run(
     slow_nodes: SlowNodeInjector,
     mut resizer: Option<Resizer>,
     mut rng: StdRng,
+    seed: u64,
 ) -> Result<(), SwarmViolation> {
     wait_for(cluster, unfinished_recovery).await?;
     create_buckets(cluster, &state.plan).await?;
+    Box::pin(corrections::write_old_values(cluster, state)).await.map_err(SwarmViolation::of_cluster)?;
     if state.plan.starts_used {
         Box::pin(use_cluster(cluster, &state.plan)).await.map_err(SwarmViolation::of_cluster)?;
     }
@@ -190,6 +194,8 @@ async fn run(
     }
     let numeric_levels =
         resizer.as_mut().map(|resizer| Box::pin(resizing::check_numeric_levels(resizer.case(state))));
+    let mut moves_rng = separate_rng(seed, "moves");
+    let reads_at_all = Box::pin(moves::read_during_faults(state, StdRng::from_rng(&mut moves_rng)));
     let faults = async {
         FaultInjector::new(cluster, state, StdRng::from_rng(&mut rng))
             .run(slow_nodes, resizer.as_mut())
@@ -202,7 +208,7 @@ async fn run(
         state.announce_recovery();
         Ok(())
     };
-    tokio::try_join!(biased; faults, try_join_all(cases), try_join_all(numeric_levels))?;
+    tokio::try_join!(biased; faults, try_join_all(cases), try_join_all(numeric_levels), reads_at_all)?;
 
     // A version that was lost with its only disk keeps later tombstones from being purged.
     if !state.plan.can_lose_a_replica() {
@@ -215,6 +221,7 @@ async fn run(
     }
     Box::pin(links::check(cluster, state, &mut rng)).await.map_err(SwarmViolation::of_cluster)?;
     Box::pin(pauses::check(cluster, state, &mut rng)).await.map_err(SwarmViolation::of_cluster)?;
+    Box::pin(moves::check(cluster, state, &mut moves_rng)).await.map_err(SwarmViolation::of_cluster)?;
     let mut problems = cluster.failures();
     problems.extend(cluster.unjustified_rejections());
     problems.extend(

@@ -128,3 +128,15 @@ fn a_stop_beside_a_broken_link_is_found() {
 fn a_new_key_that_a_watch_reports_as_deleted_is_found() {
     assert_found_without(SafetyRule::WatchReadsLoggedVersions, 47);
 }
+
+#[cfg(feature = "long")]
+#[test]
+fn a_value_that_returns_after_a_correction_of_the_clocks_is_found() {
+    assert_found_without(SafetyRule::HighWaterTimestamps, 1);
+}
+
+#[cfg(feature = "long")]
+#[test]
+fn a_write_that_only_a_departing_replica_has_is_found() {
+    assert_found_without(SafetyRule::WriteToNewReplica, 1);
+}

@@ -5,6 +5,7 @@ mod backup;
 mod bucket_deletion;
 mod buckets;
 mod clients;
+mod clock_corrections;
 mod deletes;
 mod disks;
 mod killed_replica;

@@ -28,7 +28,10 @@ use test_cluster::{ALL, ScriptedCluster};
 ///
 /// Some schedules go wrong only if one move replaces several running replicas, as it does at cluster version 0.3.
 fn assert_rules_needed(rules: &[SafetyRule], goes_wrong: impl AsyncFn(&mut ScriptedCluster) -> bool) {
-    let hinted_handoff = matches!(rules, [SafetyRule::RerouteHints | SafetyRule::WriteToReadReplica]);
+    let hinted_handoff = matches!(
+        rules,
+        [SafetyRule::RerouteHints | SafetyRule::WriteToOldReplica | SafetyRule::WriteToNewReplica]
+    );
     let play = |version| {
         virtual_time_runtime().block_on(async {
             goes_wrong(&mut ScriptedCluster::at_version(version, hinted_handoff).await).await
@@ -136,13 +139,30 @@ fn a_write_needs_the_former_owners() {
 
 #[cfg(feature = "long")]
 #[test]
-fn a_sloppy_write_during_a_move_needs_a_replica_that_serves_reads() {
-    assert_rules_needed(&[SafetyRule::WriteToReadReplica], async |cluster| {
+fn a_sloppy_write_during_a_move_needs_an_old_replica() {
+    assert_rules_needed(&[SafetyRule::WriteToOldReplica], async |cluster| {
         cluster.begin_to_leave("a").await;
         cluster.partition("abc", "def12345");
         tokio::time::sleep(Duration::from_secs(30)).await;
         let put = cluster.client('d').strict(false).put("key", "value").consistency(One).await;
         put.is_ok() && cluster.misses('a', All).await
+    });
+}
+
+/// The departing replica `a` and two fallbacks are cut off just before the reads switch to the new replicas.
+#[test]
+fn a_sloppy_write_during_a_move_needs_a_new_replica() {
+    assert_rules_needed(&[SafetyRule::WriteToNewReplica], async |cluster| {
+        cluster.begin_to_leave("a").await;
+        cluster.partition_only("aef", "bcd12345").await;
+        let mut is_acknowledged = false;
+        for level in [One, Quorum] {
+            is_acknowledged |=
+                cluster.client('a').strict(false).put("key", "value").consistency(level).await.is_ok();
+        }
+        let bounded =
+            cluster.client('b').get("key").consistency(All).max_staleness(Duration::from_secs(1)).await;
+        is_acknowledged && (cluster.misses('b', All).await || bounded.is_ok_and(|found| !found.exists()))
     });
 }
 

@@ -100,7 +100,7 @@ impl Store {
     /// See [`WriteError`].
     pub fn fold_subtotals(&self, key: &StoreKey, now_ms: u64) -> Result<(), WriteError> {
         if self.get(key)?.is_some() {
-            let Ok(_) = self.put_typed(key, now_ms, |_, state| {
+            let Ok(_) = self.put_typed(key, now_ms, 0, |_, state| {
                 Ok::<_, Infallible>(
                     state.dependencies().as_ref().map_or_else(Bytes::new, Dependencies::encode),
                 )

@@ -5,8 +5,9 @@
 //! and so passes through here.
 //!
 //! Versions are merged by their timestamps alone, so replicas that have seen the same versions hold the same
-//! state. A timestamp from the future would win every merge until real time caught up with it. A replica that
-//! knows cluster time therefore does two things:
+//! state. A coordinator that does not know cluster time can issue a timestamp from the future, which would win
+//! every merge until real time caught up with it. A replica that knows cluster time therefore does two things with
+//! an [implausible](LwwTime::is_implausible) version:
 //!
 //! - A write over such a version begins the key's next epoch ([`HlcTimestamp`]), and so has a higher
 //!   timestamp. No key ever becomes unwritable.
@@ -21,19 +22,19 @@
 use super::replica::StoreState;
 use crate::engine::WriteBatch;
 use crate::key::StoreKey;
-use crate::version::{DisplacedWrite, Dot, HlcTimestamp, KeyState, NewVersion};
+use crate::version::{DisplacedWrite, Dot, HlcTimestamp, KeyState, LwwTime, NewVersion};
 
 impl StoreState {
-    /// The HLC timestamp for a new version that replaces one with the timestamp `current`.
-    pub(super) fn next_timestamp(&self, current: Option<HlcTimestamp>) -> HlcTimestamp {
-        let earliest = self.hlc.as_ref().map_or(HlcTimestamp::at(0), |hlc| hlc.min_next());
-        let Some(current) = current else { return earliest };
-        let later = current.next().max(earliest.in_epoch_of(current));
-        if current.is_ahead_of(self.max_plausible_timestamp()) {
-            earliest.in_epoch_after(current).unwrap_or(later)
+    /// The time for a new version that is written at `now`, and replaces a version with the time `current`.
+    pub(super) fn next_lww_time(&self, now: LwwTime, current: Option<LwwTime>) -> LwwTime {
+        let Some(current) = current else { return now };
+        let later = current.timestamp.next().max(now.timestamp.in_epoch_of(current.timestamp));
+        let timestamp = if current.is_implausible(self.max_plausible_timestamp()) {
+            now.timestamp.in_epoch_after(current.timestamp).unwrap_or(later)
         } else {
             later
-        }
+        };
+        LwwTime { timestamp, ..now }
     }
 
     /// The highest timestamp that a correct clock can have issued; `None` while cluster time is unknown.
@@ -47,12 +48,16 @@ impl StoreState {
         &mut self,
         key: &StoreKey,
         state: &mut KeyState,
-        DisplacedWrite { version, new_timestamp: due }: DisplacedWrite,
+        DisplacedWrite { version, new_time }: DisplacedWrite,
         batch: &mut WriteBatch,
     ) -> Dot {
         let group = self.group_of(key);
         let dot = self.next_dot(key);
-        state.put_lww(dot, due, NewVersion { dependencies: version.dependencies, ..version.content.into() });
+        state.put_lww(
+            dot,
+            new_time,
+            NewVersion { dependencies: version.dependencies, ..version.content.into() },
+        );
         self.clocks.or_default(group).insert(dot);
         self.put_clock(batch, group, [dot.actor]);
         self.counters.lww_rewrites += 1;

@@ -55,7 +55,7 @@ use crate::engine::{ColumnFamily, Commit, Engine, ReadError, WriteBatch};
 use crate::format;
 use crate::key::{BucketId, StoreKey};
 use crate::version::{
-    Actor, ClientContext, Dot, DotSet, HlcSource, HlcTimestamp, KeyState, MergeReport, NewVersion,
+    Actor, ClientContext, Dot, DotSet, HlcSource, HlcTimestamp, KeyState, LwwTime, MergeReport, NewVersion,
     StoredSibling, WrittenAt,
 };
 
@@ -187,21 +187,22 @@ impl StoreState {
         &mut self,
         key: &StoreKey,
         version: NewVersion,
+        now: LwwTime,
     ) -> Result<StorePutResult, WriteError> {
         let old = self.load(key)?;
         let mut state = old.state.as_deref().cloned().unwrap_or_default();
         let imposed = self.hlc.as_ref().and_then(|hlc| hlc.imposed());
-        let timestamp = imposed.unwrap_or_else(|| self.next_timestamp(state.timestamp()));
+        let time = imposed.map_or_else(|| self.next_lww_time(now, state.lww_time()), LwwTime::from);
         let dot = self.next_dot(key);
         if imposed.is_some() {
             let mut written = KeyState::default();
-            written.put_lww(dot, timestamp, version);
+            written.put_lww(dot, time, version);
             state.merge(&written);
         } else {
-            state.put_lww(dot, timestamp, version);
+            state.put_lww(dot, time, version);
         }
         let stored = self.store_coordinated(key, &old, dot, DotSet::from_iter([dot]), state);
-        Ok(StorePutResult { timestamp: Some(timestamp), ..stored })
+        Ok(StorePutResult { timestamp: Some(time.timestamp), ..stored })
     }
 
     /// The dot for the next version of `key` that this replica coordinates.
@@ -304,7 +305,7 @@ impl StoreState {
         Ok(StoreMergeResult { change, state, reused_dots, future_timestamp, commit })
     }
 
-    /// Returns the timestamp of `incoming` if it is ahead of `max_plausible`. Fails if such a state has new
+    /// Returns the timestamp of `incoming` if it is implausible, given `max_plausible`. Fails if such a state has new
     /// versions while cluster time is unconfirmed.
     fn check_timestamp(
         &self,
@@ -312,7 +313,8 @@ impl StoreState {
         incoming: &KeyState,
         max_plausible: Option<HlcTimestamp>,
     ) -> Result<Option<HlcTimestamp>, WriteError> {
-        let ahead = incoming.timestamp().filter(|timestamp| timestamp.is_ahead_of(max_plausible));
+        let ahead =
+            incoming.lww_time().filter(|time| time.is_implausible(max_plausible)).map(|time| time.timestamp);
         let is_new = || incoming.siblings().iter().any(|sibling| !self.clock(group).contains(sibling.dot));
         if ahead.is_some() && is_new() && self.hlc.as_ref().is_some_and(|hlc| !hlc.is_confirmed()) {
             return Err(WriteError::TimeUnconfirmed);
@@ -668,8 +670,8 @@ impl StoreState {
         // A version with a timestamp from the future counts at all cutoffs, so that anti-entropy does not
         // wait for that time.
         let is_ahead = state
-            .and_then(KeyState::timestamp)
-            .is_some_and(|timestamp| timestamp.is_ahead_of(self.max_plausible_timestamp()));
+            .and_then(KeyState::lww_time)
+            .is_some_and(|time| time.is_implausible(self.max_plausible_timestamp()));
         let written_at_ms = state.filter(|_| !is_ahead).map_or(0, KeyState::written_at_ms);
         self.open_scans.record_write(self.group_of(key), key, entry_hash);
         if let Some(oversized_leaf) = self.forest.apply(key, old.entry_hash, entry_hash, written_at_ms) {

@@ -8,7 +8,8 @@ use crate::key::StoreKey;
 use crate::version::{KeyState, StoredSibling, TypedKey};
 
 impl Store {
-    /// Coordinates a write in a typed bucket at `now_ms`, in milliseconds since 1970.
+    /// Coordinates a write in a typed bucket at `now_ms`, in milliseconds since 1970. `setback_ms` is
+    /// the time by which cluster time has been set back, and must be 0 below cluster version 0.5.
     ///
     /// `change` receives the key's value and its stored state, under the store's lock. It changes the value,
     /// and returns the [dependencies](StoredSibling::dependencies) that replace those in the stored state. The
@@ -21,6 +22,7 @@ impl Store {
         &self,
         key: &StoreKey,
         now_ms: u64,
+        setback_ms: u64,
         change: impl FnOnce(&mut TypedKey, &KeyState) -> Result<Bytes, E>,
     ) -> Result<Result<StorePutResult, E>, WriteError> {
         self.admit_delete()?;
@@ -35,7 +37,7 @@ impl Store {
         let first = inner.next_dot(key);
         let group = inner.group_of(key);
         let is_own = |actor| actor == first.actor || inner.lineage.may_fold(group, actor);
-        let dots = value.write_to(&mut state, first, dependencies, is_own);
+        let dots = value.write_to(&mut state, first, setback_ms, dependencies, is_own);
         self.admit_write(state.is_deleted())?;
         inner.lineage.record_write(group, key, &state);
         Ok(Ok(inner.store_coordinated(key, &old, first, dots, state)))

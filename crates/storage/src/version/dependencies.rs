@@ -65,8 +65,8 @@ impl Dependencies {
         }
     }
 
-    /// Adds a version that was seen at the wall time `now_ms`, in milliseconds since 1970. A timestamp above
-    /// `max_plausible` comes from a wrong clock and is ignored.
+    /// Adds a version that was seen at the wall time `now_ms`, in milliseconds since 1970. A timestamp that is
+    /// [implausible](super::LwwTime::is_implausible), given `max_plausible`, is ignored.
     pub fn add(
         &mut self,
         group: ReplicaGroup,
@@ -77,9 +77,9 @@ impl Dependencies {
         self.insert(group, version.dot);
         self.timestamp = self.timestamp.max(
             version
-                .timestamp()
-                .filter(|candidate| !candidate.is_ahead_of(max_plausible))
-                .map(HlcTimestamp::without_epoch),
+                .lww_time()
+                .filter(|time| !time.is_implausible(max_plausible))
+                .map(|time| time.timestamp.without_epoch()),
         );
         if let Some(expires_at) = version.content.dead_since_ms()
             && expires_at <= now_ms

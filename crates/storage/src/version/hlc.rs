@@ -27,11 +27,13 @@ const TIME_MASK: u64 = (1 << TIME_BITS) - 1;
 pub struct HlcTimestamp(u64);
 
 impl HlcTimestamp {
+    /// The last millisecond since 1970 that a timestamp can hold. It lies in the year 2109.
+    pub const MILLIS_MAX: u64 = TIME_MASK >> COUNTER_BITS;
+
     /// The first timestamp of the millisecond `millis` since 1970, in epoch 0. Saturates in the year 2109.
     #[must_use]
     pub const fn at(millis: u64) -> Self {
-        let last = TIME_MASK >> COUNTER_BITS;
-        Self(if millis < last { millis } else { last } << COUNTER_BITS)
+        Self(if millis < Self::MILLIS_MAX { millis } else { Self::MILLIS_MAX } << COUNTER_BITS)
     }
 
     /// The first timestamp of the microsecond `micros` since 1970, in epoch 0. The fraction of the
@@ -98,12 +100,43 @@ impl fmt::Debug for HlcTimestamp {
     }
 }
 
+/// The write time of a version in a last-writer-wins bucket.
+///
+/// A value with a setback or a confirmation needs cluster version 0.5. The conversion from an [`HlcTimestamp`] has
+/// neither.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct LwwTime {
+    /// The timestamp, which alone decides the order of the versions.
+    pub timestamp: HlcTimestamp,
+    /// The milliseconds by which the timestamp was ahead of cluster time, because cluster time had been set back.
+    pub setback_ms: u64,
+    /// True if the coordinator knew the cluster time.
+    pub is_confirmed: bool,
+}
+
+impl LwwTime {
+    /// The cluster time of the write, in milliseconds since 1970.
+    #[must_use]
+    pub const fn millis(self) -> u64 {
+        self.timestamp.millis().saturating_sub(self.setback_ms)
+    }
+
+    /// True if the timestamp comes from a wrong clock: it is unconfirmed, and its time is above `max_plausible`, the
+    /// highest that a correct clock can have issued. False if `max_plausible` is `None`.
+    #[must_use]
+    pub fn is_implausible(self, max_plausible: Option<HlcTimestamp>) -> bool {
+        !self.is_confirmed && max_plausible.is_some_and(|max| self.timestamp.without_epoch() > max)
+    }
+}
+
+impl From<HlcTimestamp> for LwwTime {
+    fn from(timestamp: HlcTimestamp) -> Self {
+        Self { timestamp, setback_ms: 0, is_confirmed: false }
+    }
+}
+
 /// The hybrid logical clock, as a store sees it: the bounds on the timestamps that versions can have now.
 pub trait HlcSource: fmt::Debug + Send + Sync {
-    /// The lowest timestamp for a new version: not before the current time, and above all timestamps that
-    /// were observed.
-    fn min_next(&self) -> HlcTimestamp;
-
     /// The highest timestamp that a version can have if its coordinator's clock was right; `None` while
     /// cluster time is unknown.
     fn max_plausible(&self) -> Option<HlcTimestamp>;

@@ -5,10 +5,11 @@
 //! Gonçalves, *Dotted Version Vectors: Logical Clocks for Optimistic Replication*, 2010). The store issues
 //! the dots and keeps the replica clocks.
 
-use super::{ClientContext, Dot, DotSet, Element, HlcTimestamp, WriteLineage, wire};
+use super::{ClientContext, Dot, DotSet, Element, HlcTimestamp, LwwTime, WriteLineage, wire};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::{SmallVec, smallvec};
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 /// The content of a version: a value, a tombstone, or an element of a typed value.
@@ -111,24 +112,47 @@ pub(super) type Siblings = SmallVec<[StoredSibling; 1]>;
 /// The time at which a version was written, by its coordinator's clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum WrittenAt {
-    /// The wall time in milliseconds since 1970. It tells recent versions from old ones, and never resolves a
-    /// conflict.
+    /// The wall time in milliseconds since 1970. It tells recent versions from old ones, and resolves a conflict
+    /// only in a typed bucket.
     Wall(u64),
     /// The HLC timestamp, in a last-writer-wins bucket. Of several such versions only the one with the
     /// highest timestamp is kept, so they never become siblings.
-    Hlc(HlcTimestamp),
+    Hlc(LwwTime),
     /// Like [`Wall`](Self::Wall), for a delete whose coordinator did not know the cluster time. The delete retention is
     /// not counted from such a time. This variant needs cluster version 0.4.
     Unconfirmed(u64),
+    /// Like [`Wall`](Self::Wall), for a write in a typed bucket after cluster time was set back. This variant needs
+    /// cluster version 0.5.
+    SetBack {
+        /// The wall time in milliseconds since 1970.
+        millis: u64,
+        /// The milliseconds by which cluster time had been set back.
+        setback_ms: NonZeroU64,
+    },
 }
 
 impl WrittenAt {
+    /// Returns the time of a write in a typed bucket; see [`SetBack`](Self::SetBack).
+    pub(crate) fn typed(millis: u64, setback_ms: u64) -> Self {
+        NonZeroU64::new(setback_ms)
+            .map_or(Self::Wall(millis), |setback_ms| Self::SetBack { millis, setback_ms })
+    }
+
     /// The wall time in milliseconds since 1970.
     #[must_use]
     pub const fn millis(self) -> u64 {
         match self {
+            Self::Wall(millis) | Self::Unconfirmed(millis) | Self::SetBack { millis, .. } => millis,
+            Self::Hlc(time) => time.millis(),
+        }
+    }
+
+    /// The wall time as if cluster time had never been set back, which orders concurrent writes of a typed key.
+    pub(super) const fn high_water_ms(self) -> u64 {
+        match self {
             Self::Wall(millis) | Self::Unconfirmed(millis) => millis,
-            Self::Hlc(timestamp) => timestamp.millis(),
+            Self::SetBack { millis, setback_ms } => millis.saturating_add(setback_ms.get()),
+            Self::Hlc(time) => time.timestamp.millis(),
         }
     }
 }
@@ -155,17 +179,23 @@ impl StoredSibling {
         }
     }
 
-    /// The version's HLC timestamp; `None` outside last-writer-wins buckets.
+    /// The version's write time; `None` outside last-writer-wins buckets.
     #[must_use]
-    pub const fn timestamp(&self) -> Option<HlcTimestamp> {
+    pub const fn lww_time(&self) -> Option<LwwTime> {
         match self.written {
-            WrittenAt::Wall(_) | WrittenAt::Unconfirmed(_) => None,
-            WrittenAt::Hlc(timestamp) => Some(timestamp),
+            WrittenAt::Wall(_) | WrittenAt::Unconfirmed(_) | WrittenAt::SetBack { .. } => None,
+            WrittenAt::Hlc(time) => Some(time),
         }
     }
 
+    /// The version's HLC timestamp; `None` outside last-writer-wins buckets.
+    #[must_use]
+    pub fn timestamp(&self) -> Option<HlcTimestamp> {
+        self.lww_time().map(|time| time.timestamp)
+    }
+
     /// True if both versions have an HLC timestamp and this one wins.
-    fn is_later_than(&self, other: &Self) -> bool {
+    pub(super) fn is_later_than(&self, other: &Self) -> bool {
         self.timestamp().is_some()
             && other.timestamp().is_some()
             && (self.timestamp(), self) > (other.timestamp(), other)
@@ -252,16 +282,17 @@ impl KeyState {
     /// all siblings.
     ///
     /// # Panics
-    /// If the state already contains `dot`, or if `timestamp` is not above the timestamp of the current
+    /// If the state already contains `dot`, or if the timestamp of `time` is not above that of the current
     /// version.
-    pub fn put_lww(&mut self, dot: Dot, timestamp: HlcTimestamp, version: impl Into<NewVersion>) {
+    pub fn put_lww(&mut self, dot: Dot, time: impl Into<LwwTime>, version: impl Into<NewVersion>) {
+        let time @ LwwTime { timestamp, .. } = time.into();
         let NewVersion { content, dependencies, .. } = version.into();
         assert!(!self.context.contains(dot), "dot {dot:?} already names a version");
         let is_later = self.timestamp().is_none_or(|current| current < timestamp) || timestamp.is_max();
         assert!(is_later, "the key has a version later than {timestamp:?}");
         self.siblings = smallvec![StoredSibling {
             dot,
-            written: WrittenAt::Hlc(timestamp),
+            written: WrittenAt::Hlc(time),
             content,
             dependencies,
             lineage: None
@@ -273,6 +304,12 @@ impl KeyState {
     #[must_use]
     pub fn timestamp(&self) -> Option<HlcTimestamp> {
         self.siblings.iter().find_map(StoredSibling::timestamp)
+    }
+
+    /// The write time of the current version; `None` if the state has no last-writer-wins version.
+    #[must_use]
+    pub fn lww_time(&self) -> Option<LwwTime> {
+        self.siblings.iter().find_map(StoredSibling::lww_time)
     }
 
     /// Merges another replica's state of the key. A sibling is kept if the other state also has it as a

@@ -73,7 +73,7 @@ fn lww_states() -> impl Strategy<Value = KeyState> {
             lineage: None,
             dependencies: Bytes::new(),
             dot: Dot::new(Actor(actor), seq),
-            written: WrittenAt::Hlc(HlcTimestamp::at(millis)),
+            written: WrittenAt::Hlc(HlcTimestamp::at(millis).into()),
             content,
         });
     (sibling, dots()).prop_map(|(sibling, seen)| {
@@ -287,7 +287,7 @@ fn state_with_two_lww_versions_is_rejected() {
         lineage: None,
         dependencies: Bytes::new(),
         dot: Dot::new(A, seq),
-        written: WrittenAt::Hlc(HlcTimestamp::at(seq)),
+        written: WrittenAt::Hlc(HlcTimestamp::at(seq).into()),
         content: value("v"),
     };
     let siblings = vec![sibling(1), sibling(2)];

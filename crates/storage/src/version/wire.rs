@@ -12,18 +12,21 @@
 //!           or  2 or 3: like 0 or 1, then n, n bytes (the version's dependencies)
 //!           or  4: like 2, where n may be 0, then the version's `WriteLineage`
 //!           or  5: like 4, with an unconfirmed time and an optional lineage
+//!           or  6, an `LwwTime` with a setback or a confirmation, then n, n bytes, where n may be 0
+//!           or  7, u64 (milliseconds), u64 (the setback), then n, n bytes, where n may be 0
 //! content   0, n, n bytes (a value)  or  1 (a tombstone)  or  2, n, n bytes, u64 (a value and its expiry)
 //!           or  3, an `Element` of a typed key  or  4, u64 (the expiry of a freed value)
 //! KeyState  siblings: n, then n x StoredSibling, in strict order | context: DotSet
 //! ```
 
 use super::state::Siblings;
-use super::{Actor, Dot, DotSet, HlcTimestamp, KeyState, StoredSibling, WriteLineage, WrittenAt};
+use super::{Actor, Dot, DotSet, HlcTimestamp, KeyState, LwwTime, StoredSibling, WriteLineage, WrittenAt};
 use bytes::Bytes;
 use serde::de::{Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use smallvec::{Array, SmallVec};
 use std::fmt;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 impl Serialize for DotSet {
@@ -81,6 +84,8 @@ enum EncodedWriteTime {
     HlcWithDependencies(HlcTimestamp, Bytes),
     WallWithLineage(u64, Bytes, Arc<WriteLineage>),
     Unconfirmed(u64, Bytes, Option<Arc<WriteLineage>>),
+    Lww(LwwTime, Bytes),
+    SetBack(u64, NonZeroU64, Bytes),
 }
 
 impl Serialize for StoredSibling {
@@ -92,13 +97,19 @@ impl Serialize for StoredSibling {
             (WrittenAt::Unconfirmed(at), _) => {
                 EncodedWriteTime::Unconfirmed(at, self.dependencies.clone(), self.lineage.clone())
             }
+            (WrittenAt::SetBack { millis, setback_ms }, _) => {
+                EncodedWriteTime::SetBack(millis, setback_ms, self.dependencies.clone())
+            }
+            (WrittenAt::Hlc(at), _) if at != at.timestamp.into() => {
+                EncodedWriteTime::Lww(at, self.dependencies.clone())
+            }
             (WrittenAt::Wall(at), true) => EncodedWriteTime::Wall(at),
-            (WrittenAt::Hlc(at), true) => EncodedWriteTime::Hlc(at),
+            (WrittenAt::Hlc(at), true) => EncodedWriteTime::Hlc(at.timestamp),
             (WrittenAt::Wall(at), false) => {
                 EncodedWriteTime::WallWithDependencies(at, self.dependencies.clone())
             }
             (WrittenAt::Hlc(at), false) => {
-                EncodedWriteTime::HlcWithDependencies(at, self.dependencies.clone())
+                EncodedWriteTime::HlcWithDependencies(at.timestamp, self.dependencies.clone())
             }
         };
         (self.dot, written, &self.content).serialize(serializer)
@@ -110,7 +121,7 @@ impl<'de> Deserialize<'de> for StoredSibling {
         let (dot, written, content) = Deserialize::deserialize(deserializer)?;
         let (written, dependencies, lineage) = match written {
             EncodedWriteTime::Wall(at) => (WrittenAt::Wall(at), Bytes::new(), None),
-            EncodedWriteTime::Hlc(at) => (WrittenAt::Hlc(at), Bytes::new(), None),
+            EncodedWriteTime::Hlc(at) => (WrittenAt::Hlc(at.into()), Bytes::new(), None),
             EncodedWriteTime::WallWithDependencies(_, after)
             | EncodedWriteTime::HlcWithDependencies(_, after)
                 if after.is_empty() =>
@@ -118,7 +129,7 @@ impl<'de> Deserialize<'de> for StoredSibling {
                 return Err(D::Error::custom("a version's dependencies are empty"));
             }
             EncodedWriteTime::WallWithDependencies(at, after) => (WrittenAt::Wall(at), after, None),
-            EncodedWriteTime::HlcWithDependencies(at, after) => (WrittenAt::Hlc(at), after, None),
+            EncodedWriteTime::HlcWithDependencies(at, after) => (WrittenAt::Hlc(at.into()), after, None),
             EncodedWriteTime::WallWithLineage(_, _, lineage)
             | EncodedWriteTime::Unconfirmed(_, _, Some(lineage))
                 if !lineage.is_valid() =>
@@ -129,6 +140,13 @@ impl<'de> Deserialize<'de> for StoredSibling {
                 (WrittenAt::Wall(at), after, Some(lineage))
             }
             EncodedWriteTime::Unconfirmed(at, after, lineage) => (WrittenAt::Unconfirmed(at), after, lineage),
+            EncodedWriteTime::Lww(at, _) if at == at.timestamp.into() => {
+                return Err(D::Error::custom("a version's timestamp has a shorter encoding"));
+            }
+            EncodedWriteTime::Lww(at, after) => (WrittenAt::Hlc(at), after, None),
+            EncodedWriteTime::SetBack(millis, setback_ms, after) => {
+                (WrittenAt::SetBack { millis, setback_ms }, after, None)
+            }
         };
         Ok(Self { dot, written, content, dependencies, lineage })
     }

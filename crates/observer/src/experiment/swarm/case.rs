@@ -28,6 +28,8 @@ pub(super) struct SwarmState {
     pub(super) fault_begun: Notify,
     /// The last change of the faults before which a fault could delay messages.
     delays_ended: Cell<Instant>,
+    /// True from a correction of all clocks until every node has followed the correction.
+    pub(super) is_time_in_doubt: Cell<bool>,
     pub(super) clients: BTreeMap<String, Client>,
     started: Instant,
     recovered: SetOnce<()>,
@@ -44,6 +46,7 @@ impl SwarmState {
             active_faults: RefCell::default(),
             fault_begun: Notify::new(),
             delays_ended: Cell::new(Instant::now()),
+            is_time_in_doubt: Cell::new(false),
             clients,
             started: Instant::now(),
             recovered: SetOnce::new(),
@@ -140,6 +143,11 @@ impl<'a> Case<'a> {
     pub(super) fn may_be_delayed(&self, sent: Instant) -> bool {
         self.state.active_faults.borrow().iter().any(|fault| fault.delays_messages())
             || sent < self.state.delays_ended.get() + RETRANSMISSION_DELAY_MAX
+    }
+
+    /// True if some node may not have followed a correction of all clocks.
+    pub(super) const fn is_time_in_doubt(&self) -> bool {
+        self.state.is_time_in_doubt.get()
     }
 
     /// Waits for a random time of at most `limit`.

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use chinwag_fuzz_net::{
-    ClockOffset, DiskFault, DiskFile, FileCorruption, IoFaultKind, LinkFaults, NodeSelector,
-    NodeSupervisor as _, RingAction,
+    DiskFault, DiskFile, FileCorruption, IoFaultKind, LinkFaults, NodeSelector, NodeSupervisor as _,
+    RingAction,
 };
+use chinwag_node::topology::ClusterVersion;
 use chinwag_sim::ClusterError;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -13,6 +14,7 @@ use rand::seq::IndexedRandom as _;
 use tokio::time::Instant;
 
 use super::case::SwarmState;
+use super::corrections::{CORRECTION_MINUTES, all_nodes_know_the_time, clock_offset, old_value_minutes};
 use super::plan::{LONG_OUTAGE, START_PERIOD, pick};
 use super::resizing::Resizer;
 use super::slow_nodes::SlowNodeInjector;
@@ -78,7 +80,7 @@ impl<'a> FaultInjector<'a> {
             rng,
             remaining: state.plan.faults.clone(),
             episodes: Vec::new(),
-            correction_minutes: 0,
+            correction_minutes: old_value_minutes(&state.plan),
         }
     }
 
@@ -94,6 +96,12 @@ impl<'a> FaultInjector<'a> {
             let pause = Duration::from_millis(self.rng.random_range(0..6000));
             self.cluster.wait_until(Instant::now() + pause).await?;
             self.cluster.replicas().record_configurations();
+            // Below version 0.5, a correction reorders the writes whose coordinators have not seen each other's.
+            if self.state.plan.initial_version >= ClusterVersion::V0_5
+                && all_nodes_know_the_time(self.cluster, &self.state.plan, self.correction_minutes)
+            {
+                self.state.is_time_in_doubt.set(false);
+            }
             if let Some(index) = self.episodes.iter().position(|episode| episode.until <= Instant::now()) {
                 let episode = self.episodes.remove(index);
                 self.state.log(None, &format!("{} ends ({})", episode.fault, episode.node));
@@ -177,7 +185,8 @@ impl<'a> FaultInjector<'a> {
                 self.set_clock(node, minutes).await?;
             }
             SwarmFault::ClockCorrection => {
-                self.correction_minutes = pick(&mut self.rng, &[-10, 10]);
+                self.correction_minutes += pick(&mut self.rng, &CORRECTION_MINUTES);
+                self.state.is_time_in_doubt.set(true);
                 for node in &self.state.plan.nodes {
                     self.set_clock(node, 0).await?;
                 }
@@ -290,6 +299,6 @@ impl<'a> FaultInjector<'a> {
     async fn set_clock(&mut self, node: &str, skew_minutes: i64) -> Result<(), ClusterError> {
         let minutes = self.correction_minutes + skew_minutes;
         self.state.log(None, &format!("the clock of {node} has an offset of {minutes} minutes"));
-        self.cluster.set_clock(node, ClockOffset::from_nanos(minutes * 60_000_000_000)).await
+        self.cluster.set_clock(node, clock_offset(minutes)).await
     }
 }

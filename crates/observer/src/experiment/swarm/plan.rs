@@ -92,7 +92,7 @@ pub enum SwarmFault {
     SlowLinks,
     /// One node's clock is wrong by an hour.
     ClockSkew,
-    /// All clocks jump by ten minutes.
+    /// All clocks jump by ten minutes, or back by 90 minutes.
     ClockCorrection,
     /// A node is down for eleven minutes.
     LongOutage,

@@ -14,7 +14,11 @@ fn key_at(position: u128) -> StoreKey {
 fn large_store(content: impl Fn(Bytes) -> Content) -> Store {
     let store = memory_store();
     for position in 1..=4 {
-        drop(store.put_lww(&key_at(position), content(vec![0; PAGE.bytes].into())).unwrap());
+        drop(
+            store
+                .put_lww(&key_at(position), content(vec![0; PAGE.bytes].into()), HlcTimestamp::at(0))
+                .unwrap(),
+        );
     }
     store
 }
@@ -31,7 +35,7 @@ fn scrub_reads_one_page_per_step_and_follows_the_writes_between_its_steps() {
     let stats = store.scrub(2).unwrap();
     assert_eq!((stats.bytes / PAGE.bytes as u64, stats.keys_in_pass), (2, Some(0)));
     for (written, removed) in [(0, 2), (1, 4)] {
-        drop(store.put_lww(&key_at(written), value("new")).unwrap());
+        drop(store.put_lww(&key_at(written), value("new"), HlcTimestamp::at(0)).unwrap());
         remove(&store, &key_at(removed));
     }
     let stats = store.scrub(1).unwrap();
@@ -115,9 +119,10 @@ fn full_disk_takes_only_deletes_and_keeps_part_of_its_reserve() {
             InterceptedEngine { inner: Arc::new(MemoryEngine::new()), interceptor: Arc::new(FullDisk(free)) };
         let store = Store::open(Arc::new(engine), &options()).unwrap();
         for (content, is_taken) in [(Content::Tombstone, takes_deletes), (value("new"), false)] {
-            let replicated = other_store(1).put_lww(&key("a"), content.clone()).unwrap().state;
+            let replicated =
+                other_store(1).put_lww(&key("a"), content.clone(), HlcTimestamp::at(0)).unwrap().state;
             assert_eq!(store.merge(&key("a"), &replicated).is_ok(), is_taken);
-            assert_eq!(store.put_lww(&key("b"), content.clone()).is_ok(), is_taken);
+            assert_eq!(store.put_lww(&key("b"), content.clone(), HlcTimestamp::at(0)).is_ok(), is_taken);
             assert_eq!(store.put(&key("c"), None, content, NOW_MS).is_ok(), is_taken);
         }
     }

@@ -23,10 +23,6 @@ struct TestClock {
 }
 
 impl HlcSource for TestClock {
-    fn min_next(&self) -> HlcTimestamp {
-        HlcTimestamp::at(self.now_ms.load(Relaxed))
-    }
-
     fn max_plausible(&self) -> Option<HlcTimestamp> {
         self.is_synced.load(Relaxed).then(|| HlcTimestamp::at(self.now_ms.load(Relaxed) + 1000))
     }
@@ -63,7 +59,7 @@ impl TestNode {
 
     fn put(&self, now_ms: u64, text: &'static str) -> Arc<KeyState> {
         self.clock.now_ms.store(now_ms, Relaxed);
-        self.store.put_lww(&key("k"), value(text)).unwrap().state
+        self.store.put_lww(&key("k"), value(text), HlcTimestamp::at(now_ms)).unwrap().state
     }
 
     fn merge(&self, state: &KeyState) -> StoreMergeResult {
@@ -139,7 +135,7 @@ fn concurrent_writes_with_clock_skew_converge() {
 fn deleted_lww_key_is_purged_and_stays_deleted() {
     let node = TestNode::new(1);
     let before = node.put(NOW_MS, "v");
-    node.store.put_lww(&key("k"), Content::Tombstone).unwrap();
+    node.store.put_lww(&key("k"), Content::Tombstone, HlcTimestamp::at(NOW_MS)).unwrap();
     record_peer_clocks(&node.store);
     assert_eq!(node.store.purge(group(0), &PEERS, NOW_MS, |_| true).unwrap().keys, 1);
     assert_eq!(node.merge(&before).change, KeyStateChange::None);
@@ -335,4 +331,21 @@ fn merged_response_does_not_mark_the_losing_version_as_superseded() {
         (right.stored_contents(), other.stored_contents()),
         (vec![value("last")], vec![value("last")])
     );
+}
+
+/// The stale replica has restarted after the correction, and has not heard that cluster time was ever higher.
+#[test]
+fn confirmed_version_from_the_future_is_not_displaced() {
+    let [writer, stale] = [1, 2].map(TestNode::new);
+    let old = writer.put(NOW_MS - HOUR_MS, "old");
+    stale.merge(&old);
+    let time = LwwTime { timestamp: HlcTimestamp::at(NOW_MS + HOUR_MS), setback_ms: 0, is_confirmed: true };
+    let new = writer.store.put_lww(&key("k"), value("new"), time).unwrap().state;
+
+    let mut response = KeyState::clone(&old);
+    response.merge_response(&new, stale.clock.max_plausible());
+    assert_eq!(response, *new);
+    assert_eq!(stale.merge(&new).future_timestamp, None);
+    writer.merge(&old);
+    assert_eq!([writer.stored_contents(), stale.stored_contents()], [[value("new")], [value("new")]]);
 }

@@ -134,7 +134,7 @@ fn context_stays_small_beside_a_busy_key() {
         let mut contexts = vec![ClientContext::default(); devices];
         for (number, device) in (0..200).zip((0..devices).cycle()) {
             contexts[device] = write(&a, number, &contexts[device], value("v"));
-            a.put_lww(&key("busy"), value("v")).unwrap();
+            a.put_lww(&key("busy"), value("v"), HlcTimestamp::at(0)).unwrap();
         }
         assert_eq!(stored(&a, &key("k")).len(), devices);
         assert_eq!((contexts[0].dots.runs().len(), contexts[0].idempotency_keys.len()), (runs, 8));

@@ -75,7 +75,7 @@ impl Replicas {
     }
 
     fn run(&self, replica: usize, command: Command) -> StorePutResult {
-        let written = self.stores[replica].put_typed(&key("k"), self.now_ms, |key, _| {
+        let written = self.stores[replica].put_typed(&key("k"), self.now_ms, 0, |key, _| {
             command.apply(key);
             Ok::<_, Infallible>(Bytes::new())
         });
@@ -369,7 +369,7 @@ fn concurrent_overwrites_leave_no_losing_values() {
 fn a_delta_carries_all_elements_of_one_write() {
     let store = memory_store();
     let [before, after] = [0..200, 200..203].map(|members| {
-        let written = store.put_typed(&key("k"), NOW_MS, |key, _| {
+        let written = store.put_typed(&key("k"), NOW_MS, 0, |key, _| {
             members.for_each(|member| key.insert(EntryName::Member(vec![member].into()), Bytes::new()));
             Ok::<_, Infallible>(Bytes::new())
         });

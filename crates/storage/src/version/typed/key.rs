@@ -10,7 +10,7 @@ use smallvec::{SmallVec, smallvec};
 
 use super::lifetime::{NEVER, REPLACED, TimedVersion, finite};
 use super::{Element, EntryName, ExpiryChange, LifetimeId};
-use crate::version::{Actor, Content, Dot, DotSet, KeyState, NewVersion};
+use crate::version::{Actor, Content, Dot, DotSet, KeyState, NewVersion, WrittenAt};
 
 /// During an outage, a key keeps its newest expired lifetimes until they reach this size. That is about 40 lifetimes
 /// of a counter.
@@ -53,6 +53,8 @@ struct EntryVersion {
     /// `None` if this write begins the lifetime.
     lifetime: Option<LifetimeId>,
     written_ms: u64,
+    /// The time that orders a stored version among its concurrent ones.
+    high_water_ms: u64,
     /// The expiry time of a stored version, before this write.
     end_ms: u64,
     value: Option<Bytes>,
@@ -104,6 +106,7 @@ impl TypedKey {
                 dot: Some(sibling.dot),
                 lifetime: Some(*lifetime),
                 written_ms: sibling.written.millis(),
+                high_water_ms: sibling.written.high_water_ms(),
                 end_ms,
                 value: value.clone(),
                 subtotals: subtotals.remove(&sibling.dot).unwrap_or_default(),
@@ -120,7 +123,7 @@ impl TypedKey {
         }
         for versions in key.entries.values_mut() {
             versions.sort_by_key(|version| {
-                (version.value.is_some(), version.end_ms, version.written_ms, version.dot)
+                (version.value.is_some(), version.end_ms, version.high_water_ms, version.dot)
             });
         }
         key.join_longest_lifetime();
@@ -299,10 +302,11 @@ impl TypedKey {
         mut self,
         state: &mut KeyState,
         first: Dot,
+        setback_ms: u64,
         dependencies: Bytes,
         is_own: impl Fn(Actor) -> bool,
     ) -> DotSet {
-        let now_ms = self.now_ms;
+        let written = WrittenAt::typed(self.now_ms, setback_ms);
         self.drop_losers();
         without_rule!(WriteKeepsExpired, self.expired.clear());
         let (mut kept, elements) = self.into_elements(first, is_own);
@@ -316,7 +320,7 @@ impl TypedKey {
         let mut dots = DotSet::default();
         for (seq, version) in (first.seq..).zip(versions.chain(tombstone)) {
             let dot = Dot::new(first.actor, seq);
-            state.put(&DotSet::EMPTY, dot, version, now_ms);
+            state.replace(&DotSet::EMPTY.into(), dot, version, written);
             dots.insert(dot);
         }
         dots

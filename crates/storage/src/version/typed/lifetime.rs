@@ -82,7 +82,7 @@ impl<'a> TimedVersion<'a> {
 
     /// The order in which concurrent writes win.
     const fn write_order(&self) -> (u64, Dot) {
-        (self.sibling.written.millis(), self.sibling.dot)
+        (self.sibling.written.high_water_ms(), self.sibling.dot)
     }
 }
 
@@ -190,8 +190,10 @@ fn end_losers_with_winners(versions: &mut [TimedVersion<'_>]) {
         *winner = candidate.max(*winner);
     }
     for version in versions {
-        if let Some(&((written_ms, _), end_ms)) = winners.get(&version.name())
-            && (version.is_assignment() || version.sibling.written.millis() < written_ms.min(end_ms))
+        let written = version.sibling.written;
+        if let Some(&((high_water_ms, _), end_ms)) = winners.get(&version.name())
+            && (version.is_assignment()
+                || written.high_water_ms() < high_water_ms && written.millis() < end_ms)
         {
             version.end_ms = version.end_ms.min(end_ms);
         }

@@ -37,9 +37,8 @@ pub(super) async fn read_within_bound(case: &mut Case<'_>) -> CaseResult {
     let kinds = MERGING_KINDS.into_iter().filter(|&kind| kind != BucketKind::Lww || !has_wrong_clocks);
     let kind = case.pick(&Vec::from_iter(kinds));
     let level = case.pick(&LEVELS);
-    // A read of all replicas finds a write of any level, unless the write's replica has left or lost it.
-    let finds_all = level == Consistency::All
-        && !plan.faults.iter().any(|fault| fault.loses_a_replica() || fault.changes_the_ring());
+    // A read of all replicas finds a write of any level, unless the write's replica has lost it.
+    let finds_all = level == Consistency::All && !plan.can_lose_a_replica();
     let covered = if finds_all { WriteEffect::Durable } else { WriteEffect::Visible };
     let key = case.name.clone();
     let mut acknowledged = Vec::new();

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{LONG_TTL, MERGING_KINDS, PAUSE, SHORT_TTL};
 use crate::experiment::swarm::case::{Case, CaseResult, WriteEffect, check};
+use crate::experiment::swarm::corrections::{OLD_VALUE, old_value_minutes};
 use crate::experiment::swarm::{SwarmFault, SwarmFeature};
 
 /// Writes that are this far apart are ordered by their timestamps.
@@ -44,13 +45,18 @@ impl PossibleValues {
 }
 
 /// The last acknowledged put wins, even against an earlier one whose outcome is unknown, unless the network may
-/// have delayed that put. With wrong clocks, some put wins.
+/// have delayed that put. A correction of all clocks does not change that, but a put may lose against an earlier one
+/// until all nodes have followed the correction. With one wrong clock, some put wins.
 pub(super) async fn overwrite(case: &mut Case<'_>) -> CaseResult {
     let bucket = case.pick(&["lww", "typed"]);
     let key = case.name.clone();
-    let has_wrong_clocks = case.plan.has(SwarmFault::ClockSkew) || case.plan.has(SwarmFault::ClockCorrection);
+    let has_wrong_clock = case.plan.has(SwarmFault::ClockSkew);
     let mut possible = PossibleValues::new();
-    // The writes with unknown outcomes that the next acknowledged write must replace.
+    if old_value_minutes(case.plan) > 0 {
+        possible.last_acknowledged = Some(OLD_VALUE.into());
+        possible.undecided.extend(has_wrong_clock.then(|| Some(OLD_VALUE.into())));
+    }
+    // The earlier writes that may still win, and that the next acknowledged write must replace.
     let mut abandoned = BTreeSet::new();
     // Only the last writes decide the final value, so short cases find more.
     for number in 0..case.pick(&[2, 2, 5]) {
@@ -65,13 +71,18 @@ pub(super) async fn overwrite(case: &mut Case<'_>) -> CaseResult {
             None => client.delete(key.clone(), None).await,
         };
         let sent = Instant::now();
+        let was_time_in_doubt = case.is_time_in_doubt();
         let effect = case.write(bucket, &format!("write {value:?}"), write).await;
         if effect >= WriteEffect::Durable {
-            possible.last_acknowledged.clone_from(&value);
-            abandoned.clear();
+            let previous = std::mem::replace(&mut possible.last_acknowledged, value.clone());
+            if was_time_in_doubt || case.is_time_in_doubt() {
+                abandoned.insert(previous);
+            } else {
+                abandoned.clear();
+            }
         }
         let is_delayed = effect == WriteEffect::Possible && case.may_be_delayed(sent);
-        if is_delayed || effect != WriteEffect::Rejected && has_wrong_clocks {
+        if is_delayed || effect != WriteEffect::Rejected && has_wrong_clock {
             possible.undecided.insert(value);
         } else if effect == WriteEffect::Possible {
             abandoned.insert(value);
