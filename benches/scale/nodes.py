@@ -168,7 +168,7 @@ class ScaleCluster(local_cluster.Cluster):
 
     def wait_until_stable(self) -> None:
         def is_stable() -> bool:
-            # The exit code says whether the node is safe to stop.
+            # The exit code says whether the cluster is degraded.
             output, _ = self.spawn(f"cluster status --json --connect {self.first.address}").communicate()
             status = json.loads(output or "{}")
             members = [member for member in status.get("members", []) if member["status"] == "member"]

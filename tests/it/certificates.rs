@@ -13,7 +13,7 @@ use crate::cluster::TestCluster;
 use crate::credentials::create_token;
 use crate::disaster::wait_for_warnings;
 use crate::http::{HTTP, curl};
-use crate::process::{CommandOutput, satisfied, wait_until};
+use crate::process::{CommandOutput, Process, satisfied, wait_until};
 
 struct Authority(CertifiedIssuer<'static, KeyPair>);
 
@@ -73,7 +73,6 @@ async fn each_faulty_certificate_gives_its_own_error() {
     let mut cluster = TestCluster::empty().await;
     let [ca, other] = ["ca", "other"].map(|name| Authority::new(&cluster, name));
     for (issuer, params, error) in [
-        (&ca, expired(node()), "expired"),
         (&other, node(), "untrusted authority"),
         (&ca, CertificateParams::new(["db.example".to_owned()]).unwrap(), "lacks the DNS name"),
         (&ca, CertificateParams::new(["*.chinwag.internal".to_owned()]).unwrap(), "wildcard"),
@@ -100,6 +99,31 @@ async fn each_faulty_certificate_gives_its_own_error() {
         let flags = issuer.issue(&cluster, "client", &params);
         cluster.run("a", &with(&["put", "k", "v"], &flags)).await.assert_failed(2, &[error]);
     }
+}
+
+#[tokio::test]
+async fn a_starting_node_waits_until_its_certificate_is_valid() {
+    let cluster = TestCluster::empty().await;
+    let ca = Authority::new(&cluster, "ca");
+    let key = KeyPair::generate().unwrap();
+    let flags = ca.issue(&cluster, "node", &node());
+    write_pem(&cluster, "node.key", "PRIVATE KEY", &key.serialize_der());
+    let replace_certificate = |params: CertificateParams| {
+        write_pem(&cluster, "next.crt", "CERTIFICATE", params.signed_by(&key, &ca.0).unwrap().der());
+        std::fs::rename(cluster.path("next.crt"), cluster.path("node.crt")).unwrap();
+    };
+    replace_certificate(expired(node()));
+    let mut command = cluster.node_command("a");
+    command.args(flags).args(["--listen", "127.0.0.1:0", "--log-file", "log"]).current_dir(cluster.path(""));
+    let renew = async {
+        let log = || std::fs::read_to_string(cluster.path("log")).unwrap_or_default();
+        wait_until("the node warns", async || {
+            satisfied(log().contains("node.crt: the certificate is expired"), log())
+        })
+        .await;
+        replace_certificate(node());
+    };
+    tokio::join!(Process::spawn_until_output(&mut command, "127.0.0.1"), renew);
 }
 
 #[tokio::test]

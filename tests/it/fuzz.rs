@@ -6,7 +6,7 @@
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_client::MaxStaleness;
@@ -333,8 +333,7 @@ async fn fuzzed_input_causes_no_panic_leak_or_failure_of_other_clients() {
     let data = cluster.address("a");
     let gossip = cluster.announced_after("a", "gossip on ").parse().unwrap();
     let secret = std::fs::read_to_string(cluster.secret_path()).unwrap().parse().unwrap();
-    let identity =
-        |kind| TlsIdentity::mint(&secret, kind, [1; 32], SystemTime::UNIX_EPOCH.elapsed().unwrap()).unwrap();
+    let identity = |kind| TlsIdentity::mint(&secret, kind, [1; 32]).unwrap();
     let [mut clients, mut peers] =
         [EndpointKind::Client, EndpointKind::Member].map(|kind| FuzzConnection::new(data, &identity(kind)));
     let gossiper = FuzzConnection::new(gossip, &identity(EndpointKind::Member).for_gossip());

@@ -206,6 +206,7 @@ async fn metrics_are_valid_and_bundled_alerts_and_panels_use_existing_names() {
     assert!(matches_pattern(got["staleness"].as_str().unwrap(), "stale;age-ms=…"), "{got}");
     let status = curl(&format!("{}/v1/status", cluster.url("a")), &[]).await.json();
     assert_eq!(status["staleness"][0]["verdicts"]["stale"], 1, "{status}");
+    assert!(status["health"].is_string() && status["unsafe_to_stop"][0].is_string(), "{status}");
     let metrics = curl(&format!("{}/metrics", cluster.url("b")), &[]).await;
     assert!(
         metrics

@@ -32,10 +32,22 @@ async fn replacing_all_nodes_under_load_loses_no_key() {
 }
 
 #[tokio::test]
+async fn only_a_deliberate_check_says_whether_a_node_is_safe_to_stop() {
+    let cluster = TestCluster::start(&["a"], &["--n", "1"]).await;
+    for plain in [&["cluster", "status"][..], &["cluster", "status", "--wait"]] {
+        let output = cluster.run("a", plain).await;
+        let text = output.text();
+        assert!(text.contains("health               healthy") && !text.contains("safe to stop"), "{text}");
+    }
+    assert_eq!(cluster.run("a", &["cluster", "status", "--json"]).await.json()["health"], "healthy");
+    assert_output(&cluster.run("a", &["cluster", "status", "--probe"]).await, 5, "safe to stop a       no");
+}
+
+#[tokio::test]
 async fn waiting_node_owns_nothing_until_it_replaces_a_member() {
     let mut cluster = TestCluster::start(&["a", "b", "c"], &[]).await;
     cluster.run("a", &["put", "k", "v", "--consistency", "all"]).await.text();
-    assert_output(&cluster.run("a", &["cluster", "status"]).await, 0, "safe to stop a       yes");
+    assert_output(&cluster.run("a", &["cluster", "status", "--probe"]).await, 0, "safe to stop a       yes");
     cluster.run("a", &["cluster", "decommission"]).await.assert_failed(2, &["add a node first"]);
     cluster.run("a", &["cluster", "remove", "b"]).await.assert_failed(2, &["chinwag cluster decommission b"]);
     cluster
@@ -47,8 +59,10 @@ async fn waiting_node_owns_nothing_until_it_replaces_a_member() {
         .add("d", &["--seed-node", &cluster.address("a").to_string(), "--join", "manual", "--zone", "east"])
         .await;
     cluster.wait_until_all_alive().await;
-    for (new, reason) in [("a", "cannot replace itself"), ("b", "is already a member")] {
-        cluster.run("a", &["cluster", "replace", "a", new]).await.assert_failed(2, &[reason]);
+    for (new, reason) in
+        [("a", &["cannot replace itself", "with its data directory"][..]), ("b", &["is already a member"])]
+    {
+        cluster.run("a", &["cluster", "replace", "a", new]).await.assert_failed(2, reason);
     }
     let plan = cluster.run("b", &["cluster", "replace", "a", "d", "--dry-run", "--json"]).await.json();
     assert_eq!(
@@ -79,7 +93,12 @@ async fn one_survivor_of_three_recovers_and_removes_the_others() {
     let mut cluster = TestCluster::start(&["a", "b", "c"], &[]).await;
     cluster.run("a", &["put", "k", "v", "--consistency", "all"]).await.text();
     cluster.interrupt("b").await;
-    assert_output(&cluster.run("a", &["cluster", "status"]).await, 5, "256 partitions would have no quorum");
+    assert_output(&cluster.run("a", &["cluster", "status"]).await, 5, "health               degraded");
+    assert_output(
+        &cluster.run("a", &["cluster", "status", "--probe"]).await,
+        5,
+        "256 partitions would have no quorum",
+    );
     cluster.run("a", &["cluster", "recover", "--yes"]).await.assert_failed(2, &["recovery is not needed"]);
     cluster.interrupt("c").await;
     assert_output(&cluster.run("a", &["cluster", "recover"]).await, 5, "It has two risks");
@@ -119,7 +138,7 @@ async fn bootstrap_node_rejoins_after_losing_its_disk() {
     assert_eq!(cluster.run("a", &["get", "k", "--local", "--raw"]).await.text(), "v");
     // The ring can be stable before c has connected to the new process of a.
     wait_until("b is safe to stop", async || {
-        let status = cluster.run("b", &["cluster", "status"]).await;
+        let status = cluster.run("b", &["cluster", "status", "--probe"]).await;
         let text = String::from_utf8_lossy(&status.stdout);
         satisfied(status.code == Some(0) && text.contains("safe to stop b       yes"), text)
     })

@@ -25,7 +25,7 @@ async fn wrong_secret_is_rejected_for_clients_and_nodes() {
     other_cluster.add("b", &["--n", "1", "--seed-node", &address]).await;
     let (status, log) = other_cluster.wait_for_exit("b").await;
     assert_eq!(status.code(), Some(2), "{log}");
-    assert_final_error(&log, &["error: ", &address, "different cluster secrets"]);
+    assert_final_error(&log, &["error: ", &address, "different cluster secrets", "use the same secret file"]);
     assert_eq!(cluster.member_states("a").await.into_keys().collect::<Vec<_>>(), ["a"]);
     assert_eq!(cluster.dump("a").await, []);
 }
@@ -78,7 +78,7 @@ async fn node_with_different_cluster_parameters_is_rejected() {
         cluster.add(name, &["--seed-node", &seed, flag, value]).await;
         let (status, log) = cluster.wait_for_exit(name).await;
         assert_eq!(status.code(), Some(2), "{log}");
-        assert_final_error(&log, &["error: ", &flag[2..], value, theirs, &seed]);
+        assert_final_error(&log, &["error: ", &flag[2..], value, theirs, &seed, "keep that directory"]);
         assert_eq!(cluster.member_states("a").await.into_keys().collect::<Vec<_>>(), ["a"]);
     }
     // The rejected start created the data directory, which must not prevent a start with the right
@@ -102,6 +102,15 @@ async fn rejected_start_leaves_the_data_directory_usable() {
     command.arg(cluster.path("more.toml")).arg("--data").arg(&data);
     let rejected = CommandOutput::run(&mut command, b"").await;
     rejected.assert_failed(2, &["this node is configured with kind lww and n 2"]);
+    for (flag, value, original) in [("--partitions", "128", "256"), ("--partitioner", "byte-ordered", "md5")]
+    {
+        let mut command = cluster.node_command("b");
+        command.args(["--n", "2", "--listen", "127.0.0.1:0", flag, value, "--data"]).arg(&data);
+        let rejected = CommandOutput::run(&mut command, b"").await;
+        rejected.assert_failed(2, &[]);
+        let hint = rejected.stderr.rsplit_once("hint: ").unwrap().1;
+        assert!(hint.contains(original) && !hint.contains("directory"), "{hint}");
+    }
 
     // Neither the data directory nor a restored copy of it keeps the rejected bucket settings.
     cluster.save_data("b").await;

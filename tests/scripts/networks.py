@@ -131,7 +131,7 @@ class Network(ExitStack):
 
     def wait_until_healthy(self, machine: str) -> None:
         def is_healthy() -> bool:
-            status = self.status(machine)
+            status = self.status(machine, "--probe")
             return len(status["members"]) == 3 and not status["in_progress"] + status["unsafe_to_stop"]
 
         wait_until("the cluster is healthy", is_healthy)
@@ -282,7 +282,7 @@ def broken_link(network: Network) -> None:
     wait_until("b logs the link", lambda: "the link to a running member is failing" in network.log("b"))
     expect("failing: b to c, c to b" in network.chinwag("a", "cluster status", (5,)), "no link is named")
     expect("cluster remove" not in network.chinwag("b", "cluster status", (5,)), "b advises a removal")
-    expect(network.status("a")["unsafe_to_stop"], "a is called safe to stop")
+    expect(network.status("a", "--probe")["unsafe_to_stop"], "a is called safe to stop")
 
 
 def lossy_link(network: Network) -> None:

@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bytes::BytesMut;
@@ -313,8 +313,7 @@ impl Cluster {
 
     pub fn client(&self, address: SocketAddr) -> Result<Client> {
         let secret: ClusterSecret = std::fs::read_to_string(self.secret())?.trim().parse()?;
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
-        Ok(Client::new(&[address], &TlsIdentity::mint(&secret, EndpointKind::Client, [7; 32], now)?)?)
+        Ok(Client::new(&[address], &TlsIdentity::mint(&secret, EndpointKind::Client, [7; 32])?)?)
     }
 
     fn start(&mut self, command: &mut Command) -> Result<()> {

@@ -212,8 +212,8 @@ impl Client {
     }
 
     /// Presents `identity` in all later handshakes of this client and its clones. Open connections stay
-    /// open. A client from [`Client::new`] needs this call before its certificate expires, and when the
-    /// cluster's secret changes.
+    /// open. A client from [`Client::new`] needs this call when the cluster's secret changes, and before a
+    /// certificate from a file expires.
     ///
     /// # Errors
     /// [`TlsError`] if the identity cannot be used. The client then keeps its previous identity.

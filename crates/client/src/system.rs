@@ -1,11 +1,11 @@
-//! The client's use of the operating system: name resolution, credential files, the wall clock and randomness.
+//! The client's use of the operating system: name resolution, credential files and randomness.
 //! A simulated client is given these inputs, and never calls this module.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use chinwag_protocol::{EndpointKind, TlsIdentity};
 use futures_util::future::join_all;
@@ -40,13 +40,11 @@ impl ClientIdentity {
     /// # Errors
     /// [`SetupError::Secret`], [`SetupError::Token`] or [`SetupError::Tls`] if a file cannot be read or is
     /// invalid.
-    #[expect(clippy::disallowed_methods, reason = "see the top of the file")]
     pub fn tls_identity(&self) -> Result<TlsIdentity, SetupError> {
         Ok(match self {
             Self::Secret(path) => {
                 let secret = parse_file(path).map_err(|error| SetupError::Secret(path.clone(), error))?;
-                let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-                TlsIdentity::mint(&secret, EndpointKind::Client, random(), now)?
+                TlsIdentity::mint(&secret, EndpointKind::Client, random())?
             }
             Self::Token { token: path, ca } => {
                 let token = parse_file(path).map_err(|error| SetupError::Token(path.clone(), error))?;

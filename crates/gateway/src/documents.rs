@@ -1,5 +1,5 @@
 //! The JSON documents that both the HTTP API and the command line's `--json` produce. A response that needs
-//! no conversion, such as [`ClusterStatus`](chinwag_client::admin::ClusterStatus), is its own document.
+//! no conversion, such as [`ClusterLinks`](chinwag_client::admin::ClusterLinks), is its own document.
 //!
 //! ```no_run
 //! use chinwag_gateway::documents::KeyDocument;
@@ -19,7 +19,7 @@ mod value;
 
 pub use access::{CreatedCredential, CredentialList, RoleList};
 pub use bucket::{BucketDocument, BucketList};
-pub use cluster::{MemberList, OwnerRange, RingDocument};
+pub use cluster::{MemberList, OwnerRange, RingDocument, StatusDocument};
 pub use key::{ChangesDocument, KeyDocument, OperationDocument, WriteDocument};
 pub(crate) use value::{HashFields, format_dots, remaining_ms};
 pub use value::{JsonBytes, format_dot};

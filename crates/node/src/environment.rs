@@ -128,7 +128,7 @@ pub struct Environment {
     pub gossip_runtime: Arc<dyn quinn::Runtime>,
     /// The idle time of the thread that runs `runtime`.
     pub idle_timer: Arc<IdleTimer>,
-    /// The wall clock. It is used for certificates, generations, value expiry and last-writer-wins
+    /// The wall clock. It is used for generations, value expiry and last-writer-wins
     /// timestamps. It never orders versions in other kinds of bucket.
     pub clock: Arc<dyn WallClock>,
     /// The cryptography, randomness and certificate clock for TLS handshakes. Production uses the system's.

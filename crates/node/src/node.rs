@@ -61,8 +61,6 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 const IN_FLIGHT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time that tasks get to exit. Tasks that take longer are assumed to be blocked on a stalled disk.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// The interval at which certificates are renewed, long before they expire.
-const CERTIFICATE_RENEWAL_INTERVAL: Duration = Duration::from_hours(30 * 24);
 /// The time that streams and closed connections get to deliver their last data.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -133,7 +131,10 @@ impl StartError {
         let hint = match self {
             Self::Config(error) => return error.hint(),
             Self::Store(error) => return error.hint(),
-            Self::ParameterMismatch(_) => "use the original setting, or a different data directory",
+            Self::ParameterMismatch(mismatch) => &format!(
+                "start the node with the original setting ({} = {}), which cannot change",
+                mismatch.field, mismatch.theirs
+            ),
             Self::Bucket { hint, .. } => return hint.clone(),
             Self::Metadata(_) => "check whether a newer version of chinwag wrote the directory",
             Self::Endpoint(error) => return error.hint(),
@@ -513,21 +514,12 @@ fn start_tasks(
             .instrument(span.clone()),
     );
     tasks.spawn(service.clone().serve_change_logs().instrument(span.clone()));
-    tasks.spawn(service.access.clone().run().instrument(span.clone()));
-    tasks.spawn(renew_certificates_periodically(service.clone()).instrument(span));
+    tasks.spawn(service.access.clone().run().instrument(span));
 }
 
 async fn detect_stalls(context: Arc<NodeContext>, idle_timer: Arc<IdleTimer>) {
     without_rule!(StallRejectsWaitingWrites, return);
     context.run_until_cancelled(context.stalls.run(|| idle_timer.total())).await;
-}
-
-async fn renew_certificates_periodically(service: Arc<NodeService>) {
-    while service.context.run_until_cancelled(sleep(CERTIFICATE_RENEWAL_INTERVAL)).await.is_some() {
-        if let Err(error) = renew_certificates(&service, |_unchanged| ()) {
-            tracing::error!(%error, hint = error.hint(), "failed to renew the certificates");
-        }
-    }
 }
 
 fn renew_certificates(

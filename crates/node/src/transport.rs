@@ -9,4 +9,5 @@ pub(crate) mod data;
 pub(crate) mod endpoint;
 pub(crate) mod gossip;
 pub(crate) mod inbox;
+pub(crate) mod mismatches;
 pub(crate) mod serve;

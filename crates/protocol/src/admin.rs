@@ -32,8 +32,8 @@ pub struct ClusterStatus {
     pub in_progress: Vec<String>,
     /// Human-readable descriptions of problems that need an operator's attention. Some block ring changes.
     pub warnings: Vec<String>,
-    /// The reasons why the node that served the request should not be stopped now. Empty if it is safe to
-    /// stop.
+    /// The reasons why the node that served the request should not be stopped now. Empty only if a probed status has
+    /// found the node safe to stop. These reasons do not affect the cluster's health.
     pub unsafe_to_stop: Vec<String>,
     /// The risks of stopping the node that served the request, against which waiting does not help: its zone has too
     /// few replicas, or some links lose packets. They do not make the node unsafe to stop.
@@ -46,9 +46,60 @@ pub struct ClusterStatus {
     /// The later version to which `chinwag cluster upgrade` would raise the cluster. Not set unless every member
     /// has responded and supports a later version.
     pub available_version: Option<String>,
-    /// True if the only reason in `unsafe_to_stop` is that the links were not probed for this status. A cluster with
-    /// more than five nodes probes its links only on request.
+    /// True if the only reason in `unsafe_to_stop` is that no probe of the links was requested.
     pub needs_probe: bool,
+}
+
+impl ClusterStatus {
+    /// Returns the health of the whole cluster. A link that has not been probed is not a problem.
+    pub fn health(&self) -> ClusterHealth {
+        let is_member_missing = self.members.iter().any(|member| member.usage.is_none());
+        if self.cluster.is_none() {
+            ClusterHealth::Starting
+        } else if is_member_missing || self.under_replicated > 0 || !self.warnings.is_empty() {
+            ClusterHealth::Degraded
+        } else if self.in_progress.is_empty() {
+            ClusterHealth::Healthy
+        } else {
+            ClusterHealth::Rebalancing
+        }
+    }
+
+    /// Withdraws the verdict that the node is safe to stop, which only a probed status may give.
+    #[doc(hidden)]
+    pub fn require_probe(&mut self) {
+        if self.unsafe_to_stop.is_empty() {
+            self.needs_probe = true;
+            self.unsafe_to_stop
+                .push("no check was requested; run `chinwag cluster status --probe`".to_owned());
+        }
+    }
+}
+
+/// The overall state of a cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub enum ClusterHealth {
+    /// All nodes respond, all partitions are fully replicated, and there are no warnings.
+    Healthy,
+    /// A change is in progress, and there are no problems.
+    Rebalancing,
+    /// A node does not respond, a partition is under-replicated, or there is a warning.
+    Degraded,
+    /// The node that served the request has not joined a cluster yet.
+    Starting,
+}
+
+impl fmt::Display for ClusterHealth {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Healthy => "healthy",
+            Self::Rebalancing => "rebalancing",
+            Self::Degraded => "degraded",
+            Self::Starting => "starting",
+        })
+    }
 }
 
 /// The state of the data connections between all members.

@@ -16,7 +16,9 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SerialNumber};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SerialNumber, date_time_ymd,
+};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, pem};
 use rustls::server::WebPkiClientVerifier;
@@ -43,11 +45,6 @@ const ALPN_CLIENT: &str = "chinwag-client";
 
 /// The common name of every authority that is derived from a cluster secret.
 const DERIVED_AUTHORITY_NAME: &str = "chinwag cluster";
-
-/// How long a certificate is valid after it is issued.
-pub const VALIDITY: Duration = Duration::from_secs(400 * 24 * 3600);
-/// The maximum clock difference between two machines at which a new certificate is still accepted.
-const CLOCK_SKEW: Duration = Duration::from_secs(24 * 3600);
 
 /// The kind of endpoint that holds a certificate, which determines the protocols that it may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -172,28 +169,22 @@ impl TlsError {
 }
 
 impl TlsIdentity {
-    /// Issues a certificate for `kind`. It is valid from one day before `now`, the time since the Unix epoch,
-    /// until [`VALIDITY`] after it.
+    /// Issues a certificate for `kind`. It is valid from 1970 until 4096, so that no clock affects it. An expiry
+    /// would protect nothing, because a holder of `secret` can issue another certificate at any time.
     ///
     /// `key_seed` becomes the private key, so it must be fresh randomness for each call.
     ///
     /// # Errors
-    /// Returns a [`TlsError`] if `key_seed` is all zeros, or if `now` cannot be encoded in a
-    /// certificate.
-    pub fn mint(
-        secret: &ClusterSecret,
-        kind: EndpointKind,
-        key_seed: [u8; 32],
-        now: Duration,
-    ) -> Result<Self, TlsError> {
+    /// Returns a [`TlsError`] if `key_seed` is all zeros.
+    pub fn mint(secret: &ClusterSecret, kind: EndpointKind, key_seed: [u8; 32]) -> Result<Self, TlsError> {
         if key_seed == [0; 32] {
             return Err(TlsError::ZeroSeed);
         }
         let authorities =
             secret.accepted().map(|accepted| authority(&accepted)).collect::<Result<Vec<_>, _>>()?;
         let mut params = CertificateParams::new(vec![kind.server_name().to_owned()])?;
-        params.not_before = to_date_time(now.saturating_sub(CLOCK_SKEW));
-        params.not_after = to_date_time(now + VALIDITY);
+        params.not_before = date_time_ymd(1970, 1, 1);
+        params.not_after = date_time_ymd(4096, 1, 1);
         // The library's default serial number is a hash of the key, whose encoded length varies.
         params.serial_number = Some(SerialNumber::from(1u64));
         let key = ed25519(key_seed)?;
@@ -371,10 +362,6 @@ pub(crate) fn ed25519(seed: [u8; 32]) -> Result<KeyPair, TlsError> {
     Ok(KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(der), &rcgen::PKCS_ED25519)?)
 }
 
-fn to_date_time(unix_time: Duration) -> time::OffsetDateTime {
-    time::OffsetDateTime::UNIX_EPOCH + unix_time
-}
-
 #[cfg(test)]
 mod tests {
     use std::net::{Ipv4Addr, SocketAddr};
@@ -403,7 +390,19 @@ mod tests {
     fn identity_at(secret: u8, kind: EndpointKind, now: Duration) -> TlsIdentity {
         let secret = ClusterSecret::from_bytes([secret; 32]);
         let tls = TlsEnvironment { time: Arc::new(FixedClock(now)), ..TlsEnvironment::default() };
-        TlsIdentity::mint(&secret, kind, [3; 32], now).unwrap().with_tls(tls)
+        TlsIdentity::mint(&secret, kind, [3; 32]).unwrap().with_tls(tls)
+    }
+
+    /// Returns an identity whose certificate is valid only around `now`, like those of release 0.4.0.
+    fn dated_identity(kind: EndpointKind, now: Duration) -> TlsIdentity {
+        let mut params = CertificateParams::new([kind.server_name().to_owned()]).unwrap();
+        params.not_before = date_time_ymd(1970, 1, 1) + now - DAY;
+        params.not_after = params.not_before + 401 * DAY;
+        let authority = authority(&ClusterSecret::from_bytes([1; 32])).unwrap();
+        let mut identity = identity_at(1, kind, now);
+        identity.certificates.chain =
+            vec![params.signed_by(&ed25519([3; 32]).unwrap(), &authority).unwrap().into()];
+        identity
     }
 
     fn identity(secret: u8, kind: EndpointKind) -> TlsIdentity {
@@ -412,8 +411,7 @@ mod tests {
 
     #[test]
     fn zero_key_seed_is_rejected() {
-        let minted =
-            TlsIdentity::mint(&ClusterSecret::from_bytes([1; 32]), EndpointKind::Client, [0; 32], VALIDITY);
+        let minted = TlsIdentity::mint(&ClusterSecret::from_bytes([1; 32]), EndpointKind::Client, [0; 32]);
         assert!(matches!(minted, Err(TlsError::ZeroSeed)));
     }
 
@@ -497,18 +495,33 @@ mod tests {
 
     #[tokio::test]
     async fn wrong_secret_and_clock_skew_give_distinct_errors() {
-        let client = |now| identity_at(1, EndpointKind::Client, now);
+        let client = |now| dated_identity(EndpointKind::Client, now);
         for (member, mismatch) in [
             (identity(2, EndpointKind::Member), HandshakeMismatch::Secret),
             // First the node rejects the client's certificate as not yet valid, and then the client rejects
             // the node's.
-            (identity_at(1, EndpointKind::Member, NOW - 3 * DAY), HandshakeMismatch::Clock),
-            (identity_at(1, EndpointKind::Member, NOW + 3 * DAY), HandshakeMismatch::Clock),
+            (dated_identity(EndpointKind::Member, NOW - 3 * DAY), HandshakeMismatch::Clock),
+            (dated_identity(EndpointKind::Member, NOW + 3 * DAY), HandshakeMismatch::Clock),
             // The node's certificate has expired.
-            (identity_at(1, EndpointKind::Member, NOW - 401 * DAY), HandshakeMismatch::Clock),
+            (dated_identity(EndpointKind::Member, NOW - 401 * DAY), HandshakeMismatch::Clock),
         ] {
             let error = handshake_error(&client(NOW), member.quic_server().unwrap()).await;
             assert!(matches!(error, DialError::Rejected(_, actual) if actual == mismatch), "{error}");
+        }
+    }
+
+    #[tokio::test]
+    async fn certificate_from_the_secret_is_accepted_whatever_the_clocks_show() {
+        let in_1970 = identity_at(1, EndpointKind::Member, Duration::ZERO);
+        let in_2136 = identity_at(1, EndpointKind::Member, NOW + 40_000 * DAY);
+        let current = identity(1, EndpointKind::Member);
+        let dated = dated_identity(EndpointKind::Member, NOW);
+        for (client, server) in
+            [(&in_1970, &in_2136), (&in_2136, &in_1970), (&current, &dated), (&dated, &current)]
+        {
+            let (dialling, server) = connect(client, server.quic_server().unwrap());
+            let (dialled, accepted) = tokio::join!(dialling, async { server.accept().await.unwrap().await });
+            dialled.and(accepted).unwrap();
         }
     }
 

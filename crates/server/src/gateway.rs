@@ -6,8 +6,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use chinwag_client::{Client, ClusterSecret, EndpointKind, SetupError, TlsIdentity};
 use chinwag_gateway::{Gateway, GatewayListener, GatewaySettings, HostPort, Origin};
-use chinwag_node::runtime::{SystemClock, resident_bytes};
-use chinwag_node::{Node, WallClock};
+use chinwag_node::Node;
+use chinwag_node::runtime::resident_bytes;
 use chinwag_protocol::auth::Authorizer;
 use chinwag_protocol::tls::NodeTls;
 pub use threads::GatewayThreads;
@@ -136,7 +136,7 @@ fn mint_client_identity(
 ) -> Result<TlsIdentity, NodeGatewayError> {
     let mut key_seed = [0; 32];
     getrandom::fill(&mut key_seed).map_err(NodeGatewayError::Randomness)?;
-    Ok(TlsIdentity::mint(secret, EndpointKind::Client, key_seed, SystemClock.now())
+    Ok(TlsIdentity::mint(secret, EndpointKind::Client, key_seed)
         .map_err(SetupError::from)?
         .with_node_tls(tls))
 }

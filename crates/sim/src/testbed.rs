@@ -20,6 +20,8 @@ use chinwag_node::storage::{DiskEngine, DiskOptions, Engine};
 use chinwag_node::{Environment, RequestTracer, SocketFactory, UdpSockets, WallClock};
 use chinwag_protocol::ids::{SeededIds, initial_id_provider};
 use chinwag_protocol::pinned;
+use quinn::rustls::pki_types::UnixTime;
+use quinn::rustls::time_provider::TimeProvider;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use tokio::runtime::Handle;
@@ -252,7 +254,8 @@ impl Testbed {
                     .open(node, &*runtime)
                     .map_err(|source| ClusterError::Store { member: node.to_owned(), source })?;
                 let sockets = SimulatedSockets { node: node.to_owned(), net: net.clone() };
-                let tls = pinned::tls(rng.random(), self.true_time.now());
+                let tls =
+                    TlsEnvironment { time: clock.clone(), ..pinned::tls(rng.random(), self.true_time.now()) };
                 (Arc::new(sockets), tls, disk)
             }
         };
@@ -315,7 +318,7 @@ impl Testbed {
         secret: &ClusterSecret,
         rng: &mut StdRng,
     ) -> Result<(quinn::Endpoint, TlsIdentity), ClusterError> {
-        let identity = TlsIdentity::mint(secret, EndpointKind::Client, rng.random(), self.true_time.now())?;
+        let identity = TlsIdentity::mint(secret, EndpointKind::Client, rng.random())?;
         Ok(match &self.kind {
             TestbedKind::Live { .. } => {
                 (quinn::Endpoint::client(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?, identity)
@@ -511,6 +514,12 @@ impl WallClock for SimulatedTime {
 struct SkewedClock {
     true_time: Arc<dyn WallClock>,
     offset_nanos: AtomicI64,
+}
+
+impl TimeProvider for SkewedClock {
+    fn current_time(&self) -> Option<UnixTime> {
+        Some(UnixTime::since_unix_epoch(self.now()))
+    }
 }
 
 impl WallClock for SkewedClock {

@@ -19,6 +19,7 @@ resources:
   # The memory limit is required, in Mi or Gi.
   limits: { memory: 1Gi }
 # The node's --memory, as a percentage of the container's limit. The rest is for bursts and the page cache.
+# The node warns above 80.
 memoryPercent: 70
 
 # Kubernetes does not allow changes to these values after the installation.

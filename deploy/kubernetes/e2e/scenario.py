@@ -85,7 +85,7 @@ def connect(name, port, token):
 
 
 def cluster_status():
-    """Fails unless the first node is safe to stop, which more than five nodes decide only with a flag."""
+    """Fails if the cluster is degraded."""
     return json.loads(chinwag("cluster status --wait --json"))
 
 

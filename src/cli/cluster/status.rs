@@ -4,8 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use chinwag_client::admin::{ClusterStatus, IncomingTransfer, MemberStatus};
+use chinwag_client::admin::{ClusterHealth, ClusterStatus, IncomingTransfer, MemberStatus};
 use chinwag_client::{Client, RequestError};
+use chinwag_gateway::documents::StatusDocument;
 use chinwag_history::text::counted;
 use humantime::format_duration;
 use tokio::time::sleep;
@@ -23,10 +24,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// is leaving.
 const FAILURES_MAX: u32 = 3;
 
-/// Show the cluster's status and whether a node is safe to stop
+/// Show the cluster's health, or check whether a node is safe to stop
 ///
-/// The first --connect node collects the status of all members, including any rebalance in progress. That
-/// node is safe to stop if four conditions hold. No cluster change, such as a rebalance, is in progress.
+/// The first --connect node collects the status of all members, including any rebalance in progress. The cluster is
+/// degraded if a node does not respond, a partition is under-replicated, or there is a warning. The command exits
+/// with 0 if the cluster is healthy or rebalancing, and with 5 if it is degraded or starting.
+///
+/// --probe and --until-safe also check whether the first --connect node is safe to stop, and exit with 0 only if it
+/// is. The node is safe to stop if four conditions hold. No cluster change, such as a rebalance, is in progress.
 /// Every partition keeps a majority of its replicas without the node. The voters, which are the members that
 /// decide configuration changes, also keep a majority without the node. The node and its peers accept each
 /// other's cluster secret, and the peers' certificates are valid. For each remaining node, the majorities count
@@ -34,14 +39,9 @@ const FAILURES_MAX: u32 = 3;
 ///
 /// With zones, the node's zone must also keep its local quorums. If the zone has too few replicas ever to do so,
 /// the node is safe to stop, and the status names the consistency levels at which requests can fail.
-///
-/// A cluster with more than five nodes probes its links only with --probe, --wait or --until-safe. Without a probe,
-/// the status says that it is unknown whether the node is safe to stop.
-///
-/// Exits with 0 if the node is known to be safe to stop. Otherwise prints the reasons and exits with 5.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "Examples:
-  # Show the nodes and any warnings
+  # Show the health, the nodes and any warnings
   chinwag cluster status
 
   # Wait until a node can be restarted safely
@@ -53,8 +53,8 @@ pub(crate) struct StatusCommand {
     /// Wait until the node is safe to stop before printing the status; for rolling restarts
     #[arg(long, conflicts_with = "wait")]
     until_safe: bool,
-    /// Probe the links between all nodes, even in a large cluster
-    #[arg(long)]
+    /// Check once whether the node is safe to stop; this probes the links between all nodes
+    #[arg(long, conflicts_with = "wait")]
     probe: bool,
     /// Only check that the node has joined the cluster and knows the ring, without contacting its peers; for
     /// readiness probes
@@ -76,10 +76,7 @@ impl StatusCommand {
             return output::print("ready\n").map(|()| Exit::Success);
         }
         let status = if self.wait {
-            match wait_until_stable(&client, 0).await {
-                Ok(status) if status.needs_probe => client.admin().probed_status().await,
-                other => other,
-            }
+            wait_until_stable(&client, 0).await
         } else if self.until_safe {
             poll_until(&client, decided_status, |it| {
                 Some(it.unsafe_to_stop.clone()).filter(|it| !it.is_empty())
@@ -92,12 +89,19 @@ impl StatusCommand {
         };
         client.close().await;
         let status = status.map_err(read_failed)?;
-        if self.output.json {
-            output::print_json(&status)?;
+        let checks_stop = self.probe || self.until_safe;
+        let has_passed = if checks_stop {
+            status.unsafe_to_stop.is_empty()
         } else {
-            output::print(&render(&status))?;
+            matches!(status.health(), ClusterHealth::Healthy | ClusterHealth::Rebalancing)
+        };
+        if self.output.json {
+            output::print_json(&StatusDocument::from(status))?;
+        } else {
+            let verdict = if checks_stop { stop_verdict(&status) } else { Vec::new() };
+            output::print(&render_with(&status, verdict))?;
         }
-        Ok(if status.unsafe_to_stop.is_empty() { Exit::Success } else { Exit::Violation })
+        Ok(if has_passed { Exit::Success } else { Exit::Violation })
     }
 }
 
@@ -195,7 +199,20 @@ fn describe_transfer(node: &str, transfer: &IncomingTransfer) -> String {
     format!("{node} has {keys_stored} of {total} keys ({percent}%); {rate}{}", time.unwrap_or_default())
 }
 
+/// Returns the lines that say whether the node of a probed status is safe to stop.
+fn stop_verdict(status: &ClusterStatus) -> Vec<String> {
+    match (&status.unsafe_to_stop[..], &status.stop_warnings[..]) {
+        ([], []) => vec!["yes".to_owned()],
+        ([], risks) => risks.iter().map(|risk| format!("yes, but {risk}")).collect(),
+        (reasons, _) => reasons.iter().map(|reason| format!("no: {reason}")).collect(),
+    }
+}
+
 pub(super) fn render(status: &ClusterStatus) -> String {
+    render_with(status, Vec::new())
+}
+
+fn render_with(status: &ClusterStatus, stop_verdict: Vec<String>) -> String {
     use Align::{Left, Right};
     let title = match &status.cluster {
         Some(cluster) => format!("cluster {cluster}, epoch {}", status.epoch),
@@ -213,7 +230,6 @@ pub(super) fn render(status: &ClusterStatus) -> String {
     ];
     let members = table(&headings, &status.members.iter().map(row).collect::<Vec<_>>());
     let mut lines = Vec::new();
-    let stop = format!("safe to stop {}", status.node);
     let mut list = |name: &str, items: Vec<String>, otherwise: Option<&str>| {
         let otherwise = otherwise.filter(|_| items.is_empty()).map(str::to_owned);
         let names = std::iter::once(name).chain(std::iter::repeat("")).map(str::to_owned);
@@ -222,6 +238,7 @@ pub(super) fn render(status: &ClusterStatus) -> String {
     let upgrade = status.available_version.as_ref().map(|version| {
         format!("all members support {version}; run `chinwag cluster upgrade` once no node needs to go back")
     });
+    list("health", vec![status.health().to_string()], None);
     list("cluster version", status.version.iter().cloned().chain(upgrade).collect(), None);
     list("changes in progress", changes_in_progress(status), Some("none"));
     let under_replicated = counted(status.under_replicated, "partition");
@@ -236,14 +253,7 @@ pub(super) fn render(status: &ClusterStatus) -> String {
         None,
     );
     list("warnings", status.warnings.clone(), None);
-    let (verdict, reasons) = if status.unsafe_to_stop.is_empty() {
-        ("yes, but", &status.stop_warnings)
-    } else if status.needs_probe {
-        ("unknown:", &status.unsafe_to_stop)
-    } else {
-        ("no:", &status.unsafe_to_stop)
-    };
-    list(&stop, reasons.iter().map(|reason| format!("{verdict} {reason}")).collect(), Some("yes"));
+    list(&format!("safe to stop {}", status.node), stop_verdict, None);
     format!("{title}\n\n{members}\n{}", fields(&lines))
 }
 

@@ -2,6 +2,7 @@
 
 mod buckets;
 mod compat;
+mod container;
 mod running;
 mod settings;
 
@@ -10,6 +11,7 @@ use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use chinwag_client::Client;
 use chinwag_gateway::GatewayListener;
@@ -19,13 +21,15 @@ use chinwag_node::membership::{
 use chinwag_node::runtime::{MemoryGovernor, NodeRuntime};
 use chinwag_node::storage::{DiskEngine, DiskOptions, EngineOpenError, WalAppender};
 use chinwag_node::{Config, ConfigError, EndpointError, Node, NodeFailure, StartError};
+use chinwag_protocol::{HandshakeMismatch, TlsError};
 use chinwag_server::kubernetes::KubernetesError;
 use chinwag_server::{
     AddressesError, GatewayThreads, LastResolution, NodeGateway, NodeGatewayError, PersistedAddresses,
-    ReloadableSecret, Server, ShutdownError, UnreachableError,
+    ReloadableSecret, ReloadableTls, Server, ShutdownError, UnreachableError,
 };
 
 use self::buckets::BucketTableError;
+use self::container::CgroupLimitError;
 use self::running::NodeProcess;
 use self::settings::NodeSettings;
 use super::panics;
@@ -98,7 +102,7 @@ pub(crate) enum NodeCommandError {
     #[error("the settings for your own certificate authority are incomplete")]
     NodeTls,
     #[error(transparent)]
-    Certificate(#[from] chinwag_protocol::TlsError),
+    Certificate(#[from] TlsError),
     #[error(transparent)]
     Name(#[from] NameError),
     #[error(transparent)]
@@ -117,6 +121,8 @@ pub(crate) enum NodeCommandError {
     Time { flag: &'static str, text: String, source: humantime::DurationError },
     #[error("invalid size `{text}` for --{flag}")]
     Size { flag: &'static str, text: String },
+    #[error(transparent)]
+    CgroupLimit(#[from] CgroupLimitError),
     #[error(transparent)]
     Seed(#[from] AddressError),
     #[error(transparent)]
@@ -172,6 +178,7 @@ impl Diagnostic for NodeCommandError {
             Self::Time { flag: "durability", .. } => "use buffered, fsync, or a sync interval, e.g. 5s",
             Self::Time { .. } => "use off, or a number and a unit, e.g. 5s",
             Self::Size { .. } => "use a number and a unit, e.g. 512MiB",
+            Self::CgroupLimit(_) => "raise the container's memory limit; a busy node needs at least 384 MiB",
             Self::Replicas { source, .. } => return source.hint(),
             Self::Certificate(error) => return error.hint(),
             Self::Buckets(error) => return error.hint(),
@@ -240,7 +247,9 @@ impl NodeCommand {
             settings.reuse_addresses(PersistedAddresses::read(&directory).map_err(NodeCommandError::from)?);
             config = settings.config()?;
         }
-        let tls = settings.tls()?;
+        config.limits.memory = container::fit_memory(config.limits.memory, settings.memory.is_some())
+            .map_err(NodeCommandError::from)?;
+        let tls = wait_for_valid_certificate(&settings).await?;
         config.tls = tls.as_ref().map(|tls| tls.current.clone());
         let resolver = settings.resolve_addresses(&mut config, &directory).await?;
         let pod = settings.apply_kubernetes(&mut config).await.map_err(NodeCommandError::from)?;
@@ -286,6 +295,30 @@ impl NodeCommand {
         let server = Server { node, directory, secret_file, tls, resolver, gateway, memory, scaling };
         let process = NodeProcess { command: self, initial_settings, log, server };
         Ok((process, signals, engine.appender()))
+    }
+}
+
+/// Reads the certificates from the operator's authority. Waits while the node's certificate is expired or not yet
+/// valid, because the machine's clock may be about to be corrected.
+async fn wait_for_valid_certificate(
+    settings: &NodeSettings,
+) -> Result<Option<ReloadableTls>, NodeCommandError> {
+    let mut has_warned = false;
+    loop {
+        match settings.tls() {
+            Err(
+                error @ NodeCommandError::Certificate(TlsError::Unacceptable {
+                    problem: HandshakeMismatch::Clock,
+                    ..
+                }),
+            ) => {
+                if !std::mem::replace(&mut has_warned, true) {
+                    tracing::warn!(%error, hint = error.hint(), "the node will start once its certificate is valid");
+                }
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+            result => return result,
+        }
     }
 }
 

@@ -181,7 +181,7 @@ def refused_commands(cluster: RespCluster) -> list[str]:
     commands = sorted({command.upper() for command in counted})
 
     def are_in_status() -> bool:
-        warnings = " ".join(json.loads(cluster.administer("cluster status --json"))["warnings"])
+        warnings = " ".join(json.loads(cluster.administer("cluster status --json", (0, 5)))["warnings"])
         return all(re.search(rf"\b{command}\b", warnings) for command in commands)
 
     wait_until(f"`cluster status` warns of {commands}", are_in_status)

@@ -40,9 +40,9 @@ class RespCluster(local_cluster.Cluster):
         self.ports = [int(port) for port in re.findall(r"redis://[\d.]+:(\d+)", announcements)]
         self.http_urls = re.findall(r"http://[\d.]+:\d+", announcements)
 
-    def administer(self, arguments: str) -> str:
+    def administer(self, arguments: str, allowed_exits: tuple[int, ...] = (0,)) -> str:
         """Runs a chinwag command that connects to the cluster, and returns its output."""
-        return self.finish(self.spawn(arguments, CHINWAG_CONNECT=self.addresses[0]))
+        return self.finish(self.spawn(arguments, CHINWAG_CONNECT=self.addresses[0]), allowed_exits)
 
     def create_databases(self, typed_flags: str = "") -> None:
         for kind, number in DATABASES.items():

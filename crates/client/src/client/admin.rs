@@ -43,14 +43,17 @@ impl Client {
 }
 
 impl AdminClient<'_> {
-    /// Returns the cluster's status, which the contact node collects from all members. A cluster with more than five
-    /// nodes does not probe its links for this request, and so never reports that a node is safe to stop.
+    /// Returns the cluster's status, which the contact node collects from all members. The status shows the cluster's
+    /// [health](ClusterStatus::health), and never reports that a node is safe to stop.
     ///
     /// # Errors
     /// [`RequestError`] if no node responds within the client's timeout (5 s by default). Nothing was
     /// changed.
     pub async fn status(self) -> Result<ClusterStatus, RequestError> {
-        self.request_status(Request::QuickStatus, self.client.timeout).await
+        let mut status = self.request_status(Request::QuickStatus, self.client.timeout).await?;
+        // A small cluster still gives the verdict, because the clients of 0.4.0 derive their exit code from it.
+        status.require_probe();
+        Ok(status)
     }
 
     /// Like [`status`](Self::status), but every member probes all its links first. Use this request before you stop

@@ -194,8 +194,7 @@ mod tests {
     #[tokio::test]
     async fn an_increment_is_not_resent_after_a_lost_connection() {
         let secret = ClusterSecret::from_bytes([1; 32]);
-        let now = std::time::UNIX_EPOCH.elapsed().unwrap();
-        let identity = |kind| TlsIdentity::mint(&secret, kind, [2; 32], now).unwrap();
+        let identity = |kind| TlsIdentity::mint(&secret, kind, [2; 32]).unwrap();
         let any_port = (Ipv4Addr::LOCALHOST, 0).into();
         let requests = Arc::new(AtomicUsize::new(0));
         let mut servers = JoinSet::new();

@@ -1,8 +1,25 @@
-//! The documents for the membership list and the ring.
+//! The documents for the status, the membership list and the ring.
 
+use chinwag_client::admin::{ClusterHealth, ClusterStatus};
 use chinwag_client::wire::{MemberInfo, RingInfo};
 use schemars::JsonSchema;
 use serde::Serialize;
+
+/// The status of a cluster, with the health that follows from it.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct StatusDocument {
+    /// The overall state of the cluster.
+    pub health: ClusterHealth,
+    /// The details.
+    #[serde(flatten)]
+    pub status: ClusterStatus,
+}
+
+impl From<ClusterStatus> for StatusDocument {
+    fn from(status: ClusterStatus) -> Self {
+        Self { health: status.health(), status }
+    }
+}
 
 /// The membership list of the node that served the request.
 #[derive(Debug, Serialize, JsonSchema)]

@@ -10,13 +10,13 @@ use super::call::{ApiCall, HandlerResult};
 use super::parameters::{FLAG_SCHEMA, Parameter, ParameterLocation, parameter};
 use super::problem::Problem;
 use super::response::json;
-use crate::documents::{BucketList, MemberList, RingDocument};
+use crate::documents::{BucketList, MemberList, RingDocument, StatusDocument};
 
 pub(super) const PROBE: Parameter = parameter(
     ParameterLocation::Query,
     "probe",
     FLAG_SCHEMA,
-    "Probe the links between all nodes. A cluster with more than five nodes needs that to report a node as safe to stop.",
+    "Check whether the node is safe to stop, which probes the links between all nodes. Otherwise, `unsafe_to_stop` is never empty.",
 );
 
 pub(crate) async fn members(call: ApiCall) -> HandlerResult {
@@ -42,7 +42,7 @@ pub(crate) async fn status(call: ApiCall) -> HandlerResult {
     } else {
         client.admin().status().await
     };
-    Ok(json(&status.map_err(Problem::from_read_error)?))
+    Ok(json(&StatusDocument::from(status.map_err(Problem::from_read_error)?)))
 }
 
 pub(crate) async fn links(call: ApiCall) -> HandlerResult {

@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 
 use axum_core::extract::Request;
 use axum_core::response::IntoResponse;
-use chinwag_client::admin::{ClusterLinks, ClusterStatus};
+use chinwag_client::admin::ClusterLinks;
 use hyper::http::Method;
 use hyper::http::header::ALLOW;
 
@@ -20,7 +20,8 @@ use super::response::json;
 use super::route::{Handler, MediaType, ResponseSpec, Route, json_of};
 use super::{admin, cluster, credentials, idempotency, inspect, multi_key, openapi};
 use crate::documents::{
-    BucketList, ChangesDocument, JsonBytes, KeyDocument, MemberList, RingDocument, WriteDocument,
+    BucketList, ChangesDocument, JsonBytes, KeyDocument, MemberList, RingDocument, StatusDocument,
+    WriteDocument,
 };
 use crate::shared::state::GatewayState;
 
@@ -234,7 +235,12 @@ pub(crate) static ROUTES: &[Route] = &[
             "status",
             "/v1/status",
             Access::Cluster,
-            &[ResponseSpec(200, "The cluster's status and warnings", &[json_of::<ClusterStatus>()], &[])],
+            &[ResponseSpec(
+                200,
+                "The cluster's health, status and warnings",
+                &[json_of::<StatusDocument>()],
+                &[],
+            )],
             |call| Box::pin(cluster::status(call)),
         )
     },

@@ -43,7 +43,7 @@ impl ParameterMismatch {
 }
 
 /// Appended to each remedy, because the stored data depends on the parameters that it was written with.
-const ON_NEW_DIRECTORY: &str = ", and use a new data directory if the current one contains keys";
+const ON_NEW_DIRECTORY: &str = ". If its data directory contains keys, keep that directory and check --seed-node, or join with a new directory";
 
 impl ClusterParameters {
     /// Compares this node's parameters with those of `cluster`, except for `n`.
@@ -111,8 +111,8 @@ mod tests {
         assert_eq!(
             message(ClusterParameters { partitions: Partitions::new(128).unwrap(), ..cluster.clone() }),
             "this node has partitions = 128, but the cluster has 256; \
-             start the node with --partitions 256, and use a new data directory if the current one \
-             contains keys"
+             start the node with --partitions 256. If its data directory contains keys, keep that directory \
+             and check --seed-node, or join with a new directory"
         );
         let member = ClusterParameters { partitioner: Partitioner::ByteOrdered, ..cluster.clone() };
         assert!(message(member).contains("start the node with --partitioner md5"));

@@ -11,6 +11,7 @@ use chinwag_membership::{
     ExchangeId, Incarnation, MemberIncarnation, MemberMetadata, MemberRecord, Membership, MembershipEvent,
     MonotonicTime, NodeId, Partitions, PersistedMember, SwimCounters, SwimInput, SwimOutput, WireError,
 };
+use chinwag_protocol::HandshakeMismatch;
 use chinwag_protocol::wire::{MemberChange, MemberChangeKind, MemberState};
 use chinwag_storage::Store;
 use tokio::sync::{mpsc, oneshot};
@@ -319,16 +320,7 @@ impl GossipTask {
             }
             GossipInput::HandshakeRejected { exchange, address, reason } => {
                 self.feed(SwimInput::Failed { exchange });
-                let is_new = self.rejected_addresses.insert(address);
-                if self.membership.members().count() == 1 && self.is_rejected_by_all_seeds() {
-                    // This node has never met a peer, so its own settings must be wrong.
-                    self.context.fail(NodeFailure::Rejected {
-                        reason: format!("cannot join the cluster: {reason}"),
-                        hint: None,
-                    });
-                } else if is_new {
-                    tracing::warn!(%reason, "handshake with a peer failed");
-                }
+                self.handle_rejected_handshake(address, &reason);
             }
             GossipInput::Leave { failed, done } => {
                 self.feed(if failed { SwimInput::Fail } else { SwimInput::Leave });
@@ -372,6 +364,23 @@ impl GossipTask {
         let view = self.peers.view();
         for (&member, _) in view.configuration.members().iter().filter(|(_, entry)| entry.has_departed()) {
             self.feed(SwimInput::MemberRemoved(member));
+        }
+    }
+
+    /// Stops a new node that all its seeds reject, unless the correction of a clock can end the rejection.
+    fn handle_rejected_handshake(&mut self, address: SocketAddr, reason: &str) {
+        let mismatch = self.peers.connections.mismatch_at(address);
+        let hint = mismatch.map(HandshakeMismatch::hint);
+        let is_new = self.rejected_addresses.insert(address);
+        let is_permanent = mismatch != Some(HandshakeMismatch::Clock);
+        if is_permanent && self.membership.members().count() == 1 && self.is_rejected_by_all_seeds() {
+            // This node has never met a peer, so its own settings must be wrong.
+            self.context.fail(NodeFailure::Rejected {
+                reason: format!("cannot join the cluster: {reason}"),
+                hint: hint.map(str::to_owned),
+            });
+        } else if is_new {
+            tracing::warn!(%reason, hint, "handshake with a peer failed");
         }
     }
 

@@ -21,8 +21,6 @@ use super::{CallKind, Peers};
 
 /// The pause between two background probes. Each takes the next member, and all links that have a problem.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-/// A report reuses the measurements of this age.
-const AGE_MAX: Duration = Duration::from_millis(500);
 /// A report waits this long for its probes.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A link is failing if a probe is not acknowledged within this time and one round trip.
@@ -46,7 +44,7 @@ pub(crate) type LinkReport = BTreeMap<NodeId, LinkStatus>;
 /// The source of a [`LinkReport`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LinkCheck {
-    /// Each link is probed now.
+    /// Only a probe that begins after the request counts.
     Probe,
     /// The last probe of each link counts. Its age is up to [`PROBE_INTERVAL`] times the number of members.
     LastMeasured,
@@ -59,7 +57,8 @@ pub(super) struct Links(Mutex<BTreeMap<NodeId, Link>>);
 #[derive(Debug, Clone, Default)]
 struct Link {
     status: LinkStatus,
-    measured_at: Option<Instant>,
+    /// The beginning of the probe that found `status`.
+    probed_at: Option<Instant>,
     /// The history, which is locked during a probe.
     history: Arc<tokio::sync::Mutex<LinkHistory>>,
 }
@@ -96,7 +95,7 @@ pub(crate) async fn run(peers: Arc<Peers>) {
         let view = peers.view();
         let links = peers.current_links();
         // Each node begins with its successor, so that the nodes do not all probe the same member.
-        let next = links.keys().min_by_key(|&peer| (links[peer].measured_at, *peer < peers.me));
+        let next = links.keys().min_by_key(|&peer| (links[peer].probed_at, *peer < peers.me));
         for (peer, link) in &links {
             let has_problem = matches!(link.status.state, LinkState::Lossy | LinkState::Failing);
             if Some(peer) == next || has_problem || peers.is_connection_failing(&view, *peer) {
@@ -124,7 +123,9 @@ impl Peers {
         let links = self.current_links();
         let status = |peer| match links.get(&peer) {
             Some(link)
-                if check == LinkCheck::LastMeasured || link.is_recent_at(began) || link.status == FAILING =>
+                if check == LinkCheck::LastMeasured
+                    || link.is_probed_since(began)
+                    || link.status == FAILING =>
             {
                 link.status
             }
@@ -149,17 +150,19 @@ impl Peers {
         links.clone()
     }
 
-    /// Probes a link with at least `packets`, unless another probe has just done so. The result resolves at the end.
+    /// Probes a link with at least `packets`, unless another probe begins first. The result resolves at the end.
     fn start_probe(self: &Arc<Self>, peer: NodeId, link: &Link, packets: u32) -> oneshot::Receiver<()> {
         let (running, finished) = oneshot::channel();
         let this = self.clone();
         let history = link.history.clone();
+        let requested_at = Instant::now();
         let probe = async move {
             let _running = running;
             let mut history = history.lock().await;
-            if this.links.0.lock().get(&peer).is_none_or(|link| link.is_recent_at(Instant::now())) {
+            if this.links.0.lock().get(&peer).is_none_or(|link| link.is_probed_since(requested_at)) {
                 return;
             }
+            let began = Instant::now();
             let Some(status) =
                 this.context.run_until_cancelled(this.measure(peer, &mut history, packets)).await
             else {
@@ -169,7 +172,7 @@ impl Peers {
             history.log(&this.view().name(peer), status);
             if let Some(link) = this.links.0.lock().get_mut(&peer) {
                 link.status = status;
-                link.measured_at = Some(Instant::now());
+                link.probed_at = Some(began);
             }
         };
         self.context.tasks.spawn(probe.in_current_span());
@@ -216,8 +219,8 @@ async fn send_probe(connection: &quinn::Connection, caller: &Caller, packets: u3
 }
 
 impl Link {
-    fn is_recent_at(&self, time: Instant) -> bool {
-        self.measured_at.is_some_and(|at| time <= at + AGE_MAX)
+    fn is_probed_since(&self, time: Instant) -> bool {
+        self.probed_at.is_some_and(|at| time <= at)
     }
 }
 

@@ -95,7 +95,9 @@ impl NodeService {
             timeout(PEER_TIMEOUT, self.peers.storage_usage(node)).await.ok()?.ok()
         });
         let mut plan = rebalance_plan::plan(&before, &next, join_all(usage).await.into_iter().flatten());
-        plan.warnings.extend(rebalance_plan::stalled_moves(&next, &before, &reports));
+        let mismatches = self.handshake_mismatches(&self.peers.view());
+        let may_be_lost = |node| !mismatches.contains_key(&node);
+        plan.warnings.extend(rebalance_plan::stalled_moves(&next, &before, &reports, may_be_lost));
         Ok(RebalancePlan { partitions_at_risk, ..plan })
     }
 
@@ -227,8 +229,8 @@ fn to_configuration_change(
         request.join.iter().find(|name| request.leave.contains(name) || request.remove.contains(name))
     {
         return Err(ErrorResponse::invalid(format!("{name} cannot replace itself")).with_hint(
-            "restart the node with an empty data directory; the other replicas restore its data \
-             automatically",
+            "a node needs no replacement to return: start it with its data directory. If its disk has failed, \
+             start it with a new disk, and the other replicas restore its data",
         ));
     }
     let with_tokens = |name: Name| match view.members.get(&name.id()) {

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chinwag_membership::Name;
+use chinwag_membership::{Name, NodeId};
 use chinwag_protocol::admin::{MemberMove, RebalancePlan, ZoneReplicas};
 use chinwag_topology::{ClusterConfiguration, NodeReports, ReplicationClass};
 
@@ -35,17 +35,20 @@ pub(super) fn plan(
 }
 
 /// Describes the members without which some partitions of `configuration` cannot move, and the remedy. The `reports`
-/// were made under the configuration `reported`.
+/// were made under the configuration `reported`. The remedy includes a removal only for a member that `may_be_lost`.
 pub(super) fn stalled_moves(
     configuration: &ClusterConfiguration,
     reported: &ClusterConfiguration,
     reports: &NodeReports,
+    may_be_lost: impl Fn(NodeId) -> bool,
 ) -> impl Iterator<Item = String> {
-    configuration.stalled_partitions(reports).into_iter().map(|(id, partitions)| {
+    configuration.stalled_partitions(reports).into_iter().map(move |(id, partitions)| {
         let name = &configuration.members()[&id].name;
         let problem = if reports.contains_key(&id) {
             "rejects writes; if handing off its other partitions does not free enough space, enlarge its disk or \
              replace the node"
+        } else if !may_be_lost(id) {
+            "is not responding, but appears to be running; the warnings of `chinwag cluster status` name the cause"
         } else if reported.partitions_at_risk(std::slice::from_ref(name), reports).is_empty() {
             &format!(
                 "is not responding; start the node or, if it is permanently lost, run `chinwag cluster remove {name}`"

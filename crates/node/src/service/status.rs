@@ -13,7 +13,7 @@ use std::time::Duration;
 use chinwag_membership::NodeId;
 use chinwag_protocol::admin::{ClusterStatus, IncomingTransfer, MemberStatus, NodeStatus, NodeUsage};
 use chinwag_protocol::staleness::{FreshnessCounts, StaleReads};
-use chinwag_protocol::tls::TlsMode;
+use chinwag_protocol::tls::{HandshakeMismatch, TlsMode};
 use chinwag_protocol::wire::Response;
 use chinwag_storage::Durability;
 use chinwag_topology::{
@@ -66,6 +66,7 @@ impl NodeService {
         let clock_offsets_ms = self.context.cluster_time.skewed_offsets_ms(self.peers.me);
         let snapshot = StatusSnapshot {
             too_old: view.reachable().filter(|&node| self.peers.is_too_old(&view, node)).collect(),
+            mismatches: self.handshake_mismatches(&view),
             supported_version: self.peers.supported_version,
             view: &view,
             newest,
@@ -179,6 +180,8 @@ struct StatusSnapshot<'a> {
     view: &'a ClusterView,
     /// The running nodes that do not support the cluster version.
     too_old: Vec<NodeId>,
+    /// The members at whose addresses a handshake was rejected recently.
+    mismatches: BTreeMap<NodeId, HandshakeMismatch>,
     /// The newest cluster version that this node supports.
     supported_version: ClusterVersion,
     newest: &'a ClusterConfiguration,
@@ -224,12 +227,7 @@ impl StatusSnapshot<'_> {
         let version = (self.newest.id().epoch() > 0).then(|| self.newest.version());
         let is_upgrade_due = version.is_some_and(|version| version < self.supported_version)
             && self.newest.check_support(self.supported_version, &self.reports).is_ok();
-        let mut unsafe_to_stop = self.unsafe_to_stop(me);
-        let needs_probe = unsafe_to_stop.is_empty() && self.links.check == LinkCheck::LastMeasured;
-        unsafe_to_stop.extend(
-            needs_probe.then(|| "the links were not probed; run `chinwag cluster status --probe`".to_owned()),
-        );
-        ClusterStatus {
+        let mut status = ClusterStatus {
             node: self.view.name(me),
             cluster: self.newest.id().cluster_id().map(|it| format!("{it:016x}")),
             epoch: self.newest.id().epoch(),
@@ -242,8 +240,8 @@ impl StatusSnapshot<'_> {
             }),
             in_progress: self.in_progress(),
             warnings: self.warnings(),
-            unsafe_to_stop,
-            needs_probe,
+            unsafe_to_stop: self.unsafe_to_stop(me),
+            needs_probe: false,
             stop_warnings: [
                 self.lost_zone_quorums(me, &BTreeSet::new(), ZoneShortage::Permanent),
                 Vec::from_iter(self.link_stop_warning(me)),
@@ -253,7 +251,11 @@ impl StatusSnapshot<'_> {
             staleness,
             version: version.map(|it| it.to_string()),
             available_version: is_upgrade_due.then(|| self.supported_version.to_string()),
+        };
+        if self.links.check == LinkCheck::LastMeasured {
+            status.require_probe();
         }
+        status
     }
 
     fn member(&self, id: NodeId, is_joining: bool) -> MemberStatus {
@@ -325,7 +327,8 @@ impl StatusSnapshot<'_> {
         let is_rebalancing = self.newest.is_rebalancing();
         let mut in_progress =
             Vec::from_iter(is_rebalancing.then(|| "partitions are moving to their new owners".to_owned()));
-        in_progress.extend(stalled_moves(self.newest, self.newest, &self.reports));
+        in_progress
+            .extend(stalled_moves(self.newest, self.newest, &self.reports, |node| self.may_be_lost(node)));
         let joining = self.newest.automatic_joins(&self.reports);
         for id in self
             .newest

@@ -11,7 +11,7 @@ use chinwag_protocol::frame::{
     CallError, Caller, Frame, FrameReader, FrameSender, ResponseListener, SMALL_BYTES_MAX, framed,
 };
 use chinwag_protocol::socket::canonical;
-use chinwag_protocol::tls::{DialError, certificate_rejection};
+use chinwag_protocol::tls::{DialError, HandshakeMismatch, certificate_rejection};
 use chinwag_protocol::{PeerCluster, codec, protocol_level};
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -277,6 +277,11 @@ impl ConnectionPool {
         self.levels.lock().get(&address).copied()
     }
 
+    /// Returns the cause if a handshake with `address` was rejected recently.
+    pub(crate) fn mismatch_at(&self, address: SocketAddr) -> Option<HandshakeMismatch> {
+        self.endpoint.mismatches.at(address)
+    }
+
     /// Ensures that there is a connection to the peer at `address`. No request has been sent if this fails.
     pub(crate) async fn ready(&self, address: SocketAddr) -> Result<(), PeerConnectionError> {
         self.open(address, CallKind::Request).await.map(drop)
@@ -327,7 +332,12 @@ impl ConnectionPool {
         let body = codec::encode(request);
         let (connection, caller) = self.open(address, kind.with_body(&body)).await?;
         self.queues.request_frames.record(caller.queued() + 1);
-        caller.call(&body).await.map_err(|error| from_call_error(address, &connection, &error))
+        caller.call(&body).await.map_err(|error| {
+            if let Some(rejection) = certificate_rejection(&connection) {
+                self.endpoint.mismatches.record(address, &rejection);
+            }
+            from_call_error(address, &connection, &error)
+        })
     }
 
     /// Opens a dedicated stream to the peer at `address` for an anti-entropy exchange.
@@ -402,7 +412,10 @@ impl ConnectionPool {
                         *peer.failing_since.lock() = None;
                         ConnectionState::Open(open)
                     }
-                    Err(error) => ConnectionState::Failed { at: Instant::now(), error },
+                    Err(error) => {
+                        self.endpoint.mismatches.record(address, &error);
+                        ConnectionState::Failed { at: Instant::now(), error }
+                    }
                 };
             }
         }

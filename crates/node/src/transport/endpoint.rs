@@ -20,6 +20,7 @@ use crate::context::NodeContext;
 use crate::counters::RejectionCounters;
 use crate::environment::{Environment, SimulatedProcessor, SocketFactory, WallClock};
 use crate::tracer::MessageTap;
+use crate::transport::mismatches::RecentMismatches;
 
 /// The size of one connection's datagram send buffer, in bytes.
 pub(crate) const DATAGRAM_BUFFER_BYTES: usize = 64 << 10;
@@ -70,10 +71,9 @@ impl Channel {
         self,
         sources: &CertificateSources,
         tls: &TlsEnvironment,
-        now: Duration,
         rng: &mut StdRng,
     ) -> Result<TlsIdentity, TlsError> {
-        let identity = TlsIdentity::mint(&sources.secret, EndpointKind::Member, rng.random(), now)?
+        let identity = TlsIdentity::mint(&sources.secret, EndpointKind::Member, rng.random())?
             .with_node_tls(sources.node_tls.as_ref())
             .in_cluster(sources.cluster)
             .with_tls(tls.clone());
@@ -130,6 +130,7 @@ pub(crate) struct Endpoint {
     sockets: Arc<dyn SocketFactory>,
     handshake_config: Arc<Mutex<HandshakeConfig>>,
     pub(crate) rejections: Arc<RejectionCounters>,
+    pub(crate) mismatches: Arc<RecentMismatches>,
     pub(crate) message_tap: Option<Arc<dyn MessageTap>>,
     pub(crate) processor: Option<Arc<dyn SimulatedProcessor>>,
 }
@@ -166,7 +167,7 @@ impl Endpoint {
         environment: &Environment,
         rng: &mut StdRng,
     ) -> Result<Self, EndpointError> {
-        let identity = channel.identity(sources, &environment.tls, environment.clock.now(), rng)?;
+        let identity = channel.identity(sources, &environment.tls, rng)?;
         let bind = |source| EndpointError::Bind { address, channel: channel.label(), source };
         let runtime = match channel {
             Channel::Gossip => environment.gossip_runtime.clone(),
@@ -211,6 +212,7 @@ impl Endpoint {
             processor: environment.processor.clone(),
             handshake_config: Arc::new(Mutex::new(handshake_config)),
             rejections: Arc::default(),
+            mismatches: Arc::default(),
         })
     }
 
@@ -220,20 +222,14 @@ impl Endpoint {
         context: &NodeContext,
         change: impl Fn(&mut CertificateSources),
     ) -> Result<(), TlsError> {
-        let now = Duration::from_millis(context.wall_ms());
-        endpoints.iter().try_for_each(|endpoint| context.with_rng(|rng| endpoint.renew(&change, now, rng)))
+        endpoints.iter().try_for_each(|endpoint| context.with_rng(|rng| endpoint.renew(&change, rng)))
     }
 
-    fn renew(
-        &self,
-        change: impl FnOnce(&mut CertificateSources),
-        now: Duration,
-        rng: &mut StdRng,
-    ) -> Result<(), TlsError> {
+    fn renew(&self, change: impl FnOnce(&mut CertificateSources), rng: &mut StdRng) -> Result<(), TlsError> {
         let config = &mut *self.handshake_config.lock();
         let mut sources = config.sources.clone();
         change(&mut sources);
-        let identity = self.channel.identity(&sources, &config.tls, now, rng)?;
+        let identity = self.channel.identity(&sources, &config.tls, rng)?;
         (config.server.crypto, config.client) =
             (Arc::new(identity.quic_server()?), client_config(&identity, &config.client_transport, rng)?);
         config.sources = sources;

@@ -98,12 +98,14 @@ pub(crate) async fn accept_loop<F, H>(
         let connecting = endpoint.accept(incoming);
         let handle = handle.clone();
         let rejections = endpoint.rejections.clone();
+        let mismatches = endpoint.mismatches.clone();
         let task = async move {
             let connection = match timeout(HANDSHAKE_TIMEOUT, async { connecting?.await }).await {
                 Ok(Ok(connection)) => connection,
                 Ok(Err(error)) => {
                     rejections.handshakes.increment();
                     tracing::debug!(%remote, %error, "handshake failed");
+                    mismatches.record(remote, &error.into());
                     return;
                 }
                 Err(_elapsed) => {

@@ -58,8 +58,9 @@ async fn node_is_not_safe_to_stop_while_the_certificate_of_a_peer_has_expired() 
         nodes.push(Node::start(config, &secret(), environment).await.unwrap());
     }
     until_converged(&Vec::from_iter(&nodes)).await;
-    let status =
-        async |index: usize| Client::in_process(nodes[index].in_process()).admin().status().await.unwrap();
+    let status = async |index: usize| {
+        Client::in_process(nodes[index].in_process()).admin().probed_status().await.unwrap()
+    };
     let is_safe = async || status(0).await.unsafe_to_stop.is_empty();
     poll_until("a is safe to stop", &is_safe).await;
 

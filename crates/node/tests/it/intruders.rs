@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_client::MaxStaleness;
 use chinwag_client::metrics::Metric;
-use chinwag_client::{Client, ClusterSecret, Consistency, EndpointKind, RequestError, TlsIdentity};
+use chinwag_client::{Client, ClusterSecret, Consistency, EndpointKind, TlsIdentity};
 use chinwag_node::Node;
 use chinwag_node::membership::{
     self, Generation, Member, MemberRecord, Membership, MonotonicTime, Name, SwimInput, SwimOutput, Tokens,
@@ -21,9 +21,7 @@ use chinwag_protocol::codec::{self, PROTOCOL_VERSION};
 use chinwag_protocol::frame::{Caller, Frame, framed};
 use chinwag_protocol::wire::{LocateResponse, Request, RequestOptions};
 
-use super::support::{
-    ManualClock, client, quiet_config, secret, start, start_with_clock, tls, until_converged, wall_time,
-};
+use super::support::{client, quiet_config, secret, start, tls, until_converged};
 
 /// A node's metrics, keyed by name and label values.
 #[derive(Debug)]
@@ -57,7 +55,7 @@ async fn until_counted(client: &Client, name: &str, least: u64) {
 }
 
 fn credential(secret: &ClusterSecret, role: EndpointKind) -> TlsIdentity {
-    TlsIdentity::mint(secret, role, [3; 32], wall_time()).unwrap().with_tls(tls())
+    TlsIdentity::mint(secret, role, [3; 32]).unwrap().with_tls(tls())
 }
 
 /// Returns a QUIC endpoint with a data credential issued from `secret`.
@@ -122,29 +120,6 @@ const STALE: &str = "chinwag_membership_rejected_total stale";
 const MALFORMED: &str = "chinwag_membership_rejected_total malformed";
 const REFUSED_DATA: &str = "chinwag_transport_connections_rejected_total data";
 const REFUSED_GOSSIP: &str = "chinwag_transport_connections_rejected_total gossip";
-
-#[tokio::test]
-async fn handshake_with_skewed_clock_reports_the_clock_and_not_the_secret() {
-    const DAYS: Duration = Duration::from_secs(3 * 24 * 3600);
-    let a = start(quiet_config("a", 1, &[]), Arc::new(MemoryEngine::new())).await;
-    let ahead = ManualClock::off_by(DAYS.as_millis().try_into().unwrap());
-    let b = start_with_clock(quiet_config("b", 1, &[&a]), Arc::new(MemoryEngine::new()), ahead).await;
-    let failure = tokio::time::timeout(Duration::from_secs(60), b.failure()).await.unwrap().to_string();
-    assert!(failure.contains("expired or not yet valid") && !failure.contains("secret"), "{failure}");
-
-    let credential = TlsIdentity::mint(&secret(), EndpointKind::Client, [4; 32], wall_time() + DAYS).unwrap();
-    let client = Client::new(&[a.address()], &credential.with_tls(tls())).unwrap();
-    // The node gives its reason in a single datagram, and soon forgets the connection. A client that misses that
-    // datagram, as on a busy machine, knows only that the connection was lost.
-    let mut error = client.put("k", "v").await.unwrap_err();
-    for _ in 0..5 {
-        if matches!(error, RequestError::ConnectionLost(_)) {
-            error = client.put("k", "v").await.unwrap_err();
-        }
-    }
-    assert!(error.to_string().contains("expired or not yet valid"), "{error}");
-    assert!(error.nothing_changed(), "the member read nothing");
-}
 
 #[tokio::test]
 async fn handshake_with_wrong_secret_is_rejected() {

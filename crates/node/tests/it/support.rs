@@ -128,7 +128,7 @@ pub(crate) fn environment_with(engine: Arc<dyn Engine>) -> Environment {
 }
 
 pub(crate) fn credential() -> TlsIdentity {
-    TlsIdentity::mint(&secret(), EndpointKind::Client, [9; 32], TestClock.now()).unwrap().with_tls(tls())
+    TlsIdentity::mint(&secret(), EndpointKind::Client, [9; 32]).unwrap().with_tls(tls())
 }
 
 /// Returns a client that sends requests only to `node`.

@@ -74,7 +74,7 @@ impl HandshakeMismatch {
     pub const fn hint(self) -> &'static str {
         match self {
             Self::Secret => "use the same secret file or CA file as the node",
-            Self::Clock => "renew the certificate if it comes from a file, and check the machines' clocks",
+            Self::Clock => "check the machines' clocks, and renew the certificate if it has really expired",
             Self::Protocol => {
                 "use the node's --listen address, and check that the client and the node run compatible \
                  versions"

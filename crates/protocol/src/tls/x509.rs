@@ -39,10 +39,10 @@ pub(super) fn common_name(certificate: &[u8]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use rcgen::{CertificateParams, DistinguishedName, DnType};
+    use rcgen::{CertificateParams, DistinguishedName, DnType, date_time_ymd};
 
     use super::*;
-    use crate::tls::{ed25519, to_date_time};
+    use crate::tls::ed25519;
 
     const IN_2027: Duration = Duration::from_secs(1_800_000_000);
     /// Times from 2050 on have another encoding.
@@ -51,7 +51,7 @@ mod tests {
     /// Returns a certificate with up to two common names.
     fn certificate(names: &[&str], expiry: Duration) -> CertificateDer<'static> {
         let mut params = CertificateParams::default();
-        params.not_after = to_date_time(expiry);
+        params.not_after = date_time_ymd(1970, 1, 1) + expiry;
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::OrganizationName, "shop");
         let attributes = [DnType::CommonName, DnType::CustomDnType(vec![2, 5, 4, 3])];

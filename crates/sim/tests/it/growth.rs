@@ -264,7 +264,7 @@ async fn status_and_listing_stay_cheap_with_30_nodes() {
         let (status, packets, _) = traffic(&cluster, client.admin().status()).await;
         let status = status.unwrap();
         assert!(packets < 950 && status.warnings.is_empty(), "{packets} packets: {status:?}");
-        assert_eq!([status.needs_probe, !status.unsafe_to_stop.is_empty()], [size > 5; 2]);
+        assert_eq!([status.needs_probe, !status.unsafe_to_stop.is_empty()], [true; 2]);
         let (page, _, bytes) =
             traffic(&cluster, client.consistency(Consistency::All).list("").limit(1000)).await;
         assert_eq!(page.unwrap().keys.len(), 1000);

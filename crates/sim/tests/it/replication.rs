@@ -14,6 +14,7 @@ mod outages;
 mod routing;
 mod startup_time;
 mod transfers;
+mod wrong_clock_at_start;
 mod zones;
 
 use std::collections::BTreeMap;

@@ -79,7 +79,7 @@ impl Cluster {
     }
 
     async fn status(&self, name: &str) -> ClusterStatus {
-        self.clients[name].admin().status().await.unwrap()
+        self.clients[name].admin().probed_status().await.unwrap()
     }
 
     async fn assert_upgrade_fails(&self, name: &str, expected: &str) {

@@ -4,6 +4,7 @@ use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
+use super::ReadError;
 use super::files::sync_directory;
 use super::sstables::DATABASE;
 use super::wal::WalDirectories;
@@ -49,8 +50,7 @@ pub enum EngineOpenError {
         /// The data directory.
         path: PathBuf,
     },
-    /// The directory was written by another version of chinwag. Use that version, or start with an empty
-    /// directory and let the other replicas restore the node's data.
+    /// The directory was written by another version of chinwag. Use that version.
     #[error(
         "{} has storage layout {found}, but this version of chinwag supports only layout {LAYOUT}",
         .path.display()
@@ -81,13 +81,24 @@ pub enum EngineOpenError {
 }
 
 impl EngineOpenError {
+    /// Converts a failed read of the database at `path`. An error of the operating system is no sign of corruption.
+    pub(super) fn from_read_error(path: &Path, error: &ReadError) -> Self {
+        let path = path.to_owned();
+        match error {
+            ReadError::Corrupt { .. } | ReadError::Salvaging { .. } => {
+                Self::Corrupt { path, reason: error.to_string() }
+            }
+            _ => Self::Unusable { path, source: io::Error::other(error.to_string()) },
+        }
+    }
+
     /// Returns a suggested remedy, if one is known.
     pub fn hint(&self) -> Option<String> {
         let hint = match self {
             Self::MissingMarker { .. } => &format!(
                 "if this is a node's data directory, write the line \"{MARKER_PREFIX}{LAYOUT}\" to that file"
             ),
-            Self::Layout { .. } => "use the version that wrote the directory, or another directory",
+            Self::Layout { .. } => "use the version that wrote the directory",
             _ => return None,
         };
         Some(hint.to_owned())
@@ -216,4 +227,20 @@ fn read_or_write_marker(file: &mut File) -> io::Result<String> {
         file.sync_all()?;
     }
     Ok(marker)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::ColumnFamily;
+
+    #[test]
+    fn failed_read_counts_as_corruption_only_if_the_data_is_damaged() {
+        let convert = |error| EngineOpenError::from_read_error(Path::new("a"), &error);
+        let family = ColumnFamily::Meta;
+        let failed = convert(ReadError::Io { family, reason: "Too many open files".to_owned() });
+        assert!(matches!(failed, EngineOpenError::Unusable { .. }), "{failed}");
+        let damaged = convert(ReadError::Corrupt { family, reason: "checksum mismatch".to_owned() });
+        assert!(matches!(damaged, EngineOpenError::Corrupt { .. }), "{damaged}");
+    }
 }

@@ -464,8 +464,7 @@ impl EngineFiles {
             }
             flushed => flushed,
         };
-        let flushed = flushed
-            .map_err(|error| EngineOpenError::Corrupt { path: path.to_owned(), reason: error.to_string() })?;
+        let flushed = flushed.map_err(|error| EngineOpenError::from_read_error(path, &error))?;
         let recovered = wal::recover(&*self.device, &WalDirectories::within(path), flushed)
             .map_err(|source| unusable(path, source))?;
         if recovered.losses.is_tail_uncertain {

@@ -131,7 +131,11 @@ impl StoreOpenError {
     pub fn hint(&self) -> Option<String> {
         let hint = match self {
             Self::PartitionCountMismatch { stored, .. } => {
-                &format!("use --partitions {stored}, or a different data directory")
+                &format!("start the node with --partitions {stored}, which cannot change")
+            }
+            Self::Identity(_) => {
+                "if a newer version of chinwag wrote the directory, use that version. Otherwise, run \
+                 `chinwag store check` on the directory"
             }
             _ => return None,
         };

@@ -223,10 +223,10 @@ pub(super) struct NodeSettings {
     #[arg(env = "CHINWAG_VALUE_BYTES_MAX")]
     #[arg(help_heading = "Storage", hide_short_help = true)]
     value_bytes_max: Option<usize>,
-    /// Memory limit, e.g. 1GiB; bursts of load may exceed it slightly [default: 512MiB]
+    /// Memory limit, e.g. 1GiB; bursts of load may exceed it slightly [default: 512MiB, or 70% of the container's limit if that is less]
     #[arg(long, env = "CHINWAG_MEMORY", value_name = "SIZE")]
     #[arg(help_heading = "Storage", hide_short_help = true)]
-    memory: Option<String>,
+    pub(super) memory: Option<String>,
     /// Follow the replica count of this StatefulSet; --name must be the pod's name
     ///
     /// On SIGTERM, the node checks whether a scale-down of the StatefulSet is deleting its pod. If so, the

@@ -18,7 +18,7 @@ async function refresh() {
     showCluster(status, members);
     showLinks(links);
     showBuckets(buckets);
-    showVerdict(...assess(status, ring, links, recordActivity({ time, nodes }, status)));
+    showVerdict(...assess(status, ring, recordActivity({ time, nodes }, status)));
     document.body.classList.remove("outdated");
   } catch (error) {
     if (token !== sessionStorage.token) return;

@@ -17,8 +17,8 @@ export function showVerdict(severity, title, details) {
 }
 
 /** Returns the severity, title and details of the cluster's overall state. */
-export function assess(status, ring, { links }, { failed }) {
-  if (!status.cluster) return ["warning", "Starting", [...status.in_progress, ...status.warnings]];
+export function assess(status, ring, { failed }) {
+  if (status.health === "starting") return ["warning", "Starting", [...status.in_progress, ...status.warnings]];
   const responding = new Set(status.members.filter(({ usage }) => usage).map(({ name }) => name));
   const lacksQuorum = (owners) => owners.filter((owner) => responding.has(owner)).length <= ring.n / 2;
   const withoutQuorum = preferenceLists(ring).filter(lacksQuorum).length;
@@ -30,14 +30,11 @@ export function assess(status, ring, { links }, { failed }) {
     failed > FAILURES_MAX && `${percent(failed)} of the requests are failing`,
     ...status.warnings,
   ].filter(Boolean);
-  const isHealthy = (row) => Object.values(row).every(({ state }) => state === "healthy");
-  const areLinksHealthy = Object.keys(links).length && Object.values(links).every(isHealthy);
-  if (!problems.length && !areLinksHealthy) problems.push("some links are not known to be healthy");
   const details = [...problems, ...status.in_progress];
   if (withoutQuorum > 0) return ["bad", "Critical", details];
-  if (problems.length) return ["warning", "Degraded", details];
-  if (details.length) return ["busy", "Rebalancing", details];
-  return ["good", "Healthy", ["All nodes respond and reach each other, and all partitions are fully replicated."]];
+  if (status.health === "degraded" || failed > FAILURES_MAX) return ["warning", "Degraded", details];
+  if (status.health === "rebalancing") return ["busy", "Rebalancing", details];
+  return ["good", "Healthy", ["All nodes respond, all partitions are fully replicated, and there are no warnings."]];
 }
 
 function nodeRow({ name, zone, status, partitions, usage }, states) {

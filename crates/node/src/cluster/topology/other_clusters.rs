@@ -153,7 +153,7 @@ impl Topology {
     /// Records that this node has just learned its first configuration of an established cluster.
     pub(super) fn on_cluster_established(&self) {
         self.name_cluster_in_handshakes();
-        self.set_established_ms(self.context.wall_ms());
+        self.set_established_ms(self.context.cluster_time.now_ms());
         self.other_clusters.joined.notify_one();
     }
 

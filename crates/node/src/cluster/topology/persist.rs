@@ -99,9 +99,13 @@ impl BucketCheckError {
     /// Returns a suggested remedy, if one is known.
     pub(crate) fn hint(&self) -> Option<String> {
         let hint = match self {
-            Self::ForeignRegisters | Self::StoredKeys { .. } => "use a different data directory",
+            Self::ForeignRegisters | Self::StoredKeys { .. } => {
+                "check --seed-node and --data. Keep this data directory, which may hold the only copy of its data, \
+                 and use a new directory to join this cluster"
+            }
             Self::DefaultClass { cluster, .. } => &format!(
-                "start the node with --n {cluster}, and use a new data directory if the current one contains keys"
+                "start the node with --n {cluster}. If its data directory contains keys, keep that directory and \
+                 check --seed-node, or join with a new directory"
             ),
             Self::Settings { name, .. } => &format!(
                 "a bucket's kind cannot change; remove [buckets.{name}]{} from this node's settings",

@@ -51,7 +51,7 @@ chinwag_protocol::describe_metrics! {
          peers only.";
     CERTIFICATE_EXPIRY = Gauge("chinwag_certificate_expiry_timestamp_seconds", ["channel"]),
         "Earliest expiry time of this node's certificate chain and trusted authorities, in seconds since the \
-         Unix epoch. If the certificate is derived from the cluster secret, the node renews it every 30 days.";
+         Unix epoch. A certificate that is derived from the cluster secret is valid until the year 4096.";
     CREDENTIAL_EXPIRY = Gauge("chinwag_credential_expiry_timestamp_seconds", []),
         "Earliest expiry time of the active client credentials, in seconds since the Unix epoch. Absent if \
          none of them expires, or if this node has not fetched the credentials yet.";

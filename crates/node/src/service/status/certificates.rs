@@ -3,10 +3,11 @@
 //! Open connections outlast a certificate, so a cluster with expired certificates appears to be healthy. The check
 //! therefore makes a new handshake with each peer.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
-use chinwag_protocol::tls::DialError;
+use chinwag_protocol::tls::{DialError, HandshakeMismatch};
 use chinwag_topology::NodeReports;
 use futures_util::future::join_all;
 use tokio::time::timeout;
@@ -26,6 +27,15 @@ pub(super) struct CertificateProblems {
 }
 
 impl NodeService {
+    /// Returns the members at whose addresses a handshake was rejected recently, with the causes.
+    pub(in crate::service) fn handshake_mismatches(
+        &self,
+        view: &ClusterView,
+    ) -> BTreeMap<NodeId, HandshakeMismatch> {
+        let mismatch = |node| Some((node, self.listeners.endpoints[0].mismatches.at(view.address(node)?)?));
+        view.configuration.current_members().filter_map(mismatch).collect()
+    }
+
     /// Checks the certificates of this node, and of the members in `reports`.
     pub(super) async fn check_certificates(
         &self,
@@ -37,7 +47,7 @@ impl NodeService {
         };
         let own = (tls.certificates.expiry() < Duration::from_millis(self.context.wall_ms())).then(|| {
             format!(
-                "a certificate in --tls-cert or --tls-ca of {} has expired, so the node may not start again",
+                "a certificate in --tls-cert or --tls-ca of {} has expired according to the node's clock, so the node may not start again",
                 view.name(self.peers.me)
             )
         });

@@ -40,7 +40,9 @@ impl StatusSnapshot<'_> {
         warnings.extend(self.foreign.iter().map(ToString::to_string));
         warnings.extend(self.split_cluster());
         if let Some(error) = explain_no_majority(self.view, &self.reports) {
-            let remedy = error.hint.map(|hint| format!(". To fix this, {hint}")).unwrap_or_default();
+            let is_running = |voter| self.is_unresponsive(voter) && !self.may_be_lost(voter);
+            let hint = error.hint.filter(|_| !self.newest.voters().any(is_running));
+            let remedy = hint.map(|hint| format!(". To fix this, {hint}")).unwrap_or_default();
             warnings.push(format!("{}{remedy}", error.message));
         }
         warnings.extend(self.too_old.iter().map(|&node| {
@@ -89,6 +91,13 @@ impl StatusSnapshot<'_> {
             && !self.too_old.contains(&node)
     }
 
+    /// Returns false if there is a sign that an unresponsive member is running, so that no remedy may give it up.
+    pub(super) fn may_be_lost(&self, member: NodeId) -> bool {
+        !self.mismatches.contains_key(&member)
+            && !self.links.any_reaches(member)
+            && !self.too_old.contains(&member)
+    }
+
     pub(super) fn names(&self, nodes: impl IntoIterator<Item = NodeId>) -> String {
         let names: BTreeSet<_> = nodes.into_iter().map(|node| self.view.name(node)).collect();
         Vec::from_iter(names).join(", ")
@@ -100,7 +109,14 @@ impl StatusSnapshot<'_> {
         let unresponsive: Vec<_> = unresponsive.map(|id| self.newest.members()[&id].name.clone()).collect();
         let endangered = self.newest.partitions_at_risk(&unresponsive, &self.reports).len();
         let warning = |name: &Name| {
-            if self.links.any_reaches(name.id()) {
+            if let Some(mismatch) = self.mismatches.get(&name.id()) {
+                return format!(
+                    "{name} is not responding, because handshakes with its address fail: {mismatch}. Do not \
+                     remove the node for this reason. Instead, {}",
+                    mismatch.hint()
+                );
+            }
+            if !self.may_be_lost(name.id()) {
                 return format!(
                     "{name} is not responding to this node, but other nodes reach it. Do not remove the node"
                 );

@@ -16,8 +16,7 @@ use crate::experiment::cluster::{ClusterPlan, ClusterShape};
 
 /// The time during which cases begin.
 pub(super) const START_PERIOD: Duration = Duration::from_secs(80);
-/// The duration of a long outage. The longest timer of a node is the 10 minutes between two scrubs, apart from the
-/// monthly renewal of certificates.
+/// The duration of a long outage. The longest timer of a node is the 10 minutes between two scrubs.
 pub(super) const LONG_OUTAGE: Duration = Duration::from_mins(11);
 
 /// A feature that the swarm test uses.

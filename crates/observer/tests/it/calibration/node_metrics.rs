@@ -464,9 +464,8 @@ fn connection_and_credential_metrics_match_the_clients() {
         fixture.begin_case("a", "A credential is valid for an hour").await;
         fixture.expect("credential_expiry_timestamp_seconds", Between(now + 3600.0, now + 3601.0));
         fixture.node("a").set_secret(fixture.cluster.secret()).unwrap();
-        let expiry = now + 400.0 * 86_400.0;
-        fixture.begin_case("a", "A new certificate is valid for 400 days").await;
-        fixture.expect("certificate_expiry_timestamp_seconds data", Between(expiry, expiry + 1.0));
+        fixture.begin_case("a", "A certificate from the secret is valid until 4096").await;
+        fixture.expect("certificate_expiry_timestamp_seconds data", Exactly(67_090_118_400.0));
         let fingerprint = f64::from(fixture.cluster.secret().fingerprints()[0]);
         fixture.begin_case("a", "The fingerprint of the configured secret").await;
         fixture.expect("secret_fingerprint", Exactly(fingerprint));

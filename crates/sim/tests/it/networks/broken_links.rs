@@ -3,20 +3,20 @@
 use std::time::Duration;
 
 use chinwag_client::Client;
-use chinwag_client::admin::LinkState;
+use chinwag_client::admin::{ClusterHealth, LinkState};
 use chinwag_client::metrics::prometheus_text;
 use chinwag_fuzz_net::{Latency, LinkFaults};
 use chinwag_node::Config;
-use chinwag_node::membership::Name;
+use chinwag_node::membership::{Name, Partitions};
 use tokio::time::sleep;
 
 use super::{nodes, start};
-use crate::support::poll_until;
+use crate::support::{RestartableCluster, poll_until};
 
 #[tokio::test(start_paused = true)]
 async fn cut_link_is_reported_and_makes_the_third_node_unsafe_to_stop() {
     let cluster = start(|_| ()).await;
-    let status = async |name| cluster.client(name).admin().status().await.unwrap();
+    let status = async |name| cluster.client(name).admin().probed_status().await.unwrap();
     cluster.nodes.network().block(&nodes("b"), &nodes("c"));
     poll_until("an idle node notices the cut", async || {
         prometheus_text(&cluster.client("b").metrics().await.unwrap())
@@ -38,6 +38,42 @@ async fn cut_link_is_reported_and_makes_the_third_node_unsafe_to_stop() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn check_does_not_reuse_the_probes_from_just_before_a_cut() {
+    let cluster = start(|_| ()).await;
+    let is_safe =
+        async || cluster.client("a").admin().probed_status().await.unwrap().unsafe_to_stop.is_empty();
+    poll_until("a is safe to stop", &is_safe).await;
+    cluster.nodes.network().block(&nodes("b"), &nodes("c"));
+    assert!(!is_safe().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn health_has_the_same_meaning_at_every_size() {
+    for size in [3, 6] {
+        let configure = |config: &mut Config| config.parameters.partitions = Partitions::new(8).unwrap();
+        let mut cluster = RestartableCluster::start(&["a", "b", "c", "d", "e", "f"][..size], configure).await;
+        let client = cluster.client("a");
+        let health = async || {
+            sleep(Duration::from_secs(1)).await;
+            client.admin().status().await.unwrap().health()
+        };
+        poll_until("the cluster is healthy", async || health().await == ClusterHealth::Healthy).await;
+        let links = client.admin().links().await.unwrap().links;
+        let has_unprobed_link = links["a"].values().any(|link| link.state == LinkState::Unknown);
+        assert_eq!(has_unprobed_link, size > 5, "the status of a large cluster must not probe");
+        assert!(client.admin().status().await.unwrap().needs_probe);
+        assert_eq!(client.admin().probed_status().await.unwrap().unsafe_to_stop, [""; 0]);
+
+        cluster.nodes.network().block(&nodes("b"), &nodes("c"));
+        poll_until("the cut shows", async || health().await == ClusterHealth::Degraded).await;
+        cluster.nodes.network().heal();
+        poll_until("the link has recovered", async || health().await == ClusterHealth::Healthy).await;
+        cluster.nodes.kill("c").await.unwrap();
+        assert_eq!(health().await, ClusterHealth::Degraded);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn links_of_a_coordinator_outside_the_ring_count_for_a_stop() {
     let mut cluster = start(|_| ()).await;
     let mut waiting = Config::new(Name::new("d").unwrap(), cluster.nodes.address("d"));
@@ -45,7 +81,7 @@ async fn links_of_a_coordinator_outside_the_ring_count_for_a_stop() {
     waiting.parameters = cluster.configs["a"].parameters.clone();
     waiting.placement.joins_manually = true;
     let client = Client::in_process(Box::pin(cluster.nodes.start(waiting)).await.unwrap().in_process());
-    let reasons = async || cluster.client("a").admin().status().await.unwrap().unsafe_to_stop.concat();
+    let reasons = async || cluster.client("a").admin().probed_status().await.unwrap().unsafe_to_stop.concat();
     poll_until("the node coordinates requests", async || client.get("key").await.is_ok()).await;
     assert_eq!(reasons().await, "");
     cluster.nodes.network().block(&nodes("d"), &nodes("c"));
