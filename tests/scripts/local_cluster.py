@@ -19,6 +19,7 @@ class Cluster:
         self.binary = binary
         self.cleanup = cleanup
         self.directory = cleanup.enter_context(tempfile.TemporaryDirectory())
+        self.nodes: list[subprocess.Popen[str]] = []
         self.pids: list[int] = []
         self.addresses: list[str] = []
         self.announcements: list[str] = []
@@ -35,6 +36,7 @@ class Cluster:
         address = re.search(r"127\.0\.0\.1:\d+", self.announcements[-1])
         if address is None:
             self.fail("a node did not start")
+        self.nodes.append(node)
         self.pids.append(node.pid)
         self.addresses.append(address[0])
 

@@ -42,7 +42,7 @@
 //!                 SwimOutput::Open { exchange, to, bytes } => {
 //!                     let incoming = ExchangeId(requesters.len() as u64);
 //!                     requesters.push((from, *exchange));
-//!                     (*to, SwimInput::Request { exchange: incoming, bytes })
+//!                     (*to, SwimInput::Request { exchange: incoming, from, bytes })
 //!                 }
 //!                 SwimOutput::Reply { exchange: incoming, bytes } => {
 //!                     let (requester, exchange) = requesters[incoming.0 as usize];

@@ -9,5 +9,6 @@ pub(crate) mod data;
 pub(crate) mod endpoint;
 pub(crate) mod gossip;
 pub(crate) mod inbox;
+pub(crate) mod live_peers;
 pub(crate) mod mismatches;
 pub(crate) mod serve;

@@ -101,7 +101,7 @@ impl Subject for Chinwag {
                 self.requests += 1;
                 let exchange = ExchangeId(self.requests);
                 self.pending_requests.insert(exchange, (from, *number));
-                self.feed(now, SwimInput::Request { exchange, bytes }, effects);
+                self.feed(now, SwimInput::Request { exchange, from: address(from, 7_000), bytes }, effects);
                 self.pending_requests.remove(&exchange);
             }
             Packet::Response(number, bytes) => {
@@ -175,6 +175,8 @@ fn report(event: &MembershipEvent, from_timer: bool) -> Option<ViewChange> {
         | MembershipEvent::MetadataChanged { .. }
         | MembershipEvent::SelfAccused { .. }
         | MembershipEvent::Rejected(_)
+        | MembershipEvent::NameConflict { .. }
+        | MembershipEvent::AwaitingAcceptance { .. }
         | MembershipEvent::ReachedSelf { .. }
         | MembershipEvent::SeedUnreachable { .. } => None,
     }

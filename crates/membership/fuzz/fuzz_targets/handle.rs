@@ -34,7 +34,7 @@ fuzz_target!(|data: &[u8]| {
         let exchange = ExchangeId(u64::from(kind >> 3));
         let input = match kind & 3 {
             0 => SwimInput::Datagram { from, bytes },
-            1 => SwimInput::Request { exchange, bytes },
+            1 => SwimInput::Request { exchange, from, bytes },
             2 => SwimInput::Response { exchange, bytes },
             _ => SwimInput::Failed { exchange },
         };

@@ -33,6 +33,8 @@ pub enum SwimInput<'a> {
     Request {
         /// The id that the driver assigned to the exchange.
         exchange: ExchangeId,
+        /// The source address of the request. Behind address translation, it differs from the peer's address.
+        from: SocketAddr,
         /// The encoded request.
         bytes: &'a [u8],
     },
@@ -54,6 +56,12 @@ pub enum SwimInput<'a> {
     Join {
         /// The addresses of the seeds' data endpoints. At most [`SEEDS_MAX`](super::SEEDS_MAX) are kept.
         seeds: Vec<SocketAddr>,
+    },
+    /// The driver has connected to a node that is not known to be live. The state machine exchanges member lists
+    /// with that node immediately.
+    Reached {
+        /// The address of the node's data endpoint.
+        address: SocketAddr,
     },
     /// A client request reached this node. Reporting one request per probe interval is enough. The last
     /// survivor of a small cluster uses this input to conclude that its peers have failed, and that it is not
@@ -142,6 +150,22 @@ pub enum MembershipEvent {
     },
     /// This node cannot be part of the cluster. The driver should report the reason and stop.
     Rejected(JoinRejection),
+    /// Two processes are running under one name, which may be this node's name.
+    NameConflict {
+        /// The duplicate name.
+        name: Name,
+        /// The address of the process in whose favor the other process was refused.
+        holder: SocketAddr,
+    },
+    /// A peer has deferred its decision whether to accept this node, because it suspects a name conflict.
+    AwaitingAcceptance {
+        /// The peer's address.
+        address: SocketAddr,
+        /// The number of attempts since the peer last accepted this node.
+        attempts: u32,
+        /// True if this node has no live peer yet.
+        is_alone: bool,
+    },
     /// An address other than the advertised one leads to this node. The address is not contacted again.
     ReachedSelf {
         /// The contacted address, which is usually that of a seed.
@@ -176,6 +200,16 @@ pub enum JoinRejection {
         /// The address of the other member.
         address: SocketAddr,
     },
+    /// Another live member has the same name, and one of the two data directories is a copy of the other.
+    #[error(
+        "node {name} is already running at {address}, and one of the two data directories is a copy of the other"
+    )]
+    CopyRunning {
+        /// The duplicate name.
+        name: Name,
+        /// The address of the other member.
+        address: SocketAddr,
+    },
 }
 
 impl JoinRejection {
@@ -184,6 +218,10 @@ impl JoinRejection {
         let hint = match self {
             Self::ParameterMismatch { mismatch, .. } => return mismatch.hint(),
             Self::NameInUse { .. } => "choose a different --name, or stop the other node first",
+            Self::CopyRunning { .. } => {
+                "to run a copy of a cluster, give the copy its own cluster secret and its own seed nodes; to move \
+                 the node, stop the other process first"
+            }
         };
         Some(hint.to_owned())
     }

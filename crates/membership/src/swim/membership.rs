@@ -7,6 +7,7 @@
 
 mod dissemination;
 mod fetching;
+mod name_conflicts;
 mod probing;
 mod push_pull;
 mod reconnect;
@@ -24,10 +25,10 @@ use rand::{RngExt, SeedableRng};
 use tracing::debug;
 
 use self::fetching::PendingFetches;
+use self::name_conflicts::NameConflicts;
 use self::probing::ProbeState;
 use self::push_pull::PendingExchanges;
 use self::reconnect::Contacts;
-use self::refutation::NameChecks;
 use super::config::ValidatedConfig;
 use super::event::{ExchangeId, MembershipEvent, SwimCounters, SwimInput, SwimOutput};
 use super::member::{Member, MemberList};
@@ -68,7 +69,7 @@ pub struct Membership {
     /// The number of push/pull rounds since this node last had no live peers.
     push_pull_rounds: u32,
     contacts: Contacts,
-    name_checks: NameChecks,
+    name_conflicts: NameConflicts,
     timers: Timers,
     outputs: VecDeque<SwimOutput>,
     counters: SwimCounters,
@@ -109,7 +110,7 @@ impl Membership {
             pending_fetches: PendingFetches::default(),
             push_pull_rounds: 0,
             contacts: Contacts::default(),
-            name_checks: NameChecks::default(),
+            name_conflicts: NameConflicts::default(),
             timers: Timers::default(),
             outputs: VecDeque::new(),
             counters: SwimCounters::default(),
@@ -170,9 +171,8 @@ impl Membership {
         let result = match input {
             SwimInput::Datagram { from, bytes } => Datagram::decode(bytes, &self.compatible_digests)
                 .map(|datagram| self.handle_datagram(now, from, datagram)),
-            SwimInput::Request { exchange, bytes } => {
-                StreamRequest::decode(bytes).and_then(|request| self.handle_request(now, exchange, request))
-            }
+            SwimInput::Request { exchange, from, bytes } => StreamRequest::decode(bytes)
+                .and_then(|request| self.handle_request(now, exchange, from, request)),
             SwimInput::Response { exchange, bytes } => {
                 self.handle_response(now, exchange, StreamResponse::decode(bytes))
             }
@@ -182,6 +182,10 @@ impl Membership {
             }
             SwimInput::Join { seeds } => {
                 self.join(now, seeds);
+                Ok(())
+            }
+            SwimInput::Reached { address } => {
+                self.sync_with(now, address);
                 Ok(())
             }
             SwimInput::ClientActivity { at } => {

@@ -29,6 +29,13 @@ pub(super) enum ClaimedState {
     Left,
 }
 
+impl ClaimedState {
+    /// Returns true if the subject is claimed to be alive or suspect.
+    pub(super) fn is_live(self) -> bool {
+        matches!(self, Self::Alive | Self::Suspect { .. })
+    }
+}
+
 impl Update {
     /// Returns the key that orders updates about one subject. The greater key wins.
     ///

@@ -243,8 +243,9 @@ pub(super) struct SyncRequest {
     pub(super) parameters: ClusterParameters,
     /// The number of members that the sender knows, in any state and including itself.
     pub(super) cluster_size: u32,
-    /// True if the sender has at least one live peer.
-    pub(super) joined: bool,
+    /// If this flag is set, release 0.4 accepts the sender without checking its name. Later releases neither set
+    /// nor read the flag.
+    pub(super) skips_name_check: bool,
     pub(super) record: MemberRecord,
     /// The state of every member that the sender knows, including itself.
     pub(super) updates: Vec<Update>,
@@ -296,8 +297,8 @@ pub(super) enum SyncRejection {
     ParameterMismatch { parameters: ClusterParameters, cluster_size: u32 },
     /// A live member at `address` has the requester's name.
     NameInUse { address: SocketAddr },
-    /// Another member may have the requester's name. The requester should retry after the responder has
-    /// checked.
+    /// Another process may have the name of the requester or of one of its live peers. The requester should retry
+    /// soon.
     NameCheckPending,
     /// The requester has contacted itself.
     SelfConnection,

@@ -12,7 +12,7 @@ use chinwag_topology::ClusterVersion;
 
 use super::view::ClusterView;
 use super::wire::{NodeSettings, PeerRequest, PeerResponse};
-use super::{Peers, RpcError};
+use super::{CallKind, Peers, RpcError};
 
 impl LeveledResponse for PeerResponse {
     fn for_release(&self, requester: ClusterVersion) -> Option<Self> {
@@ -51,7 +51,7 @@ impl Peers {
             }
             _ => return Ok(()),
         };
-        self.connections.ready(address).await?;
+        self.connections.open(address, CallKind::Introduction).await?;
         if self.supported_version_at(address) >= Some(needed) {
             return Ok(());
         }

@@ -2,14 +2,16 @@
 //! and timer events, executes its outputs, and publishes its state as the cluster view and as membership
 //! changes.
 
+mod events;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use chinwag_membership::{
-    ExchangeId, Incarnation, MemberIncarnation, MemberMetadata, MemberRecord, Membership, MembershipEvent,
-    MonotonicTime, NodeId, Partitions, PersistedMember, SwimCounters, SwimInput, SwimOutput, WireError,
+    ExchangeId, Incarnation, MemberIncarnation, MemberMetadata, MemberRecord, Membership, MonotonicTime,
+    Partitions, PersistedMember, SwimCounters, SwimInput, SwimOutput, WireError,
 };
 use chinwag_protocol::HandshakeMismatch;
 use chinwag_protocol::wire::{MemberChange, MemberChangeKind, MemberState};
@@ -30,14 +32,11 @@ pub(crate) const INPUTS_MAX: usize = 256;
 /// network.
 pub(crate) const DATAGRAMS_MAX: usize = 1024;
 
-/// A node that has been suspected this many times probably has a connectivity problem, and logs a warning.
-const SUSPICION_WARNING_THRESHOLD: u64 = 4;
-
 /// An input that another task sends to the membership state machine.
 #[derive(Debug)]
 pub(crate) enum GossipInput {
     /// A peer started a push/pull with this node.
-    PushPullRequest { bytes: Bytes, reply: oneshot::Sender<PushPullOutcome> },
+    PushPullRequest { from: SocketAddr, bytes: Bytes, reply: oneshot::Sender<PushPullOutcome> },
     /// A push/pull that this node started has finished, with or without a response.
     PushPullResponse { exchange: ExchangeId, response: Option<Bytes> },
     /// A push/pull that this node started was rejected in the handshake.
@@ -79,9 +78,9 @@ impl Peers {
     }
 
     /// Handles a push/pull that a peer started.
-    pub(crate) async fn handle_push_pull(&self, bytes: Bytes) -> PushPullOutcome {
+    pub(crate) async fn handle_push_pull(&self, from: SocketAddr, bytes: Bytes) -> PushPullOutcome {
         let (reply, receiver) = oneshot::channel();
-        if !self.send_gossip_input(GossipInput::PushPullRequest { bytes, reply }).await {
+        if !self.send_gossip_input(GossipInput::PushPullRequest { from, bytes, reply }).await {
             return PushPullOutcome::NoReply;
         }
         match timeout(PEER_TIMEOUT, receiver).await {
@@ -212,6 +211,7 @@ impl GossipTask {
         }
         self.execute_outputs(GossipTrigger::Input);
         let stop = self.context.stop.clone();
+        let live_peers = self.peers.connections.live_peers.clone();
         loop {
             self.report_client_activity();
             let deadline = self.membership.deadline().map(|it| self.instant(it));
@@ -233,6 +233,12 @@ impl GossipTask {
                 }
                 Some(input) = inputs.recv() => {
                     self.handle_input(input);
+                    GossipTrigger::Input
+                }
+                awaited = live_peers.take_awaited() => {
+                    for address in awaited.into_iter().filter(|&it| !live_peers.contains(it)) {
+                        self.feed(SwimInput::Reached { address });
+                    }
                     GossipTrigger::Input
                 }
                 Some((from, bytes)) = received.recv() => {
@@ -294,11 +300,11 @@ impl GossipTask {
 
     fn handle_input(&mut self, input: GossipInput) {
         match input {
-            GossipInput::PushPullRequest { bytes, reply } => {
+            GossipInput::PushPullRequest { from, bytes, reply } => {
                 self.last_exchange_id += 1;
                 let exchange = ExchangeId(self.last_exchange_id);
                 self.pending_reply = Some(reply);
-                let validity = self.feed(SwimInput::Request { exchange, bytes: &bytes });
+                let validity = self.feed(SwimInput::Request { exchange, from, bytes: &bytes });
                 // The state machine responds immediately or not at all.
                 self.execute_outputs(GossipTrigger::Input);
                 if let Some(reply) = self.pending_reply.take() {
@@ -437,90 +443,6 @@ impl GossipTask {
             peers.send_gossip_input(input).await;
         };
         self.context.tasks.spawn(call.in_current_span());
-    }
-
-    /// Logs and handles an event. Returns the membership change that the event represents, if any.
-    fn handle_event(&self, event: MembershipEvent, trigger: GossipTrigger) -> Option<MemberChange> {
-        let (kind, member_incarnation) = match event {
-            MembershipEvent::Up { record, incarnation } => {
-                (MemberChangeKind::Up, member_incarnation(&record, incarnation))
-            }
-            MembershipEvent::Suspect(member_incarnation) => (MemberChangeKind::Suspect, member_incarnation),
-            MembershipEvent::Refuted(member_incarnation) => (MemberChangeKind::Refuted, member_incarnation),
-            MembershipEvent::Down(member_incarnation) => (MemberChangeKind::Down, member_incarnation),
-            MembershipEvent::Left(member_incarnation) => (MemberChangeKind::Left, member_incarnation),
-            MembershipEvent::MetadataChanged { record } => {
-                let incarnation = self.membership.member(record.id()).map(|it| it.incarnation());
-                (MemberChangeKind::MetaChanged, member_incarnation(&record, incarnation.unwrap_or_default()))
-            }
-            MembershipEvent::SelfAccused { accused_state: as_state, incarnation: member_incarnation } => {
-                tracing::debug!(%as_state, "refuted a report that this node had failed");
-                let times = self.peers.changes.count(MemberChangeKind::Accused) + 1;
-                if times >= SUSPICION_WARNING_THRESHOLD && times.is_power_of_two() {
-                    let MemberRecord { address, gossip, .. } = &**self.membership.me().record();
-                    tracing::warn!(
-                        times,
-                        hint = format!(
-                            "check that peers can reach {address} and {gossip} over UDP, or set a \
-                             reachable address with --advertise"
-                        ),
-                        "peers repeatedly suspect this node of having failed"
-                    );
-                }
-                (MemberChangeKind::Accused, member_incarnation)
-            }
-            MembershipEvent::Rejected(rejection) => {
-                self.context
-                    .fail(NodeFailure::Rejected { reason: rejection.to_string(), hint: rejection.hint() });
-                return None;
-            }
-            MembershipEvent::ReachedSelf { address } => {
-                self.peers.record_own_seed(address);
-                self.topology.wake();
-                return None;
-            }
-            MembershipEvent::SeedUnreachable { address, attempts } => {
-                // The seed is retried every few seconds forever, so log with exponential backoff.
-                if attempts.is_power_of_two() {
-                    tracing::warn!(seed = %address, attempts, "seed node is unreachable; retrying");
-                }
-                return None;
-            }
-        };
-        self.log_change(kind, member_incarnation, trigger)
-    }
-
-    /// Logs and returns one membership change. Returns `None` only if the state machine does not know the
-    /// member.
-    fn log_change(
-        &self,
-        kind: MemberChangeKind,
-        member_incarnation: MemberIncarnation,
-        trigger: GossipTrigger,
-    ) -> Option<MemberChange> {
-        let member = self.membership.member(member_incarnation.name.id())?;
-        let by = match (kind, trigger) {
-            (MemberChangeKind::Suspect, _) => member.accuser().map(|it| self.name(it)),
-            (MemberChangeKind::Down, GossipTrigger::Deadline) => Some(self.config.name.to_string()),
-            _ => None,
-        };
-        let MemberIncarnation { name, generation, incarnation } = member_incarnation;
-        let address = member.record().address;
-        let by_whom = by.as_deref().map(tracing::field::display);
-        tracing::info!(member = %name, %address, %generation, %incarnation, by = by_whom, "membership change: {kind}");
-        Some(MemberChange {
-            at_ms: self.context.wall_ms(),
-            kind,
-            name: name.to_string(),
-            address,
-            incarnation: incarnation.get(),
-            generation: generation.get(),
-            by,
-        })
-    }
-
-    fn name(&self, member: NodeId) -> String {
-        self.membership.member(member).map_or_else(|| member.to_string(), |it| it.name().to_string())
     }
 
     /// Publishes the state machine's member list as the view, and closes connections to peers that went down,

@@ -66,6 +66,7 @@ impl Peers {
     ) -> Self {
         let seeds =
             config.more_seeds.then_some(None).into_iter().chain(config.seeds.iter().copied().map(Some));
+        connections.live_peers.set(view.live_addresses());
         Self {
             me: config.name.id(),
             supported_version,
@@ -97,6 +98,7 @@ impl Peers {
     pub(super) fn update_view(&self, next: impl FnOnce(&ClusterView) -> ClusterView) -> Arc<ClusterView> {
         let mut view = self.view.lock();
         *view = Arc::new(next(&view));
+        self.connections.live_peers.set(view.live_addresses());
         self.view_changed.notify_one();
         view.clone()
     }

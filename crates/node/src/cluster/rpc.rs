@@ -266,7 +266,7 @@ impl Peers {
 
     /// Requests the time from the node at `address`.
     pub(super) async fn request_time(&self, address: SocketAddr) -> Result<TimeResponse, RpcError> {
-        match self.call(address, &PeerRequest::Time).await? {
+        match self.call_as(CallKind::Introduction, address, &PeerRequest::Time).await? {
             PeerResponse::Time(response) => Ok(response),
             other => Err(RpcError::from_response(other)),
         }
@@ -274,7 +274,7 @@ impl Peers {
 
     /// Runs one membership push/pull with the node at `address`.
     pub(super) async fn push_pull(&self, address: SocketAddr, bytes: Bytes) -> Result<Bytes, RpcError> {
-        match self.call(address, &PeerRequest::Membership(bytes)).await? {
+        match self.call_as(CallKind::Introduction, address, &PeerRequest::Membership(bytes)).await? {
             PeerResponse::Membership(bytes) => Ok(bytes),
             other => Err(RpcError::from_response(other)),
         }

@@ -49,9 +49,9 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::Peers;
 use super::view::ClusterView;
 use super::wire::{PeerRequest, PeerResponse};
+use super::{CallKind, Peers};
 use crate::config::Config;
 use crate::context::{NodeContext, NodeFailure};
 use crate::transport::endpoint::Endpoint;
@@ -325,16 +325,18 @@ impl Topology {
 
     /// Syncs configurations with the node at `address`, so that both have the newer one. Returns that node's
     /// id and report.
-    async fn sync_configuration_at(&self, address: SocketAddr) -> Option<(NodeId, NodeReport)> {
+    async fn sync_configuration_at(
+        &self,
+        kind: CallKind,
+        address: SocketAddr,
+    ) -> Option<(NodeId, NodeReport)> {
         let mut offer = None;
         loop {
             let version = self.peers.view().configuration.id().clone();
             let is_last = offer.is_some();
-            let response = self
-                .peers
-                .call(address, &PeerRequest::SyncConfiguration { version, configuration: offer })
-                .await
-                .ok()?;
+            let request = PeerRequest::SyncConfiguration { version, configuration: offer };
+            self.peers.check_level(address, &request).await.ok()?;
+            let response = self.peers.call_as(kind, address, &request).await.ok()?;
             let PeerResponse::ConfigurationSynced { member: node, report, configuration } = response else {
                 return None;
             };
@@ -369,7 +371,8 @@ impl Topology {
                 let report = self.own_report();
                 return self.store.barrier().await.ok().map(|()| report);
             }
-            let (responder, report) = self.sync_configuration_at(self.peers.view().address(node)?).await?;
+            let (responder, report) =
+                self.sync_configuration_at(CallKind::Request, self.peers.view().address(node)?).await?;
             let rejects_writes = report.problem.is_some() && self.peers.rejects_writes(node).await;
             (responder == node).then_some(NodeReport { rejects_writes, ..report })
         };

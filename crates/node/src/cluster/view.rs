@@ -4,7 +4,7 @@
 //! The view computes each request's preference list, including the fallbacks of a sloppy quorum (DeCandia et
 //! al., "Dynamo: Amazon's Highly Available Key-value Store", 2007, sections 4.3 and 4.6).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -197,6 +197,20 @@ impl ClusterView {
             }
             shared
         })
+    }
+
+    /// Returns a copy of this view in which the [`STARTUP_GRACE`] begins again.
+    pub(crate) fn with_renewed_grace(&self) -> Self {
+        Self { grace_until: Instant::now() + STARTUP_GRACE, ..self.clone() }
+    }
+
+    /// Returns the addresses of the members that are alive or suspect, or none if this node has yielded its name.
+    pub(crate) fn live_addresses(&self) -> BTreeSet<SocketAddr> {
+        let is_live = |member: &&KnownMember| member.down_since.is_none();
+        if self.members.get(&self.me).filter(is_live).is_none() {
+            return BTreeSet::new();
+        }
+        self.members.values().filter(is_live).map(|it| it.info.address).collect()
     }
 
     /// Returns a copy of this view with other survivors.

@@ -1,5 +1,6 @@
 //! The dispatch of the requests that other nodes send.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use std::vec::Drain;
@@ -156,7 +157,9 @@ impl NodeService {
                 .spawn_handler(reply(), async move |node| {
                     hints::handle_delivery(&node.repair, epoch_tag, &hints).await
                 }),
-            PeerRequest::Membership(bytes) => self.handle_push_pull(bytes, reply()),
+            PeerRequest::Membership(bytes) => {
+                self.handle_push_pull(canonical(stream.connection.remote_address()), bytes, reply())
+            }
             PeerRequest::Time => self.spawn_handler(reply(), async |node| node.time_response()),
             PeerRequest::CheckWritable => self.spawn_handler(reply(), async |node| {
                 node.replica_handler.write_rejection(false).unwrap_or(PeerResponse::Stored)
@@ -309,10 +312,10 @@ impl NodeService {
     }
 
     /// Serves a membership push/pull in a task of its own. A malformed message closes the connection.
-    fn handle_push_pull(self: &Arc<Self>, bytes: Bytes, reply: ReplyHandle) {
+    fn handle_push_pull(self: &Arc<Self>, from: SocketAddr, bytes: Bytes, reply: ReplyHandle) {
         let this = self.clone();
         let task = async move {
-            match this.peers.handle_push_pull(bytes).await {
+            match this.peers.handle_push_pull(from, bytes).await {
                 PushPullOutcome::Reply(bytes) => respond(reply, &PeerResponse::Membership(bytes)),
                 PushPullOutcome::NoReply => {
                     respond(

@@ -22,6 +22,7 @@ use tracing::Instrument;
 use crate::context::TaskGroup;
 use crate::counters::QueueHighWaterMarks;
 use crate::transport::endpoint::Endpoint;
+use crate::transport::live_peers::LivePeers;
 use crate::transport::serve::OPENING_CALL;
 
 /// The number of streams for small requests per connection. With several, one lost packet does not block every request.
@@ -33,6 +34,9 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// After a failed dial, requests fail immediately for this long instead of queueing behind new dials.
 const REDIAL_PAUSE: Duration = Duration::from_millis(200);
+
+/// After a handshake, requests wait this long for the membership protocol to find a live member at the address.
+const ACCEPTANCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A transfer fails after this long without progress. The peer may have to wait for its background budget.
 const STALL_TIMEOUT: Duration = Duration::from_secs(8);
@@ -48,9 +52,16 @@ pub(crate) enum CallKind {
     Transfer,
     /// A call that compares two clusters. No other call is sent to a node of another cluster.
     Identification,
+    /// A call that a node needs in order to become a member. It may be sent to a node that is not known to be live.
+    Introduction,
 }
 
 impl CallKind {
+    /// Returns true if the call may only be sent to one of the [`LivePeers`].
+    const fn needs_live_peer(self) -> bool {
+        !matches!(self, Self::Identification | Self::Introduction)
+    }
+
     /// Returns the kind of a call whose encoded request is `body`.
     const fn with_body(self, body: &Bytes) -> Self {
         if matches!(self, Self::Request) && body.len() > SMALL_BYTES_MAX { Self::LargeRequest } else { self }
@@ -98,6 +109,7 @@ impl ResponseListener for ConnectionHandler {
 /// The connections to all peers, by address.
 #[derive(Debug, Clone)]
 pub(crate) struct ConnectionPool {
+    pub(crate) live_peers: Arc<LivePeers>,
     endpoint: Endpoint,
     tasks: TaskGroup,
     queues: Arc<QueueHighWaterMarks>,
@@ -134,6 +146,7 @@ struct OpenConnection {
     large_requests: Caller,
     transfers: Caller,
     cluster: PeerCluster,
+    opened_at: Instant,
     /// The index of the stream that carried the last request.
     current: usize,
 }
@@ -169,7 +182,7 @@ impl OpenConnection {
         match kind {
             CallKind::Transfer => return Ok(&self.transfers),
             CallKind::LargeRequest => return Ok(&self.large_requests),
-            CallKind::Request | CallKind::Identification => {}
+            CallKind::Request | CallKind::Identification | CallKind::Introduction => {}
         }
         if !self.is_batching() {
             self.current = (self.current + 1) % self.callers.len();
@@ -196,6 +209,7 @@ impl OpenConnection {
 impl ConnectionPool {
     pub(crate) fn new(endpoint: Endpoint, tasks: TaskGroup, queues: Arc<QueueHighWaterMarks>) -> Self {
         Self {
+            live_peers: Arc::default(),
             endpoint,
             tasks,
             queues,
@@ -226,7 +240,9 @@ impl ConnectionPool {
             let caller = open.next(kind).ok()?;
             caller.send_tagged(tag, deadline, body).ok().map(|()| caller.queued())
         };
-        if let Some(Some(queued)) = self.if_open(address, enqueue) {
+        if self.live_peers.contains(address)
+            && let Some(Some(queued)) = self.if_open(address, enqueue)
+        {
             self.queues.request_frames.record(queued);
             return;
         }
@@ -369,9 +385,28 @@ impl ConnectionPool {
         }
     }
 
+    /// Returns the connection to `address` and the stream for the next call of `kind`, once such a call may be sent.
+    pub(crate) async fn open(
+        &self,
+        address: SocketAddr,
+        kind: CallKind,
+    ) -> Result<(quinn::Connection, Caller), PeerConnectionError> {
+        let opened = self.connect(address, kind).await?;
+        if kind.needs_live_peer() && !self.live_peers.contains(address) {
+            let opened_at = self.if_open(address, |open| open.opened_at).unwrap_or_else(Instant::now);
+            if !self.live_peers.wait_for(address, opened_at + ACCEPTANCE_TIMEOUT).await {
+                let reason = "no live member that has accepted this node is known at this address".to_owned();
+                return Err(PeerConnectionError::NotSent { address, reason });
+            }
+            // The connection is closed if the member has restarted.
+            return self.connect(address, kind).await;
+        }
+        Ok(opened)
+    }
+
     /// Returns the connection to `address` and the stream for the next request, and dials if necessary. The
     /// dial continues if the caller is cancelled, so that the next caller finds it finished.
-    pub(crate) async fn open(
+    async fn connect(
         &self,
         address: SocketAddr,
         kind: CallKind,
@@ -453,6 +488,7 @@ impl ConnectionPool {
         let transfers = callers.remove(STREAMS).with_stall_timeout(STALL_TIMEOUT);
         Ok(OpenConnection {
             cluster: PeerCluster::of(&connection),
+            opened_at: Instant::now(),
             connection,
             large_requests: callers.remove(STREAMS),
             callers,

@@ -1,6 +1,7 @@
 //! Tests of slow links, broken links, and clusters that share a secret.
 
 mod broken_links;
+mod copies;
 mod distant_node;
 mod forwarding;
 mod other_clusters;

@@ -60,6 +60,18 @@ impl TestNet {
         self.try_start(config, engine, clock).await.unwrap()
     }
 
+    /// Starts a node on a host whose name in the fault table differs from the node's name.
+    pub(crate) async fn start_on(
+        self: &Rc<Self>,
+        host: &str,
+        config: Config,
+        engine: Arc<dyn Engine>,
+    ) -> TestNode {
+        let base = self.testbed.borrow_mut().environment(host, &mut self.rng.borrow_mut()).unwrap();
+        let node = Node::start(config, &secret(), Environment { engine, ..base }).await.unwrap();
+        TestNode { node, net: self.clone() }
+    }
+
     /// Returns the error of a start that must fail.
     pub(crate) async fn start_error(self: &Rc<Self>, config: Config, engine: Arc<dyn Engine>) -> StartError {
         self.try_start(config, engine, ManualClock::off_by(0)).await.map(drop).unwrap_err()

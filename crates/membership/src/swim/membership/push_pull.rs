@@ -44,9 +44,11 @@ pub(super) enum ExchangePurpose {
     Probe { seq: ProbeNumber, target: NodeId },
     /// Fetch the records of these members.
     Fetch(Vec<NodeId>),
-    /// Another process asks to join under the name of a known member. Check whether that member still
-    /// responds. Holds the id of the process that asks.
-    CheckNameHolder(ProcessId),
+    /// Check whether the member whose name `claimant` claims still responds at the address `holder`.
+    CheckNameHolder { holder: SocketAddr, claimant: ProcessId },
+    /// The peer at `by` has refused this node in favor of the process at `holder`. Fetch that process's record from
+    /// the node at `asked`.
+    ConfirmRefusal { asked: SocketAddr, by: SocketAddr, holder: SocketAddr },
     /// Check whether another node with this node's name responds. Holds the version of that node's record.
     CheckConflictingNode(RecordVersion),
 }
@@ -95,10 +97,11 @@ impl Membership {
         &mut self,
         now: MonotonicTime,
         exchange: ExchangeId,
+        from: SocketAddr,
         request: StreamRequest,
     ) -> Result<(), WireError> {
         let response = match request {
-            StreamRequest::Sync(sync) => match self.check_sync_request(now, &sync) {
+            StreamRequest::Sync(sync) => match self.check_sync_request(now, from, &sync) {
                 Some(rejection) => StreamResponse::Rejected(rejection),
                 None => StreamResponse::Delta(self.merge_and_diff(now, sync)),
             },
@@ -112,6 +115,7 @@ impl Membership {
             StreamRequest::Compare { digest, .. } => {
                 StreamResponse::Compared { same: digest == self.member_list_digest() }
             }
+            StreamRequest::Fetch { members, .. } if self.withholds_records(&members) => return Ok(()),
             StreamRequest::Fetch { members, .. } => {
                 let known = members.iter().filter_map(|id| self.member(*id)).collect();
                 StreamResponse::Delta(MemberListDelta::new(self.me.id(), iter::empty(), known))
@@ -140,8 +144,7 @@ impl Membership {
             }
             (ExchangePurpose::Compare, Ok(StreamResponse::Compared { same: true })) => {}
             (ExchangePurpose::Compare, Ok(StreamResponse::Compared { same: false })) => {
-                let request = self.sync_request();
-                self.open_exchange(now, from, ExchangePurpose::Sync, &request, self.config.exchange_timeout);
+                self.sync_with(now, from)
             }
             (ExchangePurpose::Sync, Ok(StreamResponse::Delta(delta))) => self.apply_delta(now, from, delta),
             (ExchangePurpose::Fetch(members), Ok(StreamResponse::Delta(delta))) => {
@@ -151,11 +154,14 @@ impl Membership {
             (ExchangePurpose::Probe { seq, target }, Ok(StreamResponse::Pong(pong))) if pong.id == target => {
                 self.handle_ack(now, seq)
             }
-            (ExchangePurpose::CheckNameHolder(claimant), Ok(StreamResponse::Pong(pong))) => {
-                self.on_name_holder_responded(now, claimant, pong)
+            (ExchangePurpose::CheckNameHolder { holder, claimant }, Ok(StreamResponse::Pong(pong))) => {
+                self.on_holder_pinged(now, holder, claimant, Some(pong));
+            }
+            (ExchangePurpose::ConfirmRefusal { asked, by, holder }, Ok(StreamResponse::Delta(delta))) => {
+                self.on_holder_fetched(now, [asked, by, holder], Some(delta));
             }
             (ExchangePurpose::CheckConflictingNode(record_version), Ok(StreamResponse::Pong(pong))) => {
-                self.on_conflicting_node_responded(now, record_version, from, pong);
+                self.on_conflicting_node_responded(now, record_version, pong);
             }
             (purpose, Ok(StreamResponse::Rejected(rejection))) => {
                 self.on_rejected(now, from, purpose, rejection)
@@ -209,11 +215,22 @@ impl Membership {
         self.timers.set(Timer::PushPull, now + delay);
     }
 
+    /// Starts a push/pull with the node at `address`, unless one is in flight.
+    pub(super) fn sync_with(&mut self, now: MonotonicTime, address: SocketAddr) {
+        let is_in_flight = self.exchanges.in_flight.values().any(|(purpose, to)| {
+            *to == address && matches!(purpose, ExchangePurpose::Sync | ExchangePurpose::Contact(_))
+        });
+        if !is_in_flight {
+            let request = self.sync_request();
+            self.open_exchange(now, address, ExchangePurpose::Sync, &request, self.config.exchange_timeout);
+        }
+    }
+
     pub(super) fn sync_request(&self) -> StreamRequest {
         StreamRequest::Sync(SyncRequest {
             parameters: self.parameters.clone(),
             cluster_size: self.cluster_size(),
-            joined: self.peers.live_count() > 0,
+            skips_name_check: false,
             record: MemberRecord::clone(&self.me.record),
             updates: self.all_members().map(|member| member.update).collect(),
         })
@@ -237,7 +254,12 @@ impl Membership {
     }
 
     /// Returns the reason to reject the sender, if its cluster parameters or its name are not acceptable.
-    fn check_sync_request(&mut self, now: MonotonicTime, sync: &SyncRequest) -> Option<SyncRejection> {
+    fn check_sync_request(
+        &mut self,
+        now: MonotonicTime,
+        from: SocketAddr,
+        sync: &SyncRequest,
+    ) -> Option<SyncRejection> {
         if self.parameters.compare(&sync.parameters).is_err() {
             self.counters.foreign += 1;
             return Some(SyncRejection::ParameterMismatch {
@@ -245,7 +267,7 @@ impl Membership {
                 cluster_size: self.cluster_size(),
             });
         }
-        self.check_name(now, sync)
+        self.check_names(now, from, sync)
     }
 
     /// Merges the peer's member list, and returns the updates and records that the peer lacks.
@@ -291,7 +313,12 @@ impl Membership {
             ExchangePurpose::CheckConflictingNode(record_version) => {
                 self.bump_generation(now, record_version, MemberState::Alive)
             }
-            ExchangePurpose::CheckNameHolder(claimant) => self.on_name_holder_unreachable(now, claimant),
+            ExchangePurpose::CheckNameHolder { holder, claimant } => {
+                self.on_holder_pinged(now, holder, claimant, None)
+            }
+            ExchangePurpose::ConfirmRefusal { asked, by, holder } => {
+                self.on_holder_fetched(now, [asked, by, holder], None)
+            }
             ExchangePurpose::Compare | ExchangePurpose::Sync | ExchangePurpose::Probe { .. } => {}
         }
     }
@@ -316,11 +343,8 @@ impl Membership {
                 }
                 Ok(()) | Err(_) => self.counters.foreign += 1,
             },
-            SyncRejection::NameInUse { address } => {
-                let name = self.me.name().clone();
-                self.emit(MembershipEvent::Rejected(JoinRejection::NameInUse { name, address }));
-            }
-            SyncRejection::NameCheckPending => {}
+            SyncRejection::NameInUse { address } => self.on_refused(now, by, address),
+            SyncRejection::NameCheckPending => self.on_contact_deferred(now, by),
             SyncRejection::SelfConnection => {
                 self.contacts.forget(by);
                 self.emit(MembershipEvent::ReachedSelf { address: by });

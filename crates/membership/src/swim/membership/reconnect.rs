@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use super::Membership;
 use super::push_pull::ExchangePurpose;
@@ -17,6 +18,11 @@ pub const SEEDS_MAX: usize = 128;
 
 /// The maximum number of contact attempts in flight. Further attempts are delayed.
 const CONTACTS_IN_FLIGHT_MAX: usize = 16;
+
+/// The first pause before a peer that is checking this node's name is asked again. It doubles with each attempt.
+const PENDING_RETRY_MIN: Duration = Duration::from_millis(5);
+/// The longest such pause.
+const PENDING_RETRY_MAX: Duration = Duration::from_millis(200);
 
 /// The addresses to reconnect to. The size is bounded by [`SEEDS_MAX`] and the number of members.
 #[derive(Debug, Default)]
@@ -119,6 +125,15 @@ impl Membership {
             let attempts = contact.attempts;
             self.emit(MembershipEvent::SeedUnreachable { address, attempts });
         }
+    }
+
+    /// Shortens the backoff of `address`, whose node has not yet decided whether to accept this node.
+    pub(super) fn on_contact_deferred(&mut self, now: MonotonicTime, address: SocketAddr) {
+        let Some(contact) = self.contacts.pending.get_mut(&address) else { return };
+        let attempts = contact.attempts;
+        contact.due = now + (PENDING_RETRY_MIN * (1 << attempts.min(8))).min(PENDING_RETRY_MAX);
+        let is_alone = self.peers.live_count() == 0;
+        self.emit(MembershipEvent::AwaitingAcceptance { address, attempts, is_alone });
     }
 
     /// Marks the attempt as finished, whatever its outcome, so that another can start.

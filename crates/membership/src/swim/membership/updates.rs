@@ -41,7 +41,7 @@ impl UpdateSource {
         !matches!(self, Self::Exchange { rebroadcast: false, .. })
     }
 
-    fn fetch_from(self) -> Option<SocketAddr> {
+    pub(super) fn fetch_from(self) -> Option<SocketAddr> {
         match self {
             Self::Local => None,
             Self::Gossip { fetch_from } => fetch_from,
@@ -62,7 +62,7 @@ impl Membership {
         source: UpdateSource,
     ) {
         if update.subject == self.me.id() {
-            return self.handle_update_about_self(now, update, record, source.fetch_from());
+            return self.handle_update_about_self(now, update, record, source);
         }
         match self.peers.member(update.subject) {
             Some(known) if known.record_version() > update.record_version => self.counters.stale += 1,
@@ -83,7 +83,9 @@ impl Membership {
                         member.record.name == record.name
                     }) =>
                 {
-                    self.adopt(now, update, record, source.should_rebroadcast());
+                    if !self.defer_replacement(now, update, &record) {
+                        self.adopt(now, update, record, source.should_rebroadcast());
+                    }
                 }
                 // The member list is full, or two names hash to the same id.
                 Some(_) => self.counters.rejected += 1,

@@ -157,7 +157,10 @@ fn record_received_by_push_pull_is_not_fetched() {
     node.receive(1, Message::Gossip, &[Update { claim: ClaimedState::Down, ..unknown }]);
     // The member sends its own push/pull request before the fetch starts.
     let bytes = join_request(4);
-    node.membership.handle(node.now, SwimInput::Request { exchange: ExchangeId(1), bytes: &bytes }).unwrap();
+    let from = node.members[1].record().address;
+    node.membership
+        .handle(node.now, SwimInput::Request { exchange: ExchangeId(1), from, bytes: &bytes })
+        .unwrap();
     while node.membership.poll().is_some() {}
     assert_eq!(node.state(4), Some(MemberState::Alive));
     // The pending update still applies, and the member can refute it.

@@ -142,8 +142,9 @@ proptest! {
 }
 
 fn send_request(cluster: &mut SimCluster, to: usize, bytes: &[u8]) -> Result<(), WireError> {
+    let from = cluster.hosts[0].record.address;
     cluster.with_node(to, |membership, now| {
-        membership.handle(now, SwimInput::Request { exchange: ExchangeId(1 << 40), bytes })
+        membership.handle(now, SwimInput::Request { exchange: ExchangeId(1 << 40), from, bytes })
     })
 }
 
@@ -155,7 +156,8 @@ pub(super) fn join_request(host: usize) -> Vec<u8> {
     let record = MemberRecord::clone(me.record());
     let updates = vec![me.update];
     let parameters = cluster.hosts[host].parameters.clone();
-    StreamRequest::Sync(SyncRequest { parameters, cluster_size: 1, joined: false, record, updates }).encode()
+    StreamRequest::Sync(SyncRequest { parameters, cluster_size: 1, skips_name_check: false, record, updates })
+        .encode()
 }
 
 #[test]
@@ -263,7 +265,7 @@ proptest! {
                 let exchange = ExchangeId(1 << 40);
                 cluster.with_node(0, |membership, now| {
                     membership.handle(now, SwimInput::Datagram { from, bytes: &bytes }).ok();
-                    membership.handle(now, SwimInput::Request { exchange, bytes: &bytes }).ok();
+                    membership.handle(now, SwimInput::Request { exchange, from, bytes: &bytes }).ok();
                     membership.handle(now, SwimInput::Response { exchange, bytes: &bytes }).ok();
                     // Discard the replies, which no peer is waiting for.
                     while membership.poll().is_some() {}

@@ -1,5 +1,7 @@
 //! Tests of name conflicts: restarted nodes, duplicate names, and nodes whose generation went backwards.
 
+use std::time::Duration;
+
 use crate::swim::tests::sim::{SECOND, SimCluster};
 use crate::swim::wire::{DatagramWriter, Message};
 use crate::swim::{Generation, JoinRejection, MemberState, MembershipEvent, SwimInput};
@@ -14,8 +16,18 @@ fn claim_name(cluster: &mut SimCluster, generation: u64) -> usize {
 
 fn was_rejected(cluster: &SimCluster, host: usize) -> bool {
     cluster.events.iter().any(|(_, by, event)| {
-        *by == host && matches!(event, MembershipEvent::Rejected(JoinRejection::NameInUse { .. }))
+        *by == host
+            && matches!(
+                event,
+                MembershipEvent::Rejected(
+                    JoinRejection::NameInUse { .. } | JoinRejection::CopyRunning { .. }
+                )
+            )
     })
+}
+
+fn rejections(cluster: &SimCluster) -> usize {
+    cluster.count_events(|event| matches!(event, MembershipEvent::Rejected(_)))
 }
 
 fn cluster_with_spare_host(members: usize, seed: u64) -> SimCluster {
@@ -145,30 +157,90 @@ fn node_with_regressed_generation_bumps_it() {
 }
 
 #[test]
-fn lower_generation_yields_after_network_partition_heals() {
-    for seed in 0..5 {
+fn newer_process_yields_if_each_has_peers_after_a_network_partition() {
+    for seed in 0..10 {
         let mut cluster = cluster_with_spare_host(5, seed);
         let claimant = claim_name(&mut cluster, 7);
         cluster.partition(&[0, 1], &[2, 3, 4, claimant]);
         cluster.run(SECOND * 25);
         cluster.start(claimant, &[3]);
         cluster.run(SECOND * 10);
-        assert_eq!(
-            cluster.count_events(|event| matches!(event, MembershipEvent::Rejected(_))),
-            0,
-            "seed {seed}"
-        );
+        assert_eq!(rejections(&cluster), 0, "seed {seed}");
         cluster.heal();
-        cluster.run_until(SECOND * 20, |cluster| was_rejected(cluster, 0));
-        cluster.crash(0);
+        cluster.run_until(SECOND * 10, |cluster| was_rejected(cluster, claimant));
+        cluster.crash(claimant);
         cluster.run(SECOND * 20);
-        assert!(!was_rejected(&cluster, claimant), "seed {seed}");
-        let record = cluster.node(claimant).me().record().clone();
-        for host in 1..5 {
-            let known = cluster.node(host).member(record.id()).unwrap();
-            assert_eq!((known.state(), known.record()), (MemberState::Alive, &record), "seed {seed}");
-        }
+        assert!(
+            rejections(&cluster) == 1 && cluster.has_converged(),
+            "seed {seed}: {}",
+            cluster.describe_views()
+        );
     }
+}
+
+#[test]
+fn exactly_one_process_yields_whenever_the_original_resumes() {
+    for (seed, paused_ms) in (0..).zip((500..12_000).step_by(250)) {
+        let mut cluster = cluster_with_spare_host(4, seed);
+        let copy = claim_name(&mut cluster, 1 + seed % 2);
+        cluster.hosts[copy].record.directory_id = cluster.hosts[0].record.directory_id;
+        cluster.pause(0, Duration::from_millis(paused_ms));
+        cluster.start(copy, &[1, 2]);
+        cluster.run(SECOND * 35);
+        assert_eq!(rejections(&cluster), 1, "seed {seed}");
+        assert!(paused_ms >= 1_500 || was_rejected(&cluster, copy), "seed {seed}");
+        cluster.crash(if was_rejected(&cluster, copy) { copy } else { 0 });
+        assert!(cluster.has_converged(), "seed {seed}: {}", cluster.describe_views());
+    }
+}
+
+#[test]
+fn copy_that_one_peer_has_accepted_does_not_replace_the_original_at_the_others() {
+    for seed in 0..10 {
+        let mut cluster = cluster_with_spare_host(4, seed);
+        let copy = claim_name(&mut cluster, 1_000_000);
+        cluster.hosts[copy].record.directory_id = cluster.hosts[0].record.directory_id;
+        cluster.partition(&[0], &[3]);
+        cluster.start(copy, &[3]);
+        cluster.run_until(SECOND * 10, |cluster| was_rejected(cluster, copy));
+        cluster.crash(copy);
+        cluster.heal();
+        cluster.run(SECOND * 20);
+        let address = cluster.hosts[copy].record.address;
+        for (_, host, event) in &cluster.events {
+            let is_copy_up = matches!(event, MembershipEvent::Up { record, .. } if record.address == address);
+            assert!(!is_copy_up || *host == 3, "seed {seed}");
+        }
+        assert!(
+            rejections(&cluster) == 1 && cluster.has_converged(),
+            "seed {seed}: {}",
+            cluster.describe_views()
+        );
+    }
+}
+
+#[test]
+fn only_one_of_two_processes_that_refuse_each_other_yields() {
+    for seed in 0..20 {
+        let mut cluster = SimCluster::new(2, 0.0, seed);
+        claim_name(&mut cluster, 2);
+        cluster.start(0, &[1]);
+        cluster.start(1, &[0]);
+        cluster.run(SECOND * 60);
+        assert_eq!(rejections(&cluster), 1, "seed {seed}");
+    }
+}
+
+#[test]
+fn copy_that_cannot_reach_its_original_learns_the_cause_from_its_seed() {
+    let mut cluster = cluster_with_spare_host(3, 1);
+    let copy = claim_name(&mut cluster, 2);
+    cluster.hosts[copy].record.directory_id = cluster.hosts[0].record.directory_id;
+    cluster.partition(&[0], &[copy]);
+    cluster.start(copy, &[1]);
+    cluster.run(SECOND * 3);
+    let is_copy = |event: &_| matches!(event, MembershipEvent::Rejected(JoinRejection::CopyRunning { .. }));
+    assert!(was_rejected(&cluster, copy) && cluster.count_events(is_copy) == 1);
 }
 
 #[test]

@@ -339,9 +339,12 @@ impl SimCluster {
             (Delivery::Request { from, starts, exchange, bytes, .. }, Some(host)) => {
                 self.last_id += 1;
                 let number = ExchangeId(self.last_id);
+                let source = self.hosts[from].record.address;
                 self.pending_requests.insert(number, (from, starts, exchange));
                 self.with_node(host, |membership, now| {
-                    membership.handle(now, SwimInput::Request { exchange: number, bytes: &bytes }).ok()
+                    membership
+                        .handle(now, SwimInput::Request { exchange: number, from: source, bytes: &bytes })
+                        .ok()
                 });
                 if let Some((to, starts, exchange)) = self.pending_requests.remove(&number) {
                     self.schedule(self.now, Delivery::Failed { to, starts, exchange });

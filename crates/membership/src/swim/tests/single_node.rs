@@ -53,7 +53,11 @@ impl SingleNode {
     pub(super) fn request(&mut self, request: &StreamRequest) -> StreamResponse {
         let exchange = ExchangeId(1);
         let bytes = request.encode();
-        self.membership.handle(self.now, SwimInput::Request { exchange, bytes: &bytes }).unwrap();
+        let from = match request {
+            StreamRequest::Sync(sync) => sync.record.address,
+            _ => self.members[0].record().address,
+        };
+        self.membership.handle(self.now, SwimInput::Request { exchange, from, bytes: &bytes }).unwrap();
         let mut replies = std::iter::from_fn(|| self.membership.poll()).filter_map(|output| match output {
             SwimOutput::Reply { bytes, .. } => Some(StreamResponse::decode(&bytes).unwrap()),
             _ => None,

@@ -49,7 +49,7 @@ fn sync_request(record: MemberRecord, updates: Vec<Update>) -> StreamRequest {
         key_space: KeySpace::Bytes,
         n: ReplicationFactor::default(),
     };
-    StreamRequest::Sync(SyncRequest { parameters, cluster_size: 1, joined: false, record, updates })
+    StreamRequest::Sync(SyncRequest { parameters, cluster_size: 1, skips_name_check: false, record, updates })
 }
 
 fn updates() -> impl Strategy<Value = Update> {

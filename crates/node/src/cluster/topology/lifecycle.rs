@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout};
 use super::Topology;
 use super::controller::TopologyController;
 use super::{RPC_TIMEOUT, dissemination, other_clusters, rollback, survivors};
+use crate::cluster::CallKind;
 
 /// The initial pause between reconciliation passes while work is pending. The pause doubles up to
 /// `PAUSE_MAX`.
@@ -75,7 +76,9 @@ async fn bootstrap_cluster(topology: &Topology) {
         return;
     }
     let others = topology.peers.other_seeds();
-    let sync = |&seed| async move { timeout(RPC_TIMEOUT, topology.sync_configuration_at(seed)).await.ok()? };
+    let sync = |&seed| async move {
+        timeout(RPC_TIMEOUT, topology.sync_configuration_at(CallKind::Introduction, seed)).await.ok()?
+    };
     let responses = join_all(others.iter().flatten().map(sync)).await;
     // Several seeds may lead to the same node.
     let responders =

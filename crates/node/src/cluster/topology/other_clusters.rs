@@ -219,7 +219,7 @@ impl Topology {
         let is_known = view.address(unjoined) == Some(address)
             || is_seed && view.configuration.is_current_member(unjoined);
         if is_known
-            && let Some((_, report)) = self.sync_configuration_at(address).await
+            && let Some((_, report)) = self.sync_configuration_at(CallKind::Introduction, address).await
             && report.configuration_id.cluster_id() == self.established_cluster()
         {
             return Ok(());
