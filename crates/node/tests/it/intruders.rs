@@ -354,7 +354,8 @@ async fn replayed_messages_of_an_earlier_generation_are_harmless() {
     for round in 1..=10 {
         gossip.send_datagram(goodbye.clone().into()).unwrap();
         caller.call(&codec::encode(&(MEMBERSHIP, Bytes::from(request.clone())))).await.unwrap();
-        until_counted(&at_a, STALE, before + 2 * round).await;
+        // The request does not come from b's address, so it is refused as that of another process.
+        until_counted(&at_a, STALE, before + round).await;
     }
     assert!(gossip.close_reason().is_none() && data.close_reason().is_none(), "it was genuine once");
     assert_unharmed(&a, &b).await;
