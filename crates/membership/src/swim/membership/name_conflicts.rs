@@ -304,9 +304,11 @@ impl Membership {
                     .iter()
                     .any(|entry| entry.claim.is_live() && entry.record.is_same_process(&lost.record))
             });
+            // A seed's address may belong to a copied cluster, which need never contact this one.
+            let is_only_a_seed = self.peers.iter().all(|peer| peer.record.address != by);
             let may_outlast = |refusal: &Refusal| {
                 self.me.record_version() < theirs.record_version()
-                    && now.since(refusal.first) < SENIORITY_PERIOD
+                    && (is_only_a_seed || now.since(refusal.first) < SENIORITY_PERIOD)
                     && self.peers.iter().any(|peer| peer.is_live() && !refusal.by.contains(&peer.id()))
             };
             if is_stranger || self.name_conflicts.refusal.as_ref().is_some_and(may_outlast) {

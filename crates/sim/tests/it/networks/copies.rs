@@ -159,7 +159,8 @@ async fn copy_that_advertises_the_address_of_its_original_is_refused() {
 
 #[tokio::test(start_paused = true)]
 async fn copied_cluster_is_refused_when_it_meets_the_original_whichever_started_last() {
-    for restarted in ["", "abc"] {
+    // An older copy cannot tell that it is the copy, so it keeps running without contact to the original.
+    for (restarted, stopped) in [("", "ABC"), ("abc", "")] {
         let mut hosts = Hosts::new().await;
         hosts.start_isolated_copies("Ab").await;
         hosts.crash(restarted).await;
@@ -167,9 +168,22 @@ async fn copied_cluster_is_refused_when_it_meets_the_original_whichever_started_
         hosts.until_converged("abc").await;
         hosts.net.faults().heal();
         sleep(22 * SECOND).await;
-        assert_eq!(hosts.refused(), "ABC");
+        assert_eq!(hosts.refused(), stopped);
         hosts.assert_untouched("abc").await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn original_keeps_running_if_one_of_its_seeds_leads_to_a_copy() {
+    let mut hosts = Hosts::new().await;
+    hosts.crash("b").await;
+    hosts.start("b", "aA").await;
+    hosts.until_converged("abc").await;
+    hosts.start_isolated_copies("A").await;
+    hosts.net.faults().heal();
+    sleep(30 * SECOND).await;
+    assert!(!hosts.refused().contains(char::is_lowercase));
+    hosts.assert_untouched("abc").await;
 }
 
 #[tokio::test(start_paused = true)]
