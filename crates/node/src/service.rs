@@ -170,6 +170,9 @@ impl StreamService for NodeService {
         reader: FrameReader,
         stream: &ResponseStream,
     ) -> Option<()> {
+        if self.peers.is_refused(&stream.connection) {
+            return Some(());
+        }
         self.repair.respond(&opening, reader, stream.frames.clone()).await
     }
 }

@@ -156,6 +156,8 @@ pub enum MembershipEvent {
         name: Name,
         /// The address of the process in whose favor the other process was refused.
         holder: SocketAddr,
+        /// The address that the refused process advertises.
+        refused: SocketAddr,
     },
     /// A peer has deferred its decision whether to accept this node, because it suspects a name conflict.
     AwaitingAcceptance {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
+use chinwag_protocol::socket::canonical;
 use chinwag_topology::ClusterVersion;
 use parking_lot::Mutex;
 use rand::RngExt;
@@ -159,5 +160,10 @@ impl Peers {
     /// Returns the estimated round-trip time to a peer, or `None` if no connection to it is open.
     pub(crate) fn round_trip(&self, view: &ClusterView, node: NodeId) -> Option<Duration> {
         self.connections.round_trip(view.address(node)?)
+    }
+
+    /// Returns true if the process at the other end of `connection` has the name of another running process.
+    pub(crate) fn is_refused(&self, connection: &quinn::Connection) -> bool {
+        self.connections.live_peers.is_refused(canonical(connection.remote_address()))
     }
 }

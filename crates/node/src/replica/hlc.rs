@@ -74,7 +74,7 @@ impl HybridLogicalClock {
 impl HlcSource for HybridLogicalClock {
     fn max_plausible(&self) -> Option<HlcTimestamp> {
         let can_judge = !self.uses_wall_clock && self.cluster_time.agreed_ms().is_some();
-        can_judge.then(|| max_timestamp_at(self.physical_time().time_us))
+        can_judge.then(|| self.physical_time().time_us).filter(|&time_us| fits(time_us)).map(max_timestamp_at)
     }
 
     fn imposed(&self) -> Option<HlcTimestamp> {

@@ -21,7 +21,7 @@ use chinwag_storage::{
     Actor, Dot, HlcTimestamp, IndexPage, KeyState, PartitionPage, ReadError, RegisterKey, StoreKey,
     StoredSibling,
 };
-use chinwag_topology::{ClusterVersion, RAISE_VERSION_HINT};
+use chinwag_topology::ClusterVersion;
 use futures_util::future::try_join_all;
 use rand::RngExt;
 use tokio::sync::oneshot;
@@ -298,10 +298,6 @@ impl NodeService {
                      cluster",
                 )
         })?;
-        if state.needs_version_0_5() && self.peers.view().configuration.version() < ClusterVersion::V0_5 {
-            return Err(ErrorResponse::invalid("the imported data needs cluster version 0.5")
-                .with_hint(RAISE_VERSION_HINT));
-        }
         self.context.prefetcher.load(self.slow_reads(&location)).await;
         let (sender, receiver) = oneshot::channel();
         let reply = self.listeners.in_process_reply(sender, Instant::now());

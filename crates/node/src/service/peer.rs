@@ -33,6 +33,15 @@ use crate::transport::inbox::ReceivedRequest;
 /// The link is then slow, and small requests must pass.
 const BACKPRESSURE_MAX: Duration = Duration::from_millis(250);
 
+/// Returns the response to a refused process, unless the process needs `request` in order to be accepted later.
+fn refusal(request: &PeerRequest) -> Option<PeerResponse> {
+    let is_introduction = matches!(
+        request,
+        PeerRequest::Membership(_) | PeerRequest::SyncConfiguration { configuration: None, .. }
+    );
+    (!is_introduction).then(|| PeerResponse::failed("another running process has the sender's name"))
+}
+
 impl NodeService {
     /// Dispatches the requests of a batch for which the node has time, and rejects the others. Returns `None` if a
     /// request is malformed.
@@ -44,12 +53,15 @@ impl NodeService {
         replies.wait_for_capacity().await;
         self.peers.rpcs_received.add(batch.len() as u64);
         let now = Instant::now();
+        let is_refused = self.peers.is_refused(&replies.stream.connection);
         let mut admitted = Vec::with_capacity(batch.len());
         for received in batch {
             let ReceivedRequest { ref frame, arrived_at, .. } = received;
             let request = replies.decode(&frame.body)?;
             let position = QueuePosition::new(now - arrived_at, admitted.len());
-            match self.overload_response(&request, position) {
+            let rejection =
+                if is_refused { refusal(&request) } else { self.overload_response(&request, position) };
+            match rejection {
                 None => admitted.push((request, received)),
                 Some(rejection) => replies.stream.send_error(frame.call, &rejection),
             }

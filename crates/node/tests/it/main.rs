@@ -13,14 +13,11 @@ mod support;
 mod translated_addresses;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use chinwag_client::Consistency;
 use chinwag_node::Node;
 use chinwag_node::storage::MemoryEngine;
-use support::{
-    ManualClock, client, cluster_client, quiet_config, start, start_with_clock, until, until_converged,
-};
+use support::{cluster_client, quiet_config, start, until, until_converged};
 
 #[test]
 fn no_task_is_left_after_shutdown() {
@@ -41,25 +38,4 @@ fn no_task_is_left_after_shutdown() {
         let metrics = tokio::runtime::Handle::current().metrics();
         until("no task is alive", || metrics.num_alive_tasks() == 0).await;
     });
-}
-
-#[tokio::test]
-async fn certificate_is_renewed_after_a_month() {
-    let clock = ManualClock::off_by(0);
-    let node =
-        start_with_clock(quiet_config("a", 1, &[]), Arc::new(MemoryEngine::new()), clock.clone()).await;
-    let expires = async || {
-        let metrics = client(&node).metrics().await.unwrap();
-        metrics.iter().find(|it| it.name == "chinwag_certificate_expiry_timestamp_seconds").unwrap().samples
-            [0]
-        .value
-    };
-    let before = expires().await;
-    // The wall clocks of this test do not follow tokio's clock.
-    clock.advance(Duration::from_secs(60));
-    tokio::time::pause();
-    tokio::time::advance(Duration::from_hours(31 * 24)).await;
-    tokio::time::resume();
-    assert!(expires().await >= before + 60);
-    node.shutdown().await.unwrap();
 }

@@ -94,18 +94,9 @@ pub(crate) fn quiet_config(name: &str, n: u8, seeds: &[&Node]) -> Config {
 }
 
 pub(crate) async fn start(config: Config, engine: Arc<dyn Engine>) -> Node {
-    start_with_clock(config, engine, Arc::new(TestClock)).await
-}
-
-/// Starts a node with its own wall clock.
-pub(crate) async fn start_with_clock(
-    config: Config,
-    engine: Arc<dyn Engine>,
-    clock: Arc<dyn WallClock>,
-) -> Node {
     let mut seed = [0; 32];
     seed[..config.name.as_str().len()].copy_from_slice(config.name.as_str().as_bytes());
-    let environment = Environment { seed, clock, ..environment_with(engine) };
+    let environment = Environment { seed, ..environment_with(engine) };
     Node::start(config, &secret(), environment).await.unwrap()
 }
 

@@ -7,9 +7,9 @@
 //! `plan` draws the subset, and `faults` and `slow_nodes` inject the faults. Each function in `features` is a
 //! *case*: it uses one feature on a key of its own, waits until the faults have ended, and checks the result
 //! against the responses that it received. `case` gives the cases their clients. Afterwards, `absent_keys`,
-//! `purges`, `links`, `pauses` and `moves` check the invariants that need an empty cluster, exact timing, or a
-//! single fault. `corrections` gives the cases data that is older than a correction of all clocks. Finally, `overload` checks the latency of requests beside an overloaded
-//! node, link or connection.
+//! `purges`, `corrections`, `links`, `pauses` and `moves` check the invariants that need an empty cluster, exact
+//! timing, or a single fault. Finally, `overload` checks the latency of requests beside an overloaded node, link or
+//! connection.
 
 mod absent_keys;
 mod case;
@@ -219,6 +219,9 @@ async fn run(
     if let Some(context) = early_context {
         Box::pin(absent_keys::check(cluster, state, context)).await.map_err(SwarmViolation::of_cluster)?;
     }
+    Box::pin(corrections::check(cluster, state, &mut separate_rng(seed, "corrections")))
+        .await
+        .map_err(SwarmViolation::of_cluster)?;
     Box::pin(links::check(cluster, state, &mut rng)).await.map_err(SwarmViolation::of_cluster)?;
     Box::pin(pauses::check(cluster, state, &mut rng)).await.map_err(SwarmViolation::of_cluster)?;
     Box::pin(moves::check(cluster, state, &mut moves_rng)).await.map_err(SwarmViolation::of_cluster)?;

@@ -4,31 +4,24 @@ use super::{Content, Dot, Element, HlcTimestamp, KeyState, StoredSibling, Writte
 use bytes::Bytes;
 
 impl KeyState {
-    /// Returns the state as a backup at `now_ms` saves it, in a form that a cluster of any version can store, unless
-    /// the state [has a setback](Self::needs_version_0_5) that orders typed values. Freed versions are omitted, and a
-    /// delete with an unconfirmed time counts as written no earlier than `now_ms`.
+    /// Returns the state as a backup at `now_ms` saves it, in a form that a cluster of any version can store. Freed versions
+    /// are omitted, and a delete with an unconfirmed time counts as written no earlier than `now_ms`. No write time keeps its
+    /// setback, because the version would then win against later writes in a cluster without that setback.
     #[must_use]
     pub fn for_backup(&self, now_ms: u64) -> Self {
         let mut saved = self.filtered(|sibling| !sibling.is_freed() && !self.is_duplicate(sibling));
+        saved.remove_typed_setbacks(now_ms);
         for sibling in &mut saved.siblings {
             sibling.written = match sibling.written {
                 WrittenAt::Unconfirmed(time_ms) => WrittenAt::Wall(time_ms.max(now_ms)),
                 WrittenAt::Hlc(time) => WrittenAt::Hlc(HlcTimestamp::at(time.millis()).into()),
-                kept @ (WrittenAt::Wall(_) | WrittenAt::SetBack { .. }) => kept,
+                written @ (WrittenAt::Wall(_) | WrittenAt::SetBack { .. }) => {
+                    WrittenAt::Wall(written.millis())
+                }
             };
         }
         saved.restore_order();
         saved
-    }
-
-    /// True if a node of release 0.4 cannot decode the state.
-    #[must_use]
-    pub fn needs_version_0_5(&self) -> bool {
-        self.siblings.iter().any(|sibling| match sibling.written {
-            WrittenAt::Wall(_) | WrittenAt::Unconfirmed(_) => false,
-            WrittenAt::Hlc(time) => time != time.timestamp.into(),
-            WrittenAt::SetBack { .. } => true,
-        })
     }
 
     /// Returns a state with the same siblings in the same order, under consecutive dots that start at `first`.

@@ -5,11 +5,13 @@
 //! not decide a conflict, because a copy usually has the higher one. Each node applies these rules:
 //!
 //! - Another process, the *claimant*, replaces the holder only after the holder has failed to respond to a ping.
-//!   The rule also covers a claimant of which the node has only heard from a peer.
+//!   The rule also covers a claimant of which the node has only heard from a peer. If no peer has accepted the
+//!   claimant yet, the holder may also respond through other nodes.
 //! - A new peer must wait while its member list disagrees about the process of a live member, because that peer
 //!   may have exchanged data with a copy.
 //! - A node stops only after a peer has refused it, and the holder has confirmed that it keeps running. Both
-//!   processes are refused if each was accepted on one side of a network partition. The newer one then stops.
+//!   processes are refused if each was accepted on one side of a network partition. A process that a
+//!   majority of the members accept then keeps running, and otherwise the newer one stops.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -25,7 +27,7 @@ use crate::swim::member::{Member, MemberState};
 use crate::swim::record::{MemberRecord, ProcessId};
 use crate::swim::time::MonotonicTime;
 use crate::swim::update::{ClaimedState, Update};
-use crate::swim::wire::{MemberListDelta, StreamRequest, SyncRejection, SyncRequest};
+use crate::swim::wire::{MemberListDelta, ProbeNumber, StreamRequest, SyncRejection, SyncRequest};
 
 /// The time that a holder has to respond. A restart at a new address is delayed by this time.
 const HOLDER_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -52,10 +54,19 @@ pub(super) struct NameConflicts {
 #[derive(Debug)]
 struct NameCheck {
     holder: SocketAddr,
+    claimant: SocketAddr,
+    /// The number of the indirect pings, if any were sent.
+    indirect: Option<ProbeNumber>,
     began: MonotonicTime,
     status: HolderStatus,
     /// The claimant's newest update, which is applied if the holder does not respond.
     deferred: Option<(Update, Arc<MemberRecord>)>,
+}
+
+impl NameCheck {
+    const fn is_pending(&self) -> bool {
+        matches!(self.status, HolderStatus::Pinged | HolderStatus::PingedAgain)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,7 +122,12 @@ impl Membership {
                 // A node with another data directory takes over a name only after the holder was declared down.
                 let must_wait =
                     has_moved && known.is_live() && known.record.directory_id != theirs.directory_id;
-                match self.check_holder(now, address, theirs.process_id()) {
+                // A peer would relay the claimant's own ack if it had accepted the claimant, or if the claimant
+                // listened at the holder's gossip address.
+                let has_no_peers =
+                    sync.updates.iter().all(|it| it.subject == theirs.id() || !it.claim.is_live());
+                let asks_peers = has_moved && has_no_peers && theirs.gossip != known.record.gossip;
+                match self.check_holder(now, address, theirs, asks_peers) {
                     HolderStatus::Running => {
                         self.counters.rejected += 1;
                         return Some(SyncRejection::NameInUse { address });
@@ -122,7 +138,14 @@ impl Membership {
             }
         }
         let is_new = known.is_none_or(|known| known.record.address != theirs.address);
-        (is_new && self.disagrees_about_live_member(now, sync)).then_some(SyncRejection::NameCheckPending)
+        if !is_new || !self.disagrees_about_live_member(now, sync) {
+            return None;
+        }
+        // A node that has lost its disk may have no peer through which the sender could hear of the new process.
+        if self.peers.live_count() == 0 {
+            self.sync_with(now, theirs.address);
+        }
+        Some(SyncRejection::NameCheckPending)
     }
 
     /// Returns true if the sender knows another process of a live third member, and that process is live or newer. If
@@ -153,7 +176,7 @@ impl Membership {
         let is_replaced = |known: &&Member| known.is_live() && is_claim_from_elsewhere(&known.record, record);
         let Some(known) = self.peers.member(update.subject).filter(is_replaced) else { return false };
         let claimant = record.process_id();
-        if self.check_holder(now, known.record.address, claimant) == HolderStatus::Gone {
+        if self.check_holder(now, known.record.address, record, false) == HolderStatus::Gone {
             return false;
         }
         if let Some(check) = self.name_conflicts.checks.get_mut(&claimant)
@@ -164,17 +187,47 @@ impl Membership {
         true
     }
 
-    /// Returns the status of the holder at the address `holder`. Pings the holder unless there is a recent check.
-    fn check_holder(&mut self, now: MonotonicTime, holder: SocketAddr, claimant: ProcessId) -> HolderStatus {
+    /// Returns the status of the holder at the address `holder`. Pings the holder unless there is a recent check, and
+    /// does so through other nodes too if `asks_peers`.
+    fn check_holder(
+        &mut self,
+        now: MonotonicTime,
+        holder: SocketAddr,
+        claimant: &MemberRecord,
+        asks_peers: bool,
+    ) -> HolderStatus {
+        let process = claimant.process_id();
         let checks = &mut self.name_conflicts.checks;
         checks.retain(|_, check| now.since(check.began) <= NAME_CHECK_AGE_MAX);
-        if let Some(check) = checks.get(&claimant).filter(|check| check.holder == holder) {
+        if let Some(check) = checks.get(&process).filter(|check| check.holder == holder) {
             return check.status;
         }
-        checks
-            .insert(claimant, NameCheck { holder, began: now, status: HolderStatus::Pinged, deferred: None });
-        self.ping_holder(now, holder, claimant, HOLDER_TIMEOUT);
+        let check = NameCheck {
+            holder,
+            claimant: claimant.address,
+            indirect: asks_peers.then(|| self.ping_through_peers(process.id)),
+            began: now,
+            status: HolderStatus::Pinged,
+            deferred: None,
+        };
+        self.name_conflicts.checks.insert(process, check);
+        self.ping_holder(now, holder, process, HOLDER_TIMEOUT);
         HolderStatus::Pinged
+    }
+
+    /// Returns true if `seq` is the number of a check's indirect pings, whose holder is then known to be running.
+    pub(super) fn on_holder_acked(&mut self, seq: ProbeNumber) -> bool {
+        let mut checks = self.name_conflicts.checks.iter();
+        let claimant = checks.find(|(_, check)| check.indirect == Some(seq)).map(|(claimant, _)| *claimant);
+        claimant.inspect(|&claimant| self.on_holder_running(claimant)).is_some()
+    }
+
+    fn on_holder_running(&mut self, claimant: ProcessId) {
+        let check = self.name_conflicts.checks.get_mut(&claimant).filter(|check| check.is_pending());
+        let Some((check, known)) = check.zip(self.peers.member(claimant.id)) else { return };
+        check.status = HolderStatus::Running;
+        let (holder, refused) = (check.holder, check.claimant);
+        self.emit(MembershipEvent::NameConflict { name: known.name().clone(), holder, refused });
     }
 
     fn ping_holder(
@@ -206,7 +259,7 @@ impl Membership {
             return;
         };
         let check = self.name_conflicts.checks.get_mut(&claimant);
-        let Some(check) = check.filter(|check| check.holder == holder) else { return };
+        let Some(check) = check.filter(|check| check.holder == holder && check.is_pending()) else { return };
         let remaining = HOLDER_TIMEOUT.saturating_sub(now.since(check.began));
         match pong {
             None if check.status == HolderStatus::Pinged && !remaining.is_zero() => {
@@ -219,8 +272,7 @@ impl Membership {
                     && known.address == holder
                     && (pong != claimant || pong == known.process_id()) =>
             {
-                check.status = HolderStatus::Running;
-                self.emit(MembershipEvent::NameConflict { name: known.name.clone(), holder });
+                self.on_holder_running(claimant);
             }
             None | Some(_) => {
                 check.status = HolderStatus::Gone;
@@ -236,10 +288,15 @@ impl Membership {
 impl Membership {
     /// Handles a peer at the address `by` that has refused this node in favor of the process at `holder`.
     pub(super) fn on_refused(&mut self, now: MonotonicTime, by: SocketAddr, holder: SocketAddr) {
+        // A node that has merely contacted this one has no say about this node's name.
+        if !self.contacts.is_seed(by) && !self.knows_member_at(by) {
+            return;
+        }
         let is_current = |it: &Refusal| it.holder == holder && now.since(it.last) <= REFUSAL_AGE_MAX;
         let earlier = self.name_conflicts.refusal.take().filter(is_current);
         if earlier.is_none() {
-            self.emit(MembershipEvent::NameConflict { name: self.me.name().clone(), holder });
+            let refused = self.me.record.address;
+            self.emit(MembershipEvent::NameConflict { name: self.me.name().clone(), holder, refused });
         }
         let mut refusal = earlier.unwrap_or(Refusal { holder, by: BTreeSet::new(), first: now, last: now });
         refusal.last = now;
@@ -268,6 +325,18 @@ impl Membership {
         let request = StreamRequest::Fetch { parameters_digest: self.parameters_digest, members };
         let purpose = ExchangePurpose::ConfirmRefusal { asked, by, holder };
         self.open_exchange(now, asked, purpose, &request, HOLDER_TIMEOUT);
+    }
+
+    /// Returns true if the node at `by` has been a peer of this process, and if most members still accept this process.
+    fn has_majority_against(&self, by: SocketAddr, refusal: &Refusal) -> bool {
+        let members = || self.peers.iter().filter(|member| member.state() != MemberState::Left);
+        let accepting = members().filter(|member| member.is_live() && !refusal.by.contains(&member.id()));
+        members().any(|member| member.record.address == by && !member.is_restored())
+            && 2 * accepting.count() > members().count()
+    }
+
+    fn knows_member_at(&self, address: SocketAddr) -> bool {
+        self.peers.iter().any(|member| member.record.address == address)
     }
 
     /// Returns the member that went down or left at `address`, unless a live member has that address.
@@ -305,13 +374,14 @@ impl Membership {
                     .any(|entry| entry.claim.is_live() && entry.record.is_same_process(&lost.record))
             });
             // A seed's address may belong to a copied cluster, which need never contact this one.
-            let is_only_a_seed = self.peers.iter().all(|peer| peer.record.address != by);
+            let is_only_a_seed = !self.knows_member_at(by);
             let may_outlast = |refusal: &Refusal| {
                 self.me.record_version() < theirs.record_version()
                     && (is_only_a_seed || now.since(refusal.first) < SENIORITY_PERIOD)
                     && self.peers.iter().any(|peer| peer.is_live() && !refusal.by.contains(&peer.id()))
             };
-            if is_stranger || self.name_conflicts.refusal.as_ref().is_some_and(may_outlast) {
+            let may_stay = |refusal| may_outlast(refusal) || self.has_majority_against(by, refusal);
+            if is_stranger || self.name_conflicts.refusal.as_ref().is_some_and(may_stay) {
                 return;
             }
         }

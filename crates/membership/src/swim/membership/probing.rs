@@ -122,6 +122,24 @@ impl Membership {
     /// Starts indirect probes, because the direct ping timed out.
     pub(super) fn on_probe_timeout(&mut self, now: MonotonicTime) {
         let Some(&ProbeRound { seq, target, .. }) = self.probing.round.as_ref() else { return };
+        let helpers = self.send_indirect_pings(seq, target);
+        let delay_fraction = if helpers.is_empty() { 0.0 } else { STREAM_PING_DELAY_FRACTION };
+        self.timers.set(Timer::StreamPing, now + self.config.probe_timeout.mul_f64(delay_fraction));
+        if let Some(round) = &mut self.probing.round {
+            round.helpers_asked = helpers.len();
+            round.helpers_silent = helpers;
+        }
+    }
+
+    /// Has other nodes ping `target`, outside any probe round. Returns the number that their acks carry.
+    pub(super) fn ping_through_peers(&mut self, target: NodeId) -> ProbeNumber {
+        let seq = self.probing.next_seq();
+        self.send_indirect_pings(seq, target);
+        seq
+    }
+
+    /// Asks a few random peers to ping `target`, and returns those peers.
+    fn send_indirect_pings(&mut self, seq: ProbeNumber, target: NodeId) -> Vec<NodeId> {
         let wanted = usize::from(self.config.indirect_probes);
         let helpers = self.probe_order.pick(&mut self.rng, wanted, |id| {
             id != target && self.peers.member(id).is_some_and(|member| member.state() == MemberState::Alive)
@@ -129,12 +147,7 @@ impl Membership {
         for helper in &helpers {
             self.send_to(*helper, Message::IndirectPing { seq, target });
         }
-        let delay_fraction = if helpers.is_empty() { 0.0 } else { STREAM_PING_DELAY_FRACTION };
-        self.timers.set(Timer::StreamPing, now + self.config.probe_timeout.mul_f64(delay_fraction));
-        if let Some(round) = &mut self.probing.round {
-            round.helpers_asked = helpers.len();
-            round.helpers_silent = helpers;
-        }
+        helpers
     }
 
     /// Pings the target over a reliable stream.
@@ -161,7 +174,7 @@ impl Membership {
         }
     }
 
-    /// Handles an ack, either for this node's probe round or for a probe relayed on behalf of a peer.
+    /// Handles an ack, for this node's probe round, a probe relayed on behalf of a peer, or the check of a name.
     pub(super) fn handle_ack(&mut self, now: MonotonicTime, seq: ProbeNumber) {
         if self.probing.round.take_if(|round| round.seq == seq).is_some() {
             self.timers.clear(Timer::ProbeTimeout);
@@ -171,7 +184,7 @@ impl Membership {
             trace!(%now, requester = %relay.requester_id, "relaying an ack");
             self.timers.clear(Timer::Relay(seq));
             self.send(relay.requester, relay.requester_id, Message::Ack { seq: relay.seq });
-        } else {
+        } else if !self.on_holder_acked(seq) {
             self.counters.unexpected += 1;
         }
     }

@@ -48,6 +48,10 @@ impl Contacts {
         self.pending.remove(&address);
     }
 
+    pub(super) fn is_seed(&self, address: SocketAddr) -> bool {
+        self.seeds.contains_key(&address)
+    }
+
     /// Returns the seeds that lead to `member`.
     fn seeds_of(&self, member: &Member) -> Vec<SocketAddr> {
         let met = |(address, met): (&SocketAddr, &Option<NodeId>)| {

@@ -95,6 +95,18 @@ fn seed_restarted_with_empty_disk_is_found_again() {
     }
 }
 
+/// The peers' probes succeed over streams, so the peers never suspect the seed, and no datagram reaches it.
+#[test]
+fn seed_restarted_at_once_with_empty_disk_and_new_gossip_port_is_found_again() {
+    let mut cluster = SimCluster::converged(3, 0.0, 1);
+    cluster.crash(0);
+    cluster.hosts[0].disk.clear();
+    cluster.hosts[0].record.directory_id = 99;
+    cluster.hosts[0].record.gossip.set_port(7_777);
+    cluster.restart(0, &[]);
+    cluster.run_until(SECOND * 60, SimCluster::has_converged);
+}
+
 #[test]
 fn a_seed_that_left_is_found_again() {
     let mut cluster = SimCluster::converged(3, 0.0, 5);

@@ -157,18 +157,28 @@ fn node_with_regressed_generation_bumps_it() {
 }
 
 #[test]
-fn newer_process_yields_if_each_has_peers_after_a_network_partition() {
-    for seed in 0..10 {
-        let mut cluster = cluster_with_spare_host(5, seed);
-        let claimant = claim_name(&mut cluster, 7);
-        cluster.partition(&[0, 1], &[2, 3, 4, claimant]);
+fn process_with_a_majority_or_else_the_older_one_stays_after_a_network_partition() {
+    for seed in 0..30 {
+        // The original is the host 0. In the last case, the claimant begins with the lower generation.
+        let (original_side, generation, claimant_yields) =
+            [(3, 7, true), (2, 7, false), (4, 1, true)][seed % 3];
+        let mut cluster = cluster_with_spare_host(5, seed as u64);
+        if generation == 1 {
+            cluster.crash(0);
+            cluster.restart(0, &[1]);
+        }
+        let claimant = claim_name(&mut cluster, generation);
+        let hosts = Vec::from_iter(0..=claimant);
+        let (one, other) = hosts.split_at(original_side);
+        cluster.partition(one, other);
         cluster.run(SECOND * 25);
-        cluster.start(claimant, &[3]);
+        cluster.start(claimant, &[4]);
         cluster.run(SECOND * 10);
         assert_eq!(rejections(&cluster), 0, "seed {seed}");
         cluster.heal();
-        cluster.run_until(SECOND * 10, |cluster| was_rejected(cluster, claimant));
-        cluster.crash(claimant);
+        let yielding = if claimant_yields { claimant } else { 0 };
+        cluster.run_until(SECOND * 20, |cluster| was_rejected(cluster, yielding));
+        cluster.crash(yielding);
         cluster.run(SECOND * 20);
         assert!(
             rejections(&cluster) == 1 && cluster.has_converged(),
@@ -176,6 +186,18 @@ fn newer_process_yields_if_each_has_peers_after_a_network_partition() {
             cluster.describe_views()
         );
     }
+}
+
+#[test]
+fn peer_that_reaches_the_original_only_through_others_refuses_the_copy() {
+    let mut cluster = cluster_with_spare_host(3, 1);
+    let copy = claim_name(&mut cluster, 2);
+    cluster.hosts[copy].record.directory_id = cluster.hosts[0].record.directory_id;
+    cluster.partition(&[0], &[1, copy]);
+    cluster.partition(&[2], &[copy]);
+    cluster.start(copy, &[1]);
+    cluster.run(SECOND * 5);
+    assert!(was_rejected(&cluster, copy) && cluster.node(copy).members().all(|it| !it.is_live()));
 }
 
 #[test]
@@ -200,8 +222,11 @@ fn copy_that_one_peer_has_accepted_does_not_replace_the_original_at_the_others()
         let mut cluster = cluster_with_spare_host(4, seed);
         let copy = claim_name(&mut cluster, 1_000_000);
         cluster.hosts[copy].record.directory_id = cluster.hosts[0].record.directory_id;
-        cluster.partition(&[0], &[3]);
+        cluster.partition(&[0, 1, 2], &[3, copy]);
         cluster.start(copy, &[3]);
+        cluster.run(SECOND * 2);
+        cluster.heal();
+        cluster.partition(&[0], &[3]);
         cluster.run_until(SECOND * 10, |cluster| was_rejected(cluster, copy));
         cluster.crash(copy);
         cluster.heal();

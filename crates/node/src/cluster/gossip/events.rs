@@ -58,8 +58,9 @@ impl GossipTask {
                     .fail(NodeFailure::Rejected { reason: rejection.to_string(), hint: rejection.hint() });
                 return None;
             }
-            MembershipEvent::NameConflict { name, holder } => {
-                tracing::warn!(%name, %holder, hint = COPY_HINT, "two processes have one name; only the holder is accepted");
+            MembershipEvent::NameConflict { name, holder, refused } => {
+                self.peers.connections.live_peers.refuse(refused);
+                tracing::warn!(%name, %holder, %refused, hint = COPY_HINT, "two processes have one name; only the holder is accepted");
                 return None;
             }
             MembershipEvent::AwaitingAcceptance { address, attempts, is_alone } => {

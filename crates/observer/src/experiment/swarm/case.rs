@@ -28,6 +28,8 @@ pub(super) struct SwarmState {
     pub(super) fault_begun: Notify,
     /// The last change of the faults before which a fault could delay messages.
     delays_ended: Cell<Instant>,
+    /// The distance of the correct clocks from the simulation's time, in minutes.
+    pub(super) clock_minutes: Cell<i64>,
     /// True from a correction of all clocks until every node has followed the correction.
     pub(super) is_time_in_doubt: Cell<bool>,
     pub(super) clients: BTreeMap<String, Client>,
@@ -46,6 +48,7 @@ impl SwarmState {
             active_faults: RefCell::default(),
             fault_begun: Notify::new(),
             delays_ended: Cell::new(Instant::now()),
+            clock_minutes: Cell::new(0),
             is_time_in_doubt: Cell::new(false),
             clients,
             started: Instant::now(),

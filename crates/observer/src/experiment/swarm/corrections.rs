@@ -1,4 +1,5 @@
-//! The preparation for a correction of all clocks: values that are older than some corrections, and newer than others.
+//! The invariant that a correction of all clocks brings back no replaced value. The replaced values are older than some
+//! corrections, and newer than others.
 
 use std::error::Error;
 use std::time::Duration;
@@ -6,64 +7,142 @@ use std::time::Duration;
 use chinwag_client::Consistency;
 use chinwag_client::admin::BucketKind;
 use chinwag_fuzz_net::{ClockOffset, NodeSupervisor as _};
+use chinwag_sim::ClusterError;
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom as _;
 use tokio::time::Instant;
 
 use super::case::SwarmState;
-use super::plan::{SwarmFault, SwarmFeature, SwarmPlan};
-use super::{RECOVERY_TIMEOUT, client_in, features};
+use super::plan::{SwarmFault, SwarmFeature, pick};
+use super::{RECOVERY_TIMEOUT, client_in, features, unfinished_recovery};
 use crate::experiment::cluster::Cluster;
 
-/// The value that the keys of [`SwarmFeature::Overwrites`] have before a plan's correction.
+/// The value that the keys of [`SwarmFeature::Overwrites`] and of [`check`] have at first, if the plan has a correction.
 pub(super) const OLD_VALUE: &str = "old";
 /// The sizes of a correction. The old values are an hour old, and a longer step forward would expire the long TTL.
-pub(super) const CORRECTION_MINUTES: [i64; 4] = [-90, -10, -10, 10];
+const CORRECTION_MINUTES: [i64; 4] = [-90, -10, -10, 10];
+const OLD_VALUE_MINUTES: i64 = 60;
+const KINDS: [BucketKind; 2] = [BucketKind::Lww, BucketKind::Typed];
+/// The keys of [`check`], each with the value that replaces the old one.
+const CHECKED_KEYS: [(&str, Option<&str>); 4] = [
+    ("corrected-0", Some("new")),
+    ("corrected-1", Some("new")),
+    ("corrected-2", None),
+    ("corrected-3", None),
+];
 
-/// Returns the age of the old values when the cases begin, which is also the offset of all clocks at that time.
-pub(super) fn old_value_minutes(plan: &SwarmPlan) -> i64 {
-    let has_old_values =
-        plan.has(SwarmFault::ClockCorrection) && plan.features.contains(&SwarmFeature::Overwrites);
-    if has_old_values { 60 } else { 0 }
-}
-
-/// Writes the old values to all replicas, if the plan has any. The clocks then jump forward, which takes less CPU time
-/// than a simulated hour.
+/// Writes the old values to all replicas, if the plan has a correction. The clocks then jump forward, which takes less
+/// CPU time than a simulated hour.
 pub(super) async fn write_old_values(
     cluster: &mut Cluster,
     state: &SwarmState,
 ) -> Result<(), Box<dyn Error>> {
-    let plan = &state.plan;
-    let minutes = old_value_minutes(plan);
-    if minutes == 0 {
+    if !state.plan.has(SwarmFault::ClockCorrection) {
         return Ok(());
     }
-    for kind in [BucketKind::Lww, BucketKind::Typed] {
-        let client = client_in(cluster, &plan.victim, kind.name())?.consistency(Consistency::All);
-        for number in 0..features::case_count(SwarmFeature::Overwrites) {
-            client.put(format!("{}-{number}", SwarmFeature::Overwrites), OLD_VALUE).await?;
+    let feature = SwarmFeature::Overwrites;
+    let keys = (0..features::case_count(feature)).map(|number| format!("{feature}-{number}"));
+    for key in keys.chain(CHECKED_KEYS.map(|(key, _)| key.to_owned())) {
+        for kind in KINDS {
+            let client = client_in(cluster, &state.plan.victim, kind.name())?;
+            client.put(key.clone(), OLD_VALUE).consistency(Consistency::All).await?;
         }
     }
-    for node in &plan.nodes {
-        cluster.set_clock(node, clock_offset(minutes)).await?;
+    step_clocks(cluster, state, OLD_VALUE_MINUTES).await?;
+    wait_until_followed(cluster, state).await
+}
+
+/// Replaces old values while a node is down, and corrects the clocks before that node returns. The cases meet this order
+/// of events in few seeds.
+pub(super) async fn check(
+    cluster: &mut Cluster,
+    state: &SwarmState,
+    rng: &mut StdRng,
+) -> Result<(), Box<dyn Error>> {
+    if !state.plan.has(SwarmFault::ClockCorrection) {
+        return Ok(());
     }
-    let deadline = Instant::now() + RECOVERY_TIMEOUT;
-    while !all_nodes_know_the_time(cluster, plan, minutes) {
-        if Instant::now() >= deadline {
-            return Err("cluster time has not followed a correction of all clocks".into());
+    wait_until_followed(cluster, state).await?;
+    let mut members = state.plan.lasting_members();
+    members.shuffle(rng);
+    let [stale, writer] = [members[0], members[1]];
+    state.log(None, &format!("{stale} is down while old values are replaced"));
+    cluster.crash(stale).await?;
+    let mut replaced = Vec::new();
+    for (kind, (key, value)) in KINDS.into_iter().flat_map(|kind| CHECKED_KEYS.map(|key| (kind, key))) {
+        let client = client_in(cluster, writer, kind.name())?;
+        let written = match value {
+            Some(value) => client.put(key, value).await,
+            None => client.delete(key, None).await,
+        };
+        replaced.extend(written.is_ok().then_some((client, key, value)));
+    }
+    correct_clocks(cluster, state, rng).await?;
+    cluster.restart(stale).await?;
+    wait_until_followed(cluster, state).await?;
+    for (client, key, value) in replaced {
+        let Ok(found) = client.get(key).consistency(Consistency::All).await else { continue };
+        if found.siblings.first().map(|sibling| &sibling.value[..]) != value.map(str::as_bytes) {
+            return Err(
+                format!("the old value of {key} has returned after a correction of all clocks").into()
+            );
         }
-        cluster.wait_until(Instant::now() + Duration::from_secs(1)).await?;
     }
     Ok(())
 }
 
-pub(super) const fn clock_offset(minutes: i64) -> ClockOffset {
-    ClockOffset::from_nanos(minutes * 60_000_000_000)
+/// Corrects all clocks by a random one of `CORRECTION_MINUTES`.
+pub(super) async fn correct_clocks(
+    cluster: &mut Cluster,
+    state: &SwarmState,
+    rng: &mut StdRng,
+) -> Result<(), ClusterError> {
+    state.is_time_in_doubt.set(true);
+    step_clocks(cluster, state, pick(rng, &CORRECTION_MINUTES)).await
 }
 
-/// Returns true if every node runs, and has the cluster time of clocks that have an offset of `minutes`.
-pub(super) fn all_nodes_know_the_time(cluster: &Cluster, plan: &SwarmPlan, minutes: i64) -> bool {
-    let now = cluster.nodes().wall_time().as_secs().saturating_add_signed(minutes * 60);
-    plan.nodes.iter().all(|node| {
+async fn step_clocks(cluster: &mut Cluster, state: &SwarmState, minutes: i64) -> Result<(), ClusterError> {
+    state.clock_minutes.update(|offset| offset + minutes);
+    for node in &state.plan.nodes {
+        set_clock(cluster, state, node, 0).await?;
+    }
+    Ok(())
+}
+
+/// Sets the clock of `node` to `skew_minutes` ahead of the correct clocks.
+pub(super) async fn set_clock(
+    cluster: &mut Cluster,
+    state: &SwarmState,
+    node: &str,
+    skew_minutes: i64,
+) -> Result<(), ClusterError> {
+    let minutes = state.clock_minutes.get() + skew_minutes;
+    state.log(None, &format!("the clock of {node} has an offset of {minutes} minutes"));
+    cluster.set_clock(node, ClockOffset::from_nanos(minutes * 60_000_000_000)).await
+}
+
+/// Returns true if all of `nodes` run, and have the cluster time that the correct clocks show.
+pub(super) fn know_the_time<'a>(
+    nodes: impl IntoIterator<Item = &'a String>,
+    cluster: &Cluster,
+    state: &SwarmState,
+) -> bool {
+    let now = cluster.nodes().wall_time().as_secs().saturating_add_signed(state.clock_minutes.get() * 60);
+    nodes.into_iter().all(|node| {
         let time = cluster.nodes().node(node).and_then(|node| node.cluster_time());
         time.is_some_and(|time| time.as_secs().abs_diff(now) <= 1)
     })
+}
+
+async fn wait_until_followed(cluster: &mut Cluster, state: &SwarmState) -> Result<(), Box<dyn Error>> {
+    let deadline = Instant::now() + RECOVERY_TIMEOUT;
+    while !know_the_time(state.plan.lasting_members(), cluster, state)
+        || unfinished_recovery(cluster).is_some()
+    {
+        if Instant::now() >= deadline {
+            return Err("the cluster has not followed a correction of all clocks".into());
+        }
+        cluster.wait_until(Instant::now() + Duration::from_secs(1)).await?;
+    }
+    Ok(())
 }

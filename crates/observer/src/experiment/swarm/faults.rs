@@ -14,7 +14,7 @@ use rand::seq::IndexedRandom as _;
 use tokio::time::Instant;
 
 use super::case::SwarmState;
-use super::corrections::{CORRECTION_MINUTES, all_nodes_know_the_time, clock_offset, old_value_minutes};
+use super::corrections::{correct_clocks, know_the_time, set_clock};
 use super::plan::{LONG_OUTAGE, START_PERIOD, pick};
 use super::resizing::Resizer;
 use super::slow_nodes::SlowNodeInjector;
@@ -68,20 +68,11 @@ pub(super) struct FaultInjector<'a> {
     /// The faults that can still begin.
     remaining: Vec<SwarmFault>,
     episodes: Vec<FaultEpisode>,
-    /// The distance of the correct clocks from the simulation's time.
-    correction_minutes: i64,
 }
 
 impl<'a> FaultInjector<'a> {
     pub(super) fn new(cluster: &'a mut Cluster, state: &'a SwarmState, rng: StdRng) -> Self {
-        Self {
-            cluster,
-            state,
-            rng,
-            remaining: state.plan.faults.clone(),
-            episodes: Vec::new(),
-            correction_minutes: old_value_minutes(&state.plan),
-        }
+        Self { cluster, state, rng, remaining: state.plan.faults.clone(), episodes: Vec::new() }
     }
 
     /// Injects faults while the cases run. Returns when the last episode has ended.
@@ -98,7 +89,7 @@ impl<'a> FaultInjector<'a> {
             self.cluster.replicas().record_configurations();
             // Below version 0.5, a correction reorders the writes whose coordinators have not seen each other's.
             if self.state.plan.initial_version >= ClusterVersion::V0_5
-                && all_nodes_know_the_time(self.cluster, &self.state.plan, self.correction_minutes)
+                && know_the_time(&self.state.plan.nodes, self.cluster, self.state)
             {
                 self.state.is_time_in_doubt.set(false);
             }
@@ -182,15 +173,9 @@ impl<'a> FaultInjector<'a> {
             }
             SwarmFault::ClockSkew => {
                 let minutes = pick(&mut self.rng, &[-60, 60]);
-                self.set_clock(node, minutes).await?;
+                set_clock(self.cluster, self.state, node, minutes).await?;
             }
-            SwarmFault::ClockCorrection => {
-                self.correction_minutes += pick(&mut self.rng, &CORRECTION_MINUTES);
-                self.state.is_time_in_doubt.set(true);
-                for node in &self.state.plan.nodes {
-                    self.set_clock(node, 0).await?;
-                }
-            }
+            SwarmFault::ClockCorrection => correct_clocks(self.cluster, self.state, &mut self.rng).await?,
             SwarmFault::DiskLoss => {
                 self.kill(node).await?;
                 self.cluster.lose_disk(node).await?;
@@ -250,7 +235,7 @@ impl<'a> FaultInjector<'a> {
                 self.cluster.network().heal()
             }
             SwarmFault::PacketLoss | SwarmFault::SlowLinks => self.cluster.network().clear_links(),
-            SwarmFault::ClockSkew => self.set_clock(node, 0).await?,
+            SwarmFault::ClockSkew => set_clock(self.cluster, self.state, node, 0).await?,
             SwarmFault::Rollback => {
                 self.kill_with(node, DiskFault::Rollback).await?;
                 self.cluster.restart(node).await?;
@@ -294,11 +279,5 @@ impl<'a> FaultInjector<'a> {
         let is_applied = self.cluster.disk_fault(node, fault)?;
         assert!(is_applied, "a plan with disk faults has simulated disks");
         Ok(())
-    }
-
-    async fn set_clock(&mut self, node: &str, skew_minutes: i64) -> Result<(), ClusterError> {
-        let minutes = self.correction_minutes + skew_minutes;
-        self.state.log(None, &format!("the clock of {node} has an offset of {minutes} minutes"));
-        self.cluster.set_clock(node, clock_offset(minutes)).await
     }
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use chinwag_client::Client;
 use chinwag_client::Consistency::{All, One, Quorum};
 use chinwag_client::admin::BucketSettings;
+use chinwag_fuzz_net::NodeSelector;
 use chinwag_node::membership::Partitions;
 use chinwag_node::{Config, NodeFailure};
 use futures_util::FutureExt as _;
@@ -184,6 +185,28 @@ async fn original_keeps_running_if_one_of_its_seeds_leads_to_a_copy() {
     sleep(30 * SECOND).await;
     assert!(!hosts.refused().contains(char::is_lowercase));
     hosts.assert_untouched("abc").await;
+}
+
+/// The copy reaches only `d`, which hears of the original first.
+#[tokio::test(start_paused = true)]
+async fn new_node_with_a_copy_among_its_seeds_takes_no_data_from_it() {
+    let mut hosts = Hosts::new().await;
+    let isolate_copy = |hosts: &Hosts, others: &str| {
+        let [others, copy] = [others, "C"].map(|side| NodeSelector::nodes(side.chars().map(String::from)));
+        hosts.net.faults().heal();
+        hosts.net.faults().block(&others, &copy);
+        hosts.net.faults().block(&copy, &others);
+    };
+    isolate_copy(&hosts, "abcd");
+    hosts.start("C", "").await;
+    hosts.write_through("C", 2).await;
+    hosts.start("d", "aC").await;
+    sleep(SECOND / 10).await;
+    isolate_copy(&hosts, "abc");
+    hosts.write_through("C", 30).await;
+    assert!(!hosts.refused().contains(char::is_lowercase));
+    let copy = hosts.client('d').get("copy").consistency(All).await.unwrap();
+    assert_eq!(copy.siblings, []);
 }
 
 #[tokio::test(start_paused = true)]

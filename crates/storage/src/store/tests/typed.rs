@@ -59,6 +59,7 @@ impl Command {
 struct Replicas {
     stores: [Store; 3],
     now_ms: u64,
+    setback_ms: u64,
     /// The seed with which a store was last opened.
     seed: u64,
 }
@@ -66,7 +67,7 @@ struct Replicas {
 impl Replicas {
     /// Creates replicas that have all seen `commands`.
     fn after(commands: &[Command]) -> Self {
-        let replicas = Self { stores: [1, 2, 3].map(other_store), now_ms: 1, seed: 3 };
+        let replicas = Self { stores: [1, 2, 3].map(other_store), now_ms: 1, setback_ms: 0, seed: 3 };
         for &command in commands {
             replicas.run(A, command);
         }
@@ -75,7 +76,7 @@ impl Replicas {
     }
 
     fn run(&self, replica: usize, command: Command) -> StorePutResult {
-        let written = self.stores[replica].put_typed(&key("k"), self.now_ms, 0, |key, _| {
+        let written = self.stores[replica].put_typed(&key("k"), self.now_ms, self.setback_ms, |key, _| {
             command.apply(key);
             Ok::<_, Infallible>(Bytes::new())
         });
@@ -379,4 +380,25 @@ fn a_delta_carries_all_elements_of_one_write() {
     assert!(postcard::to_stdvec(&delta).unwrap().len() < 200);
     assert_eq!(delta.reconstruct(&before.state).as_ref(), Some(&*after.state));
     assert_eq!(&store.clock(group(0)), after.state.context());
+}
+
+#[test]
+fn backup_keeps_the_winner_and_the_expiry_of_writes_around_a_correction_without_any_future_time() {
+    let mut replicas = Replicas::after(&[]);
+    replicas.now_ms = 9000;
+    replicas.run(A, SetField("field", "earlier"));
+    replicas.run(A, Expire(Some(20_000)));
+    (replicas.now_ms, replicas.setback_ms) = (2000, 8000);
+    replicas.run(B, SetField("field", "later"));
+    replicas.run(B, SetField("other", "value"));
+    replicas.run(B, Expire(Some(20_000)));
+    replicas.converge();
+    let stored = replicas.state(C);
+    let saved = stored.for_backup(3000);
+    for state in [&*stored, &saved] {
+        let value = TypedKey::at(state, 3000);
+        assert_eq!(value.get(&EntryName::Field("field".into())).unwrap(), "later");
+        assert_eq!((value.iter().len(), value.expires_at_ms()), (2, Some(20_000)));
+    }
+    assert!(saved.siblings().iter().all(|it| matches!(it.written, WrittenAt::Wall(..=3000))), "{saved:?}");
 }

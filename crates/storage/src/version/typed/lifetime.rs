@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use chinwag_safety::without_rule;
 use serde::{Deserialize, Serialize};
@@ -16,7 +17,7 @@ use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{Element, EntryName};
-use crate::version::{Dot, DotSet, KeyState, StoredSibling};
+use crate::version::{Content, Dot, DotSet, KeyState, StoredSibling, WrittenAt};
 
 /// The expiry time of a version that does not expire, where times are compared.
 pub(super) const NEVER: u64 = u64::MAX;
@@ -128,6 +129,31 @@ impl KeyState {
             Some(Element::Expiry(change)) => lifetimes.contains(&change.lifetime),
             Some(Element::Entry { .. }) | None => true,
         })
+    }
+
+    /// Gives the elements of a typed key plain write times that keep their order, and that are not after `now_ms`.
+    ///
+    /// A change of expiry selects entries by their write times. If any time moves, each entry therefore gets the expiry
+    /// time that the changes have given it, and the changes are dropped.
+    pub(crate) fn remove_typed_setbacks(&mut self, now_ms: u64) {
+        let times = || self.siblings.iter().filter(|it| it.element().is_some()).map(|it| it.written);
+        let excess_ms = |written: WrittenAt| written.high_water_ms() - written.millis().min(now_ms);
+        let shift_ms = times().map(excess_ms).max().unwrap_or(0);
+        let shifted_ms = |written: WrittenAt| written.high_water_ms().saturating_sub(shift_ms);
+        if times().all(|written| shifted_ms(written) == written.millis()) {
+            return;
+        }
+        let ends_ms = BTreeMap::from_iter(self.timed_versions().iter().map(|it| (it.sibling.dot, it.end_ms)));
+        self.siblings.retain(|sibling| !matches!(sibling.element(), Some(Element::Expiry(_))));
+        for sibling in &mut self.siblings {
+            let Content::Typed(element) = &mut sibling.content else { continue };
+            sibling.written = WrittenAt::Wall(shifted_ms(sibling.written));
+            if let (Element::Entry { expires_at_ms, .. }, Some(&end_ms)) =
+                (Arc::make_mut(element), ends_ms.get(&sibling.dot))
+            {
+                *expires_at_ms = finite(end_ms);
+            }
+        }
     }
 
     pub(super) fn expiry_changes(&self) -> impl Iterator<Item = (Dot, ExpiryChange)> {

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{LONG_TTL, MERGING_KINDS, PAUSE, SHORT_TTL};
 use crate::experiment::swarm::case::{Case, CaseResult, WriteEffect, check};
-use crate::experiment::swarm::corrections::{OLD_VALUE, old_value_minutes};
+use crate::experiment::swarm::corrections::OLD_VALUE;
 use crate::experiment::swarm::{SwarmFault, SwarmFeature};
 
 /// Writes that are this far apart are ordered by their timestamps.
@@ -52,7 +52,7 @@ pub(super) async fn overwrite(case: &mut Case<'_>) -> CaseResult {
     let key = case.name.clone();
     let has_wrong_clock = case.plan.has(SwarmFault::ClockSkew);
     let mut possible = PossibleValues::new();
-    if old_value_minutes(case.plan) > 0 {
+    if case.plan.has(SwarmFault::ClockCorrection) {
         possible.last_acknowledged = Some(OLD_VALUE.into());
         possible.undecided.extend(has_wrong_clock.then(|| Some(OLD_VALUE.into())));
     }
