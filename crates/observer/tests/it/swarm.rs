@@ -138,5 +138,5 @@ fn a_value_that_returns_after_a_correction_of_the_clocks_is_found() {
 #[cfg(feature = "long")]
 #[test]
 fn a_write_that_only_a_departing_replica_has_is_found() {
-    assert_found_without(SafetyRule::WriteToNewReplica, 1);
+    assert_found_without(SafetyRule::WriteToNewReplica, 6);
 }

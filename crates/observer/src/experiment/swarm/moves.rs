@@ -6,13 +6,13 @@ use std::time::Duration;
 use chinwag_client::{Client, Consistency};
 use chinwag_fuzz_net::{NodeSupervisor as _, RingAction};
 use futures_util::future::join_all;
-use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use tokio::time::Instant;
 
 use super::case::{Case, SwarmState, WriteEffect};
 use super::plan::{SwarmFault, SwarmFeature};
+use super::resizing::Resizer;
 use super::{SwarmViolation, client_in};
 use crate::experiment::cluster::Cluster;
 
@@ -20,6 +20,10 @@ const BUCKET: &str = "siblings";
 const MISSED: &str = "a strict read at all has missed an acknowledged write";
 /// The number of keys that each of the two checks writes.
 const KEYS: usize = 16;
+/// The longest wait for a move to begin. The cluster may reject the change.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time in which the new replicas copy the data. While some moves are blocked, the others wait for longer than this.
+const STREAMING_TIME: Duration = Duration::from_secs(1);
 /// The time in which both sides of a network partition notice it, and the majority switches the reads.
 const SETTLING_TIME: Duration = Duration::from_secs(20);
 
@@ -56,7 +60,7 @@ pub(super) async fn check(
     // A moving partition has four primaries, so only a fifth node can be a fallback. The check of a broken link does
     // not restore the cluster.
     let has_fallback = plan.nodes.len() >= 5 && plan.cluster.hinted_handoff;
-    if !plan.has(SwarmFault::Decommission) || !has_fallback || plan.has(SwarmFault::BrokenLink) {
+    if !has_fallback || plan.has(SwarmFault::BrokenLink) {
         return Ok(());
     }
     let mut members = plan.lasting_members();
@@ -64,12 +68,22 @@ pub(super) async fn check(
     let [leaving, companion, reader] = [0, 1, 2].map(|index| members[index]);
     let writer = client_in(cluster, leaving, BUCKET)?.strict(false).consistency(Consistency::One);
     let reader = client_in(cluster, reader, BUCKET)?.consistency(Consistency::All);
+    let cut_off = |cluster: &Cluster, nodes: &[&String]| {
+        state.log(None, &format!("{nodes:?} are cut off, and {leaving} is leaving"));
+        let (minority, majority): (Vec<_>, Vec<_>) =
+            plan.nodes.iter().cloned().partition(|node| nodes.contains(&node));
+        cluster.network().heal();
+        cluster.network().partition([minority, majority]);
+    };
+    // The companion blocks the moves of its own partitions, and is a fallback for the others.
+    cut_off(cluster, &[companion]);
     cluster.change_ring(&RingAction { leave: vec![leaving.clone()], ..RingAction::default() }).await?;
-    cluster.wait_until(Instant::now() + Duration::from_millis(rng.random_range(0..400))).await?;
-    state.log(None, &format!("{leaving} is leaving, and is cut off together with {companion}"));
-    let (minority, majority): (Vec<_>, Vec<_>) =
-        plan.nodes.iter().cloned().partition(|node| [leaving, companion].contains(&node));
-    cluster.network().partition([minority, majority]);
+    let deadline = Instant::now() + START_TIMEOUT;
+    while Resizer::active_fault(cluster).is_none() && Instant::now() < deadline {
+        cluster.wait_until(Instant::now() + STREAMING_TIME / 10).await?;
+    }
+    cluster.wait_until(Instant::now() + STREAMING_TIME).await?;
+    cut_off(cluster, &[leaving, companion]);
     cluster.wait_until(Instant::now() + SETTLING_TIME).await?;
     let is_missed = async |number| {
         let key = format!("moving-{number}");
