@@ -108,7 +108,7 @@ fn a_rejection_for_invisible_siblings_is_found() {
 #[cfg(feature = "long")]
 #[test]
 fn an_attempt_that_survives_its_replacement_is_found() {
-    assert_found_without(SafetyRule::ContextCoversAllAttempts, 95);
+    assert_found_without(SafetyRule::ContextCoversAllAttempts, 118);
 }
 
 #[cfg(feature = "long")]
