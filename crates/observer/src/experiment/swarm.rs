@@ -54,6 +54,8 @@ use super::cluster::Cluster;
 
 /// How long a cluster without faults may take to reach a state.
 const RECOVERY_TIMEOUT: Duration = Duration::from_mins(5);
+/// The time after a pause in which a node may still reject writes because of that stall.
+const RESUMPTION_TIME: Duration = Duration::from_secs(3);
 /// The number of keys that a used cluster has had before the cases begin.
 const EARLIER_KEYS: usize = 32;
 
@@ -210,6 +212,12 @@ async fn run(
     };
     tokio::try_join!(biased; faults, try_join_all(cases), try_join_all(numeric_levels), reads_at_all)?;
 
+    // The following checks expect their writes to succeed.
+    if let Some(end) =
+        state.last_resumption.get().map(|at| at + RESUMPTION_TIME).filter(|&end| end > Instant::now())
+    {
+        cluster.wait_until(end).await.map_err(SwarmViolation::of_cluster)?;
+    }
     // A version that was lost with its only disk keeps later tombstones from being purged.
     if !state.plan.can_lose_a_replica() {
         wait_for(cluster, unreclaimed_space).await?;

@@ -36,7 +36,7 @@ fn a_seed_repeats_its_run() {
 #[cfg(feature = "long")]
 #[test]
 fn reclamation_by_a_lagging_replica_is_found() {
-    assert_found_without(SafetyRule::ReplicasConfirmExpiry, 270);
+    assert_found_without(SafetyRule::ReplicasConfirmExpiry, 308);
 }
 
 #[cfg(feature = "long")]

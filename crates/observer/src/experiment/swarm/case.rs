@@ -32,6 +32,8 @@ pub(super) struct SwarmState {
     pub(super) clock_minutes: Cell<i64>,
     /// True from a correction of all clocks until every node has followed the correction.
     pub(super) is_time_in_doubt: Cell<bool>,
+    /// The end of the last pause, if a node has been paused.
+    pub(super) last_resumption: Cell<Option<Instant>>,
     pub(super) clients: BTreeMap<String, Client>,
     started: Instant,
     recovered: SetOnce<()>,
@@ -50,6 +52,7 @@ impl SwarmState {
             delays_ended: Cell::new(Instant::now()),
             clock_minutes: Cell::new(0),
             is_time_in_doubt: Cell::new(false),
+            last_resumption: Cell::new(None),
             clients,
             started: Instant::now(),
             recovered: SetOnce::new(),

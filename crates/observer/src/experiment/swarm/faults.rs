@@ -223,7 +223,7 @@ impl<'a> FaultInjector<'a> {
         Ok(())
     }
 
-    async fn end(&mut self, FaultEpisode { fault, node, .. }: &FaultEpisode) -> Result<(), ClusterError> {
+    async fn end(&mut self, FaultEpisode { fault, node, until }: &FaultEpisode) -> Result<(), ClusterError> {
         match fault {
             SwarmFault::Crash
             | SwarmFault::Shutdown
@@ -253,8 +253,8 @@ impl<'a> FaultInjector<'a> {
                 self.cluster.wait_until(Instant::now() + Duration::from_secs(10)).await?;
                 self.cluster.restart(node).await?;
             }
-            SwarmFault::Pause
-            | SwarmFault::SlowNode
+            SwarmFault::Pause => self.state.last_resumption.set(Some(*until)),
+            SwarmFault::SlowNode
             | SwarmFault::SlowDisk
             | SwarmFault::Resize
             | SwarmFault::ClockCorrection
