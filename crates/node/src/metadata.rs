@@ -11,7 +11,7 @@ use crate::buckets::bucket_id;
 
 /// The cluster parameters.
 pub(crate) const CLUSTER_PARAMETERS: &str = "founding";
-/// The known members.
+/// The known members, including this node.
 pub(crate) const MEMBERS: &str = "members";
 /// The newest configuration, followed by this node's vote on the next one.
 pub(crate) const VOTER_STATE: &str = "ledger";
@@ -45,7 +45,7 @@ pub struct NodeMetadata {
     pub parameters: Option<ClusterParameters>,
     /// The bucket names, by bucket id.
     pub buckets: BTreeMap<BucketId, String>,
-    /// The names of the known peers, by node id. Hints identify their targets by this id.
+    /// The names of the known members, by node id. Hints identify their targets by this id.
     pub names: BTreeMap<u64, String>,
 }
 

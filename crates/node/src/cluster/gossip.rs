@@ -491,13 +491,7 @@ impl GossipTask {
 
     /// Persists the member list, so that the node finds its peers after a restart without a seed.
     fn persist_members(&mut self) {
-        let me = self.peers.me;
-        let known: Vec<PersistedMember> = self
-            .membership
-            .members()
-            .filter(|member| member.id() != me)
-            .map(|member| member.to_persisted())
-            .collect();
+        let known: Vec<PersistedMember> = self.membership.members().map(|it| it.to_persisted()).collect();
         let bytes = metadata::encode(&known);
         if bytes == self.persisted_members {
             return;

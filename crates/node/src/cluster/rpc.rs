@@ -321,7 +321,6 @@ impl Peers {
         address: SocketAddr,
         request: &PeerRequest,
     ) -> Result<PeerResponse, RpcError> {
-        self.check_level(address, request).await?;
         let kind = match request {
             PeerRequest::DeliverHints { .. }
             | PeerRequest::FetchRegisters { .. }
@@ -333,13 +332,14 @@ impl Peers {
         self.call_as(kind, address, request).await
     }
 
-    /// Like [`call`](Self::call), but the caller chooses the `kind` and checks the protocol level.
+    /// Like [`call`](Self::call), but the caller chooses the `kind`.
     pub(super) async fn call_as(
         &self,
         kind: CallKind,
         address: SocketAddr,
         request: &PeerRequest,
     ) -> Result<PeerResponse, RpcError> {
+        self.check_level(address, request).await?;
         self.rpcs_sent.increment();
         decode_response(&self.connections.call(address, kind, request).await?)
     }

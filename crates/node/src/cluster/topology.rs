@@ -335,7 +335,6 @@ impl Topology {
             let version = self.peers.view().configuration.id().clone();
             let is_last = offer.is_some();
             let request = PeerRequest::SyncConfiguration { version, configuration: offer };
-            self.peers.check_level(address, &request).await.ok()?;
             let response = self.peers.call_as(kind, address, &request).await.ok()?;
             let PeerResponse::ConfigurationSynced { member: node, report, configuration } = response else {
                 return None;

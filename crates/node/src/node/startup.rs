@@ -208,7 +208,7 @@ async fn load_membership(
         listed,
         storage_id,
         supported_version,
-        known.is_empty(),
+        known.iter().all(|member| member.record.name == config.name),
     );
     let mut voter_state = first.map_or_else(|| before.clone(), VoterState::new);
     voter_state.storage_id = storage_id;

@@ -301,7 +301,7 @@ fn client_in(cluster: &Cluster, node: &str, bucket: &str) -> Result<Client, Stri
 /// Waits until `problem` returns `None`.
 async fn wait_for(
     cluster: &mut Cluster,
-    problem: fn(&Cluster) -> Option<String>,
+    problem: impl Fn(&Cluster) -> Option<String>,
 ) -> Result<(), SwarmViolation> {
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
     while let Some(problem) = problem(cluster) {

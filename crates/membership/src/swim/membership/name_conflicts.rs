@@ -12,6 +12,8 @@
 //! - A node stops only after a peer has refused it, and the holder has confirmed that it keeps running. Both
 //!   processes are refused if each was accepted on one side of a network partition. A process that a
 //!   majority of the members accept then keeps running, and otherwise the newer one stops.
+//! - A seed that is no member may belong to a copied cluster. Its refusal stops a node with live peers only if an
+//!   older holder runs where this node's data directory was last used. That holder must be the original.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -48,6 +50,8 @@ pub(super) struct NameConflicts {
     /// caused the check, because the holder may have stopped since, and a later claimant may be its restart.
     checks: BTreeMap<ProcessId, NameCheck>,
     refusal: Option<Refusal>,
+    /// The address of the previous process on this node's data directory, if it is known.
+    pub(super) previous_address: Option<SocketAddr>,
 }
 
 /// The check whether the holder of a name responds.
@@ -375,8 +379,10 @@ impl Membership {
             });
             // A seed's address may belong to a copied cluster, which need never contact this one.
             let is_only_a_seed = !self.knows_member_at(by);
+            let may_be_original = self.me.record_version() < theirs.record_version()
+                || is_only_a_seed && self.name_conflicts.previous_address != Some(holder);
             let may_outlast = |refusal: &Refusal| {
-                self.me.record_version() < theirs.record_version()
+                may_be_original
                     && (is_only_a_seed || now.since(refusal.first) < SENIORITY_PERIOD)
                     && self.peers.iter().any(|peer| peer.is_live() && !refusal.by.contains(&peer.id()))
             };

@@ -155,8 +155,7 @@ impl SimCluster {
     /// Stops a node without notifying its peers. Its member list is saved to the disk.
     pub(super) fn crash(&mut self, host: usize) {
         let membership = self.hosts[host].membership.take().expect("it runs");
-        let others = membership.members().filter(|member| member.id() != membership.id());
-        self.hosts[host].disk = others.map(crate::swim::Member::to_persisted).collect();
+        self.hosts[host].disk = membership.members().map(crate::swim::Member::to_persisted).collect();
     }
 
     /// Restarts a node from its disk, with the next generation and another gossip port.

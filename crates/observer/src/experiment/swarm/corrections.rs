@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::case::SwarmState;
 use super::plan::{SwarmFault, SwarmFeature, pick};
-use super::{RECOVERY_TIMEOUT, client_in, features, unfinished_recovery};
+use super::{RECOVERY_TIMEOUT, client_in, features, unfinished_recovery, wait_for};
 use crate::experiment::cluster::Cluster;
 
 /// The value that the keys of [`SwarmFeature::Overwrites`] and of [`check`] have at first, if the plan has a correction.
@@ -80,8 +80,17 @@ pub(super) async fn check(
     correct_clocks(cluster, state, rng).await?;
     cluster.restart(stale).await?;
     wait_until_followed(cluster, state).await?;
+    let deadline = Instant::now() + RECOVERY_TIMEOUT;
     for (client, key, value) in replaced {
-        let Ok(found) = client.get(key).consistency(Consistency::All).await else { continue };
+        let found = loop {
+            match client.get(key).consistency(Consistency::All).await {
+                Ok(found) => break found,
+                Err(error) if Instant::now() >= deadline => {
+                    return Err(format!("a read of {key} keeps failing without any fault: {error}").into());
+                }
+                Err(_) => cluster.wait_until(Instant::now() + Duration::from_secs(1)).await?,
+            }
+        };
         if found.siblings.first().map(|sibling| &sibling.value[..]) != value.map(str::as_bytes) {
             return Err(
                 format!("the old value of {key} has returned after a correction of all clocks").into()
@@ -135,14 +144,12 @@ pub(super) fn know_the_time<'a>(
 }
 
 async fn wait_until_followed(cluster: &mut Cluster, state: &SwarmState) -> Result<(), Box<dyn Error>> {
-    let deadline = Instant::now() + RECOVERY_TIMEOUT;
-    while !know_the_time(state.plan.lasting_members(), cluster, state)
-        || unfinished_recovery(cluster).is_some()
-    {
-        if Instant::now() >= deadline {
-            return Err("the cluster has not followed a correction of all clocks".into());
+    let problem = |cluster: &Cluster| {
+        if know_the_time(state.plan.lasting_members(), cluster, state) {
+            unfinished_recovery(cluster)
+        } else {
+            Some("the cluster has not followed a correction of all clocks".to_owned())
         }
-        cluster.wait_until(Instant::now() + Duration::from_secs(1)).await?;
-    }
-    Ok(())
+    };
+    Ok(wait_for(cluster, problem).await.map_err(|violation| violation.description)?)
 }

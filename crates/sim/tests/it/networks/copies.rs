@@ -175,16 +175,23 @@ async fn copied_cluster_is_refused_when_it_meets_the_original_whichever_started_
 }
 
 #[tokio::test(start_paused = true)]
-async fn original_keeps_running_if_one_of_its_seeds_leads_to_a_copy() {
-    let mut hosts = Hosts::new().await;
-    hosts.crash("b").await;
-    hosts.start("b", "aA").await;
-    hosts.until_converged("abc").await;
-    hosts.start_isolated_copies("A").await;
-    hosts.net.faults().heal();
-    sleep(30 * SECOND).await;
-    assert!(!hosts.refused().contains(char::is_lowercase));
-    hosts.assert_untouched("abc").await;
+async fn original_keeps_running_if_one_of_its_seeds_leads_to_an_older_or_a_newer_copy() {
+    for is_copy_older in [false, true] {
+        let mut hosts = Hosts::new().await;
+        if is_copy_older {
+            hosts.start_isolated_copies("A").await;
+        }
+        hosts.crash("b").await;
+        hosts.start("b", "aA").await;
+        hosts.until_converged("abc").await;
+        if !is_copy_older {
+            hosts.start_isolated_copies("A").await;
+        }
+        hosts.net.faults().heal();
+        sleep(30 * SECOND).await;
+        assert!(!hosts.refused().contains(char::is_lowercase));
+        hosts.assert_untouched("abc").await;
+    }
 }
 
 /// The copy reaches only `d`, which hears of the original first.

@@ -9,7 +9,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::{Instant, sleep};
 
 use super::{nodes, start};
-use crate::support::RestartableCluster;
+use crate::support::{RestartableCluster, poll_until};
 
 const VALUE_BYTES: usize = 1_000_000;
 const KEYS: u64 = 2;
@@ -81,6 +81,24 @@ async fn hints_and_anti_entropy_send_each_value_once() {
 async fn anti_entropy_and_rebuilds_send_each_value_once() {
     assert_each_value_is_sent_once(false, false).await;
     assert_each_value_is_sent_once(true, true).await;
+}
+
+/// The node must be accepted by its peers, and confirm its configuration, while its hints fill the same links.
+#[tokio::test(start_paused = true)]
+async fn node_that_restarts_behind_saturated_links_serves_strict_reads_long_before_it_has_caught_up() {
+    let mut cluster = start(|_| ()).await;
+    cluster.nodes.stop("c").await.unwrap();
+    write_values(&cluster.client("a")).await;
+    limit(&cluster, &nodes("ab"), &nodes("c"));
+    cluster.restart(&["c"]).await;
+    sleep(Duration::from_secs(5)).await;
+    cluster.nodes.kill("c").await.unwrap();
+    cluster.restart(&["c"]).await;
+    let began = Instant::now();
+    let client = cluster.client("c").strict(true);
+    poll_until("c serves a strict read", async || client.get("small").await.is_ok()).await;
+    assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
+    assert!(cluster.nodes.node("a").unwrap().deliverable_hints() > 0);
 }
 
 /// Starts a cluster without anti-entropy, in which the stopped node `c` has missed all values.
