@@ -1,9 +1,11 @@
 # The image contains only a statically linked binary, which runs as a non-root user.
+# The binary is the store alone. With `--build-arg STUDY=1`, the binary also has the study tools.
 FROM rust:1.95-bookworm AS build
 WORKDIR /source
 COPY . .
-RUN deploy/build.sh -C target-feature=+crt-static -C strip=symbols
-RUN install -D target/pgo/chinwag image/usr/local/bin/chinwag \
+ARG STUDY
+RUN binary=$(deploy/build.sh ${STUDY:+--study} -C target-feature=+crt-static -C strip=symbols) \
+    && install -D "$binary" image/usr/local/bin/chinwag \
     && install -d -m 1777 image/tmp \
     && install -d -o 65532 -g 65532 image/data image/etc/chinwag \
     && echo 'hosts: files dns' >image/etc/nsswitch.conf

@@ -1,10 +1,18 @@
 #!/usr/bin/env bash
-# Builds chinwag with profile-guided optimization (PGO), and prints the binary's path: target/pgo/chinwag.
+# Builds the store with profile-guided optimization (PGO), and prints the binary's path: target/pgo/chinwag.
 # The script builds an instrumented binary, runs a training workload on 127.0.0.1 for about a minute, and rebuilds with the profile.
-# Arguments are passed to rustc for the final binary. Requires curl and openssl, and installs the rustup component llvm-tools if it is missing.
+#
+# Usage: deploy/build.sh [--study] [RUSTC_ARGUMENT...]
+#
+# With --study, the binary also has the study tools, and its path is target/pgo/study/chinwag. The other arguments are passed
+# to rustc for the final binary. Requires curl and openssl, and installs the rustup component llvm-tools if it is missing.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-out=$PWD/target/pgo host=$(rustc --print host-tuple)
+out=$PWD/target/pgo host=$(rustc --print host-tuple) features=
+if [ "${1:-}" = --study ]; then
+  out+=/study features=study
+  shift
+fi
 chinwag=$out/$host/release/chinwag profdata=$(rustc --print sysroot)/lib/rustlib/$host/bin/llvm-profdata
 hash curl openssl
 [ -x "$profdata" ] || rustup component add llvm-tools
@@ -15,7 +23,7 @@ trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$work"' EXIT
 # An explicit --target keeps RUSTFLAGS from applying to build scripts and procedural macros.
 build() {
   RUSTFLAGS="${RUSTFLAGS:-} $1" cargo rustc --locked --release --target "$host" --target-dir "$out" \
-    --package chinwag --bin chinwag -- "${@:2}"
+    --package chinwag --bin chinwag --no-default-features --features "$features" -- "${@:2}"
 }
 
 # Starts a node and sets `address` and `url`. The low memory limit makes the training cover disk reads and compaction.
@@ -57,6 +65,7 @@ train() {
   # shellcheck disable=SC2046
   kill $(jobs -p)
   wait
+  [ -n "$features" ] || return 0
   for scenario in quickstart registers; do
     "$chinwag" experiment run "scenarios/$scenario.toml" --out "$work/$scenario" >/dev/null
     # Exit code 5 is expected, because the check finds stale reads.

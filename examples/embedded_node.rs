@@ -17,7 +17,7 @@ use chinwag_node::{Config, Node};
 fn main() -> Result<()> {
     // Without `config.seeds`, the node bootstraps a new cluster.
     let mut config = Config::new("embedded".parse()?, "127.0.0.1:0".parse()?);
-    config.parameters.n = ReplicationFactor::new(1)?;
+    config.parameters.initial_n = ReplicationFactor::new(1)?;
 
     // A real program keeps its secret and its data directory between starts.
     let secret = ClusterSecret::from_bytes(random_bytes()?);

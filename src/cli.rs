@@ -1,20 +1,17 @@
 //! The command line: the top-level commands and their dispatch.
 //!
 //! Each command has its own module with its flags, help, logic and output, in the folder of its group.
-//! [`syntax`] parses the arguments, and the remaining modules are shared by all groups.
+//! [`syntax`] parses the arguments, and the remaining modules are shared by all groups. [`study`] is the
+//! border between the store and the tools that study stores.
 
 mod auth;
 mod bucket;
 mod cluster;
 mod connection;
 mod data;
-mod dev;
-mod experiment;
 pub(crate) mod failure;
 mod generate;
 mod input;
-mod lab;
-mod lag;
 mod log;
 mod open_files;
 pub(crate) mod output;
@@ -22,6 +19,8 @@ mod request;
 mod server;
 mod signals;
 mod store;
+#[cfg_attr(not(feature = "study"), path = "cli/without_study.rs")]
+mod study;
 pub(crate) mod syntax;
 mod unoptimized;
 mod values;
@@ -29,7 +28,6 @@ mod values;
 use futures_util::FutureExt as _;
 
 use self::data::{console, get, list, lock, register, typed, watch, write};
-use self::experiment::command::ExperimentCommand;
 use self::failure::{CliError, Exit, RuntimeError};
 use self::log::{LogFormat, Logger};
 
@@ -61,7 +59,6 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Register(register::RegisterCommand),
     Console(console::ConsoleCommand),
-    Dev(dev::DevCommand),
     Node(Box<server::node::NodeCommand>),
     Gateway(server::gateway::GatewayCommand),
     #[command(subcommand)]
@@ -74,11 +71,8 @@ pub(crate) enum Command {
     Store(store::StoreCommand),
     #[command(subcommand)]
     Generate(generate::GenerateCommand),
-    Demo(experiment::demo::DemoCommand),
-    Lab(lab::LabCommand),
-    #[command(subcommand)]
-    Experiment(ExperimentCommand),
-    Lag(lag::LagCommand),
+    #[command(flatten)]
+    Study(study::StudyCommand),
 }
 
 impl Invocation {
@@ -98,17 +92,9 @@ impl Invocation {
     fn default_log_filter(&self) -> Option<&'static str> {
         match self {
             Self::Documented(Command::Node(_) | Command::Gateway(_)) => None,
-            Self::Documented(Command::Lag(command)) if command.is_continuous() => Some("warn"),
-            // The nodes would report the faults that the user injects. The gateways report refused Redis commands.
-            Self::Documented(Command::Dev(_)) => Some("chinwag_gateway=warn"),
-            // These commands expect corruption, crashes and rejoins, and report them in their own output.
-            Self::Documented(
-                Command::Store(_)
-                | Command::Demo(_)
-                | Command::Lab(_)
-                | Command::Experiment(_)
-                | Command::Lag(_),
-            ) => Some("off"),
+            Self::Documented(Command::Study(command)) => Some(command.default_log_filter()),
+            // These commands expect corruption, and report it in their own output.
+            Self::Documented(Command::Store(_)) => Some("off"),
             _ => Some("warn"),
         }
     }
@@ -125,17 +111,13 @@ impl Command {
             Self::Typed(command) => block_on(command.run()),
             Self::Register(command) => command.run(),
             Self::Console(command) => block_on(command.run()),
-            Self::Dev(command) => command.run(),
             Self::Node(command) => command.run(),
             Self::Gateway(command) => block_on(command.run()),
             Self::Cluster(command) => command.run(),
             Self::Bucket(command) => block_on(command.run()),
             Self::Auth(command) => command.run(),
             Self::Store(command) => command.run(),
-            Self::Demo(command) => block_on(command.run()),
-            Self::Lab(command) => command.run(),
-            Self::Experiment(command) => command.run(),
-            Self::Lag(command) => block_on(command.run()),
+            Self::Study(command) => command.run(),
             Self::Generate(command) => command.run(),
         }
     }

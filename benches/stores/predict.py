@@ -2,7 +2,8 @@
 """Compares the predictions of `--like` with real Garage and CouchDB clusters, and prints a Markdown table.
 
 The simulator and the store receive the same requests and the same faults. Each of the eight cases takes over
-three minutes. The script needs the programs `garage` and `couchdb`, and adapters/requirements.txt.
+three minutes. The script needs the programs `garage` and `couchdb`, and the libraries in
+crates/adapters/python/requirements.txt.
 """
 
 import json

@@ -74,7 +74,7 @@ class Chinwag:
 
 def adapter(name: str) -> str:
     """Returns the value of `--store` for an adapter in this checkout."""
-    return "exec:" + shlex.join([sys.executable, str(ROOT / "adapters" / f"{name}_adapter.py")])
+    return "exec:" + shlex.join([sys.executable, str(ROOT / "crates/adapters/python" / f"{name}_adapter.py")])
 
 
 def target(store: str) -> str:

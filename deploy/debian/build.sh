@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds a Debian package in target/ and prints its path. Requires dpkg-dev.
-# Usage: deploy/debian/build.sh [BINARY]. Without BINARY, the script first runs deploy/build.sh.
+# Usage: deploy/debian/build.sh [BINARY]. BINARY is a build of the store alone. Without BINARY, the script first runs deploy/build.sh.
 set -euo pipefail
 umask 022
 binary=${1:+$(realpath "$1")}
@@ -16,7 +16,7 @@ install -D deploy/debian/{postinst,prerm} -t "$root/DEBIAN"
 put lib/systemd/system/chinwag.service <deploy/systemd/chinwag.service
 put etc/chinwag/node.toml <deploy/debian/node.toml
 put DEBIAN/conffiles <<</etc/chinwag/node.toml
-cat LICENSE-MIT crates/observer/vendor/LICENSES.txt | put usr/share/doc/chinwag/copyright
+put usr/share/doc/chinwag/copyright <LICENSE-MIT
 gzip -9n <CHANGELOG.md | put usr/share/doc/chinwag/changelog.gz
 "$binary" generate completions bash | put usr/share/bash-completion/completions/chinwag
 "$binary" generate completions zsh | put usr/share/zsh/vendor-completions/_chinwag

@@ -14,6 +14,7 @@ pub(crate) enum Exit {
     /// The requested item, such as a key, does not exist (exit code 1).
     NotFound,
     /// A lab script ran, and an expectation failed (exit code 1, as in other test runners).
+    #[allow(dead_code, reason = "a build of the store alone has no lab")]
     ExpectationFailed,
     /// No problem was found, but the check was inconclusive: for example, the search budget ran out, or the
     /// history has no responses (exit code 4).

@@ -5,10 +5,8 @@ mod reference;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use chinwag_observer::spec::json_schema;
-
 use crate::cli::failure::{CliError, Diagnostic, Exit};
-use crate::cli::{output, syntax};
+use crate::cli::{output, study, syntax};
 
 /// Generate shell completions, man pages and schemas
 #[derive(Debug, clap::Subcommand)]
@@ -61,10 +59,13 @@ impl GenerateCommand {
             Self::Man { out } => {
                 write_into(&out, || clap_mangen::generate_to(for_man_pages(syntax::documented()), &out))?
             }
-            Self::Reference { out } => write_into(&out, || {
-                reference::pages().into_iter().try_for_each(|(name, text)| fs::write(out.join(name), text))
-            })?,
-            Self::Schema => output::print(&format!("{:#}\n", json_schema()))?,
+            Self::Reference { out } => {
+                let pages = reference::pages(study::experiment_schema()?);
+                write_into(&out, || {
+                    pages.into_iter().try_for_each(|(name, text)| fs::write(out.join(name), text))
+                })?;
+            }
+            Self::Schema => output::print(&format!("{:#}\n", study::experiment_schema()?))?,
         }
         Ok(Exit::Success)
     }

@@ -5,8 +5,6 @@
 //! from its terminal as a request to reload its files.
 
 use std::io::{self, IsTerminal};
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -15,17 +13,6 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 pub(crate) async fn shutdown_signal() -> io::Result<()> {
     ShutdownSignals::new()?.recv().await;
     Ok(())
-}
-
-/// Returns a flag that the shutdown signals set, for commands that block their thread. From now on, these
-/// signals no longer terminate the process.
-pub(crate) fn shutdown_flag() -> io::Result<Arc<AtomicBool>> {
-    let flag = Arc::default();
-    let hangup = Some(SignalKind::hangup()).filter(|&kind| !is_ignored(kind));
-    for kind in [SignalKind::interrupt(), SignalKind::terminate()].into_iter().chain(hangup) {
-        signal_hook::flag::register(kind.as_raw_value(), Arc::clone(&flag))?;
-    }
-    Ok(flag)
 }
 
 /// Listens for the shutdown signals. Until a listener is created, each of these signals terminates the

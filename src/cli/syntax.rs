@@ -8,11 +8,10 @@ mod tests;
 
 use std::ffi::OsString;
 
-use chinwag_adapters::StoreUrl;
 use clap::error::ErrorKind;
 use clap::{FromArgMatches, Subcommand};
 
-use super::{Command, Invocation};
+use super::{Command, Invocation, study};
 
 /// Parses a command line, whose first argument is the program's name. Requests for help and for the version
 /// are returned as errors, which print the requested text.
@@ -29,11 +28,7 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Invocati
 /// Adds suggestions to a usage error. clap quotes a misplaced argument, so the error is produced again from a
 /// command line whose URLs have no passwords.
 fn usage_error(error: clap::Error, args: &[OsString]) -> clap::Error {
-    let without_password = |arg: &OsString| {
-        let url = arg.to_str().and_then(|text| text.parse::<StoreUrl>().ok());
-        url.filter(StoreUrl::has_password).map_or_else(|| arg.clone(), |url| url.to_string().into())
-    };
-    let args: Vec<_> = args.iter().map(without_password).collect();
+    let args: Vec<_> = args.iter().map(study::without_password).collect();
     suggestions::improve(definition::<Invocation>().try_get_matches_from(&args).err().unwrap_or(error), &args)
 }
 

@@ -7,11 +7,6 @@ use super::output;
 const IS_UNOPTIMIZED: bool = matches!(env!("CHINWAG_OPT_LEVEL").as_bytes(), b"0");
 const HINT: &str = "for an optimized build, use `cargo install --path .` or `cargo run --release`";
 
-/// Warns before simulations, whose results do not depend on the program's speed.
-pub(crate) fn warn_before_simulation() {
-    warn("simulations take several times longer, with the same results");
-}
-
 /// Warns before a measurement in real time.
 pub(crate) fn warn_before_measurement() {
     warn("the measured latency, throughput and staleness are not representative");
@@ -24,7 +19,8 @@ pub(crate) fn warn_in_log() {
     }
 }
 
-fn warn(consequence: &str) {
+/// Warns on standard error, and names the `consequence` for the command.
+pub(crate) fn warn(consequence: &str) {
     if IS_UNOPTIMIZED {
         output::print_stderr(&format!("warning: this build is unoptimized, so {consequence}\nhint: {HINT}"));
     }

@@ -1,9 +1,8 @@
 //! Parsers for flag values that several commands share.
 
 use std::num::NonZeroUsize;
-use std::path::PathBuf;
 
-use clap::builder::{PathBufValueParser, PossibleValuesParser, TypedValueParser};
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 
 /// Parses a count of at least 1.
 pub(crate) fn positive_count(text: &str) -> Result<NonZeroUsize, &'static str> {
@@ -22,18 +21,4 @@ pub(crate) fn one_of<T: Copy + Send + Sync + 'static, const COUNT: usize>(
 ) -> impl TypedValueParser<Value = T> {
     PossibleValuesParser::new(values.map(name))
         .try_map(move |text| values.into_iter().find(|&value| name(value) == text).ok_or("unknown value"))
-}
-
-/// Returns a parser for the path of a report. An existing file must have `extension`, so that a misplaced argument
-/// cannot overwrite an input file.
-pub(crate) fn report_path(extension: &'static str) -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().try_map(move |path| {
-        let has_contents = path.metadata().is_ok_and(|file| file.is_file() && file.len() > 0);
-        if has_contents && path.extension().is_none_or(|found| found != extension) {
-            return Err(format!(
-                "the file exists, and can be overwritten only if its name ends in .{extension}"
-            ));
-        }
-        Ok(path)
-    })
 }

@@ -152,7 +152,12 @@ fn quic_key_samples() -> Vec<(Need, Request)> {
     let coverage = || Coverage { bucket: bucket(), consistency, timeout_ms };
     let list = |prefix| ListRequest { coverage: coverage(), prefix, after: Bytes::new(), limit: 1 };
     let changes = |keys| ChangesRequest { coverage: coverage(), keys, after: BTreeMap::new(), wait_ms: 0 };
-    let watch = |keys| Request::Poll(PollRequest::from(changes(keys)).into());
+    let watch = |keys| {
+        Request::Poll(
+            PollRequest { changes: changes(keys), unverified: [].into(), avoided: [].into(), epoch: 0 }
+                .into(),
+        )
+    };
     let compare = |prefix| {
         Request::Compare(
             CompareRequest { page: list(prefix), offsets: [].into(), unverified: [].into() }.into(),
@@ -177,8 +182,6 @@ fn quic_key_samples() -> Vec<(Need, Request)> {
         (ReadKey, watch(KeySelector::One(key()))),
         (ReadKey, watch(KeySelector::Prefix(key()))),
         (ReadBucket, watch(KeySelector::Prefix(Bytes::new()))),
-        (ReadKey, Request::Changes(changes(KeySelector::One(key())))),
-        (ReadBucket, Request::Changes(changes(KeySelector::Prefix(Bytes::new())))),
         (ReadKey, compare(key())),
         (ReadBucket, compare("eu".into())),
     ]
@@ -230,6 +233,7 @@ fn quic_samples() -> Vec<(Need, Request)> {
         (Admin, Request::Salvage { dry_run: true }),
         (Admin, Request::Access(AccessRequest::Read)),
         (Admin, Request::Access(AccessRequest::Poll(None))),
+        (Admin, Request::Reserved),
         (Admin, Request::Access(AccessRequest::Change(revoke))),
     ]);
     samples

@@ -25,7 +25,7 @@ fn with_toy(directory: &TempDir, arguments: &str, options: &str) -> Command {
     command
         .current_dir(directory)
         .env("TMPDIR", directory.path())
-        .env("PYTHONPATH", format!("{ROOT}/adapters"));
+        .env("PYTHONPATH", format!("{ROOT}/crates/adapters/python"));
     command
 }
 

@@ -61,7 +61,7 @@ async fn authority_of_a_secret_is_printed_as_a_certificate() {
 #[tokio::test]
 async fn adapter_helper_prints_the_python_module() {
     let output = run(&TempDir::new().unwrap(), "experiment adapter helper").await;
-    assert_eq!(output.text(), include_str!("../../adapters/chinwag_adapter.py"));
+    assert_eq!(output.text(), include_str!("../../crates/adapters/python/chinwag_adapter.py"));
 }
 
 #[tokio::test]

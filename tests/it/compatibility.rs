@@ -1,13 +1,19 @@
 //! Tests that this build reads the data directories, backups and histories of all releases since 0.2.0.
-//! `tests/fixtures/create.sh` has created the files of each release, and shows what was written.
+//! `tests/fixtures/create.sh` has created the files of each release, and shows what was written. The data directories of
+//! releases before 0.4.0 also exist as `tests/fixtures/raise.sh` has left them, at cluster version 0.4.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::{Value, json};
 
 use crate::cluster::TestCluster;
+use crate::documentation::files;
 use crate::process::{CommandOutput, chinwag};
+
+/// The data directory of an old release, after 0.4.0 has raised its version.
+const RAISED: &str = "raised-data.tar.gz";
 
 /// Returns the directory of each release's fixtures.
 fn releases() -> Vec<PathBuf> {
@@ -43,15 +49,41 @@ async fn assert_has_the_written_data(cluster: &TestCluster, release: &Path) {
     }
 }
 
+/// Returns a cluster without running nodes, in which `archive` is the data directory of the node `a`.
+async fn with_data_directory(archive: &Path) -> TestCluster {
+    let cluster = TestCluster::empty().await;
+    let data = cluster.data_dir("a");
+    std::fs::create_dir(&data).unwrap();
+    let mut tar = Command::new("tar");
+    tar.arg("-xzf").arg(archive).arg("--strip-components=1").current_dir(data);
+    CommandOutput::run(&mut tar, b"").await.text();
+    cluster
+}
+
 #[tokio::test]
-async fn node_starts_on_the_data_directory_of_each_release() {
+async fn node_refuses_a_data_directory_below_version_0_4_and_changes_no_byte() {
+    let outdated = Vec::from_iter(releases().into_iter().filter(|release| release.join(RAISED).exists()));
+    assert_eq!(outdated.len(), 2);
+    for release in outdated {
+        let cluster = with_data_directory(&release.join("data.tar.gz")).await;
+        let contents = || {
+            let paths = files(&cluster.data_dir("a")).into_iter();
+            BTreeMap::from_iter(paths.map(|path| (path.clone(), std::fs::read(path).unwrap())))
+        };
+        let before = contents();
+        let mut node = chinwag();
+        node.args(["node", "--name", "a", "--listen", "127.0.0.1:0", "--secret"]).arg(cluster.secret_path());
+        let output = CommandOutput::run(node.arg("--data").arg(cluster.data_dir("a")), b"").await;
+        output.assert_failed(2, &["this release needs version 0.4", "`chinwag cluster upgrade`"]);
+        assert!(contents() == before, "the directory of {} has changed", release.display());
+    }
+}
+
+#[tokio::test]
+async fn node_starts_on_the_data_directory_of_each_release_at_version_0_4() {
     for release in releases() {
-        let mut cluster = TestCluster::empty().await;
-        let data = cluster.data_dir("a");
-        std::fs::create_dir(&data).unwrap();
-        let mut tar = Command::new("tar");
-        tar.arg("-xzf").arg(release.join("data.tar.gz")).arg("--strip-components=1").current_dir(data);
-        CommandOutput::run(&mut tar, b"").await.text();
+        let archive = if release.join(RAISED).exists() { RAISED } else { "data.tar.gz" };
+        let mut cluster = with_data_directory(&release.join(archive)).await;
         cluster.add("a", &["--n", "1"]).await;
         cluster.wait_until_stable().await;
         assert_has_the_written_data(&cluster, &release).await;

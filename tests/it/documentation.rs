@@ -86,7 +86,7 @@ fn shopping_cart_tutorial_shows_the_code_of_the_example() {
 #[test]
 fn adapter_guide_shows_the_code_of_the_example() {
     let guide = include_str!("../../docs/how-to/write-adapter.md");
-    assert!(guide.contains(include_str!("../../adapters/memcached_adapter.py")));
+    assert!(guide.contains(include_str!("../../crates/adapters/python/memcached_adapter.py")));
 }
 
 #[test]

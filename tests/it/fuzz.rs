@@ -155,10 +155,8 @@ async fn client_seeds(connection: &mut FuzzConnection) -> Vec<Bytes> {
         Request::Compare(
             CompareRequest { page, offsets: changes.after.clone(), unverified: [1].into() }.into(),
         ),
-        Request::Changes(changes.clone()),
-        Request::Poll(
-            PollRequest { changes, unverified: [1].into(), avoided: [2].into(), epoch: Some(1) }.into(),
-        ),
+        Request::Reserved,
+        Request::Poll(PollRequest { changes, unverified: [1].into(), avoided: [2].into(), epoch: 1 }.into()),
         put(Some(written.context), written.session.clone()),
         Request::Get {
             entries: Vec::new(),

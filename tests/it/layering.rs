@@ -25,7 +25,7 @@ const CRATE_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("server", &["node", "gateway", "client", "protocol"]),
     ("adapters", &["observer", "history", "client", "fuzz-net"]),
     ("gateway", &["client", "protocol"]),
-    ("history", &[]),
+    ("history", &["load"]),
     ("load", &[]),
     ("node", &["membership", "topology", "storage", "merkle", "consensus", "protocol", "safety"]),
     ("topology", &["membership", "consensus", "merkle", "safety"]),
@@ -84,6 +84,49 @@ fn crate_dependencies_match_the_architecture() {
         let forbidden: Vec<_> = dependencies_of(&manifest).difference(allowed).cloned().collect();
         assert!(forbidden.is_empty(), "{name} may not name {forbidden:?}");
     }
+}
+
+/// The crates of the study tools. All other crates belong to the store.
+const STUDY_CRATES: [&str; 6] = ["adapters", "fuzz-net", "history", "lab", "observer", "sim"];
+
+/// Returns the path and the code of each source file below `folder`, without the tests.
+fn sources(folder: &str) -> Vec<(String, String)> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let paths = files(&root.join(folder)).into_iter();
+    let paths = paths.map(|path| path.strip_prefix(root).unwrap().to_str().unwrap().to_owned());
+    let read = |path: String| {
+        let text = std::fs::read_to_string(root.join(&path)).unwrap();
+        (path, text.split("#[cfg(test)]\nmod tests {").next().unwrap().to_owned())
+    };
+    paths.filter(|path| path.ends_with(".rs") && !path.contains("/tests")).map(read).collect()
+}
+
+#[test]
+fn only_the_feature_study_reaches_the_study_tools() {
+    for (name, allowed) in CRATE_DEPENDENCIES.iter().filter(|(name, _)| *name != "chinwag") {
+        let uses_tools = allowed.iter().any(|used| STUDY_CRATES.contains(used));
+        assert!(!uses_tools || STUDY_CRATES.contains(name), "{name} belongs to the store");
+    }
+    let manifest: toml::Table = include_str!("../../Cargo.toml").parse().unwrap();
+    for name in STUDY_CRATES.map(|name| format!("chinwag-{name}")) {
+        let dependency = manifest["dependencies"].get(&name);
+        assert!(dependency.is_none_or(|it| it.get("optional").is_some()), "{name} must be optional");
+    }
+    let mut conditions = Vec::new();
+    for (path, code) in sources("src") {
+        let uses = |name: &&str| code.contains(&format!("chinwag_{}", name.replace('-', "_")));
+        let used = STUDY_CRATES.into_iter().find(uses).filter(|_| !path.starts_with("src/cli/study"));
+        assert_eq!(used, None, "{path} belongs to the store");
+        conditions.extend(code.matches("feature = \"study\"").map(|_| path.clone()));
+    }
+    assert_eq!(conditions, ["src/cli.rs"]);
+}
+
+#[test]
+fn only_the_table_of_capabilities_and_the_encoding_of_configurations_name_a_cluster_version() {
+    let sources = ["src", "crates"].into_iter().flat_map(sources);
+    let naming = BTreeSet::from_iter(sources.filter(|(_, code)| code.contains("V0_")).map(|(path, _)| path));
+    assert_eq!(Vec::from_iter(naming), ["crates/topology/src/compat.rs", "crates/topology/src/version.rs"]);
 }
 
 /// The allowed dependencies within the node crate, as (folder, folders that it may use). Every folder may use
@@ -238,20 +281,10 @@ fn only_the_simulator_enables_seeded_handshakes() {
     }
 }
 
-/// Cargo unifies features, so the insecure handshakes are compiled into the binary that also runs real nodes.
+/// Cargo unifies features, so the insecure handshakes are compiled into the full program, which also runs real nodes.
 #[test]
 fn only_the_simulated_testbed_refers_to_seeded_handshakes() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut users = Vec::new();
-    for (name, _) in CRATE_DEPENDENCIES {
-        let folder = if *name == "chinwag" { "src".to_owned() } else { format!("crates/{name}/src") };
-        for path in
-            files(&root.join(folder)).iter().filter(|path| path.extension().is_some_and(|it| it == "rs"))
-        {
-            let text = std::fs::read_to_string(path).unwrap();
-            let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
-            users.extend(code.contains("pinned::").then(|| path.strip_prefix(root).unwrap().to_owned()));
-        }
-    }
-    assert_eq!(users, [Path::new("crates/sim/src/testbed.rs")]);
+    let sources = ["src", "crates"].into_iter().flat_map(sources);
+    let users = sources.filter(|(_, code)| code.contains("pinned::")).map(|(path, _)| path);
+    assert_eq!(Vec::from_iter(users), ["crates/sim/src/testbed.rs"]);
 }

@@ -41,9 +41,6 @@ pub enum ExternalStoreError {
          default for writes"
     )]
     AmbiguousWriteLevel,
-    /// The driver of this name was left out of the build.
-    #[error("this build has no {0} driver")]
-    DriverNotBuilt(&'static str),
     /// A built-in driver does not support a part of the URL. The text describes the URLs that it supports.
     #[error("the driver does not support this path or query in the URL")]
     UrlOptions(&'static str),
@@ -167,7 +164,6 @@ impl ExternalStoreError {
             Self::ChinwagOnly(_) => "remove the setting, or run without --store",
             Self::UnsupportedLevel { instead, .. } => instead,
             Self::AmbiguousWriteLevel => "choose one with --write-consistency",
-            Self::DriverNotBuilt(name) => &format!("build chinwag with the Cargo feature `store-{name}`"),
             Self::UrlOptions(supported) => &format!("use a URL of the form {supported}"),
             Self::TlsUnsupported(_) => "remove --tls-ca, --tls-cert and --tls-key",
             Self::NotRunning => "pass the store's URL, such as redis://HOST:PORT",

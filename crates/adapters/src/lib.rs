@@ -2,7 +2,7 @@
 //! cluster, or any store behind an [`AdapterProgram`]. [`LagMonitor`] measures the replication lag of such
 //! a store while the store is in use.
 //!
-//! The Cargo features `store-redis` and `store-etcd` enable the built-in drivers.
+//! Redis and etcd have drivers in Rust. The other [bundled adapters](BundledAdapter) are Python programs.
 //!
 //! ```no_run
 //! use chinwag_adapters::{BuiltInDriver, ExternalStore, ExternalStoreError, StoreContext};
@@ -18,10 +18,12 @@
 //!
 //! This crate is internal to chinwag, and has no stable API.
 
+mod bundled;
 mod error;
 mod lag;
 mod stores;
 
+pub use bundled::{BundledAdapter, PYTHON_HELPER, python_interpreter};
 pub use error::{AdapterFault, ExternalStoreError};
 pub use lag::{
     BalancedEndpoint, ExcludedMember, LagMonitor, LagQuantiles, LagRange, LagReport, LagSettings, LagVerdict,

@@ -23,14 +23,11 @@ use crate::lag::LagMonitor;
 mod adapter;
 mod chinwag;
 mod discovery;
-#[cfg(feature = "store-etcd")]
 mod etcd;
 mod exec;
 mod plan;
-#[cfg(feature = "store-redis")]
 mod redis;
 mod servers;
-#[cfg(any(feature = "store-redis", feature = "store-etcd"))]
 mod support;
 mod tls;
 mod url;
@@ -51,11 +48,11 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// A store that chinwag can measure without an adapter program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BuiltInDriver {
-    /// Redis, or Valkey if Redis is not installed. Needs the Cargo feature `store-redis`.
+    /// Redis, or Valkey if Redis is not installed.
     Redis,
-    /// Valkey. Needs the Cargo feature `store-redis`.
+    /// Valkey.
     Valkey,
-    /// etcd. Needs the Cargo feature `store-etcd`.
+    /// etcd.
     Etcd,
 }
 
@@ -81,9 +78,7 @@ enum StoreDriver {
         contact: Box<Client>,
     },
     /// Holds the names of the server programs, in order of preference.
-    #[cfg(feature = "store-redis")]
     Redis(&'static [&'static str]),
-    #[cfg(feature = "store-etcd")]
     Etcd,
     Exec(Box<AdapterProgram>),
 }
@@ -107,21 +102,14 @@ impl ExternalStore {
     /// If the build lacks the driver, or if the URL has another path or a query.
     pub fn built_in(driver: BuiltInDriver, url: Option<StoreUrl>) -> Result<Self, ExternalStoreError> {
         let driver = match driver {
-            #[cfg(feature = "store-redis")]
             BuiltInDriver::Redis => url
                 .iter()
                 .try_for_each(redis::check_url)
                 .and(Ok(StoreDriver::Redis(&["redis-server", "valkey-server"]))),
-            #[cfg(feature = "store-redis")]
             BuiltInDriver::Valkey => {
                 url.iter().try_for_each(redis::check_url).and(Ok(StoreDriver::Redis(&["valkey-server"])))
             }
-            #[cfg(not(feature = "store-redis"))]
-            BuiltInDriver::Redis | BuiltInDriver::Valkey => Err(ExternalStoreError::DriverNotBuilt("redis")),
-            #[cfg(feature = "store-etcd")]
             BuiltInDriver::Etcd => url.iter().try_for_each(etcd::check_url).and(Ok(StoreDriver::Etcd)),
-            #[cfg(not(feature = "store-etcd"))]
-            BuiltInDriver::Etcd => Err(ExternalStoreError::DriverNotBuilt("etcd")),
         };
         driver.map(|driver| Self { driver, url })
     }
@@ -219,12 +207,10 @@ impl ExternalStore {
         context: &StoreContext,
     ) -> Result<Vec<String>, ExternalStoreError> {
         let topology = match &self.driver {
-            #[cfg(feature = "store-redis")]
             StoreDriver::Redis(_) => {
                 let store = redis::RedisReplicas::new(url, context, DISCOVERY_TIMEOUT)?;
                 context.interruptible(store.discover(&[])).await?
             }
-            #[cfg(feature = "store-etcd")]
             StoreDriver::Etcd => {
                 let store = etcd::EtcdReplicas::new(url, context, DISCOVERY_TIMEOUT)?;
                 context.interruptible(store.discover(&[])).await?
@@ -311,11 +297,9 @@ impl ExternalStore {
                     .await
             }
             (_, None) => Err(ExternalStoreError::NotRunning),
-            #[cfg(feature = "store-redis")]
             (StoreDriver::Redis(_), Some(url)) => {
                 monitor.measure(&redis::RedisReplicas::new(url, context, timeout)?, context).await
             }
-            #[cfg(feature = "store-etcd")]
             (StoreDriver::Etcd, Some(url)) => {
                 monitor.measure(&etcd::EtcdReplicas::new(url, context, timeout)?, context).await
             }
@@ -388,9 +372,7 @@ impl ExternalStore {
     fn can_lose_disk(&self) -> bool {
         match &self.driver {
             StoreDriver::Chinwag { .. } => false,
-            #[cfg(feature = "store-redis")]
             StoreDriver::Redis(_) => true,
-            #[cfg(feature = "store-etcd")]
             StoreDriver::Etcd => false,
             StoreDriver::Exec(program) => program.capabilities.lose_disk,
         }
@@ -416,7 +398,6 @@ impl ExternalStore {
         Ok(levels)
     }
 
-    #[cfg_attr(not(feature = "store-redis"), expect(unused_variables, reason = "only Redis counts nodes"))]
     fn check_level(
         &self,
         kind: OperationKind,
@@ -425,9 +406,7 @@ impl ExternalStore {
     ) -> Result<(), ExternalStoreError> {
         match &self.driver {
             StoreDriver::Chinwag { .. } => chinwag::check_level(kind, level),
-            #[cfg(feature = "store-redis")]
             StoreDriver::Redis(_) => redis::check_level(kind, level, node_count),
-            #[cfg(feature = "store-etcd")]
             StoreDriver::Etcd => etcd::check_level(kind, level),
             StoreDriver::Exec(program) => program.capabilities.check_level(kind, level),
         }
@@ -450,13 +429,9 @@ impl ExternalStore {
             (StoreDriver::Chinwag { clients, .. }, _) => {
                 run_task(Box::pin(chinwag::attach(clients, context, &plan.levels))).await
             }
-            #[cfg(feature = "store-redis")]
             (StoreDriver::Redis(_), Some(url)) => run_task(Box::pin(redis::attach(url, plan))).await,
-            #[cfg(feature = "store-redis")]
             (StoreDriver::Redis(programs), None) => run_task(Box::pin(redis::start(programs, plan))).await,
-            #[cfg(feature = "store-etcd")]
             (StoreDriver::Etcd, Some(url)) => run_task(Box::pin(etcd::attach(url, plan))).await,
-            #[cfg(feature = "store-etcd")]
             (StoreDriver::Etcd, None) => run_task(Box::pin(etcd::start(plan))).await,
             (StoreDriver::Exec(program), url) => {
                 let running = program.supervise(url, async |connection| {

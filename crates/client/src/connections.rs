@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::Caller;
-use chinwag_protocol::protocol_level;
 use chinwag_protocol::tls::{DialError, EndpointKind};
 use chinwag_protocol::wire::{Request, Response};
 use tokio::sync::{Mutex, Notify};
@@ -85,8 +84,6 @@ pub(crate) struct NodeConnection {
     pub(crate) caller: Caller,
     /// The stream for [transfers](Request::is_transfer).
     pub(crate) transfers: Caller,
-    /// The protocol level of the connection.
-    pub(crate) level: Option<u16>,
     /// Whether a task is probing the node, to learn if the node is slow.
     is_probed: AtomicBool,
 }
@@ -418,14 +415,7 @@ impl ConnectionManager {
             let (transfers, transfer_driver) = Caller::new(connection.clone(), send, recv, None);
             let transfers = transfers.with_stall_timeout(STALL_TIMEOUT);
             Ok((
-                Arc::new(NodeConnection {
-                    level: protocol_level(&connection),
-                    address,
-                    connection,
-                    caller,
-                    transfers,
-                    is_probed: false.into(),
-                }),
+                Arc::new(NodeConnection { address, connection, caller, transfers, is_probed: false.into() }),
                 async {
                     tokio::join!(biased; driver, transfer_driver);
                 },

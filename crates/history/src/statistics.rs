@@ -23,8 +23,10 @@ mod quantile;
 mod seeds;
 
 pub use block_bootstrap::{BlockedTrials, BootstrapBlock};
+pub(crate) use chinwag_load::rank_spread;
+pub use chinwag_load::supports_quantile;
 pub use interval::{Proportion, Rate};
-pub(crate) use interval::{isotonic, rank_spread, t_critical_value};
+pub(crate) use interval::{isotonic, t_critical_value};
 pub(crate) use quantile::nearest_rank_index;
-pub use quantile::{is_among_timeouts, nearest_rank, supports_quantile};
+pub use quantile::{is_among_timeouts, nearest_rank};
 pub use seeds::{MeanEstimate, PairedDifference, average, pool_over_seeds, pool_with_looks};

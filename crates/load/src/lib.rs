@@ -10,9 +10,11 @@
 //! This crate is internal to chinwag, and has no stable API.
 
 mod generator;
+mod quantile;
 mod schedule;
 mod stats;
 
 pub use generator::{LoadGenerator, LoadSession};
+pub use quantile::{Z_95, rank_spread, supports_quantile};
 pub use schedule::{Arrivals, KeyChoice, Load, ValueContents};
 pub use stats::{LoadStats, OperationStats};

@@ -62,7 +62,7 @@
 //!     partitions: Partitions::default(),
 //!     partitioner: Partitioner::Md5,
 //!     key_space: KeySpace::Bytes,
-//!     n: ReplicationFactor::default(),
+//!     initial_n: ReplicationFactor::default(),
 //! };
 //! let start = MonotonicTime::ORIGIN;
 //! let mut nodes = Vec::new();
@@ -94,7 +94,7 @@
 //!
 //! // A member that is down still owns its partitions.
 //! let tokens = nodes[0].members().map(|member| (member.id(), member.record().positions()));
-//! let ring = Ring::build(parameters.partitions, parameters.n, tokens);
+//! let ring = Ring::build(parameters.partitions, parameters.initial_n, tokens);
 //! let partition = parameters.partitions.of(parameters.partitioner.position(b"a key"));
 //! assert!(ring.owners(partition).contains(&crashed));
 //! # Ok::<_, Box<dyn std::error::Error>>(())

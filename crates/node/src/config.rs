@@ -219,7 +219,7 @@ impl Config {
                 partitions: Partitions::default(),
                 partitioner: Partitioner::Md5,
                 key_space: KeySpace::Bytes,
-                n: ReplicationFactor::default(),
+                initial_n: ReplicationFactor::default(),
             },
             buckets: Buckets::default(),
             initial_members: Vec::new(),
@@ -240,7 +240,7 @@ impl Config {
             partitions: preset.partitions(),
             partitioner: preset.partitioner(),
             key_space: preset.key_space(),
-            n: preset.n(),
+            initial_n: preset.n(),
         };
         self.initial_members = preset.members();
         Ok(self)

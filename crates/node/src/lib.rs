@@ -20,7 +20,7 @@
 //!
 //! // Without `config.seeds`, the node bootstraps a new cluster.
 //! let mut config = Config::new("a".parse()?, "127.0.0.1:0".parse()?);
-//! config.parameters.n = ReplicationFactor::new(1)?;
+//! config.parameters.initial_n = ReplicationFactor::new(1)?;
 //!
 //! // In production, the secret and the seed are random, and the engine is a `DiskEngine`.
 //! let secret = ClusterSecret::from_bytes([1; 32]);
@@ -89,7 +89,7 @@ pub use environment::{
     CongestionControl, Environment, IdleTimer, SimulatedProcessor, SocketFactory, UdpSockets, WallClock,
 };
 pub use metadata::NodeMetadata;
-pub use node::{CrashReport, Node, NodeActivity, StartError};
+pub use node::{CrashReport, Node, NodeActivity, StartError, check_data_directory};
 pub use repair::log::RepairLogEntry;
 pub use service::metrics::catalog::METRICS;
 pub use tracer::{MergeSource, MessageTap, RequestTracer, TraceEvent};

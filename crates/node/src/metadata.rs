@@ -11,8 +11,10 @@ use crate::buckets::bucket_id;
 
 /// The cluster parameters.
 pub(crate) const CLUSTER_PARAMETERS: &str = "founding";
-/// The known members, including this node.
+/// The known members.
 pub(crate) const MEMBERS: &str = "members";
+/// The address of the process that holds this node's name: this node, or the original of which it is a refused copy.
+pub(crate) const HOLDER_ADDRESS: &str = "holder-address";
 /// The newest configuration, followed by this node's vote on the next one.
 pub(crate) const VOTER_STATE: &str = "ledger";
 /// The storage id under which the node votes. A directory that was restored or has lost writes has none, and
@@ -45,7 +47,7 @@ pub struct NodeMetadata {
     pub parameters: Option<ClusterParameters>,
     /// The bucket names, by bucket id.
     pub buckets: BTreeMap<BucketId, String>,
-    /// The names of the known members, by node id. Hints identify their targets by this id.
+    /// The names of the known peers, by node id. Hints identify their targets by this id.
     pub names: BTreeMap<u64, String>,
 }
 

@@ -26,6 +26,7 @@ use futures_util::future::BoxFuture;
 pub use introspection::NodeActivity;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+pub use startup::check_data_directory;
 use startup::{OpenedNode, StartupState};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -108,6 +109,9 @@ pub enum StartError {
         /// A suggested remedy.
         hint: Option<String>,
     },
+    /// The data directory belongs to a cluster whose version is too old.
+    #[error(transparent)]
+    Version(#[from] chinwag_topology::UnsupportedVersion),
     /// The metadata record with this name cannot be decoded.
     #[error("cannot decode the metadata in the data directory: {0}")]
     Metadata(String),
@@ -136,6 +140,7 @@ impl StartError {
                 mismatch.field, mismatch.theirs
             ),
             Self::Bucket { hint, .. } => return hint.clone(),
+            Self::Version(error) => return error.hint(),
             Self::Metadata(_) => "check whether a newer version of chinwag wrote the directory",
             Self::Endpoint(error) => return error.hint(),
             _ => return None,

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_protocol::codec;
-use chinwag_protocol::compat::LeveledResponse;
 use chinwag_protocol::frame::{EnqueueError, FrameAdmission, FrameSender, QueuedFrames, SMALL_BYTES_MAX};
 use chinwag_protocol::memory::{MemoryAccount, MemoryCharge};
 use chinwag_protocol::wire::{ErrorResponse, Response};
 use chinwag_topology::ClusterVersion;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, sleep};
@@ -35,6 +35,12 @@ pub(crate) trait ReadRepeater: Send + Sync {
 pub(crate) struct RepeatableRead {
     pub(crate) body: Bytes,
     pub(crate) arrived_at: Instant,
+}
+
+/// A response to a peer, whose form can depend on that peer's release.
+pub(crate) trait LeveledResponse: Serialize + Sized {
+    /// Returns the form for a peer of the release `requester`, or `None` if the response needs no conversion.
+    fn for_release(&self, requester: ClusterVersion) -> Option<Self>;
 }
 
 /// The sending half of a stream on which a client or peer sends requests.
@@ -77,25 +83,25 @@ impl ResponseStream {
             }
             self.memory.try_reserve(length).map(Some).ok_or(EnqueueError::Full)
         };
-        if let Err(error) = self.push(call, response, admit) {
+        let converted =
+            self.level.and_then(|level| response.for_release(ClusterVersion::supported_at(level)));
+        if let Err(error) = self.push(call, converted.as_ref().unwrap_or(response), admit) {
             self.send_error(call, &failure(error));
         }
     }
 
     /// Sends a short response, even beyond the connection's memory. Does nothing if the stream is closed.
-    pub(crate) fn send_error<T: LeveledResponse>(&self, call: u64, response: &T) {
+    pub(crate) fn send_error<T: Serialize>(&self, call: u64, response: &T) {
         self.push(call, response, |length, _| Ok(Some(self.memory.charge(length)))).ok();
     }
 
-    fn push<T: LeveledResponse>(
+    fn push<T: Serialize>(
         &self,
         call: u64,
         response: &T,
         admit: impl FnOnce(usize, QueuedFrames) -> FrameAdmission,
     ) -> Result<(), EnqueueError> {
-        let converted =
-            self.level.and_then(|level| response.for_release(ClusterVersion::supported_at(level)));
-        self.frames.push(call, converted.as_ref().unwrap_or(response), |length, ahead| {
+        self.frames.push(call, response, |length, ahead| {
             self.last_response_bytes.store(length, Ordering::Relaxed);
             admit(length, ahead).inspect(|_| self.queues.response_frames.record(ahead.count + 1))
         })
@@ -163,11 +169,6 @@ impl ReplyHandle {
     /// Returns the estimated round-trip time to the requester.
     pub(crate) fn round_trip(&self) -> Duration {
         Duration::from_micros(self.stream.round_trip_us.load(Ordering::Relaxed))
-    }
-
-    /// Returns the newest cluster version that the requester supports.
-    pub(crate) fn supported_version(&self) -> ClusterVersion {
-        self.stream.level.map(ClusterVersion::supported_at).unwrap_or_default()
     }
 
     /// Returns true if the requester's connection has closed.
@@ -279,14 +280,6 @@ impl ClientReply {
                 reply.stream.connection.closed().await;
             }
             Recipient::InProcess { sender, .. } => sender.closed().await,
-        }
-    }
-
-    /// Returns the newest cluster version that the client supports.
-    pub(crate) fn supported_version(&self) -> ClusterVersion {
-        match &self.to {
-            Recipient::Stream(reply) => reply.supported_version(),
-            Recipient::InProcess { .. } => ClusterVersion::NEWEST,
         }
     }
 

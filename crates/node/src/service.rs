@@ -263,13 +263,13 @@ impl NodeService {
                 self.context.foreground_load.record_requests(1, reply.began);
                 self.registers.handle_client_request(request, reply);
             }
-            Request::Changes(_) | Request::Poll(_) => {
+            Request::Poll(_) => {
                 let this = self.clone();
                 self.context.tasks.spawn(async move {
                     tokio::select! {
                         biased;
                         () = this.context.stop.cancelled() => {}
-                        response = this.handle_admin_request(request) => reply.send(response),
+                        response = this.handle_spawned_request(request) => reply.send(response),
                         () = reply.release_and_wait_closed() => {}
                     }
                 });
@@ -281,7 +281,7 @@ impl NodeService {
                     tokio::select! {
                         biased;
                         () = this.context.stop.cancelled() => {}
-                        response = this.handle_admin_request(request) => reply.send(response),
+                        response = this.handle_spawned_request(request) => reply.send(response),
                         never = reply.send_keepalives(), if is_transfer => match never {},
                     }
                 };
@@ -290,12 +290,12 @@ impl NodeService {
         }
     }
 
-    /// Serves a client request that does not access a key's data.
-    async fn handle_admin_request(self: &Arc<Self>, request: Request) -> Result<Response, ErrorResponse> {
+    /// Serves a client request that runs in a task of its own: any request except a get, a put or a register operation.
+    async fn handle_spawned_request(self: &Arc<Self>, request: Request) -> Result<Response, ErrorResponse> {
         match request {
-            Request::Get { .. } | Request::Put(_) | Request::Register(_) => Err(ErrorResponse::internal(
-                "a read or write was routed to the handler for administrative requests",
-            )),
+            Request::Get { .. } | Request::Put(_) | Request::Register(_) => {
+                Err(ErrorResponse::internal("a request for one key was routed to a task"))
+            }
             Request::Members => Ok(Response::Members(self.member_infos())),
             Request::Ring { bucket } => self.ring_info(bucket.as_deref()).map(Response::Ring),
             Request::Locate { bucket, key } => self.locate(bucket.as_deref(), &key).map(Response::Locate),
@@ -308,8 +308,8 @@ impl NodeService {
             Request::Ready => self.check_ready().map(|()| Response::Ready),
             Request::List(request) => self.list(request).await.map(Response::List),
             Request::ListConflicts(request) => self.list_conflicts(request).await.map(Response::List),
-            Request::Poll(request) => self.serve_watch(*request).await,
-            Request::Changes(request) => self.serve_watch(request.into()).await,
+            Request::Poll(request) => self.poll_watch(*request).await.map(Response::Poll),
+            Request::Reserved => Err(ErrorResponse::invalid("this release no longer serves the request")),
             Request::Compare(request) => self.compare(*request).await.map(Response::Compare),
             Request::Access(request) => self.access.handle_request(request).await.map(Response::Access),
             Request::Status => Ok(self.status(LinkCheck::Probe).await),

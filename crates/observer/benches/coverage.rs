@@ -2,7 +2,7 @@
 //!
 //! Each argument is the `results.jsonl` of a sweep with many seeds. The seeds of a configuration form a pool, whose
 //! rate is the long run's value. Each repetition applies the stopping rule to runs that are drawn from the pool
-//! with replacement. `benches/precision.sh` simulates the pools and runs this benchmark.
+//! with replacement. `benches/calibration/precision.sh` simulates the pools and runs this benchmark.
 
 #![expect(
     clippy::print_stdout,
@@ -23,7 +23,7 @@ const REPETITIONS: u32 = 200;
 fn main() {
     let paths: Vec<String> = std::env::args().skip(1).filter(|argument| argument != "--bench").collect();
     if paths.is_empty() {
-        println!("coverage needs simulated results; run benches/precision.sh");
+        println!("coverage needs simulated results; run benches/calibration/precision.sh");
     }
     for path in paths {
         for line in std::fs::read_to_string(path).unwrap().lines() {

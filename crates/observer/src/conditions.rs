@@ -17,7 +17,7 @@ use crate::summary::RunSummary;
 use crate::workload::SessionRouting;
 
 /// The [utilization](RunSummary::utilization) from which real nodes may be near saturation. On a shared machine, they
-/// need up to ten times the default service time (`benches/saturated_and_simulated.py`).
+/// need up to ten times the default service time (`benches/calibration/saturated_and_simulated.py`).
 const WARNING_UTILIZATION: f64 = 0.05;
 /// The number of columns of a terminal.
 const LINE_WIDTH: usize = 100;

@@ -46,7 +46,7 @@ pub enum BulkRequest {
     /// Fails unless all these buckets could be created or given these settings, and returns the catalog. Changes
     /// nothing.
     CheckBuckets(Vec<Bucket>),
-    /// Finds the partitions whose export would return nothing. This request needs protocol level 3.
+    /// Finds the partitions whose export would return nothing.
     FindEmpty {
         /// The bucket to read.
         bucket: BucketRef,

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Frames that are queued together are written together, and frames that arrive together can be processed
-//! together. This batching makes requests cheap. From protocol level 3, a large frame is sent in parts, as in HTTP/2.
+//! together. This batching makes requests cheap. A large frame is sent in parts, as in HTTP/2.
 //! Small frames pass between the parts, and the rest of an abandoned frame is not sent.
 //!
 //! [`Caller`] is the calling side; the node implements the responding side.
@@ -28,7 +28,6 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
 
 use crate::codec::MESSAGE_BYTES_MAX;
-use crate::protocol_level;
 use crate::socket::JUMBO_BYTES;
 
 pub use call::{CallError, Caller, QUEUED_CALLS_MAX, ResponseListener};
@@ -218,7 +217,7 @@ pub fn framed(
     recv: quinn::RecvStream,
     tap: Option<Arc<dyn StreamTap>>,
 ) -> (FrameReader, FrameSender, impl Future<Output = ()> + Send + use<>) {
-    let (sender, queue) = frame_queue(protocol_level(connection) >= Some(3));
+    let (sender, queue) = frame_queue();
     let reader = FrameReader {
         stream: recv,
         parser: FrameParser::default(),

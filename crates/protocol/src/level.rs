@@ -2,7 +2,7 @@
 //!
 //! Nodes and clients announce their levels in the TLS handshake, by ALPN (RFC 7301), and the handshake selects
 //! the highest level that both sides know. A node closes a connection on which it receives a message that it
-//! cannot decode. The sender of a message that level 2 lacks must therefore check [`protocol_level`] first.
+//! cannot decode. The sender of a message that the previous release lacks must therefore check [`protocol_level`] first.
 
 use chinwag_topology::ClusterVersion;
 use quinn::crypto::rustls::HandshakeData;
@@ -11,10 +11,10 @@ use crate::codec::PROTOCOL_VERSION;
 
 /// The highest protocol level of this build. Each level has all messages of the lower levels.
 ///
-/// Release 0.3 has level 2. Level 3 adds the cluster version, and level 4 adds the formats of version 0.5.
+/// Each release has one level, which [`ClusterVersion::protocol_level`] returns.
 pub const PROTOCOL_LEVEL: u16 = ClusterVersion::NEWEST.protocol_level();
 /// The lowest protocol level with which this build connects.
-const PROTOCOL_LEVEL_MIN: u16 = ClusterVersion::V0_3.protocol_level();
+const PROTOCOL_LEVEL_MIN: u16 = ClusterVersion::OLDEST.protocol_level();
 /// Takes the place of a cluster id in an ALPN name.
 const OTHER_CLUSTER: &str = "other";
 

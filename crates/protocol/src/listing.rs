@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::compat::always_some;
 use crate::wire::{Consistency, ErrorResponse};
 
 /// The maximum number of keys in a page.
@@ -113,15 +114,6 @@ pub struct ChangesResponse {
     pub has_registers: bool,
 }
 
-impl ChangesResponse {
-    /// Returns true if a change since the offsets in `after` may be missing: a change log does not reach back
-    /// to its offset, or its node is no longer a replica.
-    pub fn has_gap(&self, after: &BTreeMap<u64, WireChangeLogOffset>) -> bool {
-        self.change_logs.values().flatten().any(|it| it.entries.is_none())
-            || !after.keys().all(|id| self.change_logs.contains_key(id))
-    }
-}
-
 /// A range of one node's change log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeLogSegment {
@@ -158,7 +150,7 @@ impl ChangeLogSegment {
 /// the replicas that reported the key.
 pub type MinimumTokens = BTreeMap<Bytes, Bytes>;
 
-/// A long poll of a watch that continues when nodes join.
+/// A long poll of a watch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PollRequest {
     /// The keys and the offsets.
@@ -167,15 +159,9 @@ pub struct PollRequest {
     pub unverified: BTreeSet<u64>,
     /// The nodes that have failed a comparison. Their logs are read only if the other nodes are too few.
     pub avoided: BTreeSet<u64>,
-    /// The configuration epoch in which the watch last caught up, or was reset. `None` for a watch of release 0.3.
-    pub epoch: Option<u64>,
-}
-
-/// A watcher of release 0.3 resets whenever a node is new to it, and so needs no epoch.
-impl From<ChangesRequest> for PollRequest {
-    fn from(changes: ChangesRequest) -> Self {
-        Self { changes, unverified: BTreeSet::new(), avoided: BTreeSet::new(), epoch: None }
-    }
+    /// The configuration epoch in which the watch last caught up, or was reset.
+    #[serde(with = "always_some")]
+    pub epoch: u64,
 }
 
 /// The response to a [`PollRequest`].
@@ -189,8 +175,9 @@ pub struct PollResponse {
     pub is_reset: bool,
     /// True if the ranges come from enough replicas for the watch to catch up.
     pub is_complete: bool,
-    /// The current configuration epoch; `None` if the response was converted from that of cluster version 0.3.
-    pub epoch: Option<u64>,
+    /// The current configuration epoch.
+    #[serde(with = "always_some")]
+    pub epoch: u64,
 }
 
 /// A request for the keys of which some nodes have versions that a watch has not read.

@@ -17,12 +17,10 @@ use crate::admin::{
 };
 use crate::auth::{AccessRequest, AccessResponse};
 use crate::bulk::{BulkRequest, BulkResponse};
-use crate::compat::{Level2Plan, Level2Status};
 pub use crate::consistency::{Consistency, ConsistencyError};
 pub use crate::error::{ErrorCode, ErrorResponse};
 use crate::listing::{
-    ChangesRequest, ChangesResponse, CompareRequest, CompareResponse, ListRequest, ListResponse, PollRequest,
-    PollResponse,
+    ChangesResponse, CompareRequest, CompareResponse, ListRequest, ListResponse, PollRequest, PollResponse,
 };
 use crate::metrics::Metric;
 pub use crate::put::{Mutation, PutRequest};
@@ -154,8 +152,8 @@ pub enum Request {
     },
     /// Returns one page of keys.
     List(ListRequest),
-    /// The form of `Poll` at protocol level 2.
-    Changes(ChangesRequest),
+    /// Keeps the position of a variant that only release 0.3 used. No client sends this variant.
+    Reserved,
     /// Returns the zones of this node and of all members.
     Zones,
     /// Reads or changes roles and credentials.
@@ -173,15 +171,15 @@ pub enum Request {
     ListConflicts(ListRequest),
     /// Returns the state of the links between all members.
     Links,
-    /// Raises the cluster version to the newest one that this node supports. This request needs protocol level 3.
+    /// Raises the cluster version to the newest one that this node supports.
     Upgrade,
-    /// Changes a replication factor, and responds as `ChangeRing` does. This request needs protocol level 3.
+    /// Changes a replication factor, and responds as `ChangeRing` does.
     ChangeReplication(ReplicationChange),
-    /// Like `Status`, but a large cluster does not probe its links. This request needs protocol level 3.
+    /// Like `Status`, but a large cluster does not probe its links.
     QuickStatus,
-    /// A long poll for changed keys. This request needs protocol level 3.
+    /// A long poll for changed keys.
     Poll(Box<PollRequest>),
-    /// Returns one page of the keys that a watch must read from its new replicas. This request needs protocol level 3.
+    /// Returns one page of the keys that a watch must read from its new replicas.
     Compare(Box<CompareRequest>),
 }
 
@@ -249,10 +247,10 @@ pub enum Response {
     Metrics(Vec<Metric>),
     /// The response to `WatchMembers`.
     WatchMembers(WatchResponse),
-    /// The form of `Status` at protocol level 2.
-    Level2Status(Box<Level2Status>),
-    /// The form of `Plan` at protocol level 2.
-    Level2Plan(Level2Plan),
+    /// Keeps the position of a form of `Status` that only release 0.3 used. No node sends this variant.
+    ReservedStatus,
+    /// Keeps the position of a form of `Plan` that only release 0.3 used. No node sends this variant.
+    ReservedPlan,
     /// The response to all bucket requests: the settings of every bucket, sorted by name.
     Buckets(Vec<BucketSettings>),
     /// The response to `Ready`.
@@ -265,8 +263,8 @@ pub enum Response {
     Salvage(Vec<u16>),
     /// The response to `List` and `ListConflicts`.
     List(ListResponse),
-    /// The response to `Changes`, and to `Poll` at cluster version 0.3.
-    Changes(ChangesResponse),
+    /// The response to `Poll` from a node of release 0.4 that has not learned of cluster version 0.4. A watch cannot use it.
+    OutdatedPoll(ChangesResponse),
     /// The response to `Zones`.
     Zones(ZoneInfo),
     /// The response to `Access`.

@@ -33,7 +33,7 @@ use std::time::Duration;
 use bytes::Bytes;
 pub use commit::{Commit, CommitError};
 pub use directory::{EngineOpenError, RESTORED_FILE};
-pub use disk::{DiskEngine, DiskOptions, Durability};
+pub use disk::{DiskEngine, DiskOptions, Durability, ReplayedDirectory};
 #[cfg(test)]
 pub(crate) use faulty_disk::{FaultyDisk, InjectedFault};
 pub use intercepted::{EngineInterceptor, InterceptedEngine};

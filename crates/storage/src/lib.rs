@@ -59,8 +59,8 @@ pub use engine::{
     AdmissionError, CloseError, ColumnFamily, Commit, CommitError, CorruptedRecords, CorruptionKind,
     DiskEngine, DiskOptions, DiskReader, Durability, Engine, EngineHealth, EngineInterceptor,
     EngineOpenError, EngineRead, EngineStatistics, FileKind, InterceptedEngine, IoFault, KeyRange,
-    LossReport, LostRange, MemoryEngine, RESTORED_FILE, ReadError, ReadKind, RecordPage, ScanLimit, ScanPage,
-    SimulatedDisk, WalAppender, WriteBatch,
+    LossReport, LostRange, MemoryEngine, RESTORED_FILE, ReadError, ReadKind, RecordPage, ReplayedDirectory,
+    ScanLimit, ScanPage, SimulatedDisk, WalAppender, WriteBatch,
 };
 pub use format::RecordError;
 pub use key::{BucketId, RegisterKey, StoreKey};

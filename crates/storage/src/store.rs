@@ -372,15 +372,6 @@ impl Store {
         self.lock().put_lww(key, version, now.into())
     }
 
-    /// Sets whether a merge keeps all attempts at a write until the write is replaced. Readers see only the earliest
-    /// attempt in any case. The default is false, and the setting is not persisted.
-    ///
-    /// A node of release 0.3 may omit the idempotency keys from a context. A write with such a context replaces the
-    /// other attempts only if the replica still stores the attempt that the context names.
-    pub fn keep_repeated_attempts(&self, keeps: bool) {
-        self.lock().keeps_repeated_attempts = keeps;
-    }
-
     /// Merges another replica's state of a key. Versions that this replica has already seen superseded are
     /// ignored.
     ///

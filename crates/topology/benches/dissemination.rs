@@ -53,7 +53,7 @@ fn join_configuration(members: usize) -> Result<(ClusterConfiguration, NodeRepor
         partitions,
         partitioner: Partitioner::Md5,
         key_space: KeySpace::Bytes,
-        n: ReplicationFactor::default(),
+        initial_n: ReplicationFactor::default(),
     };
     let all = (0..members)
         .map(|number| Name::new(format!("member-{number}")).map(|name| (name, Tokens::default())));

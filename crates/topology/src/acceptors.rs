@@ -321,7 +321,7 @@ mod tests {
         ClusterParameters {
             partitioner: Partitioner::Md5,
             partitions: Partitions::default(),
-            n: ReplicationFactor::default(),
+            initial_n: ReplicationFactor::default(),
             key_space: KeySpace::Bytes,
         }
     }

@@ -165,7 +165,7 @@ impl Bucket {
     /// Returns the bucket's replication class in the cluster that has `parameters`. The class never changes, because
     /// dots are numbered per replica group.
     pub fn class(&self, parameters: &ClusterParameters) -> ReplicationClass {
-        self.lifecycle.class.unwrap_or_else(|| self.n.unwrap_or(parameters.n).get())
+        self.lifecycle.class.unwrap_or_else(|| self.n.unwrap_or(parameters.initial_n).get())
     }
 
     /// Records that the bucket's `class` has the replication factor `n`, unless the bucket uses the cluster's default.

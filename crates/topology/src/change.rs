@@ -11,12 +11,8 @@ use crate::configuration::digest;
 use crate::next_move::can_receive;
 use crate::{
     AcceptorStatus, AcceptorStatuses, Bucket, ClusterConfiguration, ClusterVersion, ConfigurationId,
-    ConfiguredMember, Placement, QuorumRule, RAISE_VERSION_HINT, ReplicaGroup, ReplicationClass, RingStatus,
-    StorageId,
+    ConfiguredMember, Placement, QuorumRule, ReplicaGroup, ReplicationClass, RingStatus, StorageId,
 };
-
-/// The most buckets that a node of release 0.3 accepts.
-const V0_3_BUCKETS_MAX: usize = 64;
 
 /// A node's report of its own state. A node persists all of this state before it reports it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,9 +115,6 @@ pub enum ChangeError {
     /// A bucket of this name exists with another kind or replication factor.
     #[error("bucket `{0}` already exists with a different kind or replication factor")]
     ConflictingBucket(String),
-    /// The change, which the text describes, needs cluster version 0.4.
-    #[error("{0} requires cluster version 0.4")]
-    NeedsVersion(&'static str),
     /// A new bucket needs a new replication class, and all ids are in use.
     #[error("no bucket has this replication factor, and the cluster already has {N_MAX} replication classes")]
     TooManyClasses,
@@ -162,9 +155,8 @@ impl ChangeError {
             }
             Self::ConflictingBucket(_) => {
                 "a bucket's kind cannot change; to change its replication factor, run \
-                 `chinwag bucket set NAME --n N` of release 0.4 or later"
+                 `chinwag bucket set NAME --n N`"
             }
-            Self::NeedsVersion(_) => RAISE_VERSION_HINT,
             Self::TooManyClasses => "use the replication factor of an existing bucket",
             Self::OutdatedMembers(_) => "restart these members with the new release, one at a time",
             Self::UnresponsiveMembers(_) => {
@@ -494,9 +486,6 @@ impl ClusterConfiguration {
                 {
                     self.bump_epochs_for(&bucket);
                 }
-            }
-            None if count >= V0_3_BUCKETS_MAX && self.version < ClusterVersion::V0_4 => {
-                return Err(ChangeError::NeedsVersion("having more than 64 buckets"));
             }
             None => {
                 self.assign_class(&mut bucket)?;

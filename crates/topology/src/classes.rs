@@ -8,9 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use chinwag_membership::{N_MAX, NodeId, ReplicationFactor};
 
 use crate::balance::balance;
-use crate::{
-    Bucket, ChangeError, ClusterConfiguration, ClusterVersion, Placement, ReplicaGroup, ReplicationClass,
-};
+use crate::{Bucket, ChangeError, ClusterConfiguration, Placement, ReplicaGroup, ReplicationClass};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Classes {
@@ -25,14 +23,14 @@ pub(crate) struct Classes {
 impl ClusterConfiguration {
     /// Returns the class of the bucket `default`, and of all buckets without a replication factor of their own.
     pub fn default_class(&self) -> ReplicationClass {
-        self.parameters.n.get()
+        self.parameters.initial_n.get()
     }
 
     /// Returns the replication factor of `class`. During a rebalance, or if the cluster has too few members, a replica
     /// group may have another number of replicas.
     pub fn replication_factor(&self, class: ReplicationClass) -> ReplicationFactor {
         let changed = self.classes.factors.get(&class).copied();
-        changed.or_else(|| ReplicationFactor::new(class).ok()).unwrap_or(self.parameters.n)
+        changed.or_else(|| ReplicationFactor::new(class).ok()).unwrap_or(self.parameters.initial_n)
     }
 
     /// Returns the replication factor of the [default class](Self::default_class).
@@ -65,9 +63,6 @@ impl ClusterConfiguration {
     ) -> Result<(), ChangeError> {
         let current = self.replication_factor(class);
         let members = self.active_members().count();
-        if n != current && self.version < ClusterVersion::V0_4 {
-            return Err(ChangeError::NeedsVersion("changing a replication factor"));
-        }
         if n.get() > current.get() && usize::from(n.get()) > members {
             return Err(ChangeError::TooFewMembers(members, n.get()));
         }

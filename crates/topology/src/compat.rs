@@ -14,6 +14,10 @@ use crate::{
     ConfiguredMember, ReadPolicy, ReplicaGroup, ReplicationClass, StorageId,
 };
 
+/// The version of a configuration before the first decision. The id of a cluster that is bootstrapped from a member list
+/// is a digest of that configuration, so all releases must encode it alike.
+pub(crate) const UNDECIDED_VERSION: ClusterVersion = ClusterVersion::V0_3;
+
 #[derive(Serialize, Deserialize)]
 pub(crate) struct EncodedConfiguration {
     id: ConfigurationId,
@@ -73,7 +77,7 @@ impl From<ClusterConfiguration> for EncodedConfiguration {
             bucket.n =
                 bucket.lifecycle.class.and_then(|class| ReplicationFactor::new(class).ok()).or(bucket.n);
         }
-        let ClusterParameters { partitions, partitioner, key_space, n } = parameters;
+        let ClusterParameters { partitions, partitioner, key_space, initial_n: n } = parameters;
         let factors = classes.factors;
         let targets = placements.pack_targets(&Vec::from_iter(members.keys().copied()));
         let key_space = match (version, key_space) {
@@ -107,7 +111,7 @@ impl From<EncodedConfiguration> for ClusterConfiguration {
                 key_space
             }
         };
-        let parameters = ClusterParameters { partitions, partitioner, key_space, n };
+        let parameters = ClusterParameters { partitions, partitioner, key_space, initial_n: n };
         let mut configuration =
             Self { id, version, parameters, members, voters, buckets, classes, placements };
         configuration.index_classes();

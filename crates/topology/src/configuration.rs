@@ -8,8 +8,9 @@ use md5::{Digest, Md5};
 use serde::{Deserialize, Serialize};
 
 use crate::classes::Classes;
-use crate::compat::EncodedConfiguration;
+use crate::compat::{EncodedConfiguration, UNDECIDED_VERSION};
 use crate::placement::Placements;
+use crate::version::UnsupportedVersion;
 use crate::{Bucket, ClusterVersion, ConfigurationId, EpochTag, Placement, ReplicaGroup, ReplicationClass};
 use chinwag_membership::{ClusterParameters, Name, NodeId, Ring, Tokens};
 
@@ -89,7 +90,7 @@ impl ClusterConfiguration {
     pub fn empty(parameters: ClusterParameters) -> Self {
         Self {
             id: ConfigurationId::default(),
-            version: ClusterVersion::V0_3,
+            version: UNDECIDED_VERSION,
             parameters,
             members: BTreeMap::new(),
             voters: BTreeMap::new(),
@@ -102,8 +103,8 @@ impl ClusterConfiguration {
     /// Returns epoch 0 of a cluster that is bootstrapped from a static member list. Every node computes the
     /// same configuration locally, and all listed members vote on epoch 1.
     ///
-    /// Epoch 0 has version 0.3 in every release, because a node with an empty data directory cannot know whether
-    /// its cluster is new. The first decision sets the version.
+    /// Epoch 0 has the same version in every release, because a node with an empty data directory cannot know
+    /// whether its cluster is new. The first decision sets the version.
     pub fn from_member_list(
         parameters: ClusterParameters,
         buckets: Vec<Bucket>,
@@ -181,7 +182,7 @@ impl ClusterConfiguration {
                 configuration.id.epoch() > 0,
                 configuration.members.len() > 1,
                 // A single node is most likely to have data if it forms a quorum by itself.
-                Reverse(configuration.parameters.n.get()),
+                Reverse(configuration.parameters.initial_n.get()),
                 Reverse(configuration.id.cluster_id()),
             )
         };
@@ -204,10 +205,19 @@ impl ClusterConfiguration {
         &self.id
     }
 
-    /// Returns the cluster version, which every member supports. The version is 0.3 before the first decision, and
-    /// if no cluster is known.
+    /// Returns the cluster version, which every member supports. Before the first decision, and if no cluster is
+    /// known, the version supports no [`Capability`](crate::Capability).
     pub fn version(&self) -> ClusterVersion {
         self.version
+    }
+
+    /// Checks that this build can run in a cluster with this configuration.
+    ///
+    /// # Errors
+    /// [`UnsupportedVersion`] if the cluster has decided on a version below [`ClusterVersion::OLDEST`].
+    pub fn check_version(&self) -> Result<(), UnsupportedVersion> {
+        let is_supported = self.version >= ClusterVersion::OLDEST || self.id.epoch() == 0;
+        if is_supported { Ok(()) } else { Err(UnsupportedVersion(self.version)) }
     }
 
     /// Returns the parameters that were fixed when the cluster was bootstrapped.

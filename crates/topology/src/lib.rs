@@ -61,5 +61,5 @@ pub use quorum::{Quorum, QuorumRequirement, QuorumShortfall};
 pub use read_policy::{ReadFanout, ReadPolicy, ReadRepair};
 pub use rebalance::MovePhase;
 pub use rumor::RumorSchedule;
-pub use version::{ClusterVersion, RAISE_VERSION_HINT};
+pub use version::{Capability, ClusterVersion, RAISE_VERSION_HINT, UnsupportedVersion};
 pub use zones::QuorumRule;

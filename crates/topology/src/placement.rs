@@ -80,10 +80,6 @@ impl Placement {
         self.target = (*target != *self.replicas).then(|| target.into());
     }
 
-    pub(crate) fn clear_target(&mut self) {
-        self.target = None;
-    }
-
     /// Returns true if a move is in progress or planned.
     pub fn is_moving(&self) -> bool {
         self.old_replicas.is_some() || self.target.is_some()

@@ -28,8 +28,7 @@ use crate::balance::{balance, spread_first_replicas};
 use crate::next_move::can_receive;
 use crate::placement::is_same_set;
 use crate::{
-    ClusterConfiguration, ClusterVersion, NodeReport, NodeReports, Placement, ReplicaGroup, ReplicationClass,
-    RingStatus,
+    ClusterConfiguration, NodeReport, NodeReports, Placement, ReplicaGroup, ReplicationClass, RingStatus,
 };
 
 /// The progress of a replica group's move.
@@ -54,17 +53,11 @@ impl ClusterConfiguration {
         reports: &NodeReports,
         avoided: &BTreeSet<NodeId>,
     ) {
-        // A node of release 0.3 may propose the next configuration, and expects all moves to be in the same phase.
-        let must_wait = self.version < ClusterVersion::V0_4 && !before.blocking_members(reports).is_empty();
-        if must_wait && self.placements().any(|(_, placement)| placement.phase() == MovePhase::ReadsSwitched)
-        {
-            return;
-        }
         self.advance_ready_moves(MovePhase::ReadsSwitched, before, reports);
         // The targets stay as they are during a rebalance, or data could move twice. They are checked at its end,
-        // because they may have avoided a member.
+        // because they may have avoided a member. The first decision also spreads the first replicas.
         let are_targets_due = !self.balance_inputs().eq(before.balance_inputs())
-            || self.version != before.version
+            || before.id.epoch() == 0
             || before.is_rebalancing() && !self.is_rebalancing();
         for class in Vec::from_iter(self.placements.0.keys().copied()) {
             let is_new = !before.placements.0.contains_key(&class);
@@ -75,7 +68,7 @@ impl ClusterConfiguration {
         }
         self.start_moves(reports);
         // A new data directory must learn that it is a new replica before reads switch to it.
-        if self.members == before.members && !must_wait {
+        if self.members == before.members {
             self.advance_ready_moves(MovePhase::Streaming, before, reports);
         }
     }
@@ -100,22 +93,12 @@ impl ClusterConfiguration {
 
     /// Step 1: starts, redirects or cancels the move of each group that does not have its target.
     fn start_moves(&mut self, reports: &NodeReports) {
-        // A configuration of version 0.3 cannot store targets, so its groups reach theirs in one move.
-        let stores_targets = self.version >= ClusterVersion::V0_4;
         for (class, mut placements) in std::mem::take(&mut self.placements.0) {
             for placement in placements.iter_mut().filter(|placement| placement.is_moving()) {
                 let is_frozen = placement.phase() == MovePhase::ReadsSwitched;
                 without_rule!(FreezeAfterSwitch, let is_frozen = false);
                 if !is_frozen {
-                    let replicas = if stores_targets {
-                        self.next_replicas(placement, reports)
-                    } else {
-                        placement.target().to_vec()
-                    };
-                    placement.start_move(replicas, self.id.epoch());
-                }
-                if !stores_targets {
-                    placement.clear_target();
+                    placement.start_move(self.next_replicas(placement, reports), self.id.epoch());
                 }
             }
             self.placements.set(class, placements);

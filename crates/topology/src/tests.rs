@@ -21,7 +21,7 @@ fn name(number: usize) -> Name {
 fn parameters(partitions: u32, n: u8) -> ClusterParameters {
     let partitions = Partitions::new(partitions).unwrap();
     let n = ReplicationFactor::new(n).unwrap();
-    ClusterParameters { partitions, partitioner: Partitioner::Md5, key_space: KeySpace::Bytes, n }
+    ClusterParameters { partitions, partitioner: Partitioner::Md5, key_space: KeySpace::Bytes, initial_n: n }
 }
 
 /// The current configuration, and the reports of the running nodes.
@@ -450,14 +450,14 @@ fn an_unreported_zone_forms_a_quorum_except_for_registers() {
 fn first_decision_sets_the_version_that_all_reporting_members_support() {
     let members = [0, 1].map(|number| (name(number), Tokens::default()));
     let listed = ClusterConfiguration::from_member_list(parameters(1, 2), Vec::new(), members);
-    assert_eq!(listed.version(), ClusterVersion::V0_3);
-    for oldest in [ClusterVersion::V0_3, ClusterVersion::V0_4] {
+    assert!(listed.check_version().is_ok() && !listed.version().supports(Capability::HighWaterTimestamps));
+    for oldest in [ClusterVersion::OLDEST, ClusterVersion::NEWEST] {
         let report = |supported_version| NodeReport {
             configuration_id: listed.id().clone(),
             supported_version,
             ..NodeReport::default()
         };
-        let reports = [(name(0).id(), report(ClusterVersion::V0_4)), (name(1).id(), report(oldest))].into();
+        let reports = [(name(0).id(), report(ClusterVersion::NEWEST)), (name(1).id(), report(oldest))].into();
         let decided = listed.next(&ConfigurationChange::default(), &reports).unwrap().unwrap();
         assert_eq!(decided.version(), oldest);
         assert_eq!(decided.recovered(name(0).id(), 0, 1).version(), oldest);

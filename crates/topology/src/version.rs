@@ -1,6 +1,27 @@
-//! The cluster version, which decides the formats and features that the nodes of a cluster may use.
+//! The cluster version, and the table of the capabilities that each version has introduced.
+//!
+//! Other code asks whether a version [supports](ClusterVersion::supports) a [`Capability`], and names no version.
 
 use std::fmt;
+
+/// A format or feature that some supported release lacks.
+///
+/// A capability is deleted, together with the code for its absence, once [`ClusterVersion::OLDEST`] supports it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Capability {
+    /// Timestamps follow the high-water time, and can thus be ahead of cluster time. A node without this capability
+    /// takes such a timestamp for that of a wrong clock.
+    HighWaterTimestamps,
+}
+
+impl Capability {
+    /// Returns the version that has introduced the capability.
+    pub const fn since(self) -> ClusterVersion {
+        match self {
+            Self::HighWaterTimestamps => ClusterVersion::V0_5,
+        }
+    }
+}
 
 /// The hint for a feature that needs a later [`ClusterVersion`] than the cluster has.
 pub const RAISE_VERSION_HINT: &str = "upgrade all nodes, and then run `chinwag cluster upgrade`";
@@ -11,18 +32,26 @@ pub const RAISE_VERSION_HINT: &str = "upgrade all nodes, and then run `chinwag c
 /// version that its first nodes support. Afterwards, only an operator raises the version.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ClusterVersion {
-    /// Release 0.3. A configuration without a stored version has this version, which is therefore the default.
-    #[default]
+    /// Release 0.3 or earlier, in whose clusters this build [cannot run](UnsupportedVersion). These releases stored
+    /// no version, so the configuration before a cluster's first decision has this version too.
     V0_3,
     /// Release 0.4.
+    #[default]
     V0_4,
     /// Release 0.5.
     V0_5,
 }
 
 impl ClusterVersion {
+    /// The oldest version that this build supports, which is that of the previous release.
+    pub const OLDEST: Self = Self::V0_4;
     /// The newest version that this build supports.
     pub const NEWEST: Self = Self::V0_5;
+
+    /// Returns true if the nodes of a cluster with this version may use `capability`.
+    pub fn supports(self, capability: Capability) -> bool {
+        self >= capability.since()
+    }
 
     /// Returns the protocol level that the nodes of this release announce in a handshake.
     pub const fn protocol_level(self) -> u16 {
@@ -50,5 +79,21 @@ impl fmt::Display for ClusterVersion {
             Self::V0_4 => "0.4",
             Self::V0_5 => "0.5",
         })
+    }
+}
+
+/// The cluster has a version below [`ClusterVersion::OLDEST`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the cluster has version {0} or earlier, but this release needs version {oldest}", oldest = ClusterVersion::OLDEST)]
+pub struct UnsupportedVersion(pub(crate) ClusterVersion);
+
+impl UnsupportedVersion {
+    /// Returns the remedy.
+    pub fn hint(&self) -> Option<String> {
+        let oldest = ClusterVersion::OLDEST;
+        Some(format!(
+            "run release {oldest} on all nodes, including this one, until `chinwag cluster upgrade` has raised the \
+             cluster version to {oldest}; then upgrade to this release"
+        ))
     }
 }

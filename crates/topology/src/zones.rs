@@ -24,9 +24,9 @@ pub enum QuorumRule {
     MajorityIn(Option<Name>),
     /// A majority of the replicas in every zone that has a replica.
     MajorityInEachZone,
-    /// A majority of the replicas. Nodes of release 0.3 do not know this rule.
+    /// A majority of the replicas.
     Majority,
-    /// All replicas. Nodes of release 0.3 do not know this rule.
+    /// All replicas.
     All,
 }
 

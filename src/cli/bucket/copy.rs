@@ -1,13 +1,13 @@
 //! `chinwag bucket copy`: copies the keys of one bucket into another.
 
 use chinwag_client::Consistency;
-use chinwag_history::text::counted;
 use serde_json::json;
 
 use super::BucketRequestArgs;
 use crate::cli::cluster::backup::{TransferFailure, progress_callback, warn_if_degraded};
 use crate::cli::failure::{CliError, Exit};
 use crate::cli::output;
+use crate::cli::output::text::counted;
 
 /// Copy all keys into an empty bucket of the same kind
 ///

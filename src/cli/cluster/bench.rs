@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_client::{Client, Consistency, Context, ErrorCode, MaxStaleness, RequestError};
-use chinwag_history::statistics::supports_quantile;
 use chinwag_load::{
     Arrivals, KeyChoice, Load, LoadGenerator, LoadSession, LoadStats, OperationStats, ValueContents,
+    supports_quantile,
 };
 use parking_lot::Mutex;
 use serde::Serialize;

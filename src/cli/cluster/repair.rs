@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use chinwag_client::wire::{RepairFailure, RepairReport, RepairScope};
 use chinwag_client::{Client, RequestError};
-use chinwag_history::text::counted;
 use futures_util::future::try_join_all;
 
 use crate::cli::connection::{ConnectionArgs, OutputArgs};
@@ -13,6 +12,7 @@ use crate::cli::failure::{CliError, Exit};
 use crate::cli::output;
 use crate::cli::output::progress::ProgressReporter;
 use crate::cli::output::table::{Align, table};
+use crate::cli::output::text::counted;
 use crate::cli::request::read_failed;
 
 /// The number of partitions that one request repairs. Progress is updated, and Ctrl-C takes effect, between

@@ -5,7 +5,6 @@ use std::ffi::OsString;
 use bytes::Bytes;
 use chinwag_client::wire::{LocateResponse, RingInfo};
 use chinwag_gateway::documents::{JsonBytes, OwnerRange, RingDocument};
-use chinwag_history::text::counted;
 use serde::Serialize;
 use serde_json::json;
 
@@ -13,6 +12,7 @@ use crate::cli::connection::{BucketArgs, ConnectionArgs, OutputArgs};
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output;
 use crate::cli::output::table::{Align, fields, table};
+use crate::cli::output::text::counted;
 use crate::cli::request::read_failed;
 
 /// The size of the integer key space, in which each key is one byte.

@@ -7,7 +7,6 @@ use std::time::Duration;
 use chinwag_client::admin::{ClusterHealth, ClusterStatus, IncomingTransfer, MemberStatus};
 use chinwag_client::{Client, RequestError};
 use chinwag_gateway::documents::StatusDocument;
-use chinwag_history::text::counted;
 use humantime::format_duration;
 use tokio::time::sleep;
 
@@ -16,6 +15,7 @@ use crate::cli::failure::{CliError, Exit};
 use crate::cli::output;
 use crate::cli::output::progress::ProgressReporter;
 use crate::cli::output::table::{Align, fields, table};
+use crate::cli::output::text::counted;
 use crate::cli::request::read_failed;
 
 /// The interval between two status requests while waiting.

@@ -7,7 +7,6 @@ mod session;
 mod words;
 
 use chinwag_client::Consistency;
-use chinwag_history::text::counted;
 
 use self::command::PromptCommand;
 use self::session::{ConsoleError, ConsoleSession};
@@ -15,6 +14,7 @@ use crate::cli::connection::{BucketArgs, ConnectionArgs};
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::input::{InputLine, PromptInput};
 use crate::cli::output;
+use crate::cli::output::text::counted;
 use crate::cli::request::read_failed;
 
 /// Open an interactive prompt

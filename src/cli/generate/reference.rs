@@ -15,12 +15,13 @@ use crate::cli::syntax;
 const REGENERATE: &str = "cargo run -- generate reference";
 
 /// Returns the file name and the text of each page.
-pub(super) fn pages() -> [(&'static str, String); 4] {
+pub(super) fn pages(experiment_schema: &serde_json::Value) -> [(&'static str, String); 4] {
     let mut root = syntax::documented();
     root.build();
+    let settings = settings::page(&root, experiment_schema);
     let pages = [
-        ("commands.md", commands::page(&root)),
-        ("settings.md", settings::page(&root)),
+        ("commands.md", commands::page(&root, settings.to_string())),
+        ("settings.md", settings),
         ("metrics.md", metrics()),
         ("errors.md", errors()),
     ];
@@ -89,7 +90,7 @@ mod tests {
     #[test]
     fn committed_pages_are_current() {
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference");
-        for (name, text) in pages() {
+        for (name, text) in pages(crate::cli::study::experiment_schema().unwrap()) {
             let committed = std::fs::read_to_string(directory.join(name)).unwrap_or_default();
             assert!(committed == text, "docs/reference/{name} is out of date; run `{REGENERATE}`");
         }

@@ -1,6 +1,7 @@
-//! Formatting of bytes and dots for terminals. Performs no I/O.
+//! Formatting of bytes, counts and dots for terminals. Performs no I/O.
 
 use std::borrow::Cow;
+use std::fmt::Display;
 
 use chinwag_client::wire::WireDot;
 use chinwag_gateway::documents::format_dot;
@@ -24,6 +25,14 @@ fn affects_terminal(c: char) -> bool {
     // Besides control characters, match the bidirectional formatting marks (Unicode Standard Annex #9) and
     // the line and paragraph separators.
     c.is_control() || matches!(c, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Formats a count with a noun whose plural ends in "s": `1 key`, `2 keys`.
+pub(crate) fn counted(count: impl Display, noun: &str) -> String {
+    match count.to_string().as_str() {
+        "1" => format!("1 {noun}"),
+        count => format!("{count} {noun}s"),
+    }
 }
 
 /// Formats a dot, which identifies a version on every replica, as `actor:seq`.

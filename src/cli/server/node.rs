@@ -19,8 +19,8 @@ use chinwag_node::membership::{
     Name, NameError, PartitionerError, PartitionsError, PresetError, ReplicasError, ReplicationFactorError,
 };
 use chinwag_node::runtime::{MemoryGovernor, NodeRuntime};
-use chinwag_node::storage::{DiskEngine, DiskOptions, EngineOpenError, WalAppender};
-use chinwag_node::{Config, ConfigError, EndpointError, Node, NodeFailure, StartError};
+use chinwag_node::storage::{DiskEngine, DiskOptions, EngineOpenError, ReplayedDirectory, WalAppender};
+use chinwag_node::{Config, ConfigError, EndpointError, Node, NodeFailure, StartError, check_data_directory};
 use chinwag_protocol::{HandshakeMismatch, TlsError};
 use chinwag_server::kubernetes::KubernetesError;
 use chinwag_server::{
@@ -266,7 +266,7 @@ impl NodeCommand {
             memory_bytes: config.limits.memory_budget().engine,
             ..DiskOptions::default()
         };
-        let engine = Arc::new(DiskEngine::open(&directory, options).map_err(NodeCommandError::from)?);
+        let engine = Arc::new(open_engine(&directory, options)?);
         let mut seed = [0; 32];
         getrandom::fill(&mut seed).map_err(RandomnessError)?;
         let environment = runtime.environment(engine.clone(), seed);
@@ -296,6 +296,13 @@ impl NodeCommand {
         let process = NodeProcess { command: self, initial_settings, log, server };
         Ok((process, signals, engine.appender()))
     }
+}
+
+/// Opens the data directory, or leaves it unchanged if this release cannot run on it.
+fn open_engine(directory: &Path, options: DiskOptions) -> Result<DiskEngine, NodeCommandError> {
+    let replayed = ReplayedDirectory::read(directory, options)?;
+    check_data_directory(&replayed)?;
+    Ok(replayed.open()?)
 }
 
 /// Reads the certificates from the operator's authority. Waits while the node's certificate is expired or not yet

@@ -4,7 +4,6 @@ use std::io::{self, BufWriter, Write};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use chinwag_history::text::counted;
 use chinwag_node::NodeMetadata;
 use chinwag_node::storage::{
     ColumnFamily, Content, DiskEngine, EngineOpenError, InspectedRecord, Inspection, KeyState, ReadError,
@@ -17,6 +16,7 @@ use tokio::time::Instant;
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output::stored_key::{StoredKeyDocument, VersionDocument};
 use crate::cli::output::table::{Align, fields, table};
+use crate::cli::output::text::counted;
 use crate::cli::output::{self, StdoutError, text};
 
 /// The progress bar appears once a scan has taken this long.

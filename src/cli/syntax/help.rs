@@ -2,22 +2,15 @@
 
 use clap::Command;
 
-use crate::cli::HEADINGS;
 use crate::cli::failure::Exit;
+use crate::cli::{HEADINGS, study};
 
 /// The maximum width of the help, in columns.
 pub(super) const WIDTH: usize = 100;
 
 const ABOUT: &str = "A Dynamo-style replicated key-value store that measures its own staleness";
 
-const FIRST_STEP: &str = "Start with `chinwag demo`. For options and examples, run `chinwag COMMAND --help`.";
-
-const EXAMPLES: &str = "\
-Examples:
-  # Compare consistency levels in a simulated cluster
-  chinwag demo
-
-  # Start a single node
+const EXAMPLES: &str = "  # Start a single node
   chinwag auth secret new --out cluster.secret
   chinwag node --name a --n 1
 
@@ -33,8 +26,12 @@ Environment:
 
 /// Adds the top-level help to `root`, and completes the help of its subcommands.
 pub(super) fn lay_out(root: Command) -> Command {
+    let first_step = format!(
+        "Start with `{}`. For options and examples, run `chinwag COMMAND --help`.",
+        study::FIRST_COMMAND
+    );
     let template = format!(
-        "{{about}}\n{{usage-heading}} {{usage}}\n{FIRST_STEP}{}{{after-help}}",
+        "{{about}}\n{{usage-heading}} {{usage}}\n{first_step}{}{{after-help}}",
         commands_by_heading(&root)
     );
     let exit_codes =
@@ -42,7 +39,10 @@ pub(super) fn lay_out(root: Command) -> Command {
     root.about(ABOUT)
         .long_about(None)
         .help_template(template)
-        .after_long_help(format!("{EXAMPLES}\n\n{ENVIRONMENT}\n\nExit codes:\n{exit_codes}"))
+        .after_long_help(format!(
+            "Examples:\n{}{EXAMPLES}\n\n{ENVIRONMENT}\n\nExit codes:\n{exit_codes}",
+            study::EXAMPLES
+        ))
         .max_term_width(WIDTH)
         .mut_subcommands(lay_out_subcommand)
 }

@@ -1,5 +1,7 @@
 //! Tests of the command line as a whole: its help, its aliases and its usage errors.
 
+use std::collections::BTreeSet;
+
 use clap::error::ContextKind;
 
 use super::*;
@@ -34,8 +36,8 @@ fn definition_is_consistent() {
 
 #[test]
 fn every_top_level_command_has_a_heading() {
-    let listed: Vec<_> = HEADINGS.iter().flat_map(|(_, names)| *names).copied().collect();
-    assert_eq!(listed, Vec::from_iter(documented().get_subcommands().map(clap::Command::get_name)));
+    let listed: BTreeSet<_> = HEADINGS.iter().flat_map(|(_, names)| *names).copied().collect();
+    assert_eq!(listed, BTreeSet::from_iter(documented().get_subcommands().map(clap::Command::get_name)));
 }
 
 #[test]

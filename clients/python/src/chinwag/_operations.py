@@ -157,10 +157,7 @@ class Changes:
     cursor: str
     """The position from which to resume once these changes are applied."""
     caught_up: bool
-    """Whether the watch has now reported every write that a listing at its level is guaranteed to find.
-
-    A node of release 0.3 cannot tell, so its first empty batch counts as caught up.
-    """
+    """Whether the watch has now reported every write that a listing at its level is guaranteed to find."""
 
 
 @dataclass
@@ -739,7 +736,7 @@ def _poll_once(
         payload["listing"],
         [_parse_entry(item) for item in payload["entries"]],
         payload["cursor"],
-        payload.get("caught_up", not (payload["listing"] or payload["entries"])),
+        payload["caught_up"],
     )
 
 

@@ -67,7 +67,6 @@ impl StoreUrl {
 
     /// Returns the decoded user and password. A login without a colon is a password, as it is for `redis-cli`,
     /// unless the store's own clients take it for a user.
-    #[cfg(any(feature = "store-redis", feature = "store-etcd"))]
     pub(super) fn login(&self) -> (Option<String>, Option<String>) {
         let (user, password) = self.raw_login();
         (user.filter(|user| !user.is_empty()).map(decode), password.map(decode))
@@ -83,7 +82,6 @@ impl StoreUrl {
     }
 
     /// Returns the decoded segments of the path.
-    #[cfg(any(feature = "store-redis", feature = "store-etcd"))]
     pub(super) fn path(&self) -> Vec<String> {
         let path = self.options.split('?').next().unwrap_or_default();
         path.split('/').filter(|segment| !segment.is_empty()).map(decode).collect()

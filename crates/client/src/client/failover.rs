@@ -81,8 +81,7 @@ impl Client {
                     contact.map_err(|error| earlier_error.take().unwrap_or(error))?
                 }
             };
-            let &NodeConnection { address, ref connection, ref caller, ref transfers, level, .. } = &*node;
-            let request = &*request.for_level(level, address)?;
+            let &NodeConnection { address, ref connection, ref caller, ref transfers, .. } = &*node;
             let result = if request.is_transfer() {
                 Ok(transfers.request(request).await)
             } else if matches!(request, Request::Get { .. } | Request::Put(_)) {
@@ -194,7 +193,7 @@ pub(super) fn decode_response(response: &[u8]) -> Result<Response, RequestError>
 }
 
 fn into_result(response: Response) -> Result<Response, RequestError> {
-    match response.into_current() {
+    match response {
         Response::Error(error) => Err(error.into()),
         response => Ok(response),
     }

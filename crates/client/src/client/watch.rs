@@ -156,8 +156,6 @@ impl Watch {
         let PollResponse { changes, minimums, is_reset, is_complete, epoch } =
             self.read_logs(timeout).await?;
         let ChangesResponse { change_logs, has_registers } = changes;
-        // A cursor from cluster version 0.3 may have passed a value, or belong to other keys.
-        let is_reset = is_reset || epoch.is_some() != self.cursor.epoch.is_some();
         let mut cursor = if is_reset {
             ChangeCursor { scope, epoch, ..ChangeCursor::default() }
         } else {
@@ -220,20 +218,15 @@ impl Watch {
             changes,
             unverified: cursor.unverified.clone(),
             avoided: cursor.avoided.clone(),
-            epoch: cursor.epoch.or(Some(0)),
+            epoch: cursor.epoch,
         };
         let timeout = Duration::from_millis(wait_ms.into()) + client.timeout;
         match client.send(Request::Poll(request.into()), timeout).await? {
             Response::Poll(polled) => Ok(polled),
-            Response::Changes(changes) => {
-                let is_reset = changes.has_gap(&cursor.offsets);
-                Ok(PollResponse {
-                    changes,
-                    minimums: MinimumTokens::new(),
-                    is_reset,
-                    is_complete: true,
-                    epoch: None,
-                })
+            Response::OutdatedPoll(_) => {
+                Err(ErrorResponse::unavailable("the node's cluster version is too old for a watch")
+                    .with_hint("run `chinwag cluster upgrade`")
+                    .into())
             }
             other => Err(unexpected_response(other)),
         }
@@ -257,7 +250,6 @@ impl Watch {
         let CompareResponse { keys, minimums, next, failed } =
             match self.client.send(Request::Compare(request.into()), self.client.timeout).await? {
                 Response::Compare(compared) => compared,
-                Response::List(listed) => listed.try_into()?,
                 other => return Err(unexpected_response(other)),
             };
         let mut entries = self.read_batch(&keys, minimums, are_registers).await?;
@@ -325,7 +317,7 @@ mod tests {
             (0..).zip([excerpt(&["a", "c", "a"]), excerpt(&["b", "a"]), excerpt(&["a"]), None]).collect();
         let mut cursor = ChangeCursor {
             offsets: (0..4).map(|replica| (replica, (0, 0))).collect(),
-            epoch: Some(1),
+            epoch: 1,
             ..ChangeCursor::default()
         };
         assert_eq!(keys_oldest_first(&change_logs), ["a", "b", "c"]);
@@ -335,10 +327,9 @@ mod tests {
     }
 
     #[test]
-    fn cursor_of_release_0_3_keeps_its_text() {
-        for (text, is_listing) in [("AQAA", false), ("AQEHCAkA", false), ("AQEHCAkBAWs", true)] {
-            let cursor: ChangeCursor = text.parse().unwrap();
-            assert_eq!((&*cursor.to_string(), cursor.is_listing()), (text, is_listing));
+    fn cursor_from_cluster_version_0_3_starts_a_new_watch() {
+        for text in ["AQAA", "AQEHCAkA", "AQEHCAkBAWs"] {
+            assert_eq!(text.parse(), Ok(ChangeCursor::default()));
         }
     }
 }

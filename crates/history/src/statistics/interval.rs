@@ -3,11 +3,9 @@
 
 use std::iter::Sum;
 
+use chinwag_load::Z_95;
 use serde::{Deserialize, Serialize};
 use statrs::distribution::{ContinuousCDF as _, StudentsT};
-
-/// The standard normal quantile of a two-sided 95 % interval.
-const Z_95: f64 = 1.959_963_984_540_054;
 
 /// The number of hits among `n` trials, without a confidence interval.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
@@ -150,11 +148,6 @@ pub(super) fn score_interval(proportion: f64, trials: f64, critical_value: f64) 
     let low = if proportion <= 0.0 { 0.0 } else { (centre - spread) / (1.0 + square) };
     let high = if proportion >= 1.0 { 1.0 } else { (centre + spread) / (1.0 + square) };
     (low, high)
-}
-
-/// Returns the half-width of the 95 % interval of a quantile's rank, as a fraction of the `n` samples.
-pub(crate) fn rank_spread(quantile: f64, n: u64) -> f64 {
-    Z_95 * libm::sqrt(quantile * (1.0 - quantile) / n as f64)
 }
 
 /// Computes the weighted least-squares isotonic (non-decreasing) regression with the pool adjacent violators

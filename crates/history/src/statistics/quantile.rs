@@ -1,16 +1,6 @@
-//! The rule that decides whether a sample is large enough for a quantile, and quantiles that follow the rule.
+//! Quantiles of samples that are [large enough](supports_quantile).
 
-use super::interval::rank_spread;
-
-/// Returns whether `samples` observations are enough to report `quantile` (0 to 1).
-///
-/// The 95 % confidence interval of the quantile's rank must end within the sample. Otherwise the true
-/// quantile may well exceed every observation. The median needs 4 samples, the 90th percentile 35, the 99th
-/// 381 and the 99.9th 3,838. The quantile 1 stands for the sample's maximum, and needs one sample.
-#[must_use]
-pub fn supports_quantile(samples: u64, quantile: f64) -> bool {
-    samples > 0 && quantile + rank_spread(quantile, samples) <= 1.0
-}
+use chinwag_load::supports_quantile;
 
 /// Returns the nearest-rank quantile of a sorted slice: the smallest value that at least `thousandths` per
 /// mille of the values do not exceed. Returns `None` with [too few values](supports_quantile).

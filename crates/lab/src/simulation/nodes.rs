@@ -168,7 +168,7 @@ impl Simulation {
         config.buckets =
             Buckets::new([Bucket { kind, read_policy, delete_retention, ..Bucket::new(buckets::DEFAULT) }])
                 .expect("the bucket has no limits");
-        config.parameters.n =
+        config.parameters.initial_n =
             self.spec.n.unwrap_or_else(|| ReplicationFactor::new(N_MAX).expect("the maximum is valid"));
         config.parameters.partitions = self.spec.partitions;
         if let Some(preset) = self.spec.preset {

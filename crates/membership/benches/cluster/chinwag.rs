@@ -39,7 +39,7 @@ impl Subject for Chinwag {
             partitions: Partitions::default(),
             partitioner: Partitioner::Md5,
             key_space: KeySpace::Bytes,
-            n: ReplicationFactor::default(),
+            initial_n: ReplicationFactor::default(),
         };
         let hosts = 0..Host::try_from(members).expect("the member count is in range");
         let members = hosts

@@ -87,7 +87,7 @@ fn founding() -> ClusterParameters {
         partitions: Partitions::default(),
         partitioner: Partitioner::Md5,
         key_space: KeySpace::Bytes,
-        n: ReplicationFactor::default(),
+        initial_n: ReplicationFactor::default(),
     }
 }
 

@@ -79,8 +79,8 @@ pub struct Membership {
 impl Membership {
     /// Creates the state machine for the node described by `me`. `seed` seeds its random number generator.
     ///
-    /// `known` is the member list persisted by the previous run, including this node. The peers count as down, or left,
-    /// until they respond, and the node immediately tries to contact those that had not left. Invalid records in
+    /// `known` is the member list persisted by the previous run. These members count as down, or left, until
+    /// they respond, and the node immediately tries to contact those that had not left. Invalid records in
     /// `known` are skipped and counted.
     ///
     /// # Errors
@@ -318,9 +318,7 @@ impl Membership {
         let record = &persisted.record;
         if record.validate().is_err() || self.peers.len() >= MEMBERS_MAX - 1 {
             self.counters.rejected += 1;
-        } else if record.id() == self.me.id() {
-            self.name_conflicts.previous_address = Some(record.address);
-        } else {
+        } else if record.id() != self.me.id() {
             let claim = if persisted.left { ClaimedState::Left } else { ClaimedState::Restored };
             self.peers.insert(Member::new(now, Arc::clone(record), claim));
             if !persisted.left {

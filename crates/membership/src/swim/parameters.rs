@@ -16,8 +16,10 @@ pub struct ClusterParameters {
     pub partitioner: Partitioner,
     /// The set of valid keys.
     pub key_space: KeySpace,
-    /// The default replication factor at bootstrap. The cluster configuration has the current one.
-    pub n: ReplicationFactor,
+    /// The default replication factor at bootstrap, which also identifies the default replication class for ever. The
+    /// cluster configuration has the current replication factor.
+    #[serde(rename = "n")]
+    pub initial_n: ReplicationFactor,
 }
 
 /// A node's parameter differs from the cluster's. The node cannot join until it is restarted as `remedy`
@@ -46,7 +48,7 @@ impl ParameterMismatch {
 const ON_NEW_DIRECTORY: &str = ". If its data directory contains keys, keep that directory and check --seed-node, or join with a new directory";
 
 impl ClusterParameters {
-    /// Compares this node's parameters with those of `cluster`, except for `n`.
+    /// Compares this node's parameters with those of `cluster`, except for `initial_n`.
     ///
     /// # Errors
     ///
@@ -78,10 +80,10 @@ impl ClusterParameters {
         Ok(())
     }
 
-    /// Returns the digests of all parameters that differ from these at most in `n`.
+    /// Returns the digests of all parameters that differ from these at most in `initial_n`.
     pub(super) fn compatible_digests(&self) -> Vec<u64> {
         let factors = (1..=N_MAX).filter_map(|n| ReplicationFactor::new(n).ok());
-        factors.map(|n| Self { n, ..self.clone() }.digest()).collect()
+        factors.map(|initial_n| Self { initial_n, ..self.clone() }.digest()).collect()
     }
 
     /// Returns a hash of the parameters. Datagrams carry it, so that those from a cluster with other
@@ -101,7 +103,7 @@ mod tests {
             partitions: Partitions::default(),
             partitioner: Partitioner::Md5,
             key_space: KeySpace::Bytes,
-            n: ReplicationFactor::default(),
+            initial_n: ReplicationFactor::default(),
         };
         assert_eq!(cluster.compare(&cluster), Ok(()));
         let message = |member: ClusterParameters| {
@@ -118,7 +120,7 @@ mod tests {
         assert!(message(member).contains("start the node with --partitioner md5"));
         let member = ClusterParameters { key_space: KeySpace::Integers, ..cluster.clone() };
         assert!(message(member).contains("key-space = integers, but the cluster has bytes"));
-        let member = ClusterParameters { n: ReplicationFactor::new(5).unwrap(), ..cluster.clone() };
+        let member = ClusterParameters { initial_n: ReplicationFactor::new(5).unwrap(), ..cluster.clone() };
         assert!(member.compare(&cluster).is_ok() && cluster.compatible_digests().contains(&member.digest()));
     }
 }

@@ -5,21 +5,18 @@ use std::net::SocketAddr;
 
 use chinwag_consensus::{PaxosRequest, PaxosResponse};
 use chinwag_membership::NodeId;
-use chinwag_protocol::compat::LeveledResponse;
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_protocol::{PeerCluster, protocol_level};
 use chinwag_topology::ClusterVersion;
 
 use super::view::ClusterView;
-use super::wire::{NodeSettings, PeerRequest, PeerResponse};
+use super::wire::{PeerRequest, PeerResponse};
 use super::{CallKind, Peers, RpcError};
+use crate::reply::LeveledResponse;
 
 impl LeveledResponse for PeerResponse {
     fn for_release(&self, requester: ClusterVersion) -> Option<Self> {
         match self {
-            Self::ResponseDropped if requester == ClusterVersion::V0_3 => {
-                Some(Self::failed("too many large responses are waiting to be sent"))
-            }
             Self::ConfigurationSynced { member, report, configuration: Some(configuration) }
                 if configuration.version() > requester =>
             {
@@ -87,30 +84,5 @@ impl Peers {
     pub(crate) fn is_too_old(&self, view: &ClusterView, node: NodeId) -> bool {
         let supported = view.address(node).and_then(|address| self.supported_version_at(address));
         supported.is_some_and(|supported| supported < view.configuration.version())
-    }
-}
-
-/// Converts the settings that a peer has sent. Release 0.3 sends background read repair as `on`, but understands
-/// both words.
-pub(crate) fn settings_from_wire(mut settings: NodeSettings) -> NodeSettings {
-    if let Some(value) = settings.flags.get_mut("read-repair")
-        && value == "on"
-    {
-        "background".clone_into(value);
-    }
-    settings
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn read_repair_on_is_received_as_background() {
-        for (sent, received) in [("on", "background"), ("off", "off"), ("background", "background")] {
-            let flags = [("read-repair".to_owned(), sent.to_owned())].into();
-            let settings = settings_from_wire(NodeSettings { flags, secrets: Vec::new() });
-            assert_eq!(settings.flags["read-repair"], received);
-        }
     }
 }

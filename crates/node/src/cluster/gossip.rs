@@ -163,8 +163,10 @@ pub(crate) struct GossipTask {
     pending_reply: Option<oneshot::Sender<PushPullOutcome>>,
     last_exchange_id: u64,
     peak_members: usize,
-    /// The encoded member list that was last persisted.
-    persisted_members: Vec<u8>,
+    /// The records that `persist_members` has last written.
+    persisted: [Vec<u8>; 2],
+    /// The address of the original, once this node has been refused as a copy.
+    original: Option<SocketAddr>,
     /// The addresses at which a handshake was rejected. Each is logged only once.
     rejected_addresses: BTreeSet<SocketAddr>,
     /// The number of client requests at the last check, and the time of that check.
@@ -193,7 +195,8 @@ impl GossipTask {
             pending_reply: None,
             last_exchange_id: 0,
             peak_members: 0,
-            persisted_members: Vec::new(),
+            persisted: Default::default(),
+            original: None,
             rejected_addresses: BTreeSet::new(),
             client_requests: (0, MonotonicTime::ORIGIN),
         }
@@ -489,17 +492,24 @@ impl GossipTask {
         self.peak_members = self.peak_members.max(members);
     }
 
-    /// Persists the member list, so that the node finds its peers after a restart without a seed.
+    /// Persists the member list, so that the node finds its peers after a restart without a seed. Also persists the
+    /// address of the process that holds this node's name.
     fn persist_members(&mut self) {
-        let known: Vec<PersistedMember> = self.membership.members().map(|it| it.to_persisted()).collect();
-        let bytes = metadata::encode(&known);
-        if bytes == self.persisted_members {
-            return;
+        let me = self.membership.me();
+        let peers = self.membership.members().filter(|member| member.id() != me.id());
+        let known: Vec<PersistedMember> = peers.map(|member| member.to_persisted()).collect();
+        let holder = self.original.unwrap_or_else(|| me.record().address);
+        let records = [
+            (metadata::MEMBERS, metadata::encode(&known)),
+            (metadata::HOLDER_ADDRESS, metadata::encode(&holder)),
+        ];
+        for ((name, bytes), persisted) in records.into_iter().zip(&mut self.persisted) {
+            if bytes != *persisted {
+                match self.store.put_metadata(name, &bytes) {
+                    Ok(_commit) => *persisted = bytes,
+                    Err(error) => return tracing::warn!(%error, "failed to persist the member list"),
+                }
+            }
         }
-        if let Err(error) = self.store.put_metadata(metadata::MEMBERS, &bytes) {
-            tracing::warn!(%error, "failed to persist the member list");
-            return;
-        }
-        self.persisted_members = bytes;
     }
 }

@@ -13,7 +13,7 @@ use chinwag_protocol::listing::KeySelector;
 use chinwag_protocol::staleness::StaleReads;
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::{BucketId, ReplicaClocks};
-use chinwag_topology::{ClusterVersion, Epoch, ReplicaGroup};
+use chinwag_topology::{Epoch, ReplicaGroup};
 use tokio::time::{Instant, timeout_at};
 
 use super::Peers;
@@ -202,10 +202,7 @@ impl Peers {
     /// Notifies `reader` that some of its watched keys in `bucket` have changed. If the notification is
     /// lost, the reader finds the new entries later.
     pub(crate) async fn notify_of_changes(&self, reader: NodeId, bucket: BucketId, keys: Vec<KeySelector>) {
-        let request = match self.view().configuration.version() {
-            ClusterVersion::V0_3 => PeerRequest::ChangeLogGrew(bucket),
-            ClusterVersion::V0_4 | ClusterVersion::V0_5 => PeerRequest::WatchedKeysChanged(bucket, keys),
-        };
+        let request = PeerRequest::WatchedKeysChanged(bucket, keys);
         timeout_at(Instant::now() + PEER_TIMEOUT, self.send_and_wait(reader, &request)).await.ok();
     }
 

@@ -34,8 +34,8 @@ use chinwag_protocol::wire::ErrorResponse;
 use chinwag_safety::without_rule;
 use chinwag_storage::{AdmissionError, Store, WriteError};
 use chinwag_topology::{
-    ClusterConfiguration, ClusterVersion, ConfigurationId, NodeReport, NodeReports, RAISE_VERSION_HINT,
-    ReplicaGroup, RingStatus, StorageId, VoterState,
+    ClusterConfiguration, ConfigurationId, NodeReport, NodeReports, ReplicaGroup, RingStatus, StorageId,
+    VoterState,
 };
 use dissemination::Dissemination;
 use futures_util::future::join_all;
@@ -254,10 +254,7 @@ impl Topology {
             )
         });
         let blocker = match self.store.admit() {
-            Err(reason) => Some(format!(
-                "rejects writes: {reason}. {}",
-                waiting_removals(&self.peers.view().configuration, &self.config.name)
-            )),
+            Err(reason) => Some(format!("rejects writes: {reason}. {}", waiting_removals(&self.config.name))),
             Ok(()) => self
                 .move_blocker
                 .lock()
@@ -277,6 +274,10 @@ impl Topology {
     fn learn(&self, decided: &Arc<ClusterConfiguration>) -> Result<(), WriteError> {
         let mut voter_state = self.voter_state.lock();
         let Some(learned) = voter_state.after_learning(decided, self.me) else { return Ok(()) };
+        if let Err(error) = decided.check_version() {
+            self.context.fail(NodeFailure::Rejected { reason: error.to_string(), hint: error.hint() });
+            return Ok(());
+        }
         let before = voter_state.configuration.clone();
         let version = decided.id();
         if version.cluster_id() != before.id().cluster_id() {
@@ -453,14 +454,6 @@ fn log_changes(before: &ClusterConfiguration, after: &ClusterConfiguration) {
 }
 
 /// Returns a sentence about the data that stays on disk while the replica `node` is down or rejects writes.
-pub(crate) fn waiting_removals(configuration: &ClusterConfiguration, node: &Name) -> String {
-    if configuration.version() >= ClusterVersion::V0_4 {
-        return format!(
-            "The other replicas wait for {node} before they remove tombstones and expired typed values"
-        );
-    }
-    format!(
-        "The other replicas wait for {node} before they remove tombstones and expired values. To free expired \
-         values during later outages, {RAISE_VERSION_HINT}"
-    )
+pub(crate) fn waiting_removals(node: &Name) -> String {
+    format!("The other replicas wait for {node} before they remove tombstones and expired typed values")
 }

@@ -94,7 +94,8 @@ pub enum PeerRequest {
     Staleness,
     /// Runs `scan` on a bucket. The receiver checks that it is `member`.
     Scan { member: NodeId, epoch_tag: EpochTag, bucket: String, scan: ScanRequest },
-    /// Announces that the sender's change log of this bucket has grown since the receiver read it.
+    /// Takes the place of `WatchedKeysChanged` if a node of release 0.4 has not learned a decided configuration. The
+    /// receiver ignores this request, and its watches find the changes by their periodic reads.
     ChangeLogGrew(BucketId),
     /// A write to a primary that omits the siblings which the primary should already have.
     WriteDelta { key: StoreKey, epoch_tag: EpochTag, delta: Box<StateDelta>, trace: Option<u64> },
@@ -119,9 +120,9 @@ pub enum PeerRequest {
     Links,
     /// Asks about the origin of the peer's cluster, which may be another one.
     Origin { from: NodeId },
-    /// Like `Links`, but without new probes. This request needs cluster version 0.4.
+    /// Like `Links`, but without new probes.
     LastMeasuredLinks,
-    /// Like `ChangeLogGrew`, with the watched keys that have changed. This request needs cluster version 0.4.
+    /// Announces that these watched keys have changed since the receiver read the sender's change log.
     WatchedKeysChanged(BucketId, Vec<KeySelector>),
 }
 
@@ -187,9 +188,9 @@ pub enum ScanRequest {
     Partition { partition: u16, after: Option<Bytes>, is_strict: bool, known_hash: Option<u128> },
     /// Reads the states of keys without their values.
     Versions(Vec<StoreKey>),
-    /// Lists the partitions in which the bucket may have records. This scan needs cluster version 0.4.
+    /// Lists the partitions in which the bucket may have records.
     Occupied,
-    /// Like `ChangeLog`, with [more information](LoggedChanges). This scan needs cluster version 0.4.
+    /// Like `ChangeLog`, with [more information](LoggedChanges).
     Changes { scan: ChangeLogScan, epoch: u64 },
 }
 

@@ -9,7 +9,6 @@ use chinwag_membership::NodeId;
 use chinwag_protocol::staleness::{MaxStaleness, Staleness};
 use chinwag_protocol::wire::{Consistency, ErrorResponse, GetResponse, RequestOptions};
 use chinwag_safety::without_rule;
-use chinwag_topology::QuorumRule;
 use tokio::time::{Instant, timeout_at};
 
 use super::get::FoundState;
@@ -67,9 +66,7 @@ impl Coordinator {
     ) {
         get.options.consistency = level_for_bound(get.options.consistency, &view, &get.location);
         let rule = match self.quorum_rule(&view, &get.location, get.options) {
-            Ok(rule) if rule.is_per_zone() => rule,
-            // A replica of release 0.3 needs a number.
-            Ok(rule) => QuorumRule::Count(view.configuration.needed_for_read(get.location.group, &rule)),
+            Ok(rule) => rule,
             Err(error) => return get.responder.reject(&self.outcomes, error),
         };
         get.responder.set_max_staleness(max_staleness);

@@ -17,7 +17,7 @@ use chinwag_protocol::wire::{
 };
 use chinwag_safety::without_rule;
 use chinwag_storage::{ClientContext, Content, Dot, DotSet, KeyState, StoredSibling, TypedKey};
-use chinwag_topology::{ClusterVersion, Quorum, QuorumRequirement};
+use chinwag_topology::{Quorum, QuorumRequirement};
 use smallvec::smallvec;
 use tokio::time::Instant;
 
@@ -251,38 +251,24 @@ impl Coordinator {
     }
 
     /// Seals the causal context for the client. The context is empty unless the bucket has siblings.
-    pub(super) fn seal_context(
-        &self,
-        view: &ClusterView,
-        location: &KeyLocation,
-        mut context: ClientContext,
-    ) -> Bytes {
+    pub(super) fn seal_context(&self, location: &KeyLocation, mut context: ClientContext) -> Bytes {
         if !location.bucket.kind.has_siblings() {
             return Bytes::new();
         }
         without_rule!(ContextCoversAllAttempts, context.idempotency_keys.clear());
-        match view.configuration.version() {
-            ClusterVersion::V0_3 => self.context_key.seal_for_0_3(context, &location.key),
-            ClusterVersion::V0_4 | ClusterVersion::V0_5 => self.context_key.seal(context, &location.key),
-        }
+        self.context_key.seal(context, &location.key)
     }
 
     /// Seals the context of a read at `now_ms`. If that time may be wrong, the context omits the siblings that seem
     /// to have expired. Otherwise the client's next put would supersede values that the client has not seen.
-    fn seal_read_context(
-        &self,
-        view: &ClusterView,
-        location: &KeyLocation,
-        found: FoundState<'_>,
-        now_ms: u64,
-    ) -> Bytes {
+    fn seal_read_context(&self, location: &KeyLocation, found: FoundState<'_>, now_ms: u64) -> Bytes {
         if !location.bucket.kind.has_siblings() {
             return Bytes::new();
         }
         let expired = found.visible.expired_dots(now_ms);
         let is_certain = expired.is_empty() || self.context.cluster_time.reliable_ms().is_some();
         let unseen = if is_certain { DotSet::EMPTY } else { expired };
-        self.seal_context(view, location, found.visible.read_context(found.records, &unseen))
+        self.seal_context(location, found.visible.read_context(found.records, &unseen))
     }
 
     /// Builds the response to a get that has read `found` from `replicas`. A session's read comes with the
@@ -300,7 +286,7 @@ impl Coordinator {
         let entries = responder.entries();
         let state = found.visible;
         let respond_at = |now_ms, seen: &DotSet| GetResponse {
-            context: self.seal_read_context(view, location, found, now_ms),
+            context: self.seal_read_context(location, found, now_ms),
             ..Self::build_response(location, state, now_ms, seen, replicas, entries)
         };
         let now_ms = self.context.cluster_time.now_ms();

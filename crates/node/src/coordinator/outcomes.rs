@@ -8,7 +8,6 @@ use chinwag_protocol::memory::MemoryCharge;
 use chinwag_protocol::metrics::Histogram;
 use chinwag_protocol::register::RegisterOperation;
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse, GetResponse, PutResponse, Request, Response};
-use chinwag_topology::ClusterVersion;
 use tokio::time::Instant;
 
 use super::typed::WaitingWrite;
@@ -112,15 +111,6 @@ impl Responder {
             Self::Get { reply, .. } | Self::Put { reply, .. } => reply.round_trip(),
             Self::Peer { reply, .. } => reply.round_trip(),
             Self::Write(write) => write.responder.round_trip(),
-        }
-    }
-
-    /// Returns the newest cluster version that the client, or the peer that forwarded the request, supports.
-    pub(super) fn supported_version(&self) -> ClusterVersion {
-        match self {
-            Self::Get { reply, .. } | Self::Put { reply, .. } => reply.supported_version(),
-            Self::Peer { reply, .. } => reply.supported_version(),
-            Self::Write(write) => write.responder.supported_version(),
         }
     }
 

@@ -15,7 +15,7 @@ use chinwag_protocol::wire::{
 };
 use chinwag_safety::without_rule;
 use chinwag_storage::{ClientContext, Dot, KeyState, NewVersion, StorePutResult};
-use chinwag_topology::{ClusterVersion, Placement, Quorum, QuorumRequirement, QuorumRule};
+use chinwag_topology::{Placement, Quorum, QuorumRequirement, QuorumRule};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tracing::Instrument;
 
@@ -114,7 +114,7 @@ impl Coordinator {
     /// Makes one attempt at [`Self::put`]. A change of the configuration can cause further attempts.
     fn route_put(&self, request: PutRequest, responder: Responder, is_first_attempt: bool) {
         let view = self.peers.view();
-        let mut put = match self.validate_put(&view, request, responder.supported_version()) {
+        let mut put = match self.validate_put(&view, request) {
             Ok(put) => put,
             Err(error) => return responder.reject(&self.outcomes, error),
         };
@@ -176,19 +176,13 @@ impl Coordinator {
         self.context.stalls.check(put.scope(), began)
     }
 
-    /// Validates a put before anything is sent, and applies the bucket's settings to its options. `sender` is the version
-    /// of the client, or of the peer that has forwarded the put.
-    fn validate_put(
-        &self,
-        view: &ClusterView,
-        mut put: PutRequest,
-        sender: ClusterVersion,
-    ) -> Result<ValidatedPut, ErrorResponse> {
+    /// Validates a put before anything is sent, and applies the bucket's settings to its options.
+    fn validate_put(&self, view: &ClusterView, mut put: PutRequest) -> Result<ValidatedPut, ErrorResponse> {
         let location = view.locate(put.bucket.as_deref(), &put.key)?.reject_register()?;
         self.quorum_rule(view, &location, put.options)?;
         // No staleness bound covers a write that a fallback has acknowledged.
         put.options.strict |= location.bucket.read_policy.max_staleness.is_some();
-        let context = match &mut put.mutation {
+        let context = match &put.mutation {
             Mutation::Put { idempotency_key: Some(_), .. } if !location.bucket.kind.has_siblings() => {
                 return Err(ErrorResponse::wrong_kind(format!(
                     "bucket {:?} is of kind {}, which cannot recognize a repeated write",
@@ -198,15 +192,9 @@ impl Coordinator {
             }
             Mutation::Put { value, context: sealed, .. } => {
                 location.check_value(value.as_ref(), self.config.limits.value_bytes)?;
-                let mut context = self.open_context(&location, sealed.as_ref(), value.is_none())?;
-                without_rule!(EmptyContextIsAContext, let sender = ClusterVersion::V0_3);
-                // In version 0.3, a put with an empty context is a put without a context.
-                if sender == ClusterVersion::V0_3
-                    && value.is_some()
-                    && context.take_if(|it| it.is_empty()).is_some()
-                {
-                    *sealed = None;
-                }
+                let context = self.open_context(&location, sealed.as_ref(), value.is_none())?;
+                without_rule!(EmptyContextIsAContext,
+                    let context = context.filter(|it| value.is_none() || !it.is_empty()));
                 context
             }
             Mutation::Apply(operations) => {
@@ -570,7 +558,7 @@ impl Coordinator {
         };
         self.replica.trace_message(options.trace, me, TraceEvent::Served);
         let logged = Some(LoggedWrite::new(&location, &written));
-        let context = self.seal_context(&view, &location, written.context);
+        let context = self.seal_context(&location, written.context);
         let count_siblings = || written.state.visible_siblings(self.context.cluster_time.now_ms()).count();
         let sibling_count = location.bucket.kind.has_siblings().then(count_siblings);
         let version = WrittenVersion {

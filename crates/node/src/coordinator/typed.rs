@@ -9,7 +9,7 @@ use chinwag_protocol::typed::{NAMES_MAX, OPERATIONS_MAX, SetOptions, TypedOp};
 use chinwag_protocol::wire::{Consistency, ErrorCode, ErrorResponse, Mutation, PutRequest, RequestOptions};
 use chinwag_safety::without_rule;
 use chinwag_storage::{Dependencies, KeyState};
-use chinwag_topology::ClusterVersion;
+use chinwag_topology::Capability;
 use tokio::time::Instant;
 
 use super::outcomes::{RequestOutcomes, Responder};
@@ -154,7 +154,7 @@ impl Coordinator {
         };
         let cluster_ms = self.context.cluster_time.now_ms();
         let now_ms = session.as_ref().map_or(cluster_ms, |session| session.state.read_time_ms(cluster_ms));
-        let setback_ms = if view.configuration.version() >= ClusterVersion::V0_5 {
+        let setback_ms = if view.configuration.version().supports(Capability::HighWaterTimestamps) {
             // A session's time may date from before cluster time was set back.
             self.context.cluster_time.high_water().setback_ms.saturating_sub(now_ms - cluster_ms)
         } else {

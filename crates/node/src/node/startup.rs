@@ -5,15 +5,17 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use chinwag_membership::{
     Generation, Member, MemberRecord, Membership, MonotonicTime, PersistedMember, ValidatedConfig,
 };
 use chinwag_protocol::ClusterSecret;
 use chinwag_protocol::socket::canonical;
-use chinwag_storage::{Store, StoreOptions};
+use chinwag_storage::{ReplayedDirectory, Store, StoreOptions};
 use chinwag_topology::{AcceptorStatuses, ClusterConfiguration, ClusterVersion, StorageId, VoterState};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use serde::de::DeserializeOwned;
 
 use super::{StartError, tree_key};
 use crate::cluster::topology::{check_buckets, persist_configuration};
@@ -23,6 +25,21 @@ use crate::environment::Environment;
 use crate::replica::hlc::HybridLogicalClock;
 use crate::transport::endpoint::{CertificateSources, Channel, Endpoint};
 use crate::{metadata, registers};
+
+/// Checks that this release can run on a data directory, before opening the directory changes it.
+///
+/// # Errors
+/// [`StartError::Version`] if the directory's cluster version is too old, or [`StartError::Metadata`] if a later release
+/// has raised that version.
+pub fn check_data_directory(directory: &ReplayedDirectory) -> Result<(), StartError> {
+    decode_voter_state(directory.metadata(metadata::VOTER_STATE)).map(drop)
+}
+
+fn decode_voter_state(record: Option<Bytes>) -> Result<Option<VoterState>, StartError> {
+    let state: Option<VoterState> = decode_metadata(record, metadata::VOTER_STATE)?;
+    state.iter().try_for_each(|state| state.configuration.check_version())?;
+    Ok(state)
+}
 
 /// A node whose endpoints and store are open, and whose tasks have not started.
 pub(super) struct OpenedNode {
@@ -126,7 +143,7 @@ async fn load(
     let now_ms = u64::try_from(environment.clock.now().as_millis()).unwrap_or(u64::MAX);
     let options = StoreOptions {
         partitions: config.parameters.partitions.count(),
-        class: config.parameters.n.get(),
+        class: config.parameters.initial_n.get(),
         hlc: Some(hlc.clone()),
         register_presence: registers::encoded_presence,
         change_log_entries: config.limits.change_log_entries.max(1),
@@ -181,7 +198,7 @@ async fn load_membership(
     supported_version: ClusterVersion,
     rng: &mut StdRng,
 ) -> Result<(Membership, VoterState), StartError> {
-    let stored: Option<VoterState> = read_metadata(store, metadata::VOTER_STATE)?;
+    let stored = decode_voter_state(store.metadata(metadata::VOTER_STATE)?)?;
     let has_peers =
         |state: &VoterState| state.configuration.id().epoch() > 0 && state.configuration.members().len() > 1;
     // The stored parameters are binding only once data was written under them or another node has agreed to
@@ -191,8 +208,8 @@ async fn load_membership(
     {
         config.parameters.compare(&stored_parameters).map_err(StartError::ParameterMismatch)?;
         // The configured replication factor applies only to a new cluster.
-        config.parameters.n =
-            stored.as_ref().map_or(stored_parameters.n, |it| it.configuration.parameters().n);
+        config.parameters.initial_n =
+            stored.as_ref().map_or(stored_parameters.initial_n, |it| it.configuration.parameters().initial_n);
     }
     let stored = stored.filter(|state| *state.configuration.parameters() == config.parameters);
     // A node that has lost its voter state gets a new storage id, and so loses its right to vote.
@@ -208,7 +225,7 @@ async fn load_membership(
         listed,
         storage_id,
         supported_version,
-        known.iter().all(|member| member.record.name == config.name),
+        known.is_empty(),
     );
     let mut voter_state = first.map_or_else(|| before.clone(), VoterState::new);
     voter_state.storage_id = storage_id;
@@ -228,7 +245,8 @@ async fn load_membership(
         known,
         rng.random(),
         MonotonicTime::ORIGIN,
-    )?;
+    )?
+    .with_previous_address(read_metadata(store, metadata::HOLDER_ADDRESS)?);
 
     drop(store.put_metadata(metadata::CLUSTER_PARAMETERS, &metadata::encode(&config.parameters))?);
     drop(store.put_metadata(metadata::STORAGE_ID, &metadata::encode(&storage_id))?);
@@ -259,8 +277,12 @@ fn first_configuration(
     }
 }
 
-fn read_metadata<T: serde::de::DeserializeOwned>(store: &Store, name: &str) -> Result<Option<T>, StartError> {
-    let read = store.metadata(name)?.map(|bytes| postcard::from_bytes(&bytes));
+fn read_metadata<T: DeserializeOwned>(store: &Store, name: &str) -> Result<Option<T>, StartError> {
+    decode_metadata(store.metadata(name)?, name)
+}
+
+fn decode_metadata<T: DeserializeOwned>(record: Option<Bytes>, name: &str) -> Result<Option<T>, StartError> {
+    let read = record.map(|bytes| postcard::from_bytes(&bytes));
     read.transpose().map_err(|_malformed| StartError::Metadata(name.to_owned()))
 }
 

@@ -13,7 +13,6 @@ use std::time::Duration;
 use chinwag_membership::NodeId;
 use chinwag_merkle::ReplicaGroup;
 use chinwag_storage::{BucketId, HintBacklog, StoreHintError, WriteError};
-use chinwag_topology::ClusterVersion;
 use futures_util::future::join;
 use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
 use tokio::time::{sleep, timeout};
@@ -133,11 +132,11 @@ async fn shrink_hints(repair: &RepairService, target: u64) -> Result<u64, StoreH
 }
 
 /// Returns a time that has passed for this node and for a majority of the primaries of `group`, in milliseconds since
-/// 1970. Returns `None` if too few primaries confirm the time, or if the cluster's version cannot store a freed value.
+/// 1970. Returns `None` if too few primaries confirm the time.
 async fn confirmed_horizon_ms(repair: &RepairService, group: ReplicaGroup) -> Option<u64> {
     let view = &*repair.peers.view();
     let horizon_ms = horizon_ms(repair);
-    if horizon_ms == 0 || view.configuration.version() < ClusterVersion::V0_4 {
+    if horizon_ms == 0 {
         return None;
     }
     let confirms = |node| async move {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use chinwag_safety::without_rule;
 use chinwag_storage::{HlcSource, HlcTimestamp, LwwTime};
-use chinwag_topology::ClusterVersion;
+use chinwag_topology::{Capability, ClusterVersion};
 use parking_lot::Mutex;
 
 use crate::cluster_time::{ClusterTime, HighWaterTime, SKEW_MAX};
@@ -46,8 +46,7 @@ impl HybridLogicalClock {
     /// Returns the lowest time for a new version in a cluster that has `version`: not before the current time, and
     /// above all timestamps that were observed.
     pub(crate) fn now(&self, version: ClusterVersion) -> LwwTime {
-        // A node of release 0.4 takes every timestamp that is ahead of cluster time for that of a wrong clock.
-        let can_be_ahead = version >= ClusterVersion::V0_5;
+        let can_be_ahead = version.supports(Capability::HighWaterTimestamps);
         without_rule!(HighWaterTimestamps, let can_be_ahead = false);
         let HighWaterTime { time_us, setback_ms } =
             if can_be_ahead { self.physical_time() } else { self.plain_time() };

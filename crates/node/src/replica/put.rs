@@ -38,9 +38,7 @@ impl Replica {
                 let reliable_ms = self.context.cluster_time.reliable_ms();
                 let expired_by_ms = reliable_ms.unwrap_or(0);
                 let written_at = match (&version.content, reliable_ms) {
-                    (Content::Tombstone, None) if cluster_version >= ClusterVersion::V0_4 => {
-                        WrittenAt::Unconfirmed(now_ms)
-                    }
+                    (Content::Tombstone, None) => WrittenAt::Unconfirmed(now_ms),
                     _ => WrittenAt::Wall(now_ms),
                 };
                 let written =

@@ -21,7 +21,6 @@ use chinwag_storage::{
     Actor, Dot, HlcTimestamp, IndexPage, KeyState, PartitionPage, ReadError, RegisterKey, StoreKey,
     StoredSibling,
 };
-use chinwag_topology::ClusterVersion;
 use futures_util::future::try_join_all;
 use rand::RngExt;
 use tokio::sync::oneshot;
@@ -74,7 +73,7 @@ impl NodeService {
             time_ms: self.context.cluster_time.now_ms(),
             nonce: self.context.with_rng(|rng| rng.random()),
             parameters: ClusterParameters {
-                n: view.configuration.default_replication_factor(),
+                initial_n: view.configuration.default_replication_factor(),
                 ..self.config.parameters.clone()
             },
         })
@@ -88,9 +87,6 @@ impl NodeService {
         let mut empty = EmptyPartitions::default();
         let view = self.peers.view();
         check_bucket(&view, &bucket)?;
-        if view.configuration.version() < ClusterVersion::V0_4 {
-            return Ok(empty);
-        }
         let coverage = Coverage { bucket: Some(bucket.name), consistency, timeout_ms: TRANSFER_TIMEOUT_MS };
         let result = self.query_all_replicas(&coverage, None, ScanRequest::Occupied).await?;
         let mut needed = BTreeSet::from_iter(result.without_quorum(None).map(|(group, _)| group.partition));

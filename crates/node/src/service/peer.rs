@@ -212,10 +212,7 @@ impl NodeService {
                     reclamation::handle_query(&node.repair, group, epoch_tag, query).await
                 })
             }
-            PeerRequest::ChangeLogGrew(bucket) => self.spawn_handler(reply(), async move |node| {
-                node.watches.wake_all(bucket);
-                PeerResponse::Stored
-            }),
+            PeerRequest::ChangeLogGrew(_) => self.spawn_handler(reply(), async |_| PeerResponse::Stored),
             PeerRequest::WatchedKeysChanged(bucket, keys) => self.spawn_handler(reply(), async move |node| {
                 node.watches.wake(bucket, keys);
                 PeerResponse::Stored

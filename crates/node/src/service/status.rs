@@ -28,7 +28,6 @@ use self::links::LinkReports;
 use super::NodeService;
 use super::metrics::count_partitions;
 use super::rebalance_plan::stalled_moves;
-use crate::cluster::compat;
 use crate::cluster::levels::in_zone;
 use crate::cluster::links::LinkCheck;
 use crate::cluster::topology::has_diverged;
@@ -119,8 +118,7 @@ impl NodeService {
             if node == self.peers.me {
                 return Some((node, self.settings()));
             }
-            let settings = timeout(DETAILS_TIMEOUT, self.peers.settings(node)).await.ok()?.ok()?;
-            Some((node, compat::settings_from_wire(settings)))
+            Some((node, timeout(DETAILS_TIMEOUT, self.peers.settings(node)).await.ok()?.ok()?))
         });
         join_all(requests).await.into_iter().flatten().collect()
     }

@@ -22,9 +22,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use chinwag_protocol::listing::{KeySelector, PollRequest, PollResponse};
-use chinwag_protocol::wire::{ErrorResponse, Response};
+use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::{BucketId, ChangeLogs};
-use chinwag_topology::ClusterVersion;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -74,13 +73,6 @@ impl WatchRegistry {
             .for_each(|it| it.notify_waiters());
     }
 
-    /// Handles a notification that names no keys, as at cluster version 0.3.
-    pub(super) fn wake_all(&self, bucket: BucketId) {
-        let waiting = self.waiting.lock();
-        let in_bucket = waiting.iter().filter(|((watched, _), _)| *watched == bucket);
-        in_bucket.filter_map(|(_, notification)| notification.upgrade()).for_each(|it| it.notify_waiters());
-    }
-
     fn notification(&self, watched: (BucketId, KeySelector)) -> Arc<Notify> {
         let mut waiting = self.waiting.lock();
         if waiting.len() > 2 * WAITING_MAX {
@@ -102,21 +94,11 @@ impl WatchRegistry {
 }
 
 impl NodeService {
-    /// Serves a watch request. At cluster version 0.3, every watch follows that release's rules, because its cursor may
-    /// next reach an old gateway.
-    pub(super) async fn serve_watch(
+    /// Serves a watch request. Responds once there are changes, the client's wait time is over, or the node shuts down.
+    pub(super) async fn poll_watch(
         self: &Arc<Self>,
         request: PollRequest,
-    ) -> Result<Response, ErrorResponse> {
-        if request.epoch.is_none() || self.peers.view().configuration.version() < ClusterVersion::V0_4 {
-            return Ok(Response::Changes(self.poll_watch(request.changes.into()).await?.changes));
-        }
-        self.poll_watch(request).await.map(Response::Poll)
-    }
-
-    /// Responds once there are changes, the client's wait time is over, or the node
-    /// shuts down.
-    async fn poll_watch(self: &Arc<Self>, request: PollRequest) -> Result<PollResponse, ErrorResponse> {
+    ) -> Result<PollResponse, ErrorResponse> {
         let _permit = self.watches.permit()?;
         let deadline = Instant::now() + WAIT_MAX.min(Duration::from_millis(request.changes.wait_ms.into()));
         let mut reader = ChangeLogReader::new(self, request)?;

@@ -14,9 +14,9 @@ use chinwag_node::Node;
 use chinwag_node::membership::{
     self, Generation, Member, MemberRecord, Membership, MonotonicTime, Name, SwimInput, SwimOutput, Tokens,
 };
-use chinwag_node::peer_protocol::PeerResponse;
+use chinwag_node::peer_protocol::{PeerRequest, PeerResponse};
 use chinwag_node::storage::{BucketId, MemoryEngine, StoreKey};
-use chinwag_node::topology::ReplicaGroup;
+use chinwag_node::topology::{ClusterConfiguration, ClusterVersion, ReplicaGroup};
 use chinwag_protocol::codec::{self, PROTOCOL_VERSION};
 use chinwag_protocol::frame::{Caller, Frame, framed};
 use chinwag_protocol::wire::{LocateResponse, Request, RequestOptions};
@@ -155,6 +155,31 @@ async fn using_the_gossip_address_for_requests_gives_a_clear_error() {
     let b = start(config, Arc::new(MemoryEngine::new())).await;
     let failure = tokio::time::timeout(Duration::from_secs(60), b.failure()).await.unwrap().to_string();
     assert!(failure.contains("cannot join") && failure.contains("gossip port"), "{failure}");
+}
+
+/// A node of release 0.4 can run in such a cluster, and offers its configuration to a node with an empty disk.
+#[tokio::test]
+async fn node_stops_instead_of_joining_a_cluster_at_version_0_3() {
+    let mut config = quiet_config("a", 1, &[]);
+    config.more_seeds = true;
+    let founder = (Name::new("old").unwrap(), Tokens::default());
+    let old = ClusterConfiguration::bootstrap(
+        config.parameters.clone(),
+        Vec::new(),
+        founder,
+        1,
+        ClusterVersion::V0_3,
+    );
+    let a = start(config, Arc::new(MemoryEngine::new())).await;
+    let connection = connect(&data_endpoint(&secret(), EndpointKind::Member), a.address()).await;
+    let (send, recv) = connection.open_bi().await.unwrap();
+    let (caller, driver) = Caller::new(connection, send, recv, None);
+    tokio::spawn(driver);
+    let offer = PeerRequest::SyncConfiguration { version: old.id().clone(), configuration: Some(old.into()) };
+    caller.call(&codec::encode(&offer)).await.unwrap();
+    let failure = tokio::time::timeout(Duration::from_secs(60), a.failure()).await.unwrap();
+    assert!(failure.hint().unwrap().contains("chinwag cluster upgrade"), "{failure}");
+    assert!(a.configuration().members().is_empty());
 }
 
 #[tokio::test]

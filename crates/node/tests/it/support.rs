@@ -87,7 +87,7 @@ pub(crate) fn secret() -> ClusterSecret {
 /// Returns node settings with background anti-entropy disabled.
 pub(crate) fn quiet_config(name: &str, n: u8, seeds: &[&Node]) -> Config {
     let mut config = Config::new(Name::new(name).unwrap(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
-    config.parameters.n = ReplicationFactor::new(n).unwrap();
+    config.parameters.initial_n = ReplicationFactor::new(n).unwrap();
     config.seeds = seeds.iter().map(|it| it.address()).collect();
     config.repair.anti_entropy = None;
     config

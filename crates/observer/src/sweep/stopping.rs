@@ -16,7 +16,7 @@ use chinwag_history::statistics::{Rate, pool_over_seeds};
 use crate::spec::SamplingPlan;
 
 /// The number of seeds at which the variance is doubled. Crashes cause rare bursts of stale reads, which a small
-/// sample often misses. The value was chosen with `benches/precision.sh`: at 20, coverage fell as low as 88 %.
+/// sample often misses. The value was chosen with `benches/calibration/precision.sh`: at 20, coverage fell as low as 88 %.
 const INFLATION_SEEDS: f64 = 100.0;
 
 /// The seeds that a configuration needs next.

@@ -117,9 +117,7 @@ impl Request {
             Self::List(list) | Self::ListConflicts(list) => {
                 ("list", Permission::keys(Read, &list.coverage.bucket, &list.prefix))
             }
-            Self::Changes(changes) => {
-                ("watch", Permission::keys(Read, &changes.coverage.bucket, changes.keys.bytes()))
-            }
+            Self::Reserved => ("reserved", Admin),
             Self::Poll(poll) => {
                 ("watch", Permission::keys(Read, &poll.changes.coverage.bucket, poll.changes.keys.bytes()))
             }

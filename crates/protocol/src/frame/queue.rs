@@ -28,8 +28,6 @@ pub type FrameAdmission = Result<Option<MemoryCharge>, EnqueueError>;
 
 #[derive(Debug, Default)]
 pub(super) struct SendQueue {
-    /// True if the receiver understands every [`HeaderKind`]. Otherwise a frame that has begun is sent to its end.
-    has_parts: bool,
     batches: VecDeque<FrameBatch>,
     small_frames: usize,
     small_bytes: usize,
@@ -74,10 +72,6 @@ impl FrameBatch {
 }
 
 impl SendQueue {
-    pub(super) fn new(has_parts: bool) -> Self {
-        Self { has_parts, ..Self::default() }
-    }
-
     pub(super) fn len(&self) -> usize {
         self.small_frames + self.large().count
     }
@@ -190,7 +184,7 @@ impl SendQueue {
 
     /// Drops the frame of `call`, or its unsent parts. Returns false if the receiver gets the whole frame.
     pub(super) fn remove(&mut self, call: u64) -> bool {
-        if let Some(rest) = self.begun.take_if(|frame| frame.call == call && self.has_parts) {
+        if let Some(rest) = self.begun.take_if(|frame| frame.call == call) {
             self.large_bytes -= rest.body.len();
             self.push_cancellation(call, true);
             return true;
@@ -211,21 +205,17 @@ impl SendQueue {
         true
     }
 
-    /// Tells the receiver that `call` is abandoned, if it understands that. The notice for a frame that `has_begun` goes
+    /// Tells the receiver that `call` is abandoned. The notice for a frame that `has_begun` goes
     /// first, because it must precede the next large frame.
     pub(super) fn push_cancellation(&mut self, call: u64, has_begun: bool) {
-        if self.has_parts {
-            let mut later = if has_begun { std::mem::take(&mut self.batches) } else { VecDeque::new() };
-            self.push_in_order(HeaderKind::Cancel, call, &[]);
-            self.batches.append(&mut later);
-        }
+        let mut later = if has_begun { std::mem::take(&mut self.batches) } else { VecDeque::new() };
+        self.push_in_order(HeaderKind::Cancel, call, &[]);
+        self.batches.append(&mut later);
     }
 
     /// Appends the next bytes of the stream to `chunks`: one batch, and up to `part_bytes` of a large frame.
     pub(super) fn pop(&mut self, part_bytes: usize, chunks: &mut Vec<Bytes>) {
-        if (self.has_parts || self.begun.is_none())
-            && let Some(FrameBatch { bytes, frames, memory, .. }) = self.batches.pop_front()
-        {
+        if let Some(FrameBatch { bytes, frames, memory, .. }) = self.batches.pop_front() {
             self.last_batch = (frames, bytes.len());
             self.small_frames -= frames;
             self.small_bytes -= bytes.len();
@@ -237,13 +227,10 @@ impl SendQueue {
         let length = frame.body.len().min(part_bytes);
         let mut headers = Vec::new();
         if is_first_part {
-            let kind = if self.has_parts { HeaderKind::Begin } else { HeaderKind::Whole };
-            headers.extend(header(kind, frame.body.len()));
+            headers.extend(header(HeaderKind::Begin, frame.body.len()));
         }
-        if self.has_parts {
-            headers.extend(header(HeaderKind::Part, length));
-        }
-        chunks.extend((!headers.is_empty()).then(|| headers.into()));
+        headers.extend(header(HeaderKind::Part, length));
+        chunks.push(headers.into());
         chunks.push(frame.body.split_to(length));
         self.large_bytes -= length;
         self.begun = (!frame.body.is_empty()).then_some(frame);

@@ -37,34 +37,21 @@ fn parse(parser: &mut FrameParser, bytes: &[u8]) -> Vec<Frame> {
 }
 
 #[test]
-fn small_frame_overtakes_every_large_frame_that_the_receiver_allows() {
-    for (has_parts, order) in [(true, [3, 1, 2]), (false, [1, 3, 2])] {
-        let mut queue = SendQueue::new(has_parts);
-        push(&mut queue, 1, 100_000);
-        push(&mut queue, 2, 100_000);
-        let first_part = pop(&mut queue);
-        push(&mut queue, 3, 1);
-        let frames = parse(&mut FrameParser::default(), &[first_part, pop_all(&mut queue)].concat());
-        assert_eq!(Vec::from_iter(frames.iter().map(|frame| frame.call)), order);
-    }
-}
-
-#[test]
-fn receiver_at_level_2_gets_only_a_length_a_call_and_a_body() {
-    let mut queue = SendQueue::new(false);
-    push(&mut queue, 7, 100_000);
-    queue.push_cancellation(6, false);
-    assert_eq!(
-        pop_all(&mut queue),
-        [&100_000_u32.to_le_bytes()[..], &7_u64.to_le_bytes(), &vec![7; 100_000]].concat()
-    );
+fn small_frame_overtakes_every_large_frame() {
+    let mut queue = SendQueue::default();
+    push(&mut queue, 1, 100_000);
+    push(&mut queue, 2, 100_000);
+    let first_part = pop(&mut queue);
+    push(&mut queue, 3, 1);
+    let frames = parse(&mut FrameParser::default(), &[first_part, pop_all(&mut queue)].concat());
+    assert_eq!(Vec::from_iter(frames.iter().map(|frame| frame.call)), [3, 1, 2]);
 }
 
 #[test]
 fn frame_holds_its_memory_until_its_last_chunk_is_dropped() {
     let pool = MemoryPool::new(1 << 20);
     let account = pool.open_account("quic", IpAddr::from([10, 0, 0, 1]).into());
-    let mut queue = SendQueue::new(true);
+    let mut queue = SendQueue::default();
     for length in [1, 20, 30_000] {
         queue
             .push(1, |bytes| [bytes, vec![0; length]].concat(), |length, _| Ok(Some(account.charge(length))))
@@ -79,7 +66,7 @@ fn frame_holds_its_memory_until_its_last_chunk_is_dropped() {
 
 #[test]
 fn discarded_frame_is_skipped_and_the_buffer_shrinks_afterwards() {
-    let mut queue = SendQueue::new(true);
+    let mut queue = SendQueue::default();
     let mut parser = FrameParser::default();
     push(&mut queue, 1, 4 * SPARE_BYTES_MAX);
     parser.append(&pop_all(&mut queue));
@@ -114,7 +101,7 @@ fn malformed_headers_are_rejected_before_buffering() {
 
 #[tokio::test]
 async fn capacity_returns_when_queue_is_drained_or_closed() {
-    let (sender, mut queue) = frame_queue(true);
+    let (sender, mut queue) = frame_queue();
     let has_capacity =
         || pin!(sender.wait_for_capacity()).poll(&mut Context::from_waker(Waker::noop())).is_ready();
     let send = |bytes| sender.send(Frame { call: 1, body: vec![0; bytes].into() });
@@ -135,10 +122,9 @@ proptest! {
     #[test]
     fn exactly_the_frames_that_were_not_removed_arrive(
         steps in vec((prop_oneof![0..9_usize, SMALL_BYTES_MAX - 1..SMALL_BYTES_MAX + 3], any::<bool>(), 1..16_u64), 0..12),
-        has_parts: bool,
         chunk_bytes in prop_oneof![5..30_usize, 1000..40_000_usize],
     ) {
-        let mut queue = SendQueue::new(has_parts);
+        let mut queue = SendQueue::default();
         let mut expected = BTreeMap::new();
         let mut stream = Vec::new();
         for (call, (length, is_written, removed)) in (1_u8..).zip(steps) {

@@ -231,11 +231,9 @@ impl FrameSender {
     }
 }
 
-/// Creates a frame queue, and returns its sending and receiving ends. `has_parts` says whether the stream's receiver
-/// has protocol level 3, and so accepts large frames in parts.
-pub fn frame_queue(has_parts: bool) -> (FrameSender, FrameQueue) {
+/// Creates a frame queue, and returns its sending and receiving ends.
+pub fn frame_queue() -> (FrameSender, FrameQueue) {
     let shared = Arc::new(SharedQueue::default());
-    shared.state.lock().queue = SendQueue::new(has_parts);
     (FrameSender(Arc::new(SenderHandle(shared.clone()))), FrameQueue(shared))
 }
 

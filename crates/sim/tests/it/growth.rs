@@ -164,12 +164,14 @@ async fn writes_succeed_after_all_joining_nodes_have_died() {
 async fn replication_factor_changes_while_requests_of_all_kinds_continue() {
     let mut cluster = RestartableCluster::start(&["a"], |config| {
         small(config);
-        config.parameters.n = ReplicationFactor::new(1).unwrap();
+        config.parameters.initial_n = ReplicationFactor::new(1).unwrap();
     })
     .await;
     let client = cluster.client("a").strict(true);
     let first_context = client.put("key", "first").await.unwrap().context;
-    cluster.add(&["b", "c", "d", "e"], |config| config.parameters.n = ReplicationFactor::default()).await;
+    cluster
+        .add(&["b", "c", "d", "e"], |config| config.parameters.initial_n = ReplicationFactor::default())
+        .await;
     cluster.wait_until_stable().await;
     for rejected in [set_n(6), ReplicationChange { includes_others: false, ..set_n(3) }] {
         assert_eq!(client.admin().change_replication(rejected).await.unwrap_err().code(), ErrorCode::Invalid);
@@ -190,14 +192,14 @@ async fn replication_factor_changes_while_requests_of_all_kinds_continue() {
         }
         assert_eq!(copies(&cluster), 3 * u64::from(n));
     }
-    cluster.configs.get_mut("a").unwrap().parameters.n = ReplicationFactor::default();
+    cluster.configs.get_mut("a").unwrap().parameters.initial_n = ReplicationFactor::default();
     for name in ["a", "b"] {
         cluster.nodes.stop(name).await.unwrap();
         cluster.restart(&[name]).await;
         cluster.wait_until_stable().await;
     }
     let backup = client.admin().backup_cluster(Vec::new(), |_| {}).await.unwrap();
-    assert_eq!(backup.header.catalog.parameters.n.get(), 3);
+    assert_eq!(backup.header.catalog.parameters.initial_n.get(), 3);
     client.delete("key", first_context).await.unwrap();
     assert!(client.get("key").await.unwrap().siblings.is_empty());
     assert_eq!(client.bucket("typed").increment("key", 0).await.unwrap(), i64::try_from(rounds).unwrap());

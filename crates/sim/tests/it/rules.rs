@@ -19,28 +19,28 @@ use std::time::Duration;
 use chinwag_client::Consistency::{All, One, Quorum};
 use chinwag_client::admin::{BucketSettings, NodeStatus};
 use chinwag_fuzz_net::ClockOffset;
-use chinwag_node::topology::ClusterVersion;
 use chinwag_safety::SafetyRule;
 use chinwag_sim::virtual_time_runtime;
 use test_cluster::{ALL, ScriptedCluster};
 
 /// Asserts that `goes_wrong` returns false with all rules enabled, and true with any one of `rules` disabled.
 ///
-/// Some schedules go wrong only if one move replaces several running replicas, as it does at cluster version 0.3.
+/// Some schedules go wrong only if one move replaces several replicas, as it does after their disks have filled up.
+/// These schedules get such moves by a second attempt without `OneReplicaAtATime`.
 fn assert_rules_needed(rules: &[SafetyRule], goes_wrong: impl AsyncFn(&mut ScriptedCluster) -> bool) {
     let hinted_handoff = matches!(
         rules,
         [SafetyRule::RerouteHints | SafetyRule::WriteToOldReplica | SafetyRule::WriteToNewReplica]
     );
-    let play = |version| {
-        virtual_time_runtime().block_on(async {
-            goes_wrong(&mut ScriptedCluster::at_version(version, hinted_handoff).await).await
-        })
+    let play = || {
+        virtual_time_runtime()
+            .block_on(async { goes_wrong(&mut ScriptedCluster::new(hinted_handoff).await).await })
     };
     let mut unproven = rules.to_vec();
-    for version in [ClusterVersion::NEWEST, ClusterVersion::V0_3] {
-        assert!(!play(version), "it goes wrong with all rules at version {version}");
-        unproven.retain(|rule| !rule.with_disabled(|| play(version)));
+    for moves_at_once in [false, true] {
+        let _disabled = moves_at_once.then(|| SafetyRule::OneReplicaAtATime.disable());
+        assert!(!play(), "it goes wrong with all of {rules:?}; moves_at_once: {moves_at_once}");
+        unproven.retain(|rule| !rule.with_disabled(play));
         if unproven.is_empty() {
             return;
         }

@@ -183,7 +183,7 @@ fn secret() -> ClusterSecret {
 /// Returns node settings with background anti-entropy disabled. The listen address is assigned at the start.
 pub(crate) fn quiet_config(name: &str, n: u8, seeds: &[&TestNode]) -> Config {
     let mut config = Config::new(Name::new(name).unwrap(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
-    config.parameters.n = ReplicationFactor::new(n).unwrap();
+    config.parameters.initial_n = ReplicationFactor::new(n).unwrap();
     config.seeds = seeds.iter().map(|it| it.address()).collect();
     config.repair.anti_entropy = None;
     config.buckets = without_delete_retention();

@@ -7,12 +7,12 @@ use chinwag_client::Client;
 use chinwag_client::Consistency::{All, One};
 use chinwag_client::admin::{BucketSettings, ClusterStatus};
 use chinwag_node::membership::{Name, Partitions, Tokens};
-use chinwag_node::topology::ClusterVersion::{self, V0_3, V0_4, V0_5};
+use chinwag_node::topology::ClusterVersion::{self, V0_4, V0_5};
 use chinwag_node::{Config, Node};
 use chinwag_sim::SimCluster;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use crate::support::{poll_until, value_bytes, without_delete_retention};
+use crate::support::{poll_until, without_delete_retention};
 
 const MEMBERS: [&str; 3] = ["a", "b", "c"];
 
@@ -37,9 +37,9 @@ impl Cluster {
         cluster
     }
 
-    /// Starts a cluster at version 0.3, and restarts all members with the new release.
+    /// Starts a cluster at version 0.4, and restarts all members with the new release.
     async fn upgraded() -> Self {
-        let mut cluster = Self::start(V0_3, |_| ()).await;
+        let mut cluster = Self::start(V0_4, |_| ()).await;
         for name in MEMBERS {
             cluster.restart(name, V0_5).await;
         }
@@ -57,11 +57,11 @@ impl Cluster {
             .unwrap()
     }
 
-    /// Restarts a member of a cluster at version 0.3.
+    /// Restarts a member of a cluster at version 0.4.
     async fn restart(&mut self, name: &str, release: ClusterVersion) {
         self.nodes.stop(name).await.unwrap();
         self.start_node(name, release).await;
-        self.wait_until_stable(V0_3).await;
+        self.wait_until_stable(V0_4).await;
     }
 
     /// Waits until all members know each other, and asserts that they have `version`.
@@ -86,7 +86,7 @@ impl Cluster {
         let error = self.clients[name].admin().upgrade().await.unwrap_err();
         assert!(error.to_string().ends_with(expected) && error.hint().is_some(), "{error}");
         let status = self.status(name).await;
-        assert_eq!((status.version.as_deref(), status.available_version), (Some("0.3"), None));
+        assert_eq!((status.version.as_deref(), status.available_version), (Some("0.4"), None));
     }
 }
 
@@ -103,10 +103,10 @@ async fn version_is_raised_only_on_request_and_only_if_all_members_support_it() 
 
     cluster.nodes.stop("c").await.unwrap();
     cluster.assert_upgrade_fails("a", "are not responding: c").await;
-    cluster.start_node("c", V0_3).await;
-    cluster.wait_until_stable(V0_3).await;
+    cluster.start_node("c", V0_4).await;
+    cluster.wait_until_stable(V0_4).await;
     cluster.assert_upgrade_fails("a", "run an older release: c").await;
-    cluster.assert_upgrade_fails("c", "runs an older release").await;
+    assert_eq!(cluster.clients["c"].admin().upgrade().await.unwrap().version.unwrap(), "0.4");
 
     cluster.restart("c", V0_5).await;
     let status = cluster.clients["a"].admin().upgrade().await.unwrap();
@@ -117,39 +117,37 @@ async fn version_is_raised_only_on_request_and_only_if_all_members_support_it() 
 
 #[tokio::test(start_paused = true)]
 async fn new_cluster_rejects_an_old_node() {
-    for release in [V0_3, V0_4] {
-        let mut cluster = Cluster::start(V0_5, list_members).await;
-        cluster.configure = |_| ();
-        let old = cluster.start_node("d", release).await;
-        let failure = timeout(Duration::from_secs(10), old.failure()).await.unwrap();
-        assert!(failure.to_string().contains("upgrade this node to release 0.5"), "{failure}");
-        assert_eq!(cluster.status("a").await.members.len(), 3);
-    }
+    let mut cluster = Cluster::start(V0_5, list_members).await;
+    cluster.configure = |_| ();
+    let old = cluster.start_node("d", V0_4).await;
+    let failure = timeout(Duration::from_secs(10), old.failure()).await.unwrap();
+    assert!(failure.to_string().contains("upgrade this node to release 0.5"), "{failure}");
+    assert_eq!(cluster.status("a").await.members.len(), 3);
 }
 
 #[tokio::test(start_paused = true)]
 async fn old_node_that_waits_to_join_is_excluded_by_the_new_version() {
     let mut cluster = Cluster::upgraded().await;
     cluster.configure = |config| config.placement.joins_manually = true;
-    let old = Client::in_process(cluster.start_node("d", V0_3).await.in_process());
+    let old = Client::in_process(cluster.start_node("d", V0_4).await.in_process());
     poll_until("d serves requests", async || old.put("k", "v").await.is_ok()).await;
 
     let warnings = cluster.clients["a"].admin().upgrade().await.unwrap().warnings;
     assert!(warnings.iter().any(|it| it.starts_with("d runs a release that is older")), "{warnings:?}");
     old.put("k", "v").await.unwrap_err();
-    assert_eq!(cluster.nodes.node("d").unwrap().configuration().version(), V0_3);
+    assert_eq!(cluster.nodes.node("d").unwrap().configuration().version(), V0_4);
 }
 
 /// Without a member list, the first seed bootstraps a cluster of its own before the other members find it.
 #[tokio::test(start_paused = true)]
 async fn upgraded_node_that_has_lost_its_disk_adopts_the_old_version() {
     for configure in [list_members, |_: &mut Config| ()] {
-        let mut cluster = Cluster::start(V0_3, configure).await;
+        let mut cluster = Cluster::start(V0_4, configure).await;
         let id = cluster.status("a").await.cluster;
         cluster.nodes.kill("a").await.unwrap();
         cluster.nodes.wipe("a").unwrap();
         cluster.start_node("a", V0_5).await;
-        cluster.wait_until_stable(V0_3).await;
+        cluster.wait_until_stable(V0_4).await;
         assert_eq!(cluster.status("a").await.cluster, id);
     }
 }
@@ -170,25 +168,4 @@ async fn context_from_a_node_that_restarted_in_an_outage_covers_all_attempts() {
         let siblings = a.get("k").consistency(All).await.unwrap().siblings;
         assert_eq!(Vec::from_iter(siblings.into_iter().map(|it| it.value)), ["final"]);
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn empty_context_from_version_0_3_counts_as_no_context() {
-    let cluster = Cluster::upgraded().await;
-    let client = cluster.clients["a"].consistency(All);
-    let absent = client.get("k").await.unwrap().context;
-    client.admin().upgrade().await.unwrap();
-    client.delete("k", client.put("k", "tea").await.unwrap().context).await.unwrap();
-    assert_eq!(client.put("k", "milk").context(absent).await.unwrap().sibling_count, Some(1));
-}
-
-#[tokio::test(start_paused = true)]
-async fn version_0_3_keeps_expired_values_during_an_outage_and_names_the_remedy() {
-    let mut cluster = Cluster::upgraded().await;
-    cluster.clients["a"].put("k", "v").ttl(Duration::from_secs(1)).consistency(All).await.unwrap();
-    cluster.nodes.stop("c").await.unwrap();
-    sleep(Duration::from_secs(15)).await;
-    assert_eq!(value_bytes(&cluster.nodes), 2);
-    let warnings = cluster.status("a").await.warnings.concat();
-    assert!(warnings.contains("chinwag cluster upgrade"), "{warnings}");
 }

@@ -272,7 +272,7 @@ fn watch_resets_if_a_partition_has_left_its_replicas_and_returned() {
     let remaining_keys = || {
         virtual_time_runtime().block_on(async {
             let mut cluster = start(&["a"], |config| {
-                config.parameters.n = ReplicationFactor::new(1).unwrap();
+                config.parameters.initial_n = ReplicationFactor::new(1).unwrap();
                 config.buckets = without_delete_retention();
             })
             .await;

@@ -43,6 +43,7 @@ use super::{
     AdmissionError, CloseError, ColumnFamily, Commit, Engine, EngineHealth, EngineStatistics, Metadata,
     ReadError, ScanLimit, ScanPage, WriteBatch,
 };
+use crate::format;
 
 /// The size of a WAL segment, in bytes, that triggers a memtable flush.
 const WAL_SEGMENT_BYTES_MAX: u64 = 64 << 20;
@@ -127,6 +128,15 @@ pub(super) struct EngineFiles {
     directory: LockedDirectory,
 }
 
+/// The first of the two steps of [`DiskEngine::open`]. Between the steps, a caller can check whether it may use the data
+/// directory, and otherwise leave the directory as it is.
+#[derive(Debug)]
+pub struct ReplayedDirectory {
+    files: EngineFiles,
+    recovered: RecoveredWal,
+    options: DiskOptions,
+}
+
 /// A recovered data directory whose workers have not been started.
 struct RecoveredEngine {
     files: Arc<EngineFiles>,
@@ -148,13 +158,7 @@ impl DiskEngine {
     /// # Errors
     /// See [`EngineOpenError`].
     pub fn open(path: impl AsRef<Path>, options: DiskOptions) -> Result<Self, EngineOpenError> {
-        let path = path.as_ref();
-        let opened = RecoveredEngine::recover(path, &options, Arc::new(SystemDevice))?;
-        let (mut background, flusher) = BackgroundWorkers::new(&opened.files, WalDirectories::within(path));
-        background.spawn(flusher).map_err(|source| unusable(path, source))?;
-        let (engine, stepper) = opened.into_engine(Some(background), &options);
-        engine.writer.spawn(stepper).map_err(|source| unusable(path, source))?;
-        Ok(engine)
+        ReplayedDirectory::read(path, options)?.open()
     }
 
     /// Opens the store in `path` on `device`, without threads. The caller runs the returned workers.
@@ -163,7 +167,7 @@ impl DiskEngine {
         options: &DiskOptions,
         device: Arc<dyn Device>,
     ) -> Result<(Self, SteppedWorkers), EngineOpenError> {
-        let opened = RecoveredEngine::recover(path, options, device)?;
+        let opened = RecoveredEngine::recover(ReplayedDirectory::read_from(path, *options, device)?)?;
         let files = Arc::clone(&opened.files);
         let (background, flusher) = BackgroundWorkers::new(&files, WalDirectories::within(path));
         let (engine, writer) = opened.into_engine(Some(background), options);
@@ -220,11 +224,53 @@ impl DiskEngine {
     }
 }
 
+impl ReplayedDirectory {
+    /// Locks the data directory `path` and replays its WAL in memory. Creates the directory if it is missing or empty.
+    /// An intact directory is not changed.
+    ///
+    /// # Errors
+    /// See [`EngineOpenError`].
+    pub fn read(path: impl AsRef<Path>, options: DiskOptions) -> Result<Self, EngineOpenError> {
+        Self::read_from(path.as_ref(), options, Arc::new(SystemDevice))
+    }
+
+    fn read_from(
+        path: &Path,
+        options: DiskOptions,
+        device: Arc<dyn Device>,
+    ) -> Result<Self, EngineOpenError> {
+        let files = EngineFiles::open(LockedDirectory::open(path)?, path, &options, device)?;
+        Ok(Self { recovered: files.replay_wal()?, files, options })
+    }
+
+    /// Returns the [metadata](crate::Store::put_metadata) record `name`, or `None` if it is missing or corrupt.
+    pub fn metadata(&self, name: &str) -> Option<Bytes> {
+        let key = format::metadata_key(name);
+        format::decode_record(ColumnFamily::Meta, &key, self.recovered.metadata.get(&key[..])?).ok()
+    }
+
+    /// Flushes the replayed batches, and starts the engine.
+    ///
+    /// # Errors
+    /// See [`EngineOpenError`].
+    pub fn open(self) -> Result<DiskEngine, EngineOpenError> {
+        let options = self.options;
+        let path = &self.files.directory.path().to_owned();
+        let opened = RecoveredEngine::recover(self)?;
+        let (mut background, flusher) = BackgroundWorkers::new(&opened.files, WalDirectories::within(path));
+        background.spawn(flusher).map_err(|source| unusable(path, source))?;
+        let (engine, stepper) = opened.into_engine(Some(background), &options);
+        engine.writer.spawn(stepper).map_err(|source| unusable(path, source))?;
+        Ok(engine)
+    }
+}
+
 impl RecoveredEngine {
-    fn recover(path: &Path, options: &DiskOptions, device: Arc<dyn Device>) -> Result<Self, EngineOpenError> {
+    fn recover(
+        ReplayedDirectory { files, mut recovered, .. }: ReplayedDirectory,
+    ) -> Result<Self, EngineOpenError> {
+        let path = &files.directory.path().to_owned();
         let unusable = |source| unusable(path, source);
-        let files = EngineFiles::open(LockedDirectory::open(path)?, path, options, device)?;
-        let mut recovered = files.replay_wal()?;
         let is_restored = files.directory.is_restored().map_err(unusable)?;
         if is_restored {
             recovered.drop_local_metadata();

@@ -213,7 +213,6 @@ fn open_with(
         expiries: ExpirySchedule::default(),
         backlogs: HintBacklogs::new(options.hint_bytes_max),
         deleted_buckets: BTreeSet::new(),
-        keeps_repeated_attempts: false,
         known_corrupt: BTreeSet::new(),
         counters: StoreCounters::default(),
         last_corruption: None,

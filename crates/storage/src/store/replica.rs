@@ -97,8 +97,6 @@ pub(super) struct StoreState {
     pub(super) backlogs: HintBacklogs,
     /// The buckets whose versions are discarded instead of merged.
     pub(super) deleted_buckets: BTreeSet<BucketId>,
-    /// See [`Store::keep_repeated_attempts`](super::Store::keep_repeated_attempts).
-    pub(super) keeps_repeated_attempts: bool,
     /// The records that are known to be corrupt, so that each is counted and reported once.
     pub(super) known_corrupt: BTreeSet<(ColumnFamily, Bytes)>,
     pub(super) counters: StoreCounters,
@@ -265,7 +263,7 @@ impl StoreState {
         let (mut state, MergeReport { mut changed, reused_dots }) =
             merge_siblings(current, incoming, admitted, peer_clock);
         self.report_reused_dots(&reused_dots);
-        changed |= state.remove_duplicates(!self.keeps_repeated_attempts);
+        changed |= state.remove_duplicates();
 
         let mut seen: DotSet = incoming.siblings().iter().map(|sibling| sibling.dot).collect();
         without_rule!(ClockFromSiblingsOnly, seen = incoming.context().clone());

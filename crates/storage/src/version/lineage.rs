@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Content, Dot, DotSet, KeyState, StoredSibling};
 
-/// The number of replaced writes that a version remembers. Release 0.3 rejects a longer list.
+/// The number of replaced writes that a version remembers. A node rejects a record with a longer list.
 const REPLACED_MAX: usize = 8;
 /// The most idempotency keys in the context of a read, which exceeds the default limit on siblings.
 const CONTEXT_KEYS_MAX: usize = 128;
@@ -261,13 +261,11 @@ impl KeyState {
         ClientContext { idempotency_keys, ..dots.into() }
     }
 
-    /// Removes the attempts at writes that another sibling has replaced. With `of_current_writes`, also removes the
-    /// later attempts at the other writes. Returns true if a sibling was removed.
-    pub(crate) fn remove_duplicates(&mut self, of_current_writes: bool) -> bool {
-        let is_removed = |sibling: &&StoredSibling| {
-            if of_current_writes { self.is_duplicate(sibling) } else { self.is_replaced_attempt(sibling) }
-        };
-        let removed: DotSet = self.siblings.iter().filter(is_removed).map(|sibling| sibling.dot).collect();
+    /// Removes the attempts at writes that another sibling has replaced, and the later attempts at the other writes.
+    /// Returns true if a sibling was removed.
+    pub(crate) fn remove_duplicates(&mut self) -> bool {
+        let duplicates = self.siblings.iter().filter(|sibling| self.is_duplicate(sibling));
+        let removed: DotSet = duplicates.map(|sibling| sibling.dot).collect();
         !removed.is_empty() && self.retain(|sibling| !removed.contains(sibling.dot))
     }
 }

@@ -32,7 +32,7 @@ pub enum Content {
     /// One element of a value in a typed bucket. [`TypedKey`](super::TypedKey) folds the elements into the value.
     Typed(Arc<Element>),
     /// An [`Expiring`](Self::Expiring) version whose value was freed, after a majority of the primaries had confirmed the
-    /// expiry. In a merge, this form replaces the same version with its value. It needs cluster version 0.4.
+    /// expiry. In a merge, this form replaces the same version with its value.
     Expired {
         /// The expiry time in milliseconds since 1970.
         expires_at_ms: u64,
@@ -119,7 +119,7 @@ pub enum WrittenAt {
     /// highest timestamp is kept, so they never become siblings.
     Hlc(LwwTime),
     /// Like [`Wall`](Self::Wall), for a delete whose coordinator did not know the cluster time. The delete retention is
-    /// not counted from such a time. This variant needs cluster version 0.4.
+    /// not counted from such a time.
     Unconfirmed(u64),
     /// Like [`Wall`](Self::Wall), for a write in a typed bucket after cluster time was set back. This variant needs
     /// cluster version 0.5.

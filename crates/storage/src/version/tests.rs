@@ -360,13 +360,11 @@ mod tokens {
         let secret = ContextKey::new([9; 16]);
         let with_keys = ClientContext { idempotency_keys: vec![7, 3], ..context() };
         let of_absent_key = ClientContext { replica_clock: context().dots, ..ClientContext::default() };
-        for (context, in_0_3) in [
-            (ClientContext::default(), None),
-            (context(), Some(context())),
-            (with_keys.clone(), Some(with_keys)),
-            (of_absent_key, Some(context())),
-        ] {
-            assert_eq!(secret.open(&secret.seal_for_0_3(context.clone(), &key()), &key()), Ok(in_0_3));
+        assert_eq!(
+            secret.open(&secret.seal_for(&DotSet::EMPTY, &[&token::key_header(&key()), &key().key]), &key()),
+            Ok(None)
+        );
+        for context in [ClientContext::default(), context(), with_keys, of_absent_key] {
             assert_eq!(secret.open(&secret.seal(context.clone(), &key()), &key()), Ok(Some(context)));
         }
     }

@@ -83,28 +83,18 @@ impl ContextKey {
     /// Creates the token in which a client carries `context` until its next write of `key`.
     #[must_use]
     pub fn seal(&self, context: ClientContext, key: &StoreKey) -> Bytes {
-        if context.replica_clock.is_empty() && !context.is_empty() {
-            return self.seal_for_0_3(context, key);
-        }
-        self.seal_as(VERSION_WITH_CLOCK, &context, &[&key_header(key), &key.key])
-    }
-
-    /// Like [`seal`](Self::seal), in a format that chinwag 0.3.0 can open. That format does not distinguish a replica
-    /// clock from the key's own dots, or an empty context from no context.
-    #[must_use]
-    pub fn seal_for_0_3(&self, context: ClientContext, key: &StoreKey) -> Bytes {
         let subject = [&key_header(key), &key.key[..]];
-        let ClientContext { mut dots, idempotency_keys, replica_clock } = context;
-        dots.union_with(&replica_clock);
-        if idempotency_keys.is_empty() {
-            self.seal_for(&dots, &subject)
+        if !context.replica_clock.is_empty() || context.is_empty() {
+            self.seal_as(VERSION_WITH_CLOCK, &context, &subject)
+        } else if context.idempotency_keys.is_empty() {
+            self.seal_for(&context.dots, &subject)
         } else {
-            self.seal_as(VERSION_WITH_KEYS, &(dots, idempotency_keys), &subject)
+            self.seal_as(VERSION_WITH_KEYS, &(context.dots, context.idempotency_keys), &subject)
         }
     }
 
-    /// Verifies that `token` was issued for `key`, and returns its causal context. Returns `None` for an empty context in
-    /// the [format of 0.3.0](Self::seal_for_0_3).
+    /// Verifies that `token` was issued for `key`, and returns its causal context. Returns `None` for an empty context
+    /// in version 1 or 2 of the format, which an application may have kept from cluster version 0.3.
     ///
     /// # Errors
     /// See [`ContextTokenError`]. `token` may be untrusted input.
@@ -173,7 +163,7 @@ impl ContextKey {
 }
 
 /// The key's bucket and length, as they are fed into the tag.
-fn key_header(key: &StoreKey) -> [u8; 12] {
+pub(super) fn key_header(key: &StoreKey) -> [u8; 12] {
     let mut head = [0; 12];
     head[..4].copy_from_slice(&key.bucket.0.to_be_bytes());
     head[4..].copy_from_slice(&(key.key.len() as u64).to_be_bytes());

@@ -42,7 +42,7 @@ impl Simulation {
             partitions: Partitions::new(1).unwrap(),
             partitioner: Partitioner::Md5,
             key_space: KeySpace::Bytes,
-            n: ReplicationFactor::new(1).unwrap(),
+            initial_n: ReplicationFactor::new(1).unwrap(),
         };
         let first_member = (names[0].clone(), Tokens::Derived { count: 1 });
         let buckets = vec![Bucket::new("default")];

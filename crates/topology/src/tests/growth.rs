@@ -50,9 +50,6 @@ fn can_miss(write: &QuorumRequirement, read: &QuorumRequirement, running: &NodeR
 fn quorums_overlap(seed: u64) -> bool {
     let rng = &mut StdRng::seed_from_u64(seed);
     let mut cluster = TestCluster::new(4, 3, &[(0, 1); 6]);
-    if seed % 4 == 3 {
-        cluster.configuration.version = ClusterVersion::V0_3;
-    }
     for step in 0..40 {
         let number = rng.random_range(0..8);
         let change = match rng.random_range(0..12) {
@@ -74,12 +71,6 @@ fn quorums_overlap(seed: u64) -> bool {
         assert_eq!(
             &postcard::from_bytes::<ClusterConfiguration>(&postcard::to_stdvec(after).unwrap()).unwrap(),
             after
-        );
-        let has_phase = |phase| after.placements().any(|(_, placement)| placement.phase() == phase);
-        assert!(
-            after.version > ClusterVersion::V0_3
-                || !has_phase(MovePhase::Streaming)
-                || !has_phase(MovePhase::ReadsSwitched)
         );
         for (group, _) in after.placements() {
             use QuorumRule::{All, Count, Majority};
@@ -217,18 +208,6 @@ fn lower_replication_factor_copies_nothing_and_makes_no_quorum_depend_on_a_full_
             })
         })
     });
-}
-
-#[test]
-fn version_0_3_keeps_its_replication_factors_and_its_limit_on_buckets() {
-    let mut cluster = TestCluster::new(1, 3, &[(0, 1); 3]);
-    cluster.configuration.version = ClusterVersion::V0_3;
-    assert!(matches!(cluster.decide(&set_n(3, 2)), Err(ChangeError::NeedsVersion(_))));
-    let create = |number| ConfigurationChange {
-        bucket: Some(Bucket::new(format!("b{number}"))),
-        ..ConfigurationChange::default()
-    };
-    assert_eq!((0..100).find(|&number| cluster.decide(&create(number)).is_err()), Some(64));
 }
 
 #[test]

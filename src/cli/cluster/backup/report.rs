@@ -9,13 +9,13 @@ use chinwag_client::admin::BucketKind;
 use chinwag_client::backup::{
     BackupHeader, BackupManifest, BucketContents, SupersededCredentials, TransferProgress,
 };
-use chinwag_history::text::counted;
 use serde::Serialize;
 
 use crate::cli::connection::OutputArgs;
 use crate::cli::output;
 use crate::cli::output::progress::ProgressReporter;
 use crate::cli::output::table::{Align, fields, table};
+use crate::cli::output::text::counted;
 
 /// The last second of the year 9999, after which RFC 3339 has no representation.
 const TIME_MAX: Duration = Duration::from_secs(253_402_300_799);
@@ -127,7 +127,7 @@ impl BackupDocument {
         let buckets = manifest.buckets().map(|(bucket, contents)| BackedUpBucket {
             name: bucket.name.clone(),
             kind: bucket.kind,
-            n: bucket.replication_factor(header.catalog.parameters.n).get(),
+            n: bucket.replication_factor(header.catalog.parameters.initial_n).get(),
             keys: contents.keys,
             bytes: contents.bytes,
             missing_partitions: contents.missing.keys().copied().collect(),
@@ -171,7 +171,7 @@ fn to_text(manifest: &BackupManifest, path: &Path) -> String {
         vec![
             bucket.name.clone(),
             bucket.kind.to_string(),
-            bucket.replication_factor(header.catalog.parameters.n).to_string(),
+            bucket.replication_factor(header.catalog.parameters.initial_n).to_string(),
             contents.keys.to_string(),
             ByteSize(contents.bytes).to_string(),
             format!("{} of {partitions}", partitions.saturating_sub(contents.missing.len())),

@@ -7,7 +7,6 @@ use chinwag_client::typed::{Expiry, TypedOp};
 use chinwag_client::{
     Client, Consistency, ErrorCode, Expectation, GetResult, Guarantees, PutResult, Sibling,
 };
-use chinwag_history::text::counted;
 
 use super::command::{self, CommandParseError, PromptCommand, Resolution};
 use super::context_cache::{CachedResponse, ContextCache, ResponseSource};
@@ -19,7 +18,7 @@ use crate::cli::data::session::Requester;
 use crate::cli::data::typed::{TypedRequestError, format_ttl, value_rows};
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output::table::{Align, fields, table};
-use crate::cli::output::text::{self, readable};
+use crate::cli::output::text::{self, counted, readable};
 use crate::cli::request::{HINT_UNKNOWN, read_failed, write_failed};
 
 /// The console's state: its client, its consistency level and the cached contexts.

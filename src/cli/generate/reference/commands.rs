@@ -8,8 +8,8 @@ use super::markdown::Page;
 use crate::cli::HEADINGS;
 use crate::cli::syntax::{aliases, descendants};
 
-/// Returns the page for `root`, which must have been built.
-pub(super) fn page(root: &Command) -> Page {
+/// Returns the page for `root`, which must have been built. `settings` is the text of the page on settings.
+pub(super) fn page(root: &Command, settings: String) -> Page {
     let mut page = Page::new("Commands");
     page.paragraph(
         "This page has the text that `--help` prints for each command. An option that several commands \
@@ -20,7 +20,6 @@ pub(super) fn page(root: &Command) -> Page {
         page.paragraph(&format!("**{heading}**"));
         page.list(names.iter().filter_map(|name| Some(summary(name, root.find_subcommand(name)?))));
     }
-    let settings = super::settings::page(root).to_string();
     let mut options = Options { settings, first_uses: BTreeMap::new() };
     for (path, command) in descendants(root) {
         page.heading(1 + path.split(' ').count(), &format!("chinwag {path}"));

@@ -4,7 +4,6 @@ use std::any::TypeId;
 use std::collections::BTreeMap;
 use std::num::{NonZeroU16, NonZeroUsize};
 
-use chinwag_observer::spec::json_schema;
 use clap::{Arg, ArgAction, Command};
 use serde_json::Value as Json;
 
@@ -15,7 +14,7 @@ use super::markdown::Page;
 const EXPERIMENT_TABLES: [&str; 6] = ["topology", "replication", "workload", "links", "disk", "sweep"];
 
 /// Returns the page for `root`, which must have been built.
-pub(super) fn page(root: &Command) -> Page {
+pub(super) fn page(root: &Command, experiment_schema: &Json) -> Page {
     let mut page = Page::new("Settings");
     page.paragraph(
         "This page lists the settings of [nodes](#node-settings), [buckets](#bucket-settings) and \
@@ -24,7 +23,7 @@ pub(super) fn page(root: &Command) -> Page {
     );
     add_node_settings(&mut page, subcommand(root, "node"));
     add_bucket_settings(&mut page, subcommand(subcommand(root, "bucket"), "create"));
-    add_experiment_settings(&mut page);
+    ExperimentSchema(experiment_schema).add_settings(&mut page);
     page
 }
 
@@ -90,60 +89,69 @@ fn toml_type(arg: &Arg) -> &'static str {
     }
 }
 
-fn add_experiment_settings(page: &mut Page) {
-    page.heading(2, "Experiment settings");
-    page.paragraph(
-        "[Experiment files](experiments.md) shows how these settings fit together, and \
+/// The JSON Schema of experiment files.
+#[derive(Clone, Copy)]
+struct ExperimentSchema<'a>(&'a Json);
+
+impl<'a> ExperimentSchema<'a> {
+    fn add_settings(self, page: &mut Page) {
+        page.heading(2, "Experiment settings");
+        page.paragraph(
+            "[Experiment files](experiments.md) shows how these settings fit together, and \
          [Fault scenarios](scenarios.md) describes the contents of `step` and `nemesis`. The flag \
          `--set PATH=VALUE` overrides any setting.",
-    );
-    for (key, schema) in properties(json_schema()) {
-        if !EXPERIMENT_TABLES.contains(&key) {
-            add_property(page, key, schema);
+        );
+        for (key, schema) in self.properties(self.0) {
+            if !EXPERIMENT_TABLES.contains(&key) {
+                self.add_property(page, key, schema);
+            }
+        }
+        for table in EXPERIMENT_TABLES {
+            let schema = &self.0["properties"][table];
+            page.heading(3, &format!("`[{table}]`"));
+            page.text(self.describe(schema));
+            for (key, schema) in self.properties(schema) {
+                self.add_property(page, key, schema);
+            }
         }
     }
-    for table in EXPERIMENT_TABLES {
-        let schema = &json_schema()["properties"][table];
-        page.heading(3, &format!("`[{table}]`"));
-        page.text(describe(schema));
-        for (key, schema) in properties(schema) {
-            add_property(page, key, schema);
+
+    /// Adds a setting, followed by its own keys if it is a table or a list of tables.
+    fn add_property(self, page: &mut Page, path: &str, schema: &'a Json) {
+        let text = self.describe(schema);
+        let default = match &schema["default"] {
+            Json::Null | Json::Object(_) => String::new(),
+            _ if text.to_lowercase().contains("default") => String::new(),
+            value => format!("Default: `{value}`."),
+        };
+        page.entry(path, &[text, &default]);
+        if !["step", "nemesis"].contains(&path) {
+            for (key, schema) in self.properties(schema) {
+                self.add_property(page, &format!("{path}.{key}"), schema);
+            }
         }
     }
-}
 
-/// Adds a setting, followed by its own keys if it is a table or a list of tables.
-fn add_property(page: &mut Page, path: &str, schema: &Json) {
-    let text = describe(schema);
-    let default = match &schema["default"] {
-        Json::Null | Json::Object(_) => String::new(),
-        _ if text.to_lowercase().contains("default") => String::new(),
-        value => format!("Default: `{value}`."),
-    };
-    page.entry(path, &[text, &default]);
-    if !["step", "nemesis"].contains(&path) {
-        for (key, schema) in properties(schema) {
-            add_property(page, &format!("{path}.{key}"), schema);
-        }
+    fn describe(self, schema: &'a Json) -> &'a str {
+        schema["description"]
+            .as_str()
+            .or_else(|| self.definition(schema)["description"].as_str())
+            .unwrap_or_default()
     }
-}
 
-fn describe(schema: &Json) -> &str {
-    schema["description"].as_str().or_else(|| definition(schema)["description"].as_str()).unwrap_or_default()
-}
+    fn properties(self, schema: &'a Json) -> impl Iterator<Item = (&'a str, &'a Json)> {
+        self.definition(schema)["properties"]
+            .as_object()
+            .into_iter()
+            .flatten()
+            .map(|(key, schema)| (key.as_str(), schema))
+    }
 
-fn properties(schema: &Json) -> impl Iterator<Item = (&str, &Json)> {
-    definition(schema)["properties"]
-        .as_object()
-        .into_iter()
-        .flatten()
-        .map(|(key, schema)| (key.as_str(), schema))
-}
-
-/// Follows the reference of a schema, of an optional value or of a list's items to its definition.
-fn definition(schema: &Json) -> &Json {
-    ["/$ref", "/allOf/0/$ref", "/anyOf/0/$ref", "/items/$ref"]
-        .into_iter()
-        .find_map(|pointer| json_schema().pointer(schema.pointer(pointer)?.as_str()?.strip_prefix('#')?))
-        .unwrap_or(schema)
+    /// Follows the reference of a schema, of an optional value or of a list's items to its definition.
+    fn definition(self, schema: &'a Json) -> &'a Json {
+        ["/$ref", "/allOf/0/$ref", "/anyOf/0/$ref", "/items/$ref"]
+            .into_iter()
+            .find_map(|pointer| self.0.pointer(schema.pointer(pointer)?.as_str()?.strip_prefix('#')?))
+            .unwrap_or(schema)
+    }
 }

@@ -440,7 +440,7 @@ impl NodeSettings {
             config.parameters.partitioner = text.parse::<Partitioner>()?;
         }
         if let Some(n) = self.n {
-            config.parameters.n = ReplicationFactor::new(n)?;
+            config.parameters.initial_n = ReplicationFactor::new(n)?;
         }
         if let Some(count) = self.tokens {
             config.placement.tokens = Tokens::Derived { count };

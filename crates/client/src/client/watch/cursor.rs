@@ -7,6 +7,7 @@ use std::str::FromStr;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
+use chinwag_protocol::compat::always_some;
 use chinwag_protocol::listing::{ChangeLogSegment, WireChangeLogOffset};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -16,8 +17,8 @@ const VERSION: u8 = 1;
 
 type Offsets = BTreeMap<u64, WireChangeLogOffset>;
 
-/// The cursor of release 0.3: the version, the offsets, and the position of the listing. A current cursor is encoded in
-/// place of that position, without offsets, so that release 0.3 answers it with a reset instead of an error.
+/// The version, empty offsets and the encoded cursor. An application may still hold a cursor from cluster version 0.3,
+/// which has its offsets here. Such a cursor may have passed a value, so its watch starts with a reset.
 type Envelope = (u8, Offsets, Option<Vec<u8>>);
 
 /// The position of a [`Watch`](super::Watch). It is valid on any node, for the same bucket and keys. Its text form is safe
@@ -33,9 +34,9 @@ pub struct ChangeCursor {
     pub(super) compared: Bytes,
     /// The nodes that have failed a comparison. The watch tries them again once it is idle.
     pub(super) avoided: BTreeSet<u64>,
-    /// The configuration epoch in which the watch last caught up, or was reset. `None` at cluster version 0.3,
-    /// whose cursors keep the text form of that release.
-    pub(super) epoch: Option<u64>,
+    /// The configuration epoch in which the watch last caught up, or was reset.
+    #[serde(with = "always_some")]
+    pub(super) epoch: u64,
     /// Whether the batch that ended here had caught up. Only then may the next request wait for changes.
     pub(super) is_caught_up: bool,
 }
@@ -91,10 +92,7 @@ impl ChangeCursor {
 
 impl fmt::Display for ChangeCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let envelope: Envelope = match self.epoch {
-            Some(_) => (VERSION, Offsets::new(), Some(encode(self))),
-            None => (VERSION, self.offsets.clone(), self.is_listing().then(|| self.compared.to_vec())),
-        };
+        let envelope: Envelope = (VERSION, Offsets::new(), Some(encode(self)));
         f.write_str(&URL_SAFE_NO_PAD.encode(encode(&envelope)))
     }
 }
@@ -105,13 +103,7 @@ impl FromStr for ChangeCursor {
     fn from_str(text: &str) -> Result<Self, CursorError> {
         match decode::<Envelope>(&URL_SAFE_NO_PAD.decode(text.trim()).map_err(|_malformed| CursorError)?)? {
             (VERSION, offsets, Some(current)) if offsets.is_empty() => decode(&current),
-            (VERSION, offsets, listing) => Ok(Self {
-                unverified: offsets.keys().copied().filter(|_| listing.is_some()).collect(),
-                is_caught_up: listing.is_none() && !offsets.is_empty(),
-                compared: listing.unwrap_or_default().into(),
-                offsets,
-                ..Self::default()
-            }),
+            (VERSION, ..) => Ok(Self::default()),
             _ => Err(CursorError),
         }
     }

@@ -50,8 +50,8 @@ pub(super) struct NameConflicts {
     /// caused the check, because the holder may have stopped since, and a later claimant may be its restart.
     checks: BTreeMap<ProcessId, NameCheck>,
     refusal: Option<Refusal>,
-    /// The address of the previous process on this node's data directory, if it is known.
-    pub(super) previous_address: Option<SocketAddr>,
+    /// See [`Membership::with_previous_address`].
+    previous_address: Option<SocketAddr>,
 }
 
 /// The check whether the holder of a name responds.
@@ -290,6 +290,14 @@ impl Membership {
 
 /// The rules for this node's own name.
 impl Membership {
+    /// Sets the address at which this node's name was last held, according to the node's data directory. A node with
+    /// live peers yields to a holder of which it has heard only from a seed if that holder still has this address.
+    #[must_use]
+    pub fn with_previous_address(mut self, address: Option<SocketAddr>) -> Self {
+        self.name_conflicts.previous_address = address;
+        self
+    }
+
     /// Handles a peer at the address `by` that has refused this node in favor of the process at `holder`.
     pub(super) fn on_refused(&mut self, now: MonotonicTime, by: SocketAddr, holder: SocketAddr) {
         // A node that has merely contacted this one has no say about this node's name.

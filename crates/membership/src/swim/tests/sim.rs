@@ -28,7 +28,7 @@ pub(super) fn parameters() -> ClusterParameters {
         partitions: Partitions::default(),
         partitioner: Partitioner::Md5,
         key_space: KeySpace::Bytes,
-        n: ReplicationFactor::default(),
+        initial_n: ReplicationFactor::default(),
     }
 }
 
@@ -155,7 +155,8 @@ impl SimCluster {
     /// Stops a node without notifying its peers. Its member list is saved to the disk.
     pub(super) fn crash(&mut self, host: usize) {
         let membership = self.hosts[host].membership.take().expect("it runs");
-        self.hosts[host].disk = membership.members().map(crate::swim::Member::to_persisted).collect();
+        let others = membership.members().filter(|member| member.id() != membership.id());
+        self.hosts[host].disk = others.map(crate::swim::Member::to_persisted).collect();
     }
 
     /// Restarts a node from its disk, with the next generation and another gossip port.

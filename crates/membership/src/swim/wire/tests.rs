@@ -47,7 +47,7 @@ fn sync_request(record: MemberRecord, updates: Vec<Update>) -> StreamRequest {
         partitions: Partitions::default(),
         partitioner: Partitioner::Md5,
         key_space: KeySpace::Bytes,
-        n: ReplicationFactor::default(),
+        initial_n: ReplicationFactor::default(),
     };
     StreamRequest::Sync(SyncRequest { parameters, cluster_size: 1, skips_name_check: false, record, updates })
 }

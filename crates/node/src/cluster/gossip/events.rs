@@ -1,6 +1,6 @@
 //! Logs the events of the membership state machine, and converts them to membership changes.
 
-use chinwag_membership::{MemberIncarnation, MemberRecord, MembershipEvent, NodeId};
+use chinwag_membership::{JoinRejection, MemberIncarnation, MemberRecord, MembershipEvent, NodeId};
 use chinwag_protocol::wire::{MemberChange, MemberChangeKind};
 
 use super::{GossipTask, GossipTrigger, member_incarnation};
@@ -19,7 +19,7 @@ const COPY_HINT: &str =
 impl GossipTask {
     /// Logs and handles an event. Returns the membership change that the event represents, if any.
     pub(super) fn handle_event(
-        &self,
+        &mut self,
         event: MembershipEvent,
         trigger: GossipTrigger,
     ) -> Option<MemberChange> {
@@ -52,6 +52,11 @@ impl GossipTask {
                 (MemberChangeKind::Accused, member_incarnation)
             }
             MembershipEvent::Rejected(rejection) => {
+                // A copy must recognize its original again after a service manager has restarted the copy.
+                if let JoinRejection::CopyRunning { address, .. } = rejection {
+                    self.original = Some(address);
+                    self.persist_members();
+                }
                 // A node that has yielded its name sends no data while it shuts down.
                 self.topology.update_view(|it| it.with_membership(&self.membership));
                 self.context

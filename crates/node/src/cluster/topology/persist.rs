@@ -2,7 +2,7 @@
 
 use chinwag_membership::{NodeId, ReplicationFactor};
 use chinwag_storage::{ReadError, Store, StoredLayout, WriteError};
-use chinwag_topology::{ClusterConfiguration, ClusterVersion, VoterState};
+use chinwag_topology::{ClusterConfiguration, VoterState};
 
 use crate::buckets::{Bucket, DEFAULT, bucket_id, has_settings};
 use crate::cluster::view::buckets_of;
@@ -56,7 +56,6 @@ pub(crate) fn persist_configuration(
         // The former member may have taken away the only record of a removal, or a value that a watcher has read.
         store.change_logs().record_gap();
     }
-    store.keep_repeated_attempts(after.version() < ClusterVersion::V0_4);
     // A replica group that had no registers had no votes to lose.
     store.registers().mark_repaired(|group| !before.has_registers(group));
     // Write the acceptor statuses before the voter state: under an earlier configuration they allow no more
@@ -137,9 +136,8 @@ pub(crate) fn check_buckets(
         return Err(BucketCheckError::ForeignRegisters);
     }
     let StoredLayout { has_records, buckets_in_use: with_keys } = store.stored_layout()?;
-    let [own, cluster] = [before, after].map(|configuration| configuration.parameters().n);
-    // Nodes of release 0.3 ignore the gossip of a node that was started with another replication factor.
-    if own != cluster && (has_records || after.version() < ClusterVersion::V0_4) {
+    let [own, cluster] = [before, after].map(|configuration| configuration.parameters().initial_n);
+    if own != cluster && has_records {
         return Err(BucketCheckError::DefaultClass { own, cluster });
     }
     for stored in

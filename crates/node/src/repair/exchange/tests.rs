@@ -74,8 +74,8 @@ fn frames_of(queue: FrameQueue) -> InboundFrames {
 async fn run_exchange(a: &ExchangeContext, b: &ExchangeContext) -> Result<ExchangeOutcome, ExchangeError> {
     let opening = a.prepare(GROUP, Cutoff::NONE).await?;
     let message = opening.opening_frame(EpochTag::default());
-    let (to_b, from_a) = frame_queue(true);
-    let (to_a, from_b) = frame_queue(true);
+    let (to_b, from_a) = frame_queue();
+    let (to_a, from_b) = frame_queue();
     let (opened, served) = tokio::join!(
         a.initiate(
             b.me,
@@ -234,8 +234,8 @@ async fn responder_at_its_concurrency_limit_reports_busy() {
 async fn protocol_error_is_distinguished_from_a_closed_stream() {
     let b = new_replica(2);
     let respond = async |opening: Bytes| {
-        let (_, nothing) = frame_queue(true);
-        let (writer, _) = frame_queue(true);
+        let (_, nothing) = frame_queue();
+        let (writer, _) = frame_queue();
         b.respond(
             codec::decode(&opening).unwrap(),
             ExchangeStream::new(&b.bandwidth, frames_of(nothing), writer),

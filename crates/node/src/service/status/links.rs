@@ -6,7 +6,6 @@ use std::time::Duration;
 use chinwag_membership::NodeId;
 use chinwag_protocol::admin::{ClusterLinks, LinkState, LinkStatus};
 use chinwag_safety::without_rule;
-use chinwag_topology::ClusterVersion;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
@@ -54,9 +53,7 @@ impl NodeService {
     }
 
     pub(super) async fn collect_links(&self, nodes: BTreeSet<NodeId>, check: LinkCheck) -> LinkReports {
-        let must_probe = nodes.len() <= ALWAYS_PROBED_NODES_MAX
-            || self.peers.view().configuration.version() < ClusterVersion::V0_4;
-        let check = if must_probe { LinkCheck::Probe } else { check };
+        let check = if nodes.len() <= ALWAYS_PROBED_NODES_MAX { LinkCheck::Probe } else { check };
         let requests = nodes.iter().map(|&node| async move {
             if node == self.peers.me {
                 return Some((node, self.peers.report_links(check).await));

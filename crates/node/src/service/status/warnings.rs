@@ -140,7 +140,7 @@ impl StatusSnapshot<'_> {
             format!(
                 "{name} is not responding, so its partitions cannot be rebalanced. {}{remedy}. {}",
                 firewall.unwrap_or_default(),
-                waiting_removals(self.newest, name)
+                waiting_removals(name)
             )
         };
         unresponsive.iter().map(warning).collect()

@@ -13,7 +13,6 @@ use chinwag_membership::NodeId;
 use chinwag_protocol::listing::{CompareRequest, CompareResponse, KeySelector};
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::KeyState;
-use chinwag_topology::ClusterVersion;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
@@ -42,7 +41,7 @@ impl NodeService {
         request: CompareRequest,
     ) -> Result<CompareResponse, ErrorResponse> {
         let result = self.plan_coverage(&request.page.coverage, None)?;
-        if result.bucket.kind.has_registers() || result.view.configuration.version() < ClusterVersion::V0_4 {
+        if result.bucket.kind.has_registers() {
             return self.list(request.page).await?.try_into();
         }
         let participants =

@@ -10,7 +10,7 @@ use chinwag_membership::NodeId;
 use chinwag_protocol::listing::{ChangeLogSegment, KeySelector};
 use chinwag_safety::without_rule;
 use chinwag_storage::{ArchivedChanges, BucketId, ChangeLogOffset, ChangeLogs, ReadError, WriteError};
-use chinwag_topology::{ClusterVersion, Epoch};
+use chinwag_topology::Epoch;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
@@ -273,12 +273,10 @@ impl NodeService {
     /// Archiving must keep pace with the writes, and so does not wait for the budget of background work.
     async fn archive_change_logs(&self) -> Result<bool, WriteError> {
         let mut has_more = false;
-        if self.peers.view().configuration.version() >= ClusterVersion::V0_4 {
-            for bucket in self.watched_buckets().iter().filter(|bucket| !bucket.delete_retention.is_zero()) {
-                let archive =
-                    || self.watches.local.logs.archive(bucket_id(bucket), self.context.cluster_time.now_ms());
-                has_more |= self.context.prefetcher.run(archive).await?;
-            }
+        for bucket in self.watched_buckets().iter().filter(|bucket| !bucket.delete_retention.is_zero()) {
+            let archive =
+                || self.watches.local.logs.archive(bucket_id(bucket), self.context.cluster_time.now_ms());
+            has_more |= self.context.prefetcher.run(archive).await?;
         }
         Ok(has_more)
     }

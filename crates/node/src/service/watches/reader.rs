@@ -55,7 +55,6 @@ impl PendingScan {
 const fn excerpt(response: &ScanResult) -> Option<&ChangeLogSegment> {
     match response {
         Ok((ScanResponse::Changes(logged), _)) => Some(&logged.excerpt),
-        Ok((ScanResponse::ChangeLog(excerpt), _)) => Some(excerpt),
         Ok(_) | Err(_) => None,
     }
 }
@@ -155,7 +154,7 @@ impl<'a> ChangeLogReader<'a> {
                 result = self.read_quorum(deadline).await?;
             }
             // Each primary that responded later would need a comparison of its own, or another reset.
-            let until = if self.can_compare(&result) { soft_deadline } else { deadline };
+            let until = if result.bucket.kind.has_registers() { deadline } else { soft_deadline };
             while self.receive(&mut result, until).await {}
         }
         Ok(self.response(result, is_reset, is_complete || is_reset))
@@ -211,17 +210,13 @@ impl<'a> ChangeLogReader<'a> {
         Ok(true)
     }
 
-    /// Returns false if a new primary is a gap: for a watch of release 0.3, and for registers, which have no versions.
-    fn can_compare(&self, result: &CoverageResult) -> bool {
-        self.request.epoch.is_some() && !result.bucket.kind.has_registers()
-    }
-
-    /// Returns true if the watch is new, or if one of its logs is gone or does not reach back to its offset.
+    /// Returns true if the watch is new, or if one of its logs is gone or does not reach back to its offset. For
+    /// registers, which have no versions to compare, a new primary is a gap too.
     fn has_gap(&self, result: &CoverageResult) -> bool {
         let offsets = &self.request.changes.after;
         let has_gap = |(primary, response): (&NodeId, _)| {
             excerpt(response).is_some_and(|it| it.entries.is_none())
-                && (offsets.contains_key(&primary.0) || !self.can_compare(result))
+                && (offsets.contains_key(&primary.0) || result.bucket.kind.has_registers())
         };
         offsets.is_empty()
             || offsets.keys().any(|&primary| !result.responses.contains_key(&NodeId(primary)))
@@ -243,8 +238,7 @@ impl<'a> ChangeLogReader<'a> {
                     Some(Ok((ScanResponse::Changes(logged), _))) => {
                         logged.acquired.binary_search(&group.partition).is_err()
                     }
-                    Some(Ok(_)) => true,
-                    Some(Err(_)) | None => false,
+                    Some(_) | None => false,
                 }
             })
         })
@@ -308,10 +302,7 @@ impl<'a> ChangeLogReader<'a> {
         let node = self.node.clone();
         let after = self.offset(primary);
         let scan = ChangeLogScan { keys: self.request.changes.keys.clone(), after, reader: node.peers.me };
-        let scan = match self.request.epoch {
-            Some(epoch) => ScanRequest::Changes { scan, epoch },
-            None => scan.into(),
-        };
+        let scan = ScanRequest::Changes { scan, epoch: self.request.epoch };
         let coverage = self.request.changes.coverage.clone();
         let (mut sender, response) = oneshot::channel();
         self.node.context.tasks.spawn(async move {
@@ -375,7 +366,7 @@ impl<'a> ChangeLogReader<'a> {
             minimums: self.node.minimum_tokens(&result, reported),
             is_reset,
             is_complete,
-            epoch: Some(result.view.configuration.id().epoch()),
+            epoch: result.view.configuration.id().epoch(),
         }
     }
 }

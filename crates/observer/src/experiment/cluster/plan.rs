@@ -173,7 +173,7 @@ impl ClusterShape {
         for key in keys {
             if let Ok(bytes) = founding.key_space.parse(key.as_bytes()) {
                 let partition = founding.partitions.of(founding.partitioner.position(&bytes));
-                let group = ReplicaGroup { partition: partition.0, class: founding.n.get() };
+                let group = ReplicaGroup { partition: partition.0, class: founding.initial_n.get() };
                 lists.entry(ring.placement(group).replicas()).or_default().push(key.clone());
             }
         }
@@ -187,7 +187,7 @@ impl ClusterShape {
         if let Self::Preset(preset, _) = self {
             config = config.with_preset(preset).expect("the node's name comes from the preset");
         }
-        config.parameters.n = self.n();
+        config.parameters.initial_n = self.n();
         config
     }
 }

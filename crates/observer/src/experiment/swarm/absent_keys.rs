@@ -6,7 +6,6 @@
 use std::error::Error;
 
 use chinwag_client::{Consistency, Context};
-use chinwag_node::topology::ClusterVersion;
 
 use super::case::SwarmState;
 use super::features::devices::BUCKET;
@@ -15,11 +14,9 @@ use crate::experiment::cluster::Cluster;
 
 const KEY: &str = "absent";
 
-/// Reads the key before the cases begin, if the plan has devices. Version 0.3 does not have the invariant.
+/// Reads the key before the cases begin, if the plan has devices.
 pub(super) async fn read(cluster: &Cluster, state: &SwarmState) -> Result<Option<Context>, Box<dyn Error>> {
-    if !state.plan.features.contains(&SwarmFeature::Devices)
-        || state.plan.initial_version < ClusterVersion::V0_4
-    {
+    if !state.plan.features.contains(&SwarmFeature::Devices) {
         return Ok(None);
     }
     Ok(Some(client_in(cluster, &state.plan.victim, BUCKET)?.get(KEY).await?.context))

@@ -80,9 +80,8 @@ impl SwarmFeature {
                 operations.first().map_or(Err("a request without operations is invalid"), Self::of_operation)
             }
             Request::Register(_) | Request::FirstId => Ok(Self::Registers),
-            Request::List(_) | Request::Changes(_) | Request::Poll(_) | Request::Compare(_) => {
-                Ok(Self::Listings)
-            }
+            Request::List(_) | Request::Poll(_) | Request::Compare(_) => Ok(Self::Listings),
+            Request::Reserved => Err("no supported release sends the request"),
             Request::CreateBucket(_) | Request::DeleteBucket(_) => Ok(Self::BucketDeletion),
             Request::ListConflicts(_) => Ok(Self::Conflicts),
             Request::Access(_) => Ok(Self::Revocation),

@@ -220,7 +220,7 @@ impl SwarmPlan {
         let delete_retention = Duration::from_secs(pick(rng, &[0, 20]));
         let victim = pick(rng, &nodes);
         let is_upgraded = features.contains(&SwarmFeature::Administration) && rng.random();
-        let initial_version = if is_upgraded { ClusterVersion::V0_3 } else { ClusterVersion::NEWEST };
+        let initial_version = if is_upgraded { ClusterVersion::OLDEST } else { ClusterVersion::NEWEST };
         Self {
             cluster,
             features,

@@ -175,6 +175,21 @@ async fn copied_cluster_is_refused_when_it_meets_the_original_whichever_started_
 }
 
 #[tokio::test(start_paused = true)]
+async fn copied_cluster_is_refused_again_after_a_restart() {
+    let mut hosts = Hosts::new().await;
+    hosts.start_isolated_copies("Ab").await;
+    for _ in 0..2 {
+        hosts.net.faults().heal();
+        sleep(22 * SECOND).await;
+        assert_eq!(hosts.refused(), "ABC");
+        hosts.crash("ABC").await;
+        hosts.partition(["abc", "ABC"]);
+        hosts.start("ABC", "Ab").await;
+        hosts.until_converged("ABC").await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn original_keeps_running_if_one_of_its_seeds_leads_to_an_older_or_a_newer_copy() {
     for is_copy_older in [false, true] {
         let mut hosts = Hosts::new().await;

@@ -18,7 +18,7 @@ use crate::support::{RestartableCluster, TIMEOUT, poll_until};
 #[tokio::test(start_paused = true)]
 async fn put_that_would_overflow_the_token_fails_without_writing() {
     let mut cluster = RestartableCluster::start(&["a", "b"], |config| {
-        config.parameters.n = ReplicationFactor::new(2).unwrap();
+        config.parameters.initial_n = ReplicationFactor::new(2).unwrap();
         config.parameters.partitions = Partitions::new(4096).unwrap();
     })
     .await;
@@ -45,7 +45,7 @@ async fn put_that_would_overflow_the_token_fails_without_writing() {
 #[tokio::test(start_paused = true)]
 async fn watch_drops_keys_lost_with_a_removed_node() {
     let mut cluster = RestartableCluster::start(&["a", "b", "c"], |config| {
-        config.parameters.n = ReplicationFactor::new(1).unwrap()
+        config.parameters.initial_n = ReplicationFactor::new(1).unwrap()
     })
     .await;
     let client = cluster.client("a").with_timeout(TIMEOUT);

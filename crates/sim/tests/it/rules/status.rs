@@ -19,7 +19,7 @@ async fn start(cluster: &mut SimCluster, names: &[&str], n: u8, has_zones: bool)
     for &name in names {
         let mut config = Config::new(Name::new(name).unwrap(), cluster.address(name));
         config.parameters.partitions = Partitions::new(16).unwrap();
-        config.parameters.n = ReplicationFactor::new(n).unwrap();
+        config.parameters.initial_n = ReplicationFactor::new(n).unwrap();
         config.placement.zone = has_zones.then(|| Name::new(&name[..1]).unwrap());
         config.seeds = vec![cluster.address("e1")];
         cluster.start(config).await.unwrap();

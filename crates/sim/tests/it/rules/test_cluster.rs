@@ -10,7 +10,6 @@ use chinwag_client::admin::RingChange;
 use chinwag_client::{Client, Consistency};
 use chinwag_fuzz_net::NodeSelector;
 use chinwag_node::membership::{Name, Partitions, Position, Tokens};
-use chinwag_node::topology::ClusterVersion;
 use chinwag_node::{Config, Environment, Node, ReadRepair, RepairConfig};
 use chinwag_sim::SimCluster;
 use tokio::time::sleep;
@@ -25,7 +24,6 @@ const SETTLE_TIME: Duration = Duration::from_secs(30);
 pub(crate) struct ScriptedCluster {
     pub(crate) nodes: SimCluster,
     clients: BTreeMap<String, Client>,
-    version: ClusterVersion,
     hinted_handoff: bool,
     pub(crate) disks: BTreeMap<char, Arc<TestDisk>>,
     /// The clocks that nodes get at their next start, in place of the true time.
@@ -40,10 +38,6 @@ impl ScriptedCluster {
     /// Starts all nodes and lets them settle. Read repair and anti-entropy are disabled, so that a write
     /// stays on the replicas that received it.
     pub(crate) async fn new(hinted_handoff: bool) -> Self {
-        Self::at_version(ClusterVersion::NEWEST, hinted_handoff).await
-    }
-
-    pub(crate) async fn at_version(version: ClusterVersion, hinted_handoff: bool) -> Self {
         let nodes = SimCluster::new(1);
         nodes.network().set_links(
             &NodeSelector::All,
@@ -53,7 +47,6 @@ impl ScriptedCluster {
         let mut cluster = Self {
             nodes,
             clients: BTreeMap::new(),
-            version,
             hinted_handoff,
             disks: BTreeMap::new(),
             clocks: BTreeMap::new(),
@@ -94,7 +87,6 @@ impl ScriptedCluster {
             let clock = self.clocks.get(&node);
             let customize = |environment: &mut Environment| {
                 environment.engine = disk.engine();
-                environment.tls.protocol_level = self.version.protocol_level();
                 if let Some(clock) = clock {
                     environment.clock = clock.applied_to(environment.clock.clone());
                 }

@@ -54,20 +54,13 @@ fn write_replaces_an_attempt_that_its_client_has_not_seen() {
 }
 
 #[test]
-fn duplicate_is_removed_unless_a_context_of_0_3_may_need_it() {
-    for (keeps, stored_attempts) in [(false, 1), (true, 2)] {
-        let [a, b] = [1, 2].map(other_store);
-        a.keep_repeated_attempts(keeps);
-        create(&a, 7, "milk");
-        let mut context = create(&b, 7, "milk");
-        assert_eq!(replicate(&b, &a).len(), stored_attempts);
-        assert_eq!(a.read(&key("k")).unwrap().visible_siblings(NOW_MS).count(), 1);
-        if keeps {
-            context.idempotency_keys.clear();
-        }
-        write(&a, 8, &context, value("eggs"));
-        assert_eq!(stored(&a, &key("k")), [value("eggs")]);
-    }
+fn merge_removes_a_duplicate() {
+    let [a, b] = [1, 2].map(other_store);
+    create(&a, 7, "milk");
+    let context = create(&b, 7, "milk");
+    assert_eq!(replicate(&b, &a).len(), 1);
+    write(&a, 8, &context, value("eggs"));
+    assert_eq!(stored(&a, &key("k")), [value("eggs")]);
 }
 
 #[test]

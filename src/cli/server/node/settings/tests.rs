@@ -16,7 +16,7 @@ fn flags_override_config_file() {
     let merged = flags.with_fallback(file);
     let config = merged.config().unwrap();
     assert_eq!(
-        (config.name.as_str(), config.parameters.n.get(), config.repair.read_repair),
+        (config.name.as_str(), config.parameters.initial_n.get(), config.repair.read_repair),
         ("b", 5, ReadRepair::Blocking)
     );
     assert_eq!(merged.seed_node, ["127.0.0.1:1"]);

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_client::{ChangeCursor, Client, Consistency, KeySelector, RequestError};
-use chinwag_node::topology::ClusterVersion;
 use rand::RngExt as _;
 use tokio::time::sleep;
 
@@ -72,7 +71,7 @@ pub(super) async fn mirror_prefix(case: &mut Case<'_>) -> CaseResult {
     let prefix = Bytes::from(format!("{}/", case.name));
     let mut mirror = Mirror { bucket, prefix: prefix.clone(), level, ..Mirror::default() };
     let description = format!("catch up at {level}");
-    let is_exact = case.plan.initial_version >= ClusterVersion::V0_4 && !case.plan.can_lose_a_replica();
+    let is_exact = !case.plan.can_lose_a_replica();
     let online_share = case.pick(&[0.0, 0.5, 1.0]);
     let mut created = BTreeMap::new();
     for round in 0..ROUNDS {

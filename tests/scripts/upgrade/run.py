@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Upgrades real nodes from 0.3.0, one at a time, as docs/how-to/upgrade.md describes.
+"""Upgrades real nodes from 0.4.0, one at a time, as docs/how-to/upgrade.md describes.
 
-    sudo tests/scripts/upgrade.py NEW_BINARY [OLD_BINARY] [--long]
+    sudo tests/scripts/upgrade/run.py NEW_BINARY [OLD_BINARY] [--long]
 
 Meanwhile, the Python clients, gateways and command lines of both versions send requests. The test fails on a
 wrong response, and on an error outside the injected faults.
@@ -13,7 +13,7 @@ The long mode takes an hour and 20 GiB of disk space. Each node starts with thre
 memory. After the upgrade, the cluster grows from three nodes to eight and shrinks again, during six kinds of
 fault. This mode also checks the nodes' memory, file descriptors and disk space, and draws a chart.
 
-Without OLD_BINARY, the script builds 0.3.0. The script needs what networks.py needs, the Git history, and
+Without OLD_BINARY, the script builds 0.4.0. The script needs what ../networks.py needs, the Git history, and
 `pip install ./clients/python redis matplotlib`. The long mode also needs a C compiler, loop devices, curl
 and a dynamically linked NEW_BINARY.
 """
@@ -31,13 +31,16 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from networks import Failure, Network, expect, node_arguments, wait_until
-from upgrade_long import LongUpgrade
-from upgrade_steps import CLIENTS, RETENTIONS, Release, Upgrade
-from upgrade_workload import contents, verify
+sys.path.append(str(Path(__file__).resolve().parents[1]))
 
-ROOT = Path(__file__).resolve().parents[2]
-PREVIOUS_RELEASE = "4db9c585"
+from networks import Failure, Network, expect, node_arguments, wait_until
+
+from long import LongUpgrade
+from steps import CLIENTS, RETENTIONS, Release, Upgrade
+from workload import contents, verify
+
+ROOT = Path(__file__).resolve().parents[3]
+PREVIOUS_RELEASE = "b295aa26"
 
 
 def import_client(name: str, source: Path) -> Any:

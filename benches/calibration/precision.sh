@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Measures the savings and the coverage of `--precision 0.5%` on the sweep `staleness`:
 #
-#     benches/precision.sh BINARY [SHARD]
+#     benches/calibration/precision.sh BINARY [SHARD]
 #
 # The savings are counted in runs, on a random twelfth of the configurations unless SHARD is 0/1.
 set -euo pipefail

@@ -14,14 +14,14 @@ use rustix::process::getpgrp;
 use rustix::termios::{OptionalActions, tcgetattr, tcgetpgrp, tcsetattr};
 use tokio::sync::oneshot;
 
-use crate::cli::experiment::file;
-use crate::cli::experiment::settings::SettingsArgs;
 use crate::cli::failure::{CliError, Diagnostic, Exit, RandomnessError, SignalError};
 use crate::cli::input::{InputLine, PromptInput};
 use crate::cli::output;
 use crate::cli::output::table::{Align, table};
 use crate::cli::server::gateway::connection_limit;
 use crate::cli::signals::ShutdownSignals;
+use crate::cli::study::experiment::file;
+use crate::cli::study::experiment::settings::SettingsArgs;
 
 /// Run a local cluster of three nodes, and inject faults
 ///
@@ -99,7 +99,7 @@ fn load_experiment(name: &str, settings: Vec<(String, String)>) -> Result<Experi
 impl DevCommand {
     pub(crate) fn run(self) -> Result<Exit, CliError> {
         if !self.simulate {
-            return super::block_on(self.run_live());
+            return crate::cli::block_on(self.run_live());
         }
         serve_application(&mut io::stdin().lock(), &mut io::stdout().lock(), load_experiment)
             .map_err(ProtocolError)?;

@@ -19,7 +19,7 @@ from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "tests/scripts"))
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/scripts"))
 
 from local_cluster import Cluster
 

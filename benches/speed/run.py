@@ -6,7 +6,22 @@ directory, and both binaries get the same files and arguments. Both must be vers
 
 The exit status is 1 if a run fails, if the binaries did different amounts of work, if a node of the new
 binary exceeds its memory limit, or if the case `fidelity` finds a significant difference.
-CONTRIBUTING.md describes the cases.
+
+Simulated cases:
+  sweep                   45 of the 540 configurations of the sweep `staleness`
+  storm                   one seed of the scenario `storm`, in a soak run
+  quickstart              the scenario `quickstart`, with its report
+  advise                  one candidate, for a target of 99.9 %
+  100-idle, 500-idle      that many nodes for 10 s, at one operation per second
+  100-loaded, 500-loaded  the same clusters, at five operations per second and node
+  fidelity                stale rates for two delays and three rates of packet loss, compared seed by seed
+
+Cases with real nodes, which need Linux and an idle machine. Under load, they report the nodes' CPU seconds per
+million operations:
+  node-idle               one node without requests, for 5 s
+  node-loaded             three nodes, with 64 gets and puts in flight
+  connections             three nodes, with gets on 1,000 connections
+  million-keys            three nodes, with puts to a million keys
 """
 
 import argparse
@@ -24,12 +39,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "tests/scripts"))
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/scripts"))
 
 import local_cluster
 import real_nodes
 
-SCENARIOS = Path(__file__).resolve().parent.parent / "scenarios"
+SCENARIOS = Path(__file__).resolve().parents[2] / "scenarios"
 
 # Arrivals and failures are random, so the operation counts of two builds agree only this closely.
 WORK_TOLERANCE = 0.03

@@ -14,12 +14,12 @@ use serde::Serialize;
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 
-use super::auth::identity::StoreAccessArgs;
 use super::experiment::ExperimentCommandError;
 use super::experiment::external_target::{ExternalTarget, LoadedStore, TargetParser};
-use super::failure::{CliError, Diagnostic, Exit};
-use super::output;
-use super::output::progress::ProgressReporter;
+use super::store_access::StoreAccessArgs;
+use crate::cli::failure::{CliError, Diagnostic, Exit};
+use crate::cli::output;
+use crate::cli::output::progress::ProgressReporter;
 
 const DEFAULT_DURATION: Duration = Duration::from_secs(20);
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from networks import Network, expect
 
-SLOW_READS_SOURCE = Path(__file__).resolve().parents[2] / "benches/scale/slow_disk.c"
+SLOW_READS_SOURCE = Path(__file__).resolve().parents[3] / "benches/scale/slow_disk.c"
 READ_MICROSECONDS = 5000
 # A slow disk accepts no writes for this part of each second.
 FROZEN_SECONDS = 0.3

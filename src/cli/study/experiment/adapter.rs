@@ -4,8 +4,8 @@ use chinwag_adapters::{ConformanceResult, ConformanceVerdict, ExternalStoreError
 use chinwag_history::history::ConsistencyLevel;
 use serde_json::json;
 
+use super::ExperimentCommandError;
 use super::external_target::{ExternalTarget, LoadedStore, ParseTargetError, TargetParser};
-use super::{ExperimentCommandError, bundled_adapters};
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::{block_on, output};
 
@@ -26,7 +26,7 @@ impl AdapterCommand {
             Self::Test(command) => {
                 block_on(command.program.with_store(None, async |loaded| command.test(loaded).await))
             }
-            Self::Helper => output::print(bundled_adapters::HELPER).map(|()| Exit::Success),
+            Self::Helper => output::print(chinwag_adapters::PYTHON_HELPER).map(|()| Exit::Success),
         }
     }
 }

@@ -11,8 +11,9 @@ from typing import Any
 
 import redis
 from networks import MACHINES, Network, expect, node_arguments, wait_until
-from upgrade_load import Period
-from upgrade_workload import CASES, KINDS, Snapshot, Workload, verify
+
+from load import Period
+from workload import CASES, KINDS, Snapshot, Workload, verify
 
 RETENTIONS = ["1h", "off"]
 # The machine of the clients.
@@ -149,15 +150,14 @@ class Upgrade:
     def expect_upgrade_error(self, machine: str, reason: str) -> None:
         error = self.network.chinwag(machine, "cluster upgrade", (2,))
         expect(reason in error, error)
-        self.expect_versions(machine, "0.3", None)
+        self.expect_versions(machine, "0.4", None)
 
     def expect_versions(self, machine: str, current: str, available: str | None) -> None:
         status = self.network.status(machine)
         expect((status["version"], status["available_version"]) == (current, available), str(status))
-        expect(not any("--read-repair" in warning for warning in status["warnings"]), str(status))
 
     def raise_version(self) -> None:
-        self.expect_versions("a", "0.3", "0.5")
+        self.expect_versions("a", "0.4", "0.5")
         for machine in self.running:
             self.network.chinwag(machine, "cluster upgrade")
             self.expect_versions(machine, "0.5", None)
@@ -165,7 +165,7 @@ class Upgrade:
             self.command(self.old, arguments)
 
     def go_back(self, machine: str) -> None:
-        with self.step(f"return {machine} to 0.3.0"):
+        with self.step(f"return {machine} to 0.4.0"):
             self.restart(machine, self.old)
 
     @contextmanager

@@ -20,7 +20,8 @@ from matplotlib.figure import Figure
 from networks import expect
 from redis.backoff import NoBackoff
 from redis.retry import Retry
-from upgrade_workload import Workload
+
+from workload import Workload
 
 VALUE_BYTES = 4096
 REQUESTS_PER_SECOND = 50

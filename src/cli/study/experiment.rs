@@ -4,7 +4,6 @@
 mod adapter;
 pub(crate) mod advise;
 mod batch;
-mod bundled_adapters;
 pub(crate) mod check;
 pub(crate) mod command;
 pub(crate) mod compare;
@@ -139,7 +138,7 @@ pub(crate) async fn run_live(
     let options = RunOptions { storage: keep, on_progress: Some(&mut on_progress), ..RunOptions::default() };
     let mut results = if let Some(loaded) = store {
         // The drivers of other stores need a connection for each request in flight.
-        super::open_files::raise_limit();
+        crate::cli::open_files::raise_limit();
         let (context, _data) = loaded.new_context()?;
         loaded.store.run_experiment(experiment, context, options).await?
     } else {

@@ -7,9 +7,9 @@ use chinwag_observer::spec::{ExperimentFile, ExperimentSpec};
 use super::external_target::{ExternalTarget, LoadedStore, TargetParser};
 use super::treatments::{RunArgs, RunMode};
 use super::{ExperimentCommandError, file};
-use crate::cli::auth::identity::StoreAccessArgs;
 use crate::cli::failure::{CliError, Exit};
 use crate::cli::output;
+use crate::cli::study::store_access::StoreAccessArgs;
 
 /// Run an experiment and report stale reads, failed requests and latency
 ///

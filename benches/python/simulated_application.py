@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Compares the elapsed time of the shopping cart's test in the simulator and on `chinwag dev`.
 
-    CHINWAG_BINARY=target/release/chinwag benches/simulated_application.py
+    CHINWAG_BINARY=target/release/chinwag benches/python/simulated_application.py
 
 Three devices make 20 edits each, under random faults. The script needs `pip install './clients/python[testing]'`.
 """
@@ -12,7 +12,7 @@ import tempfile
 from pathlib import Path
 from xml.etree import ElementTree
 
-TEST = f"{Path(__file__).parents[1]}/examples/test_shopping_cart.py::test_three_devices_lose_no_edit"
+TEST = f"{Path(__file__).parents[2]}/examples/test_shopping_cart.py::test_three_devices_lose_no_edit"
 SEED = 2
 
 

@@ -12,10 +12,11 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 
 from networks import Network, expect, node_arguments, wait_until
-from upgrade_disk import FaultyDisk
-from upgrade_load import VALUE_BYTES, Period, SteadyLoad, draw_chart, p99
-from upgrade_steps import CLIENTS, RESP_PORT, RETENTIONS, Release, Upgrade
-from upgrade_workload import KINDS, Device, edit_note
+
+from disk import FaultyDisk
+from load import VALUE_BYTES, Period, SteadyLoad, draw_chart, p99
+from steps import CLIENTS, RESP_PORT, RETENTIONS, Release, Upgrade
+from workload import KINDS, Device, edit_note
 
 MIB = 1 << 20
 
@@ -57,7 +58,7 @@ class LongUpgrade(Upgrade):
     def run(self) -> None:
         self.start_cluster()
         self.start_load()
-        with self.step("run 0.3.0"):
+        with self.step("run 0.4.0"):
             self.wait_until_minute(2)
         if self.options.plant_fault:
             self.load.undo_writes()

@@ -16,7 +16,7 @@ use chinwag_lab::{
 use self::prompt::LabPrompt;
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output;
-use crate::cli::values::report_path;
+use crate::cli::study::report_path::report_path;
 
 /// The path that stands for standard input.
 const STDIN: &str = "-";

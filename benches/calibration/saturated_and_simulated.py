@@ -12,7 +12,7 @@ import sys
 from contextlib import ExitStack
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests/scripts"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests/scripts"))
 from local_cluster import Cluster
 
 CLIENTS = (12, 96)

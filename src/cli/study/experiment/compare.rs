@@ -10,7 +10,7 @@ use chinwag_observer::summary::RunSummary;
 use super::runs::read_summaries;
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output;
-use crate::cli::values::report_path;
+use crate::cli::study::report_path::report_path;
 
 /// Compare finished experiments
 ///

@@ -10,22 +10,22 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use chinwag_adapters::{
-    AdapterProgram, BuiltInDriver, ExternalStore, ExternalStoreError, ParseStoreUrlError, StoreContext,
-    StoreUrl,
+    AdapterProgram, BuiltInDriver, BundledAdapter, ExternalStore, ExternalStoreError, ParseStoreUrlError,
+    StoreContext, StoreUrl, python_interpreter,
 };
 use clap::builder::{StringValueParser, TypedValueParser};
 use clap::error::ErrorKind;
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
 
-use super::bundled_adapters::{BundledAdapter, python};
 use super::settings::quote;
 use super::{ExperimentCommandError, data_directory};
-use crate::cli::auth::identity::{IdentityArgs, StoreAccessArgs};
+use crate::cli::auth::identity::IdentityArgs;
 use crate::cli::connection::{LiveNodes, client_at, with_port};
 use crate::cli::failure::{CliError, Diagnostic};
 use crate::cli::output;
 use crate::cli::signals::shutdown_signal;
+use crate::cli::study::store_access::StoreAccessArgs;
 
 const CHINWAG_PREFIX: &str = "chinwag://";
 const EXEC_PREFIX: &str = "exec:";
@@ -208,7 +208,7 @@ impl ExternalTarget {
             }
             TargetKind::Bundled(adapter) => {
                 let write_error = |source| ExperimentCommandError::Write { path: scripts.to_owned(), source };
-                (python(), vec![adapter.extract(scripts).map_err(write_error)?.into()])
+                (python_interpreter(), vec![adapter.extract(scripts).map_err(write_error)?.into()])
             }
             TargetKind::Exec { program, arguments } => {
                 (program.into(), arguments.iter().map(Into::into).collect())

@@ -1,4 +1,4 @@
-"""The cases of speed.py that start real nodes and load them with `chinwag cluster bench`. They need Linux.
+"""The cases of run.py that start real nodes and load them with `chinwag cluster bench`. They need Linux.
 
 Each case returns the CPU seconds of all nodes together, the peak memory of the largest node in MiB, and the
 operations that the CPU time stands for. The load generator is the same binary as the nodes, and is not counted.
@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "tests/scripts"))
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/scripts"))
 
 from local_cluster import Cluster
 
