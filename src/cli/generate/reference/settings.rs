@@ -98,8 +98,8 @@ impl<'a> ExperimentSchema<'a> {
         page.heading(2, "Experiment settings");
         page.paragraph(
             "[Experiment files](experiments.md) shows how these settings fit together, and \
-         [Fault scenarios](scenarios.md) describes the contents of `step` and `nemesis`. The flag \
-         `--set PATH=VALUE` overrides any setting.",
+             [Fault scenarios](scenarios.md) describes the contents of `step` and `nemesis`. The flag \
+             `--set PATH=VALUE` overrides any setting.",
         );
         for (key, schema) in self.properties(self.0) {
             if !EXPERIMENT_TABLES.contains(&key) {
