@@ -177,7 +177,9 @@ fn returning_owner_does_not_resurrect_a_collected_register() {
             cluster.write_without("").await;
             cluster.leave_and_on_read_switch("a", || cluster.partition("a", ALL)).await;
             cluster.delete_and_await_gc().await;
-            cluster.change("a", "d", "").await;
+            // A request that included the departure would avoid the unreachable `a` as a target.
+            cluster.leave("d").await;
+            cluster.change("a", "", "").await;
             cluster.partition_only("", "").await;
             cluster.finds_register('a').await != Some(false)
         },
