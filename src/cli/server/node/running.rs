@@ -34,14 +34,15 @@ impl NodeProcess {
             }
             Some(NodeFailure::Rejected { .. }) => {}
         }
-        tokio::select! {
+        let stopped = tokio::select! {
             biased;
-            stopped = self.server.shutdown() => match failure {
-                Some(NodeFailure::Store(_) | NodeFailure::Panicked(_)) => Ok(Exit::Failed),
-                Some(failure @ NodeFailure::Rejected { .. }) => Err(failure.into()),
-                None => Ok(stopped.map(|()| Exit::Success)?),
-            },
+            stopped = self.server.shutdown() => stopped.map(|()| Exit::Success),
             () = signals.shutdown.recv() => Ok(Exit::Failed),
+        };
+        match failure {
+            Some(NodeFailure::Store(_) | NodeFailure::Panicked(_)) => Ok(Exit::Failed),
+            Some(failure @ NodeFailure::Rejected { .. }) => Err(failure.into()),
+            None => Ok(stopped?),
         }
     }
 

@@ -13,7 +13,8 @@
 //!   processes are refused if each was accepted on one side of a network partition. A process that a
 //!   majority of the members accept then keeps running, and otherwise the newer one stops.
 //! - A seed that is no member may belong to a copied cluster. Its refusal stops a node with live peers only if an
-//!   older holder runs where this node's data directory was last used. That holder must be the original.
+//!   older holder runs where this node's data directory was last used. That holder must be the original. A
+//!   restarted node first gives the peers that it remembers time to accept it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -37,7 +38,8 @@ const HOLDER_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How long the result of pinging a holder stays valid.
 const NAME_CHECK_AGE_MAX: Duration = Duration::from_secs(10);
 
-/// How long a refused node waits for a newer holder to stop first, unless all its live peers have refused it.
+/// How long a refused node waits for a newer holder to stop first, unless all its live peers have refused it. A
+/// restarted node waits as long for the peers that it remembers.
 const SENIORITY_PERIOD: Duration = Duration::from_secs(10);
 
 /// A conflict about this node's name is forgotten if no peer has refused this node for this long.
@@ -378,6 +380,11 @@ impl Membership {
         if *theirs == self.me.record || has_peers && asked != holder {
             return;
         }
+        // A seed's address may belong to a copied cluster, which need never contact this one.
+        let is_only_a_seed = !self.knows_member_at(by);
+        let may_be_refused_for_a_copy =
+            is_only_a_seed && self.name_conflicts.previous_address != Some(holder);
+        let is_recent = |refusal: &Refusal| now.since(refusal.first) < SENIORITY_PERIOD;
         if has_peers {
             // A node of a copied cluster may have taken over the address of a member that is down.
             let is_stranger = self.lost_peer_at(by).is_some_and(|lost| {
@@ -385,19 +392,22 @@ impl Membership {
                     .iter()
                     .any(|entry| entry.claim.is_live() && entry.record.is_same_process(&lost.record))
             });
-            // A seed's address may belong to a copied cluster, which need never contact this one.
-            let is_only_a_seed = !self.knows_member_at(by);
-            let may_be_original = self.me.record_version() < theirs.record_version()
-                || is_only_a_seed && self.name_conflicts.previous_address != Some(holder);
+            let may_be_original =
+                self.me.record_version() < theirs.record_version() || may_be_refused_for_a_copy;
             let may_outlast = |refusal: &Refusal| {
                 may_be_original
-                    && (is_only_a_seed || now.since(refusal.first) < SENIORITY_PERIOD)
+                    && (is_only_a_seed || is_recent(refusal))
                     && self.peers.iter().any(|peer| peer.is_live() && !refusal.by.contains(&peer.id()))
             };
             let may_stay = |refusal| may_outlast(refusal) || self.has_majority_against(by, refusal);
             if is_stranger || self.name_conflicts.refusal.as_ref().is_some_and(may_stay) {
                 return;
             }
+        } else if may_be_refused_for_a_copy
+            && self.peers.iter().any(|peer| peer.state() != MemberState::Left)
+            && self.name_conflicts.refusal.as_ref().is_some_and(is_recent)
+        {
+            return;
         }
         let (name, address) = (self.me.name().clone(), holder);
         self.emit(MembershipEvent::Rejected(if theirs.directory_id == self.me.record.directory_id {

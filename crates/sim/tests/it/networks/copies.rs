@@ -209,6 +209,22 @@ async fn original_keeps_running_if_one_of_its_seeds_leads_to_an_older_or_a_newer
     }
 }
 
+/// The copies refuse the restarted node at once, whereas its peers first ping its previous address.
+#[tokio::test(start_paused = true)]
+async fn member_that_restarts_at_a_new_address_keeps_running_if_a_seed_leads_to_a_copied_cluster() {
+    let mut hosts = Hosts::new().await;
+    hosts.start_isolated_copies("A").await;
+    hosts.crash("c").await;
+    hosts.net.faults().heal();
+    let [originals, copies] = ["ab", "ABC"].map(|side| NodeSelector::nodes(side.chars().map(String::from)));
+    hosts.net.faults().block(&originals, &copies);
+    hosts.net.faults().block(&copies, &originals);
+    hosts.start_with('c', "Aa", |config| config.listen = address('x')).await;
+    sleep(30 * SECOND).await;
+    assert!(!hosts.refused().contains('c'));
+    hosts.until_converged("abc").await;
+}
+
 /// The copy reaches only `d`, which hears of the original first.
 #[tokio::test(start_paused = true)]
 async fn new_node_with_a_copy_among_its_seeds_takes_no_data_from_it() {
