@@ -1,5 +1,6 @@
 """A cluster of node processes that can be loaded with incompressible values, killed, wiped and started again."""
 
+import ctypes
 import hashlib
 import http.client
 import json
@@ -13,6 +14,7 @@ import urllib.request
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
+from functools import cached_property
 from multiprocessing.sharedctypes import Synchronized
 from pathlib import Path
 
@@ -40,10 +42,12 @@ def set_command(number: int, length: int) -> bytes:
     return b"*3\r\n$3\r\nSET\r\n$16\r\n%s\r\n$%d\r\n%s\r\n" % (key_of(number), length, value_of(number, length))
 
 
-def load(port: int, numbers: Sequence[int], length: int = VALUE_BYTES) -> float:
+def load(port: int, numbers: Sequence[int], length: int = VALUE_BYTES, level: str | None = None) -> float:
     """Writes the keys with these numbers to chinwag or Redis, and returns the seconds that it took."""
     began = time.monotonic()
     command = ["redis-cli", "-p", str(port), "-n", str(LWW), "--pipe"]
+    if level:
+        command += ["--user", level, "--pass", "any", "--no-auth-warning"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as pipe:
         for number in numbers:
             pipe.stdin.write(set_command(number, length))
@@ -117,11 +121,22 @@ class Node:
         """Returns the file I/O since the start, including that which the page cache serves: `rchar` or `wchar`."""
         return int(re.findall(rf"{field}: (\d+)", Path(f"/proc/{self.process.pid}/io").read_text())[0]) / MIB
 
+    def cpu_seconds(self) -> float:
+        """Returns the CPU time of all threads, including those that have exited."""
+        clock = ctypes.c_int()
+        if ctypes.CDLL(None).clock_getcpuclockid(self.process.pid, ctypes.byref(clock)):
+            raise ProcessLookupError(f"the node at {self.address} has exited")
+        return time.clock_gettime(clock.value)
+
     def request_thread_seconds(self) -> float:
         """Returns the CPU time of the thread that runs the node's logic."""
-        tasks = Path(f"/proc/{self.process.pid}/task").iterdir()
-        thread = next(task for task in tasks if (task / "comm").read_text() == "chinwag-member\n")
-        return int((thread / "schedstat").read_text().split()[0]) / 1e9
+        return int((self._request_thread / "schedstat").read_text().split()[0]) / 1e9
+
+    @cached_property
+    def _request_thread(self) -> Path:
+        tasks = Path(f"/proc/{self.process.pid}/task")
+        wait_until("the node runs", lambda: "chinwag-member\n" in (it.read_text() for it in tasks.glob("*/comm")))
+        return next(task for task in tasks.iterdir() if (task / "comm").read_text() == "chinwag-member\n")
 
     def peak_mib(self) -> float:
         return self._status_mib("VmHWM")
@@ -144,11 +159,16 @@ class ScaleCluster(local_cluster.Cluster):
         memory_mib: int = local_cluster.MEMORY_LIMIT_MIB,
         round_trip: Synchronized | None = None,
         replication_factor: int | None = None,
+        flags: str = "",
     ) -> None:
         super().__init__(binary, 0, cleanup)
         self.nodes: dict[str, Node] = {}
         self.memory_mib = memory_mib
         self.round_trip = round_trip
+        self.flags = flags
+        # SIGHUP makes a node read this file again.
+        self.config_file = Path(self.directory, "node.toml")
+        self.config_file.touch()
         self.replication_factor = replication_factor or size
         # The most memory that any killed node has used, in MiB.
         self.killed_peak_mib = 0.0
@@ -177,6 +197,9 @@ class ScaleCluster(local_cluster.Cluster):
 
         wait_until("the cluster is stable", is_stable)
 
+    def wait_until_reachable(self) -> None:
+        self.wait_for_metric("ring_members_unreachable", 0)
+
     def add(self, name: str, extra_flags: str = "") -> Node:
         with socket.socket(type=socket.SOCK_DGRAM) as probe:
             probe.bind(("127.0.0.1", 0))
@@ -186,7 +209,7 @@ class ScaleCluster(local_cluster.Cluster):
             flags += f" --advertise 127.0.0.1:{start_relay(port, self.round_trip, self.cleanup)}"
         if self.nodes:
             flags += f" --seed-node {self.first.address}"
-        return self.start(name, f"{flags} {extra_flags}")
+        return self.start(name, f"{flags} --config {self.config_file} {self.flags} {extra_flags}")
 
     def start(self, name: str, flags: str, **variables: str) -> Node:
         process = self.spawn(f"node {flags} --http 127.0.0.1:0 --resp 127.0.0.1:0", **variables)

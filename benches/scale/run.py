@@ -26,6 +26,7 @@ from pathlib import Path
 sys.path += [str(Path(__file__).resolve().parents[2] / folder) for folder in ("benches", "tests/scripts")]
 
 import growth
+import partitions
 import slow_disk
 import watches
 from figures import FIGURES, TURNS, medians, report, seconds
@@ -89,7 +90,7 @@ def transfers(options: argparse.Namespace, cleanup: ExitStack) -> None:
     )
     report("rebuild at 20 gets per second, to an idle rebuild", busy_rebuild, rebuild, "s", 1.5)
     report("backup at 20 gets per second, to an idle backup", busy_backup, backup, "s", 1.5)
-    report("idle rebuild, to the full sync of a Redis replica", rebuild, redis_sync, "s", 4)
+    report("idle rebuild, to the full sync of a Redis replica", rebuild, redis_sync, "s", 2)
     report("idle join, to the full sync of a Redis replica", seconds(join), redis_sync, "s", 5)
     report("idle backup, to redis-cli --rdb", backup, redis_dump, "s", 3)
 
@@ -464,9 +465,11 @@ def overwrites(options: argparse.Namespace, cleanup: ExitStack) -> None:
 
 DEFAULT_PARTS = [transfers, hints, collections, experiments, python, requests]
 OTHER_PARTS = [latency, distance, lifecycle, deletes, expiries, documents, mixed, scrub, removals, queue, overwrites]
+MODULES = [partitions, slow_disk, growth, watches]
 PARTS = {
     part.__name__: part
-    for part in [*DEFAULT_PARTS, *OTHER_PARTS, loaded, connections, *slow_disk.PARTS, *growth.PARTS, *watches.PARTS]
+    for parts in [DEFAULT_PARTS, OTHER_PARTS, [loaded, connections], *(module.PARTS for module in MODULES)]
+    for part in parts
 }
 
 

@@ -41,6 +41,12 @@ impl Cutoff {
         Self(self.0.saturating_sub(1))
     }
 
+    /// Returns the latest time that the cutoff includes, in milliseconds since the Unix epoch.
+    #[must_use]
+    pub const fn last_included_ms(self) -> u64 {
+        self.0.saturating_mul(CUTOFF_PERIOD_MS).saturating_sub(1)
+    }
+
     /// Returns true if `timestamp_ms` is before the cutoff, so that a comparison includes a version written
     /// at that time. The timestamp is in milliseconds since the Unix epoch.
     #[must_use]
@@ -59,6 +65,9 @@ mod tests {
             let cutoff = Cutoff::at(now_ms, 7_000);
             assert!(!cutoff.includes(now_ms - 7_000 + 1), "{now_ms}");
             assert!(cutoff.includes(now_ms - 7_000 - CUTOFF_PERIOD_MS), "{now_ms}");
+            assert!(
+                cutoff.includes(cutoff.last_included_ms()) && !cutoff.includes(cutoff.last_included_ms() + 1)
+            );
         }
         assert_eq!(Cutoff::at(104_999, 5_000), Cutoff::at(100_000, 5_000));
         assert!(Cutoff::at(100_000, 5_000).previous() < Cutoff::at(100_000, 5_000));

@@ -1,6 +1,7 @@
 //! Prefix intervals: the ranges of ring positions that share a bit prefix.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 
 /// The number of bits in a position.
 pub(crate) const POSITION_BITS: u8 = 128;
@@ -40,6 +41,11 @@ impl PrefixInterval {
             next = interval.last().checked_add(1).filter(|next| *next <= to);
             Some(interval)
         })
+    }
+
+    /// Returns the bounds, in the order of this type, of the intervals whose lowest position is in `from..=to`.
+    pub(crate) const fn all_starting_in(from: u128, to: u128) -> RangeInclusive<Self> {
+        Self { first: from, depth: 0 }..=Self { first: to, depth: POSITION_BITS }
     }
 
     /// Returns the lowest position.

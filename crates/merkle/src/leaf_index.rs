@@ -25,6 +25,10 @@ pub use split::LeafIndexJoinError;
 /// size above which a leaf is split, so that a few inserts and deletes cannot split and join the same leaves
 /// repeatedly.
 const JOINED_KEYS_MAX: u64 = LEAF_KEYS_MAX / 2;
+/// The most leaves that one step of a checkpoint saves.
+const CHECKPOINT_LEAVES_MAX: usize = if cfg!(test) { 5 } else { 128 };
+/// The most leaves that one step of a checkpoint examines.
+const EXAMINED_LEAVES_MAX: usize = if cfg!(test) { 20 } else { 1 << 14 };
 
 /// The digests of all keys that a replica holds in one interval of positions, in leaves of at most
 /// [`LEAF_KEYS_MAX`] keys.
@@ -195,14 +199,24 @@ impl LeafIndex {
             _ => RefineOutcome::Drifted,
         };
         self.total += delta;
-        let flags = leaf.flags.without(LeafFlags::DIRTY).with(LeafFlags::CHANGED);
+        self.replace_leaf(location, leaves, leaf.flags.without(LeafFlags::DIRTY));
+        Ok(outcome)
+    }
+
+    /// Replaces a leaf with `parts`, which cover its interval. The parts get `flags`, and count as changed.
+    fn replace_leaf(
+        &mut self,
+        location: LeafLocation,
+        parts: impl IntoIterator<Item = MerkleLeaf>,
+        flags: LeafFlags,
+    ) {
+        let flags = flags.with(LeafFlags::CHANGED);
         // `CHECKPOINTED` means that a saved leaf starts at this leaf's first position. Of the new leaves,
         // only the first starts where the old leaf did, so only that one can inherit the flag.
         let flags = |index| if index == 0 { flags } else { flags.without(LeafFlags::CHECKPOINTED) };
-        let leaves = leaves.into_iter().enumerate().map(|(index, leaf)| PackedLeaf::new(leaf, flags(index)));
+        let leaves = parts.into_iter().enumerate().map(|(index, leaf)| PackedLeaf::new(leaf, flags(index)));
         self.chunks[location.chunk].replace(location.leaf, &leaves.collect::<Vec<_>>());
         self.repack(location.chunk..=location.chunk);
-        Ok(outcome)
     }
 
     /// Sets flags on the leaf that contains `position`. Returns the leaf's interval unless all the flags were
@@ -224,14 +238,21 @@ impl LeafIndex {
         Some(interval)
     }
 
-    /// Returns the leaves that changed since the last call, which the caller saves in a checkpoint. Updates
-    /// the flags to match: `CHANGED` and `MARKED` are cleared, and the leaves that had either become
+    /// Returns the next leaves that changed since they were last returned, which the caller saves in a checkpoint, and
+    /// the positions that were examined. The search begins with the leaf that contains `from`, and ends after
+    /// [`CHECKPOINT_LEAVES_MAX`] changed leaves or [`EXAMINED_LEAVES_MAX`] leaves.
+    ///
+    /// Updates the flags to match: `CHANGED` and `MARKED` are cleared, and the leaves that had either become
     /// `CHECKPOINTED`.
-    pub(crate) fn take_changed(&mut self) -> Vec<MerkleLeaf> {
-        let mut changed = Vec::new();
+    pub(crate) fn take_changed(&mut self, from: u128) -> (Vec<MerkleLeaf>, RangeInclusive<u128>) {
+        let start = self.locate(from.clamp(self.interval.first(), self.interval.last()));
+        let first = self.packed_leaf(start).first();
         let both = LeafFlags::CHANGED.with(LeafFlags::MARKED);
-        for chunk in &mut self.chunks {
-            for index in 0..chunk.leaves().len() {
+        let mut changed = Vec::new();
+        let mut examined = 0;
+        for (number, chunk) in self.chunks.iter_mut().enumerate().skip(start.chunk) {
+            let skipped = if number == start.chunk { start.leaf } else { 0 };
+            for index in skipped..chunk.leaves().len() {
                 let leaf = chunk.leaves()[index];
                 if leaf.flags.has(LeafFlags::CHANGED) {
                     changed.push(leaf.leaf());
@@ -239,9 +260,45 @@ impl LeafIndex {
                 if leaf.flags.has_any(both) {
                     chunk.set_flags(index, leaf.flags.without(both).with(LeafFlags::CHECKPOINTED));
                 }
+                examined += 1;
+                if changed.len() == CHECKPOINT_LEAVES_MAX || examined == EXAMINED_LEAVES_MAX {
+                    return (changed, first..=leaf.interval().last());
+                }
             }
         }
-        changed
+        (changed, first..=self.interval.last())
+    }
+
+    /// Sets flags on all leaves.
+    pub(crate) fn flag_all(&mut self, flags: LeafFlags) {
+        for chunk in &mut self.chunks {
+            for index in 0..chunk.leaves().len() {
+                chunk.set_flags(index, chunk.leaves()[index].flags.with(flags));
+            }
+        }
+    }
+
+    /// Divides the dirty leaf that contains `position` into up to 16 dirty leaves of equal width. The first of them keeps
+    /// the digest. Returns false if the leaf is not dirty, or covers a single position.
+    pub(crate) fn divide_dirty(&mut self, position: u128) -> bool {
+        let location = self.locate(position);
+        let leaf = *self.packed_leaf(location);
+        if !leaf.flags.has(LeafFlags::DIRTY) || leaf.interval().is_point() {
+            return false;
+        }
+        let mut parts = vec![leaf.interval()];
+        for _ in 0..4 {
+            let halves = |part: PrefixInterval| {
+                part.halves().map_or_else(|| vec![part], |(lower, upper)| vec![lower, upper])
+            };
+            parts = parts.into_iter().flat_map(halves).collect();
+        }
+        let digest = |interval: PrefixInterval| {
+            if interval.first() == leaf.first() { leaf.digest() } else { Digest::EMPTY }
+        };
+        let leaves = parts.into_iter().map(|interval| MerkleLeaf { interval, digest: digest(interval) });
+        self.replace_leaf(location, leaves, leaf.flags);
+        true
     }
 
     /// Returns the first leaf at or after `position` that has all of `flags`.

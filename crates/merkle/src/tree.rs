@@ -150,15 +150,16 @@ impl MerkleTree {
     /// replica that received them in order reports the older version. This call makes the local tree report
     /// that version too, so that the comparison finds no false difference.
     ///
-    /// If the late version changed the record, call [`apply`](Self::apply) first.
+    /// If the late version changed the record, call [`apply`](Self::apply) first. Returns true if some cutoff now sees
+    /// the late version.
     pub fn record_superseded(
         &mut self,
         position: u128,
         current: Option<EntryHash>,
         arrived: EntryHash,
         timestamp_ms: u64,
-    ) {
-        self.recent.record_superseded(position, current, arrived, timestamp_ms);
+    ) -> bool {
+        self.recent.record_superseded(position, current, arrived, timestamp_ms)
     }
 
     /// Rebuilds a leaf from a scan: corrects its digest, and splits it if it has too many keys. `entries`
@@ -176,23 +177,51 @@ impl MerkleTree {
         Ok(outcome)
     }
 
-    /// Returns the changes since the last checkpoint, which the caller must store in one atomic batch. That
-    /// batch must follow the batches of all writes applied so far, and precede those of all later writes. The
-    /// checkpoint is empty until all leaves that [need a scan after a crash](Self::next_dirty_leaf) have been
-    /// refined.
-    pub fn checkpoint(&mut self) -> TreeCheckpoint {
+    /// Returns one step of a checkpoint: the unsaved changes of a bounded number of leaves, beginning with the leaf at
+    /// the position `from`. Pass 0 for the first step, and [`TreeCheckpoint::next`] for each further one. Writes may be
+    /// applied between the steps.
+    ///
+    /// The caller must store the step in one atomic batch. That batch must follow the batches of all writes applied so
+    /// far, and precede those of all later writes. The checkpoint is empty until all leaves that
+    /// [need a scan after a crash](Self::next_dirty_leaf) have been refined.
+    pub fn checkpoint(&mut self, from: u128) -> TreeCheckpoint {
         if self.first_dirty.is_some() {
             return TreeCheckpoint::default();
         }
-        let mut removed = std::mem::take(&mut self.removed);
-        removed.retain(|first| {
+        let (leaves, saved) = self.leaf_index.take_changed(from);
+        let next = saved.end().checked_add(1).filter(|next| self.leaf_index.interval().contains(*next));
+        // An invalid checkpoint may have left leaves and marks outside the tree's interval.
+        let first = if from == 0 { 0 } else { *saved.start() };
+        let last = next.map_or(u128::MAX, |_| *saved.end());
+        let is_joined = |first: &u128| {
             self.leaf_index.leaf_at(*first).is_some_and(|leaf| leaf.interval.first() != *first)
-        });
-        TreeCheckpoint {
-            leaves: self.leaf_index.take_changed(),
-            removed: removed.into_iter().collect(),
-            marks: std::mem::take(&mut self.marks).into_iter().collect(),
-        }
+        };
+        let removed = self.removed.extract_if(first..=last, |_| true).filter(is_joined).collect();
+        let marks =
+            Vec::from_iter(self.marks.extract_if(PrefixInterval::all_starting_in(first, last), |_| true));
+        let remainder = next.zip(marks.iter().map(PrefixInterval::last).max());
+        let remaining_marks =
+            Vec::from_iter(remainder.into_iter().flat_map(|(from, to)| PrefixInterval::tile(from, to)));
+        self.marks.extend(&remaining_marks);
+        TreeCheckpoint { leaves, removed, marks, remaining_marks, next }
+    }
+
+    /// Makes all leaves [dirty](Self::next_dirty_leaf), so that the caller scans every record again. Returns a dirty
+    /// mark, which the caller must store before any later write.
+    #[must_use = "the dirty mark must be stored, or the scan does not continue after a crash"]
+    pub fn invalidate(&mut self) -> PrefixInterval {
+        let interval = self.leaf_index.interval();
+        self.leaf_index.flag_all(LeafFlags::DIRTY);
+        self.first_dirty = Some(interval.first());
+        self.marks.insert(interval);
+        interval
+    }
+
+    /// Divides the [dirty](Self::next_dirty_leaf) leaf at `position` into smaller dirty leaves, without a scan. After a
+    /// crash, a dirty leaf may have millions of keys, which are too many for [`refine`](Self::refine). Returns false if
+    /// that leaf is not dirty, or covers a single position.
+    pub fn divide_dirty_leaf(&mut self, position: u128) -> bool {
+        self.leaf_index.interval().contains(position) && self.leaf_index.divide_dirty(position)
     }
 
     /// Sets the *horizon*: the earliest cutoff as of which the tree can still be compared. The tree retains

@@ -129,6 +129,8 @@ pub struct NodeLimits {
     pub memory: u64,
     /// The number of entries that the change log of each watched bucket keeps. The default is 100,000. Tests lower it.
     pub change_log_entries: u64,
+    /// See [`StoreOptions::clock_runs_max`](chinwag_storage::StoreOptions::clock_runs_max). The default is 64. Tests lower it.
+    pub clock_runs_max: usize,
 }
 
 impl NodeLimits {
@@ -145,6 +147,7 @@ impl Default for NodeLimits {
             repair_bandwidth: 64 << 20,
             memory: 512 << 20,
             change_log_entries: 100_000,
+            clock_runs_max: 64,
         }
     }
 }

@@ -14,6 +14,7 @@
 mod bounded;
 mod error;
 mod get;
+pub(crate) mod import;
 mod large_reads;
 pub(crate) mod outcomes;
 mod pending;
@@ -38,7 +39,7 @@ use chinwag_protocol::codec;
 use chinwag_protocol::session::WireSessionToken;
 use chinwag_protocol::wire::{ErrorResponse, RequestOptions};
 use chinwag_storage::{ContextKey, HlcTimestamp, KeyState};
-use chinwag_topology::{Quorum, QuorumRequirement, QuorumRule};
+use chinwag_topology::{Capability, Quorum, QuorumRequirement, QuorumRule};
 use error::ReplicaError;
 pub(crate) use get::ClientGet;
 use outcomes::{RequestOutcomes, Responder};
@@ -58,7 +59,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::cluster::levels::{check_zone_has_replicas, in_zone};
 use crate::cluster::view::{ClusterView, PerReplica, PreferenceList, ReplicaTarget};
 use crate::cluster::wire::{PeerRequest, PeerResponse};
-use crate::cluster::{PEER_TIMEOUT, Peers, RESEND_PAUSE, ResponseHandler, RpcError, Topology};
+use crate::cluster::{CallKind, PEER_TIMEOUT, Peers, RESEND_PAUSE, ResponseHandler, RpcError, Topology};
 use crate::cluster_time::DISAGREEMENT_MAX_MS;
 use crate::config::Config;
 use crate::context::NodeContext;
@@ -91,6 +92,8 @@ pub(crate) struct Coordinator {
     deadline_changed: Notify,
     /// Limits the number of reads that wait for their session's dependencies.
     session_wait_permits: Arc<Semaphore>,
+    /// One permit for each byte of the imported pages that may wait for a primary after they have reached their quorum.
+    import_backlog: Semaphore,
 }
 
 impl Coordinator {
@@ -113,6 +116,9 @@ impl Coordinator {
             replica_handler: ReplicaHandler::new(peers.clone(), topology.clone(), replica.clone()),
             this: this.clone(),
             pending: Mutex::new(PendingRequests::new(config.limits.memory_budget().replication)),
+            import_backlog: Semaphore::new(
+                usize::try_from(config.limits.memory_budget().pages).unwrap_or(Semaphore::MAX_PERMITS),
+            ),
             config,
             context,
             peers,
@@ -224,9 +230,7 @@ impl Coordinator {
                     self.check_staleness_and_respond(*read, response, deadline)
                 }
                 CoordinatorAction::RespondToPut { responder, view, version, replicas } => {
-                    if let Some(write) = version.logged {
-                        self.staleness_checks.record_acknowledgement(write, &replicas, &responder);
-                    }
+                    self.staleness_checks.record_acknowledgement(version.logged, &replicas, &responder);
                     responder.respond_to_put(
                         &self.outcomes,
                         Ok(put::build_put_response(&view, version, replicas)),
@@ -305,11 +309,18 @@ impl Coordinator {
         others: PerReplica<(u64, ReplicaTarget)>,
     ) {
         let &ReplicaRequest { ref location, ref view, trace, read_options: options, .. } = replica_request;
+        let dependencies = replica_request.dependencies.as_ref();
         let mut known_hash = None;
         for (tag, target) in own {
             self.replica.trace_message(trace, target.replica, TraceEvent::RequestSent);
-            let result = match self.replica_handler.read(view, location.group, &location.key, options, trace)
-            {
+            let result = match self.replica_handler.read(
+                view,
+                location.group,
+                &location.key,
+                options,
+                dependencies,
+                trace,
+            ) {
                 Ok((response, entry_hash)) => {
                     known_hash = entry_hash.filter(|_| target.hint_for.is_none());
                     to_replica_response(response).map_err(ReplicaError::from)
@@ -322,7 +333,13 @@ impl Coordinator {
         if !others.is_empty() {
             let key = location.key.clone();
             let epoch_tag = view.epoch_tag(location.group);
-            let request = codec::encode(&PeerRequest::Read { key, epoch_tag, options, known_hash, trace });
+            let is_supported = view.configuration.version().supports(Capability::DependencyReads);
+            let request = codec::encode(&match dependencies.filter(|_| is_supported).cloned() {
+                Some(dependencies) => {
+                    PeerRequest::SessionRead { key, epoch_tag, options, known_hash, trace, dependencies }
+                }
+                None => PeerRequest::Read { key, epoch_tag, options, known_hash, trace },
+            });
             others
                 .into_iter()
                 .for_each(|tagged_target| self.send_to_replica(replica_request, tagged_target, &request));
@@ -383,13 +400,9 @@ impl Coordinator {
     ) {
         self.replica.trace_message(replica_request.message_trace, target.replica, TraceEvent::RequestSent);
         match replica_request.view.address(target.replica) {
-            Some(address) => self.peers.send_request(
-                address,
-                replica_request.call_kind,
-                tag,
-                replica_request.deadline,
-                request,
-            ),
+            Some(address) => {
+                self.peers.send_request(address, CallKind::Request, tag, replica_request.deadline, request)
+            }
             None => self.record_response(tag, Err(ReplicaError::UnknownAddress(target.replica))),
         }
     }

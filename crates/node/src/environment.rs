@@ -126,6 +126,8 @@ pub struct Environment {
     pub runtime: Arc<dyn quinn::Runtime>,
     /// The runtime for gossip tasks. In production it has a thread of its own.
     pub gossip_runtime: Arc<dyn quinn::Runtime>,
+    /// The runtime that encodes and decodes pages of keys. In production it has a thread of its own.
+    pub worker_runtime: Arc<dyn quinn::Runtime>,
     /// The idle time of the thread that runs `runtime`.
     pub idle_timer: Arc<IdleTimer>,
     /// The wall clock. It is used for generations, value expiry and last-writer-wins

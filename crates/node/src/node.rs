@@ -418,6 +418,7 @@ fn run(opened: OpenedNode, secret: &ClusterSecret) -> Node {
         replica.clone(),
         store.clone(),
         tree_key(secret),
+        environment.worker_runtime.clone(),
     );
     let gossip = GossipTransport::start(gossip, gossip_address, dial_timeout, context.clone(), datagrams);
     let listeners = Listeners::new(endpoints, gossip.datagrams.clone(), &config, &context, new_tasks);

@@ -4,7 +4,8 @@
 //! Reading order:
 //!
 //! - `anti_entropy` finds the replica groups that differ, and `exchange` repairs one of them. `session`
-//!   transfers the keys of an exchange, and `collisions` handles many keys at one ring position.
+//!   transfers the keys of an exchange, `page` and `worker` encode them, and `collisions` handles many keys at one
+//!   ring position.
 //! - `handoff` streams partitions during a rebalance.
 //! - `hints` implements hinted handoff, and `large_values` keeps hints and exchanges from sending the same value.
 //! - `recovery` handles disk corruption, and `scrubber` verifies records and Merkle trees.
@@ -36,6 +37,7 @@ pub(crate) mod scrubber;
 mod session;
 mod stream;
 pub(crate) mod subtotals;
+mod worker;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -49,13 +51,15 @@ use chinwag_protocol::codec;
 use chinwag_protocol::frame::{FrameReader, FrameSender};
 use chinwag_safety::without_rule;
 use chinwag_storage::{DotSet, NodeGeneration, Store};
-use exchange::{ExchangeContext, ExchangeError, ExchangeOutcome, ExchangeScope};
+use chinwag_topology::Capability;
+use exchange::{ExchangeContext, ExchangeError, ExchangeOutcome, ExchangeRole, ExchangeScope, ExchangeSize};
 use exchange_status::ExchangeStatus;
 use log::RepairLog;
 use parking_lot::Mutex;
 use progress::TransferMeter;
 use stream::ExchangeStream;
 use tokio::time::Instant;
+use worker::PageWorker;
 
 use crate::cluster::wire::ExchangeFrame;
 use crate::cluster::{Peers, Topology};
@@ -108,9 +112,12 @@ impl RepairService {
         replica: Arc<Replica>,
         store: Arc<Store>,
         tree_key: TreeKey,
+        worker_runtime: Arc<dyn quinn::Runtime>,
     ) -> Self {
         let peers = topology.peers.clone();
         let counters = Arc::new(RepairCounters::default());
+        let worker =
+            PageWorker::new(context.tasks.with_runtime(worker_runtime), config.limits.memory_budget().pages);
         let exchanges = ExchangeContext::new(
             peers.me,
             context.clone(),
@@ -118,7 +125,7 @@ impl RepairService {
             store.clone(),
             counters.clone(),
             tree_key,
-            config.limits.repair_bandwidth,
+            (BandwidthLimit::new(config.limits.repair_bandwidth), worker),
         );
         let exchange_status = ExchangeStatus::default();
         Self {
@@ -159,16 +166,17 @@ impl RepairService {
         group: ReplicaGroup,
         cutoff: Cutoff,
         scope: ExchangeScope,
+        size: ExchangeSize,
     ) -> Result<ExchangeOutcome, ExchangeError> {
         let _initial_copy = self.exchanges.admit(group)?;
         let epoch_tag = self.peers.view().epoch_tag(group);
-        let opening = self.exchanges.prepare(group, cutoff).await?;
+        let opening = self.exchanges.prepare(group, cutoff, size).await?;
         let frame = opening.opening_frame(epoch_tag);
         let opening_bytes = frame.len() as u64;
         let stream = self.open_stream(peer, frame).await?;
         let on_clock = |clock: &DotSet| {
             self.record_peer_clock(group, peer, clock);
-            self.is_departing(group)
+            self.role_in(group)
         };
         let outcome = self.exchanges.initiate(peer, opening, stream, scope, on_clock).await?;
         Ok(ExchangeOutcome { bytes: opening_bytes + outcome.bytes, ..outcome })
@@ -192,7 +200,7 @@ impl RepairService {
             without_rule!(SyncInSameEpoch, let agree = true);
             agree.then(|| {
                 self.record_peer_clock(group, peer, clock);
-                self.is_departing(group)
+                self.role_in(group)
             })
         };
         let stream = ExchangeStream::new(self.bandwidth(), stream::frames(reader), writer);
@@ -209,11 +217,19 @@ impl RepairService {
         (!is_protocol_error).then_some(())
     }
 
-    /// Returns true if this node is leaving `group` or has left it, and has no lost records to restore meanwhile.
-    fn is_departing(&self, group: ReplicaGroup) -> bool {
+    fn role_in(&self, group: ReplicaGroup) -> ExchangeRole {
         let (view, me) = (self.peers.view(), self.peers.me);
-        !view.is_primary(group, me)
-            || !view.placement(group).replicas().contains(&me) && self.store.synced_epoch(group).is_some()
+        let placement = view.placement(group);
+        let synced_epoch = self.store.synced_epoch(group);
+        let is_arriving =
+            placement.adds_beside_old_replica(me) && synced_epoch < Some(placement.move_epoch());
+        ExchangeRole {
+            // A leaving replica that has lost records must restore them meanwhile.
+            is_departing: !view.is_primary(group, me)
+                || !placement.replicas().contains(&me) && synced_epoch.is_some(),
+            arriving_in: is_arriving.then(|| placement.move_epoch()),
+            omits_values: view.configuration.version().supports(Capability::OmittedValues),
+        }
     }
 
     /// Records a peer's replica clock of `group` for tombstone garbage collection, under the peer's current

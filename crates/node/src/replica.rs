@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use chinwag_membership::NodeId;
 use chinwag_merkle::ReplicaGroup;
-use chinwag_storage::{HlcSource, HlcTimestamp, KeyStateChange, Store, StoreKey, StoreMergeResult};
+use chinwag_storage::{HlcSource, HlcTimestamp, KeyState, KeyStateChange, Store, StoreKey};
 use commit_queue::CommitQueue;
 pub(crate) use commit_queue::DurabilityError;
 pub(crate) use handler::{ReplicaHandler, ReplicaReadError};
@@ -125,9 +125,15 @@ impl Replica {
     }
 
     /// Reports a merge that changed the key's versions to the tracer, if there is one.
-    pub(crate) fn trace_merge(&self, key: &StoreKey, merged: &StoreMergeResult, source: MergeSource) {
-        if let Some(tracer) = self.tracer.as_ref().filter(|_| merged.change == KeyStateChange::Versions) {
-            let dots = merged.state.siblings().iter().map(|sibling| (sibling.dot.actor.0, sibling.dot.seq));
+    pub(crate) fn trace_merge(
+        &self,
+        key: &StoreKey,
+        change: KeyStateChange,
+        state: &KeyState,
+        source: MergeSource,
+    ) {
+        if let Some(tracer) = self.tracer.as_ref().filter(|_| change == KeyStateChange::Versions) {
+            let dots = state.siblings().iter().map(|sibling| (sibling.dot.actor.0, sibling.dot.seq));
             tracer.on_merge(self.me, &key.key, dots.collect(), source);
         }
     }

@@ -3,7 +3,7 @@
 //! This module is the only part of the crate that uses the machine's threads and clocks. It depends on the
 //! rest of the crate, and nothing depends on it, so a simulated node stays deterministic.
 //!
-//! A [`NodeRuntime`] uses three threads:
+//! A [`NodeRuntime`] uses four threads:
 //!
 //! - The *node thread* runs the node's tasks, and appends their writes to the write-ahead log (WAL) between
 //!   two batches of tasks.
@@ -11,6 +11,7 @@
 //!   disk blocks an append.
 //! - The *gossip thread* runs the failure detector, so that a backlog of requests cannot delay a probe.
 //!   Gossip pauses while the node's tasks do not run at all, so that the peers mark a hung node as down.
+//! - The *worker thread* encodes and decodes the pages of keys that the node sends and receives in the background.
 //!
 //! While the disk is slow, the blocking threads of the node's runtime prefetch data.
 //!
@@ -71,20 +72,21 @@ const READER_IDLE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The threads and tokio runtimes of one node. See the [module documentation](self) for an example.
 ///
-/// Dropping the runtime drops the node's tasks, and tells the gossip thread to exit.
+/// Dropping the runtime drops the node's tasks, and tells the gossip thread and the worker thread to exit.
 #[derive(Debug)]
 pub struct NodeRuntime {
     node: Runtime,
     idle_timer: Arc<IdleTimer>,
     gossip: RuntimeThread,
+    worker: RuntimeThread,
 }
 
 impl NodeRuntime {
-    /// Creates the node's runtime and starts the gossip thread. Call this function outside of any tokio
+    /// Creates the node's runtime and starts the gossip thread and the worker thread. Call this function outside of any tokio
     /// runtime.
     ///
     /// # Errors
-    /// Returns the operating system's error if a runtime or the thread cannot be created.
+    /// Returns the operating system's error if a runtime or a thread cannot be created.
     pub fn new() -> io::Result<Self> {
         Self::with_hang_timeout(HANG_TIMEOUT)
     }
@@ -95,7 +97,8 @@ impl NodeRuntime {
         let gossip =
             RuntimeThread::start("chinwag-gossip", Builder::new_current_thread().enable_all().build()?)?;
         gossip.runtime.spawn(block_while_hung(node.handle().clone(), hang_timeout));
-        Ok(Self { node, idle_timer, gossip })
+        let worker = RuntimeThread::start("chinwag-worker", Builder::new_current_thread().build()?)?;
+        Ok(Self { node, idle_timer, gossip, worker })
     }
 
     /// Returns the environment of a node on this runtime: UDP sockets, the [`SystemClock`], the system's TLS
@@ -105,6 +108,7 @@ impl NodeRuntime {
             sockets: Arc::new(UdpSockets),
             runtime: Arc::new(RuntimeHandle(self.node.handle().clone())),
             gossip_runtime: Arc::new(RuntimeHandle(self.gossip.runtime.clone())),
+            worker_runtime: Arc::new(RuntimeHandle(self.worker.runtime.clone())),
             idle_timer: self.idle_timer.clone(),
             clock: Arc::new(SystemClock),
             tls: TlsEnvironment::default(),
@@ -130,7 +134,7 @@ impl NodeRuntime {
     /// Runs `main_task` and the node's tasks on a new thread until `main_task` completes, with the calling
     /// thread as the watchdog. `appender` comes from the node's storage engine.
     ///
-    /// The node thread and the gossip thread then exit. This function does not wait for them, because a
+    /// The node's other threads then exit. This function does not wait for them, because a
     /// stalled disk may block the node thread forever.
     ///
     /// # Errors

@@ -263,6 +263,7 @@ impl Testbed {
         let environment = Environment {
             sockets,
             gossip_runtime: runtime.clone(),
+            worker_runtime: runtime.clone(),
             runtime,
             idle_timer: Arc::default(),
             clock,

@@ -13,7 +13,9 @@ use std::error::Error;
 use std::io::{self, Write};
 
 use bytes::Bytes;
-use chinwag_merkle::{Cutoff, EntryHash, MerkleTree, PrefixInterval, TreeEntry, TreeKey, entry_hash};
+use chinwag_merkle::{
+    Cutoff, EntryHash, MerkleTree, PrefixInterval, TreeCheckpoint, TreeEntry, TreeKey, entry_hash,
+};
 use chinwag_storage::{ColumnFamily, DiskEngine, DiskOptions, Engine, WriteBatch};
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
@@ -110,8 +112,13 @@ fn initial_tree(keys: u64) -> Result<MerkleTree> {
     let mut entries: Vec<TreeEntry> = initial_records(keys).map(entry).collect();
     entries.sort_unstable();
     let mut tree = MerkleTree::from_entries(PrefixInterval::WHOLE, entries)?;
-    let _saved = tree.checkpoint();
+    checkpoint_steps(&mut tree).for_each(drop);
     Ok(tree)
+}
+
+fn checkpoint_steps(tree: &mut MerkleTree) -> impl Iterator<Item = TreeCheckpoint> {
+    let first = tree.checkpoint(0);
+    std::iter::successors(Some(first), |step| Some(tree.checkpoint(step.next?)))
 }
 
 /// One run of the benchmark, on a freshly filled data directory.
@@ -199,16 +206,17 @@ impl Round {
     /// Returns a batch that stores the digests of the changed leaves and deletes the dirty marks.
     fn checkpoint(&mut self) -> WriteBatch {
         let mut batch = WriteBatch::default();
-        let checkpoint = self.tree.as_mut().map(MerkleTree::checkpoint).unwrap_or_default();
-        for leaf in &checkpoint.leaves {
-            let digest =
-                [&leaf.digest.sum.to_be_bytes()[..], &leaf.digest.count.to_be_bytes(), &[0; 16]].concat();
-            batch.put(ColumnFamily::LeafDigests, leaf.interval.first().to_be_bytes(), digest);
+        for checkpoint in self.tree.iter_mut().flat_map(checkpoint_steps) {
+            for leaf in &checkpoint.leaves {
+                let digest =
+                    [&leaf.digest.sum.to_be_bytes()[..], &leaf.digest.count.to_be_bytes(), &[0; 16]].concat();
+                batch.put(ColumnFamily::LeafDigests, leaf.interval.first().to_be_bytes(), digest);
+            }
+            for mark in &checkpoint.marks {
+                batch.remove(ColumnFamily::DirtyLeaves, dirty_leaf_key(*mark));
+            }
+            self.digests += checkpoint.leaves.len() as u64;
         }
-        for mark in &checkpoint.marks {
-            batch.remove(ColumnFamily::DirtyLeaves, dirty_leaf_key(*mark));
-        }
-        self.digests += checkpoint.leaves.len() as u64;
         batch
     }
 }

@@ -65,16 +65,18 @@ pub use engine::{
 pub use format::RecordError;
 pub use key::{BucketId, RegisterKey, StoreKey};
 pub use store::{
-    ArchiveScan, ArchivedChanges, BucketPurge, ChangeLogOffset, ChangeLogs, ColumnFamilySize, DroppedPage,
-    EntryScan, ExchangeSnapshot, ExpiredPage, ExpiredVersions, HintBacklog, IndexPage, IndexedKey,
-    InspectedRecord, Inspection, InspectionFault, KeyCounts, KeyStateChange, LossRecovery, NodeGeneration,
-    OfferResponse, PartitionPage, PurgeResult, ReadAttempts, RegisterAbsence, RegisterBatch, RegisterPage,
-    RegisterPresence, RegisterStore, ScrubStats, StateExchange, StateExchangeError, StatePage, Store,
-    StoreCounters, StoreHintError, StoreIdentity, StoreMergeResult, StoreOpenError, StoreOptions,
-    StorePutResult, StoreStatistics, StoredHint, StoredLayout, VoteIntegrity, WriteError, inspect,
+    ArchiveScan, ArchivedChanges, BucketPurge, ChangeLogOffset, ChangeLogs, CheckpointCursor,
+    ColumnFamilySize, DroppedPage, EntryScan, ExchangeSnapshot, ExpiredPage, ExpiredVersions, HintBacklog,
+    IncomingState, IndexPage, IndexedKey, InspectedRecord, Inspection, InspectionFault, KeyCounts,
+    KeyStateChange, LossRecovery, MergedKey, NodeGeneration, OfferResponse, PartitionPage, PurgeResult,
+    ReadAttempts, RegisterAbsence, RegisterBatch, RegisterPage, RegisterPresence, RegisterStore, ScrubStats,
+    StateExchange, StateExchangeError, StatePage, Store, StoreCounters, StoreHintError, StoreIdentity,
+    StoreMergeResult, StoreOpenError, StoreOptions, StorePutResult, StoreStatistics, StoredHint,
+    StoredLayout, VoteIntegrity, WriteError, inspect,
 };
 pub use version::{
     Actor, ClientContext, Content, ContextKey, ContextTokenError, Dependencies, Dot, DotSet, Element,
     EntryName, ExpiryChange, HlcSource, HlcTimestamp, KeyState, LifetimeId, LwwTime, MergeReport, NewVersion,
-    ReplicaClocks, SessionState, StateDelta, StoredSibling, TypedKey, WriteLineage, WrittenAt,
+    OmittedVersion, ReplicaClocks, SessionState, StateDelta, StoredSibling, TypedKey, WriteLineage,
+    WrittenAt,
 };

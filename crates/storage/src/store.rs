@@ -26,6 +26,7 @@ mod metadata;
 mod nonblocking;
 mod opening;
 mod ownership;
+mod page;
 mod purged_deletes;
 mod recent_dots;
 mod reclamation;
@@ -39,12 +40,14 @@ mod time_index;
 mod tombstone_gc;
 mod typed;
 mod vote_losses;
+mod write;
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 pub use change_log::{ArchiveScan, ArchivedChanges, ChangeLogOffset, ChangeLogs};
+pub use checkpoint::CheckpointCursor;
 use chinwag_merkle::{EntryHash, ReplicaGroup};
 pub use deleted_buckets::BucketPurge;
 pub use exchange::{ExchangeSnapshot, OfferResponse, StateExchange, StateExchangeError};
@@ -57,6 +60,7 @@ use nonblocking::AttemptInterceptor;
 pub use nonblocking::ReadAttempts;
 pub use opening::{StoreOpenError, StoreOptions};
 pub use ownership::DroppedPage;
+pub use page::{IncomingState, MergedKey};
 pub use reclamation::{ExpiredPage, ExpiredVersions};
 pub use recovery::LossRecovery;
 pub use registers::{RegisterAbsence, RegisterBatch, RegisterPage, RegisterPresence, RegisterStore};
@@ -73,8 +77,8 @@ use crate::engine::{
 };
 use crate::key::StoreKey;
 use crate::version::{
-    Actor, ClientContext, Content, Dot, DotSet, HlcTimestamp, KeyState, LwwTime, NewVersion, ReplicaClocks,
-    WrittenAt,
+    Actor, ClientContext, Content, Dependencies, Dot, DotSet, HlcTimestamp, KeyState, LwwTime, NewVersion,
+    ReplicaClocks, WrittenAt,
 };
 
 /// An idle store does not shrink a key cache of at most this many bytes.
@@ -291,18 +295,28 @@ impl Store {
         self.lock().state_for_read(key)
     }
 
-    /// Like [`read_with_hash`](Self::read_with_hash), and also returns the group's replica clock at the same
-    /// instant. A session checks its dependencies against that clock.
+    /// Like [`read_with_hash`](Self::read_with_hash), and also returns dots that the replica has seen at the same
+    /// instant, against which a session checks its dependencies. Without `dependencies`, these dots are the group's
+    /// whole replica clock. Otherwise they are taken from `dependencies`, and from those of the key's siblings.
     ///
     /// # Errors
     /// See [`ReadError`].
     pub fn read_with_clock(
         &self,
         key: &StoreKey,
+        dependencies: Option<&DotSet>,
     ) -> Result<(Arc<KeyState>, Option<EntryHash>, DotSet), ReadError> {
         let mut inner = self.lock();
         let (state, entry_hash) = inner.state_for_read(key)?;
-        Ok((state, entry_hash, inner.clock(inner.group_of(key)).clone()))
+        let group = inner.group_of(key);
+        let Some(mut wanted) = dependencies.cloned() else {
+            return Ok((state, entry_hash, inner.clock(group).clone()));
+        };
+        for sibling in state.siblings().iter().filter(|sibling| !sibling.dependencies.is_empty()) {
+            wanted
+                .union_with(&Dependencies::decode(&sibling.dependencies).unwrap_or_default().of_group(group));
+        }
+        Ok((state, entry_hash, inner.clocks.seen_among(group, &wanted).0))
     }
 
     /// True if the key's cached record has the hash `entry_hash` and this store holds no hints, so that the
@@ -441,24 +455,38 @@ impl Store {
     }
 
     /// Like [`clock`](Self::clock), but returns `None` while the clock may lack stored versions. That is the
-    /// case after a crash, until the dirty Merkle leaves are [rebuilt](Self::rebuild_dirty_leaves).
+    /// case after a crash, until the dirty Merkle leaves are [rebuilt](Self::rebuild_dirty_leaves), and while the group
+    /// [has scattered dots](Self::has_scattered_dots).
     #[must_use]
     pub fn recovered_clock(&self, group: ReplicaGroup) -> Option<DotSet> {
         let inner = self.lock();
-        inner.forest.is_clean(group).then(|| inner.clock(group).clone())
+        (inner.forest.is_clean(group) && !inner.clocks.has_scattered_dots(group))
+            .then(|| inner.clock(group).clone())
     }
 
-    /// Returns the replica clock entries of the given groups and actors, and whether those entries contain
-    /// every stored version. After a crash they may not, until the dirty Merkle leaves are
-    /// [rebuilt](Self::rebuild_dirty_leaves).
+    /// True if the replica has seen versions of a group that its replica clock lacks, because the clock would have too
+    /// many gaps with them. A complete exchange normally closes the gaps.
+    #[must_use]
+    pub fn has_scattered_dots(&self, group: ReplicaGroup) -> bool {
+        self.lock().clocks.has_scattered_dots(group)
+    }
+
+    /// Returns the dots that the replica has seen of the given groups and actors, and whether those dots include
+    /// every stored version. They may not after a crash, until the dirty Merkle leaves are
+    /// [rebuilt](Self::rebuild_dirty_leaves), and if an actor's dots have more than about a thousand gaps.
     #[must_use]
     pub fn clocks_of(&self, actors: &[(ReplicaGroup, Actor)]) -> (ReplicaClocks, bool) {
         let inner = self.lock();
         let mut clocks = ReplicaClocks::new();
         for &(group, actor) in actors {
-            clocks.entry(group).or_default().union_with(&inner.clock(group).of_actor(actor));
+            clocks.entry(group).or_default().advance(Dot::new(actor, u64::MAX));
         }
-        let is_complete = clocks.keys().all(|&group| inner.forest.is_clean(group));
+        let mut is_complete = true;
+        for (&group, dots) in &mut clocks {
+            let (seen, is_all) = inner.clocks.seen_among(group, dots);
+            *dots = seen;
+            is_complete &= is_all && inner.forest.is_clean(group);
+        }
         (clocks, is_complete)
     }
 

@@ -80,6 +80,12 @@ impl Placement {
         self.target = (*target != *self.replicas).then(|| target.into());
     }
 
+    /// Returns true if the current move adds `member` to the replicas, and some old replica stays.
+    pub fn adds_beside_old_replica(&self, member: NodeId) -> bool {
+        let (old, new) = (self.old_replicas(), self.replicas());
+        old.iter().any(|replica| new.contains(replica)) && new.contains(&member) && !old.contains(&member)
+    }
+
     /// Returns true if a move is in progress or planned.
     pub fn is_moving(&self) -> bool {
         self.old_replicas.is_some() || self.target.is_some()

@@ -12,13 +12,22 @@ pub enum Capability {
     /// Timestamps follow the high-water time, and can thus be ahead of cluster time. A node without this capability
     /// takes such a timestamp for that of a wrong clock.
     HighWaterTimestamps,
+    /// A session's read names its dependencies, and a replica responds with only that part of its replica clock.
+    DependencyReads,
+    /// Anti-entropy runs many exchanges at once, as long as each one stays small.
+    SmallExchanges,
+    /// An exchange omits the values that their receiver has seen.
+    OmittedValues,
 }
 
 impl Capability {
     /// Returns the version that has introduced the capability.
     pub const fn since(self) -> ClusterVersion {
         match self {
-            Self::HighWaterTimestamps => ClusterVersion::V0_5,
+            Self::HighWaterTimestamps
+            | Self::DependencyReads
+            | Self::SmallExchanges
+            | Self::OmittedValues => ClusterVersion::V0_5,
         }
     }
 }

@@ -69,8 +69,10 @@ fn replicated_write(request: &PeerRequest) -> Option<u64> {
 
 fn peer_request(request: PeerRequest, names: &Names) -> (MessageTopic, String) {
     match request {
-        PeerRequest::Read { key, .. } => (Data, format!("read {}", store_key(&key, names))),
-        PeerRequest::BoundedRead { read, .. } => {
+        PeerRequest::Read { key, .. } | PeerRequest::SessionRead { key, .. } => {
+            (Data, format!("read {}", store_key(&key, names)))
+        }
+        PeerRequest::BoundedRead { read, .. } | PeerRequest::BoundedSessionRead { read, .. } => {
             (Data, format!("read {}, if recent enough", store_key(&read.key, names)))
         }
         PeerRequest::Write { key, state, hint_for, trace, .. } => {
@@ -218,7 +220,10 @@ fn peer_response(response: PeerResponse, names: &Names) -> String {
 
 fn exchange_frame(frame: ExchangeFrame, names: &Names) -> String {
     match frame {
-        ExchangeFrame::Open { group, .. } => format!("begin an exchange of partition {}", group.partition),
+        ExchangeFrame::Open(opening) | ExchangeFrame::OpenSmall(opening) => {
+            format!("begin an exchange of partition {}", opening.group.partition)
+        }
+        ExchangeFrame::TooLarge => "repeat this exchange, with room for more keys".to_owned(),
         ExchangeFrame::Accepted { .. } => "ready".to_owned(),
         ExchangeFrame::Busy => "busy with another exchange".to_owned(),
         ExchangeFrame::Tree(_) | ExchangeFrame::Collision(_) => "compare hashes within the tree".to_owned(),

@@ -16,8 +16,8 @@ use crate::entries::MerkleLeaf;
 use crate::interval::PrefixInterval;
 use crate::leaf_index::{LeafFlags, LeafIndex};
 
-/// The changes to a Merkle tree since its last checkpoint, to be stored in one atomic batch. After a crash,
-/// only the leaves written after the latest checkpoint need a scan.
+/// One step of a checkpoint: the unsaved changes to a range of a Merkle tree's leaves, to be stored in one atomic
+/// batch. After a crash, only the leaves that were written after their latest checkpoint need a scan.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct TreeCheckpoint {
     /// The leaves to store. The storage key of a leaf is the first position of its interval, and the leaf
@@ -28,6 +28,10 @@ pub struct TreeCheckpoint {
     /// The [dirty marks](crate::MerkleTree::mark) to delete. They marked stored digests as out of date, and
     /// this checkpoint updates those digests.
     pub marks: Vec<PrefixInterval>,
+    /// The dirty marks to store in place of the parts of `marks` that lie beyond this step.
+    pub remaining_marks: Vec<PrefixInterval>,
+    /// The position at which the next step begins, or `None` if this step is the last one.
+    pub next: Option<u128>,
 }
 
 impl TreeCheckpoint {

@@ -117,26 +117,27 @@ impl RecentVersions {
     }
 
     /// Records a version that arrived after a newer version of the same key. `arrived` becomes part of the
-    /// key's history, and the key's entry hash remains `current`.
+    /// key's history, and the key's entry hash remains `current`. Returns false if the history is unchanged.
     pub(super) fn record_superseded(
         &mut self,
         position: u128,
         current: Option<EntryHash>,
         arrived: EntryHash,
         timestamp_ms: u64,
-    ) {
+    ) -> bool {
         if is_below_horizon(self.horizon, timestamp_ms) {
-            return;
+            return false;
         }
         let table = self.table.get_mut();
         table.apply_buffered(self.horizon);
-        if let Some(history) = find_history(&mut table.histories, position, current)
-            && timestamp_ms < history.timestamp_ms
-        {
-            let before = history.earlier.len();
-            history.insert_superseded(timestamp_ms, Some(arrived));
-            table.earlier_versions += history.earlier.len() - before;
-        }
+        let history = find_history(&mut table.histories, position, current);
+        let Some(history) = history.filter(|history| timestamp_ms < history.timestamp_ms) else {
+            return false;
+        };
+        let before = history.earlier.len();
+        let is_changed = history.insert_superseded(timestamp_ms, Some(arrived));
+        table.earlier_versions += history.earlier.len() - before;
+        is_changed
     }
 
     /// Makes `horizon` the earliest cutoff that can be queried, and discards the versions that only earlier
@@ -294,20 +295,22 @@ impl KeyHistory {
 
     /// Records a version that is older than the current one. Cutoffs are multiples of `CUTOFF_PERIOD_MS`, so
     /// a query can only ever see the last version of each such period, and only that version is kept.
-    fn insert_superseded(&mut self, timestamp_ms: u64, entry_hash: Option<EntryHash>) {
+    /// Returns false if the history is unchanged.
+    fn insert_superseded(&mut self, timestamp_ms: u64, entry_hash: Option<EntryHash>) -> bool {
         let period = |timestamp_ms: u64| timestamp_ms / CUTOFF_PERIOD_MS;
         if period(timestamp_ms) == period(self.timestamp_ms) {
-            return;
+            return false;
         }
         match self.earlier.binary_search_by_key(&period(timestamp_ms), |version| period(version.0)) {
             Ok(index) if self.earlier[index].0 <= timestamp_ms => {
-                self.earlier[index] = (timestamp_ms, entry_hash)
+                std::mem::replace(&mut self.earlier[index], (timestamp_ms, entry_hash)).1 != entry_hash
             }
-            Ok(_) => {}
+            Ok(_) => false,
             Err(index) => {
                 let (older, newer) = self.earlier.split_at(index);
                 self.earlier = [older, &[(timestamp_ms, entry_hash)], newer].concat().into();
                 self.discard_oldest(self.earlier.len().saturating_sub(VERSIONS_MAX));
+                true
             }
         }
     }

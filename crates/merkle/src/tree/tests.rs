@@ -37,7 +37,7 @@ impl ModelDisk {
         self.checkpointed.retain(|first, _| !batch.checkpoint.removed.contains(first));
         self.marks.retain(|mark| !batch.checkpoint.marks.contains(mark));
         self.checkpointed.extend(batch.checkpoint.leaves.iter().map(|leaf| (leaf.interval.first(), *leaf)));
-        self.marks.extend(batch.mark);
+        self.marks.extend(batch.mark.iter().chain(&batch.checkpoint.remaining_marks));
     }
 }
 
@@ -50,6 +50,8 @@ struct CrashingReplica {
     /// Batches that are submitted but not yet durable.
     unsynced: Vec<ModelBatch>,
     tree: MerkleTree,
+    /// The position at which the checkpoint continues.
+    cursor: u128,
     random: u128,
 }
 
@@ -57,7 +59,14 @@ impl CrashingReplica {
     fn new(interval: PrefixInterval, seed: u128) -> Self {
         let disks = [ModelDisk::default(), ModelDisk::default()];
         let [visible, durable] = disks;
-        Self { visible, durable, unsynced: Vec::new(), tree: MerkleTree::new(interval), random: seed }
+        Self {
+            visible,
+            durable,
+            unsynced: Vec::new(),
+            tree: MerkleTree::new(interval),
+            cursor: 0,
+            random: seed,
+        }
     }
 
     fn below(&mut self, bound: usize) -> usize {
@@ -108,10 +117,19 @@ impl CrashingReplica {
         }
     }
 
-    fn checkpoint(&mut self) {
-        let checkpoint = self.tree.checkpoint();
+    fn step_checkpoint(&mut self) {
+        let checkpoint = self.tree.checkpoint(self.cursor);
+        self.cursor = checkpoint.next.unwrap_or(0);
         if !checkpoint.is_empty() {
             self.submit(ModelBatch { checkpoint, ..ModelBatch::default() });
+        }
+    }
+
+    fn checkpoint(&mut self) {
+        self.cursor = 0;
+        self.step_checkpoint();
+        while self.cursor > 0 {
+            self.step_checkpoint();
         }
     }
 
@@ -121,6 +139,7 @@ impl CrashingReplica {
         let kept = self.below(self.unsynced.len() + 1);
         self.sync(kept);
         self.unsynced.clear();
+        self.cursor = 0;
         self.visible = self.durable.clone();
         let interval = self.tree.leaf_index().interval();
         let checkpointed = self.visible.checkpointed.values().copied();
@@ -157,6 +176,9 @@ impl CrashingReplica {
     fn recover(&mut self, leaves: usize) {
         for _ in 0..leaves {
             let Some(leaf) = self.tree.next_dirty_leaf() else { return };
+            if scan(&self.visible.records, leaf).len() > 100 && self.tree.divide_dirty_leaf(leaf.first()) {
+                continue;
+            }
             let refined = self.tree.refine(leaf, &scan(&self.visible.records, leaf));
             assert_eq!(refined, Ok(RefineOutcome::Restored));
         }
@@ -174,7 +196,7 @@ fn trees_equal_a_rebuild_after_a_thousand_crashes() {
         let mut replica = CrashingReplica::new(interval, seed);
         for _ in 0..25 {
             for _ in 0..replica.below(8) {
-                match replica.below(6) {
+                match replica.below(8) {
                     0 => replica.checkpoint(),
                     1 => replica.sync(usize::MAX),
                     2 => {
@@ -182,6 +204,7 @@ fn trees_equal_a_rebuild_after_a_thousand_crashes() {
                         replica.sync(batches);
                     }
                     3 => replica.recover(3),
+                    4 | 5 => replica.step_checkpoint(),
                     _ => replica.write_some(),
                 }
             }
@@ -221,17 +244,21 @@ fn invalid_checkpointed_leaves_are_rescanned_and_removed() {
     with_a_gap.remove(3);
     for checkpointed in [overlapping, with_a_gap, Vec::new()] {
         let mut tree = MerkleTree::restore(PrefixInterval::WHOLE, checkpointed.iter().copied(), []);
-        assert!(tree.checkpoint().is_empty(), "what is doubted is not saved");
+        assert!(tree.checkpoint(0).is_empty(), "what is doubted is not saved");
         while let Some(leaf) = tree.next_dirty_leaf() {
             assert_eq!(tree.refine(leaf, &scan(&store, leaf)), Ok(RefineOutcome::Restored));
         }
         assert_matches_store(&tree.leaf_index, &store);
 
-        let TreeCheckpoint { leaves, removed, .. } = tree.checkpoint();
         let mut disk: BTreeMap<u128, MerkleLeaf> =
             checkpointed.iter().map(|leaf| (leaf.interval.first(), *leaf)).collect();
-        disk.retain(|first, _| !removed.contains(first));
-        disk.extend(leaves.iter().map(|leaf| (leaf.interval.first(), *leaf)));
+        let mut cursor = Some(0);
+        while let Some(from) = cursor {
+            let TreeCheckpoint { leaves, removed, next, .. } = tree.checkpoint(from);
+            disk.retain(|first, _| !removed.contains(first));
+            disk.extend(leaves.iter().map(|leaf| (leaf.interval.first(), *leaf)));
+            cursor = next;
+        }
         assert!(disk.values().copied().eq(tree.leaf_index.leaves()), "what is saved is what is there");
     }
 }

@@ -6,7 +6,7 @@ use chinwag_membership::NodeId;
 use chinwag_merkle::{Cutoff, ReplicaGroup, RootHashes};
 use chinwag_protocol::wire::{ErrorResponse, PutRequest, PutResponse};
 use chinwag_storage::{Actor, DotSet, ExpiredVersions};
-use chinwag_topology::EpochTag;
+use chinwag_topology::{Capability, EpochTag};
 
 use super::wire::{
     BoundedRead, BoundedState, ChangedClocks, ClockCursor, ClockRequest, FetchRegistersResponse, PeerRequest,
@@ -124,8 +124,14 @@ impl ReplicaRpc<'_> {
         node: NodeId,
         epoch_tag: EpochTag,
         read: BoundedRead,
+        dependencies: Option<DotSet>,
     ) -> Result<Option<BoundedState>, RpcError> {
-        match self.send_and_wait(node, &PeerRequest::BoundedRead { epoch_tag, read }).await? {
+        let is_supported = self.peers.view().configuration.version().supports(Capability::DependencyReads);
+        let request = match dependencies.filter(|_| is_supported) {
+            Some(dependencies) => PeerRequest::BoundedSessionRead { epoch_tag, read, dependencies },
+            None => PeerRequest::BoundedRead { epoch_tag, read },
+        };
+        match self.send_and_wait(node, &request).await? {
             PeerResponse::BoundedState(proven) => Ok(proven.map(|proven| *proven)),
             other => Err(RpcError::from_response(other)),
         }

@@ -110,7 +110,7 @@ pub enum PeerRequest {
     Reclamation { member: NodeId, group: ReplicaGroup, epoch_tag: EpochTag, query: ReclamationQuery },
     /// Asks when the receiver acknowledged the writes that some reads have missed.
     Acknowledgements(Vec<MissedWrites>),
-    /// Merges the states of keys of one replica group, which the sender has stored as hints.
+    /// Merges the states of keys of one replica group, which the sender has stored as hints, or is importing.
     DeliverHints { epoch_tag: EpochTag, hints: Vec<(StoreKey, Arc<KeyState>)> },
     /// Reads a key's state if the replica can prove a bound on its staleness.
     BoundedRead { epoch_tag: EpochTag, read: BoundedRead },
@@ -124,6 +124,18 @@ pub enum PeerRequest {
     LastMeasuredLinks,
     /// Announces that these watched keys have changed since the receiver read the sender's change log.
     WatchedKeysChanged(BucketId, Vec<KeySelector>),
+    /// Like `Read`, for a session. Of the replica clock, the response has only `dependencies`, and the dependencies of
+    /// the key's siblings.
+    SessionRead {
+        key: StoreKey,
+        epoch_tag: EpochTag,
+        options: ReadOptions,
+        known_hash: Option<EntryHash>,
+        trace: Option<u64>,
+        dependencies: DotSet,
+    },
+    /// Like `BoundedRead`, with the `dependencies` of a `SessionRead`.
+    BoundedSessionRead { epoch_tag: EpochTag, read: BoundedRead, dependencies: DotSet },
 }
 
 impl PeerRequest {
@@ -141,7 +153,9 @@ impl PeerRequest {
         matches!(
             self,
             Self::Read { .. }
+                | Self::SessionRead { .. }
                 | Self::BoundedRead { .. }
+                | Self::BoundedSessionRead { .. }
                 | Self::Write { .. }
                 | Self::WriteDelta { .. }
                 | Self::Coordinate(..)
@@ -532,16 +546,8 @@ pub struct StorageUsage {
 /// opened the stream is the initiator.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum ExchangeFrame {
-    /// The initiator's first frame: its id, the replica group, the cutoff, its current replica clock, and the
-    /// dots of that clock that are newer than the cutoff.
-    Open {
-        from: NodeId,
-        group: ReplicaGroup,
-        epoch_tag: EpochTag,
-        cutoff: Cutoff,
-        clock: DotSet,
-        recent_dots: DotSet,
-    },
+    /// The initiator's first frame.
+    Open(ExchangeOpening),
     /// The responder's first frame: its current replica clock, the dots of that clock that are newer than
     /// the cutoff, and its number of keys at the cutoff.
     Accepted { clock: DotSet, recent_dots: DotSet, keys: u64 },
@@ -582,6 +588,23 @@ pub enum ExchangeFrame {
     /// Opens a stream that delivers one large hint, in place of an exchange. The target responds with `Finished`,
     /// which says whether the hint is durable.
     Hint { from: NodeId, epoch_tag: EpochTag },
+    /// Like `Open`, for an exchange that ends with `TooLarge` before its frames exceed 32 KiB.
+    OpenSmall(ExchangeOpening),
+    /// Ends a small exchange. The initiator repeats the exchange without the limit.
+    TooLarge,
+}
+
+/// The contents of the initiator's first frame.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ExchangeOpening {
+    pub(crate) from: NodeId,
+    pub group: ReplicaGroup,
+    pub(crate) epoch_tag: EpochTag,
+    pub(crate) cutoff: Cutoff,
+    /// The initiator's current replica clock.
+    pub(crate) clock: DotSet,
+    /// The dots of `clock` that are newer than the cutoff.
+    pub(crate) recent_dots: DotSet,
 }
 
 #[cfg(test)]

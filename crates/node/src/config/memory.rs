@@ -9,7 +9,7 @@ const FIXED_BYTES: u64 = 32 << 20;
 /// aside for them. The memory governor takes the rest from the key cache when it is needed.
 ///
 /// The shares leave 32 MiB and 1/32 of the limit for the program, its connections and the allocator. Below a
-/// limit of 103 MiB they leave less, so that the key cache stays useful.
+/// limit of 108 MiB they leave less, so that the key cache stays useful.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemoryBudget {
     /// The memtables, the write queue and the block cache: 1/4 of the limit. Whoever opens the storage engine
@@ -23,6 +23,9 @@ pub struct MemoryBudget {
     pub requests: u64,
     /// The requests that still wait for a replica after their clients have the responses: 1/8 of the limit.
     pub replication: u64,
+    /// The pages of keys that copies and repairs are encoding, decoding or merging: 1/64 of the limit. Restored pages that
+    /// wait for a slow replica may take as much again.
+    pub pages: u64,
     /// The key cache: the remainder, but at least 1/8 of the limit.
     pub key_cache: u64,
 }
@@ -34,10 +37,19 @@ impl MemoryBudget {
         let registers = limit / 16;
         let requests = (limit / 8).max(16 << 20);
         let replication = limit / 8;
+        let pages = limit / 64;
         let queues = limit / 32;
         let reserve = FIXED_BYTES + limit / 32;
-        let remainder = limit.saturating_sub(engine + merkle_history + registers + queues + reserve);
-        Self { engine, merkle_history, registers, requests, replication, key_cache: remainder.max(limit / 8) }
+        let remainder = limit.saturating_sub(engine + merkle_history + registers + pages + queues + reserve);
+        Self {
+            engine,
+            merkle_history,
+            registers,
+            requests,
+            replication,
+            pages,
+            key_cache: remainder.max(limit / 8),
+        }
     }
 }
 
@@ -47,10 +59,10 @@ mod tests {
 
     #[test]
     fn shares_leave_room_for_the_program() {
-        for (limit_mib, unassigned_mib) in [(64, 22), (128, 36), (512, 48), (4096, 160)] {
-            let MemoryBudget { engine, merkle_history, registers, key_cache, .. } =
+        for (limit_mib, unassigned_mib) in [(64, 21), (128, 36), (512, 48), (4096, 160)] {
+            let MemoryBudget { engine, merkle_history, registers, pages, key_cache, .. } =
                 MemoryBudget::new(limit_mib << 20);
-            let assigned = engine + merkle_history + registers + (limit_mib << 20) / 32 + key_cache;
+            let assigned = engine + merkle_history + registers + pages + (limit_mib << 20) / 32 + key_cache;
             assert_eq!(limit_mib - (assigned >> 20), unassigned_mib);
         }
     }

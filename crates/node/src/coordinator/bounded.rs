@@ -9,6 +9,7 @@ use chinwag_membership::NodeId;
 use chinwag_protocol::staleness::{MaxStaleness, Staleness};
 use chinwag_protocol::wire::{Consistency, ErrorResponse, GetResponse, RequestOptions};
 use chinwag_safety::without_rule;
+use chinwag_storage::DotSet;
 use tokio::time::{Instant, timeout_at};
 
 use super::get::FoundState;
@@ -75,14 +76,15 @@ impl Coordinator {
         let deadline = deadline(get.options.timeout_ms);
         let read =
             BoundedRead { key: key.clone(), rule, max_staleness, is_session_read: get.session.is_some() };
+        let dependencies = get.session.as_ref().and_then(|read| read.dependencies(group));
         if max_staleness.is_zero() {
             self.continue_as_strict_read(view, get, deadline);
         } else if view.placement(group).read_replicas().contains(&me) {
-            let proven = self.safe_times.read(&view, group, &read);
+            let proven = self.safe_times.read(&view, group, &read, dependencies.as_ref());
             self.finish_bounded_get(view, get, proven.map(|proven| (me, proven)), deadline);
         } else if let Some(this) = self.this.upgrade() {
             self.context.tasks.spawn(async move {
-                let request = this.read_from_nearest(&view, &get.location, read, deadline);
+                let request = this.read_from_nearest(&view, &get.location, read, dependencies, deadline);
                 let Some(proven) = this.context.run_until_cancelled(request).await else { return };
                 this.finish_bounded_get(view, get, proven, deadline);
             });
@@ -96,6 +98,7 @@ impl Coordinator {
         view: &ClusterView,
         location: &KeyLocation,
         read: BoundedRead,
+        dependencies: Option<DotSet>,
         deadline: Instant,
     ) -> Option<(NodeId, BoundedState)> {
         let requirement = view.configuration.read_requirement(location.group, &read.rule);
@@ -104,7 +107,12 @@ impl Coordinator {
             replicas.iter().map(|it| it.replica).min_by_key(|&node| self.peers.distance(view, node))?;
         let round_trip = self.peers.round_trip(view, nearest).unwrap_or_default();
         let overdue = Instant::now() + round_trip + location.bucket.read_policy.speculative_retry;
-        let request = self.topology.replica_rpc().read_bounded(nearest, view.epoch_tag(location.group), read);
+        let request = self.topology.replica_rpc().read_bounded(
+            nearest,
+            view.epoch_tag(location.group),
+            read,
+            dependencies,
+        );
         let proven = timeout_at(overdue.min(deadline), request).await.ok()?.ok()??;
         Some((nearest, proven))
     }

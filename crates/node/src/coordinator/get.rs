@@ -82,6 +82,7 @@ impl Coordinator {
             Box::new(SessionRead {
                 is_local: get.local,
                 accepts_loss: get.accept_loss,
+                needs_whole_clock: responder.wants_metadata(),
                 ..SessionRead::new(session, self.session_tokens.abandoned())
             })
         });

@@ -84,8 +84,11 @@ impl Responder {
         view: &ClusterView,
         replicas: impl IntoIterator<Item = NodeId>,
     ) -> Option<Vec<String>> {
-        let wants_metadata = matches!(self, Self::Get { include_metadata: true, .. });
-        wants_metadata.then(|| super::names(view, replicas))
+        self.wants_metadata().then(|| super::names(view, replicas))
+    }
+
+    pub(super) const fn wants_metadata(&self) -> bool {
+        matches!(self, Self::Get { include_metadata: true, .. })
     }
 
     /// Returns the members or fields that the client asked for. The result is empty if it wants the whole

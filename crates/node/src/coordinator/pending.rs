@@ -36,7 +36,6 @@ use super::error::ReplicaError;
 use super::read_policy::SpareReplicas;
 use super::session::SessionRead;
 use super::staleness::{LoggedWrite, StalenessCounts, SuspectRead};
-use crate::cluster::CallKind;
 use crate::cluster::view::{ClusterView, PerReplica, ReplicaTarget};
 use crate::cluster::wire::ReadOptions;
 use crate::key_location::KeyLocation;
@@ -58,14 +57,6 @@ pub(super) struct CoordinatedRequest<A> {
 }
 
 impl<A> CoordinatedRequest<A> {
-    /// Returns the kind of the calls to the replicas. An import is a transfer, which its client repeats if necessary.
-    const fn call_kind(&self) -> CallKind {
-        match &self.kind {
-            RequestKind::Put(put) if put.written.is_import() => CallKind::Transfer,
-            _ => CallKind::Request,
-        }
-    }
-
     /// Returns the trace id under which the coordinator reports its messages. A read repair has none, because
     /// its writes would be mistaken for the reads of its get.
     fn message_trace(&self) -> Option<u64> {
@@ -160,14 +151,8 @@ pub(super) struct WrittenVersion {
     /// The number of siblings that the write has left on the local replica, in a bucket with siblings.
     pub(super) sibling_count: Option<usize>,
     pub(super) timestamp: Option<u64>,
-    /// The entry for the acknowledgement log, or `None` for an import, whose dots this node did not issue.
-    pub(super) logged: Option<LoggedWrite>,
-}
-
-impl WrittenVersion {
-    const fn is_import(&self) -> bool {
-        self.logged.is_none()
-    }
+    /// The entry for the acknowledgement log.
+    pub(super) logged: LoggedWrite,
 }
 
 /// A replica's successful response.
@@ -265,9 +250,10 @@ pub(super) struct ReplicaRequest {
     /// See [`CoordinatedRequest::message_trace`].
     pub(super) message_trace: Option<u64>,
     pub(super) deadline: Instant,
-    pub(super) call_kind: CallKind,
     /// The options of a read. Ignored for a write.
     pub(super) read_options: ReadOptions,
+    /// See [`SessionRead::dependencies`].
+    pub(super) dependencies: Option<DotSet>,
     /// The state to write, or `None` for a read.
     pub(super) state: Option<Arc<KeyState>>,
     /// The dot of the only version that the primaries are expected to lack, which allows a delta write.

@@ -10,11 +10,9 @@ use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_protocol::stall::WriteScope;
 use chinwag_protocol::typed::TypedResult;
-use chinwag_protocol::wire::{
-    Consistency, ErrorCode, ErrorResponse, Mutation, PutRequest, PutResponse, RequestOptions,
-};
+use chinwag_protocol::wire::{ErrorCode, ErrorResponse, Mutation, PutRequest, PutResponse, RequestOptions};
 use chinwag_safety::without_rule;
-use chinwag_storage::{ClientContext, Dot, KeyState, NewVersion, StorePutResult};
+use chinwag_storage::{ClientContext, KeyState, NewVersion, StorePutResult};
 use chinwag_topology::{Placement, Quorum, QuorumRequirement, QuorumRule};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tracing::Instrument;
@@ -25,7 +23,7 @@ use super::quorum::WriteQuorum;
 use super::session::ActiveSession;
 use super::session_tokens::check_token_size;
 use super::staleness::LoggedWrite;
-use super::{Coordinator, TRANSFER_TIMEOUT_MS, deadline, names, quorum_unavailable, remaining_ms};
+use super::{Coordinator, deadline, names, quorum_unavailable, remaining_ms};
 use crate::buckets::{BucketKind, content, may_set_expiry};
 use crate::cluster::levels::{check_zone_has_replicas, in_zone};
 use crate::cluster::view::{ClusterView, PerReplica, ReplicaTarget, count_in_quorum};
@@ -400,7 +398,7 @@ impl Coordinator {
     }
 
     /// Returns the write quorum under `view` and the replicas to write to, from the key's preference list.
-    fn plan_write(
+    pub(super) fn plan_write(
         &self,
         view: &ClusterView,
         location: &KeyLocation,
@@ -423,24 +421,6 @@ impl Coordinator {
         let write_quorum = WriteQuorum::new(requirement, &preference_list).with_strict_quorums(readable);
         preference_list.primaries.extend(preference_list.fallbacks);
         Ok((write_quorum, preference_list.primaries))
-    }
-
-    /// Writes an imported key state, whose first version has the dot `dot`, to a strict quorum. This node need
-    /// not be a primary, because it assigns no dot.
-    pub(crate) fn import(&self, location: KeyLocation, state: Arc<KeyState>, dot: Dot, responder: Responder) {
-        let timeout_ms = TRANSFER_TIMEOUT_MS;
-        let consistency = Consistency::Quorum;
-        let options = RequestOptions { consistency, strict: true, timeout_ms, trace: None, staleness: false };
-        let written = WrittenVersion {
-            dot: (dot.actor.0, dot.seq),
-            context: Bytes::new(),
-            session: Bytes::new(),
-            replies: Vec::new(),
-            sibling_count: None,
-            timestamp: None,
-            logged: None,
-        };
-        self.restart_put(location, state, written, options, deadline(timeout_ms), responder);
     }
 
     /// Restarts a put whose version already has its dot: sends the state to the key's current primaries and
@@ -557,7 +537,7 @@ impl Coordinator {
             Err(error) => return self.reject_validated(responder, error, options),
         };
         self.replica.trace_message(options.trace, me, TraceEvent::Served);
-        let logged = Some(LoggedWrite::new(&location, &written));
+        let logged = LoggedWrite::new(&location, &written);
         let context = self.seal_context(&location, written.context);
         let count_siblings = || written.state.visible_siblings(self.context.cluster_time.now_ms()).count();
         let sibling_count = location.bucket.kind.has_siblings().then(count_siblings);

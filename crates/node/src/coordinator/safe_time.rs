@@ -88,6 +88,7 @@ impl SafeTimes {
         view: &ClusterView,
         group: ReplicaGroup,
         read: &BoundedRead,
+        dependencies: Option<&DotSet>,
     ) -> Option<BoundedState> {
         let me = self.peers.me;
         let requirement = view.configuration.read_requirement(group, &read.rule);
@@ -109,7 +110,10 @@ impl SafeTimes {
             return None;
         }
         let (state, clock) = if read.is_session_read {
-            self.replica.read_with_clock(&read.key, None).map(|(state, _, clock)| (state, clock)).ok()?
+            self.replica
+                .read_with_clock(&read.key, dependencies, None)
+                .map(|(state, _, clock)| (state, clock))
+                .ok()?
         } else {
             (self.replica.read_without_hints(&read.key).ok()?, DotSet::EMPTY)
         };
@@ -121,10 +125,17 @@ impl SafeTimes {
     }
 
     /// Serves the bounded read of a coordinator that is not a replica of the key.
-    pub(crate) fn handle_read(&self, epoch_tag: EpochTag, read: &BoundedRead) -> PeerResponse {
+    pub(crate) fn handle_read(
+        &self,
+        epoch_tag: EpochTag,
+        read: &BoundedRead,
+        dependencies: Option<&DotSet>,
+    ) -> PeerResponse {
         let view = self.peers.view();
         match view.group_if_epoch_matches(&read.key, epoch_tag, Some(self.peers.me)) {
-            Some(group) => PeerResponse::BoundedState(self.read(&view, group, read).map(Box::new)),
+            Some(group) => {
+                PeerResponse::BoundedState(self.read(&view, group, read, dependencies).map(Box::new))
+            }
             None => PeerResponse::EpochMismatch,
         }
     }

@@ -46,8 +46,12 @@ pub(super) struct SessionRead {
     pub(super) session: ActiveSession,
     pub(super) is_local: bool,
     pub(super) accepts_loss: bool,
+    /// Whether the client wants all dots that the replicas have seen.
+    pub(super) needs_whole_clock: bool,
     /// The lost dependencies that sessions no longer wait for.
     pub(super) abandoned: Arc<MissingDependencies>,
+    /// The dependencies that earlier attempts have found in the key's siblings, within the key's replica group.
+    pub(super) inherited: DotSet,
     /// The number of failed attempts.
     pub(super) attempts: u32,
     /// The instant at which the read began to wait, and the dependencies that it is waiting for.
@@ -168,11 +172,20 @@ impl SessionRead {
             session,
             is_local: false,
             accepts_loss: false,
+            needs_whole_clock: false,
             abandoned,
+            inherited: DotSet::EMPTY,
             attempts: 0,
             waiting: None,
             wait_permit: None,
         }
+    }
+
+    /// Returns the dots in `group` about which the read asks the replicas, or `None` if it needs their whole clocks.
+    pub(super) fn dependencies(&self, group: ReplicaGroup) -> Option<DotSet> {
+        let mut dependencies = self.session.state.read_dependencies.of_group(group);
+        dependencies.union_with(&self.inherited);
+        (!self.needs_whole_clock).then_some(dependencies)
     }
 
     /// Checks whether the session may read `state`, which was merged from complete primaries under `epoch`
@@ -196,6 +209,7 @@ impl SessionRead {
         let session_state = &self.session.state;
         let mut versions = session_state.read_dependencies.of_group(group);
         versions.union_with(&inherited.of_group(group));
+        self.inherited.union_with(&inherited.of_group(group));
         // A dot in the causal context belongs to another key, or this state contains or supersedes it.
         let superseded = self.session.superseded(group, state, max_timestamp);
         for known in

@@ -146,6 +146,7 @@ async fn load(
         class: config.parameters.initial_n.get(),
         hlc: Some(hlc.clone()),
         register_presence: registers::encoded_presence,
+        clock_runs_max: config.limits.clock_runs_max,
         change_log_entries: config.limits.change_log_entries.max(1),
         cache_bytes: budget.key_cache,
         history_bytes: budget.merkle_history,

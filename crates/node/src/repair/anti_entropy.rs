@@ -14,7 +14,7 @@ use chinwag_merkle::{CUTOFF_PERIOD_MS, Cutoff, Digest, ROOTS_MAX, ReplicaGroup, 
 use chinwag_protocol::wire::{ErrorResponse, MemberState, RepairFailure, RepairReport, RepairScope};
 use chinwag_safety::without_rule;
 use chinwag_storage::{CommitError, DotSet, NodeGeneration, WriteError};
-use chinwag_topology::EpochTag;
+use chinwag_topology::{Capability, EpochTag};
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
 use rand::RngExt;
@@ -23,14 +23,12 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::Instrument as _;
 
-use super::exchange::{ExchangeError, ExchangeOutcome, ExchangeScope};
+use super::exchange::{ExchangeError, ExchangeOutcome, ExchangeScope, ExchangeSize};
 use super::{RepairService, reclamation, scrubber};
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::PeerResponse;
 use crate::cluster::{PEER_TIMEOUT, RootComparison, RpcError};
 
-/// The maximum number of concurrent exchanges with the peer of a round, each for a different replica group.
-pub(crate) const CONCURRENT_EXCHANGES_MAX: usize = 8;
 /// After this long, a background round no longer delays the rounds with other peers.
 const SLOW_ROUND: Duration = Duration::from_secs(30);
 /// The mean pause before retrying an exchange that the peer rejected as busy. The pause grows with each retry.
@@ -358,17 +356,27 @@ pub(super) async fn reconcile(
             }
         };
         report.partitions_differed += differing.len() as u64;
-        let exchanges = stream::iter(differing)
-            .map(|group| async move { (group, exchange_group(repair, peer, group, cutoff).await) });
-        let mut exchanges = exchanges.buffer_unordered(CONCURRENT_EXCHANGES_MAX);
-        while let Some((group, (outcome, result))) = exchanges.next().await {
-            completed.extend(outcome.is_complete.then_some(group));
-            report.keys_sent += outcome.sent;
-            report.keys_received += outcome.received;
-            // A failure in one replica group does not stop the repair of the others.
-            match result {
-                Ok(()) => repair.backoff.record_success(peer),
-                Err(error) => first_error = first_error.or(Some(error)),
+        let tries_small = differing.len() > ExchangeSize::Large.concurrency()
+            && repair.peers.view().configuration.version().supports(Capability::SmallExchanges);
+        // An incomplete replica is likely to lack many keys.
+        let (mut small, mut large): (Vec<_>, Vec<_>) = differing
+            .into_iter()
+            .partition(|&group| tries_small && repair.store.synced_epoch(group).is_some());
+        for size in [ExchangeSize::Small, ExchangeSize::Large] {
+            let groups = std::mem::take(if size == ExchangeSize::Small { &mut small } else { &mut large });
+            let exchanges = stream::iter(groups)
+                .map(|group| async move { (group, exchange_group(repair, peer, group, cutoff, size).await) });
+            let mut exchanges = exchanges.buffer_unordered(size.concurrency());
+            while let Some((group, (outcome, result))) = exchanges.next().await {
+                completed.extend(outcome.is_complete.then_some(group));
+                report.keys_sent += outcome.sent;
+                report.keys_received += outcome.received;
+                // A failure in one replica group does not stop the repair of the others.
+                match result {
+                    Ok(()) => repair.backoff.record_success(peer),
+                    Err(ExchangeError::TooLarge) if size == ExchangeSize::Small => large.push(group),
+                    Err(error) => first_error = first_error.or(Some(error)),
+                }
             }
         }
     }
@@ -418,7 +426,10 @@ async fn exchange_group(
     peer: NodeId,
     group: ReplicaGroup,
     cutoff: Cutoff,
+    size: ExchangeSize,
 ) -> (ExchangeOutcome, Result<(), ExchangeError>) {
+    // Scattered dots need the peer's clock. While writes keep getting lost, no exchange with a cutoff would be complete.
+    let cutoff = if repair.store.has_scattered_dots(group) { Cutoff::NONE } else { cutoff };
     let mut total = ExchangeOutcome::default();
     let mut busy_retries = 0;
     let mut passes = 0;
@@ -428,7 +439,7 @@ async fn exchange_group(
             None if passes < COMPARING_PASSES_MAX => ExchangeScope::Differences,
             None => ExchangeScope::Everything,
         };
-        match repair.exchange(peer, group, cutoff, scope).await {
+        match repair.exchange(peer, group, cutoff, scope, size).await {
             Ok(outcome) => {
                 passes += u32::from(outcome.resume.is_none());
                 repair.exchange_status.record_exchange(peer, group, &outcome);

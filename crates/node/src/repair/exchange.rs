@@ -8,7 +8,7 @@
 //! `chinwag_storage::StateExchange` decides which states are sent and how they are merged. [`super::session`]
 //! transports them. Neither depends on the network or on the cluster view.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -22,22 +22,22 @@ use chinwag_protocol::frame::{FrameError, StreamClosed};
 use chinwag_storage::{
     CommitError, DotSet, ExchangeSnapshot, ReadError, StateExchange, StateExchangeError, Store, WriteError,
 };
-use chinwag_topology::EpochTag;
+use chinwag_topology::{Epoch, EpochTag};
 
 use parking_lot::Mutex;
 use rand::RngExt;
 use tokio::sync::Semaphore;
 
 use super::RepairCounters;
-use super::anti_entropy::CONCURRENT_EXCHANGES_MAX;
 use super::bandwidth::BandwidthLimit;
 use super::collisions::CollisionSet;
 use super::large_values::IncomingValues;
 use super::log::RepairLog;
 use super::session::ExchangeSession;
 use super::stream::ExchangeStream;
+use super::worker::PageWorker;
 use crate::cluster::RpcError;
-use crate::cluster::wire::ExchangeFrame;
+use crate::cluster::wire::{ExchangeFrame, ExchangeOpening};
 use crate::context::NodeContext;
 use crate::replica::Replica;
 
@@ -45,12 +45,60 @@ use crate::replica::Replica;
 /// is a single Merkle leaf, which one message compares.
 const BULK_KEYS_MIN: u64 = LEAF_KEYS_MAX;
 
+/// The limit on the bytes of an exchange, which determines how many exchanges can run at once.
+///
+/// An exchange takes several round trips. If many replica groups differ in a few keys each, their exchanges must
+/// therefore run at the same time. They can do so within the memory of a few large exchanges if each one stays small.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ExchangeSize {
+    /// The exchange fails with [`ExchangeError::TooLarge`] before its frames exceed 32 KiB.
+    Small,
+    /// The exchange may have about 1 MiB in flight at a time.
+    Large,
+}
+
+impl ExchangeSize {
+    /// The most exchanges of this size that a round runs at once, and that a node serves at once.
+    pub(super) const fn concurrency(self) -> usize {
+        match self {
+            Self::Small => 256,
+            Self::Large => 8,
+        }
+    }
+
+    /// The number of small exchanges that one exchange of this size displaces.
+    fn permits(self) -> u32 {
+        u32::try_from(Self::Small.concurrency() / self.concurrency()).expect("the ratio is small")
+    }
+
+    const fn bytes_max(self) -> u64 {
+        match self {
+            Self::Small => 32 << 10,
+            Self::Large => u64::MAX,
+        }
+    }
+}
+
+/// What the cluster's configuration means for one side of an exchange.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct ExchangeRole {
+    /// See [`StateExchange::departing`].
+    pub(super) is_departing: bool,
+    /// The epoch of the move that is adding this replica, if the keys that it [copies](super::handoff) are no changes
+    /// for watches.
+    pub(super) arriving_in: Option<Epoch>,
+    /// Whether the peer understands a page that omits values.
+    pub(super) omits_values: bool,
+}
+
 /// A failed exchange. Keys that were already repaired stay repaired, but no replica clock was merged. The
 /// next round retries.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ExchangeError {
     #[error("the peer is busy with another anti-entropy exchange")]
     Busy,
+    #[error("the replicas differ in too many keys for a small exchange")]
+    TooLarge,
     #[error("this node is still building the partition's Merkle tree")]
     TreeNotReady,
     #[error(transparent)]
@@ -150,11 +198,14 @@ pub(super) struct ExchangeContext {
     pub(super) store: Arc<Store>,
     pub(super) counters: Arc<RepairCounters>,
     pub(super) bandwidth: BandwidthLimit,
+    pub(super) worker: PageWorker,
     pub(super) incoming: IncomingValues,
     /// Limits the exchanges being served to the number that one peer's round starts.
     serving_permits: Semaphore,
     /// The replica groups whose initial copy is being streamed to this node.
     initial_copies: Mutex<BTreeSet<ReplicaGroup>>,
+    /// The epoch of the last move for which each replica group was [copied](Self::finish_copy).
+    copied: Mutex<BTreeMap<ReplicaGroup, Epoch>>,
 }
 
 /// Blocks other exchanges of a replica group during its initial copy. Otherwise every primary would send the
@@ -183,16 +234,21 @@ pub(super) struct PreparedExchange {
     from: NodeId,
     group: ReplicaGroup,
     cutoff: Cutoff,
+    size: ExchangeSize,
     snapshot: ExchangeSnapshot,
 }
 
 impl PreparedExchange {
     /// Encodes the opening frame.
     pub(super) fn opening_frame(&self, epoch_tag: EpochTag) -> Bytes {
-        let &Self { from, group, cutoff, ref snapshot } = self;
+        let &Self { from, group, cutoff, size, ref snapshot } = self;
         let clock = snapshot.clock.clone();
         let recent_dots = snapshot.recent_dots.clone();
-        codec::encode(&ExchangeFrame::Open { from, group, epoch_tag, cutoff, clock, recent_dots })
+        let opening = ExchangeOpening { from, group, epoch_tag, cutoff, clock, recent_dots };
+        codec::encode(&match size {
+            ExchangeSize::Small => ExchangeFrame::OpenSmall(opening),
+            ExchangeSize::Large => ExchangeFrame::Open(opening),
+        })
     }
 }
 
@@ -204,11 +260,10 @@ impl ExchangeContext {
         store: Arc<Store>,
         counters: Arc<RepairCounters>,
         tree_key: TreeKey,
-        bytes_per_second: u64,
+        (bandwidth, worker): (BandwidthLimit, PageWorker),
     ) -> Self {
         let log = RepairLog::default();
-        let bandwidth = BandwidthLimit::new(bytes_per_second);
-        let serving_permits = Semaphore::new(CONCURRENT_EXCHANGES_MAX);
+        let serving_permits = Semaphore::new(ExchangeSize::Small.concurrency());
         Self {
             tree_key,
             log,
@@ -218,10 +273,22 @@ impl ExchangeContext {
             store,
             counters,
             bandwidth,
+            worker,
             serving_permits,
             incoming: IncomingValues::default(),
             initial_copies: Mutex::default(),
+            copied: Mutex::default(),
         }
+    }
+
+    /// Records that this node has copied `group` for the move with `epoch`, so that further keys are changes for watches.
+    /// Returns false if that was already known.
+    pub(super) fn finish_copy(&self, group: ReplicaGroup, epoch: Epoch) -> bool {
+        self.copied.lock().insert(group, epoch) != Some(epoch)
+    }
+
+    pub(super) fn is_copied(&self, group: ReplicaGroup, epoch: Epoch) -> bool {
+        self.copied.lock().get(&group) >= Some(&epoch)
     }
 
     /// Admits an exchange of `group`, unless another exchange is streaming the group's initial copy. Returns
@@ -240,35 +307,37 @@ impl ExchangeContext {
         &self,
         group: ReplicaGroup,
         cutoff: Cutoff,
+        size: ExchangeSize,
     ) -> Result<PreparedExchange, ExchangeError> {
         Ok(PreparedExchange {
             from: self.me,
             group,
             cutoff,
+            size,
             snapshot: self.durable_snapshot(group, cutoff).await?,
         })
     }
 
     /// Runs the initiator's side of an exchange whose opening frame has been sent. `on_clock` is called with the
-    /// peer's replica clock, and returns whether this replica is [departing](StateExchange::departing).
+    /// peer's replica clock, and returns this replica's role.
     pub(super) async fn initiate(
         &self,
         peer: NodeId,
         opening: PreparedExchange,
         mut stream: ExchangeStream<'_>,
         scope: ExchangeScope,
-        on_clock: impl FnOnce(&DotSet) -> bool + Send,
+        on_clock: impl FnOnce(&DotSet) -> ExchangeRole + Send,
     ) -> Result<ExchangeOutcome, ExchangeError> {
-        let PreparedExchange { group, cutoff, snapshot, .. } = opening;
+        let PreparedExchange { group, cutoff, size, snapshot, .. } = opening;
+        stream.bytes_max = size.bytes_max();
         let (clock, recent_dots, peer_keys) = match stream.next().await? {
             ExchangeFrame::Accepted { clock, recent_dots, keys } => (clock, recent_dots, keys),
             ExchangeFrame::Busy => return Err(ExchangeError::Busy),
             _ => return Err(ExchangeError::UnexpectedFrame),
         };
-        let is_departing = on_clock(&clock);
-        let state_exchange = StateExchange::new(&snapshot, clock, recent_dots)
-            .departing(is_departing && cutoff == Cutoff::NONE);
-        let mut session = ExchangeSession::new(self, (peer, group), cutoff, stream, state_exchange);
+        let role = on_clock(&clock);
+        let state_exchange = StateExchange::new(&snapshot, clock, recent_dots);
+        let mut session = ExchangeSession::new(self, (peer, group), cutoff, stream, state_exchange, role);
         let own_keys = snapshot.tree.leaf_index.total().count;
         let start = if let ExchangeScope::DifferencesFrom(position) = scope { Some(position) } else { None };
         let is_bulk = |sender_keys: u64, receiver_keys| {
@@ -302,7 +371,7 @@ impl ExchangeContext {
             start.is_none() && resume.is_none()
         };
         let is_complete = was_in_sync || cutoff == Cutoff::NONE && covers_all_keys;
-        session.state_exchange.check(&self.store)?;
+        session.state_exchange.check_complete(&self.store)?;
         session.stream.send(&ExchangeFrame::Finished { is_complete }).await?;
         let ExchangeFrame::Finished { .. } = session.stream.next().await? else {
             return Err(ExchangeError::UnexpectedFrame);
@@ -332,18 +401,23 @@ impl ExchangeContext {
     }
 
     /// Runs the responder's side of an exchange. `on_clock` is called with the peer's replica clock, and
-    /// returns whether this replica is [departing](StateExchange::departing), or `None` if the epoch tags differ.
+    /// returns this replica's role, or `None` if the epoch tags differ.
     pub(super) async fn respond(
         &self,
         opening: ExchangeFrame,
         mut stream: ExchangeStream<'_>,
-        on_clock: impl FnOnce(ReplicaGroup, EpochTag, NodeId, &DotSet) -> Option<bool> + Send,
+        on_clock: impl FnOnce(ReplicaGroup, EpochTag, NodeId, &DotSet) -> Option<ExchangeRole> + Send,
     ) -> Result<(), ExchangeError> {
-        let ExchangeFrame::Open { from, group, epoch_tag, cutoff, clock, recent_dots } = opening else {
-            return Err(ExchangeError::UnexpectedOpening);
+        let (ExchangeOpening { from, group, epoch_tag, cutoff, clock, recent_dots }, size) = match opening {
+            ExchangeFrame::Open(opening) => (opening, ExchangeSize::Large),
+            ExchangeFrame::OpenSmall(opening) => (opening, ExchangeSize::Small),
+            _ => return Err(ExchangeError::UnexpectedOpening),
         };
-        let is_departing = on_clock(group, epoch_tag, from, &clock).ok_or(RpcError::EpochMismatch)?;
-        let (Ok(_permit), Ok(_initial_copy)) = (self.serving_permits.try_acquire(), self.admit(group)) else {
+        stream.bytes_max = size.bytes_max();
+        let role = on_clock(group, epoch_tag, from, &clock).ok_or(RpcError::EpochMismatch)?;
+        let (Ok(_permit), Ok(_initial_copy)) =
+            (self.serving_permits.try_acquire_many(size.permits()), self.admit(group))
+        else {
             return stream.send(&ExchangeFrame::Busy).await;
         };
         let snapshot = self.durable_snapshot(group, cutoff).await?;
@@ -354,11 +428,10 @@ impl ExchangeContext {
         };
         stream.send(&accepted).await?;
 
-        let state_exchange = StateExchange::new(&snapshot, clock, recent_dots)
-            .departing(is_departing && cutoff == Cutoff::NONE);
+        let state_exchange = StateExchange::new(&snapshot, clock, recent_dots);
         let mut exchange =
             MerkleExchange::respond(group, snapshot.tree, self.tree_key.id()).exact(cutoff == Cutoff::NONE);
-        let mut session = ExchangeSession::new(self, (from, group), cutoff, stream, state_exchange);
+        let mut session = ExchangeSession::new(self, (from, group), cutoff, stream, state_exchange, role);
         let mut comparison = TreeComparison::new(ComparisonScope::Group(group, cutoff), Vec::new());
         loop {
             match session.stream.next().await? {
@@ -366,7 +439,7 @@ impl ExchangeContext {
                     comparison.actions.extend(exchange.handle_event(MerkleEvent::Message(message))?);
                     comparison.execute_actions(&mut session, &mut exchange).await?;
                 }
-                ExchangeFrame::States(page) => session.merge_page(&page).await?,
+                ExchangeFrame::States(page) => session.merge_page(page).await?,
                 ExchangeFrame::LargeStates(announced) => session.merge_large(announced).await?,
                 ExchangeFrame::EndOfOffer => session.respond_to_offer().await?,
                 ExchangeFrame::Collision(position) => session.serve_collisions(position).await?,
@@ -382,7 +455,9 @@ impl ExchangeContext {
                     session.state_exchange.finish(&self.store, is_complete)?.await?;
                     return session.stream.send(&ExchangeFrame::Finished { is_complete }).await;
                 }
-                ExchangeFrame::Open { .. }
+                ExchangeFrame::Open(_)
+                | ExchangeFrame::OpenSmall(_)
+                | ExchangeFrame::TooLarge
                 | ExchangeFrame::Accepted { .. }
                 | ExchangeFrame::Busy
                 | ExchangeFrame::Working

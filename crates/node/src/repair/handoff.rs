@@ -6,6 +6,10 @@
 //! An exchange counts only if the group's epoch tag, which both sides checked at the start, has not changed
 //! since. From that check on, both sides reject writes under earlier epochs, so no write can be acknowledged
 //! without the knowledge of a node that has finished streaming.
+//!
+//! Moving a key does not change it. A replica that a move adds beside an old one therefore *copies* the group without
+//! entries in its change logs. If a bucket is watched, that replica then exchanges with every primary once more. The old
+//! replica thus has every copied version, and has logged it, before the move can end.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -153,12 +157,27 @@ impl OwnershipHandoff<'_> {
         for groups_by_peer in turns {
             self.exchange_concurrently(groups_by_peer).await;
         }
+        for &group in groups {
+            if self.groups.get(&group).is_some_and(|progress| progress.remaining.is_empty())
+                && self.finish_copy(group)
+            {
+                let remaining = self.required_peers(view, group);
+                self.groups.entry(group).and_modify(|progress| progress.remaining = remaining);
+            }
+        }
         let current_view = peers.view();
         let is_done = |group: &ReplicaGroup, progress: &mut HandoffProgress| {
             progress.remaining.is_empty()
                 && progress.baseline == (current_view.epoch_tag(*group), store.loss_count(*group))
         };
         self.groups.extract_if(.., is_done).map(|(group, _)| group).collect()
+    }
+
+    /// Ends the copy of `group`, if this node is copying it. Returns true if the exchanges must be repeated for watches.
+    fn finish_copy(&self, group: ReplicaGroup) -> bool {
+        let RepairService { exchanges, store, .. } = self.repair;
+        self.repair.role_in(group).arriving_in.is_some_and(|epoch| exchanges.finish_copy(group, epoch))
+            && !store.change_logs().is_empty()
     }
 
     /// Exchanges the given groups with each peer, unless the peer does not respond.

@@ -17,11 +17,11 @@ use chinwag_membership::{NodeId, PartitionId, Position};
 use chinwag_protocol::codec;
 use chinwag_protocol::wire::MemberState;
 use chinwag_safety::without_rule;
-use chinwag_storage::{CommitError, KeyState, ReadError, StoreKey, WriteError};
+use chinwag_storage::{CommitError, IncomingState, KeyState, ReadError, StoreKey, WriteError};
 use chinwag_topology::EpochTag;
 use futures_util::future::join_all;
 use rand::RngExt;
-use tokio::sync::{Mutex, oneshot};
+use tokio::sync::Mutex;
 use tokio::time::sleep;
 use tracing::Instrument as _;
 
@@ -75,6 +75,10 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
 }
 
 impl RepairService {
+    fn replica_handler(&self) -> ReplicaHandler {
+        ReplicaHandler::new(self.peers.clone(), self.topology.clone(), self.replica.clone())
+    }
+
     /// Returns true unless `node`, which may be this node, is known to reject writes.
     fn accepts_writes(&self, node: NodeId) -> bool {
         if node == self.peers.me { self.store.admit().is_ok() } else { !self.peers.is_full(node) }
@@ -261,7 +265,7 @@ impl HintDelivery<'_> {
     ) -> Result<Vec<bool>, DeliveryError> {
         let RepairService { peers, topology, .. } = self.repair;
         let response = if primary == peers.me {
-            handle_delivery(self.repair, epoch_tag, &hints).await
+            self.repair.replica_handler().handle_page_write(epoch_tag, &IncomingState::page(hints)).await
         } else if let [(_, state)] = &hints[..]
             && is_large(state)
         {
@@ -290,7 +294,7 @@ impl HintDelivery<'_> {
     ) -> Result<bool, ExchangeError> {
         let opening = codec::encode(&ExchangeFrame::Hint { from: self.repair.peers.me, epoch_tag });
         let mut stream = self.repair.open_stream(primary, opening).await?;
-        self.repair.exchanges.send_large(&mut stream, hint).await?;
+        self.repair.exchanges.send_large(&mut stream, hint, Arc::default()).await?;
         let ExchangeFrame::Finished { is_complete } = stream.next().await? else {
             return Err(ExchangeError::UnexpectedFrame);
         };
@@ -322,42 +326,12 @@ pub(super) async fn receive_large(
     if !repair.accepts_writes(repair.peers.me) {
         return stream.send(&ExchangeFrame::Busy).await;
     }
-    let (hints, _reservation) = repair.exchanges.receive_large(&mut stream, peer, announced).await?;
-    let response = handle_delivery(repair, epoch_tag, &hints).await;
+    let (received, _reservation) = repair.exchanges.receive_large(&mut stream, peer, announced).await?;
+    if received.states.iter().any(|incoming| !incoming.omitted.is_empty()) {
+        return Err(ExchangeError::MalformedPage);
+    }
+    let response = repair.replica_handler().handle_page_write(epoch_tag, &received.states).await;
+    drop(received);
     let is_complete = matches!(response, PeerResponse::HintsStored(is_stored) if is_stored == [true]);
     stream.send(&ExchangeFrame::Finished { is_complete }).await
-}
-
-/// Stores the hints that a fallback delivers, as replicated writes. Responds once all of them are durable or
-/// have failed.
-pub(crate) async fn handle_delivery(
-    repair: &RepairService,
-    epoch_tag: EpochTag,
-    hints: &[Hint],
-) -> PeerResponse {
-    let handler = ReplicaHandler::new(repair.peers.clone(), repair.topology.clone(), repair.replica.clone());
-    let mut responses = Vec::with_capacity(hints.len());
-    let write = |(key, state): &Hint| {
-        repair.store.require_keys([key])?;
-        let (sender, response) = oneshot::channel();
-        handler.handle_write(key, epoch_tag, state, None, None, move |response| drop(sender.send(response)));
-        responses.push(response);
-        Ok::<_, ReadError>(())
-    };
-    if let Err(error) = repair.context.background.try_for_each(hints, write).await {
-        return PeerResponse::Failed(error.to_string());
-    }
-    let mut is_stored = Vec::with_capacity(hints.len());
-    for response in responses {
-        match response.await {
-            Ok(PeerResponse::Stored) => is_stored.push(true),
-            Ok(PeerResponse::Failed(reason)) => {
-                tracing::debug!(%reason, "rejected a hint; its sender keeps the hint");
-                is_stored.push(false);
-            }
-            Ok(rejection) => return rejection,
-            Err(_dropped) => return PeerResponse::failed("the node is shutting down"),
-        }
-    }
-    PeerResponse::HintsStored(is_stored)
 }

@@ -5,11 +5,12 @@
 //! received its own, equal states. After an interruption, any peer with the same states continues the transfer.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
 use chinwag_merkle::entry_hash;
-use chinwag_storage::{KeyState, StoreKey};
+use chinwag_storage::{DotSet, IncomingState, KeyState, StoreKey};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -17,10 +18,11 @@ use tokio::time::Instant;
 use super::exchange::{ExchangeContext, ExchangeError};
 use super::page::{self, KeyStates};
 use super::stream::ExchangeStream;
+use super::worker::ReceivedPage;
 use crate::cluster::wire::ExchangeFrame;
 
 /// The size from which a value is worth the round trip of an announcement.
-const LARGE_BYTES: usize = 8 << 10;
+pub(super) const LARGE_BYTES: usize = 8 << 10;
 /// After a page has taken this long, its peer sends one page at a time. Pages that share a slow link would all finish
 /// late, and an interruption would lose all of them.
 const SLOW_TRANSFER: Duration = Duration::from_secs(1);
@@ -34,12 +36,12 @@ pub(super) fn is_large(state: &KeyState) -> bool {
 /// The large values that this node is receiving.
 #[derive(Debug, Default)]
 pub(super) struct IncomingValues {
-    state: Mutex<IncomingState>,
+    state: Mutex<Transfers>,
     released: Notify,
 }
 
 #[derive(Debug, Default)]
-struct IncomingState {
+struct Transfers {
     senders: BTreeMap<StoreKey, NodeId>,
     /// The peers whose last page arrived within [`SLOW_TRANSFER`].
     fast_peers: BTreeSet<NodeId>,
@@ -73,7 +75,7 @@ impl IncomingValues {
     }
 }
 
-impl IncomingState {
+impl Transfers {
     fn try_reserve(&mut self, peer: NodeId, keys: &[StoreKey]) -> bool {
         let may_send = self.fast_peers.contains(&peer) || self.senders.values().all(|&sender| sender != peer);
         let is_free = may_send && keys.iter().all(|key| !self.senders.contains_key(key));
@@ -105,16 +107,18 @@ impl IncomingState {
 }
 
 impl ExchangeContext {
-    /// Announces `states`, and sends those that the peer lacks.
+    /// Announces `states`, and sends those that the peer lacks, without the values whose dots are in `seen`.
     pub(super) async fn send_large(
         &self,
         stream: &mut ExchangeStream<'_>,
         mut states: KeyStates,
+        seen: Arc<DotSet>,
     ) -> Result<(), ExchangeError> {
-        let background = &self.context.background;
+        let store = self.store.clone();
+        let hashed = states.clone();
         let hash =
-            || states.iter().map(|(key, state)| (key.clone(), self.store.entry_hash(key, state).0)).collect();
-        stream.send(&ExchangeFrame::LargeStates(background.run(hash).await)).await?;
+            move || hashed.iter().map(|(key, state)| (key.clone(), store.entry_hash(key, state).0)).collect();
+        stream.send(&ExchangeFrame::LargeStates(self.worker.run(page::weight(&states), hash).await)).await?;
         let (mut is_wanted, received_bytes, received_hash) = match stream.next().await? {
             ExchangeFrame::Wanted { is_wanted, received_bytes, received_hash } => {
                 (is_wanted.into_iter(), received_bytes, received_hash)
@@ -123,7 +127,7 @@ impl ExchangeContext {
             _ => return Err(ExchangeError::UnexpectedFrame),
         };
         states.retain(|_| is_wanted.next() != Some(false));
-        let packed = background.run_once(|| page::pack(states)).await?;
+        let packed = self.pack(stream, states, seen).await?;
         if received_bytes > 0
             && packed.get(..received_bytes).is_none_or(|part| self.part_hash(part) != received_hash)
         {
@@ -142,17 +146,17 @@ impl ExchangeContext {
         stream: &mut ExchangeStream<'_>,
         peer: NodeId,
         announced: Vec<(StoreKey, u128)>,
-    ) -> Result<(KeyStates, Reservation<'_>), ExchangeError> {
+    ) -> Result<(ReceivedPage<'_>, Reservation<'_>), ExchangeError> {
         let background = &self.context.background;
         let keys = Vec::from_iter(announced.iter().map(|(key, _)| key.clone()));
         let first_key = keys.first().cloned().ok_or(ExchangeError::MalformedPage)?;
         let reservation = stream.wait_for(self.incoming.reserve(peer, keys)).await?;
-        let mut states = KeyStates::new();
+        let mut own_states = Vec::new();
         let mut is_wanted = Vec::new();
         for (key, hash) in announced {
             let (own, own_hash) = background.run(|| self.store.read_with_hash(&key)).await?;
             let is_equal = own_hash.is_some_and(|own| own.0 == hash);
-            states.extend(is_equal.then_some((key, own)));
+            own_states.extend(is_equal.then(|| IncomingState::new(key, own)));
             is_wanted.push(!is_equal);
         }
         let wants_any = is_wanted.contains(&true);
@@ -176,8 +180,9 @@ impl ExchangeContext {
             self.incoming.state.lock().record_speed(peer, frame.is_ok() && began.elapsed() < SLOW_TRANSFER);
         }
         let ExchangeFrame::States(packed) = frame? else { return Err(ExchangeError::UnexpectedFrame) };
-        states.extend(background.run(|| page::unpack(&packed)).await?);
-        states.sort_by(|(one, _), (other, _)| one.cmp(other));
-        Ok((states, reservation))
+        let mut received = self.unpack(stream, packed).await?;
+        received.states.extend(own_states);
+        received.states.sort_by(|one, other| one.key.cmp(&other.key));
+        Ok((received, reservation))
     }
 }

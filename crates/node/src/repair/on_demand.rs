@@ -14,7 +14,8 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::sleep;
 
 use super::RepairService;
-use super::anti_entropy::{CONCURRENT_EXCHANGES_MAX, reconcile};
+use super::anti_entropy::reconcile;
+use super::exchange::ExchangeSize;
 
 /// The minimum time between two on-demand exchanges of one replica group with one primary.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -41,8 +42,8 @@ async fn serve(repair: &RepairService) {
         for group in groups {
             for primary in view.reachable_primaries(group).into_iter().filter(|&it| it != me) {
                 // If this request is skipped, its sender repeats it.
-                let has_capacity =
-                    in_flight.iter().filter(|(_, peer)| *peer == primary).count() < CONCURRENT_EXCHANGES_MAX;
+                let has_capacity = in_flight.iter().filter(|(_, peer)| *peer == primary).count()
+                    < ExchangeSize::Large.concurrency();
                 if has_capacity && in_flight.insert((group, primary)) {
                     repairs.push(repair_group(repair, group, primary));
                 }

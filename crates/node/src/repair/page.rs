@@ -1,13 +1,15 @@
 //! The wire encoding of a page of key states in an exchange. With small values, a third of a plain encoding
 //! would be ring positions and repeated actor ids. A position is therefore omitted if it can be computed from
 //! the key, and the page is compressed with LZ4.
+//!
+//! If the page [omits values](KeyState::omit_seen), a second list follows its entries, and names those versions.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use chinwag_membership::Partitioner;
-use chinwag_protocol::codec;
-use chinwag_storage::{BucketId, KeyState, StoreKey};
+use chinwag_protocol::codec::{self, DecodeError};
+use chinwag_storage::{BucketId, DotSet, IncomingState, KeyState, OmittedVersion, StoreKey};
 use lz4_flex::block::{compress_prepend_size, decompress, get_maximum_output_size, uncompressed_size};
 
 use super::exchange::ExchangeError;
@@ -22,40 +24,72 @@ pub(super) type KeyStates = Vec<(StoreKey, Arc<KeyState>)>;
 /// A key's bucket, its position (`None` if that is the MD5 hash of the key), the key, and its state.
 type PageEntry = (BucketId, Option<u128>, Bytes, Arc<KeyState>);
 
+/// The versions that are omitted from some entries, each list with the index of its entry.
+type Omissions = Vec<(usize, Vec<OmittedVersion>)>;
+
 fn md5(key: &[u8]) -> u128 {
     Partitioner::Md5.position(key).0
 }
 
-pub(super) fn pack(states: KeyStates) -> Result<Bytes, ExchangeError> {
-    let entry = |(StoreKey { bucket, position, key }, state)| {
-        (bucket, Some(position).filter(|&position| position != md5(&key)), key, state)
-    };
+/// Returns the approximate size of `states` in memory, in bytes.
+pub(super) fn weight(states: &KeyStates) -> usize {
+    states.iter().map(|(key, state)| key.key.len() + state.weight()).sum()
+}
+
+/// Encodes `states`, without the values whose dots are in `seen`.
+pub(super) fn pack(states: KeyStates, seen: &DotSet) -> Result<Bytes, ExchangeError> {
     // A page ends with the key that fills it.
     let last_key = states.last().map(|(key, _)| key.key.clone()).unwrap_or_default();
-    let bytes = codec::encode(&states.into_iter().map(entry).collect::<Vec<PageEntry>>());
+    let mut omissions = Omissions::new();
+    let mut entries = Vec::<PageEntry>::with_capacity(states.len());
+    for (StoreKey { bucket, position, key }, mut state) in states {
+        if let Some((rest, omitted)) = state.omit_seen(seen) {
+            omissions.push((entries.len(), omitted));
+            state = Arc::new(rest);
+        }
+        entries.push((bucket, Some(position).filter(|&position| position != md5(&key)), key, state));
+    }
+    let bytes =
+        if omissions.is_empty() { codec::encode(&entries) } else { codec::encode(&(entries, omissions)) };
     if get_maximum_output_size(bytes.len()) >= PAGE_BYTES_LIMIT {
         return Err(ExchangeError::KeyTooLarge { key: last_key, bytes: bytes.len() });
     }
     Ok(compress_prepend_size(&bytes).into())
 }
 
-pub(super) fn unpack(packed: &[u8]) -> Result<KeyStates, ExchangeError> {
+/// Returns the size that a page has without compression, according to its first bytes.
+pub(super) fn unpacked_len(packed: &[u8]) -> usize {
+    uncompressed_size(packed).map_or(0, |(size, _)| size)
+}
+
+pub(super) fn unpack(packed: &[u8]) -> Result<Vec<IncomingState>, ExchangeError> {
     let sized = uncompressed_size(packed).ok().filter(|(size, _)| *size <= PAGE_BYTES_LIMIT);
     let bytes =
         sized.and_then(|(size, rest)| decompress(rest, size).ok()).ok_or(ExchangeError::MalformedPage)?;
-    let state = |(bucket, position, key, state): PageEntry| {
-        (StoreKey::new(bucket, position.unwrap_or_else(|| md5(&key)), key), state)
+    let (entries, omissions): (Vec<PageEntry>, Omissions) = match codec::decode(&bytes) {
+        Err(DecodeError::Trailing(_)) => codec::decode(&bytes)?,
+        entries => (entries?, Omissions::new()),
     };
-    Ok(codec::decode::<Vec<PageEntry>>(&bytes)?.into_iter().map(state).collect())
+    let incoming = |(bucket, position, key, state): PageEntry| {
+        IncomingState::new(StoreKey::new(bucket, position.unwrap_or_else(|| md5(&key)), key), state)
+    };
+    let mut states = Vec::from_iter(entries.into_iter().map(incoming));
+    for (index, omitted) in omissions {
+        states.get_mut(index).ok_or(ExchangeError::MalformedPage)?.omitted = omitted;
+    }
+    Ok(states)
 }
 
-/// Decodes the key states in a frame of an anti-entropy exchange. Returns `None` if the page is malformed.
+/// Decodes the key states in a frame of an anti-entropy exchange, without the values that the sender has omitted. Returns
+/// `None` if the page is malformed.
 pub fn decode_state_page(packed: &[u8]) -> Option<KeyStates> {
-    unpack(packed).ok()
+    Some(unpack(packed).ok()?.into_iter().map(|incoming| (incoming.key, incoming.state)).collect())
 }
 
 #[cfg(test)]
 mod tests {
+    use chinwag_storage::{Actor, Content, Dot};
+
     use super::*;
 
     #[test]
@@ -63,10 +97,23 @@ mod tests {
         let states: KeyStates = [md5(b"key"), 7]
             .map(|position| (StoreKey::new(BucketId(3), position, "key"), Arc::default()))
             .into();
-        let packed = pack(states.clone()).unwrap();
-        assert_eq!(unpack(&packed).unwrap(), states);
+        let packed = pack(states.clone(), &DotSet::EMPTY).unwrap();
+        assert_eq!(decode_state_page(&packed), Some(states));
         assert!((0..packed.len()).all(|length| unpack(&packed[..length]).unwrap_err().is_protocol_error()));
         let too_long = u32::try_from(PAGE_BYTES_LIMIT + 1).unwrap().to_le_bytes();
         assert!(matches!(unpack(&[&too_long, &packed[4..]].concat()), Err(ExchangeError::MalformedPage)));
+    }
+
+    #[test]
+    fn page_names_the_versions_whose_values_it_omits() {
+        let dots = [1, 2].map(|seq| Dot::new(Actor(9), seq));
+        let entry = |dot: Dot| {
+            let mut state = KeyState::default();
+            state.put(&DotSet::EMPTY, dot, Content::Value(vec![7; 100].into()), 0);
+            (StoreKey::new(BucketId(3), dot.seq.into(), "key"), Arc::new(state))
+        };
+        let page = unpack(&pack(dots.map(entry).into(), &DotSet::from_iter([dots[1]])).unwrap()).unwrap();
+        let sizes = page.iter().map(|incoming| (incoming.state.value_bytes(), incoming.omitted.len()));
+        assert_eq!(Vec::from_iter(sizes), [(100, 0), (0, 1)]);
     }
 }

@@ -14,7 +14,7 @@ use futures_util::stream::{self, StreamExt};
 use tokio::time::error::Elapsed;
 use tokio::time::{sleep, timeout};
 
-use super::anti_entropy::CONCURRENT_EXCHANGES_MAX;
+use super::exchange::ExchangeSize;
 use super::{RepairService, subtotals};
 use crate::background::KEYS_PER_STEP;
 use crate::cluster::view::ClusterView;
@@ -76,7 +76,7 @@ pub(super) async fn reclaim_expired(repair: &RepairService) {
             tracing::debug!(%error, "failed to reclaim expired values");
         }
     };
-    stream::iter(groups).for_each_concurrent(CONCURRENT_EXCHANGES_MAX, reclaim).await;
+    stream::iter(groups).for_each_concurrent(ExchangeSize::Large.concurrency(), reclaim).await;
 }
 
 async fn reclaim_group(repair: &RepairService, group: ReplicaGroup) -> Result<(), ReclamationError> {

@@ -18,7 +18,7 @@ use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
 use tokio::time::{sleep, timeout};
 
 use super::RepairService;
-use super::anti_entropy::CONCURRENT_EXCHANGES_MAX;
+use super::exchange::ExchangeSize;
 use super::hints::Hint;
 use super::reclamation::{INTERVAL, horizon_ms};
 use crate::background::{KEYS_PER_PAGE, KEYS_PER_STEP};
@@ -64,7 +64,7 @@ async fn free_in_records(repair: &RepairService) {
                 tracing::debug!(%error, "failed to free expired values");
             }
         };
-        stream::iter(due).for_each_concurrent(CONCURRENT_EXCHANGES_MAX, free).await;
+        stream::iter(due).for_each_concurrent(ExchangeSize::Large.concurrency(), free).await;
     }
 }
 

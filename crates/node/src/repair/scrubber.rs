@@ -5,8 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_storage::ReadError;
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep};
+use chinwag_storage::{CheckpointCursor, ReadError};
+use tokio::time::{Interval, MissedTickBehavior, interval, sleep};
 
 use super::RepairService;
 
@@ -23,8 +23,9 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Runs the scrubber until the node stops.
 pub(crate) async fn run(repair: Arc<RepairService>) {
-    let working =
-        async { tokio::join!(biased; keep_time(&repair), maintain_leaves(&repair), scrub(&repair)) };
+    let working = async {
+        tokio::join!(biased; keep_time(&repair), maintain_leaves(&repair), scrub(&repair), checkpoint(&repair))
+    };
     repair.context.run_until_cancelled(working).await;
 }
 
@@ -68,18 +69,23 @@ async fn scrub(repair: &RepairService) {
     }
 }
 
+async fn checkpoint(repair: &RepairService) {
+    loop {
+        sleep(CHECKPOINT_INTERVAL).await;
+        let mut next = Some(CheckpointCursor::default());
+        while let Some(cursor) = next {
+            next = ok_or_log(repair.step(|| repair.store.step_checkpoint(cursor)).await).flatten();
+        }
+    }
+}
+
 /// Does the work that is due at fixed times, and that must not wait for the background budget.
 async fn keep_time(repair: &RepairService) {
     let mut ticks = ticks();
-    let mut last_checkpoint = Instant::now();
     loop {
         repair.store.advance_time(repair.context.cluster_time.now_ms());
         if repair.context.foreground_load.is_idle() {
             repair.store.release_memory();
-        }
-        if last_checkpoint.elapsed() >= CHECKPOINT_INTERVAL {
-            ok_or_log(repair.store.checkpoint());
-            last_checkpoint = Instant::now();
         }
         ticks.tick().await;
     }

@@ -4,24 +4,29 @@
 //! as it arrives, and responds at the end of the offer with its own states of the keys that still differ.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_merkle::{Cutoff, ReplicaGroup};
 use chinwag_storage::{
-    KeyStateChange, StateExchange, StateExchangeError, StatePage, Store, StoreKey, StoreMergeResult,
+    IncomingState, KeyState, KeyStateChange, OfferResponse, StateExchange, StateExchangeError, StatePage,
+    Store, StoreKey,
 };
 
-use super::exchange::{ExchangeContext, ExchangeError, ExchangeOutcome};
-use super::large_values::is_large;
+use super::exchange::{ExchangeContext, ExchangeError, ExchangeOutcome, ExchangeRole};
+use super::large_values::{LARGE_BYTES, is_large};
 use super::log::RepairLogPosition;
-use super::page::{self, KeyStates};
+use super::page::KeyStates;
 use super::stream::ExchangeStream;
 use crate::background::{KEYS_PER_PAGE, KEYS_PER_STEP};
 use crate::cluster::RpcError;
 use crate::cluster::wire::ExchangeFrame;
 use crate::tracer::MergeSource;
 
+/// The number of keys in a page of a copy. The request thread only reads them, which takes about half as long as also
+/// encoding them.
+const COPIED_KEYS_PER_PAGE: usize = 2 * KEYS_PER_PAGE;
 /// An offer ends once it has this many keys. The receiver remembers the differing keys until then.
 const OFFER_KEYS_MAX: usize = 4096;
 /// An offer ends once it has this many bytes, which QUIC's flow control lets a stream send without waiting.
@@ -37,6 +42,7 @@ pub(super) struct ExchangeSession<'a> {
     pub(super) is_exact: bool,
     pub(super) stream: ExchangeStream<'a>,
     pub(super) state_exchange: StateExchange,
+    role: ExchangeRole,
     /// The differing keys at each position whose colliding keys were compared individually.
     pub(super) compared: BTreeMap<u128, Vec<StoreKey>>,
     pub(super) outcome: ExchangeOutcome,
@@ -58,13 +64,15 @@ impl<'a> ExchangeSession<'a> {
         cutoff: Cutoff,
         stream: ExchangeStream<'a>,
         state_exchange: StateExchange,
+        role: ExchangeRole,
     ) -> Self {
         Self {
             shared,
             peer_and_group,
             is_exact: cutoff == Cutoff::NONE,
             stream,
-            state_exchange,
+            state_exchange: state_exchange.departing(role.is_departing && cutoff == Cutoff::NONE),
+            role,
             compared: BTreeMap::new(),
             outcome: ExchangeOutcome::default(),
             offered: OfferSize::default(),
@@ -98,7 +106,8 @@ impl<'a> ExchangeSession<'a> {
 
     /// Offers all local keys of the replica group, and merges the peer's responses.
     pub(super) async fn offer_everything(&mut self) -> Result<(), ExchangeError> {
-        self.offer_pages(|exchange, store, after| exchange.offer_all(store, after, KEYS_PER_PAGE)).await?;
+        self.offer_pages(|exchange, store, after| exchange.offer_all(store, after, COPIED_KEYS_PER_PAGE))
+            .await?;
         self.end_offer().await
     }
 
@@ -121,14 +130,10 @@ impl<'a> ExchangeSession<'a> {
         &mut self,
         mut read: impl FnMut(&StateExchange, &Store) -> Result<StatePage, StateExchangeError>,
     ) -> Result<Option<StoreKey>, ExchangeError> {
-        let read_and_pack = || {
-            let StatePage { states, next } = read(&self.state_exchange, &self.shared.store)?;
-            Ok::<_, ExchangeError>((PackedPage::new(states)?, next))
-        };
-        let (page, next) = self.shared.context.background.run(read_and_pack).await?;
-        self.offered.keys += page.keys;
-        self.offered.bytes += page.small.as_ref().map_or(0, Bytes::len);
-        self.send_page(page).await?;
+        let read = || read(&self.state_exchange, &self.shared.store);
+        let StatePage { states, next } = self.shared.context.background.run(read).await?;
+        self.offered.keys += states.len();
+        self.offered.bytes += self.send_page(states).await?;
         self.stream.keep_alive().await?;
         if self.offered.keys >= OFFER_KEYS_MAX || self.offered.bytes >= OFFER_BYTES_MAX {
             self.end_offer().await?;
@@ -136,15 +141,23 @@ impl<'a> ExchangeSession<'a> {
         Ok(next)
     }
 
-    async fn send_page(&mut self, page: PackedPage) -> Result<(), ExchangeError> {
-        self.outcome.sent += page.keys as u64;
-        if let Some(packed) = page.small {
+    /// Sends `states`. Returns their length in bytes, without the large ones, which are [announced](super::large_values)
+    /// first.
+    async fn send_page(&mut self, mut states: KeyStates) -> Result<usize, ExchangeError> {
+        self.outcome.sent += states.len() as u64;
+        let seen = if self.role.omits_values { self.state_exchange.seen_by_peer() } else { Arc::default() };
+        let is_large = |state: &KeyState| is_large(state) && state.unseen_value_bytes(&seen) >= LARGE_BYTES;
+        let large = Vec::from_iter(states.extract_if(.., |(_, state)| is_large(state)));
+        let mut bytes = 0;
+        if !states.is_empty() {
+            let packed = self.shared.pack(&mut self.stream, states, seen.clone()).await?;
+            bytes = packed.len();
             self.stream.send_states(packed).await?;
         }
-        if !page.large.is_empty() {
-            self.shared.send_large(&mut self.stream, page.large).await?;
+        if !large.is_empty() {
+            self.shared.send_large(&mut self.stream, large, seen).await?;
         }
-        Ok(())
+        Ok(bytes)
     }
 
     /// Ends the current offer unless it is empty, and merges the peer's response.
@@ -155,7 +168,7 @@ impl<'a> ExchangeSession<'a> {
         self.stream.send(&ExchangeFrame::EndOfOffer).await?;
         loop {
             match self.stream.next().await? {
-                ExchangeFrame::States(page) => self.merge_page(&page).await?,
+                ExchangeFrame::States(page) => self.merge_page(page).await?,
                 ExchangeFrame::LargeStates(announced) => self.merge_large(announced).await?,
                 ExchangeFrame::Purged(keys) => self.apply_purged(&keys).await?,
                 ExchangeFrame::EndOfResponse => return Ok(()),
@@ -170,7 +183,7 @@ impl<'a> ExchangeSession<'a> {
         self.stream.send(&ExchangeFrame::EndOfTurn { everything }).await?;
         loop {
             match self.stream.next().await? {
-                ExchangeFrame::States(page) => self.merge_page(&page).await?,
+                ExchangeFrame::States(page) => self.merge_page(page).await?,
                 ExchangeFrame::LargeStates(announced) => self.merge_large(announced).await?,
                 ExchangeFrame::EndOfOffer => self.respond_to_offer().await?,
                 ExchangeFrame::Collision(position) => self.serve_collisions(position).await?,
@@ -184,16 +197,11 @@ impl<'a> ExchangeSession<'a> {
     pub(super) async fn respond_to_offer(&mut self) -> Result<(), ExchangeError> {
         let ExchangeContext { context, store, .. } = self.shared;
         loop {
-            let read_and_pack = || {
-                let response = self.state_exchange.next_response(store, KEYS_PER_STEP)?;
-                response
-                    .map(|it| Ok::<_, ExchangeError>((PackedPage::new(it.states)?, it.absent)))
-                    .transpose()
-            };
-            let Some((page, absent)) = context.background.run(read_and_pack).await? else {
+            let read = || self.state_exchange.next_response(store, KEYS_PER_STEP);
+            let Some(OfferResponse { states, absent }) = context.background.run(read).await? else {
                 return self.stream.send(&ExchangeFrame::EndOfResponse).await;
             };
-            self.send_page(page).await?;
+            self.send_page(states).await?;
             if !absent.is_empty() {
                 self.stream.send(&ExchangeFrame::Purged(absent)).await?;
             }
@@ -201,9 +209,9 @@ impl<'a> ExchangeSession<'a> {
     }
 
     /// Merges a page of the peer's states.
-    pub(super) async fn merge_page(&mut self, packed: &[u8]) -> Result<(), ExchangeError> {
-        let states = self.shared.context.background.run(|| page::unpack(packed)).await?;
-        self.merge_states(&states).await
+    pub(super) async fn merge_page(&mut self, packed: Bytes) -> Result<(), ExchangeError> {
+        let received = self.shared.unpack(&mut self.stream, packed).await?;
+        self.merge_states(&received.states).await
     }
 
     /// Receives and merges the large states that the peer has announced.
@@ -211,30 +219,32 @@ impl<'a> ExchangeSession<'a> {
         &mut self,
         announced: Vec<(StoreKey, u128)>,
     ) -> Result<(), ExchangeError> {
-        let (states, _reservation) =
+        let (received, _reservation) =
             self.shared.receive_large(&mut self.stream, self.peer_and_group.0, announced).await?;
-        self.merge_states(&states).await
+        self.merge_states(&received.states).await
     }
 
-    async fn merge_states(&mut self, states: &KeyStates) -> Result<(), ExchangeError> {
+    async fn merge_states(&mut self, mut rest: &[IncomingState]) -> Result<(), ExchangeError> {
         let ExchangeContext { context, store, replica, .. } = self.shared;
-        let mut rest = &states[..];
+        let group = self.peer_and_group.1;
         let mut may_retry = true;
         while !rest.is_empty() {
-            let states = &rest[..rest.len().min(KEYS_PER_STEP)];
+            let states = &rest[..rest.len().min(KEYS_PER_PAGE)];
             let merge = || {
                 // A key of another group belongs to a bucket that this node has not learned of yet.
-                if states.iter().any(|(key, _)| store.group_of(key) != self.peer_and_group.1) {
+                if states.iter().any(|incoming| store.group_of(&incoming.key) != group) {
                     return Err(RpcError::EpochMismatch.into());
                 }
                 if self.state_exchange.discard_if_full(store, states) {
                     return Ok(states.len());
                 }
-                let results = self.state_exchange.merge_states(store, states)?;
-                for ((key, _), merged) in states.iter().zip(&results) {
-                    replica.trace_merge(key, merged, MergeSource::Exchange);
+                let is_moved =
+                    self.role.arriving_in.is_some_and(|epoch| !self.shared.is_copied(group, epoch));
+                let results = self.state_exchange.merge_page(store, states, is_moved)?;
+                for (incoming, merged) in states.iter().zip(&results) {
+                    replica.trace_merge(&incoming.key, merged.change, &merged.state, MergeSource::Exchange);
                 }
-                self.record_merges(&results);
+                self.record_merges(results.iter().map(|merged| merged.change));
                 Ok::<_, ExchangeError>(results.len())
             };
             let confirmation = context.cluster_time.next_confirmation();
@@ -261,7 +271,7 @@ impl<'a> ExchangeSession<'a> {
         }
         let purge = |key: &StoreKey| {
             let merged = self.state_exchange.merge_absent(store, key)?;
-            self.record_merges(&[merged]);
+            self.record_merges([merged.change]);
             Ok(())
         };
         context.background.try_for_each(keys, purge).await
@@ -269,12 +279,12 @@ impl<'a> ExchangeSession<'a> {
 
     /// Updates the counters after some merges. A tombstone that the peer has already purged counts as purged,
     /// not as repaired.
-    fn record_merges(&mut self, results: &[StoreMergeResult]) {
+    fn record_merges(&mut self, changes: impl IntoIterator<Item = KeyStateChange>) {
         let (peer, group) = self.peer_and_group;
         let counters = &self.shared.counters;
         let mut repaired = 0;
-        for merged in results {
-            match merged.change {
+        for change in changes {
+            match change {
                 KeyStateChange::None | KeyStateChange::ContextOnly | KeyStateChange::ValuesFreed => {}
                 KeyStateChange::TombstonesRemoved => counters.tombstones_purged.increment(),
                 KeyStateChange::Versions => {
@@ -282,25 +292,9 @@ impl<'a> ExchangeSession<'a> {
                     self.shared.log.record_change(&mut self.log_position, peer, group);
                 }
             }
-            self.outcome.received += u64::from(merged.change != KeyStateChange::None);
+            self.outcome.received += u64::from(change != KeyStateChange::None);
         }
         counters.keys_repaired.add(repaired);
         counters.transfer.record(repaired);
-    }
-}
-
-/// A page of key states that is ready to be sent.
-struct PackedPage {
-    keys: usize,
-    small: Option<Bytes>,
-    /// The states that are [announced](super::large_values) first.
-    large: KeyStates,
-}
-
-impl PackedPage {
-    fn new(mut states: KeyStates) -> Result<Self, ExchangeError> {
-        let keys = states.len();
-        let large = states.extract_if(.., |(_, state)| is_large(state)).collect();
-        Ok(Self { keys, large, small: (!states.is_empty()).then(|| page::pack(states)).transpose()? })
     }
 }

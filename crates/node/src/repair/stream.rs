@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::bandwidth::BandwidthLimit;
 use super::exchange::ExchangeError;
-use super::page::PAGE_BYTES_LIMIT;
+use super::page::{self, PAGE_BYTES_LIMIT};
 use crate::cluster::wire::ExchangeFrame;
 
 /// An exchange fails after this long without progress in either direction.
@@ -23,6 +23,8 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const CALL: u64 = 1;
 /// The most bytes of a page that one frame carries. An interruption loses only the incomplete frame of a large value.
 const PART_BYTES: usize = 64 << 10;
+/// The most memory that is allocated for a page before its bytes have arrived.
+const RESERVED_BYTES_MAX: usize = 2 << 20;
 
 pub(super) type InboundFrames = BoxStream<'static, Result<Frame, FrameError>>;
 
@@ -49,6 +51,8 @@ pub(super) struct ExchangeStream<'a> {
     frames: InboundFrames,
     writer: FrameSender,
     pub(super) bytes: u64,
+    /// The value of `bytes` beyond which this side sends no frame, and ends the exchange instead.
+    pub(super) bytes_max: u64,
     /// The number of times that the direction of traffic has changed.
     pub(super) turns: u64,
     sent_last: bool,
@@ -58,7 +62,16 @@ pub(super) struct ExchangeStream<'a> {
 impl<'a> ExchangeStream<'a> {
     /// Wraps a stream on which the initiator has sent the opening frame.
     pub(super) fn new(bandwidth: &'a BandwidthLimit, frames: InboundFrames, writer: FrameSender) -> Self {
-        Self { bandwidth, frames, writer, bytes: 0, turns: 1, sent_last: true, last_send: Instant::now() }
+        Self {
+            bandwidth,
+            frames,
+            writer,
+            bytes: 0,
+            bytes_max: u64::MAX,
+            turns: 1,
+            sent_last: true,
+            last_send: Instant::now(),
+        }
     }
 
     /// Sends a [packed](super::page::pack) page of key states.
@@ -75,6 +88,10 @@ impl<'a> ExchangeStream<'a> {
         let body = codec::encode(frame);
         if body.len() > codec::MESSAGE_BYTES_MAX {
             return Err(ExchangeError::TooLong(body.len()));
+        }
+        if self.bytes + body.len() as u64 > self.bytes_max {
+            self.write(&ExchangeFrame::TooLarge, codec::encode(&ExchangeFrame::TooLarge)).await?;
+            return Err(ExchangeError::TooLarge);
         }
         self.wait_for(self.bandwidth.acquire(body.len())).await?;
         self.write(frame, body).await
@@ -123,7 +140,11 @@ impl<'a> ExchangeStream<'a> {
         while page.len() <= PAGE_BYTES_LIMIT {
             match self.receive().await? {
                 ExchangeFrame::Working => {}
+                ExchangeFrame::TooLarge => return Err(ExchangeError::TooLarge),
                 ExchangeFrame::StatesPart(part) => {
+                    if page.is_empty() {
+                        page.reserve(PART_BYTES + page::unpacked_len(&part).min(RESERVED_BYTES_MAX));
+                    }
                     page.extend_from_slice(&part);
                     self.keep_alive().await?;
                 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use chinwag_membership::NodeId;
 use chinwag_merkle::{EntryHash, ReplicaGroup};
-use chinwag_storage::{KeyState, ReadError, StateDelta, StoreKey};
+use chinwag_storage::{DotSet, IncomingState, KeyState, ReadError, StateDelta, StoreKey, WriteError};
 use chinwag_topology::EpochTag;
 
 use super::{Replica, write_rejection};
@@ -36,12 +36,14 @@ impl ReplicaHandler {
         Self { peers, topology, replica }
     }
 
-    /// Serves a peer's read. The response omits a state that has the coordinator's entry hash, `known_hash`.
+    /// Serves a peer's read. The response omits a state that has the coordinator's entry hash, `known_hash`. A session's
+    /// read without `dependencies` gets the whole replica clock.
     pub(crate) fn handle_read(
         &self,
         key: &StoreKey,
         epoch_tag: EpochTag,
         options: ReadOptions,
+        dependencies: Option<&DotSet>,
         known_hash: Option<EntryHash>,
         trace: Option<u64>,
     ) -> PeerResponse {
@@ -58,7 +60,7 @@ impl ReplicaHandler {
             self.replica.trace_message(trace, me, TraceEvent::Served);
             return PeerResponse::Same;
         }
-        let (response, entry_hash) = match self.read(&view, group, key, options, trace) {
+        let (response, entry_hash) = match self.read(&view, group, key, options, dependencies, trace) {
             Ok(read) => read,
             Err(error) => return PeerResponse::Failed(error.to_string()),
         };
@@ -78,10 +80,11 @@ impl ReplicaHandler {
         group: ReplicaGroup,
         key: &StoreKey,
         options: ReadOptions,
+        dependencies: Option<&DotSet>,
         trace: Option<u64>,
     ) -> Result<(PeerResponse, Option<EntryHash>), ReplicaReadError> {
         let (state, entry_hash, clock) = if options.is_session_read {
-            let (state, entry_hash, clock) = self.replica.read_with_clock(key, trace)?;
+            let (state, entry_hash, clock) = self.replica.read_with_clock(key, dependencies, trace)?;
             (state, entry_hash, Some(clock))
         } else {
             let (state, entry_hash) = self.replica.read(key, trace)?;
@@ -124,6 +127,7 @@ impl ReplicaHandler {
                 "the node does not store hints, because it is not a member of the ring",
             ));
         }
+        self.record_write_during_move(&view, group, [key]);
         let peers = self.peers.clone();
         let epoch_tag = view.epoch_tag(group);
         self.replica.write_with_callback(key, state, hint_for, trace, move |stored| {
@@ -135,6 +139,70 @@ impl ReplicaHandler {
                 Err(error) => PeerResponse::Failed(error.to_string()),
             });
         });
+    }
+
+    /// Serves a write of many keys of one replica group, in steps of the background budget. Responds once each key is
+    /// durable or has failed.
+    pub(crate) async fn handle_page_write(
+        &self,
+        epoch_tag: EpochTag,
+        states: &[IncomingState],
+    ) -> PeerResponse {
+        let Replica { me, context, store, .. } = &*self.replica;
+        let Some(first) = states.first() else { return PeerResponse::HintsStored(Vec::new()) };
+        let view = self.peers.view();
+        let group_of =
+            |incoming: &IncomingState| view.group_if_epoch_matches(&incoming.key, epoch_tag, Some(*me));
+        let Some(group) =
+            group_of(first).filter(|&group| states.iter().all(|it| group_of(it) == Some(group)))
+        else {
+            return PeerResponse::EpochMismatch;
+        };
+        let is_current = || self.peers.view().epoch_tag(group) == view.epoch_tag(group);
+        self.record_write_during_move(&view, group, states.iter().map(|incoming| &incoming.key));
+
+        let mut is_stored = Vec::with_capacity(states.len());
+        let mut may_retry = true;
+        while let rest @ [next, ..] = &states[is_stored.len()..] {
+            if let Some(rejection) = self.write_rejection(next.state.is_deleted()) {
+                return rejection;
+            }
+            self.replica.observe_page(rest);
+            let confirmation = context.cluster_time.next_confirmation();
+            match context.background.run(|| is_current().then(|| self.replica.merge_page(rest))).await {
+                None => return PeerResponse::EpochMismatch,
+                Some(Ok(merged)) => is_stored.extend(merged.iter().map(|key| key.future_timestamp.is_none())),
+                Some(Err(WriteError::TimeUnconfirmed)) if may_retry => {
+                    may_retry = false;
+                    confirmation.await;
+                    continue;
+                }
+                Some(Err(error)) => {
+                    tracing::debug!(%error, "rejected one key of a page; its sender keeps the key");
+                    is_stored.push(false);
+                }
+            }
+            may_retry = true;
+        }
+        match self.replica.until_durable(store.barrier()).await {
+            Ok(()) if is_current() => PeerResponse::HintsStored(is_stored),
+            Ok(()) => PeerResponse::EpochMismatch,
+            Err(error) => PeerResponse::Failed(error.to_string()),
+        }
+    }
+
+    /// Adds written keys to the change logs of a replica that a move is adding. That replica may already have copied the
+    /// versions without log entries, but watches must find a write on every replica that acknowledges it.
+    fn record_write_during_move<'a>(
+        &self,
+        view: &ClusterView,
+        group: ReplicaGroup,
+        keys: impl IntoIterator<Item = &'a StoreKey>,
+    ) {
+        if view.placement(group).adds_beside_old_replica(self.replica.me) {
+            let change_logs = self.replica.store.change_logs();
+            keys.into_iter().for_each(|key| change_logs.record(key));
+        }
     }
 
     /// Serves a peer's delta write like a write of the full state, unless this replica lacks the siblings

@@ -4,6 +4,7 @@
 //! never been set back. A correction of all clocks therefore never changes the order of the timestamps. The store
 //! decides which version wins.
 
+use std::cell::LazyCell;
 use std::sync::Arc;
 
 use chinwag_safety::without_rule;
@@ -34,12 +35,19 @@ impl HybridLogicalClock {
     /// Observes a local or remote timestamp, so that the next one issued is higher. A timestamp too far in
     /// the future is ignored, but starts a comparison with the peers, because this node may be behind.
     pub(crate) fn observe(&self, timestamp: HlcTimestamp) {
-        let timestamp = timestamp.without_epoch();
-        if timestamp <= max_timestamp_at(self.physical_time().time_us) {
-            let mut latest = self.latest.lock();
-            *latest = (*latest).max(Some(timestamp));
-        } else {
-            self.cluster_time.request_confirmation();
+        self.observe_all([timestamp]);
+    }
+
+    /// [Observes](Self::observe) each of `timestamps`.
+    pub(crate) fn observe_all(&self, timestamps: impl IntoIterator<Item = HlcTimestamp>) {
+        let max_plausible = LazyCell::new(|| max_timestamp_at(self.physical_time().time_us));
+        for timestamp in timestamps.into_iter().map(HlcTimestamp::without_epoch) {
+            if timestamp <= *max_plausible {
+                let mut latest = self.latest.lock();
+                *latest = (*latest).max(Some(timestamp));
+            } else {
+                self.cluster_time.request_confirmation();
+            }
         }
     }
 

@@ -43,14 +43,16 @@ impl Replica {
         self.store.read(key)
     }
 
-    /// Reads `key` for a session, together with its entry hash and the replica clock of its group. Hints are
+    /// Reads `key` for a session, together with its entry hash and the [dots that the replica has
+    /// seen](chinwag_storage::Store::read_with_clock). Hints are
     /// ignored, because a hint may hold a version that has since been deleted.
     pub(crate) fn read_with_clock(
         &self,
         key: &StoreKey,
+        dependencies: Option<&DotSet>,
         trace: Option<u64>,
     ) -> Result<(Arc<KeyState>, Option<EntryHash>, DotSet), ReadError> {
-        let result = self.store.read_with_clock(key)?;
+        let result = self.store.read_with_clock(key, dependencies)?;
         self.trace_message(trace, self.me, TraceEvent::Served);
         Ok(result)
     }

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use chinwag_membership::NodeId;
 use chinwag_storage::{
-    AdmissionError, Commit, HlcTimestamp, KeyState, StateDelta, StoreHintError, StoreKey, WriteError,
+    AdmissionError, Commit, EngineRead, HlcTimestamp, IncomingState, KeyState, MergedKey, StateDelta,
+    StoreHintError, StoreKey, WriteError,
 };
 use tracing::Instrument;
 
@@ -118,11 +119,37 @@ impl Replica {
         trace: Option<u64>,
     ) -> Result<Commit, ReplicaWriteError> {
         let merged = self.store.merge(key, state)?;
-        self.trace_merge(key, &merged, trace.map_or(MergeSource::Hint, MergeSource::Request));
+        self.trace_merge(
+            key,
+            merged.change,
+            &merged.state,
+            trace.map_or(MergeSource::Hint, MergeSource::Request),
+        );
         match merged.future_timestamp {
             Some(timestamp) => Err(self.too_far_ahead(timestamp)),
             None => Ok(merged.commit),
         }
+    }
+
+    /// Advances the HLC beyond the timestamps of a page of replicated writes.
+    pub(super) fn observe_page(&self, states: &[IncomingState]) {
+        self.hlc.observe_all(states.iter().filter_map(|incoming| incoming.state.timestamp()));
+        self.context.cluster_time.persist_high_water(&self.store);
+    }
+
+    /// Returns the reads for which a write or a hint of `key` may have to wait, if the disk is slow.
+    pub(crate) fn slow_reads(&self, key: &StoreKey) -> Vec<EngineRead> {
+        self.store.slow_reads(key)
+    }
+
+    /// Takes one step of merging a [page](chinwag_storage::Store::merge_page) of replicated writes. The caller must have
+    /// [observed](Self::observe_page) their timestamps.
+    pub(super) fn merge_page(&self, states: &[IncomingState]) -> Result<Vec<MergedKey>, WriteError> {
+        let merged = self.store.merge_page(states)?;
+        for (incoming, merged) in states.iter().zip(&merged) {
+            self.trace_merge(&incoming.key, merged.change, &merged.state, MergeSource::Hint);
+        }
+        Ok(merged)
     }
 
     fn store_hint(

@@ -1,10 +1,10 @@
 //! The export and import of buckets, from which clients build backups, restores and copies.
 //!
 //! An export is a strict quorum read of a range of keys. A replica sends its keys only if they differ from
-//! those of the coordinator. An import replicates each key like a put whose versions already have their dots.
+//! those of the coordinator. An import replicates a page of keys whose versions already have their dots.
 //! The node keeps no state between requests, and holds one page at a time.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,25 +16,22 @@ use chinwag_protocol::bulk::{
     ExportRequest, ExportedData, ExportedKey, ImportRequest,
 };
 use chinwag_protocol::listing::Coverage;
-use chinwag_protocol::wire::{Consistency, ErrorResponse, Response};
+use chinwag_protocol::wire::{Consistency, ErrorResponse};
 use chinwag_storage::{
     Actor, Dot, HlcTimestamp, IndexPage, KeyState, PartitionPage, ReadError, RegisterKey, StoreKey,
     StoredSibling,
 };
 use futures_util::future::try_join_all;
 use rand::RngExt;
-use tokio::sync::oneshot;
-use tokio::time::Instant;
 
 use super::NodeService;
 use super::coverage::placements;
 use crate::background::KEYS_PER_PAGE;
-use crate::buckets::{Bucket, bucket_id};
+use crate::buckets::{Bucket, BucketKind, bucket_id};
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{ScanRequest, ScanResponse};
 use crate::coordinator::TRANSFER_TIMEOUT_MS;
-use crate::coordinator::outcomes::Responder;
-use crate::key_location::KeyLocation;
+use crate::coordinator::import::ImportedPage;
 
 /// An exported page ends once it has this many bytes.
 const PAGE_BYTES: usize = 4 << 20;
@@ -259,52 +256,44 @@ impl NodeService {
                 keys.len()
             )));
         }
-        let name = bucket.name.as_str();
-        let writes = keys.into_iter().map(|(seq, ExportedKey { key, data })| async move {
-            self.import_key(view.locate(Some(name), &key)?, Dot::new(Actor(actor), seq), data).await
-        });
-        try_join_all(writes).await.map(drop)
-    }
-
-    async fn import_key(
-        &self,
-        location: KeyLocation,
-        first_dot: Dot,
-        data: ExportedData,
-    ) -> Result<(), ErrorResponse> {
-        let kind = location.bucket.kind;
-        let state = match data {
-            ExportedData::Register(value) if kind.has_registers() => {
-                return self.registers.import(&location, value).await;
+        let mut registers = Vec::new();
+        let mut pages = BTreeMap::<ReplicaGroup, ImportedPage>::new();
+        for (seq, ExportedKey { key, data }) in keys {
+            let location = view.locate(Some(&bucket.name), &key)?;
+            match data {
+                ExportedData::Register(value) if location.bucket.kind.has_registers() => {
+                    registers.push(async move { self.registers.import(&location, value).await });
+                }
+                data => {
+                    let state = imported_state(data, location.bucket.kind, Dot::new(Actor(actor), seq))?;
+                    pages.entry(location.group).or_default().push((location, Arc::new(state)));
+                }
             }
-            ExportedData::Siblings { count, state } | ExportedData::RetainedDelete { count, state }
-                if !kind.has_registers() =>
-            {
-                let state = postcard::from_bytes::<KeyState>(&state).ok();
-                state.filter(|state| u32::try_from(state.siblings().len()) == Ok(count))
-            }
-            ExportedData::Register(_)
-            | ExportedData::Siblings { .. }
-            | ExportedData::RetainedDelete { .. } => None,
-        };
-        let state = state.and_then(|state| state.renumbered(first_dot)).ok_or_else(|| {
-            ErrorResponse::invalid(format!("the imported data is not valid for a bucket of kind {kind}"))
-                .with_hint(
-                    "check that this cluster does not run an older version of chinwag than the source \
-                     cluster",
-                )
-        })?;
-        self.context.prefetcher.load(self.slow_reads(&location)).await;
-        let (sender, receiver) = oneshot::channel();
-        let reply = self.listeners.in_process_reply(sender, Instant::now());
-        let responder = Responder::Put { reply, is_delete: false };
-        self.coordinator.import(location, Arc::new(state), first_dot, responder);
-        match receiver.await {
-            Ok(Response::Error(error)) => Err(error),
-            Ok(_) => Ok(()),
-            Err(_dropped) => Err(ErrorResponse::unknown("the node stopped before the import finished")),
         }
+        try_join_all(registers).await?;
+        try_join_all(pages.into_values().map(|page| self.coordinator.clone().import(page))).await.map(drop)
     }
+}
+
+/// Decodes an exported key of a bucket of `kind`, and numbers its versions from `first_dot` on.
+fn imported_state(data: ExportedData, kind: BucketKind, first_dot: Dot) -> Result<KeyState, ErrorResponse> {
+    let state = match data {
+        ExportedData::Siblings { count, state } | ExportedData::RetainedDelete { count, state }
+            if !kind.has_registers() =>
+        {
+            let state = postcard::from_bytes::<KeyState>(&state).ok();
+            state.filter(|state| u32::try_from(state.siblings().len()) == Ok(count))
+        }
+        ExportedData::Register(_) | ExportedData::Siblings { .. } | ExportedData::RetainedDelete { .. } => {
+            None
+        }
+    };
+    state.and_then(|state| state.renumbered(first_dot)).ok_or_else(|| {
+        ErrorResponse::invalid(format!("the imported data is not valid for a bucket of kind {kind}"))
+            .with_hint(
+                "check that this cluster does not run an older version of chinwag than the source cluster",
+            )
+    })
 }
 
 /// Fails if the bucket was deleted, even if another bucket has its name now.

@@ -34,7 +34,9 @@ impl NodeService {
         match request {
             _ if !prefetcher.is_active() => None,
             PeerRequest::Read { key, .. }
+            | PeerRequest::SessionRead { key, .. }
             | PeerRequest::BoundedRead { read: BoundedRead { key, .. }, .. }
+            | PeerRequest::BoundedSessionRead { read: BoundedRead { key, .. }, .. }
             | PeerRequest::Write { key, .. }
             | PeerRequest::WriteDelta { key, .. } => prefetcher.park(&key.key, self.store.slow_reads(key)),
             PeerRequest::Register { key, .. } => self.registers.acceptor.park(key),

@@ -10,6 +10,7 @@ use chinwag_membership::NodeId;
 use chinwag_protocol::frame::Frame;
 use chinwag_protocol::socket::canonical;
 use chinwag_protocol::wire::{ErrorResponse, PutRequest};
+use chinwag_storage::IncomingState;
 use chinwag_topology::EpochTag;
 use futures_util::StreamExt as _;
 use tokio::time::Instant;
@@ -24,7 +25,7 @@ use crate::coordinator::StalenessCounts;
 use crate::coordinator::outcomes::Responder;
 use crate::prefetch::ParkedRequest;
 use crate::registers::state_transfer;
-use crate::repair::{anti_entropy, hints, reclamation};
+use crate::repair::{anti_entropy, reclamation};
 use crate::reply::{ReplyBatch, ReplyHandle};
 use crate::transport::admission::{QueuePosition, REQUEST_OVERHEAD_BYTES};
 use crate::transport::inbox::ReceivedRequest;
@@ -148,9 +149,24 @@ impl NodeService {
         let mut reply = || replies.defer(call);
         match request {
             PeerRequest::Read { key, epoch_tag, options, known_hash, trace } => {
-                send(self.replica_handler.handle_read(&key, epoch_tag, options, known_hash, trace));
+                send(self.replica_handler.handle_read(&key, epoch_tag, options, None, known_hash, trace));
             }
-            PeerRequest::BoundedRead { epoch_tag, read } => send(safe_times.handle_read(epoch_tag, &read)),
+            PeerRequest::SessionRead { key, epoch_tag, options, known_hash, trace, dependencies } => {
+                send(self.replica_handler.handle_read(
+                    &key,
+                    epoch_tag,
+                    options,
+                    Some(&dependencies),
+                    known_hash,
+                    trace,
+                ));
+            }
+            PeerRequest::BoundedRead { epoch_tag, read } => {
+                send(safe_times.handle_read(epoch_tag, &read, None))
+            }
+            PeerRequest::BoundedSessionRead { epoch_tag, read, dependencies } => {
+                send(safe_times.handle_read(epoch_tag, &read, Some(&dependencies)));
+            }
             PeerRequest::ChangedClocks(request) => send(safe_times.handle_clock_request(request)),
             PeerRequest::Write { key, epoch_tag, state, hint_for, trace } => {
                 let respond = responder(reply());
@@ -165,10 +181,11 @@ impl NodeService {
             PeerRequest::Register { key, epoch_tag, request } => {
                 self.registers.paxos.handle_request(&key, epoch_tag, request, responder(reply()));
             }
-            PeerRequest::DeliverHints { epoch_tag, hints } => self
-                .spawn_handler(reply(), async move |node| {
-                    hints::handle_delivery(&node.repair, epoch_tag, &hints).await
-                }),
+            PeerRequest::DeliverHints { epoch_tag, hints } => {
+                self.spawn_handler(reply(), async move |node| {
+                    node.replica_handler.handle_page_write(epoch_tag, &IncomingState::page(hints)).await
+                })
+            }
             PeerRequest::Membership(bytes) => {
                 self.handle_push_pull(canonical(stream.connection.remote_address()), bytes, reply())
             }

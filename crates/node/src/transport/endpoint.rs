@@ -34,8 +34,9 @@ const MANY_CONNECTIONS: usize = 32;
 pub(crate) const CLIENT_WINDOW_BYTES: u32 = 256 << 10;
 /// The number of streams that a client may open, and a peer until it is authenticated.
 const CLIENT_STREAMS_MAX: u8 = 8;
-/// The number of streams that a peer may open. Each has QUIC's default window of 1.25 MB.
-const PEER_STREAMS_MAX: u8 = 100;
+/// The number of streams that a peer may open. Each has QUIC's default window of 1.25 MB, but most of them are for small
+/// exchanges, which do not fill it.
+const PEER_STREAMS_MAX: u16 = 356;
 
 /// The time after which a node closes a connection for requests that carries no traffic.
 pub const DATA_IDLE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -105,6 +105,7 @@ pub(crate) fn environment_with(engine: Arc<dyn Engine>) -> Environment {
         sockets: Arc::new(UdpSockets),
         runtime: Arc::new(quinn::TokioRuntime),
         gossip_runtime: Arc::new(quinn::TokioRuntime),
+        worker_runtime: Arc::new(quinn::TokioRuntime),
         clock: Arc::new(TestClock),
         tls: tls(),
         engine,

@@ -388,6 +388,7 @@ impl Cluster {
             ..self.plan.shape.config(name, listen)
         };
         config.parameters.partitions = self.plan.partitions.unwrap_or(config.parameters.partitions);
+        config.limits.clock_runs_max = self.plan.clock_runs_max.unwrap_or(config.limits.clock_runs_max);
         config.limits.change_log_entries =
             self.plan.change_log_entries.unwrap_or(config.limits.change_log_entries);
         config.placement.zone = config.initial_zones.get(name).cloned();

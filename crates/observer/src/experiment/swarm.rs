@@ -43,8 +43,8 @@ use futures_util::future::try_join_all;
 use overload::ExcessLoad;
 use plan::SwarmPlan;
 pub use plan::{SwarmFault, SwarmFeature};
-use rand::SeedableRng as _;
 use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 use resizing::Resizer;
 use slow_nodes::SlowNodeInjector;
 use tokio::time::Instant;
@@ -117,6 +117,8 @@ impl SwarmRun {
         virtual_time_runtime().block_on(async {
             let mut rng = StdRng::seed_from_u64(seed);
             let mut plan = SwarmPlan::draw(&mut rng);
+            // With few keys, dots are scattered as in a large copy only if a replica clock takes few runs.
+            plan.cluster.clock_runs_max = separate_rng(seed, "clocks").random_bool(0.5).then_some(1);
             let resizer = Resizer::draw(&mut plan, seed);
             let disks = Disks::new(plan.disk_settings(), seed).map_err(ClusterError::TempDirectory)?;
             let testbed = Testbed::simulated_with(FaultTable::new(seed), disks);

@@ -6,6 +6,8 @@ mod bucket_deletion;
 mod buckets;
 mod clients;
 mod clock_corrections;
+#[cfg(feature = "long")]
+mod costs;
 mod deletes;
 mod disks;
 mod killed_replica;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_client::admin::{BucketKind, BucketSettings};
+use chinwag_client::admin::{BucketKind, BucketSettings, ReplicationChange};
 use chinwag_client::{ChangeCursor, Client, Consistency, ErrorCode, KeySelector};
 use chinwag_fuzz_net::{Bandwidth, Latency, LinkFaults, NodeSelector};
 use chinwag_node::membership::{Partitions, ReplicationFactor};
@@ -197,6 +197,22 @@ async fn device_receives_only_its_changes_after_other_writes_an_outage_and_a_joi
 }
 
 #[tokio::test(start_paused = true)]
+async fn device_receives_only_its_changes_after_the_replication_factor_has_risen() {
+    let mut cluster = start(&["a", "b", "c", "d", "e"], without_repair).await;
+    let client = cluster.client("a");
+    put_keys(&client.consistency(Consistency::All), "mine", 30).await;
+    let mut device = Device::new(&client).await;
+    // Some primaries miss these keys, and get them only during the move.
+    while_down(&mut cluster, &["b"], put_keys(&client, "mine/new", 5)).await;
+    let change = ReplicationChange { bucket: "default".to_owned(), n: 5, ..ReplicationChange::default() };
+    client.admin().change_replication(change).await.unwrap();
+    until("all nodes have all keys", || cluster.nodes.running().all(|(_, node)| node.store().len() == 35))
+        .await;
+    cluster.wait_until_stable().await;
+    assert_eq!(device.catch_up(&client).await, Received { resets: 0, values: 5, deletes: 0 });
+}
+
+#[tokio::test(start_paused = true)]
 async fn replica_that_is_new_to_a_watch_contributes_its_earlier_writes() {
     let mut cluster = start(&["a", "b", "c"], without_repair).await;
     let client = cluster.client("a");
@@ -287,11 +303,7 @@ fn watch_resets_if_a_partition_has_left_its_replicas_and_returned() {
                 delete(&client, format!("mine/{number}")).await;
             }
             until("the deletes are purged", || stored() == 0).await;
-            let change = chinwag_client::admin::ReplicationChange {
-                bucket: "default".to_owned(),
-                n: 2,
-                ..Default::default()
-            };
+            let change = ReplicationChange { bucket: "default".to_owned(), n: 2, ..Default::default() };
             client.admin().change_replication(change).await.unwrap();
             cluster.wait_until_stable().await;
             device.catch_up(&client).await;

@@ -11,7 +11,7 @@ pub use archive::{ArchiveScan, ArchivedChanges};
 use super::Store;
 use crate::engine::{ColumnFamily, Commit, Engine, ReadError, WriteBatch};
 use crate::format;
-use crate::key::BucketId;
+use crate::key::{BucketId, StoreKey};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -104,6 +104,16 @@ impl ChangeLogs {
         let Some(head) = self.head(bucket).filter(|&head| head >= number) else { return Ok(None) };
         let entries = self.entries(bucket, number, head.min(number.saturating_add(limit)))?;
         Ok(entries.filter(|it| it[0].0 == offset).map(|mut it| it.split_off(1)))
+    }
+
+    /// True if no bucket has a change log.
+    pub fn is_empty(&self) -> bool {
+        self.heads.lock().is_empty()
+    }
+
+    /// Adds an entry for `key`, whether or not the key changes, if its bucket has a change log.
+    pub fn record(&self, key: &StoreKey) {
+        drop(self.commit(WriteBatch::default(), [(key.bucket, &key.key[..])]));
     }
 
     /// Stops appending to the change log of a deleted bucket.

@@ -1,7 +1,7 @@
 //! Merkle tree checkpoints, and the recovery of the trees from them at startup.
 //!
 //! The first write to a leaf after a checkpoint stores a dirty mark in its batch. A checkpoint stores the
-//! digests of the changed leaves and deletes the marks, in one batch. Batches become durable in order, so a
+//! digests of the changed leaves and deletes the marks, in steps of one batch each. Batches become durable in order, so a
 //! stored digest without a mark is correct after any crash. At startup, the leaves that a mark overlaps and
 //! those without a stored digest are dirty. Their tree is not compared with any peer's until they are rebuilt
 //! ([`Store::rebuild_dirty_leaves`]).
@@ -17,17 +17,56 @@ use super::scan::RecordCursor;
 use crate::engine::{AdmissionError, ColumnFamily, Commit, ReadError, WriteBatch};
 use crate::format::{self, LeafDigestBody, RecordError};
 
+/// The place at which a checkpoint continues. The default is the beginning.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CheckpointCursor {
+    group: ReplicaGroup,
+    position: u128,
+}
+
+impl Default for CheckpointCursor {
+    fn default() -> Self {
+        Self { group: ReplicaGroup { partition: 0, class: 0 }, position: 0 }
+    }
+}
+
 impl Store {
-    /// Stores the digests of the Merkle leaves that have changed, so that the next start need not scan them.
-    /// Writes one batch for each replica group.
+    /// Takes one step of storing the digests of the Merkle leaves that have changed, so that the next start need not scan
+    /// them. A step writes at most 128 digests of one replica group. Returns the cursor of the next step, or `None` after
+    /// the last one.
     ///
     /// # Errors
-    /// See [`AdmissionError`]. The previous checkpoint stays valid.
-    pub fn checkpoint(&self) -> Result<(), AdmissionError> {
+    /// See [`AdmissionError`]. The stored digests and dirty marks stay valid.
+    pub fn step_checkpoint(
+        &self,
+        cursor: CheckpointCursor,
+    ) -> Result<Option<CheckpointCursor>, AdmissionError> {
         self.engine.admit()?;
         let mut inner = self.lock();
-        for (group, checkpoint) in inner.forest.checkpoints() {
+        let Some(group) = inner.forest.group_from(cursor.group) else { return Ok(None) };
+        // Without its dirty marks, a group would lose its scattered dots at the next start.
+        let may_save = !inner.clocks.has_scattered_dots(group);
+        let from = if group == cursor.group { cursor.position } else { 0 };
+        let checkpoint =
+            if may_save { inner.forest.checkpoint(group, from) } else { TreeCheckpoint::default() };
+        if !checkpoint.is_empty() {
             drop(inner.save_checkpoint(group, &checkpoint));
+        }
+        let next_group = || match group.class.checked_add(1) {
+            Some(class) => Some(ReplicaGroup { class, ..group }),
+            None => Some(ReplicaGroup { partition: group.partition.checked_add(1)?, class: 0 }),
+        };
+        Ok(match checkpoint.next {
+            Some(position) => Some(CheckpointCursor { group, position }),
+            None => next_group().map(|group| CheckpointCursor { group, position: 0 }),
+        })
+    }
+
+    /// Takes all steps of a checkpoint.
+    pub(super) fn checkpoint(&self) -> Result<(), AdmissionError> {
+        let mut next = Some(CheckpointCursor::default());
+        while let Some(cursor) = next {
+            next = self.step_checkpoint(cursor)?;
         }
         Ok(())
     }
@@ -56,6 +95,14 @@ impl StoreState {
         }
         for mark in &checkpoint.marks {
             batch.remove(ColumnFamily::DirtyLeaves, format::dirty_leaf_key(group, *mark));
+        }
+        for mark in &checkpoint.remaining_marks {
+            format::set(
+                &mut batch,
+                ColumnFamily::DirtyLeaves,
+                format::dirty_leaf_key(group, *mark),
+                Some(&()),
+            );
         }
         self.engine.commit(batch)
     }

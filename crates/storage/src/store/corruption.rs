@@ -4,8 +4,7 @@
 //! The scrubber looks for corrupt records, and anti-entropy restores them.
 
 use super::replica::{LoadedState, StoreState};
-use super::scan::{RecordCursor, read_state};
-use crate::engine::{ColumnFamily, ReadError, WriteBatch};
+use crate::engine::{ColumnFamily, WriteBatch};
 use crate::format::{self, RecordError};
 use crate::key::StoreKey;
 use crate::version::DotSet;
@@ -30,10 +29,7 @@ impl StoreState {
                 if self.rewrite_from_cache(&key) {
                     return;
                 }
-                if let Some(leaf) = self.forest.leaf_at(&key) {
-                    self.rebuild_leaf(self.group_of(&key), leaf);
-                }
-                self.rebuild_clock(self.group_of(&key));
+                self.rebuild_group(self.group_of(&key));
             }
             ColumnFamily::Hints => {
                 if let Some((target, _)) = format::parse_hint_key(raw_key) {
@@ -93,44 +89,21 @@ impl StoreState {
         is_new
     }
 
-    /// Rebuilds a group's replica clock from the stored versions, after a record was lost. The old clock may
-    /// contain the lost versions, so this replica would reject them. The new clock claims less, which is
-    /// safe, and exchanges restore the rest.
+    /// Begins to rebuild a group's Merkle tree and replica clock from the stored versions, after a record was lost. The
+    /// old clock may contain the lost versions, so this replica would reject them. The new clock claims less, which is
+    /// safe, and exchanges restore the rest. The [scan of the dirty leaves](super::Store::rebuild_dirty_leaves) does the
+    /// work.
     ///
     /// The clock is not written here. While the record stays corrupt, the next start finds it again; and the
     /// write that replaces the record is committed together with this clock.
-    fn rebuild_clock(&mut self, group: ReplicaGroup) {
+    fn rebuild_group(&mut self, group: ReplicaGroup) {
+        let mark = format::dirty_leaf_key(group, self.forest.invalidate(group));
+        let mut batch = WriteBatch::default();
+        format::set(&mut batch, ColumnFamily::DirtyLeaves, mark, Some(&()));
+        drop(self.engine.commit(batch));
         without_rule!(RebuildClockAfterLoss, return);
         self.set_synced_epoch(&[(group, None)]);
         self.renew_actor(&DotSet::EMPTY);
         self.reset_clock(group);
-        match self.stored_dots(group) {
-            Ok(stored_dots) => *self.clocks.or_default(group) = stored_dots,
-            Err(error) => tracing::warn!(
-                %error,
-                "failed to read a partition's keys; treating all of the partition's writes as missing on this \
-                 replica"
-            ),
-        }
-    }
-
-    /// The dots of all readable versions in a replica group.
-    fn stored_dots(&self, group: ReplicaGroup) -> Result<DotSet, ReadError> {
-        let mut stored_dots = DotSet::default();
-        let Some(interval) = self.forest.layout().interval_of(group) else { return Ok(stored_dots) };
-        for bucket in self.forest.buckets_of(group) {
-            let from = format::position_bound(bucket, interval.first());
-            let to = format::after_position(bucket, interval.last());
-            let mut records = RecordCursor::new(ColumnFamily::Keys, from, to);
-            while let Some((raw_key, record)) = records.next(&*self.engine)? {
-                // A corrupt record is skipped here, and reported when its own key is read.
-                if let Ok((_, state)) = read_state(&raw_key, &record) {
-                    for sibling in state.siblings() {
-                        stored_dots.insert(sibling.dot);
-                    }
-                }
-            }
-        }
-        Ok(stored_dots)
     }
 }

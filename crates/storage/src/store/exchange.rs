@@ -9,10 +9,10 @@
 //! initiator                                      responder
 //!   snapshot, with its replica clock         ─►    snapshot, with its replica clock
 //!   (the Merkle trees are compared: each side learns the positions at which its own keys differ)
-//!   offer(its positions): every key there    ─►    merge_states(page)
-//!   merge_states(page), merge_absent(key)    ◄─    next_response(): the keys whose states still differ
-//!   merge_states(page)                       ◄─    offer(its positions), except keys that it received
-//!   next_response()                          ─►    merge_states(page), merge_absent(key)
+//!   offer(its positions): every key there    ─►    merge_page(page)
+//!   merge_page(page), merge_absent(key)      ◄─    next_response(): the keys whose states still differ
+//!   merge_page(page)                         ◄─    offer(its positions), except keys that it received
+//!   next_response()                          ─►    merge_page(page), merge_absent(key)
 //!   finish(is_complete)                     ◄─►    finish(is_complete)
 //! ```
 //!
@@ -32,6 +32,8 @@
 //! that arrived already superseded by one written after the cutoff. Both kinds are in the replica clock, but
 //! not in the trees that were compared.
 //!
+//! A side [omits](KeyState::omit_seen) the values whose dots are in the peer's clock, and only names those versions.
+//!
 //! A replica that is leaving its group **only sends** once its disk is full. That replica discards the peer's states,
 //! and still responds with its own. The replica then merges no clock: it would claim versions that it lacks, and its
 //! peers would drop those versions as superseded.
@@ -39,15 +41,16 @@
 //! A record that is found corrupt during the exchange must not be mistaken for a superseded one, so it aborts
 //! the exchange.
 
-use super::replica::{LoadedState, StoreState};
+use super::page::{IncomingState, MergedKey};
+use super::replica::{LoadedState, NO_STATE, StoreState};
 use super::scan::PAGE;
 use super::{StatePage, Store, StoreMergeResult, WriteError};
-use crate::engine::{AdmissionError, ColumnFamily, Commit, ReadError, ScanLimit, ScanPage};
-use crate::format;
+use crate::engine::{AdmissionError, Commit, ReadError};
 use crate::key::StoreKey;
-use crate::version::{DotSet, KeyState};
+use crate::version::{DotSet, KeyState, OmissionOutcome};
 use chinwag_merkle::{Cutoff, Digest, ReplicaGroup, TreeSnapshot};
 use chinwag_safety::without_rule;
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -69,17 +72,22 @@ pub struct ExchangeSnapshot {
 pub struct StateExchange {
     group: ReplicaGroup,
     loss_count: u64,
+    cutoff: Cutoff,
     /// The peer's replica clock at the start of the exchange.
-    peer_clock: DotSet,
+    peer_clock: Arc<DotSet>,
     /// The dots of the peer's clock that did not count at the cutoff.
     recent_dots: DotSet,
     /// The keys that the peer sent. They are not offered back, because the response covers them.
     received: BTreeSet<StoreKey>,
+    /// The most keys in `received`, which is 0 if this side began without a key to offer.
+    received_max: usize,
     /// The received keys whose merged state differs from the peer's, and that no response has covered yet.
     differing: BTreeSet<StoreKey>,
     is_departing: bool,
     /// Whether this side has discarded something that the peer sent.
     only_sends: bool,
+    /// Whether the peer has omitted a value whose dot has another content here.
+    lacks_omitted_value: bool,
 }
 
 /// The response to an offer of key states in an anti-entropy exchange.
@@ -93,9 +101,6 @@ pub struct OfferResponse {
 
 /// The most received keys that are remembered in order not to offer them back.
 const RECEIVED_KEYS_MAX: usize = 1 << 15;
-/// A page of states is checked with one scan only if it has this many keys. Fewer lookups cost less than a
-/// scan.
-const SCANNED_PAGE_KEYS_MIN: usize = 16;
 
 /// The reason why an exchange must abort. The states that were merged before the error remain valid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -107,6 +112,10 @@ pub enum StateExchangeError {
          during the exchange"
     )]
     RecordLost,
+    /// The peer has omitted a value that this replica lacks, because one dot was used for two values. The next exchange
+    /// transfers that value.
+    #[error("the anti-entropy exchange must be repeated, because one version id has two different values")]
+    OmittedValue,
     /// See [`ReadError`].
     #[error(transparent)]
     Read(#[from] ReadError),
@@ -170,17 +179,20 @@ impl StateExchange {
     /// Starts an exchange from the local snapshot `snapshot`. `peer_clock` is the peer's replica clock, and
     /// `recent_dots` the part of it that did not count at the cutoff.
     #[must_use]
-    pub const fn new(snapshot: &ExchangeSnapshot, peer_clock: DotSet, recent_dots: DotSet) -> Self {
+    pub fn new(snapshot: &ExchangeSnapshot, peer_clock: DotSet, recent_dots: DotSet) -> Self {
         let ExchangeSnapshot { group, loss_count, .. } = *snapshot;
         Self {
             group,
             loss_count,
-            peer_clock,
+            cutoff: snapshot.tree.cutoff,
+            peer_clock: Arc::new(peer_clock),
             recent_dots,
             received: BTreeSet::new(),
+            received_max: if snapshot.tree.leaf_index.total().is_empty() { 0 } else { RECEIVED_KEYS_MAX },
             differing: BTreeSet::new(),
             is_departing: false,
             only_sends: false,
+            lacks_omitted_value: false,
         }
     }
 
@@ -190,10 +202,17 @@ impl StateExchange {
         Self { is_departing, ..self }
     }
 
+    /// Returns the dots whose values need not be sent to the peer. After a reused dot was found, the set is empty, so that
+    /// the peer gets both values.
+    #[must_use]
+    pub fn seen_by_peer(&self) -> Arc<DotSet> {
+        if self.lacks_omitted_value { Arc::default() } else { self.peer_clock.clone() }
+    }
+
     /// Discards the peer's `states` if this replica only sends, and returns true in that case.
-    pub fn discard_if_full(&mut self, store: &Store, states: &[(StoreKey, Arc<KeyState>)]) -> bool {
+    pub fn discard_if_full(&mut self, store: &Store, states: &[IncomingState]) -> bool {
         if self.check_only_sends(store) {
-            self.differing.extend(states.iter().map(|(key, _)| key.clone()));
+            self.differing.extend(states.iter().map(|incoming| incoming.key.clone()));
         }
         self.only_sends
     }
@@ -268,58 +287,71 @@ impl StateExchange {
         Ok(page)
     }
 
-    /// Merges the peer's states of some keys in order, and returns the result for each. If a merge other than
-    /// the first one fails, or after reading about 256 KiB of local records, returns the results so far. The
-    /// caller then repeats the call with the remaining states.
+    /// Takes one step of merging the peer's `states`, like [`Store::merge_page`]. With `is_moved`, the keys are only moving
+    /// to this node, and get no entries in the change logs.
     ///
     /// # Errors
     /// See [`StateExchangeError`]. Nothing was merged.
-    pub fn merge_states(
+    pub fn merge_page(
         &mut self,
         store: &Store,
-        states: &[(StoreKey, Arc<KeyState>)],
-    ) -> Result<Vec<StoreMergeResult>, StateExchangeError> {
-        store.admit_write(states.iter().all(|(_, state)| state.is_deleted())).map_err(WriteError::from)?;
+        states: &[IncomingState],
+        is_moved: bool,
+    ) -> Result<Vec<MergedKey>, StateExchangeError> {
+        let mut states = Cow::Borrowed(store.admit_page(states)?);
         let mut inner = store.lock();
-        let stored_keys = inner.few_stored_keys_around(states)?;
-        let is_absent = |key| stored_keys.as_ref().is_some_and(|stored| stored.binary_search(key).is_err());
-        inner.require_keys(states.iter().map(|(key, _)| key).filter(|key| !is_absent(key)))?;
-        let mut results = Vec::with_capacity(states.len());
-        let loaded_bytes_max = inner.loaded_bytes + PAGE.bytes as u64;
-        for (key, state) in states {
-            let merged = if is_absent(key) && inner.cache.get(key).is_none() {
-                let absent = LoadedState { bypasses_cache: true, ..LoadedState::default() };
-                inner.merge_into(key, &absent, state, self.superseding_clock())
-            } else {
-                inner.merge(key, state, self.superseding_clock())
-            };
-            let merged = match merged {
-                Ok(merged) => merged,
-                Err(error) if results.is_empty() => return Err(error.into()),
-                Err(_reported_by_next_call) => break,
-            };
+        let mut loaded = inner.load_page(&states)?;
+        for (index, old) in loaded.iter_mut().enumerate() {
+            old.is_moved = is_moved;
+            if !states[index].omitted.is_empty() {
+                states.to_mut()[index] = self.with_omitted(&inner, &states[index], old)?;
+            }
+        }
+        let peer_clock = superseding_clock(&self.peer_clock);
+        let merged = inner.merge_loaded(&states, loaded, peer_clock)?;
+        for (IncomingState { key, state, .. }, merged) in states.iter().zip(&merged) {
             if merged.state != *state {
                 self.differing.insert(key.clone());
             }
-            if self.received.len() < RECEIVED_KEYS_MAX {
+            if self.received.len() < self.received_max {
                 self.received.insert(key.clone());
             }
-            results.push(merged);
-            if inner.loaded_bytes >= loaded_bytes_max {
-                break;
-            }
         }
-        Ok(results)
+        Ok(merged)
     }
 
+    /// Returns `incoming` with the local siblings in place of the versions that the peer has omitted.
+    fn with_omitted(
+        &mut self,
+        inner: &StoreState,
+        IncomingState { key, state, omitted, .. }: &IncomingState,
+        local: &LoadedState,
+    ) -> Result<IncomingState, StateExchangeError> {
+        // After a loss, a version that the local state lacks is not superseded.
+        if !omitted.iter().all(|version| inner.clocks.has_seen(self.group, version.dot)) {
+            return Err(StateExchangeError::RecordLost);
+        }
+        let local = local.state.as_deref().unwrap_or(&NO_STATE);
+        let (state, outcome) = state.with_omitted(omitted, local).ok_or(StateExchangeError::OmittedValue)?;
+        if outcome != OmissionOutcome::Equal {
+            self.differing.insert(key.clone());
+        }
+        self.lacks_omitted_value |= outcome == OmissionOutcome::ReusedDot;
+        Ok(IncomingState::new(key.clone(), Arc::new(state)))
+    }
+
+    /// Merges one state, without the values that `store` has seen.
     #[cfg(test)]
     pub(super) fn merge_state(
         &mut self,
         store: &Store,
         key: StoreKey,
         state: &KeyState,
-    ) -> Result<StoreMergeResult, StateExchangeError> {
-        Ok(self.merge_states(store, &[(key, Arc::new(state.clone()))])?.remove(0))
+    ) -> Result<MergedKey, StateExchangeError> {
+        let (state, omitted) =
+            state.omit_seen(&store.clock(self.group)).unwrap_or_else(|| (state.clone(), Vec::new()));
+        let incoming = IncomingState { omitted, ..IncomingState::new(key, Arc::new(state)) };
+        Ok(self.merge_page(store, &[incoming], false)?.remove(0))
     }
 
     /// Handles the peer's report that it has no record of an offered key: drops the local versions that the
@@ -333,7 +365,7 @@ impl StateExchange {
         key: &StoreKey,
     ) -> Result<StoreMergeResult, StateExchangeError> {
         store.admit_delete().map_err(WriteError::from)?;
-        Ok(store.lock().merge(key, &KeyState::default(), self.superseding_clock())?)
+        Ok(store.lock().merge(key, &KeyState::default(), superseding_clock(&self.peer_clock))?)
     }
 
     /// Returns the next response about keys that the peer sent, with at most `limit` keys or about 256 KiB.
@@ -365,6 +397,14 @@ impl StateExchange {
         Ok(Some(response).filter(|response| !response.states.is_empty() || !response.absent.is_empty()))
     }
 
+    /// Checks that this side has received all that the peer has offered, and has lost no record since the snapshot.
+    ///
+    /// # Errors
+    /// [`StateExchangeError::RecordLost`] or [`StateExchangeError::OmittedValue`].
+    pub fn check_complete(&self, store: &Store) -> Result<(), StateExchangeError> {
+        if self.lacks_omitted_value { Err(StateExchangeError::OmittedValue) } else { self.check(store) }
+    }
+
     /// Ends the exchange. If it was complete, merges the peer's replica clock as of the cutoff into the local
     /// one. The commit resolves when all merged states are durable.
     ///
@@ -372,46 +412,23 @@ impl StateExchange {
     /// See [`StateExchangeError`].
     pub fn finish(self, store: &Store, is_complete: bool) -> Result<Commit, StateExchangeError> {
         store.admit_from_reserve().map_err(WriteError::from)?;
-        let mut inner = store.lock();
-        if is_complete && inner.loss_count(self.group) != self.loss_count {
-            return Err(StateExchangeError::RecordLost);
+        if is_complete {
+            self.check_complete(store)?;
         }
         let has_everything = is_complete && !self.only_sends;
         without_rule!(SenderMergesNoClock, let has_everything = is_complete);
-        let mut proven_dots = if has_everything { self.peer_clock } else { DotSet::EMPTY };
+        let mut proven_dots =
+            if has_everything { Arc::unwrap_or_clone(self.peer_clock) } else { DotSet::EMPTY };
         proven_dots.subtract(&self.recent_dots);
-        Ok(inner.merge_clock(self.group, &proven_dots))
-    }
-
-    /// The versions that the peer has superseded, unless it sends them.
-    fn superseding_clock(&self) -> &DotSet {
-        without_rule!(DropSupersededByPeer, {
-            static NOTHING: DotSet = DotSet::EMPTY;
-            return &NOTHING;
-        });
-        &self.peer_clock
+        Ok(store.lock().merge_clock(self.group, &proven_dots, self.cutoff))
     }
 }
 
-impl StoreState {
-    /// Returns, in order, the keys that have a record in the range from the first key of `states` to the
-    /// last. An initial copy thus needs one scan for each page instead of one lookup for each key. Returns
-    /// `None` if the range has many records, or if `states` is short or not in ascending order.
-    fn few_stored_keys_around(
-        &self,
-        states: &[(StoreKey, Arc<KeyState>)],
-    ) -> Result<Option<Vec<StoreKey>>, ReadError> {
-        let [(first, _), .., (last, _)] = states else { return Ok(None) };
-        if states.len() < SCANNED_PAGE_KEYS_MIN || !states.is_sorted_by(|(a, _), (b, _)| a < b) {
-            return Ok(None);
-        }
-        let limit = ScanLimit { records: states.len() / 4, ..PAGE };
-        let to = format::successor(&format::state_key(last));
-        let ScanPage { records, next } =
-            self.engine.scan_page(ColumnFamily::Keys, &format::state_key(first), Some(&to), limit)?;
-        if next.is_some() {
-            return Ok(None);
-        }
-        Ok(records.iter().map(|(raw_key, _)| format::parse_state_key(raw_key)).collect())
-    }
+/// The versions that the peer has superseded, unless it sends them.
+fn superseding_clock(peer_clock: &DotSet) -> &DotSet {
+    without_rule!(DropSupersededByPeer, {
+        static NOTHING: DotSet = DotSet::EMPTY;
+        return &NOTHING;
+    });
+    peer_clock
 }

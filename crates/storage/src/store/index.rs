@@ -6,10 +6,10 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::replica::{LoadedState, StoreState};
+use super::replica::StoreState;
 use super::scan::{PAGE, read_state};
 use super::{RegisterAbsence, RegisterPresence, Store, StoreOpenError, WriteError, metadata};
-use crate::engine::{ColumnFamily, Commit, ReadError, ScanLimit, WriteBatch};
+use crate::engine::{ColumnFamily, ReadError, ScanLimit, WriteBatch};
 use crate::format::{self, IndexBody};
 use crate::key::{BucketId, GroupLayout, RegisterKey, StoreKey};
 use crate::version::KeyState;
@@ -212,26 +212,24 @@ impl StoreState {
         Ok(())
     }
 
-    /// Commits a batch that changes a key, together with the updates to the index and the change log.
-    pub(super) fn commit_indexed(
+    /// Adds to `batch` the update of the index for a key whose state changes. Returns true if watchers see the change.
+    pub(super) fn update_index(
         &self,
-        mut batch: WriteBatch,
+        batch: &mut WriteBatch,
         key: &StoreKey,
-        old: &LoadedState,
+        before: Option<&KeyState>,
         after: Option<&KeyState>,
-    ) -> Commit {
-        let before = old.state.as_deref();
+    ) -> bool {
         let [was, is] = [before, after].map(|state| entry(self.forest.layout(), key, state?));
         // A key that seems new may be replacing a corrupt record, whose index entry still exists.
         if before.is_none() || was != is {
-            set(&mut batch, key.bucket, &key.key, is);
+            set(batch, key.bucket, &key.key, is);
         }
-        let is_change = match after {
+        match after {
             Some(after) => before.is_none_or(|before| before.siblings() != after.siblings()),
             // Purging a tombstone is not a change that watchers see.
-            None => was.is_some() && !old.is_handed_off,
-        };
-        self.change_logs.commit(batch, is_change.then_some((key.bucket, &key.key[..])))
+            None => was.is_some(),
+        }
     }
 }
 

@@ -17,7 +17,6 @@ use super::scan::{PAGE, entry_hash_of, read_state};
 use crate::engine::{ColumnFamily, RawKey, ReadError, RecordPage, ScanLimit, WriteBatch};
 use crate::format;
 use crate::key::StoreKey;
-use crate::version::DotSet;
 
 /// The most buckets in which one step seeks.
 const STEP_BUCKETS: usize = 16;
@@ -40,6 +39,13 @@ pub(super) struct ScannedRange {
     pub(super) positions: RangeInclusive<u128>,
     /// The entries that were read or written so far, by raw key.
     entries: Mutex<BTreeMap<RawKey, TreeEntry>>,
+}
+
+impl LeafScan {
+    /// The number of entries that were found so far.
+    pub(super) fn len(&self) -> usize {
+        self.range.entries.lock().len()
+    }
 }
 
 /// The scans that writes must update.
@@ -149,7 +155,7 @@ impl StoreState {
     /// Adds `records` to the entries of a scan, and their versions to the replica clock, which may lack them after a
     /// crash or a loss. Returns false after reporting a corrupt record, which may have changed the records.
     fn add_to_scan(&mut self, range: &ScannedRange, records: &RecordPage) -> bool {
-        let mut stored_dots = DotSet::EMPTY;
+        let mut stored_dots = Vec::new();
         for (raw_key, record) in records {
             match read_state(raw_key, record) {
                 Ok((key, state)) => {
@@ -158,9 +164,7 @@ impl StoreState {
                         RawKey::from_slice(raw_key),
                         TreeEntry { position: key.position, entry_hash },
                     );
-                    for sibling in state.siblings() {
-                        stored_dots.insert(sibling.dot);
-                    }
+                    stored_dots.extend(state.siblings().iter().map(|sibling| sibling.dot));
                 }
                 Err(_) if self.is_known_corrupt(raw_key) => {}
                 Err(error) => {
@@ -169,10 +173,10 @@ impl StoreState {
                 }
             }
         }
-        if !self.clock(range.group).includes(&stored_dots) {
-            let new_runs = self.clocks.or_default(range.group).union_new_runs(&stored_dots);
+        let new_dots = self.clocks.add(range.group, stored_dots).in_clock;
+        if !new_dots.is_empty() {
             let mut batch = WriteBatch::default();
-            self.put_clock(&mut batch, range.group, new_runs.iter().map(|dot| dot.actor));
+            self.put_clock(&mut batch, range.group, new_dots.actors());
             drop(self.engine.commit(batch));
         }
         true

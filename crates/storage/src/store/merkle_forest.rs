@@ -76,36 +76,65 @@ impl MerkleForest {
     }
 
     /// Updates the Merkle tree for a key that was written, or removed if `new` is `None`. `written_at_ms` is
-    /// the write time of the key's newest version. Returns the interval of a leaf whose split cannot wait;
-    /// the caller must scan it and pass its entries to [`refine`](Self::refine).
+    /// the write time of the key's newest version. Returns true if the key's leaf is now
+    /// [much too large](Self::much_too_large_leaf).
     pub(super) fn apply(
         &mut self,
         key: &StoreKey,
         old: Option<EntryHash>,
         new: Option<EntryHash>,
         written_at_ms: u64,
-    ) -> Option<PrefixInterval> {
+    ) -> bool {
         self.add_bucket(key.bucket);
         let time_ms = self.admit_to_history(written_at_ms);
         let group = self.layout.group_of(key);
-        let interval = self.tree_mut(group).apply(key.position, old, new, time_ms)?;
+        let Some(interval) = self.tree_mut(group).apply(key.position, old, new, time_ms) else {
+            return false;
+        };
         self.oversized.insert((group, interval.first()));
-        self.leaf(group, key.position).filter(|leaf| leaf.digest.count > UNSPLIT_KEYS_MAX).map(|_| interval)
+        self.much_too_large_leaf(group, key.position).is_some()
+    }
+
+    /// Returns the leaf at `position` if its split cannot wait. The caller must scan that leaf and pass its entries to
+    /// [`refine`](Self::refine).
+    pub(super) fn much_too_large_leaf(&self, group: ReplicaGroup, position: u128) -> Option<PrefixInterval> {
+        self.oversized_leaf(group, position)
+            .filter(|leaf| leaf.digest.count > UNSPLIT_KEYS_MAX)
+            .map(|leaf| leaf.interval)
+    }
+
+    /// Returns the leaf at `position` if it needs a split. In a tree with dirty leaves, the number of keys to scan is
+    /// unknown, so splits wait for the rebuild.
+    fn oversized_leaf(&self, group: ReplicaGroup, position: u128) -> Option<MerkleLeaf> {
+        let leaf = self.leaf(group, position)?;
+        (leaf.digest.count > LEAF_KEYS_MAX && !leaf.interval.is_point() && self.is_clean(group))
+            .then_some(leaf)
+    }
+
+    /// Splits the oversized leaves whose entries are all among `entries`, which must be in order of position.
+    pub(super) fn split_known_leaves(&mut self, group: ReplicaGroup, mut entries: &[TreeEntry]) {
+        while let Some(leaf) = entries.first().and_then(|first| self.leaf(group, first.position)) {
+            let (within, later) =
+                entries.split_at(entries.partition_point(|entry| entry.position <= leaf.interval.last()));
+            let digest: Digest = within.iter().map(|entry| entry.entry_hash).collect();
+            if digest == leaf.digest && self.oversized_leaf(group, leaf.interval.first()).is_some() {
+                self.refine(group, leaf.interval, within);
+            }
+            entries = later;
+        }
     }
 
     /// Removes the first leaves that wait to be split, and returns their positions. The leaves are adjacent, so that one
     /// scan covers them, and have about [`UNSPLIT_KEYS_MAX`] keys at most.
     pub(super) fn pop_oversized_leaves(&mut self) -> Option<(ReplicaGroup, RangeInclusive<u128>)> {
-        let is_oversized = |leaf: &MerkleLeaf| leaf.digest.count > LEAF_KEYS_MAX && !leaf.interval.is_point();
         let (group, first) = loop {
             let (group, position) = self.oversized.pop_first()?;
-            if let Some(leaf) = self.leaf(group, position).filter(is_oversized) {
+            if let Some(leaf) = self.oversized_leaf(group, position) {
                 break (group, leaf);
             }
         };
         let mut keys = 0;
-        let next =
-            |leaf: &MerkleLeaf| self.leaf(group, leaf.interval.last().checked_add(1)?).filter(is_oversized);
+        let next = |leaf: &MerkleLeaf| self.oversized_leaf(group, leaf.interval.last().checked_add(1)?);
         let leaves = std::iter::successors(Some(first), next).take_while(|leaf| {
             let has_space = keys < UNSPLIT_KEYS_MAX;
             keys += leaf.digest.count;
@@ -154,9 +183,20 @@ impl MerkleForest {
         current: Option<EntryHash>,
         arrived: EntryHash,
         written_at_ms: u64,
-    ) {
+    ) -> bool {
         let time_ms = self.admit_to_history(written_at_ms);
-        self.tree_mut(self.layout.group_of(key)).record_superseded(key.position, current, arrived, time_ms);
+        self.tree_mut(self.layout.group_of(key)).record_superseded(key.position, current, arrived, time_ms)
+    }
+
+    /// See [`MerkleTree::invalidate`].
+    pub(super) fn invalidate(&mut self, group: ReplicaGroup) -> PrefixInterval {
+        self.dirty_groups.insert(group);
+        self.tree_mut(group).invalidate()
+    }
+
+    /// See [`MerkleTree::divide_dirty_leaf`].
+    pub(super) fn divide_dirty_leaf(&mut self, group: ReplicaGroup, position: u128) -> bool {
+        self.tree_mut(group).divide_dirty_leaf(position)
     }
 
     /// Rebuilds the leaf `interval` from `entries`, a scan of its records. Returns `None` if the tree rejects
@@ -202,7 +242,7 @@ impl MerkleForest {
         }
     }
 
-    /// The wall time of the last call of `set_horizon`; `None` before the first call.
+    /// The wall time of the last call of `advance_time`; `None` before the first call.
     pub(super) const fn now_ms(&self) -> Option<u64> {
         self.now_ms
     }
@@ -219,10 +259,14 @@ impl MerkleForest {
         self.trees.get(group)?.next_dirty_leaf().map(|leaf| (group, leaf))
     }
 
-    /// Takes the checkpoints of the trees that have changed; see [`MerkleTree::checkpoint`].
-    pub(super) fn checkpoints(&mut self) -> Vec<(ReplicaGroup, TreeCheckpoint)> {
-        let checkpoints = self.trees.iter_mut().map(|(group, tree)| (group, tree.checkpoint()));
-        checkpoints.filter(|(_, checkpoint)| !checkpoint.is_empty()).collect()
+    /// The first group from `group` on that has a tree.
+    pub(super) fn group_from(&self, group: ReplicaGroup) -> Option<ReplicaGroup> {
+        self.trees.iter_from(group).next().map(|(group, _)| group)
+    }
+
+    /// See [`MerkleTree::checkpoint`].
+    pub(super) fn checkpoint(&mut self, group: ReplicaGroup, from: u128) -> TreeCheckpoint {
+        self.tree_mut(group).checkpoint(from)
     }
 
     pub(super) const fn layout(&self) -> &GroupLayout {
@@ -242,11 +286,6 @@ impl MerkleForest {
         self.buckets.iter().copied().filter(move |&bucket| self.layout.class_of(bucket) == group.class)
     }
 
-    /// The interval of the Merkle leaf that contains a key.
-    pub(super) fn leaf_at(&self, key: &StoreKey) -> Option<PrefixInterval> {
-        self.leaf(self.layout.group_of(key), key.position).map(|leaf| leaf.interval)
-    }
-
     /// Calls `read` with a group's Merkle tree, which is empty if the group has no keys. Returns `None` if
     /// the group does not exist.
     pub(super) fn with_tree<T>(&self, group: ReplicaGroup, read: impl FnOnce(&MerkleTree) -> T) -> Option<T> {
@@ -262,16 +301,19 @@ impl MerkleForest {
         !self.dirty_groups.contains(&group)
     }
 
-    /// The leaf at a position of a group's tree, or else the first leaf of a later group that has a tree.
+    /// The leaf at a position of a group's tree, or else the first leaf of a later group that has a tree. Trees
+    /// with dirty leaves are skipped.
     pub(super) fn leaf_from(
         &self,
         (group, position): (ReplicaGroup, u128),
     ) -> Option<(ReplicaGroup, PrefixInterval)> {
-        self.trees.iter_from(group).find_map(|(candidate, tree)| {
-            let whole = tree.leaf_index().interval();
-            let position = if candidate == group { position.max(whole.first()) } else { whole.first() };
-            tree.leaf_index().leaf_at(position).map(|leaf| (candidate, leaf.interval))
-        })
+        self.trees.iter_from(group).filter(|&(group, _)| self.is_clean(group)).find_map(
+            |(candidate, tree)| {
+                let whole = tree.leaf_index().interval();
+                let position = if candidate == group { position.max(whole.first()) } else { whole.first() };
+                tree.leaf_index().leaf_at(position).map(|leaf| (candidate, leaf.interval))
+            },
+        )
     }
 
     /// The replica groups that have a key, or may have one, in order.

@@ -69,6 +69,8 @@ pub struct StoreOptions {
     pub register_presence: fn(&[u8]) -> RegisterPresence,
     /// The number of entries that each change log keeps. Default: 100,000.
     pub change_log_entries: u64,
+    /// The number of runs of one actor from which a replica clock takes no dot that would add a run. Default: 64.
+    pub clock_runs_max: usize,
 }
 
 impl StoreOptions {
@@ -89,6 +91,7 @@ impl StoreOptions {
             hlc: None,
             register_presence: |_| RegisterPresence::Present(None),
             change_log_entries: 100_000,
+            clock_runs_max: 64,
         }
     }
 }
@@ -195,7 +198,7 @@ fn open_with(
         engine: Arc::clone(engine),
         identity: StoreIdentity { directory, generation, actor: Actor(0) },
         lineage: ActorLineage::default(),
-        clocks: GroupClocks::new(),
+        clocks: GroupClocks::new(options.clock_runs_max.max(1)),
         stale_clock_actors: BTreeMap::new(),
         unsaved: GroupMap::new(),
         loss_counts: BTreeMap::new(),

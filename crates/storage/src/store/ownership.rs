@@ -99,8 +99,8 @@ impl Store {
         let mut commit = self.engine.commit(inner.withdraw_group(group));
         for ((key, state), entry_hash) in page.states.iter().zip(entry_hashes) {
             // A watcher may have read an outdated value here, and must then read the key again.
-            let is_handed_off = !inner.outdated_groups.contains(&group);
-            let old = LoadedState { is_handed_off, ..LoadedState::stored(state.clone(), entry_hash) };
+            let is_moved = !inner.outdated_groups.contains(&group);
+            let old = LoadedState { is_moved, ..LoadedState::stored(state.clone(), entry_hash) };
             // A write may rescan its Merkle leaf, which adds dots to the replica clock again.
             let batch = inner.withdraw_group(group);
             (commit, _) = inner.write(key, &old, None, batch);

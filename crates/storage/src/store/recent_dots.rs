@@ -14,8 +14,12 @@ pub(super) struct RecentDots {
 }
 
 impl RecentDots {
-    pub(super) fn record(&mut self, written_at_ms: u64, (first, last): (Dot, u64)) {
-        self.period_mut(round_down_to_cutoff(written_at_ms)).insert_run(first.actor, first.seq, last);
+    /// Records that versions were written at a time. `runs` are their dots, and may be empty if the dots are scattered.
+    pub(super) fn record(&mut self, written_at_ms: u64, runs: impl IntoIterator<Item = (Dot, u64)>) {
+        let dots = self.period_mut(round_down_to_cutoff(written_at_ms));
+        for (first, last) in runs {
+            dots.insert_run(first.actor, first.seq, last);
+        }
     }
 
     /// The dots that do not count at a cutoff.
@@ -28,7 +32,7 @@ impl RecentDots {
         excluded
     }
 
-    /// A time that counts at the same cutoffs as the newest dot; 0 if there is no dot.
+    /// A time that counts at the same cutoffs as the newest version; 0 if no version is recent.
     pub(super) const fn newest_ms(&self) -> u64 {
         self.newest.0
     }
@@ -68,7 +72,7 @@ mod tests {
             let mut recent_dots = RecentDots::default();
             let floor = settled * CUTOFF_PERIOD_MS;
             let dots = (1..).map(|seq| Dot::new(Actor(7), seq)).zip(times);
-            dots.clone().for_each(|(dot, at)| recent_dots.record(at, (dot, dot.seq)));
+            dots.clone().for_each(|(dot, at)| recent_dots.record(at, [(dot, dot.seq)]));
             recent_dots.prune(|at| at < floor);
             for from in (0..8).map(|it| it * CUTOFF_PERIOD_MS) {
                 let hidden = dots.clone().filter(|(_, at)| *at >= from.max(floor)).map(|(dot, _)| dot);

@@ -15,11 +15,14 @@
 //!   version.
 //! - A peer's replica clock is merged after a complete exchange ([`StateExchange`](super::StateExchange)).
 //!
+//! The clock stays small: the store keeps [scattered dots](super::clocks) apart until their gaps are closed.
+//!
 //! A dot that the clock contains and the key's state lacks was therefore overwritten or deleted. Such a
 //! version is **never accepted again**, however late it arrives and from whichever source: a coordinator,
 //! read repair, a hint, an exchange or a restored backup. The record of a deleted key can therefore be purged
 //! ([`Store::purge`](super::Store::purge)), and the key stays deleted.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -40,6 +43,7 @@ use super::hints::HintBacklogs;
 use super::index::IndexRebuild;
 use super::leaf_scan::OpenScans;
 use super::merkle_forest::MerkleForest;
+use super::page::MergedKey;
 use super::purged_deletes::PurgedDeletes;
 use super::recent_dots::RecentDots;
 use super::scan::entry_hash_of;
@@ -47,6 +51,7 @@ use super::scrub::LeafMaintenance;
 use super::time_index::TimeIndex;
 use super::tombstone_gc::{PeerClocks, UnconfirmedDeletes};
 use super::vote_losses::VoteLosses;
+use super::write::{EncodedState, StagedWrites};
 use super::{
     KeyStateChange, RegisterPresence, StoreCounters, StoreIdentity, StoreMergeResult, StorePutResult,
     WriteError,
@@ -59,7 +64,7 @@ use crate::version::{
     StoredSibling, WrittenAt,
 };
 
-static NO_STATE: KeyState = KeyState::context_only(DotSet::EMPTY);
+pub(super) static NO_STATE: KeyState = KeyState::context_only(DotSet::EMPTY);
 
 /// The mutable state of a `Store`, behind its lock.
 #[derive(Debug)]
@@ -128,13 +133,13 @@ pub(super) struct LoadedState {
     pub(super) entry_hash: Option<EntryHash>,
     /// True if the key is not cached, and the write must not cache it because no client has asked for it.
     pub(super) bypasses_cache: bool,
-    /// True if the record is removed because other nodes now store it, which is no change for watchers.
-    pub(super) is_handed_off: bool,
+    /// True if the write only moves the key to or from this node, which is no change for watchers.
+    pub(super) is_moved: bool,
 }
 
 impl LoadedState {
     pub(super) const fn stored(state: Arc<KeyState>, entry_hash: EntryHash) -> Self {
-        Self { state: Some(state), entry_hash: Some(entry_hash), bypasses_cache: false, is_handed_off: false }
+        Self { state: Some(state), entry_hash: Some(entry_hash), bypasses_cache: false, is_moved: false }
     }
 }
 
@@ -242,19 +247,32 @@ impl StoreState {
         peer_clock: &DotSet,
     ) -> Result<StoreMergeResult, WriteError> {
         let old = self.load(key)?;
-        self.merge_into(key, &old, incoming, peer_clock)
+        let mut writes = StagedWrites::default();
+        let (MergedKey { change, state, future_timestamp, .. }, reused_dots) =
+            self.stage_merge(&mut writes, key, &old, incoming, None, peer_clock)?;
+        // The existing state may not be durable yet, so even an empty batch is committed, as a barrier.
+        Ok(StoreMergeResult {
+            change,
+            state,
+            reused_dots,
+            future_timestamp,
+            commit: self.commit_staged(writes),
+        })
     }
 
-    /// Like [`merge`](Self::merge), for a key whose stored state is known to be `old`.
-    pub(super) fn merge_into(
+    /// Like [`merge`](Self::merge), for a key whose stored state is known to be `old`, but only adds the changes to
+    /// `writes`. `encoded` is the record of `incoming`, if the caller has it. Also returns the reused dots.
+    pub(super) fn stage_merge<'a>(
         &mut self,
-        key: &StoreKey,
+        writes: &mut StagedWrites<'a>,
+        key: &'a StoreKey,
         old: &LoadedState,
         incoming: &KeyState,
+        encoded: Option<&EncodedState>,
         peer_clock: &DotSet,
-    ) -> Result<StoreMergeResult, WriteError> {
+    ) -> Result<(MergedKey, Vec<Dot>), WriteError> {
         let group = self.group_of(key);
-        let max_plausible = incoming.timestamp().and_then(|_| self.max_plausible_timestamp());
+        let max_plausible = incoming.timestamp().and_then(|_| writes.max_plausible_timestamp(self));
         let ahead = self.check_timestamp(group, incoming, max_plausible)?;
         self.renew_actor_if_behind(group, incoming.context());
         let current = old.state.as_deref().unwrap_or(&NO_STATE);
@@ -263,14 +281,15 @@ impl StoreState {
         let (mut state, MergeReport { mut changed, reused_dots }) =
             merge_siblings(current, incoming, admitted, peer_clock);
         self.report_reused_dots(&reused_dots);
-        changed |= state.remove_duplicates();
+        changed |= state.siblings().len() > 1 && state.to_mut().remove_duplicates();
 
-        let mut seen: DotSet = incoming.siblings().iter().map(|sibling| sibling.dot).collect();
-        without_rule!(ClockFromSiblingsOnly, seen = incoming.context().clone());
-        let new_runs = self.clocks.or_default(group).union_new_runs(&seen);
-        let has_new_dots = !new_runs.is_empty();
+        let mut new_dots = self.clocks.add(group, incoming.siblings().iter().map(|sibling| sibling.dot));
+        without_rule!(
+            ClockFromSiblingsOnly,
+            new_dots.in_clock.union_with(&self.clocks.merge(group, incoming.context()))
+        );
+        let future_timestamp = ahead.filter(|_| new_dots.has_any);
 
-        let mut batch = WriteBatch::default();
         let displaced = old.state.as_deref().and_then(|ours| ours.find_displaced(admitted, max_plausible));
         // A rewritten version is newer than the incoming one, so the incoming write time is ignored, as is
         // one from the future.
@@ -279,28 +298,36 @@ impl StoreState {
         } else {
             self.forest.effective_time_ms(incoming.written_at_ms())
         };
-        if let Some(displaced) = displaced {
-            seen.insert(self.rewrite_displaced(key, &mut state, displaced, &mut batch));
-            changed = true;
-        }
+        let rewritten = displaced
+            .map(|displaced| self.rewrite_displaced(key, state.to_mut(), displaced, &mut writes.batch));
+        changed |= rewritten.is_some();
         if self.deleted_buckets.contains(&key.bucket) {
-            changed |= state.retain(|_| false);
+            changed |= state.to_mut().retain(|_| false);
         }
-        self.put_merged_clock(&mut batch, group, &new_runs, incoming, &state);
+        self.put_merged_clock(&mut writes.batch, group, &new_dots.in_clock, incoming, &state);
 
-        let state = Arc::new(state);
-        let (change, commit, entry_hash) = self.store_merged(key, old, &state, changed, batch);
-        if has_new_dots {
+        let encoded = encoded.filter(|encoded| *encoded.state == *state);
+        let state = encoded.map_or_else(|| Arc::new(state.into_owned()), |encoded| encoded.state.clone());
+        // A state without siblings adds nothing to the replica clock, so it is not stored.
+        let is_kept = !state.siblings().is_empty();
+        let (change, entry_hash) = if changed && (is_kept || old.state.is_some()) {
+            let encode = || EncodedState::new(self.forest.tree_key(), key, state.clone());
+            let new = is_kept.then(|| encoded.cloned().unwrap_or_else(encode));
+            (self.classify_change(current, &state), self.stage_write(writes, key, old, new))
+        } else {
+            (KeyStateChange::None, old.entry_hash)
+        };
+        if new_dots.has_any || rewritten.is_some() {
             // A version that arrives already superseded counts at the same cutoffs as the version that
             // superseded it.
-            let counts_from = self.forest.counts_from(key, entry_hash);
-            self.record_recent_dots(group, counts_from.max(incoming_time_ms), seen.runs());
+            let counts_from = self.forest.counts_from(key, entry_hash).max(incoming_time_ms);
+            let rewritten = rewritten.map(|dot| (dot, dot.seq));
+            self.record_recent_dots(group, counts_from, new_dots.in_clock.runs().chain(rewritten));
         }
         if incoming.written_at_ms() < state.written_at_ms() {
             self.record_late_state(key, entry_hash, incoming, &state);
         }
-        let future_timestamp = if has_new_dots { ahead } else { None };
-        Ok(StoreMergeResult { change, state, reused_dots, future_timestamp, commit })
+        Ok((MergedKey { change, state, future_timestamp, entry_hash }, reused_dots))
     }
 
     /// Returns the timestamp of `incoming` if it is implausible, given `max_plausible`. Fails if such a state has new
@@ -313,7 +340,7 @@ impl StoreState {
     ) -> Result<Option<HlcTimestamp>, WriteError> {
         let ahead =
             incoming.lww_time().filter(|time| time.is_implausible(max_plausible)).map(|time| time.timestamp);
-        let is_new = || incoming.siblings().iter().any(|sibling| !self.clock(group).contains(sibling.dot));
+        let is_new = || incoming.siblings().iter().any(|sibling| !self.clocks.has_seen(group, sibling.dot));
         if ahead.is_some() && is_new() && self.hlc.as_ref().is_some_and(|hlc| !hlc.is_confirmed()) {
             return Err(WriteError::TimeUnconfirmed);
         }
@@ -332,45 +359,24 @@ impl StoreState {
     }
 
     /// Adds to `batch` the replica clock entries that a merge must store at once, and marks the others as unsaved.
-    /// `new_runs` has the first dot of each run that the clock gained from `incoming`.
+    /// `new_dots` are the dots that the clock gained from `incoming`.
     fn put_merged_clock(
         &mut self,
         batch: &mut WriteBatch,
         group: ReplicaGroup,
-        new_runs: &[Dot],
+        new_dots: &DotSet,
         incoming: &KeyState,
         merged: &KeyState,
     ) {
         if self.stale_clock_actors.contains_key(&group) {
-            self.put_clock(batch, group, new_runs.iter().map(|dot| dot.actor));
-        } else if !new_runs.is_empty() {
+            self.put_clock(batch, group, new_dots.actors());
+        } else if !new_dots.is_empty() {
             let unsaved = self.unsaved.or_default(group);
-            for dot in new_runs {
+            for (dot, _) in new_dots.runs() {
                 unsaved.insert_run(dot.actor, dot.seq, u64::MAX);
             }
             self.put_clock_for_removed(batch, group, incoming, merged);
         }
-    }
-
-    /// Commits `batch`, together with `merged` if the merge `changed` the key. Also returns the kind of the change
-    /// and the key's entry hash.
-    fn store_merged(
-        &mut self,
-        key: &StoreKey,
-        old: &LoadedState,
-        merged: &Arc<KeyState>,
-        changed: bool,
-        batch: WriteBatch,
-    ) -> (KeyStateChange, Commit, Option<EntryHash>) {
-        // A state without siblings adds nothing to the replica clock, so it is not stored.
-        let kept = Some(merged).filter(|state| !state.siblings().is_empty());
-        if !changed || (kept.is_none() && old.state.is_none()) {
-            // The existing state may not be durable yet, so even an empty batch is committed, as a barrier.
-            return (KeyStateChange::None, self.engine.commit(batch), old.entry_hash);
-        }
-        let change = self.classify_change(old.state.as_deref().unwrap_or(&NO_STATE), merged);
-        let (commit, entry_hash) = self.write(key, old, kept, batch);
-        (change, commit, entry_hash)
     }
 
     /// Classifies the change from `old` to `state`, which must differ.
@@ -411,14 +417,16 @@ impl StoreState {
         let raw_key = format::state_key(key);
         let record = format::encode_record(ColumnFamily::Keys, &raw_key, late);
         let late_hash = entry_hash_of(self.forest.tree_key(), &raw_key, &record);
-        self.forest.record_late_version(key, current_hash, late_hash, late.written_at_ms());
+        if !self.forest.record_late_version(key, current_hash, late_hash, late.written_at_ms()) {
+            return;
+        }
         let mut hidden = state.context().clone();
         hidden.subtract(late.context());
         let counts_from = self.forest.counts_from(key, current_hash);
         self.record_recent_dots(self.group_of(key), counts_from, hidden.runs());
     }
 
-    /// Removes from `incoming` the siblings that the replica clock contains and the local state lacks, which
+    /// Removes from `incoming` the siblings that this replica has seen and the local state lacks, which
     /// are superseded. Returns `None` if there are no such siblings.
     fn without_superseded(
         &self,
@@ -427,8 +435,7 @@ impl StoreState {
         incoming: &KeyState,
     ) -> Option<KeyState> {
         without_rule!(RejectSuperseded, return None);
-        let clock = self.clock(group);
-        let is_superseded = |dot| clock.contains(dot) && !ours.has(dot);
+        let is_superseded = |dot| self.clocks.has_seen(group, dot) && !ours.has(dot);
         if !incoming.siblings_missing_from(ours).any(|theirs| is_superseded(theirs.dot)) {
             return None;
         }
@@ -437,25 +444,30 @@ impl StoreState {
         Some(admitted)
     }
 
-    /// Merges a peer's replica clock. This is safe only after a complete exchange.
-    pub(super) fn merge_clock(&mut self, group: ReplicaGroup, clock: &DotSet) -> Commit {
+    /// Merges a peer's replica clock as of `cutoff`. This is safe only after a complete exchange at that cutoff.
+    pub(super) fn merge_clock(&mut self, group: ReplicaGroup, clock: &DotSet, cutoff: Cutoff) -> Commit {
         let mut batch = WriteBatch::default();
         self.renew_actor_if_behind(group, clock);
-        let ours = self.clocks.or_default(group);
-        let mut missing = clock.clone();
-        missing.subtract(ours);
-        let new_runs = ours.union_new_runs(clock);
-        self.put_clock(&mut batch, group, new_runs.iter().map(|dot| dot.actor));
-        // The write times of these versions are unknown, but none is later than now.
-        let now_ms = self.forest.now_ms().unwrap_or(0);
-        // The dots must also not count before the versions that superseded them do.
+        let gained = self.clocks.merge(group, clock);
+        let absorbed = self.clocks.absorb_scattered(group);
+        self.put_clock(&mut batch, group, gained.actors().into_iter().chain(absorbed.actors()));
+        // The write times of these versions are unknown. Their dots must not count before the versions that superseded
+        // them do. The peer's dots are proven to count at the cutoff, and the roots would differ without them.
         let newest_ms = self.recent_dots.get(group).map_or(0, RecentDots::newest_ms);
-        self.record_recent_dots(group, newest_ms.max(now_ms), missing.runs());
+        self.record_recent_dots(group, newest_ms.min(cutoff.last_included_ms()), gained.runs());
+        self.record_recent_dots(group, newest_ms, absorbed.runs());
         self.engine.commit(batch)
     }
 
-    /// Records dots that the replica clock has gained, so that comparisons at cutoffs before `written_at_ms`
-    /// exclude them.
+    /// Moves a group's scattered dots into its replica clock, if few gaps remain between them.
+    pub(super) fn absorb_scattered_dots(&mut self, group: ReplicaGroup) {
+        if self.clocks.has_scattered_dots(group) {
+            drop(self.merge_clock(group, &DotSet::EMPTY, Cutoff::NONE));
+        }
+    }
+
+    /// Records that versions count from `written_at_ms` on, so that comparisons at earlier cutoffs exclude `runs`, the
+    /// dots that the replica clock has gained with those versions.
     fn record_recent_dots(
         &mut self,
         group: ReplicaGroup,
@@ -463,7 +475,7 @@ impl StoreState {
         runs: impl IntoIterator<Item = (Dot, u64)>,
     ) {
         if !self.forest.is_before_window(written_at_ms) {
-            runs.into_iter().for_each(|run| self.recent_dots.or_default(group).record(written_at_ms, run));
+            self.recent_dots.or_default(group).record(written_at_ms, runs);
         }
     }
 
@@ -476,6 +488,9 @@ impl StoreState {
         self.forest.advance_time(now_ms);
         for (_, recent_dots) in self.recent_dots.iter_mut() {
             recent_dots.prune(|written_at_ms| self.forest.is_before_window(written_at_ms));
+        }
+        for group in self.clocks.groups_with_scattered_dots() {
+            self.absorb_scattered_dots(group);
         }
     }
 
@@ -518,10 +533,9 @@ impl StoreState {
     /// in `after`.
     ///
     /// The stored clock may lack versions that are stored, because the next start recovers those from the
-    /// records ([`checkpoint`](super::checkpoint)). It must not lack versions that were removed. A node that
-    /// is streamed the versions of many actors thus avoids writing their clock entries, which are full of
-    /// gaps until the end, with every version.
-    fn put_clock_for_removed(
+    /// records ([`checkpoint`](super::checkpoint)). It must not lack versions that were removed. A replica
+    /// thus avoids writing a clock entry with every version that it merges.
+    pub(super) fn put_clock_for_removed(
         &mut self,
         batch: &mut WriteBatch,
         group: ReplicaGroup,
@@ -618,66 +632,6 @@ impl StoreState {
         self.clocks.iter().any(|(_, clock)| clock.highest(actor) > 0)
     }
 
-    /// Writes a key's new state, or deletes its record, and updates the key cache, the Merkle tree and the
-    /// indexes. Returns the commit and the key's new entry hash. This cannot fail, because the engine has
-    /// already admitted the write.
-    pub(super) fn write(
-        &mut self,
-        key: &StoreKey,
-        old: &LoadedState,
-        shared: Option<&Arc<KeyState>>,
-        mut batch: WriteBatch,
-    ) -> (Commit, Option<EntryHash>) {
-        let state = shared.map(Arc::as_ref);
-        if let Some(before) = &old.state {
-            let after = state.unwrap_or(&NO_STATE);
-            self.put_clock_for_removed(&mut batch, self.group_of(key), before, after);
-            if state.is_none() {
-                self.purged_deletes.record(&mut batch, before);
-            }
-        }
-        let raw_key = format::state_key_inline(key);
-        let record = state.map(|state| format::encode_record(ColumnFamily::Keys, &raw_key, state));
-        let entry_hash =
-            record.as_ref().map(|record| entry_hash_of(self.forest.tree_key(), &raw_key, record));
-        if let (Some(state), Some(record), Some(entry_hash)) = (shared, record, entry_hash) {
-            if !old.bypasses_cache {
-                self.cache.insert(key, state, format::body(&record), entry_hash);
-            }
-            batch.put(ColumnFamily::Keys, &raw_key, record);
-        } else {
-            self.cache.remove(key);
-            batch.remove(ColumnFamily::Keys, &raw_key);
-        }
-        if let Some(leaf) = self.forest.mark_dirty(key) {
-            let mark = format::dirty_leaf_key(self.group_of(key), leaf);
-            let record = format::encode_record(ColumnFamily::DirtyLeaves, &mark, &());
-            batch.put(ColumnFamily::DirtyLeaves, mark, record);
-        }
-        if !self.known_corrupt.is_empty()
-            && self.known_corrupt.remove(&(ColumnFamily::Keys, format::state_key(key)))
-        {
-            self.time_index.forget_corrupt(&mut batch, self.group_of(key), key);
-        }
-        self.time_index.update(&mut batch, self.group_of(key), key, old.state.as_deref(), state);
-        let commit = self.commit_indexed(batch, key, old, state);
-
-        if self.change_logs.head(key.bucket).is_some() {
-            self.expiries.update(key, old.state.as_deref(), state);
-        }
-        // A version with a timestamp from the future counts at all cutoffs, so that anti-entropy does not
-        // wait for that time.
-        let is_ahead = state
-            .and_then(KeyState::lww_time)
-            .is_some_and(|time| time.is_implausible(self.max_plausible_timestamp()));
-        let written_at_ms = state.filter(|_| !is_ahead).map_or(0, KeyState::written_at_ms);
-        self.open_scans.record_write(self.group_of(key), key, entry_hash);
-        if let Some(oversized_leaf) = self.forest.apply(key, old.entry_hash, entry_hash, written_at_ms) {
-            self.help_to_split(self.group_of(key), oversized_leaf);
-        }
-        (commit, entry_hash)
-    }
-
     pub(super) fn group_of(&self, key: &StoreKey) -> ReplicaGroup {
         self.forest.layout().group_of(key)
     }
@@ -701,12 +655,18 @@ pub(super) enum RecordLookup<T> {
 
 /// Merges `admitted`, which is the part of `incoming` that is not superseded here, into `current`. Drops the
 /// siblings of `current` that the other replica has superseded.
-fn merge_siblings(
+fn merge_siblings<'a>(
     current: &KeyState,
     incoming: &KeyState,
-    admitted: &KeyState,
+    admitted: &'a KeyState,
     peer_clock: &DotSet,
-) -> (KeyState, MergeReport) {
+) -> (Cow<'a, KeyState>, MergeReport) {
+    if *current == NO_STATE {
+        return (
+            Cow::Borrowed(admitted),
+            MergeReport { changed: *admitted != NO_STATE, reused_dots: Vec::new() },
+        );
+    }
     let is_dropped = |ours: &&StoredSibling| {
         incoming.supersedes(ours) || !incoming.has(ours.dot) && peer_clock.contains(ours.dot)
     };
@@ -715,5 +675,5 @@ fn merge_siblings(
     let mut state = current.filtered(|ours| !dropped.contains(ours.dot));
     let mut report = state.merge(admitted);
     report.changed |= !dropped.is_empty();
-    (state, report)
+    (Cow::Owned(state), report)
 }

@@ -186,12 +186,9 @@ impl Store {
     /// The Merkle entry hash of `key` with `state`.
     #[must_use]
     pub fn entry_hash(&self, key: &StoreKey, state: &KeyState) -> EntryHash {
+        let tree_key = self.lock().forest.tree_key().clone();
         let raw_key = format::state_key(key);
-        entry_hash_of(
-            self.lock().forest.tree_key(),
-            &raw_key,
-            &format::encode_record(ColumnFamily::Keys, &raw_key, state),
-        )
+        entry_hash_of(&tree_key, &raw_key, &format::encode_record(ColumnFamily::Keys, &raw_key, state))
     }
 
     /// Returns the stored states of the next of `keys`: up to `limit` states or about 256 KiB, but at least

@@ -7,6 +7,7 @@ use chinwag_merkle::{PrefixInterval, RefineOutcome, ReplicaGroup, TreeEntry};
 
 use super::Store;
 use super::leaf_scan::{LeafScan, ScannedRange};
+use super::page::InsertedEntries;
 use super::replica::StoreState;
 use crate::engine::{ReadError, ReadKind};
 
@@ -34,8 +35,19 @@ pub(super) struct LeafMaintenance {
     split: Option<LeafScan>,
     scrub: Option<LeafScan>,
     stats: ScrubStats,
+    pub(super) inserted: InsertedEntries,
 }
 
+#[cfg(test)]
+impl LeafMaintenance {
+    /// The number of entries that the unfinished scan of a dirty leaf holds.
+    pub(super) fn rebuilt_keys(&self) -> usize {
+        self.rebuild.as_ref().map_or(0, LeafScan::len)
+    }
+}
+
+/// A dirty leaf is divided if its scan has found this many keys, and has not ended.
+const DIRTY_LEAF_KEYS_MAX: usize = 1024;
 const FIRST_LEAF: (ReplicaGroup, u128) = (ReplicaGroup { partition: 0, class: 0 }, 0);
 
 impl Store {
@@ -62,7 +74,15 @@ impl Store {
                 Ok(Some(entries)) if inner.refine_leaves(&scan.range, &entries).contains(&None) => {
                     return Ok(false);
                 }
+                Ok(Some(_)) if inner.forest.is_clean(scan.range.group) => {
+                    inner.absorb_scattered_dots(scan.range.group)
+                }
                 Ok(Some(_)) => {}
+                Ok(None)
+                    if scan.len() >= DIRTY_LEAF_KEYS_MAX
+                        && inner
+                            .forest
+                            .divide_dirty_leaf(scan.range.group, *scan.range.positions.start()) => {}
                 unfinished => {
                     inner.leaves.rebuild = Some(scan);
                     unfinished?;
@@ -108,23 +128,10 @@ impl Store {
 }
 
 impl StoreState {
-    /// Rebuilds a Merkle leaf at once, because one of its records is lost. Logs a failure.
-    pub(super) fn rebuild_leaf(&mut self, group: ReplicaGroup, leaf: PrefixInterval) {
-        let mut scan = self.begin_leaf_scan((group, leaf));
-        loop {
-            match self.step_scan(&mut scan) {
-                Ok(None) => {}
-                Ok(Some(entries)) => return drop(self.refine_leaves(&scan.range, &entries)),
-                Err(error) => {
-                    return tracing::warn!(%error, "failed to rebuild a Merkle leaf; the scrubber will retry");
-                }
-            }
-        }
-    }
-
-    /// Takes one step of splitting, for a write that has found `leaf` much too large. Logs a failure. With a slow disk, only
+    /// Takes one step of splitting if the leaf at `position` is much too large. Logs a failure. With a slow disk, only
     /// [`Store::split_leaves`] splits leaves.
-    pub(super) fn help_to_split(&mut self, group: ReplicaGroup, leaf: PrefixInterval) {
+    pub(super) fn help_to_split(&mut self, group: ReplicaGroup, position: u128) {
+        let Some(leaf) = self.forest.much_too_large_leaf(group, position) else { return };
         if self.engine.reader().is_some_and(|reader| reader.is_slow(ReadKind::Scan)) {
             return;
         }

@@ -2,6 +2,7 @@
 
 mod buckets;
 mod checkpoint;
+mod copies;
 mod corruption;
 mod crashes;
 mod deletes;
@@ -136,7 +137,7 @@ fn put<'a>(
 
 /// Merges a peer's replica clock into `store`, as a complete exchange would.
 fn merge_peer_clock(store: &Store, group: ReplicaGroup, clock: &DotSet) {
-    store.lock().merge_clock(group, clock).wait().unwrap();
+    store.lock().merge_clock(group, clock, Cutoff::NONE).wait().unwrap();
 }
 
 impl Store {

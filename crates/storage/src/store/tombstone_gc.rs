@@ -37,7 +37,7 @@ use super::{Store, WriteError};
 use crate::engine::{Commit, ReadError, WriteBatch};
 use crate::key::{BucketId, StoreKey};
 use crate::version::{Actor, Content, Dot, DotSet, KeyState, WrittenAt};
-use chinwag_merkle::ReplicaGroup;
+use chinwag_merkle::{Cutoff, ReplicaGroup};
 use chinwag_safety::without_rule;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -101,7 +101,7 @@ impl Store {
     pub fn record_peer_clock(&self, group: ReplicaGroup, peer: NodeGeneration, clock: &DotSet) {
         let mut inner = self.lock();
         inner.renew_actor_if_behind(group, clock);
-        without_rule!(MergeClocksOnlyWhenComplete, drop(inner.merge_clock(group, clock)));
+        without_rule!(MergeClocksOnlyWhenComplete, drop(inner.merge_clock(group, clock, Cutoff::NONE)));
         if inner.time_index.has_keys_to_purge(group) {
             inner.peer_clocks.0.insert((group, peer.node), (peer, clock.clone()));
         }

@@ -15,9 +15,6 @@ use std::ops::Range;
 /// The number of runs that a set stores without an allocation, which is enough for most causal contexts.
 const RUNS_INLINE: usize = 3;
 
-/// The first dots of the runs that added at least one dot to a set.
-pub(crate) type NewRuns = SmallVec<[Dot; RUNS_INLINE]>;
-
 /// A set of dots: the versions that a key state, a client, a replica or a session has seen.
 ///
 /// The set is a version vector (for each actor, all dots up to some sequence number) plus exact dots beyond
@@ -61,15 +58,7 @@ impl DotSet {
 
     /// Adds every dot of `other`, and returns true if any was missing.
     pub fn union_with(&mut self, other: &Self) -> bool {
-        !self.union_new_runs(other).is_empty()
-    }
-
-    /// Adds every dot of `other`, and returns the first dot of each of its runs that added a dot.
-    pub(crate) fn union_new_runs(&mut self, other: &Self) -> NewRuns {
-        let runs = other.runs.iter();
-        runs.filter(|(first, last)| self.insert_run(first.actor, first.seq, *last))
-            .map(|(first, _)| *first)
-            .collect()
+        other.runs().fold(false, |grew, (first, last)| self.insert_run(first.actor, first.seq, last) | grew)
     }
 
     /// True if the dot is in the set.
@@ -174,6 +163,12 @@ impl DotSet {
     pub(crate) fn of_actor(&self, actor: Actor) -> Self {
         let runs = self.overlapping_runs(Dot::new(actor, 0), Dot::new(actor, u64::MAX));
         Self { runs: SmallVec::from_slice(&self.runs[runs]) }
+    }
+
+    /// The number of runs of one actor.
+    pub(crate) fn run_count(&self, actor: Actor) -> usize {
+        self.runs.partition_point(|(first, _)| first.actor <= actor)
+            - self.runs.partition_point(|(first, _)| first.actor < actor)
     }
 
     /// The actors that have a dot in the set.

@@ -249,8 +249,16 @@ impl<R: Read> RestorePlan<'_, R> {
             imports.insert(index, BucketImport::prepare(self.client, name, target, self.id.nonce).await?);
         }
         let mut reached_partitions = BTreeMap::new();
+        let mut current_bucket = None;
         let manifest = loop {
-            let chunk = match self.backup.next_item()? {
+            let item = self.backup.next_item();
+            let bucket = if let Ok(BackupItem::Keys(chunk)) = &item { Some(chunk.bucket) } else { None };
+            // Only one bucket has queued pages, and all pages before an unreadable part of the file are written.
+            let ended = std::mem::replace(&mut current_bucket, bucket).filter(|&ended| Some(ended) != bucket);
+            if let Some(import) = ended.and_then(|ended| imports.get_mut(&ended)) {
+                import.flush().await?;
+            }
+            let chunk = match item? {
                 BackupItem::Keys(chunk) => chunk,
                 BackupItem::End(manifest) => break manifest,
             };

@@ -10,6 +10,7 @@ use chinwag_protocol::bulk::{
     ExportedData, ExportedKey, ImportRequest,
 };
 use chinwag_protocol::wire::{Consistency, ErrorResponse, Request, Response};
+use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -21,6 +22,10 @@ use crate::route::RouteTo;
 /// The time within which a request must reach a node. The response has no deadline.
 const BULK_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// An import sends this many pages at once.
+const CONCURRENT_PAGES_MAX: usize = 8;
+/// An import sends fewer pages at once if they have this many bytes.
+const CONCURRENT_BYTES_MAX: usize = 256 << 10;
 
 impl Client {
     pub(super) async fn catalog(&self) -> Result<BucketCatalog, RequestError> {
@@ -200,6 +205,8 @@ pub(super) struct BucketImport<'a> {
     actor: u64,
     /// The number of dots that were assigned in each partition of the target.
     assigned: BTreeMap<PartitionId, u64>,
+    /// The pages that have not been sent yet.
+    queued: Vec<ImportRequest>,
 }
 
 impl<'a> BucketImport<'a> {
@@ -216,24 +223,46 @@ impl<'a> BucketImport<'a> {
         let bucket = BucketRef::from(catalog.bucket(&name).ok_or(TransferError::NoBucket(name))?);
         let identity = format!("{source}/{}/{}", bucket.name, bucket.incarnation);
         let actor = xxh3_64_with_seed(identity.as_bytes(), nonce);
-        Ok(Self { client, parameters: catalog.parameters, bucket, nonce, actor, assigned: BTreeMap::new() })
+        Ok(Self {
+            client,
+            parameters: catalog.parameters,
+            bucket,
+            nonce,
+            actor,
+            assigned: BTreeMap::new(),
+            queued: Vec::new(),
+        })
     }
 
-    /// Writes one page of keys.
+    /// Adds one page of keys to the import. The page may not be written until a later call, or until the import finishes.
     pub(super) async fn write(&mut self, keys: Vec<ExportedKey>) -> Result<(), RequestError> {
         if keys.is_empty() {
             return Ok(());
         }
         let keys = keys.into_iter().map(|key| self.assign_dots(key)).collect::<Result<_, _>>()?;
-        let request = ImportRequest { bucket: self.bucket.clone(), actor: self.actor, keys };
-        match self.client.send_bulk(BulkRequest::Import(request), self.client.timeout).await? {
-            Response::Bulk(BulkResponse::Imported) => Ok(()),
-            other => Err(unexpected_response(other)),
+        self.queued.push(ImportRequest { bucket: self.bucket.clone(), actor: self.actor, keys });
+        let bytes: usize = self.queued.iter().flat_map(|page| &page.keys).map(|(_, key)| key.bytes()).sum();
+        if self.queued.len() < CONCURRENT_PAGES_MAX && bytes < CONCURRENT_BYTES_MAX {
+            return Ok(());
         }
+        self.flush().await
+    }
+
+    /// Writes the queued pages.
+    pub(super) async fn flush(&mut self) -> Result<(), RequestError> {
+        let client = self.client;
+        let write = |page| async move {
+            match client.send_bulk(BulkRequest::Import(page), client.timeout).await? {
+                Response::Bulk(BulkResponse::Imported) => Ok(()),
+                other => Err(unexpected_response(other)),
+            }
+        };
+        try_join_all(self.queued.drain(..).map(write)).await.map(drop)
     }
 
     /// Ends the import. Fails if the bucket was deleted meanwhile.
-    pub(super) async fn finish(self) -> Result<(), RequestError> {
+    pub(super) async fn finish(mut self) -> Result<(), RequestError> {
+        self.flush().await?;
         let request = BulkRequest::Finish { bucket: self.bucket, nonce: self.nonce };
         self.client.request_catalog(request, self.client.timeout).await.map(drop)
     }

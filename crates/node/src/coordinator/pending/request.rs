@@ -10,7 +10,6 @@ use super::{
     CoordinatedRequest, CoordinatorAction, CoordinatorActions, CoordinatorContext, REPLICA_INDEX_BITS,
     ReplicaRequest, ReplicaResponse, RequestKind,
 };
-use crate::cluster::CallKind;
 use crate::cluster::view::{ClusterView, PerReplica, ReplicaTarget};
 use crate::cluster::wire::ReadOptions;
 use crate::coordinator::error::ReplicaError;
@@ -177,6 +176,10 @@ impl<A> PendingRequest<A> {
             }
             RequestKind::ReadRepair(repair) => (ReadOptions::default(), Some(repair.state.clone()), None),
         };
+        let dependencies = match kind {
+            RequestKind::Get(get) => get.session.as_ref().and_then(|read| read.dependencies(location.group)),
+            RequestKind::Put(_) | RequestKind::ReadRepair(_) => None,
+        };
         ReplicaRequest {
             location: location.clone(),
             view: view.clone(),
@@ -184,7 +187,7 @@ impl<A> PendingRequest<A> {
             message_trace: self.request.message_trace(),
             deadline: *deadline,
             read_options,
-            call_kind: self.request.call_kind(),
+            dependencies,
             state,
             new_dot,
             targets,
@@ -205,7 +208,7 @@ impl<A> PendingRequest<A> {
         self.resending &= !(1 << index);
         let is_connection_failure =
             matches!(&result, Err(ReplicaError::Rpc(error)) if error.is_connection_failure());
-        if is_connection_failure && self.is_awaited() && self.request.call_kind() == CallKind::Request {
+        if is_connection_failure && self.is_awaited() {
             self.resending |= 1 << index;
             let tag = self.id << REPLICA_INDEX_BITS | index as u64;
             actions.push(CoordinatorAction::ResendLater { tag, replica: target.replica });

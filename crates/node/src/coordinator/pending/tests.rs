@@ -105,16 +105,17 @@ impl Fixture {
 
     fn put_with(requirement: impl Fn(&ClusterView) -> QuorumRequirement) -> Self {
         let client = WaitingClient { responder: Some(()), options: OPTIONS, allow_fallbacks: true };
-        let written = WrittenVersion {
-            dot: (1, 1),
-            context: Bytes::new(),
-            session: Bytes::new(),
-            replies: Vec::new(),
-            sibling_count: None,
-            timestamp: None,
-            logged: None,
-        };
         Self::begin(|view| {
+            let location = view.locate(None, &Bytes::from_static(b"key")).unwrap();
+            let written = WrittenVersion {
+                dot: (1, 1),
+                context: Bytes::new(),
+                session: Bytes::new(),
+                replies: Vec::new(),
+                sibling_count: None,
+                timestamp: None,
+                logged: LoggedWrite::relayed(&location, (1, 1)),
+            };
             let write_quorum = WriteQuorum::new(requirement(view), &PreferenceList::default());
             RequestKind::Put(PendingPut {
                 client,

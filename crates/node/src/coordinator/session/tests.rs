@@ -16,6 +16,8 @@ fn session_read(guarantees: Guarantees) -> SessionRead {
         is_local: false,
         accepts_loss: false,
         abandoned: Arc::default(),
+        needs_whole_clock: false,
+        inherited: DotSet::EMPTY,
         attempts: 0,
         waiting: None,
         wait_permit: None,

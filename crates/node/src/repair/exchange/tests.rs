@@ -23,6 +23,7 @@ use crate::repair::stream::InboundFrames;
 use crate::replica::hlc::HybridLogicalClock;
 
 const GROUP: ReplicaGroup = ReplicaGroup { partition: 0, class: 3 };
+const ROLE: ExchangeRole = ExchangeRole { is_departing: false, arriving_in: None, omits_values: true };
 
 #[derive(Debug)]
 struct FixedClock;
@@ -43,6 +44,7 @@ fn new_replica(me: u64) -> ExchangeContext {
     let (failure_sender, _) = mpsc::channel(1);
     let rng = StdRng::seed_from_u64(me);
     let tasks = TaskGroup::new(Arc::new(quinn::TokioRuntime), failure_sender);
+    let limits = (BandwidthLimit::new(1 << 30), PageWorker::new(tasks.clone(), 1 << 20));
     let context = Arc::new(NodeContext::new(
         tasks,
         Arc::new(FixedClock),
@@ -53,7 +55,7 @@ fn new_replica(me: u64) -> ExchangeContext {
         rng,
     ));
     let replica = Replica::new(NodeId(me), context.clone(), store.clone(), hlc, None);
-    ExchangeContext::new(NodeId(me), context, Arc::new(replica), store, Arc::default(), tree_key, 1 << 30)
+    ExchangeContext::new(NodeId(me), context, Arc::new(replica), store, Arc::default(), tree_key, limits)
 }
 
 fn frames_of(queue: FrameQueue) -> InboundFrames {
@@ -72,7 +74,7 @@ fn frames_of(queue: FrameQueue) -> InboundFrames {
 
 /// Runs one exchange without a cutoff, initiated by `a`.
 async fn run_exchange(a: &ExchangeContext, b: &ExchangeContext) -> Result<ExchangeOutcome, ExchangeError> {
-    let opening = a.prepare(GROUP, Cutoff::NONE).await?;
+    let opening = a.prepare(GROUP, Cutoff::NONE, ExchangeSize::Large).await?;
     let message = opening.opening_frame(EpochTag::default());
     let (to_b, from_a) = frame_queue();
     let (to_a, from_b) = frame_queue();
@@ -82,12 +84,12 @@ async fn run_exchange(a: &ExchangeContext, b: &ExchangeContext) -> Result<Exchan
             opening,
             ExchangeStream::new(&a.bandwidth, frames_of(from_b), to_b),
             ExchangeScope::Differences,
-            |_| false
+            |_| ROLE
         ),
         b.respond(
             codec::decode(&message).unwrap(),
             ExchangeStream::new(&b.bandwidth, frames_of(from_a), to_a),
-            |_, _, _, _| Some(false)
+            |_, _, _, _| Some(ROLE)
         ),
     );
     served?;
@@ -107,7 +109,7 @@ fn write(replica: &ExchangeContext, (_, key, has_seen, value): Write) {
     let key = StoreKey::new(BucketId::of("default"), u128::from(key % 3), vec![key]);
     let current = replica.store.get(&key).unwrap().unwrap_or_default();
     let seen = if has_seen { current.context().clone() } else { DotSet::default() };
-    let content = value.map_or(Content::Tombstone, |value| Content::Value(vec![value].into()));
+    let content = value.map_or(Content::Tombstone, |value| Content::Value(vec![value; 20].into()));
     drop(replica.store.put(&key, &seen, content, 1).unwrap());
 }
 
@@ -225,8 +227,11 @@ async fn key_that_exceeds_the_message_size_limit_is_repaired() {
 async fn responder_at_its_concurrency_limit_reports_busy() {
     let a = new_replica(1);
     let b = new_replica(2);
-    let _permits =
-        b.serving_permits.acquire_many(u32::try_from(CONCURRENT_EXCHANGES_MAX).unwrap()).await.unwrap();
+    let _permits = b
+        .serving_permits
+        .acquire_many(u32::try_from(ExchangeSize::Small.concurrency()).unwrap())
+        .await
+        .unwrap();
     assert!(matches!(run_exchange(&a, &b).await, Err(ExchangeError::Busy)));
 }
 
@@ -239,14 +244,17 @@ async fn protocol_error_is_distinguished_from_a_closed_stream() {
         b.respond(
             codec::decode(&opening).unwrap(),
             ExchangeStream::new(&b.bandwidth, frames_of(nothing), writer),
-            |_, _, _, _| Some(false),
+            |_, _, _, _| Some(ROLE),
         )
         .await
         .unwrap_err()
     };
     assert!(respond(codec::encode(&ExchangeFrame::Working)).await.is_protocol_error());
-    let opening =
-        new_replica(1).prepare(GROUP, Cutoff::NONE).await.unwrap().opening_frame(EpochTag::default());
+    let opening = new_replica(1)
+        .prepare(GROUP, Cutoff::NONE, ExchangeSize::Large)
+        .await
+        .unwrap()
+        .opening_frame(EpochTag::default());
     let error = respond(opening).await;
     assert!(matches!(error, ExchangeError::Closed(_) | ExchangeError::Ended), "{error}");
     assert!(!error.is_protocol_error());

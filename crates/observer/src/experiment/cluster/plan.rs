@@ -30,6 +30,8 @@ pub struct ClusterPlan {
     pub catch_up: bool,
     /// Overrides [`chinwag_node::NodeLimits::change_log_entries`].
     pub change_log_entries: Option<u64>,
+    /// Overrides [`chinwag_node::NodeLimits::clock_runs_max`].
+    pub clock_runs_max: Option<usize>,
     /// See [`Config::wall_clock_timestamps`].
     pub wall_clock_timestamps: bool,
     /// Whether replicas that differ at the end violate an invariant even if the settings explain it. The default is true.
@@ -65,6 +67,7 @@ impl ClusterPlan {
             hint_window: None,
             catch_up: true,
             change_log_entries: None,
+            clock_runs_max: None,
             wall_clock_timestamps: false,
             require_convergence: true,
             kind: BucketKind::Siblings,

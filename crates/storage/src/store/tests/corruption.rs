@@ -53,6 +53,7 @@ fn open_uncached(data_dir: &TestDirectory) -> (Store, Arc<dyn Engine>) {
     let engine = data_dir.engine();
     let store = Store::open(Arc::clone(&engine), &StoreOptions { cache_bytes: 0, ..options() }).unwrap();
     scrub_all(&store);
+    rebuild_all_leaves(&store);
     (store, engine)
 }
 
@@ -73,6 +74,7 @@ fn corrupt_record_is_absent_and_counted_once() {
             page.into_iter().map(|(key, _)| key).collect::<Vec<_>>()
         };
         assert_eq!(keys(&store), [key("good")]);
+        rebuild_all_leaves(&store);
         assert_eq!(store.len(), 1, "the tree shows others that it is missing");
         drop((store, engine));
 
@@ -102,6 +104,7 @@ fn merge_repairs_a_corrupt_record_and_the_trees_agree_again() {
     let total = |store: &Store| store.with_leaf_index(group(0), |tree| tree.total()).unwrap();
     assert_eq!(total(&store), total(&other), "nobody has looked");
     assert_eq!(store.get(&key("k")).unwrap(), None);
+    rebuild_all_leaves(&store);
     assert_ne!(total(&store), total(&other));
     assert_eq!(store.merge(&key("k"), &state).unwrap().change, KeyStateChange::Versions);
     assert_eq!(total(&store), total(&other));
@@ -190,6 +193,7 @@ fn clock_contains_only_stored_versions_after_a_loss() {
         let interval = store.exchange_snapshot(group(0), Cutoff::NONE).unwrap().tree.leaf_index.interval();
         let seen = store.entries(group(0), interval, Cutoff::NONE).unwrap();
         assert_eq!(seen.iter().filter(|entry| entry.position == position).count(), 1, "one of two keys");
+        rebuild_all_leaves(&store);
         assert_eq!(store.clock(group(0)), [kept.dot].into_iter().collect(), "reopened: {reopened}");
         assert_eq!(store.merge(&key("lost"), &lost.state).unwrap().change, KeyStateChange::Versions);
         assert_eq!(stored(&store, &key("lost")), [value("1")]);

@@ -121,7 +121,7 @@ impl ScriptedNode {
             ScriptStep::MergeClock { actor, seq } => {
                 let clock: DotSet = [Dot::new(Actor(actor), seq)].into_iter().collect();
                 self.store().admit().map_err(|error| failed(&error))?;
-                drop(self.store().lock().merge_clock(group(3), &clock));
+                drop(self.store().lock().merge_clock(group(3), &clock, Cutoff::NONE));
             }
             ScriptStep::PutMetadata => {
                 let metadata = index.to_string();

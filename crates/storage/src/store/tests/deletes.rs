@@ -180,8 +180,16 @@ impl SimCluster {
         let cache_bytes = (self.opened % 2) << 20;
         // Every third store has a Merkle history that is full after a few writes.
         let history_bytes = if self.opened.is_multiple_of(3) { 400 } else { 1 << 20 };
-        let options =
-            StoreOptions { seed: self.opened, cache_bytes, history_bytes, partitions: 1, ..options() };
+        // In every other run, a dot is scattered as soon as it would add a second run to a clock.
+        let clock_runs_max = if (self.opened / 1000).is_multiple_of(2) { 1 } else { 64 };
+        let options = StoreOptions {
+            seed: self.opened,
+            cache_bytes,
+            history_bytes,
+            clock_runs_max,
+            partitions: 1,
+            ..options()
+        };
         // `reopen` closes the given handle, and the store gets a new one.
         let store = Store::open(Arc::new(engine.reopen()), &options).unwrap();
         if self.chance(2) {
@@ -310,7 +318,7 @@ impl SimCluster {
         let is_tombstone = history != 0 && !self.chance(3);
         let version = self.versions.len();
         let content =
-            if is_tombstone { Content::Tombstone } else { Content::Value(version.to_string().into()) };
+            if is_tombstone { Content::Tombstone } else { Content::Value(format!("{version:20}").into()) };
         let now_ms = self.time_of(coordinator);
         let store = &self.nodes[coordinator].store;
         let before = store.get(&self.keys[key]).unwrap().unwrap_or_default();

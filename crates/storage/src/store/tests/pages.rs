@@ -33,7 +33,13 @@ proptest! {
         });
         let snapshot = by_page.exchange_snapshot(group(0), Cutoff::NONE).unwrap();
         let mut exchange = StateExchange::new(&snapshot, DotSet::EMPTY, DotSet::EMPTY);
-        for ((key, state), result) in states.iter().zip(exchange.merge_states(&by_page, &states).unwrap()) {
+        let mut page = IncomingState::page(states.clone());
+        page.iter_mut().step_by(2).for_each(|incoming| incoming.encode(&options().tree_key));
+        let mut results = Vec::new();
+        while results.len() < page.len() {
+            results.extend(exchange.merge_page(&by_page, &page[results.len()..], false).unwrap());
+        }
+        for ((key, state), result) in states.iter().zip(results) {
             prop_assert_eq!(by_key.merge(key, state).unwrap().state, result.state);
         }
         prop_assert_eq!(by_page.scan(None, usize::MAX), by_key.scan(None, usize::MAX));

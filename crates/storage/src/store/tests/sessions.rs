@@ -77,7 +77,7 @@ impl TestSession {
     /// Reads `key`, and returns whether the session saw every write that it must see. Returns `None` if the
     /// store does not satisfy the session's dependencies.
     fn read(&mut self, store: &Store, key: &StoreKey, writes: &[OracleWrite]) -> Option<bool> {
-        let (state, _, mut seen) = store.read_with_clock(key).unwrap();
+        let (state, _, mut seen) = store.read_with_clock(key, None).unwrap();
         let mut dependencies = self.dependencies.clone();
         let mut shown = Writes::new();
         for version in state.siblings() {

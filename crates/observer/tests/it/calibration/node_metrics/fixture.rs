@@ -68,11 +68,10 @@ impl StreamTap for StreamLog {
 
 impl EngineInterceptor for NodeProbe {
     fn commit(&self, inner: &dyn Engine, batch: WriteBatch) -> Commit {
-        if self.writes_slowly.load(Relaxed)
-            && batch.changes().any(|(family, ..)| family == ColumnFamily::Keys)
-        {
+        let keys = batch.changes().filter(|(family, ..)| *family == ColumnFamily::Keys).count() as u64;
+        if keys > 0 && self.writes_slowly.load(Relaxed) {
             // The clock advances in the first poll.
-            pin!(advance(Duration::from_millis(1))).now_or_never();
+            pin!(advance(Duration::from_millis(keys))).now_or_never();
         }
         inner.commit(batch)
     }
