@@ -244,7 +244,12 @@ pub(crate) fn parse_dirty_leaf_key(bytes: &[u8]) -> Option<(ReplicaGroup, Prefix
 
 /// The raw key of a key's entry in `ColumnFamily::Index`.
 pub(crate) fn index_key(bucket: BucketId, key: &[u8]) -> Bytes {
-    [&bucket.0.to_be_bytes(), key].concat().into()
+    Bytes::copy_from_slice(&index_key_inline(bucket, key))
+}
+
+/// Like `index_key`, but avoids an allocation for a short key.
+pub(crate) fn index_key_inline(bucket: BucketId, key: &[u8]) -> RawKey {
+    concat(&[&bucket.0.to_be_bytes(), key])
 }
 
 /// The raw key of an entry in `ColumnFamily::ChangeLog`. Engines only scan forwards, so the number is

@@ -70,9 +70,9 @@ pub use store::{
     IncomingState, IndexPage, IndexedKey, InspectedRecord, Inspection, InspectionFault, KeyCounts,
     KeyStateChange, LossRecovery, MergedKey, NodeGeneration, OfferResponse, PartitionPage, PurgeResult,
     ReadAttempts, RegisterAbsence, RegisterBatch, RegisterPage, RegisterPresence, RegisterStore, ScrubStats,
-    StateExchange, StateExchangeError, StatePage, Store, StoreCounters, StoreHintError, StoreIdentity,
-    StoreMergeResult, StoreOpenError, StoreOptions, StorePutResult, StoreStatistics, StoredHint,
-    StoredLayout, VoteIntegrity, WriteError, inspect,
+    StateBytes, StateExchange, StateExchangeError, StatePage, Store, StoreCounters, StoreHintError,
+    StoreIdentity, StoreMergeResult, StoreOpenError, StoreOptions, StorePutResult, StoreStatistics,
+    StoredHint, StoredLayout, VoteIntegrity, WriteError, inspect,
 };
 pub use version::{
     Actor, ClientContext, Content, ContextKey, ContextTokenError, Dependencies, Dot, DotSet, Element,

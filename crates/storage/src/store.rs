@@ -35,6 +35,7 @@ mod registers;
 mod replica;
 mod scan;
 mod scrub;
+mod state_bytes;
 mod stored_layout;
 mod time_index;
 mod tombstone_gc;
@@ -67,6 +68,7 @@ pub use registers::{RegisterAbsence, RegisterBatch, RegisterPage, RegisterPresen
 use replica::{LoadedState, StoreState};
 pub use scan::{PartitionPage, StatePage};
 pub use scrub::ScrubStats;
+pub use state_bytes::StateBytes;
 pub use stored_layout::StoredLayout;
 pub use time_index::KeyCounts;
 pub use tombstone_gc::{NodeGeneration, PurgeResult};
@@ -465,7 +467,7 @@ impl Store {
     }
 
     /// True if the replica has seen versions of a group that its replica clock lacks, because the clock would have too
-    /// many gaps with them. A complete exchange normally closes the gaps.
+    /// many gaps with them. A complete exchange ends this state, unless more than 16,384 gaps of one actor remain.
     #[must_use]
     pub fn has_scattered_dots(&self, group: ReplicaGroup) -> bool {
         self.lock().clocks.has_scattered_dots(group)

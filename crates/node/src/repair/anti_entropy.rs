@@ -402,9 +402,13 @@ async fn find_differing(
     let roots = RootHashes::new(repair.exchanges.tree_key.id(), cutoff, salt, digests.iter().copied());
     repair.store.barrier().await?;
     let response = timeout(PEER_TIMEOUT, repair.topology.replica_rpc().compare_roots(peer, roots)).await;
-    let compared = response.map_err(|_elapsed| RoundError::TimedOut)??;
-    if let RootComparison::Groups { differing, unknown } = &compared {
+    let mut compared = response.map_err(|_elapsed| RoundError::TimedOut)??;
+    if let RootComparison::Groups { differing, unknown } = &mut compared {
         let known = digests.iter().map(|(group, _)| *group).filter(|group| !unknown.contains(group));
+        // Only an exchange moves scattered dots into the clock if the peer lacks the same versions.
+        let needs_exchange =
+            |group: &_| repair.store.has_scattered_dots(*group) && !differing.contains(group);
+        differing.extend(Vec::from_iter(known.clone().filter(needs_exchange)));
         equal.extend(known.clone().filter(|group| !differing.contains(group)));
         repair.exchange_status.record_comparison(peer, &known.collect::<Vec<_>>(), differing);
         compared_clocks.clocks.retain(|group, _| !unknown.contains(group));

@@ -105,8 +105,10 @@ impl ExchangeContext {
         loop {
             let read_page = || {
                 let page = self.store.states_at(group, &[position], after.as_ref(), KEYS_PER_PAGE)?;
-                let keys =
-                    page.states.into_iter().map(|(key, state)| (self.store.entry_hash(&key, &state).0, key));
+                let keys = page
+                    .states
+                    .into_iter()
+                    .map(|(key, state)| (state.entry_hash(&self.tree_key, &key).0, key));
                 collisions.0.extend(keys);
                 Ok::<_, ExchangeError>(page.next)
             };

@@ -266,10 +266,10 @@ impl HintDelivery<'_> {
         let RepairService { peers, topology, .. } = self.repair;
         let response = if primary == peers.me {
             self.repair.replica_handler().handle_page_write(epoch_tag, &IncomingState::page(hints)).await
-        } else if let [(_, state)] = &hints[..]
-            && is_large(state)
+        } else if let [hint] = &hints[..]
+            && is_large(&hint.1)
         {
-            return Ok(vec![self.send_large(primary, epoch_tag, hints).await?]);
+            return Ok(vec![self.send_large(primary, epoch_tag, hint.clone()).await?]);
         } else {
             let bytes =
                 hints.iter().map(|(key, state)| HINT_OVERHEAD_BYTES + key.key.len() + state.value_bytes());
@@ -290,11 +290,12 @@ impl HintDelivery<'_> {
         &self,
         primary: NodeId,
         epoch_tag: EpochTag,
-        hint: Vec<Hint>,
+        hint: Hint,
     ) -> Result<bool, ExchangeError> {
         let opening = codec::encode(&ExchangeFrame::Hint { from: self.repair.peers.me, epoch_tag });
         let mut stream = self.repair.open_stream(primary, opening).await?;
-        self.repair.exchanges.send_large(&mut stream, hint, Arc::default()).await?;
+        let exchanges = &self.repair.exchanges;
+        exchanges.send_large(&mut stream, vec![exchanges.encode_large(hint).await]).await?;
         let ExchangeFrame::Finished { is_complete } = stream.next().await? else {
             return Err(ExchangeError::UnexpectedFrame);
         };

@@ -9,14 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
-use chinwag_merkle::entry_hash;
-use chinwag_storage::{DotSet, IncomingState, KeyState, StoreKey};
+use chinwag_merkle::{EntryHash, entry_hash};
+use chinwag_storage::{DotSet, IncomingState, KeyState, StateBytes, StoreKey};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::exchange::{ExchangeContext, ExchangeError};
-use super::page::{self, KeyStates};
+use super::page::OutgoingState;
 use super::stream::ExchangeStream;
 use super::worker::ReceivedPage;
 use crate::cluster::wire::ExchangeFrame;
@@ -28,6 +28,9 @@ pub(super) const LARGE_BYTES: usize = 8 << 10;
 const SLOW_TRANSFER: Duration = Duration::from_secs(1);
 /// The most bytes of interrupted pages that a node keeps.
 const PARTIAL_BYTES_MAX: usize = 16 << 20;
+
+/// A state that is announced before it is sent, with the entry hash that the sender has of its key.
+pub(super) type LargeState = (EntryHash, OutgoingState);
 
 pub(super) fn is_large(state: &KeyState) -> bool {
     state.value_bytes() >= LARGE_BYTES
@@ -107,18 +110,25 @@ impl Transfers {
 }
 
 impl ExchangeContext {
-    /// Announces `states`, and sends those that the peer lacks, without the values whose dots are in `seen`.
+    /// Prepares a whole state for [`send_large`](Self::send_large).
+    pub(super) async fn encode_large(&self, (key, state): (StoreKey, Arc<KeyState>)) -> LargeState {
+        let tree_key = self.tree_key.clone();
+        let bytes = state.weight();
+        let encode = move || {
+            let state = StateBytes::new(&state);
+            (state.entry_hash(&tree_key, &key), OutgoingState::new(key, state, &DotSet::EMPTY))
+        };
+        self.worker.run(bytes, encode).await
+    }
+
+    /// Announces `states`, and sends those that the peer lacks.
     pub(super) async fn send_large(
         &self,
         stream: &mut ExchangeStream<'_>,
-        mut states: KeyStates,
-        seen: Arc<DotSet>,
+        mut states: Vec<LargeState>,
     ) -> Result<(), ExchangeError> {
-        let store = self.store.clone();
-        let hashed = states.clone();
-        let hash =
-            move || hashed.iter().map(|(key, state)| (key.clone(), store.entry_hash(key, state).0)).collect();
-        stream.send(&ExchangeFrame::LargeStates(self.worker.run(page::weight(&states), hash).await)).await?;
+        let announced = states.iter().map(|(hash, outgoing)| (outgoing.key.clone(), hash.0));
+        stream.send(&ExchangeFrame::LargeStates(announced.collect())).await?;
         let (mut is_wanted, received_bytes, received_hash) = match stream.next().await? {
             ExchangeFrame::Wanted { is_wanted, received_bytes, received_hash } => {
                 (is_wanted.into_iter(), received_bytes, received_hash)
@@ -127,7 +137,7 @@ impl ExchangeContext {
             _ => return Err(ExchangeError::UnexpectedFrame),
         };
         states.retain(|_| is_wanted.next() != Some(false));
-        let packed = self.pack(stream, states, seen).await?;
+        let packed = self.pack(stream, states.into_iter().map(|(_, outgoing)| outgoing).collect()).await?;
         if received_bytes > 0
             && packed.get(..received_bytes).is_none_or(|part| self.part_hash(part) != received_hash)
         {

@@ -10,23 +10,20 @@ use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_merkle::{Cutoff, ReplicaGroup};
 use chinwag_storage::{
-    IncomingState, KeyState, KeyStateChange, OfferResponse, StateExchange, StateExchangeError, StatePage,
+    IncomingState, KeyStateChange, OfferResponse, StateBytes, StateExchange, StateExchangeError, StatePage,
     Store, StoreKey,
 };
 
 use super::exchange::{ExchangeContext, ExchangeError, ExchangeOutcome, ExchangeRole};
-use super::large_values::{LARGE_BYTES, is_large};
 use super::log::RepairLogPosition;
-use super::page::KeyStates;
 use super::stream::ExchangeStream;
 use crate::background::{KEYS_PER_PAGE, KEYS_PER_STEP};
 use crate::cluster::RpcError;
 use crate::cluster::wire::ExchangeFrame;
 use crate::tracer::MergeSource;
 
-/// The number of keys in a page of a copy. The request thread only reads them, which takes about half as long as also
-/// encoding them.
-const COPIED_KEYS_PER_PAGE: usize = 2 * KEYS_PER_PAGE;
+/// The number of keys in a page of a copy. The request thread reads their records without decoding them.
+const COPIED_KEYS_PER_PAGE: usize = 4 * KEYS_PER_PAGE;
 /// An offer ends once it has this many keys. The receiver remembers the differing keys until then.
 const OFFER_KEYS_MAX: usize = 4096;
 /// An offer ends once it has this many bytes, which QUIC's flow control lets a stream send without waiting.
@@ -114,7 +111,11 @@ impl<'a> ExchangeSession<'a> {
     /// Offers the pages that `read` returns. `read` receives the last key of the previous page.
     async fn offer_pages(
         &mut self,
-        read: impl Fn(&StateExchange, &Store, Option<&StoreKey>) -> Result<StatePage, StateExchangeError>,
+        read: impl Fn(
+            &StateExchange,
+            &Store,
+            Option<&StoreKey>,
+        ) -> Result<StatePage<StateBytes>, StateExchangeError>,
     ) -> Result<(), ExchangeError> {
         let mut after = None;
         loop {
@@ -128,7 +129,7 @@ impl<'a> ExchangeSession<'a> {
     /// Adds the page that `read` returns to the current offer. Returns the cursor of the next page.
     async fn offer_page(
         &mut self,
-        mut read: impl FnMut(&StateExchange, &Store) -> Result<StatePage, StateExchangeError>,
+        mut read: impl FnMut(&StateExchange, &Store) -> Result<StatePage<StateBytes>, StateExchangeError>,
     ) -> Result<Option<StoreKey>, ExchangeError> {
         let read = || read(&self.state_exchange, &self.shared.store);
         let StatePage { states, next } = self.shared.context.background.run(read).await?;
@@ -143,19 +144,16 @@ impl<'a> ExchangeSession<'a> {
 
     /// Sends `states`. Returns their length in bytes, without the large ones, which are [announced](super::large_values)
     /// first.
-    async fn send_page(&mut self, mut states: KeyStates) -> Result<usize, ExchangeError> {
+    async fn send_page(&mut self, states: Vec<(StoreKey, StateBytes)>) -> Result<usize, ExchangeError> {
         self.outcome.sent += states.len() as u64;
         let seen = if self.role.omits_values { self.state_exchange.seen_by_peer() } else { Arc::default() };
-        let is_large = |state: &KeyState| is_large(state) && state.unseen_value_bytes(&seen) >= LARGE_BYTES;
-        let large = Vec::from_iter(states.extract_if(.., |(_, state)| is_large(state)));
-        let mut bytes = 0;
-        if !states.is_empty() {
-            let packed = self.shared.pack(&mut self.stream, states, seen.clone()).await?;
-            bytes = packed.len();
+        let (small, large) = self.shared.pack_small(&mut self.stream, states, seen).await?;
+        let bytes = small.as_ref().map_or(0, Bytes::len);
+        if let Some(packed) = small {
             self.stream.send_states(packed).await?;
         }
         if !large.is_empty() {
-            self.shared.send_large(&mut self.stream, large, seen).await?;
+            self.shared.send_large(&mut self.stream, large).await?;
         }
         Ok(bytes)
     }
@@ -201,7 +199,8 @@ impl<'a> ExchangeSession<'a> {
             let Some(OfferResponse { states, absent }) = context.background.run(read).await? else {
                 return self.stream.send(&ExchangeFrame::EndOfResponse).await;
             };
-            self.send_page(states).await?;
+            let states = states.into_iter().map(|(key, state)| (key, StateBytes::new(&state)));
+            self.send_page(states.collect()).await?;
             if !absent.is_empty() {
                 self.stream.send(&ExchangeFrame::Purged(absent)).await?;
             }

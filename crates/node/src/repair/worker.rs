@@ -4,11 +4,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chinwag_storage::{DotSet, IncomingState};
+use chinwag_storage::{DotSet, IncomingState, StateBytes, StoreKey};
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 
 use super::exchange::{ExchangeContext, ExchangeError};
-use super::page::{self, KeyStates};
+use super::large_values::{LARGE_BYTES, LargeState};
+use super::page::{self, OutgoingState};
 use super::stream::ExchangeStream;
 use crate::context::TaskGroup;
 
@@ -62,20 +63,58 @@ impl PageWorker {
 pub(super) struct ReceivedPage<'a> {
     /// The page's entries, in key order.
     pub(super) states: Vec<IncomingState>,
+    bytes: usize,
+    worker: &'a PageWorker,
     _memory: SemaphorePermit<'a>,
 }
 
+impl Drop for ReceivedPage<'_> {
+    /// Frees a large page on the thread that has allocated it.
+    fn drop(&mut self) {
+        if self.bytes >= OFFLOADED_BYTES_MIN {
+            let states = std::mem::take(&mut self.states);
+            self.worker.tasks.spawn(async move { drop(states) });
+        }
+    }
+}
+
 impl ExchangeContext {
+    /// Omits from `states` the values whose dots are in `seen`. Returns the [packed](page::pack) page of the states that
+    /// are then small, if there are any, and the other states.
+    pub(super) async fn pack_small(
+        &self,
+        stream: &mut ExchangeStream<'_>,
+        states: Vec<(StoreKey, StateBytes)>,
+        seen: Arc<DotSet>,
+    ) -> Result<(Option<Bytes>, Vec<LargeState>), ExchangeError> {
+        let bytes = page::weight(states.iter().map(|(key, state)| (key, state)));
+        let _memory = stream.wait_for(self.worker.reserve(bytes)).await?;
+        let tree_key = self.tree_key.clone();
+        let pack = move || {
+            let mut small = Vec::with_capacity(states.len());
+            let mut large = Vec::new();
+            for (key, state) in states {
+                let whole = (state.as_bytes().len() >= LARGE_BYTES).then(|| state.clone());
+                let outgoing = OutgoingState::new(key, state, &seen);
+                match whole.filter(|_| outgoing.state.as_bytes().len() >= LARGE_BYTES) {
+                    Some(whole) => large.push((whole.entry_hash(&tree_key, &outgoing.key), outgoing)),
+                    None => small.push(outgoing),
+                }
+            }
+            Ok(((!small.is_empty()).then(|| page::pack(&small)).transpose()?, large))
+        };
+        self.worker.run(bytes, pack).await
+    }
+
     /// [Packs](page::pack) a page for `stream`.
     pub(super) async fn pack(
         &self,
         stream: &mut ExchangeStream<'_>,
-        states: KeyStates,
-        seen: Arc<DotSet>,
+        states: Vec<OutgoingState>,
     ) -> Result<Bytes, ExchangeError> {
-        let bytes = page::weight(&states);
+        let bytes = page::weight(states.iter().map(|it| (&it.key, &it.state)));
         let _memory = stream.wait_for(self.worker.reserve(bytes)).await?;
-        self.worker.run(bytes, move || page::pack(states, &seen)).await
+        self.worker.run(bytes, move || page::pack(&states)).await
     }
 
     /// Decodes a page from `stream`, and prepares its records.
@@ -93,7 +132,8 @@ impl ExchangeContext {
             states.iter_mut().for_each(|incoming| incoming.encode(&tree_key));
             Ok::<_, ExchangeError>(states)
         };
-        Ok(ReceivedPage { states: self.worker.run(bytes, prepare).await?, _memory: memory })
+        let states = self.worker.run(bytes, prepare).await?;
+        Ok(ReceivedPage { states, bytes, worker: &self.worker, _memory: memory })
     }
 }
 

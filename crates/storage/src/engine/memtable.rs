@@ -10,7 +10,7 @@ use itertools::Itertools as _;
 use std::cmp::Ordering;
 
 /// The overhead of one entry in the hash map and the sorted runs, in bytes.
-const ENTRY_BYTES: usize = 112;
+const ENTRY_BYTES: usize = 120;
 /// The size of the arena blocks that short records share. A long record has its own allocation.
 const BLOCK_BYTES: usize = 64 << 10;
 const SHORT_BYTES_MAX: usize = BLOCK_BYTES / 16;
@@ -110,10 +110,13 @@ struct FamilyEntries {
 /// A reference to one entry of `records`.
 #[derive(Debug, Clone, Copy)]
 struct SortKey {
-    /// The first eight bytes of the key, which decide most comparisons.
-    prefix: u64,
-    index: usize,
+    prefix: KeyPrefix,
+    index: u32,
 }
+
+/// The first 20 bytes of a key, which decide most comparisons: a bucket with a ring position, or with 16 bytes of a
+/// client's key.
+type KeyPrefix = [u32; 5];
 
 impl Memtable {
     /// Stores a record, or a deletion if `record` is `None`.
@@ -128,7 +131,7 @@ impl Memtable {
         let entry = records.entry(key);
         let new = (entry.index() == runs.len()).then(|| {
             self.bytes += ENTRY_BYTES + entry.key().len();
-            SortKey { prefix: prefix_of(entry.key()), index: runs.len() }
+            SortKey { prefix: prefix_of(entry.key()), index: to_u32(runs.len()) }
         });
         match (entry.or_default(), record) {
             (Some(old), Some(new)) if !old.has_own_block() && fits(&new, old.capacity as usize) => {
@@ -173,7 +176,11 @@ impl Memtable {
             let below = |key: &[u8]| {
                 let prefix = prefix_of(key);
                 run.partition_point(|other| {
-                    other.prefix.cmp(&prefix).then_with(|| records.keys()[other.index][..].cmp(key)).is_lt()
+                    other
+                        .prefix
+                        .cmp(&prefix)
+                        .then_with(|| records.keys()[other.index as usize][..].cmp(key))
+                        .is_lt()
                 })
             };
             within.push(&run[below(from)..to.map_or(run.len(), below)]);
@@ -181,7 +188,7 @@ impl Memtable {
         }
         let merged = within.into_iter().kmerge_by(|a, b| compare(records, a, b).is_lt());
         merged
-            .filter_map(|sort_key| records.get_index(sort_key.index))
+            .filter_map(|sort_key| records.get_index(sort_key.index as usize))
             .map(|(key, entry)| (key, entry.map(|span| self.arena.bytes(span))))
     }
 
@@ -254,7 +261,7 @@ impl RecordArena {
 }
 
 fn to_u32(number: usize) -> u32 {
-    u32::try_from(number).expect("record lengths and block numbers fit in 32 bits")
+    u32::try_from(number).expect("record lengths, block numbers and entry numbers fit in 32 bits")
 }
 
 /// The number of keys that precede the last sorted run, out of `key_count` keys. `key_count` must not be 0.
@@ -266,12 +273,17 @@ const fn before_last_run(key_count: usize) -> usize {
     }
 }
 
-fn prefix_of(key: &[u8]) -> u64 {
-    u64::from_be_bytes(std::array::from_fn(|at| key.get(at).copied().unwrap_or(0)))
+fn prefix_of(key: &[u8]) -> KeyPrefix {
+    let mut bytes = [0; size_of::<KeyPrefix>()];
+    let len = key.len().min(bytes.len());
+    bytes[..len].copy_from_slice(&key[..len]);
+    std::array::from_fn(|word| u32::from_be_bytes(bytes.as_chunks().0[word]))
 }
 
 fn compare<V>(records: &IndexMap<RawKey, V>, a: &SortKey, b: &SortKey) -> Ordering {
-    a.prefix.cmp(&b.prefix).then_with(|| records.keys()[a.index].cmp(&records.keys()[b.index]))
+    a.prefix
+        .cmp(&b.prefix)
+        .then_with(|| records.keys()[a.index as usize].cmp(&records.keys()[b.index as usize]))
 }
 
 #[cfg(test)]
@@ -281,9 +293,9 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 
-    /// Keys of which many share their eight-byte prefix, and some are shorter than the prefix.
+    /// Keys of which many share their prefix, and some are shorter than the prefix.
     fn key() -> impl Strategy<Value = Vec<u8>> {
-        (0..9_usize, vec(0..3_u8, 0..4)).prop_map(|(zeros, end)| [vec![0; zeros], end].concat())
+        (0..22_usize, vec(0..3_u8, 0..4)).prop_map(|(zeros, end)| [vec![0; zeros], end].concat())
     }
 
     /// Records of which some are long enough for their own allocation, while the others fill several blocks.

@@ -7,7 +7,9 @@
 //! performance with Roaring bitmaps*, 2016).
 //!
 //! A clock that claims less is safe, because peers only drop and purge less. Scattered dots enter the clock once the
-//! gaps between them are closed, usually by the peer's clock at the end of the exchange. Until then:
+//! gaps between them are closed, usually by the peer's clock at the end of the exchange. The gaps that remain after a complete
+//! exchange may last forever, because their versions were lost with a disk, so the clock then takes many more runs. Until
+//! the dots enter the clock:
 //!
 //! - The store rejects a superseded version whether its dot is in the clock or scattered, and sessions see both kinds.
 //! - The group's Merkle tree is not checkpointed, so that a restart recovers the dots of the stored versions.
@@ -25,6 +27,18 @@ use crate::version::{Actor, Dot, DotSet};
 
 /// The most runs of scattered dots that one answer to a query has.
 const REPORTED_RUNS_MAX: usize = 1024;
+
+/// The most runs of one actor that a clock takes if their gaps are [lasting](Gaps::Lasting). These runs take about 64 KiB.
+const LASTING_RUNS_MAX: usize = 16_384;
+
+/// What is known about the gaps between a group's scattered dots.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Gaps {
+    /// The missing versions may still arrive.
+    Closing,
+    /// A complete exchange has not closed the gaps.
+    Lasting,
+}
 
 /// The replica clock of each group. A group without an entry has seen nothing.
 #[derive(Debug)]
@@ -83,19 +97,19 @@ impl GroupClocks {
     pub(super) fn add(&mut self, group: ReplicaGroup, dots: impl IntoIterator<Item = Dot>) -> NewDots {
         let mut new = NewDots::default();
         for dot in dots {
-            if self.has_seen(group, dot) {
+            let clock = self.clocks.or_default(group);
+            if clock.contains(dot) {
                 continue;
             }
-            new.has_any = true;
-            let clock = self.clocks.or_default(group);
             let extends_a_run = [dot.seq - 1, dot.seq.saturating_add(1)]
                 .iter()
                 .any(|&seq| clock.contains(Dot::new(dot.actor, seq)));
-            if extends_a_run || clock.run_count(dot.actor) < self.runs_max {
+            if !extends_a_run && clock.run_count(dot.actor) >= self.runs_max {
+                new.has_any |= self.scattered.entry(group).or_default().insert(dot);
+            } else if !self.has_seen(group, dot) {
                 self.or_default(group).insert(dot);
                 new.in_clock.insert(dot);
-            } else {
-                self.scattered.entry(group).or_default().insert(dot);
+                new.has_any = true;
             }
         }
         new
@@ -119,14 +133,17 @@ impl GroupClocks {
     }
 
     /// Moves the scattered dots of each actor whose runs now fit into the group's clock. Returns those dots.
-    pub(super) fn absorb_scattered(&mut self, group: ReplicaGroup) -> DotSet {
+    pub(super) fn absorb_scattered(&mut self, group: ReplicaGroup, gaps: Gaps) -> DotSet {
         let mut fitting = DotSet::EMPTY;
         let Some((scattered, clock)) = self.scattered.get(&group).zip(self.clocks.get(group)) else {
             return fitting;
         };
         for actor in scattered.actors() {
             let mut entry = clock.of_actor(actor);
-            let runs_max = self.runs_max.max(entry.runs().len());
+            let runs_max = match gaps {
+                Gaps::Closing => self.runs_max.max(entry.runs().len()),
+                Gaps::Lasting => LASTING_RUNS_MAX,
+            };
             // Each run of the clock can join two scattered runs into one, so more of them cannot fit.
             let (runs, is_all) = collect_runs(scattered.runs(actor, 1..=u64::MAX), 2 * runs_max + 1);
             entry.union_with(&runs);
@@ -172,9 +189,10 @@ impl Deref for GroupClocks {
 struct ScatteredDots(BTreeMap<(Actor, u32), RoaringBitmap>);
 
 impl ScatteredDots {
-    fn insert(&mut self, dot: Dot) {
+    /// Returns true if `dot` is new.
+    fn insert(&mut self, dot: Dot) -> bool {
         let (high, low) = split(dot.seq);
-        self.0.entry((dot.actor, high)).or_default().insert(low);
+        self.0.entry((dot.actor, high)).or_default().insert(low)
     }
 
     fn contains(&self, dot: Dot) -> bool {
@@ -254,7 +272,7 @@ mod tests {
             for &dot in &dots {
                 prop_assert_eq!(clocks.add(GROUP, [dot]).has_any, all.insert(dot));
             }
-            clocks.absorb_scattered(GROUP);
+            clocks.absorb_scattered(GROUP, Gaps::Closing);
             let clock = &clocks.or_default(GROUP).clone();
             for actor in all.actors() {
                 prop_assert!(clock.run_count(actor) <= RUNS_MAX);

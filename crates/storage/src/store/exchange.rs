@@ -32,7 +32,7 @@
 //! that arrived already superseded by one written after the cutoff. Both kinds are in the replica clock, but
 //! not in the trees that were compared.
 //!
-//! A side [omits](KeyState::omit_seen) the values whose dots are in the peer's clock, and only names those versions.
+//! A side [omits](StateBytes::omit_seen) the values whose dots are in the peer's clock, and only names those versions.
 //!
 //! A replica that is leaving its group **only sends** once its disk is full. That replica discards the peer's states,
 //! and still responds with its own. The replica then merges no clock: it would claim versions that it lacks, and its
@@ -41,10 +41,11 @@
 //! A record that is found corrupt during the exchange must not be mistaken for a superseded one, so it aborts
 //! the exchange.
 
+use super::clocks::Gaps;
 use super::page::{IncomingState, MergedKey};
 use super::replica::{LoadedState, NO_STATE, StoreState};
 use super::scan::PAGE;
-use super::{StatePage, Store, StoreMergeResult, WriteError};
+use super::{StateBytes, StatePage, Store, StoreMergeResult, WriteError};
 use crate::engine::{AdmissionError, Commit, ReadError};
 use crate::key::StoreKey;
 use crate::version::{DotSet, KeyState, OmissionOutcome};
@@ -248,7 +249,7 @@ impl StateExchange {
         positions: &[u128],
         after: Option<&StoreKey>,
         limit: usize,
-    ) -> Result<StatePage, StateExchangeError> {
+    ) -> Result<StatePage<StateBytes>, StateExchangeError> {
         let mut page = store.states_at(self.group, positions, after, limit)?;
         self.check(store)?;
         page.states.retain(|(key, _)| !self.received.contains(key));
@@ -264,7 +265,7 @@ impl StateExchange {
         store: &Store,
         keys: &mut std::vec::IntoIter<StoreKey>,
         limit: usize,
-    ) -> Result<StatePage, StateExchangeError> {
+    ) -> Result<StatePage<StateBytes>, StateExchangeError> {
         store.require_keys(keys.as_slice().iter().filter(|key| !self.received.contains(key)).take(limit))?;
         let page = store.states_of_keys(&mut keys.filter(|key| !self.received.contains(key)), limit)?;
         self.check(store)?;
@@ -281,8 +282,8 @@ impl StateExchange {
         store: &Store,
         after: Option<&StoreKey>,
         limit: usize,
-    ) -> Result<StatePage, StateExchangeError> {
-        let page = store.states_of(self.group, after, limit)?;
+    ) -> Result<StatePage<StateBytes>, StateExchangeError> {
+        let page = store.lock().page_of_group(self.group, after, limit, StateBytes::read)?;
         self.check(store)?;
         Ok(page)
     }
@@ -420,7 +421,10 @@ impl StateExchange {
         let mut proven_dots =
             if has_everything { Arc::unwrap_or_clone(self.peer_clock) } else { DotSet::EMPTY };
         proven_dots.subtract(&self.recent_dots);
-        Ok(store.lock().merge_clock(self.group, &proven_dots, self.cutoff))
+        let mut inner = store.lock();
+        drop(inner.merge_clock(self.group, &proven_dots, self.cutoff));
+        inner.absorb_scattered_dots(self.group, if has_everything { Gaps::Lasting } else { Gaps::Closing });
+        Ok(store.barrier())
     }
 }
 

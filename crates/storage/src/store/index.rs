@@ -250,5 +250,5 @@ pub(super) fn set_register(batch: &mut WriteBatch, key: &RegisterKey, presence: 
 }
 
 fn set(batch: &mut WriteBatch, bucket: BucketId, key: &[u8], entry: Option<IndexBody>) {
-    format::set(batch, ColumnFamily::Index, format::index_key(bucket, key), entry.as_ref());
+    format::set(batch, ColumnFamily::Index, format::index_key_inline(bucket, key), entry.as_ref());
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::identity::put_identity;
 use super::replica::{LoadedState, StoreState};
 use super::scan::{entry_hash_of, read_state};
-use super::{Store, WriteError, metadata};
+use super::{StatePage, Store, WriteError, metadata};
 use crate::engine::{Commit, ReadError, WriteBatch};
 use crate::key::{BucketId, StoreKey};
 
@@ -92,7 +92,7 @@ impl Store {
         let mut inner = self.lock();
         let tree_key = inner.forest.tree_key().clone();
         let mut entry_hashes = Vec::new();
-        let page = inner.page_of_group(group, after, limit, |raw_key, record| {
+        let page: StatePage = inner.page_of_group(group, after, limit, |raw_key, record| {
             read_state(raw_key, record)
                 .inspect(|_| entry_hashes.push(entry_hash_of(&tree_key, raw_key, record)))
         })?;

@@ -36,7 +36,7 @@ use smallvec::SmallVec;
 use super::actor_lineage::ActorLineage;
 use super::cache::KeyCache;
 use super::change_log::ChangeLogs;
-use super::clocks::GroupClocks;
+use super::clocks::{Gaps, GroupClocks};
 use super::expiry::ExpirySchedule;
 use super::group_map::GroupMap;
 use super::hints::HintBacklogs;
@@ -449,21 +449,30 @@ impl StoreState {
         let mut batch = WriteBatch::default();
         self.renew_actor_if_behind(group, clock);
         let gained = self.clocks.merge(group, clock);
-        let absorbed = self.clocks.absorb_scattered(group);
-        self.put_clock(&mut batch, group, gained.actors().into_iter().chain(absorbed.actors()));
+        self.put_clock(&mut batch, group, gained.actors());
         // The write times of these versions are unknown. Their dots must not count before the versions that superseded
         // them do. The peer's dots are proven to count at the cutoff, and the roots would differ without them.
-        let newest_ms = self.recent_dots.get(group).map_or(0, RecentDots::newest_ms);
-        self.record_recent_dots(group, newest_ms.min(cutoff.last_included_ms()), gained.runs());
-        self.record_recent_dots(group, newest_ms, absorbed.runs());
+        self.record_recent_dots(
+            group,
+            self.newest_write_ms(group).min(cutoff.last_included_ms()),
+            gained.runs(),
+        );
         self.engine.commit(batch)
     }
 
-    /// Moves a group's scattered dots into its replica clock, if few gaps remain between them.
-    pub(super) fn absorb_scattered_dots(&mut self, group: ReplicaGroup) {
-        if self.clocks.has_scattered_dots(group) {
-            drop(self.merge_clock(group, &DotSet::EMPTY, Cutoff::NONE));
+    /// Moves a group's scattered dots into its replica clock, unless too many `gaps` remain between them.
+    pub(super) fn absorb_scattered_dots(&mut self, group: ReplicaGroup, gaps: Gaps) {
+        let absorbed = self.clocks.absorb_scattered(group, gaps);
+        if !absorbed.is_empty() {
+            let mut batch = WriteBatch::default();
+            self.put_clock(&mut batch, group, absorbed.actors());
+            self.record_recent_dots(group, self.newest_write_ms(group), absorbed.runs());
+            drop(self.engine.commit(batch));
         }
+    }
+
+    fn newest_write_ms(&self, group: ReplicaGroup) -> u64 {
+        self.recent_dots.get(group).map_or(0, RecentDots::newest_ms)
     }
 
     /// Records that versions count from `written_at_ms` on, so that comparisons at earlier cutoffs exclude `runs`, the
@@ -490,7 +499,7 @@ impl StoreState {
             recent_dots.prune(|written_at_ms| self.forest.is_before_window(written_at_ms));
         }
         for group in self.clocks.groups_with_scattered_dots() {
-            self.absorb_scattered_dots(group);
+            self.absorb_scattered_dots(group, Gaps::Closing);
         }
     }
 

@@ -1,9 +1,9 @@
 //! Paged scans over the store's records. Corrupt records are reported and skipped.
 
-use super::Store;
 use super::nonblocking::require;
 use super::replica::StoreState;
 use super::scrub::entries_within;
+use super::{StateBytes, Store};
 use crate::engine::{ColumnFamily, Engine, EngineRead, ReadError, ReadKind, RecordPage, ScanLimit};
 use crate::format::{self, RecordError};
 use crate::key::{BucketId, StoreKey};
@@ -21,12 +21,12 @@ use xxhash_rust::xxh3::Xxh3Default;
 /// The size of a page, and of one step of background work. Requests wait while a page is read.
 pub(super) const PAGE: ScanLimit = ScanLimit { records: 512, bytes: 256 << 10 };
 
-/// One page of keys with their states.
+/// One page of keys with their states. `S` is [`StateBytes`] if the states are not decoded.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct StatePage {
+pub struct StatePage<S = Arc<KeyState>> {
     /// The keys and their states. A page ends at the requested limit or at about 256 KiB. It ends sooner, and
     /// may be empty, where many keys were removed a short time ago.
-    pub states: Vec<(StoreKey, Arc<KeyState>)>,
+    pub states: Vec<(StoreKey, S)>,
     /// The last key that was examined, to pass as `after` for the next page; `None` on the last page.
     pub next: Option<StoreKey>,
 }
@@ -81,7 +81,7 @@ impl Store {
         let family = ColumnFamily::Keys;
         let mut inner = self.lock();
         let loss_count = inner.loss_count(group);
-        let mut page = StatePageBuilder::new(limit);
+        let mut page = StatePageBuilder::<Arc<KeyState>>::new(limit);
         let mut hasher = Xxh3Default::new();
         let read_and_hash = |raw_key: &Bytes, record: &Bytes| {
             let state = read_state(raw_key, record)?;
@@ -147,7 +147,7 @@ impl Store {
         positions: &[u128],
         after: Option<&StoreKey>,
         limit: usize,
-    ) -> Result<StatePage, ReadError> {
+    ) -> Result<StatePage<StateBytes>, ReadError> {
         let mut inner = self.lock();
         let buckets: Vec<_> = inner.forest.buckets_of(group).collect();
         let mut ranges = Vec::new();
@@ -169,7 +169,7 @@ impl Store {
         require(&*self.engine, ReadKind::Scan, reads)?;
         let mut page = StatePageBuilder::new(limit);
         for (from, to) in ranges {
-            page.fill(&mut inner, family, from, to.as_deref(), read_state)?;
+            page.fill(&mut inner, family, from, to.as_deref(), StateBytes::read)?;
         }
         Ok(page.finish())
     }
@@ -186,9 +186,7 @@ impl Store {
     /// The Merkle entry hash of `key` with `state`.
     #[must_use]
     pub fn entry_hash(&self, key: &StoreKey, state: &KeyState) -> EntryHash {
-        let tree_key = self.lock().forest.tree_key().clone();
-        let raw_key = format::state_key(key);
-        entry_hash_of(&tree_key, &raw_key, &format::encode_record(ColumnFamily::Keys, &raw_key, state))
+        StateBytes::new(state).entry_hash(self.lock().forest.tree_key(), key)
     }
 
     /// Returns the stored states of the next of `keys`: up to `limit` states or about 256 KiB, but at least
@@ -200,13 +198,13 @@ impl Store {
         &self,
         keys: &mut impl Iterator<Item = StoreKey>,
         limit: usize,
-    ) -> Result<StatePage, ReadError> {
+    ) -> Result<StatePage<StateBytes>, ReadError> {
         let mut page = StatePageBuilder::new(limit);
         while !page.is_at_limit()
             && let Some(key) = keys.next()
         {
             if let Some(state) = self.get(&key)? {
-                page.push(key, state);
+                page.push(key, StateBytes::new(&state));
             }
         }
         Ok(page.finish())
@@ -258,13 +256,13 @@ impl Store {
 
 impl StoreState {
     /// Implements [`Store::states_of`], and decodes each record of the page with `read`.
-    pub(super) fn page_of_group(
+    pub(super) fn page_of_group<S: PagedState>(
         &mut self,
         group: ReplicaGroup,
         after: Option<&StoreKey>,
         limit: usize,
-        mut read: impl FnMut(&Bytes, &Bytes) -> Result<(StoreKey, KeyState), RecordError>,
-    ) -> Result<StatePage, ReadError> {
+        mut read: impl FnMut(&Bytes, &Bytes) -> Result<(StoreKey, S::Read), RecordError>,
+    ) -> Result<StatePage<S>, ReadError> {
         let mut page = StatePageBuilder::new(limit);
         let Some(interval) = self.forest.layout().interval_of(group) else { return Ok(page.finish()) };
         let buckets: Vec<_> = self.forest.buckets_of(group).collect();
@@ -293,16 +291,41 @@ fn digests_match(leaf_index: &LeafIndex, records: &[TreeEntry]) -> bool {
         && leaf_index.leaves().all(|leaf| leaf.digest == digest_of(entries_within(records, leaf.interval)))
 }
 
+/// A form in which a page holds states.
+pub(super) trait PagedState: From<Self::Read> {
+    /// The result of reading one record.
+    type Read;
+
+    /// The approximate size in memory, in bytes.
+    fn bytes(&self) -> usize;
+}
+
+impl PagedState for Arc<KeyState> {
+    type Read = KeyState;
+
+    fn bytes(&self) -> usize {
+        self.weight()
+    }
+}
+
+impl PagedState for StateBytes {
+    type Read = Self;
+
+    fn bytes(&self) -> usize {
+        self.as_bytes().len()
+    }
+}
+
 /// Builds a `StatePage`.
-pub(super) struct StatePageBuilder {
-    states: Vec<(StoreKey, Arc<KeyState>)>,
+pub(super) struct StatePageBuilder<S> {
+    states: Vec<(StoreKey, S)>,
     limit: usize,
     bytes: usize,
     /// The key after which the next page begins, once this page has ended.
     next: Option<StoreKey>,
 }
 
-impl StatePageBuilder {
+impl<S: PagedState> StatePageBuilder<S> {
     pub(super) fn new(limit: usize) -> Self {
         Self { states: Vec::new(), limit: limit.max(1), bytes: 0, next: None }
     }
@@ -315,7 +338,7 @@ impl StatePageBuilder {
         family: ColumnFamily,
         mut from: Bytes,
         to: Option<&[u8]>,
-        mut read: impl FnMut(&Bytes, &Bytes) -> Result<(StoreKey, KeyState), RecordError>,
+        mut read: impl FnMut(&Bytes, &Bytes) -> Result<(StoreKey, S::Read), RecordError>,
     ) -> Result<(), ReadError> {
         while self.next.is_none() {
             let limit = ScanLimit {
@@ -328,7 +351,7 @@ impl StatePageBuilder {
                 && let Some((raw_key, record)) = records.next()
             {
                 match read(raw_key, record) {
-                    Ok((key, state)) => self.push(key, Arc::new(state)),
+                    Ok((key, state)) => self.push(key, state.into()),
                     Err(error) => inner.report_corrupt(family, raw_key, &error),
                 }
             }
@@ -348,12 +371,12 @@ impl StatePageBuilder {
         self.states.len() >= self.limit || self.bytes >= PAGE.bytes
     }
 
-    fn push(&mut self, key: StoreKey, state: Arc<KeyState>) {
-        self.bytes += key.key.len() + state.weight();
+    fn push(&mut self, key: StoreKey, state: S) {
+        self.bytes += key.key.len() + state.bytes();
         self.states.push((key, state));
     }
 
-    pub(super) fn finish(self) -> StatePage {
+    pub(super) fn finish(self) -> StatePage<S> {
         StatePage { states: self.states, next: self.next }
     }
 }

@@ -6,6 +6,7 @@
 use chinwag_merkle::{PrefixInterval, RefineOutcome, ReplicaGroup, TreeEntry};
 
 use super::Store;
+use super::clocks::Gaps;
 use super::leaf_scan::{LeafScan, ScannedRange};
 use super::page::InsertedEntries;
 use super::replica::StoreState;
@@ -75,7 +76,7 @@ impl Store {
                     return Ok(false);
                 }
                 Ok(Some(_)) if inner.forest.is_clean(scan.range.group) => {
-                    inner.absorb_scattered_dots(scan.range.group)
+                    inner.absorb_scattered_dots(scan.range.group, Gaps::Closing)
                 }
                 Ok(Some(_)) => {}
                 Ok(None)

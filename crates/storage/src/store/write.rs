@@ -80,8 +80,9 @@ impl StoreState {
         let batch = &mut writes.batch;
         let group = self.group_of(key);
         let before = old.state.as_deref();
-        let after = new.as_ref().map(|new| &*new.state);
         let entry_hash = new.as_ref().map(|new| new.entry_hash);
+        let (state, record) = new.map(|new| (new.state, new.record)).unzip();
+        let after = state.as_deref();
         if let Some(before) = before {
             self.put_clock_for_removed(batch, group, before, after.unwrap_or(&NO_STATE));
             if after.is_none() {
@@ -89,11 +90,11 @@ impl StoreState {
             }
         }
         let raw_key = format::state_key_inline(key);
-        if let Some(EncodedState { state, record, entry_hash }) = &new {
+        if let Some(((state, record), entry_hash)) = state.as_ref().zip(record).zip(entry_hash) {
             if !old.bypasses_cache {
-                self.cache.insert(key, state, format::body(record), *entry_hash);
+                self.cache.insert(key, state, format::body(&record), entry_hash);
             }
-            batch.put(ColumnFamily::Keys, &raw_key, record.clone());
+            batch.put(ColumnFamily::Keys, &raw_key, record);
         } else {
             self.cache.remove(key);
             batch.remove(ColumnFamily::Keys, &raw_key);

@@ -38,17 +38,9 @@ pub(crate) enum OmissionOutcome {
 }
 
 impl KeyState {
-    /// The total size of the values that [`omit_seen`](Self::omit_seen) keeps, in bytes.
-    #[must_use]
-    pub fn unseen_value_bytes(&self, seen: &DotSet) -> usize {
-        let unseen = self.siblings.iter().filter(|sibling| !self.can_omit(sibling, seen));
-        unseen.map(|sibling| sibling.content.value_bytes()).sum()
-    }
-
     /// Returns this state without the values whose dots are in the receiver's replica clock `seen`, and the names of those
     /// versions. Returns `None` if no value can be omitted.
-    #[must_use]
-    pub fn omit_seen(&self, seen: &DotSet) -> Option<(Self, Vec<OmittedVersion>)> {
+    pub(crate) fn omit_seen(&self, seen: &DotSet) -> Option<(Self, Vec<OmittedVersion>)> {
         let omitted = self.siblings.iter().filter(|sibling| self.can_omit(sibling, seen));
         let omitted = Vec::from_iter(omitted.map(OmittedVersion::of));
         (!omitted.is_empty()).then(|| (self.filtered(|sibling| !self.can_omit(sibling, seen)), omitted))
@@ -116,7 +108,7 @@ mod tests {
             let sent = state([Some(0); 3]);
             let seen = DotSet::from_iter([0, 1].map(|actor| Dot::new(Actor(actor), 1)));
             let (rest, omitted) = sent.omit_seen(&seen).unwrap();
-            prop_assert_eq!((rest.value_bytes(), sent.unseen_value_bytes(&seen), omitted.len()), (100, 100, 2));
+            prop_assert_eq!((rest.value_bytes(), omitted.len()), (100, 2));
             let (restored, outcome) = rest.with_omitted(&omitted, &state(held)).unwrap();
             let expected = match held {
                 [Some(0), Some(0), _] => OmissionOutcome::Equal,

@@ -10,7 +10,8 @@ use chinwag_protocol::bulk::{
     ExportedData, ExportedKey, ImportRequest,
 };
 use chinwag_protocol::wire::{Consistency, ErrorResponse, Request, Response};
-use futures_util::future::try_join_all;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{FuturesUnordered, TryStreamExt as _};
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -205,8 +206,10 @@ pub(super) struct BucketImport<'a> {
     actor: u64,
     /// The number of dots that were assigned in each partition of the target.
     assigned: BTreeMap<PartitionId, u64>,
-    /// The pages that have not been sent yet.
-    queued: Vec<ImportRequest>,
+    /// The unfinished writes of pages. Each returns the size of its page.
+    writes: FuturesUnordered<BoxFuture<'a, Result<usize, RequestError>>>,
+    /// The total size of the pages in `writes`, in bytes.
+    pending_bytes: usize,
 }
 
 impl<'a> BucketImport<'a> {
@@ -230,7 +233,8 @@ impl<'a> BucketImport<'a> {
             nonce,
             actor,
             assigned: BTreeMap::new(),
-            queued: Vec::new(),
+            writes: FuturesUnordered::new(),
+            pending_bytes: 0,
         })
     }
 
@@ -239,25 +243,34 @@ impl<'a> BucketImport<'a> {
         if keys.is_empty() {
             return Ok(());
         }
+        let bytes = keys.iter().map(ExportedKey::bytes).sum();
         let keys = keys.into_iter().map(|key| self.assign_dots(key)).collect::<Result<_, _>>()?;
-        self.queued.push(ImportRequest { bucket: self.bucket.clone(), actor: self.actor, keys });
-        let bytes: usize = self.queued.iter().flat_map(|page| &page.keys).map(|(_, key)| key.bytes()).sum();
-        if self.queued.len() < CONCURRENT_PAGES_MAX && bytes < CONCURRENT_BYTES_MAX {
-            return Ok(());
-        }
-        self.flush().await
-    }
-
-    /// Writes the queued pages.
-    pub(super) async fn flush(&mut self) -> Result<(), RequestError> {
+        let page = ImportRequest { bucket: self.bucket.clone(), actor: self.actor, keys };
         let client = self.client;
-        let write = |page| async move {
+        self.pending_bytes += bytes;
+        self.writes.push(Box::pin(async move {
             match client.send_bulk(BulkRequest::Import(page), client.timeout).await? {
-                Response::Bulk(BulkResponse::Imported) => Ok(()),
+                Response::Bulk(BulkResponse::Imported) => Ok(bytes),
                 other => Err(unexpected_response(other)),
             }
-        };
-        try_join_all(self.queued.drain(..).map(write)).await.map(drop)
+        }));
+        while self.writes.len() >= CONCURRENT_PAGES_MAX || self.pending_bytes >= CONCURRENT_BYTES_MAX {
+            self.finish_next_write().await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until all pages are written.
+    pub(super) async fn flush(&mut self) -> Result<(), RequestError> {
+        while !self.writes.is_empty() {
+            self.finish_next_write().await?;
+        }
+        Ok(())
+    }
+
+    async fn finish_next_write(&mut self) -> Result<(), RequestError> {
+        self.pending_bytes -= self.writes.try_next().await?.unwrap_or_default();
+        Ok(())
     }
 
     /// Ends the import. Fails if the bucket was deleted meanwhile.

@@ -139,6 +139,26 @@ fn interrupted_copy_recovers_its_dots_and_its_tree_in_bounded_steps() {
 }
 
 #[test]
+fn dots_enter_the_clock_although_a_lost_sender_has_left_gaps_between_them() {
+    let mut copy = GroupCopy::new(SIZES[0]);
+    copy.advance_to(SIZES[0] / 2);
+    let survivor = &copy.receiver;
+    assert_eq!(survivor.recovered_clock(group(0)), None);
+
+    let replacement = other_store(2);
+    let mut exchanges = [begin_exchange(&replacement, survivor), begin_exchange(survivor, &replacement)];
+    let states = survivor.scan(None, usize::MAX).unwrap().states;
+    for (key, state) in &states {
+        exchanges[1].merge_state(&replacement, key.clone(), state).unwrap();
+    }
+    let dots = DotSet::from_iter(states.iter().map(|(_, state)| state.siblings()[0].dot));
+    for (exchange, store) in exchanges.into_iter().zip([survivor, &replacement]) {
+        exchange.finish(store, true).unwrap().wait().unwrap();
+        assert_eq!(store.recovered_clock(group(0)).as_ref(), Some(&dots));
+    }
+}
+
+#[test]
 fn exchange_transfers_both_values_of_a_reused_dot_although_it_omits_them() {
     // Two copies of one data directory have written different values under the same dot.
     let stores = ["the value of the original", "the value of the copy"].map(|text| {

@@ -762,7 +762,7 @@ fn offer(
     let mut after = None;
     loop {
         let page = sides[from].offer(stores[from], &own[from], after.as_ref(), PAGE)?;
-        states.extend(page.states);
+        states.extend(page.states.into_iter().map(|(key, state)| (key, Arc::new(state.decode().unwrap()))));
         after = page.next;
         if after.is_none() {
             return Ok(ExchangeStage::Offered { from, sides, own, states });

@@ -98,7 +98,7 @@ fn exchange(one: &TestNode, two: &TestNode) -> bool {
 
 fn transfer_states(from: &mut StateExchange, sender: &TestNode, to: &mut StateExchange, receiver: &TestNode) {
     for (key, state) in from.offer(&sender.store, &[key("k").position], None, 9).unwrap().states {
-        to.merge_state(&receiver.store, key, &state).unwrap();
+        to.merge_state(&receiver.store, key, &state.decode().unwrap()).unwrap();
     }
     while let Some(response) = to.next_response(&receiver.store, 9).unwrap() {
         for (key, state) in response.states {

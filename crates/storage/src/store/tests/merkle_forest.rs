@@ -121,7 +121,8 @@ fn scans_page_through_every_bucket() {
             }
             assert_eq!(found, keys, "{limit} at a time");
         }
-        let found = |page: &StatePage| page.states.iter().map(|(key, _)| key.clone()).collect::<Vec<_>>();
+        let found =
+            |page: &StatePage<StateBytes>| page.states.iter().map(|(key, _)| key.clone()).collect::<Vec<_>>();
         let page = store.states_at(group(0), &[5, u128::MAX], None, 3).unwrap();
         assert_eq!(found(&page), [&keys[3], &keys[7], &keys[11]].map(StoreKey::clone));
         assert_eq!(page.next, None);

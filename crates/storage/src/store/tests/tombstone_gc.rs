@@ -220,7 +220,7 @@ fn exchange_removes_versions_that_the_peer_has_purged() {
             let (offering, receiving) =
                 if from == 0 { (&mut mine, &mut theirs) } else { (&mut theirs, &mut mine) };
             for (key, state) in offering.offer(sides[from], &positions, None, 9).unwrap().states {
-                receiving.merge_state(sides[to], key, &state).unwrap();
+                receiving.merge_state(sides[to], key, &state.decode().unwrap()).unwrap();
             }
             let response = receiving.next_response(sides[to], 9).unwrap().unwrap_or_default();
             for (key, state) in response.states {
