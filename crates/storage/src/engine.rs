@@ -335,6 +335,7 @@ pub(crate) type RawKey = SmallVec<[u8; 40]>;
 pub struct WriteBatch {
     changes: SmallVec<[BatchEntry; 2]>,
     sync: bool,
+    is_metadata_expendable: bool,
 }
 
 /// One change of a batch: a record to write, or `None` to delete the key.
@@ -361,10 +362,19 @@ impl WriteBatch {
     }
 
     /// Requests a sync, so that this batch survives a power loss regardless of the configured durability. The
-    /// disk engine syncs every batch that changes [`ColumnFamily::Meta`].
+    /// disk engine syncs every batch that changes [`ColumnFamily::Meta`], unless that change is
+    /// [expendable](Self::with_expendable_metadata).
     #[must_use]
     pub const fn synced(mut self) -> Self {
         self.sync = true;
+        self
+    }
+
+    /// Makes the batch's changes of [`ColumnFamily::Meta`] only as durable as a key. They cause no sync and get no second
+    /// copy, so a power loss or a corrupt log can bring back the earlier records.
+    #[must_use]
+    pub const fn with_expendable_metadata(mut self) -> Self {
+        self.is_metadata_expendable = true;
         self
     }
 

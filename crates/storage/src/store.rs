@@ -515,13 +515,13 @@ impl Store {
         self.commit_metadata(WriteBatch::default().synced(), name, value)
     }
 
-    /// Like [`put_metadata`](Self::put_metadata), but causes no sync of its own. The record becomes durable no later
-    /// than the writes that follow it.
+    /// Like [`put_metadata`](Self::put_metadata), but causes no sync of its own. The record is as durable as a
+    /// write of a key.
     ///
     /// # Errors
     /// Only if the engine is closed or has failed.
     pub fn put_metadata_unsynced(&self, name: &str, value: &[u8]) -> Result<Commit, WriteError> {
-        self.commit_metadata(WriteBatch::default(), name, value)
+        self.commit_metadata(WriteBatch::default().with_expendable_metadata(), name, value)
     }
 
     fn commit_metadata(&self, mut batch: WriteBatch, name: &str, value: &[u8]) -> Result<Commit, WriteError> {

@@ -314,7 +314,9 @@ impl WalBuffer {
         self.bytes.extend(number.to_le_bytes());
         self.last_batch = number;
         for change in &batch.changes {
-            self.tracked.extend(TrackedChange::of(change).map(|tracked| (number, tracked)));
+            if !(batch.is_metadata_expendable && change.family == ColumnFamily::Meta) {
+                self.tracked.extend(TrackedChange::of(change).map(|tracked| (number, tracked)));
+            }
             let deletion_flag = if change.record.is_none() { DELETION_FLAG } else { 0 };
             self.bytes.push(change.family.number() | deletion_flag);
             self.bytes.extend(length(change.key.len()));

@@ -116,7 +116,7 @@ impl QueueState {
     fn apply_to_metadata(&mut self, batch: &WriteBatch) {
         for (_, key, record) in batch.changes().filter(|(family, ..)| *family == ColumnFamily::Meta) {
             // Recovery relies on this: a metadata change that was acknowledged is in the sync log.
-            self.sync_requested = true;
+            self.sync_requested |= !batch.is_metadata_expendable;
             match record {
                 Some(record) => self.metadata.insert(Bytes::copy_from_slice(key), record.clone()),
                 None => self.metadata.remove(key),

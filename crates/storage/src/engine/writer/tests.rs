@@ -286,6 +286,11 @@ fn each_sync_policy_syncs_at_the_right_time() {
     on_request.results.send(Ok(())).unwrap();
     assert_eq!(on_request.allow(), SinkCall::Sync);
     commit.wait().unwrap();
+    let mut metadata = WriteBatch::default();
+    metadata.put(ColumnFamily::Meta, "time", "1");
+    let (commit, _) = on_request.write(metadata.with_expendable_metadata());
+    on_request.results.send(Ok(())).unwrap();
+    commit.wait().expect("expendable metadata causes no sync");
     on_request.writer.commit(put("c", "1")).discard();
     assert!(matches!(on_request.allow(), SinkCall::Write(_)));
     on_request.results.send(Ok(())).unwrap();
