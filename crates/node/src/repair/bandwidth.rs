@@ -39,6 +39,11 @@ impl BandwidthLimit {
         }
     }
 
+    /// Returns the limit, in bytes per second.
+    pub(super) fn get(&self) -> u64 {
+        self.bytes_per_second.load(Relaxed)
+    }
+
     pub(crate) fn set(&self, bytes_per_second: u64) {
         self.bytes_per_second.store(bytes_per_second, Relaxed);
     }
@@ -47,7 +52,7 @@ impl BandwidthLimit {
     pub(super) async fn acquire(&self, bytes: usize) {
         let mut excess = self.excess.lock().await;
         loop {
-            let rate = self.bytes_per_second.load(Relaxed).max(1) as f64;
+            let rate = self.get().max(1) as f64;
             let now = Instant::now();
             let remaining = (excess.bytes - rate * (now - excess.at).as_secs_f64()).max(0.0);
             *excess = Excess { bytes: remaining, at: now };

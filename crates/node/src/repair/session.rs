@@ -22,8 +22,10 @@ use crate::cluster::RpcError;
 use crate::cluster::wire::ExchangeFrame;
 use crate::tracer::MergeSource;
 
-/// The number of keys in a page of a copy. The request thread reads their records without decoding them.
+/// The most keys in a page of a copy. The request thread reads their records without decoding them.
 const COPIED_KEYS_PER_PAGE: usize = 4 * KEYS_PER_PAGE;
+/// A page of a copy has one key for this many bytes per second of bandwidth, so that keys arrive evenly under a low limit.
+const BANDWIDTH_PER_COPIED_KEY: u64 = 1 << 10;
 /// An offer ends once it has this many keys. The receiver remembers the differing keys until then.
 const OFFER_KEYS_MAX: usize = 4096;
 /// An offer ends once it has this many bytes, which QUIC's flow control lets a stream send without waiting.
@@ -103,8 +105,9 @@ impl<'a> ExchangeSession<'a> {
 
     /// Offers all local keys of the replica group, and merges the peer's responses.
     pub(super) async fn offer_everything(&mut self) -> Result<(), ExchangeError> {
-        self.offer_pages(|exchange, store, after| exchange.offer_all(store, after, COPIED_KEYS_PER_PAGE))
-            .await?;
+        let keys = usize::try_from(self.shared.bandwidth.get() / BANDWIDTH_PER_COPIED_KEY)
+            .map_or(COPIED_KEYS_PER_PAGE, |keys| keys.clamp(KEYS_PER_PAGE, COPIED_KEYS_PER_PAGE));
+        self.offer_pages(|exchange, store, after| exchange.offer_all(store, after, keys)).await?;
         self.end_offer().await
     }
 
